@@ -91,7 +91,7 @@ fn add_cluster(answers: &mut Answers, context: &Arc<Context>) {
     answers.add(table::MOVE_ADDRESS, context, |context, request, _| async move {
         Ok(moving::accept(&*context.started()?, request)?)
     });
-    answers.add(table::TALKS, context, |context, request, _| async move {
+    answers.add(table::CONNECTION_RECORDS, context, |context, request, _| async move {
         context.started()?;
         Ok(context.ledger.lock().report(&request.selector))
     });

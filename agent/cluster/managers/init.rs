@@ -107,7 +107,7 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
             Key::Home,
             Key::RaftLog,
             Key::Leftovers,
-            Key::Talks,
+            Key::ConnectionRecords,
             Key::Claims,
             Key::Recall,
             Key::RemovedFor,

@@ -20,17 +20,17 @@ use overlay_core::diagnosis::doctor::DeadEnd;
 use overlay_core::diagnosis::events::PacketEvent;
 use overlay_core::diagnosis::trace::{Inspection, Lookup, Sent};
 use overlay_core::policies::HeldPolicies;
-use overlay_core::policies::{OpenReport, TalkReport};
+use overlay_core::policies::{ConnectionReport, OpenReport};
 
 use super::access::Access::{self, Anybody, Manager, ManagerCertificate, ManagerTo, Member, RaftMember};
 use super::route::{Route, Row};
 use super::wire::{
-    AppliedRequest, BackendsRequest, CollectRequest, EventsRequest, ExamineRequest, Examined, InspectRequest,
-    IntentStream, JoinRefusal, JoinRequest, JoinResponse, LanFinding, LanRequest, LookUpRequest,
-    MAX_JOIN_REQUEST, MAX_RAFT_REQUEST, MAX_REQUEST, MoveRequest, NeedRequest, OfRaft,
+    AppliedRequest, BackendsRequest, CollectRequest, ConnectionRecordsRequest, EventsRequest, ExamineRequest,
+    Examined, InspectRequest, IntentStream, JoinRefusal, JoinRequest, JoinResponse, LanFinding, LanRequest,
+    LookUpRequest, MAX_JOIN_REQUEST, MAX_RAFT_REQUEST, MAX_REQUEST, MoveRequest, NeedRequest, OfRaft,
     OpenConnectionsRequest, PoliciesRequest, PortInUse, ProposeResponse, RaftGroupStatus, RecallRequest,
-    RenewRequest, ReplicaResponse, SendProbeRequest, Sight, SightRequest, TalksRequest, TunnelObstacle,
-    WatchProbeRequest, WatchQuery, WayOutRequest,
+    RenewRequest, ReplicaResponse, SendProbeRequest, Sight, SightRequest, TunnelObstacle, WatchProbeRequest,
+    WatchQuery, WayOutRequest,
 };
 
 macro_rules! requests {
@@ -120,7 +120,7 @@ requests! {
     /// Makes the node claim a floating address, for itself or for a node of 0.2.0.
     pub MOVE_ADDRESS: "/v1/floating-address/move", MoveRequest => (), Member, 3 s, with_errors_in_body();
     /// What the node has recorded of the connections of its containers.
-    pub TALKS: "/v1/talks", TalksRequest => TalkReport,
+    pub CONNECTION_RECORDS: "/v1/talks", ConnectionRecordsRequest => ConnectionReport,
         ManagerTo("read the connections of other nodes"), 3 s, with_errors_in_body();
     /// The connections that some of the node's containers have open.
     pub OPEN_CONNECTIONS: "/v1/open-connections", OpenConnectionsRequest => OpenReport,

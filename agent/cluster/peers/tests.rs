@@ -303,7 +303,7 @@ fn bodies_have_the_fields_of_their_release() {
         (encode(&CollectRequest { port: 1 }), "port"),
         (encode(&WayOutRequest { address }), "address"),
         (encode(&EventsRequest { session: 1, filter: Filter::default() }), "filter session"),
-        (encode(&TalksRequest { selector: Selector::default() }), "selector"),
+        (encode(&ConnectionRecordsRequest { selector: Selector::default() }), "selector"),
         (encode(&LanRequest { ips: [address].into() }), "ips"),
         (encode(&LanFinding::InUse(address, String::new())), "InUse"),
         (encode(&ExamineRequest::default()), "repair"),

@@ -306,7 +306,7 @@ pub enum LanFinding {
 
 /// Asks for the recorded connections of some containers.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct TalksRequest {
+pub struct ConnectionRecordsRequest {
     /// Selects the containers.
     pub selector: Selector,
 }

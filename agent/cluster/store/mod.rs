@@ -75,7 +75,7 @@ pub enum Key {
     /// The findings and changes of the last day, for the dashboard.
     Journal,
     /// Who has talked to whom, of the containers that policies select.
-    Talks,
+    ConnectionRecords,
     /// The addresses under which other nodes may still know a former container.
     Quarantine,
     /// The highest claim to each floating address that this node has known.
@@ -88,7 +88,7 @@ impl Key {
         match self {
             Self::Format => FORMAT_KEY,
             Self::Writer => WRITER_KEY,
-            Self::Talks => "talks",
+            Self::ConnectionRecords => "talks",
             Self::Claims => "claims",
             Self::Quarantine => "quarantine",
             Self::RemovedFor => "removed-for",

@@ -7,11 +7,11 @@
 //! | `ends` | finds out who the ends are of the connections that the data path has counted |
 //! | `recorder` | reads these connections, and stores them |
 //! | `open` | reads the connections that containers have open |
-//! | `talks` | collects the records of all nodes |
+//! | `records` | collects the connection records of all nodes |
 
 pub(crate) mod delivery;
 mod ends;
 pub(crate) mod open;
 pub(crate) mod quarantine;
 pub(crate) mod recorder;
-pub(crate) mod talks;
+pub(crate) mod records;

@@ -10,7 +10,7 @@ use overlay_api::{Event, Verdict};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::FlowTimeouts;
 use overlay_core::diagnosis::denial;
-use overlay_core::policies::{TalkLedger, TalkReport};
+use overlay_core::policies::{ConnectionLedger, ConnectionReport};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_kernel::bpf::{NamedAddresses, Observer, Opening, OpeningPeer, Openings};
 use overlayd_kernel::clock;
@@ -38,7 +38,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Who has talked to whom, of the containers that policies select. The recorder fills and stores it, the gateway adds the
 /// lookups of names, and managers read it.
-pub(crate) type Ledger = Arc<Mutex<TalkLedger>>;
+pub(crate) type Ledger = Arc<Mutex<ConnectionLedger>>;
 
 /// The task that records.
 pub(crate) struct Recorder {
@@ -66,7 +66,7 @@ pub(crate) struct Source {
 impl Recorder {
     /// Continues with the records of an earlier run.
     pub(crate) fn new(ledger: Ledger, events: Arc<Events>, source: Source, store: Store) -> Self {
-        match store.get::<TalkReport>(Key::Talks) {
+        match store.get::<ConnectionReport>(Key::ConnectionRecords) {
             Ok(stored) => *ledger.lock() = stored.unwrap_or_default().into(),
             Err(error) => warn!(%error, "the recorded connections of containers are lost"),
         }
@@ -174,7 +174,7 @@ impl Recorder {
             self.ledger.lock().take_changed(is_last || waited > SAVE_NEWS, is_last || waited > SAVE_COUNTS);
         if let Some(report) = unsaved {
             self.saved = Instant::now();
-            block_in_place(|| self.store.put(Key::Talks, &report))?;
+            block_in_place(|| self.store.put(Key::ConnectionRecords, &report))?;
         }
         Ok(())
     }
@@ -210,8 +210,8 @@ impl Recorder {
         }
         for sighting in ends.sightings(opening) {
             if opening.verdict == Verdict::Audited && is_new {
-                let talk = sighting.talk(intent);
-                let event = denial::audit_event(clock::unix_ms(), intent, identity, ends.endpoint, &talk);
+                let record = sighting.record(intent);
+                let event = denial::audit_event(clock::unix_ms(), intent, identity, ends.endpoint, &record);
                 let hostname = Some(intent.hostname(*me));
                 self.events.publish(vec![Event { hostname, count: Some(opening.count), ..event }]);
             }

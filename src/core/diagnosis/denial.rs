@@ -11,7 +11,7 @@ use super::roster::Roster;
 use crate::cluster::intent::Intent;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::datapath::attempts::{Attempt, Fate, Spot, Way};
-use crate::policies::{Identity, Judgement, OtherEnd, Selection, Talk, exact_name};
+use crate::policies::{ConnectionRecord, Identity, Judgement, OtherEnd, Selection, exact_name};
 
 /// The name of the drop reason.
 pub const DENIED: &str = "policy";
@@ -226,9 +226,9 @@ pub fn audit_event(
     intent: &Intent,
     container: &Identity,
     endpoint: &Endpoint,
-    talk: &Talk,
+    record: &ConnectionRecord,
 ) -> Event {
-    let Talk { direction, peer, ports } = talk;
+    let ConnectionRecord { direction, peer, ports } = record;
     let judgement = Selection::of(container, intent).without_rule(*direction);
     let end = explain(
         container,

@@ -10,7 +10,7 @@
 //! | `names` | decides which addresses the DNS names of a container open, and for how long |
 //! | `rulebook` | compiles policies into the security identities and rules that the data path looks up |
 //! | `unmatched` | warns of selectors that match nothing |
-//! | `talks` | records who has talked to whom, and merges the records of the nodes |
+//! | `records` | keeps the connection records of a node, and merges those of all nodes |
 //! | `suggestion` | writes the policies that allow what was recorded |
 //! | `edits` | decides which command carries out a change of policies |
 //! | `impact` | tells which connections a change denies and allows, and how to take it back |
@@ -21,10 +21,10 @@ mod identity;
 mod impact;
 mod names;
 mod per_container;
+mod records;
 mod rulebook;
 mod selection;
 mod suggestion;
-mod talks;
 #[cfg(test)]
 mod tests;
 mod unmatched;
@@ -40,9 +40,11 @@ pub use self::names::{
     is_free_reverse_lookup, is_opened_by_name, is_reverse, name_id, name_warnings, new_exact_names,
 };
 pub use self::per_container::PerContainer;
+pub use self::records::{
+    ConnectionLedger, ConnectionRecord, ConnectionReport, Outcome, Sighting, merge, odd_name_warnings,
+};
 pub use self::rulebook::{Id, PortPrefix, RuleEntry, Rulebook, SecurityIdentity};
 pub(crate) use self::selection::{GROUPS, is_group};
 pub use self::selection::{Judgement, OtherEnd, Selection};
 pub use self::suggestion::{name_for, suggest};
-pub use self::talks::{Outcome, Sighting, Talk, TalkLedger, TalkReport, merge, odd_name_warnings};
 pub use self::unmatched::Population;

@@ -5,7 +5,7 @@ use std::iter::{once, repeat};
 use overlay_api::Backup;
 use overlay_api::model::{HealthCheck, Level};
 use overlay_core::cluster::intent::State;
-use overlay_core::policies::{TalkReport, merge};
+use overlay_core::policies::{ConnectionReport, merge};
 
 use super::*;
 use crate::managers::raft::read_state;
@@ -60,7 +60,7 @@ fn a_backup_is_restored_with_all_options() {
 fn the_connections_that_173ed4e_has_recorded_are_read() {
     let fixture = fixture("173ed4e");
     let store = Store::open(&fixture.path().join("n4/state")).unwrap();
-    let report: TalkReport = store.get(Key::Talks).unwrap().unwrap();
+    let report: ConnectionReport = store.get(Key::ConnectionRecords).unwrap().unwrap();
     let connections = merge(&[report], backup_of(&fixture).taken_at);
     let [connection] = &connections[..] else { panic!("{connections:?}") };
     let line = format!("{} {} {}", connection.from, connection.to, connection.port.unwrap());

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::sources::Sources;
 use crate::error::internal;
-use crate::policies::talks;
+use crate::policies::records;
 
 /// How long the nodes' answers are kept. They are not asked again in this time, however many people look.
 const LIFETIME: Duration = Duration::from_secs(3);
@@ -51,7 +51,7 @@ impl Maps {
 
 async fn ask_nodes(sources: &Sources) -> Connections {
     match sources.member() {
-        Some(member) => talks::connections(&member, &Selector::default()).await,
+        Some(member) => records::connections(&member, &Selector::default()).await,
         None => Connections::default(),
     }
 }

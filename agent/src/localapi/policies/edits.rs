@@ -19,7 +19,7 @@ use super::{names, population, row};
 use crate::localapi::level::warning_of_rise;
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
-use crate::policies::{delivery, talks};
+use crate::policies::{delivery, records};
 
 /// Beyond so many selectors, the nodes are asked for the connections of all their containers.
 const MAX_SELECTORS: usize = 50;
@@ -127,7 +127,7 @@ pub(crate) async fn impact(
     let nodes = before.nodes.values().filter(|node| hosting.contains(&node.id) || is_unknown(node));
     let all = Selector::default();
     let ((reports, record_gaps), (open, open_gaps), resolved) = tokio::join!(
-        talks::reports(member, &all),
+        records::reports(member, &all),
         open_connections(member, nodes.cloned().collect(), &difference.scope),
         names::resolve_new(context, before, after),
     );

@@ -21,7 +21,7 @@ use tokio::task::block_in_place;
 
 use super::Context;
 use crate::node::state::MemberHandle;
-use crate::policies::{delivery, talks};
+use crate::policies::{delivery, records};
 
 pub(crate) async fn list(context: Context) -> Result<Vec<PolicyRow>, ApiError> {
     let member = context.member()?;
@@ -54,7 +54,7 @@ pub(crate) async fn check(context: Context, query: TraceQuery) -> Result<PolicyC
 
 pub(crate) async fn connections(context: Context, query: ConnectionQuery) -> Result<Connections, ApiError> {
     let member = context.member()?;
-    let mut connections = talks::connections(&member, &query.selector).await;
+    let mut connections = records::connections(&member, &query.selector).await;
     if connections.connections.is_empty() && query.selector.terms().next().is_some() {
         connections.warnings.extend(population(&context, &member).warning(&query.selector));
     }
@@ -70,7 +70,7 @@ pub(crate) async fn suggest(context: Context, query: SuggestionQuery) -> Result<
         );
         return Err(error.hint("run the command on a manager; `overlayctl node ls` lists them"));
     }
-    let (reports, warnings) = talks::reports(&member, selector).await;
+    let (reports, warnings) = records::reports(&member, selector).await;
     let population = population(&context, &member);
     let suggestion = block_in_place(|| {
         let running = population.containers();

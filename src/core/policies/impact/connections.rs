@@ -13,8 +13,8 @@ use super::Evidence;
 use super::pairs::{End, Pair, pairs};
 use super::parties::{Parties, Party};
 use super::ruling::{Question, Shift};
+use crate::policies::records::{Seen, merge, seen};
 use crate::policies::selection::is_group;
-use crate::policies::talks::{Seen, merge, seen};
 
 /// For so many seconds after a connection has passed, its kind is in use.
 const IN_USE: u64 = 3600;

@@ -29,8 +29,8 @@ pub use self::difference::PolicyDifference;
 pub use self::parties::RunningContainer;
 use self::parties::{Parties, Party};
 use super::names::ResolvedNames;
+use super::records::ConnectionReport;
 use super::selection::DIRECTIONS;
-use super::talks::TalkReport;
 
 /// How many entries each list has at most.
 const MAX_LISTED: usize = 200;
@@ -43,7 +43,7 @@ pub struct Evidence<'a> {
     /// The containers that run.
     pub containers: Vec<RunningContainer<'a>>,
     /// The records of the nodes.
-    pub reports: Vec<TalkReport>,
+    pub reports: Vec<ConnectionReport>,
     /// The connections that are open now.
     pub open: BTreeSet<OpenConnection>,
     /// The addresses of the names that are new in the rules.

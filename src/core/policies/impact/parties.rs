@@ -13,8 +13,8 @@ use super::difference::PolicyDifference;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::policies::identity::Identity;
+use crate::policies::records::seen;
 use crate::policies::selection::{DIRECTIONS, Selection};
-use crate::policies::talks::seen;
 
 /// A container that runs.
 #[derive(Debug)]

@@ -11,8 +11,8 @@ use super::parties::Party;
 use crate::cluster::intent::Intent;
 use crate::policies::identity::Identity;
 use crate::policies::names::{ResolvedNames, exact_name, is_opened_by_name};
+use crate::policies::records::overlap;
 use crate::policies::selection::{OtherEnd, Selection};
-use crate::policies::talks::overlap;
 
 /// The other end, as far as it is known.
 #[derive(Clone, Copy)]

@@ -9,7 +9,7 @@ use super::needs::Needs;
 use crate::cluster::intent::Intent;
 use crate::policies::identity::Identity;
 use crate::policies::names::is_opened_by_name;
-use crate::policies::talks::Talk;
+use crate::policies::records::ConnectionRecord;
 
 /// A shorter time gets a warning, in seconds.
 const SHORT_PERIOD: u64 = 86_400;
@@ -22,18 +22,19 @@ pub(super) fn of(
     period: u64,
     intent: &Intent,
 ) -> impl Iterator<Item = String> {
-    let talks = |choose: &dyn Fn(&Needs) -> Vec<&Talk>| {
+    let records = |choose: &dyn Fn(&Needs) -> Vec<&ConnectionRecord>| {
         listed(
             needs.iter().flat_map(|(own, needs)| choose(needs).into_iter().map(move |it| describe(own, it))),
         )
     };
-    let new = talks(&|it| {
-        it.allowed.iter().filter(|(_, was_audited)| **was_audited).map(|(talk, _)| talk).collect()
+    let new = records(&|it| {
+        it.allowed.iter().filter(|(_, was_audited)| **was_audited).map(|(record, _)| record).collect()
     });
-    let listed_clients = talks(&|it| it.allowed.keys().filter(|talk| is_single_client(talk)).collect());
-    let one_way = talks(&|it| it.one_way.iter().filter(|talk| it.allowed.contains_key(*talk)).collect());
-    let failed = talks(&|it| it.failed.iter().filter(|talk| !it.allows(talk)).collect());
-    let denied = talks(&|it| it.denied.iter().filter(|talk| !it.allows(talk)).collect());
+    let listed_clients = records(&|it| it.allowed.keys().filter(|record| is_single_client(record)).collect());
+    let one_way =
+        records(&|it| it.one_way.iter().filter(|record| it.allowed.contains_key(*record)).collect());
+    let failed = records(&|it| it.failed.iter().filter(|record| !it.allows(record)).collect());
+    let denied = records(&|it| it.denied.iter().filter(|record| !it.allows(record)).collect());
     let silent = listed(needs.iter().filter(|(_, it)| it.allowed.is_empty()).map(|(own, _)| own.to_string()));
     let allowed = needs.values().flat_map(|it| it.allowed.keys());
     let unnamed = listed(allowed.filter(|it| could_have_name(it, intent)).map(|it| it.peer.to_string()));
@@ -56,12 +57,12 @@ pub(super) fn of(
 
 /// What has passed, and what no rule of a workload can express.
 pub(super) fn gaps<'a>(own: &'a Selector, needs: &'a Needs) -> impl Iterator<Item = String> + 'a {
-    needs.inexpressible.iter().map(move |talk| {
-        let cause = match &talk.peer {
-            Peer::Outside if talk.ports.is_some_and(|it| it.range().is_some()) => {
+    needs.inexpressible.iter().map(move |record| {
+        let cause = match &record.peer {
+            Peer::Outside if record.ports.is_some_and(|it| it.range().is_some()) => {
                 "it has more clients than are listed, and `outside` would also let in those that were denied"
             }
-            Peer::Dns(_) if talk.has_wildcard() => {
+            Peer::Dns(_) if record.has_wildcard() => {
                 "that is the very name, and a rule would mean all names below it"
             }
             Peer::Containers(other) if other.terms().next().is_none() => {
@@ -69,7 +70,7 @@ pub(super) fn gaps<'a>(own: &'a Selector, needs: &'a Needs) -> impl Iterator<Ite
             }
             _ => "a rule would also allow other ports or clients",
         };
-        format!("no rule can express {}: {cause}", describe(own, talk))
+        format!("no rule can express {}: {cause}", describe(own, record))
     })
 }
 
@@ -93,7 +94,7 @@ fn listed(items: impl Iterator<Item = String>) -> Option<String> {
 }
 
 /// Both ends of a connection get the same text. A name has no `dns:`, so that nobody takes it for a rule.
-fn describe(own: &Selector, Talk { direction, peer, ports }: &Talk) -> String {
+fn describe(own: &Selector, ConnectionRecord { direction, peer, ports }: &ConnectionRecord) -> String {
     let peer = if let Peer::Dns(name) = peer { name.as_str().to_owned() } else { peer.to_string() };
     let ports = ports.map_or_else(|| "lookup".to_owned(), |ports| format!("port {ports}"));
     match direction {
@@ -102,15 +103,15 @@ fn describe(own: &Selector, Talk { direction, peer, ports }: &Talk) -> String {
     }
 }
 
-fn is_single_client(talk: &Talk) -> bool {
-    talk.direction == Direction::In && is_address(&talk.peer)
+fn is_single_client(record: &ConnectionRecord) -> bool {
+    record.direction == Direction::In && is_address(&record.peer)
 }
 
 /// No name opens some addresses, such as those of nodes.
-fn could_have_name(talk: &Talk, intent: &Intent) -> bool {
-    talk.direction == Direction::Out
-        && is_address(&talk.peer)
-        && matches!(talk.peer, Peer::Subnet(net, _) if is_opened_by_name(net.addr(), intent))
+fn could_have_name(record: &ConnectionRecord, intent: &Intent) -> bool {
+    record.direction == Direction::Out
+        && is_address(&record.peer)
+        && matches!(record.peer, Peer::Subnet(net, _) if is_opened_by_name(net.addr(), intent))
 }
 
 fn is_address(peer: &Peer) -> bool {

@@ -6,7 +6,7 @@
 //! | module | does |
 //! |---|---|
 //! | `workloads` | finds the selector that tells a workload from the others |
-//! | `needs` | decides which talks of a workload get rules |
+//! | `needs` | decides which records of a workload get rules |
 //! | `text` | writes the manifest |
 //! | `doubts` | words the warnings |
 
@@ -24,8 +24,8 @@ use self::needs::Needs;
 pub use self::text::name_for;
 use self::workloads::Workloads;
 use super::identity::Identity;
+use super::records::{ConnectionRecord, ConnectionReport, End, Fate, Seen, Tally, odd_name_warnings, seen};
 use super::selection::Selection;
-use super::talks::{End, Fate, Seen, Talk, TalkReport, Tally, odd_name_warnings, seen};
 use crate::cluster::intent::Intent;
 
 /// Suggests a policy for each workload in the reports, and one that closes all that the selector matches. That one takes the place of
@@ -34,7 +34,7 @@ use crate::cluster::intent::Intent;
 pub fn suggest(
     query: &SuggestionQuery,
     intent: &Intent,
-    reports: &[TalkReport],
+    reports: &[ConnectionReport],
     running: &[Identity],
     mut warnings: Vec<String>,
     now: u64,
@@ -46,16 +46,17 @@ pub fn suggest(
     let recorded = seen(reports);
     let workloads = Workloads::new(&query.selector, watched.keys().copied(), &recorded, running);
     let mirrored = mirrored(&recorded, &watched, &query.selector);
-    let mirrored = mirrored.iter().map(|(server, talk, tally)| Seen::new(server, talk, tally));
+    let mirrored = mirrored.iter().map(|(server, record, tally)| Seen::new(server, record, tally));
 
     let owns = BTreeMap::from_iter(watched.keys().filter_map(|it| Some((*it, workloads.own(it)?))));
-    let mut talks = BTreeMap::from_iter(owns.values().map(|own| (own, Vec::new())));
+    let mut records = BTreeMap::from_iter(owns.values().map(|own| (own, Vec::new())));
     for it in recorded.iter().copied().chain(mirrored) {
         if let Some(own) = owns.get(it.container) {
-            talks.entry(own).or_default().push((it, &watched[it.container]));
+            records.entry(own).or_default().push((it, &watched[it.container]));
         }
     }
-    let needs = talks.into_iter().map(|(own, talks)| (own.clone(), Needs::of(&talks, &workloads, intent)));
+    let needs =
+        records.into_iter().map(|(own, records)| (own.clone(), Needs::of(&records, &workloads, intent)));
     let needs = BTreeMap::from_iter(needs);
 
     let mut gaps = odd_name_warnings(reports);
@@ -76,28 +77,28 @@ fn mirrored<'a>(
     recorded: &[Seen<'_>],
     watched: &BTreeMap<&'a Identity, Selection<'_>>,
     selector: &Selector,
-) -> Vec<(&'a Identity, Talk, Tally)> {
+) -> Vec<(&'a Identity, ConnectionRecord, Tally)> {
     let mut servers: BTreeMap<Peer, BTreeSet<&Identity>> = BTreeMap::new();
     for identity in watched.keys() {
         servers.entry(Peer::Containers(identity.workload())).or_default().insert(identity);
     }
     let mut all = Vec::new();
-    for it in recorded.iter().filter(|it| it.talk.direction == Direction::Out && it.has_worked()) {
+    for it in recorded.iter().filter(|it| it.record.direction == Direction::Out && it.has_worked()) {
         let (client, server) = it.ends();
-        let has_arrived = it.tally.fate(it.talk) == Fate::Answered
+        let has_arrived = it.tally.fate(it.record) == Fate::Answered
             && it.other.is_some_and(|other| other.matches(selector) == Some(true));
         let Some(replicas) = servers.get(&server).filter(|_| has_arrived || client == server) else {
             continue;
         };
-        let talk = Talk { direction: Direction::In, peer: client, ports: it.talk.ports };
+        let record = ConnectionRecord { direction: Direction::In, peer: client, ports: it.record.ports };
         let mut tally = it.tally.clone();
         tally.end = End { container: Some(Box::new(it.container.clone())), ..End::default() };
         let is_open = |replica: &&&Identity| {
             let selection = &watched[**replica];
             !needs::is_enforced(selection, Direction::In)
-                || Seen::new(replica, &talk, &tally).judge(selection) == Some(Verdict::Allowed)
+                || Seen::new(replica, &record, &tally).judge(selection) == Some(Verdict::Allowed)
         };
-        all.extend(replicas.iter().filter(is_open).map(|replica| (*replica, talk.clone(), tally.clone())));
+        all.extend(replicas.iter().filter(is_open).map(|replica| (*replica, record.clone(), tally.clone())));
     }
     all
 }

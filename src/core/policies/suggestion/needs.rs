@@ -1,4 +1,4 @@
-//! Decides which talks of one workload get rules.
+//! Decides which records of one workload get rules.
 //!
 //! The record is coarser than the rules may be, and older. So the rules in force bound the suggestion: what they enforce against stays
 //! out, and where they name a client more narrowly than the record does, their name stays.
@@ -12,8 +12,8 @@ use overlay_api::model::{
 
 use super::workloads::{Workloads, within_limit};
 use crate::cluster::intent::Intent;
+use crate::policies::records::{Admission, ConnectionRecord, Fate, MANY_CLIENTS, Seen, overlap};
 use crate::policies::selection::Selection;
-use crate::policies::talks::{Admission, Fate, MANY_CLIENTS, Seen, Talk, overlap};
 
 /// After so many refused UDP ports of one peer, its unanswered ones count as part of a port scan. Linux refuses the first six at once,
 /// and then only one a second.
@@ -23,15 +23,15 @@ const SCANNED_PORTS: usize = 3;
 #[derive(Debug, Default)]
 pub(super) struct Needs {
     /// What the rules allow, each with whether an audit has reported it.
-    pub(super) allowed: BTreeMap<Talk, bool>,
+    pub(super) allowed: BTreeMap<ConnectionRecord, bool>,
     /// Those of them that nobody has answered.
-    pub(super) one_way: BTreeSet<Talk>,
+    pub(super) one_way: BTreeSet<ConnectionRecord>,
     /// What was denied, or would be by now.
-    pub(super) denied: BTreeSet<Talk>,
+    pub(super) denied: BTreeSet<ConnectionRecord>,
     /// What was refused or not answered.
-    pub(super) failed: BTreeSet<Talk>,
+    pub(super) failed: BTreeSet<ConnectionRecord>,
     /// What a rule could allow only together with much else.
-    pub(super) inexpressible: BTreeSet<Talk>,
+    pub(super) inexpressible: BTreeSet<ConnectionRecord>,
     /// The clients outside that the rules in force do not account for.
     clients: BTreeMap<Option<Ports>, Clients>,
 }
@@ -44,93 +44,102 @@ struct Clients {
 }
 
 impl Needs {
-    /// `talks` are those of all replicas, each with the policies of its replica.
+    /// `records` are those of all replicas, each with the policies of its replica.
     pub(super) fn of(
-        talks: &[(Seen<'_>, &Selection<'_>)],
+        records: &[(Seen<'_>, &Selection<'_>)],
         workloads: &Workloads<'_>,
         intent: &Intent,
     ) -> Self {
         let mut needs = Self::default();
-        let scans = scans(talks.iter().map(|(seen, _)| seen));
-        for (seen, selection) in talks {
-            let talk = Talk { peer: workloads.peer(&seen.talk.peer), ..seen.talk.clone() };
-            let fate = seen.tally.fate(seen.talk);
-            let is_scan = fate == Fate::OneWay && scans.contains(&(talk.direction, &seen.talk.peer));
+        let scans = scans(records.iter().map(|(seen, _)| seen));
+        for (seen, selection) in records {
+            let record = ConnectionRecord { peer: workloads.peer(&seen.record.peer), ..seen.record.clone() };
+            let fate = seen.tally.fate(seen.record);
+            let is_scan = fate == Fate::OneWay && scans.contains(&(record.direction, &seen.record.peer));
             if fate == Fate::Denied {
-                needs.add_denied(talk, seen, selection);
+                needs.add_denied(record, seen, selection);
             } else if fate == Fate::Failed || is_scan {
-                needs.failed.insert(talk);
-            } else if is_expressible(seen.talk) {
-                needs.add_passed(talk, seen, selection, intent);
+                needs.failed.insert(record);
+            } else if is_expressible(seen.record) {
+                needs.add_passed(record, seen, selection, intent);
             } else {
-                needs.inexpressible.insert(talk);
+                needs.inexpressible.insert(record);
             }
         }
         needs.open_public_ports();
         needs.cut_denied_ports();
         needs.remove_included(intent);
-        let answered = talks.iter().filter(|(seen, _)| seen.tally.fate(seen.talk) == Fate::Answered);
+        let answered = records.iter().filter(|(seen, _)| seen.tally.fate(seen.record) == Fate::Answered);
         for (seen, _) in answered {
-            needs.one_way.remove(&Talk { peer: workloads.peer(&seen.talk.peer), ..seen.talk.clone() });
+            needs
+                .one_way
+                .remove(&ConnectionRecord { peer: workloads.peer(&seen.record.peer), ..seen.record.clone() });
         }
         needs
     }
 
-    /// Whether the rules allow all of a talk.
-    pub(super) fn allows(&self, talk: &Talk) -> bool {
-        let public = Talk { peer: Peer::Outside, ..talk.clone() };
-        self.allowed.contains_key(talk) || talk.is_from_outside() && self.allowed.contains_key(&public)
+    /// Whether the rules allow all of a record.
+    pub(super) fn allows(&self, record: &ConnectionRecord) -> bool {
+        let public = ConnectionRecord { peer: Peer::Outside, ..record.clone() };
+        self.allowed.contains_key(record) || record.is_from_outside() && self.allowed.contains_key(&public)
     }
 
-    fn add_denied(&mut self, talk: Talk, seen: &Seen<'_>, selection: &Selection<'_>) {
+    fn add_denied(&mut self, record: ConnectionRecord, seen: &Seen<'_>, selection: &Selection<'_>) {
         let admissions = seen.admissions(selection);
         // 0.2.0 has one record for all clients outside, so a denial may hide that the rules have admitted others.
-        if talk.peer == Peer::Outside && seen.tally.is_answered() {
-            self.keep(&talk, seen, &admissions);
+        if record.peer == Peer::Outside && seen.tally.is_answered() {
+            self.keep(&record, seen, &admissions);
         }
-        if !admissions.iter().any(|it| it.allows_all_of(&talk)) {
-            self.denied.insert(talk);
+        if !admissions.iter().any(|it| it.allows_all_of(&record)) {
+            self.denied.insert(record);
         }
     }
 
-    fn add_passed(&mut self, talk: Talk, seen: &Seen<'_>, selection: &Selection<'_>, intent: &Intent) {
+    fn add_passed(
+        &mut self,
+        record: ConnectionRecord,
+        seen: &Seen<'_>,
+        selection: &Selection<'_>,
+        intent: &Intent,
+    ) {
         if seen.judge(selection) == Some(Verdict::Denied) {
-            self.denied.insert(talk);
+            self.denied.insert(record);
             return;
         }
         if !seen.tally.is_answered() {
-            self.one_way.insert(talk.clone());
+            self.one_way.insert(record.clone());
         }
         let was_audited = seen.tally.was_audited();
         let admissions = seen.admissions(selection);
-        if !admissions.is_empty() && (is_enforced(selection, talk.direction) || !was_audited) {
-            return self.keep(&talk, seen, &admissions);
+        if !admissions.is_empty() && (is_enforced(selection, record.direction) || !was_audited) {
+            return self.keep(&record, seen, &admissions);
         }
-        if talk.is_from_outside() {
-            let clients = self.clients.entry(talk.ports).or_default();
-            clients.has_unknown |= talk.peer == Peer::Outside || is_behind_snat(seen, intent);
+        if record.is_from_outside() {
+            let clients = self.clients.entry(record.ports).or_default();
+            clients.has_unknown |= record.peer == Peer::Outside || is_behind_snat(seen, intent);
             clients.was_audited |= was_audited;
-            clients.known.insert(talk.peer.clone());
+            clients.known.insert(record.peer.clone());
         }
-        if talk.peer != Peer::Outside {
-            self.allow(talk, was_audited);
+        if record.peer != Peer::Outside {
+            self.allow(record, was_audited);
         }
     }
 
-    /// Allows a talk as far as the rules in force do.
-    fn keep(&mut self, talk: &Talk, seen: &Seen<'_>, admissions: &[Admission<'_>]) {
+    /// Allows a record as far as the rules in force do.
+    fn keep(&mut self, record: &ConnectionRecord, seen: &Seen<'_>, admissions: &[Admission<'_>]) {
         // Another client's rule for one port of a range says nothing new if a rule has the whole range.
-        let has_whole = admissions.iter().any(|it| it.allows_all_of(talk));
-        for admission in admissions.iter().filter(|it| !has_whole || Some(it.ports) == talk.ports) {
-            for peer in kept_peers(talk, admission) {
-                let talk = Talk { direction: talk.direction, peer, ports: Some(admission.ports) };
-                self.allow(talk, seen.tally.was_audited());
+        let has_whole = admissions.iter().any(|it| it.allows_all_of(record));
+        for admission in admissions.iter().filter(|it| !has_whole || Some(it.ports) == record.ports) {
+            for peer in kept_peers(record, admission) {
+                let record =
+                    ConnectionRecord { direction: record.direction, peer, ports: Some(admission.ports) };
+                self.allow(record, seen.tally.was_audited());
             }
         }
     }
 
-    fn allow(&mut self, talk: Talk, was_audited: bool) {
-        *self.allowed.entry(talk).or_default() |= was_audited;
+    fn allow(&mut self, record: ConnectionRecord, was_audited: bool) {
+        *self.allowed.entry(record).or_default() |= was_audited;
     }
 
     /// Opens the ports that have more clients than a list would hold to all, unless that would let in one that was denied.
@@ -139,7 +148,7 @@ impl Needs {
             if !clients.has_unknown && clients.known.len() <= MANY_CLIENTS {
                 continue;
             }
-            let public = Talk { direction: Direction::In, peer: Peer::Outside, ports };
+            let public = ConnectionRecord { direction: Direction::In, peer: Peer::Outside, ports };
             if self.denied.iter().any(|it| it.is_from_outside() && shared_ports(it, &public).is_some()) {
                 self.inexpressible.insert(public);
             } else {
@@ -150,13 +159,13 @@ impl Needs {
 
     /// Splits each range around the ports that were denied to its peer.
     fn cut_denied_ports(&mut self) {
-        let ranges = Vec::from_iter(self.allowed.extract_if(.., |talk, _| talk.has_range()));
-        for (talk, was_audited) in ranges {
-            let denied = self.denied.iter().filter(|it| it.peer == talk.peer && !it.has_range());
+        let ranges = Vec::from_iter(self.allowed.extract_if(.., |record, _| record.has_range()));
+        for (record, was_audited) in ranges {
+            let denied = self.denied.iter().filter(|it| it.peer == record.peer && !it.has_range());
             let holes =
-                denied.filter_map(|it| shared_ports(it, &talk)?.range()).map(PortRange::first).collect();
-            for ports in talk.ports.into_iter().flat_map(|ports| around(ports, &holes)) {
-                self.allow(Talk { ports: Some(ports), ..talk.clone() }, was_audited);
+                denied.filter_map(|it| shared_ports(it, &record)?.range()).map(PortRange::first).collect();
+            for ports in record.ports.into_iter().flat_map(|ports| around(ports, &holes)) {
+                self.allow(ConnectionRecord { ports: Some(ports), ..record.clone() }, was_audited);
             }
         }
     }
@@ -164,18 +173,18 @@ impl Needs {
     /// Removes what another rule allows anyway. Which ports and clients a summary has come after is chance.
     fn remove_included(&mut self, intent: &Intent) {
         let all = Vec::from_iter(self.allowed.keys().cloned());
-        let is_wide = |it: &&Talk| {
+        let is_wide = |it: &&ConnectionRecord| {
             it.has_range() || it.has_wildcard() || matches!(it.peer, Peer::Outside | Peer::Containers(_))
         };
         let wide = Vec::from_iter(all.iter().filter(is_wide));
-        for (place, talk) in all.iter().enumerate() {
+        for (place, record) in all.iter().enumerate() {
             // The lookups of a name come right before its connections.
-            let next = all.get(place + 1).filter(|_| talk.ports.is_none());
-            let is_wider = |other: &&Talk| {
-                *other != talk && includes(other, talk, intent) && self.allowed.contains_key(*other)
+            let next = all.get(place + 1).filter(|_| record.ports.is_none());
+            let is_wider = |other: &&ConnectionRecord| {
+                *other != record && includes(other, record, intent) && self.allowed.contains_key(*other)
             };
             if let Some(wider) = wide.iter().copied().chain(next).find(is_wider) {
-                let was_audited = self.allowed.remove(talk).unwrap_or_default();
+                let was_audited = self.allowed.remove(record).unwrap_or_default();
                 self.allow(wider.clone(), was_audited);
             }
         }
@@ -187,21 +196,21 @@ pub(super) fn is_enforced(selection: &Selection<'_>, direction: Direction) -> bo
 }
 
 /// The peers that scan this workload, and those that it scans.
-fn scans<'a, 'b: 'a>(talks: impl Iterator<Item = &'a Seen<'b>>) -> BTreeSet<(Direction, &'b Peer)> {
+fn scans<'a, 'b: 'a>(records: impl Iterator<Item = &'a Seen<'b>>) -> BTreeSet<(Direction, &'b Peer)> {
     let mut refused: BTreeMap<_, BTreeSet<Ports>> = BTreeMap::new();
-    for Seen { talk, .. } in talks.filter(|it| it.tally.fate(it.talk) == Fate::Failed) {
-        let ports = talk.ports.filter(|it| it.protocol() == Ports::UDP);
-        refused.entry((talk.direction, &talk.peer)).or_default().extend(ports);
+    for Seen { record, .. } in records.filter(|it| it.tally.fate(it.record) == Fate::Failed) {
+        let ports = record.ports.filter(|it| it.protocol() == Ports::UDP);
+        refused.entry((record.direction, &record.peer)).or_default().extend(ports);
     }
     refused.into_iter().filter(|(_, ports)| ports.len() >= SCANNED_PORTS).map(|(peer, _)| peer).collect()
 }
 
 /// A rule for port 0 would be one for all ports, and one for a container without a name would be one for all containers. 0.2.0 has
 /// recorded the very name `*.example.com` as the wildcard.
-fn is_expressible(talk: &Talk) -> bool {
-    let Some(ports) = talk.ports else { return true };
+fn is_expressible(record: &ConnectionRecord) -> bool {
+    let Some(ports) = record.ports else { return true };
     let is_port_0 = ports.range().is_none() && Ports::one(ports.protocol(), 1).range().is_some();
-    !is_port_0 && !talk.has_wildcard() && talk.peer != Peer::Containers(Selector::default())
+    !is_port_0 && !record.has_wildcard() && record.peer != Peer::Containers(Selector::default())
 }
 
 /// Whether the client is a node that stands in for others. The next one may come through any node.
@@ -209,23 +218,23 @@ fn is_behind_snat(seen: &Seen<'_>, intent: &Intent) -> bool {
     let services = seen.container.values(&SelectorKey::Service);
     let mut own = intent.services.values().filter(|it| services.iter().any(|name| name == it.name.as_str()));
     let is_node = seen.tally.end.is_host
-        || intent.nodes.values().any(|node| Peer::address(node.addr) == seen.talk.peer);
+        || intent.nodes.values().any(|node| Peer::address(node.addr) == seen.record.peer);
     is_node && own.any(|service| service.options.source_ip == SourceIp::Snat)
 }
 
-/// The peers for a talk that a rule in force allows.
-fn kept_peers(talk: &Talk, &Admission { peer, is_certain, .. }: &Admission<'_>) -> Vec<Peer> {
-    match (&talk.peer, peer) {
+/// The peers for a record that a rule in force allows.
+fn kept_peers(record: &ConnectionRecord, &Admission { peer, is_certain, .. }: &Admission<'_>) -> Vec<Peer> {
+    match (&record.peer, peer) {
         // Each replica may mean its own host, or all may mean this node.
-        (Peer::Subnet(..), Peer::Host) => vec![Peer::Host, talk.peer.clone()],
-        (_, Peer::Outside | Peer::Subnet(..)) if talk.is_from_outside() => vec![peer.clone()],
+        (Peer::Subnet(..), Peer::Host) => vec![Peer::Host, record.peer.clone()],
+        (_, Peer::Outside | Peer::Subnet(..)) if record.is_from_outside() => vec![peer.clone()],
         (Peer::Subnet(seen, _), Peer::Subnet(net, _)) if !net.contains(seen) => vec![peer.clone()],
         (Peer::Containers(_), Peer::Subnet(..)) if is_certain => vec![peer.clone()],
         (Peer::Containers(workload), Peer::Containers(selector)) if is_certain => {
             let further = selector.terms().filter(|term| !is_implied(term, workload)).cloned();
             vec![Peer::Containers(within_limit(workload, further))]
         }
-        _ => vec![talk.peer.clone()],
+        _ => vec![record.peer.clone()],
     }
 }
 
@@ -238,7 +247,7 @@ fn is_implied(term: &Term, selector: &Selector) -> bool {
     selector.terms().any(|own| own == term || implies(own))
 }
 
-fn shared_ports(one: &Talk, other: &Talk) -> Option<Ports> {
+fn shared_ports(one: &ConnectionRecord, other: &ConnectionRecord) -> Option<Ports> {
     overlap(one.ports?, other.ports?).filter(|_| one.direction == other.direction)
 }
 
@@ -251,11 +260,11 @@ fn around(ports: Ports, holes: &BTreeSet<u16>) -> Vec<Ports> {
     ranges.map(|(first, last)| Ports::new(ports.protocol(), PortRange::new(first, last).ok())).collect()
 }
 
-/// Whether the rule for one talk allows all of another.
-fn includes(wider: &Talk, talk: &Talk, intent: &Intent) -> bool {
-    let has_ports = talk.ports.is_none() || shared_ports(wider, talk) == talk.ports;
+/// Whether the rule for one record allows all of another.
+fn includes(wider: &ConnectionRecord, record: &ConnectionRecord, intent: &Intent) -> bool {
+    let has_ports = record.ports.is_none() || shared_ports(wider, record) == record.ports;
     has_ports
-        && match (&wider.peer, &talk.peer) {
+        && match (&wider.peer, &record.peer) {
             (Peer::Outside, Peer::Subnet(net, _)) => {
                 let is_endpoint = intent.networks.values().any(|it| it.subnet_of(net.addr()).is_some());
                 net.prefix_len() == net.max_prefix_len() && !is_endpoint

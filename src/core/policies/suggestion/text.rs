@@ -8,7 +8,7 @@ use overlay_api::model::{Direction, Name, Peer, Policy, PolicyMode, Ports, Rule,
 use super::needs::Needs;
 use super::workloads::Workloads;
 use crate::cluster::intent::Intent;
-use crate::policies::talks::Talk;
+use crate::policies::records::ConnectionRecord;
 
 const AMBIGUOUS: &str = "WIDER than seen: it matches several kinds of containers";
 
@@ -80,16 +80,17 @@ fn closes(policy: &Policy, selector: &Selector) -> bool {
 
 /// Whether `apply` would take a selector for a typing error, as that of a container with two services.
 fn looks_like_slip(own: &Selector, needs: &Needs) -> bool {
-    let has_slip = |talk: &Talk| matches!(&talk.peer, Peer::Containers(it) if it.check_slips().is_err());
+    let has_slip =
+        |record: &ConnectionRecord| matches!(&record.peer, Peer::Containers(it) if it.check_slips().is_err());
     own.check_slips().is_err() || needs.allowed.keys().any(has_slip)
 }
 
 /// The key of a direction with its rules. Ports with other comments get another rule.
 fn rules(direction: Direction, needs: &Needs, workloads: &Workloads<'_>, intent: &Intent) -> String {
     let mut lines: BTreeMap<_, Vec<Ports>> = BTreeMap::new();
-    for (talk, was_audited) in needs.allowed.iter().filter(|(talk, _)| talk.direction == direction) {
-        let Talk { peer, ports, .. } = talk;
-        lines.entry((peer, talk.has_range(), *was_audited)).or_default().extend(*ports);
+    for (record, was_audited) in needs.allowed.iter().filter(|(record, _)| record.direction == direction) {
+        let ConnectionRecord { peer, ports, .. } = record;
+        lines.entry((peer, record.has_range(), *was_audited)).or_default().extend(*ports);
     }
     let mut text = format!("    {direction}:{}\n", if lines.is_empty() { " []" } else { "" });
     for ((peer, has_range, was_audited), ports) in lines {

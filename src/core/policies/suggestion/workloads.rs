@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::model::{Peer, Selector, SelectorKey, Term};
 
 use crate::policies::identity::Identity;
-use crate::policies::talks::Seen;
+use crate::policies::records::Seen;
 
 /// The containers that run or were recorded.
 pub(super) struct Workloads<'a> {
@@ -30,7 +30,7 @@ impl<'a> Workloads<'a> {
         let known = all.into_iter().map(|it| (it, it.workload())).collect();
         let mut workloads = Self { selector, known, peers: BTreeMap::new() };
         for it in recorded {
-            if let Peer::Containers(peer) = &it.talk.peer
+            if let Peer::Containers(peer) = &it.record.peer
                 && !workloads.peers.contains_key(peer)
             {
                 workloads.peers.insert(peer, workloads.narrowed(peer.clone(), peer));

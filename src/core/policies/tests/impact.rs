@@ -12,8 +12,8 @@ use super::{endpoint, identity, intent_with, policy};
 use crate::cluster::intent::{Intent, MAX_POLICIES};
 use crate::fixtures::{apply, node_id};
 use crate::policies::{
-    EditPlan, Evidence, Identity, OpenConnection, OtherEnd, PolicyDifference, RunningContainer, Selection,
-    Sighting, TalkLedger, check_opening, impact,
+    ConnectionLedger, EditPlan, Evidence, Identity, OpenConnection, OtherEnd, PolicyDifference,
+    RunningContainer, Selection, Sighting, check_opening, impact,
 };
 use crate::services::manifest::OWNER;
 
@@ -23,14 +23,14 @@ const SERVICES: [&str; 3] = ["shop/web", "shop/db", "blog/web"];
 /// The running containers of [`SERVICES`], and what is known of their connections.
 struct Scene {
     endpoints: Vec<Endpoint>,
-    ledger: TalkLedger,
+    ledger: ConnectionLedger,
     open: Vec<OpenConnection>,
 }
 
 impl Scene {
     fn new() -> Self {
         let endpoints = (2..).zip(SERVICES).map(|(n, service)| endpoint(n, service)).collect();
-        Self { endpoints, ledger: TalkLedger::default(), open: Vec::new() }
+        Self { endpoints, ledger: ConnectionLedger::default(), open: Vec::new() }
     }
 
     fn identity(&self, container: usize) -> Identity {

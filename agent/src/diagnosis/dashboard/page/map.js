@@ -5,7 +5,7 @@ import { byName, count, duration, plural } from './format.js';
 import { VERDICTS, addressOf, draw, rate } from './picture.js';
 import { cell, heading, icon, note, number, shortened, state, table } from './widgets.js';
 
-/** @typedef {import('./types.js').TalkMap} TalkMap */
+/** @typedef {import('./types.js').ConnectionMap} ConnectionMap */
 /** @typedef {import('./types.js').Party} Party */
 /** @typedef {import('./types.js').Verdict} Verdict */
 /** @typedef {import('./types.js').View} View */
@@ -21,7 +21,7 @@ const MIN_SCALE = 0.87;
 const section = /** @type {HTMLElement} */ (document.getElementById('map'));
 /** @type {View} */
 let view;
-/** @type {?TalkMap} */
+/** @type {?ConnectionMap} */
 let map = null;
 /** The query of the latest request. */
 let asked = '';
@@ -157,7 +157,7 @@ const instructions = start => html('p', { class: 'muted note' }, start,
   html('code', {}, 'overlayctl policy learn project=NAME'), ' or ', html('code', {}, 'overlayctl policy learn all'), '. ',
   html('code', {}, 'overlayctl connections'), ' prints the same list.');
 
-/** @type {(map: TalkMap) => Child[]} */
+/** @type {(map: ConnectionMap) => Child[]} */
 function content(map) {
   if (!map.total) return [instructions('No connections are recorded. To see them, run ')];
   const { picture, chosen } = map;
@@ -183,7 +183,7 @@ const checkbox = (name, text, isOn) => html('label', {}, html('input', { type: '
 /** @type {(id: string, ...children: Child[]) => Element} */
 const partyLink = (id, ...children) => html('a', { href: addressOf(id), 'data-party': id }, children);
 
-/** @type {(map: TalkMap) => Element} */
+/** @type {(map: ConnectionMap) => Element} */
 function trail(map) {
   const steps = [{ id: '', name: 'Everything' }, ...map.trail];
   if (view.query) steps.push({ id: '', name: `“${view.query}”` });
@@ -193,7 +193,7 @@ function trail(map) {
     steps.slice(0, -1).flatMap(({ id, name }) => [partyLink(id, name), ' › ']), here);
 }
 
-/** @type {(map: TalkMap) => Child[]} */
+/** @type {(map: ConnectionMap) => Child[]} */
 const verdicts = map => Object.entries(VERDICTS).map(([verdict, [level, text]]) => {
   const connections = map.verdicts[/** @type {Verdict} */ (verdict)];
   return !!connections && state(level, `${connections.toLocaleString('en')} ${text.toLowerCase()}`);
@@ -214,7 +214,7 @@ function legend(isCrowded) {
     html('span', {}, isCrowded ? 'Point at a box for its rates, or click it to see its part.' : 'Click a box to see only its part.'));
 }
 
-/** @type {(map: TalkMap) => Child[]} */
+/** @type {(map: ConnectionMap) => Child[]} */
 function omissions({ omitted, chosen, left_out: leftOut }) {
   if (!leftOut) return [];
   const [shown, more] = shortened(view, 'omitted', [...omitted].sort((one, other) => byName(one.name, other.name)), 24);
@@ -226,7 +226,7 @@ function omissions({ omitted, chosen, left_out: leftOut }) {
   ];
 }
 
-/** @type {(map: TalkMap) => Child[]} */
+/** @type {(map: ConnectionMap) => Child[]} */
 function list({ rows, chosen }) {
   const [shown, more] = shortened(view, 'map', rows, 5);
   /** @type {(party: Party) => Element} */

@@ -91,7 +91,7 @@
  * @property {string[]} addresses
  * @property {string} mac
  *
- * @typedef {object} TalkMap Who talks to whom. The core's `Map` describes the fields.
+ * @typedef {object} ConnectionMap Who talks to whom. The core's `Map` describes the fields.
  * @property {Party[]} trail
  * @property {Picture} picture
  * @property {Party[]} omitted

@@ -9,9 +9,9 @@ use overlay_api::model::{
 };
 
 use super::Watch;
+use super::conversation::{Conversation, Loss, Side, Stalled};
 use super::reach::Reach;
 use super::serving::{Neglect, Neglected};
-use super::talk::{Loss, Side, Stalled, Talk};
 use crate::cluster::facts::{Report, Symptom};
 use crate::diagnosis::doctor::harm::Scene;
 use crate::diagnosis::doctor::kinds::{FindingKind, is_stall};
@@ -23,8 +23,8 @@ use crate::diagnosis::doctor::text::list;
 const MAX_SIBLING_NODES: usize = 4;
 const MAX_SIBLINGS: usize = 4;
 
-/// How many talks of one container are described.
-const MAX_TALKS: usize = 8;
+/// How many conversations of one container are described.
+const MAX_CONVERSATIONS: usize = 8;
 
 /// A network namespace on this node, with what its endpoints have in common.
 #[derive(Debug, Clone)]
@@ -110,9 +110,10 @@ impl Container {
     ) -> Vec<Symptom> {
         let is_node = |address| scene.intent.nodes.values().any(|node| node.addr == address);
         let stalled = watch.transfers.stalled(reaches, is_node, now);
-        let stalled = stalled.iter().filter_map(|it| self.of_stalled(scene, it, reaches.get(&it.talk.peer)));
+        let stalled =
+            stalled.iter().filter_map(|it| self.of_stalled(scene, it, reaches.get(&it.conversation.peer)));
         let neglected = watch.serving.neglected(now).map(|it| self.of_neglected(scene, &it));
-        let all = neglected.chain(stalled.take(MAX_TALKS));
+        let all = neglected.chain(stalled.take(MAX_CONVERSATIONS));
         all.map(|symptom| Symptom { endpoints: vec![self.name.to_string()], ..symptom }).collect()
     }
 
@@ -151,7 +152,8 @@ impl Container {
         let name = |address: &IpAddr| {
             self.endpoint_at(scene, *address).map_or(address.to_string(), |(_, it)| it.name.to_string())
         };
-        let senders = Vec::from_iter(BTreeSet::from_iter(clients).into_iter().take(MAX_TALKS).map(name));
+        let senders =
+            Vec::from_iter(BTreeSet::from_iter(clients).into_iter().take(MAX_CONVERSATIONS).map(name));
         let mut evidence = vec![format!(
             "at {}, {} {seen}; they came from {}",
             self.name,
@@ -173,7 +175,8 @@ impl Container {
 
     /// There is no symptom if the other end was a container that is gone.
     fn of_stalled(&self, scene: &Scene<'_>, stalled: &Stalled, reach: Option<&Reach>) -> Option<Symptom> {
-        let Stalled { talk: Talk { side, peer, port }, loss, count, is_sender, is_certain } = *stalled;
+        let Stalled { conversation: Conversation { side, peer, port }, loss, count, is_sender, is_certain } =
+            *stalled;
         let (other, peers) = match side {
             Side::Inside => {
                 self.inside(scene, peer).map(|(name, peers)| (format!("{name} on port {port}"), peers))?

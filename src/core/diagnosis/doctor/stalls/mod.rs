@@ -4,15 +4,15 @@
 //! |---|---|
 //! | `socket` | what the kernel tells |
 //! | `serving` | finds programs that leave their clients without an answer |
-//! | `transfers`, `talk` | find data that the network does not deliver |
+//! | `transfers`, `conversation` | find data that the network does not deliver |
 //! | `reach` | judges the pings that measure a path |
 //! | `container` | chooses the containers to look into, and makes symptoms of the above |
 
 mod container;
+mod conversation;
 mod reach;
 mod serving;
 mod socket;
-mod talk;
 #[cfg(test)]
 mod tests;
 mod transfers;

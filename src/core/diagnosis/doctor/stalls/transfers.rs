@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use super::conversation::{
+    Conversation, LARGE, Loss, Side, Sockets, Stalled, delivered_at, is_reset, is_troubled, last_sign,
+};
 use super::reach::Reach;
 use super::socket::{Phase, TcpSocket};
-use super::talk::{
-    LARGE, Loss, Side, Sockets, Stalled, Talk, delivered_at, is_reset, is_troubled, last_sign,
-};
 use super::{MIN_VICTIMS, RECENT};
 
 /// How many sockets are kept of those in trouble, and how many of the others.
@@ -20,8 +20,8 @@ const MAX_KEPT: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
     subnets: Vec<IpNet>,
-    troubled: BTreeMap<u64, (Talk, TcpSocket)>,
-    well: BTreeMap<u64, (Talk, TcpSocket)>,
+    troubled: BTreeMap<u64, (Conversation, TcpSocket)>,
+    well: BTreeMap<u64, (Conversation, TcpSocket)>,
     /// How many sockets of this listing `well` has no room for.
     left_out: usize,
 }
@@ -63,12 +63,13 @@ impl Transfers {
             false => Side::OutsideServer,
         };
         let port = if is_incoming { socket.own.port() } else { socket.other.port() };
-        kept.insert(socket.id, (Talk { side, peer, port }, *socket));
+        kept.insert(socket.id, (Conversation { side, peer, port }, *socket));
     }
 
     /// Stalled sockets outlast their fault. The signs of the cure are kept, or the finding would return when the traffic pauses.
     pub(super) fn end(&mut self) {
-        let witnesses = BTreeSet::from_iter(self.talks(Duration::ZERO).values().flat_map(Sockets::witnesses));
+        let witnesses =
+            BTreeSet::from_iter(self.conversations(Duration::ZERO).values().flat_map(Sockets::witnesses));
         self.troubled.clear();
         self.well.retain(|id, _| witnesses.contains(id));
         self.well.values_mut().for_each(|(_, socket)| socket.phase = Phase::Ended);
@@ -76,23 +77,27 @@ impl Transfers {
 
     pub(super) fn is_suspect(&self, now: Duration) -> bool {
         self.are_many(|it| it.stalled_for.max(it.since_heard) < RECENT / 4, now)
-            || self.well.values().any(|(talk, it)| is_reset(it) && talk.port == it.other.port())
+            || self
+                .well
+                .values()
+                .any(|(conversation, it)| is_reset(it) && conversation.port == it.other.port())
             || !self.stalled(&BTreeMap::new(), |_| false, now).is_empty()
     }
 
     /// Whether enough such connections are in trouble. A busy public server always has some whose clients have vanished.
     fn are_many(&self, counts: impl Fn(&TcpSocket) -> bool, now: Duration) -> bool {
         let stalls = || self.troubled.values().filter(|(_, it)| counts(it));
-        let of_clients = stalls().filter(|(talk, _)| talk.side == Side::OutsideClient).count();
+        let of_clients =
+            stalls().filter(|(conversation, _)| conversation.side == Side::OutsideClient).count();
         stalls().count() - of_clients >= MIN_VICTIMS
             || of_clients >= MIN_VICTIMS && 10 * of_clients >= self.clients_that_are_well(Loss::Large, now)
     }
 
     pub(super) fn paths_to_measure(&self, now: Duration) -> BTreeMap<IpAddr, u16> {
         let are_many = self.are_many(|it| now < last_sign(it) + 2 * RECENT, now);
-        let talks = self.talks(now).into_iter().filter(|(talk, sockets)| {
+        let conversations = self.conversations(now).into_iter().filter(|(conversation, sockets)| {
             let stalls = || sockets.stalls().iter().any(|it| it.has_gap || it.pending >= LARGE);
-            match talk.side {
+            match conversation.side {
                 Side::Inside => false,
                 Side::OutsideClient => are_many && stalls(),
                 Side::OutsideServer => stalls() || sockets.starved().len() >= MIN_VICTIMS,
@@ -100,7 +105,9 @@ impl Transfers {
         });
         let size =
             |sockets: &Sockets<'_>| sockets.all.iter().map(|it| it.packet_size).max().filter(|it| *it > 0);
-        talks.filter_map(|(talk, sockets)| Some((talk.peer, size(&sockets)?))).collect()
+        conversations
+            .filter_map(|(conversation, sockets)| Some((conversation.peer, size(&sockets)?)))
+            .collect()
     }
 
     /// `is_node` says whether an address is that of a node, which stands for many clients or backends.
@@ -110,23 +117,30 @@ impl Transfers {
         is_node: impl Fn(IpAddr) -> bool,
         now: Duration,
     ) -> Vec<Stalled> {
-        let found = self.talks(now).into_iter().filter_map(|(talk, sockets)| {
-            if talk.side == Side::OutsideClient && !sockets.all.iter().any(|it| is_troubled(it)) {
+        let found = self.conversations(now).into_iter().filter_map(|(conversation, sockets)| {
+            if conversation.side == Side::OutsideClient && !sockets.all.iter().any(|it| is_troubled(it)) {
                 return None;
             }
-            let (reach, is_node) = (reaches.get(&talk.peer).copied(), is_node(talk.peer));
+            let (reach, is_node) = (reaches.get(&conversation.peer).copied(), is_node(conversation.peer));
             // The backends of a published port speak for themselves.
-            let unanswered =
-                || sockets.resets(talk).or_else(|| sockets.starves(talk, reach)).filter(|_| !is_node);
-            Some((sockets.stalled(talk, reach, is_node).or_else(unanswered)?, sockets.has_lasting_stall()))
+            let unanswered = || {
+                sockets
+                    .resets(conversation)
+                    .or_else(|| sockets.starves(conversation, reach))
+                    .filter(|_| !is_node)
+            };
+            Some((
+                sockets.stalled(conversation, reach, is_node).or_else(unanswered)?,
+                sockets.has_lasting_stall(),
+            ))
         });
         let found = Vec::from_iter(found);
         let mut sums = BTreeMap::<Side, usize>::new();
-        found.iter().for_each(|(it, _)| *sums.entry(it.talk.side).or_default() += it.count);
+        found.iter().for_each(|(it, _)| *sums.entry(it.conversation.side).or_default() += it.count);
         let [large, any] = [Loss::Large, Loss::Any].map(|loss| self.clients_that_are_well(loss, now));
         let judged = found.into_iter().filter_map(|(stalled, is_lasting)| {
-            let (sum, is_large) = (sums[&stalled.talk.side], stalled.loss == Loss::Large);
-            let (is_fault, is_certain) = match stalled.talk.side {
+            let (sum, is_large) = (sums[&stalled.conversation.side], stalled.loss == Loss::Large);
+            let (is_fault, is_certain) = match stalled.conversation.side {
                 Side::OutsideClient if is_large => (sum >= MIN_VICTIMS && 10 * sum >= large, true),
                 Side::OutsideClient => (sum >= MIN_VICTIMS && 10 * sum >= any, sum > any),
                 _ => (sum >= MIN_VICTIMS || is_lasting, sum >= MIN_VICTIMS),
@@ -138,17 +152,22 @@ impl Transfers {
 
     /// The number of connections on which clients outside have lately got what others lose.
     fn clients_that_are_well(&self, loss: Loss, now: Duration) -> usize {
-        let of_clients = self.well.values().filter(|(talk, _)| talk.side == Side::OutsideClient);
+        let of_clients =
+            self.well.values().filter(|(conversation, _)| conversation.side == Side::OutsideClient);
         let count =
             of_clients.filter(|(_, it)| delivered_at(it, loss).is_some_and(|at| now < at + RECENT)).count();
         count + count * self.left_out / MAX_KEPT
     }
 
-    fn talks(&self, now: Duration) -> BTreeMap<Talk, Sockets<'_>> {
-        let mut talks = BTreeMap::new();
-        for (talk, socket) in self.troubled.values().chain(self.well.values()) {
-            talks.entry(*talk).or_insert_with(|| Sockets { all: Vec::new(), now }).all.push(socket);
+    fn conversations(&self, now: Duration) -> BTreeMap<Conversation, Sockets<'_>> {
+        let mut conversations = BTreeMap::new();
+        for (conversation, socket) in self.troubled.values().chain(self.well.values()) {
+            conversations
+                .entry(*conversation)
+                .or_insert_with(|| Sockets { all: Vec::new(), now })
+                .all
+                .push(socket);
         }
-        talks
+        conversations
     }
 }

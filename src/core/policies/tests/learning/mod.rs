@@ -13,7 +13,7 @@ use overlay_api::{Connection, Suggestion, SuggestionQuery, Verdict};
 use super::{endpoint, intent_with, policy};
 use crate::cluster::intent::Intent;
 use crate::policies::{
-    Identity, OtherEnd, Outcome, Selection, Sighting, TalkLedger, TalkReport, merge, suggest,
+    ConnectionLedger, ConnectionReport, Identity, OtherEnd, Outcome, Selection, Sighting, merge, suggest,
 };
 use crate::services::manifest;
 
@@ -63,7 +63,7 @@ type Attempt = (Party, Party, Ports);
 
 struct Model {
     intent: Intent,
-    ledgers: [TalkLedger; 2],
+    ledgers: [ConnectionLedger; 2],
     now: u64,
     /// Whether each container runs on the other node by now.
     have_moved: bool,
@@ -195,7 +195,7 @@ impl Model {
         ledger.add(&self.intent, &IDENTITIES[usize::from(own)], &sighting, self.now);
     }
 
-    fn reports(&self) -> Vec<TalkReport> {
+    fn reports(&self) -> Vec<ConnectionReport> {
         self.ledgers.iter().map(|it| it.report(&Selector::default())).collect()
     }
 

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::{DAY, DB, IDENTITIES, Model, Party, WEB, WEB2, for_db, tcp};
 use crate::cluster::codec;
-use crate::policies::{Identity, Talk, TalkLedger, TalkReport, merge};
+use crate::policies::{ConnectionLedger, ConnectionRecord, ConnectionReport, Identity, merge};
 
 #[test]
 fn replicas_add_up_and_a_connection_that_both_ends_have_seen_counts_once() {
@@ -65,7 +65,7 @@ fn records_are_stored_when_they_have_news_and_go_with_their_policy() {
     model.play([(Party::Outside(1), WEB, tcp(80))]);
     let stored = serde_json::to_string(&model.ledgers[0].take_changed(true, false).unwrap()).unwrap();
     assert_eq!(model.ledgers[0].take_changed(true, true), None);
-    let mut ledger = TalkLedger::from(serde_json::from_str::<TalkReport>(&stored).unwrap());
+    let mut ledger = ConnectionLedger::from(serde_json::from_str::<ConnectionReport>(&stored).unwrap());
     ledger.follow(&model.intent, std::iter::empty(), model.now);
     assert_eq!(merge(&[ledger.report(&Selector::default())], model.now).len(), 1);
     model.intent.policies.clear();
@@ -84,7 +84,7 @@ struct FormerReport {
 struct FormerWatched {
     identity: Identity,
     since: u64,
-    talks: Vec<(Talk, FormerTally)>,
+    talks: Vec<(ConnectionRecord, FormerTally)>,
 }
 
 #[derive(Debug, PartialEq, Deserialize)]
@@ -103,11 +103,11 @@ fn the_former_release_reads_what_is_stored_and_sent() {
     model.play([(WEB, DB, super::udp(54)), (WEB, Party::Site("*.shop.test", 1), tcp(80))]);
     let report = model.reports().remove(0);
     let sent = codec::encode(&report).unwrap();
-    assert_eq!(codec::decode::<TalkReport>(&sent).unwrap(), report);
+    assert_eq!(codec::decode::<ConnectionReport>(&sent).unwrap(), report);
     let former: FormerReport = codec::decode(&sent).unwrap();
     assert_eq!(former, serde_json::from_str(&serde_json::to_string(&report).unwrap()).unwrap());
-    // It keeps the last tally of a talk.
+    // It keeps the last tally of a record.
     let talks = former.containers.iter().flat_map(|it| &it.talks);
-    let verdicts = talks.filter(|(talk, _)| talk.peer == Peer::Outside).map(|(_, tally)| tally.verdict);
+    let verdicts = talks.filter(|(record, _)| record.peer == Peer::Outside).map(|(_, tally)| tally.verdict);
     assert_eq!(Vec::from_iter(verdicts), [Verdict::Denied, Verdict::Allowed]);
 }

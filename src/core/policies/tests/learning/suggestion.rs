@@ -10,20 +10,20 @@ use super::Party::{Container, Node, Outside, Site};
 use super::{DB, IDENTITIES, JOB, Model, SCANNER, WEB, WEB2, for_db, tcp, udp};
 use crate::fixtures::{create_service, service};
 use crate::policies::tests::{endpoint, identity, intent_with, policy};
-use crate::policies::{Identity, OtherEnd, Outcome, Sighting, TalkLedger, TalkReport, suggest};
+use crate::policies::{ConnectionLedger, ConnectionReport, Identity, OtherEnd, Outcome, Sighting, suggest};
 use crate::services::manifest;
 
-/// The ledger of a node of 0.2.0, with talks of one container on port 5432.
-fn former_ledger(container: usize, talks: &[(&str, &str, &str)], now: u64) -> TalkLedger {
-    let talks = Vec::from_iter(talks.iter().map(|(direction, peer, verdict)| {
+/// The ledger of a node of 0.2.0, with records of one container on port 5432.
+fn former_ledger(container: usize, records: &[(&str, &str, &str)], now: u64) -> ConnectionLedger {
+    let records = Vec::from_iter(records.iter().map(|(direction, peer, verdict)| {
         json!([
             {"direction": direction, "peer": peer, "ports": "5432"},
             {"verdict": verdict, "count": 3, "last": now, "minutes": [3, 0]},
         ])
     }));
     let identity = IDENTITIES[container].clone().without_own_names(&[].into());
-    let report = json!({"containers": [{"identity": identity, "since": now, "talks": talks}], "lost": 0});
-    serde_json::from_value::<TalkReport>(report).unwrap().into()
+    let report = json!({"containers": [{"identity": identity, "since": now, "talks": records}], "lost": 0});
+    serde_json::from_value::<ConnectionReport>(report).unwrap().into()
 }
 
 #[test]
@@ -67,8 +67,8 @@ fn a_record_of_the_former_release_keeps_the_rules_for_clients_outside() {
 #[test]
 fn a_record_of_the_former_release_gives_no_wildcard_and_its_host_yields_to_the_address() {
     let mut model = Model::learning();
-    let talks = [("out", "dns:*.shop.test", "allowed"), ("out", "host", "allowed")];
-    model.ledgers[0] = former_ledger(0, &talks, model.now);
+    let records = [("out", "dns:*.shop.test", "allowed"), ("out", "host", "allowed")];
+    model.ledgers[0] = former_ledger(0, &records, model.now);
     assert!(model.suggest(Enforce).manifest.contains("{to: host"));
     model.play([(WEB, Node(0), tcp(5432))]);
     let text = model.enforce();
@@ -192,7 +192,7 @@ fn the_policy_for_all_keeps_its_name_when_it_has_got_an_exception() {
 /// The suggestion for containers that have each connected to the address with their number.
 fn suggest_for(selector: &str, containers: &[Identity]) -> String {
     let intent = intent_with([policy("watch", selector, Learn, ["-", "-"])]);
-    let mut ledger = TalkLedger::default();
+    let mut ledger = ConnectionLedger::default();
     for (n, container) in (1..).zip(containers) {
         let server = OtherEnd::Outside(Some([198, 51, 100, n].into()), None);
         ledger.add(&intent, container, &Sighting::new(Direction::Out, server, tcp(443), Verdict::Allowed), 0);
@@ -215,7 +215,7 @@ fn a_container_without_a_service_does_not_share_its_rights_with_those_that_have_
 fn the_file_names_the_containers_of_a_node_that_has_not_answered() {
     let intent = intent_with([]);
     let [web, db] = [identity(2, "shop/web"), identity(3, "shop/db")];
-    let mut ledger = TalkLedger::default();
+    let mut ledger = ConnectionLedger::default();
     ledger.add_lookup(&intent, &web, "example.com", Verdict::Allowed, 0);
     let query = SuggestionQuery::default();
     let lacks = vec!["the connections on n3 are missing".to_owned()];

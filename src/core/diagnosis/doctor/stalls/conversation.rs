@@ -32,7 +32,7 @@ pub(super) enum Side {
 
 /// The connections with one other end on one port of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Talk {
+pub(super) struct Conversation {
     pub(super) side: Side,
     pub(super) peer: IpAddr,
     pub(super) port: u16,
@@ -49,10 +49,10 @@ pub(super) enum Loss {
     Requests,
 }
 
-/// The stalled connections of one talk.
+/// The stalled connections of one conversation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Stalled {
-    pub(super) talk: Talk,
+    pub(super) conversation: Conversation,
     pub(super) loss: Loss,
     pub(super) count: usize,
     /// Whether the container sends the data that is lost.
@@ -60,7 +60,7 @@ pub(super) struct Stalled {
     pub(super) is_certain: bool,
 }
 
-/// The sockets of one talk.
+/// The sockets of one conversation.
 pub(super) struct Sockets<'a> {
     pub(super) all: Vec<&'a TcpSocket>,
     pub(super) now: Duration,
@@ -110,7 +110,12 @@ impl Sockets<'_> {
         self.stalls().iter().any(|it| it.phase == Phase::Open && it.timeouts >= MIN_TIMEOUTS_ALONE)
     }
 
-    pub(super) fn stalled(&self, talk: Talk, reach: Option<Reach>, is_node: bool) -> Option<Stalled> {
+    pub(super) fn stalled(
+        &self,
+        conversation: Conversation,
+        reach: Option<Reach>,
+        is_node: bool,
+    ) -> Option<Stalled> {
         let (mut stalls, is_narrow) = (self.stalls(), matches!(reach, Some(Reach::Narrow(_))));
         // On a congested link, some connections starve while others make their way through the loss.
         let struggled_at = self.latest(Loss::Large, true).map(|(at, _)| at);
@@ -118,7 +123,7 @@ impl Sockets<'_> {
         let is_first_large = |it: &TcpSocket| it.pending >= LARGE && it.acked < LARGE;
         let at_first_large = stalls.iter().filter(|it| is_first_large(it)).count();
         let cannot_have_vanished =
-            talk.side != Side::OutsideClient || reach.is_some() || at_first_large >= CROWD;
+            conversation.side != Side::OutsideClient || reach.is_some() || at_first_large >= CROWD;
         let heard_at = self.all.iter().map(|it| it.at(it.since_heard)).max()?;
         stalls.retain(|it| {
             let heard_at = if is_node { it.at(it.since_heard) } else { heard_at };
@@ -142,7 +147,7 @@ impl Sockets<'_> {
             && acknowledgements_pass
             && self.delivered_at(Loss::Large) < Some(began_at);
         Some(Stalled {
-            talk,
+            conversation,
             loss: if is_narrow || only_large { Loss::Large } else { Loss::Any },
             count: stalls.len(),
             is_sender: stalls.iter().any(|it| it.timeouts > 0),
@@ -166,21 +171,29 @@ impl Sockets<'_> {
     }
 
     /// A firewall that inspects data lets the handshake pass.
-    pub(super) fn resets(&self, talk: Talk) -> Option<Stalled> {
+    pub(super) fn resets(&self, conversation: Conversation) -> Option<Stalled> {
         let served_at = self.all.iter().filter(|it| it.acked > 1).map(|it| it.at(it.since_sent)).max();
-        let counts =
-            |it: &&&TcpSocket| is_reset(it) && talk.port == it.other.port() && served_at < Some(it.seen_at);
+        let counts = |it: &&&TcpSocket| {
+            is_reset(it) && conversation.port == it.other.port() && served_at < Some(it.seen_at)
+        };
         let count = self.all.iter().filter(counts).count();
         let is_fault =
             count >= MIN_VICTIMS && 2 * count > self.all.iter().filter(|it| it.phase == Phase::Ended).count();
-        is_fault.then_some(Stalled { talk, loss: Loss::Requests, count, is_sender: true, is_certain: true })
+        is_fault.then_some(Stalled {
+            conversation,
+            loss: Loss::Requests,
+            count,
+            is_sender: true,
+            is_certain: true,
+        })
     }
 
     /// A server whose data is stuck cannot close its side after the client has given up.
-    pub(super) fn starves(&self, talk: Talk, reach: Option<Reach>) -> Option<Stalled> {
-        let starved = (talk.side == Side::OutsideServer).then(|| self.starved())?;
+    pub(super) fn starves(&self, conversation: Conversation, reach: Option<Reach>) -> Option<Stalled> {
+        let starved = (conversation.side == Side::OutsideServer).then(|| self.starved())?;
         let unclosed = starved.iter().filter(|it| it.phase == Phase::Unclosed).count();
-        let stalled = |loss, count, is_certain| Stalled { talk, loss, count, is_sender: false, is_certain };
+        let stalled =
+            |loss, count, is_certain| Stalled { conversation, loss, count, is_sender: false, is_certain };
         if matches!(reach, Some(Reach::Narrow(_))) && starved.len() >= MIN_VICTIMS {
             return Some(stalled(Loss::Large, starved.len(), unclosed > 0));
         }

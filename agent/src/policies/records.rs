@@ -3,9 +3,9 @@
 use overlay_api::Connections;
 use overlay_api::model::{Node, Selector};
 use overlay_api::text::list;
-use overlay_core::policies::{TalkReport, merge, odd_name_warnings};
-use overlayd_cluster::peers::table::TALKS;
-use overlayd_cluster::peers::wire::TalksRequest;
+use overlay_core::policies::{ConnectionReport, merge, odd_name_warnings};
+use overlayd_cluster::peers::table::CONNECTION_RECORDS;
+use overlayd_cluster::peers::wire::ConnectionRecordsRequest;
 use overlayd_kernel::clock;
 
 use crate::node::state::MemberHandle;
@@ -23,7 +23,10 @@ pub(crate) async fn connections(member: &MemberHandle, selector: &Selector) -> C
 }
 
 /// The records of the nodes that this one may ask, and what they lack.
-pub(crate) async fn reports(member: &MemberHandle, selector: &Selector) -> (Vec<TalkReport>, Vec<String>) {
+pub(crate) async fn reports(
+    member: &MemberHandle,
+    selector: &Selector,
+) -> (Vec<ConnectionReport>, Vec<String>) {
     let (intent, mut warnings) = (member.intent(), Vec::new());
     let mut nodes = Vec::from_iter(intent.nodes.values().filter(|_| !intent.policies.is_empty()).cloned());
     if !intent.is_manager(member.node) && nodes.len() > 1 {
@@ -33,7 +36,10 @@ pub(crate) async fn reports(member: &MemberHandle, selector: &Selector) -> (Vec<
                 .to_owned(),
         );
     }
-    let answers = member.peers.ask_each(nodes, TALKS, &TalksRequest { selector: selector.clone() }).await;
+    let answers = member
+        .peers
+        .ask_each(nodes, CONNECTION_RECORDS, &ConnectionRecordsRequest { selector: selector.clone() })
+        .await;
     let (mut reports, mut silent) = (Vec::new(), Vec::new());
     for (Node { hostname, .. }, answer) in answers {
         match answer {

@@ -1,4 +1,4 @@
-//! Connections as the data path reports them, and the talk that they belong to.
+//! Connections as the data path reports them, and the record that they belong to.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use overlay_api::Verdict;
 use overlay_api::model::{Direction, Peer, Ports};
 
-use super::record::{Answer, End, Talk, Tally};
+use super::record::{Answer, ConnectionRecord, End, Tally};
 use crate::cluster::intent::Intent;
 use crate::policies::selection::OtherEnd;
 
@@ -48,8 +48,8 @@ impl<'a> Sighting<'a> {
         Self { direction, other, ports, verdict, outcome: Outcome::Answered, count: 1, bridges: &[] }
     }
 
-    /// The talk, with the other end named so that a rule holds for replicas on any node.
-    pub fn talk(&self, intent: &Intent) -> Talk {
+    /// The record, with the other end named so that a rule holds for replicas on any node.
+    pub fn record(&self, intent: &Intent) -> ConnectionRecord {
         let peer = match self.other {
             OtherEnd::Host(Some(address)) if !self.is_on_every_host(address, intent) => {
                 Peer::address(address)
@@ -60,7 +60,7 @@ impl<'a> Sighting<'a> {
             }
             other => other.as_peer(),
         };
-        Talk { direction: self.direction, peer, ports: Some(self.ports) }
+        ConnectionRecord { direction: self.direction, peer, ports: Some(self.ports) }
     }
 
     pub(super) fn tally(&self, now: u64) -> Tally {

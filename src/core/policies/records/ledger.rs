@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::Verdict;
 use overlay_api::model::{Direction, Peer, Selector, SelectorKey};
 
-use super::record::{Answer, End, Talk, TalkReport, Tally, Watched};
+use super::record::{Answer, ConnectionRecord, ConnectionReport, End, Tally, Watched};
 use super::seen::Seen;
 use super::sighting::Sighting;
 use super::table::{Added, MEMORY, Table};
@@ -14,30 +14,30 @@ use crate::policies::identity::Identity;
 use crate::policies::names::exact_name;
 use crate::policies::selection::Selection;
 
-/// How many talks a node records of all its containers.
-const MAX_TALKS: usize = 20_000;
+/// How many records a node keeps of all its containers.
+const MAX_RECORDS: usize = 20_000;
 /// How many names that no rule can spell it records of one workload.
 const MAX_ODD_NAMES: usize = 8;
 
-/// Records the talks of one node's containers.
+/// Keeps the connection records of one node's containers.
 #[derive(Debug, Default)]
-pub struct TalkLedger {
-    containers: BTreeMap<Identity, Record>,
+pub struct ConnectionLedger {
+    containers: BTreeMap<Identity, Workload>,
     lost: u64,
-    /// Whether it has other containers, talks or verdicts than when it was last taken, and whether it has other counts.
+    /// Whether it has other containers, records or verdicts than when it was last taken, and whether it has other counts.
     has_news: bool,
     has_new_counts: bool,
 }
 
-/// See [`Watched`].
+/// What is known of a container and its replicas on this node. [`Watched`] is the form that is stored and sent.
 #[derive(Debug)]
-struct Record {
+struct Workload {
     since: u64,
-    talks: Table,
+    records: Table,
     odd_names: BTreeMap<String, u64>,
 }
 
-impl TalkLedger {
+impl ConnectionLedger {
     /// Follows the policies, and forgets what is old. `running` are this node's containers.
     pub fn follow(&mut self, intent: &Intent, running: impl Iterator<Item = Identity>, now: u64) {
         let names = names_in_use(intent);
@@ -45,28 +45,28 @@ impl TalkLedger {
         let running: BTreeSet<_> =
             running.filter(is_watched).map(|it| it.without_own_names(&names)).collect();
         let before = self.containers.len();
-        self.containers.retain(|identity, record| {
+        self.containers.retain(|identity, workload| {
             let selection = Selection::of(identity, intent);
-            record.odd_names.retain(|_, last| now < *last + MEMORY);
-            record.talks.forget_old(now);
-            record.talks.acquit(|talk, tally| {
-                Seen::new(identity, talk, tally).judge(&selection) == Some(Verdict::Allowed)
+            workload.odd_names.retain(|_, last| now < *last + MEMORY);
+            workload.records.forget_old(now);
+            workload.records.acquit(|record, tally| {
+                Seen::new(identity, record, tally).judge(&selection) == Some(Verdict::Allowed)
             });
-            running.contains(identity) || !record.talks.is_empty() && selection.is_watched()
+            running.contains(identity) || !workload.records.is_empty() && selection.is_watched()
         });
         let kept = self.containers.len();
         if kept == 0 {
             self.lost = 0;
         }
         for identity in running {
-            self.containers.entry(identity).or_insert_with(|| Record::new(now));
+            self.containers.entry(identity).or_insert_with(|| Workload::new(now));
         }
         self.has_news |= kept != before || kept != self.containers.len();
     }
 
     /// Counts connections of a container.
     pub fn add(&mut self, intent: &Intent, container: &Identity, sighting: &Sighting<'_>, now: u64) {
-        self.count(intent, container, sighting.talk(intent), sighting.tally(now));
+        self.count(intent, container, sighting.record(intent), sighting.tally(now));
     }
 
     /// Counts a lookup of a name in lower case, as the container has asked for it.
@@ -79,15 +79,15 @@ impl TalkLedger {
         now: u64,
     ) {
         if let Some(name) = exact_name(name) {
-            let talk = Talk { direction: Direction::Out, peer: Peer::Dns(name), ports: None };
+            let record = ConnectionRecord { direction: Direction::Out, peer: Peer::Dns(name), ports: None };
             return self.count(
                 intent,
                 container,
-                talk,
+                record,
                 Tally::new(verdict, 1, Answer::Given, End::default(), now),
             );
         }
-        let names = &mut self.record(intent, container, now).odd_names;
+        let names = &mut self.workload(intent, container, now).odd_names;
         if let Some(last) = names.get_mut(name) {
             *last = now;
         } else if verdict != Verdict::Denied && names.len() < MAX_ODD_NAMES {
@@ -96,11 +96,11 @@ impl TalkLedger {
         }
     }
 
-    /// Notes that a connection was still open at a time, so that its talk is not forgotten.
+    /// Notes that a connection was still open at a time, so that its record is not forgotten.
     pub fn keep_open(&mut self, intent: &Intent, container: &Identity, sighting: &Sighting<'_>, at: u64) {
         let identity = container.clone().without_own_names(&names_in_use(intent));
-        if let Some(record) = self.containers.get_mut(&identity) {
-            record.talks.keep_open(&sighting.talk(intent), sighting.address(), at);
+        if let Some(workload) = self.containers.get_mut(&identity) {
+            workload.records.keep_open(&sighting.record(intent), sighting.address(), at);
             self.has_new_counts = true;
         }
     }
@@ -112,7 +112,7 @@ impl TalkLedger {
 
     /// All records, if they have changed since they were last taken: `for_news` if they have a new kind of entry, and `for_counts` if
     /// only numbers differ.
-    pub fn take_changed(&mut self, for_news: bool, for_counts: bool) -> Option<TalkReport> {
+    pub fn take_changed(&mut self, for_news: bool, for_counts: bool) -> Option<ConnectionReport> {
         (self.has_news && for_news || self.has_new_counts && for_counts).then(|| {
             self.has_news = false;
             self.has_new_counts = false;
@@ -120,51 +120,51 @@ impl TalkLedger {
         })
     }
 
-    /// Whether it has changed in more than its counts since [`TalkLedger::take_changed`].
+    /// Whether it has changed in more than its counts since [`ConnectionLedger::take_changed`].
     pub const fn has_news(&self) -> bool {
         self.has_news
     }
 
     /// The records of the containers that a selector matches.
-    pub fn report(&self, selector: &Selector) -> TalkReport {
+    pub fn report(&self, selector: &Selector) -> ConnectionReport {
         let chosen = self.containers.iter().filter(|(identity, _)| identity.matches(selector) == Some(true));
-        let watched = |(identity, record): (&Identity, &Record)| Watched {
+        let watched = |(identity, workload): (&Identity, &Workload)| Watched {
             identity: identity.clone(),
-            since: record.since,
-            talks: record.talks.iter().map(|(talk, tally)| (talk.clone(), tally.clone())).collect(),
-            odd_names: record.odd_names.clone(),
+            since: workload.since,
+            records: workload.records.iter().map(|(record, tally)| (record.clone(), tally.clone())).collect(),
+            odd_names: workload.odd_names.clone(),
         };
-        TalkReport { containers: chosen.map(watched).collect(), lost: self.lost }
+        ConnectionReport { containers: chosen.map(watched).collect(), lost: self.lost }
     }
 
-    fn count(&mut self, intent: &Intent, container: &Identity, talk: Talk, news: Tally) {
-        let may_grow = self.containers.values().map(|it| it.talks.len()).sum::<usize>() < MAX_TALKS;
+    fn count(&mut self, intent: &Intent, container: &Identity, record: ConnectionRecord, news: Tally) {
+        let may_grow = self.containers.values().map(|it| it.records.len()).sum::<usize>() < MAX_RECORDS;
         let count = news.count;
-        match self.record(intent, container, news.last).talks.add(talk, news, may_grow) {
+        match self.workload(intent, container, news.last).records.add(record, news, may_grow) {
             Added::News => self.has_news = true,
             Added::Counts => self.has_new_counts = true,
             Added::Nothing => self.add_lost(count),
         }
     }
 
-    fn record(&mut self, intent: &Intent, container: &Identity, now: u64) -> &mut Record {
+    fn workload(&mut self, intent: &Intent, container: &Identity, now: u64) -> &mut Workload {
         let identity = container.clone().without_own_names(&names_in_use(intent));
-        self.containers.entry(identity).or_insert_with(|| Record::new(now))
+        self.containers.entry(identity).or_insert_with(|| Workload::new(now))
     }
 }
 
-impl Record {
+impl Workload {
     fn new(since: u64) -> Self {
-        Self { since, talks: Table::default(), odd_names: BTreeMap::new() }
+        Self { since, records: Table::default(), odd_names: BTreeMap::new() }
     }
 }
 
-impl From<TalkReport> for TalkLedger {
-    fn from(TalkReport { containers, lost }: TalkReport) -> Self {
-        let record = |Watched { identity, since, talks, odd_names }| {
-            (identity, Record { since, talks: talks.into_iter().collect(), odd_names })
+impl From<ConnectionReport> for ConnectionLedger {
+    fn from(ConnectionReport { containers, lost }: ConnectionReport) -> Self {
+        let workload = |Watched { identity, since, records, odd_names }| {
+            (identity, Workload { since, records: records.into_iter().collect(), odd_names })
         };
-        Self { containers: containers.into_iter().map(record).collect(), lost, ..Self::default() }
+        Self { containers: containers.into_iter().map(workload).collect(), lost, ..Self::default() }
     }
 }
 

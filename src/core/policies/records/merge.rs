@@ -5,24 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::Connection;
 use overlay_api::model::Peer;
 
-use super::record::{Fate, TalkReport};
+use super::record::{ConnectionReport, Fate};
 use super::seen::{Seen, seen};
 
 /// Adds the reports of the nodes up. A connection that both of its ends have counted counts once. The clients outside of one port are
 /// one connection for each verdict.
-pub fn merge(reports: &[TalkReport], now: u64) -> Vec<Connection> {
+pub fn merge(reports: &[ConnectionReport], now: u64) -> Vec<Connection> {
     let mut ends = BTreeMap::new();
     for it in seen(reports) {
         let (client, server) = it.ends();
-        let apart = it.talk.is_from_outside().then_some(it.tally.verdict);
+        let apart = it.record.is_from_outside().then_some(it.tally.verdict);
         let client = if apart.is_some() { Peer::Outside } else { client };
-        ends.entry((client, server, it.talk.ports, apart, it.talk.direction))
+        ends.entry((client, server, it.record.ports, apart, it.record.direction))
             .or_insert_with(Vec::new)
             .push(it);
     }
     let mut all = Vec::from_iter(
         ends.into_iter()
-            .map(|((from, to, port, ..), talks)| sum(Connection::new(from, to, port), &talks, now)),
+            .map(|((from, to, port, ..), records)| sum(Connection::new(from, to, port), &records, now)),
     );
     all.dedup_by(|server, client| {
         let is_same = client.from != Peer::Outside
@@ -40,7 +40,7 @@ pub fn merge(reports: &[TalkReport], now: u64) -> Vec<Connection> {
 }
 
 /// A line for each name that a workload has looked up, and that no rule can spell.
-pub fn odd_name_warnings(reports: &[TalkReport]) -> BTreeSet<String> {
+pub fn odd_name_warnings(reports: &[ConnectionReport]) -> BTreeSet<String> {
     let containers = reports.iter().flat_map(|report| &report.containers);
     let names = containers.flat_map(|it| it.odd_names.keys().map(|name| (it.identity.workload(), name)));
     names
@@ -50,8 +50,8 @@ pub fn odd_name_warnings(reports: &[TalkReport]) -> BTreeSet<String> {
         .collect()
 }
 
-fn sum(mut sum: Connection, talks: &[Seen<'_>], now: u64) -> Connection {
-    for Seen { tally, .. } in talks {
+fn sum(mut sum: Connection, records: &[Seen<'_>], now: u64) -> Connection {
+    for Seen { tally, .. } in records {
         if (tally.last, tally.verdict) > (sum.last_seen, sum.verdict) {
             sum.last_seen = tally.last;
             sum.verdict = tally.verdict;
@@ -59,8 +59,8 @@ fn sum(mut sum: Connection, talks: &[Seen<'_>], now: u64) -> Connection {
         sum.count = sum.count.saturating_add(tally.count);
         sum.per_minute += tally.per_minute(now);
     }
-    sum.is_unanswered = talks.iter().all(|it| it.tally.fate(it.talk) == Fate::Failed);
-    let clients = talks.iter().filter(|it| it.talk.is_from_outside()).map(|it| it.talk.peer.clone());
+    sum.is_unanswered = records.iter().all(|it| it.tally.fate(it.record) == Fate::Failed);
+    let clients = records.iter().filter(|it| it.record.is_from_outside()).map(|it| it.record.peer.clone());
     sum.clients = Vec::from_iter(BTreeSet::from_iter(clients));
     sum.clients.sort_by_key(|client| *client == Peer::Outside);
     sum

@@ -6,47 +6,47 @@ use std::net::{IpAddr, Ipv4Addr};
 use overlay_api::Verdict;
 use overlay_api::model::{Direction, Peer, Policy, Ports, Rule};
 
-use super::record::{Fate, Talk, TalkReport, Tally, overlap};
+use super::record::{ConnectionRecord, ConnectionReport, Fate, Tally, overlap};
 use crate::policies::identity::Identity;
 use crate::policies::selection::{OtherEnd, Selection};
 
-/// One talk of one end, as one node has recorded it.
+/// A record of one end of some connections, from the report of one node.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::policies) struct Seen<'a> {
     /// The container. It has only those of its own names that policies use.
     pub(in crate::policies) container: &'a Identity,
-    /// Its talk.
-    pub(in crate::policies) talk: &'a Talk,
+    /// Its peer, port and direction.
+    pub(in crate::policies) record: &'a ConnectionRecord,
     /// The container at the other end, if the record tells.
     pub(in crate::policies) other: Option<&'a Identity>,
     pub(in crate::policies) tally: &'a Tally,
 }
 
-/// What one rule allows of a talk.
+/// What one rule allows of a record.
 pub(in crate::policies) struct Admission<'a> {
     /// The rule's peer.
     pub(in crate::policies) peer: &'a Peer,
-    /// Whether it surely means the talk's other end. Otherwise the record does not tell.
+    /// Whether it surely means the record's other end. Otherwise the record lacks a detail.
     pub(in crate::policies) is_certain: bool,
     pub(in crate::policies) ports: Ports,
 }
 
-/// The talks in these reports, without the bare addresses that their workloads have since reached by a name.
-pub(in crate::policies) fn seen(reports: &[TalkReport]) -> Vec<Seen<'_>> {
+/// The records in these reports, without the bare addresses that their workloads have since reached by a name.
+pub(in crate::policies) fn seen(reports: &[ConnectionReport]) -> Vec<Seen<'_>> {
     let containers = reports.iter().flat_map(|report| &report.containers);
     let mut all = Vec::from_iter(containers.flat_map(|watched| {
-        watched.talks.iter().map(|(talk, tally)| Seen::new(&watched.identity, talk, tally))
+        watched.records.iter().map(|(record, tally)| Seen::new(&watched.identity, record, tally))
     }));
     let mut named = BTreeMap::new();
-    for it in all.iter().filter(|it| matches!(it.talk.peer, Peer::Dns(_)) && it.has_worked()) {
+    for it in all.iter().filter(|it| matches!(it.record.peer, Peer::Dns(_)) && it.has_worked()) {
         for address in &it.tally.end.addresses {
-            let last = named.entry((*address, it.talk.ports, it.container.workload())).or_insert(0);
+            let last = named.entry((*address, it.record.ports, it.container.workload())).or_insert(0);
             *last = it.tally.last.max(*last);
         }
     }
-    all.retain(|it| match it.talk.peer {
-        Peer::Subnet(net, _) if it.talk.direction == Direction::Out && !it.tally.end.is_host => named
-            .get(&(net.addr(), it.talk.ports, it.container.workload()))
+    all.retain(|it| match it.record.peer {
+        Peer::Subnet(net, _) if it.record.direction == Direction::Out && !it.tally.end.is_host => named
+            .get(&(net.addr(), it.record.ports, it.container.workload()))
             .is_none_or(|last| *last < it.tally.last),
         _ => true,
     });
@@ -54,46 +54,50 @@ pub(in crate::policies) fn seen(reports: &[TalkReport]) -> Vec<Seen<'_>> {
 }
 
 impl Admission<'_> {
-    pub(in crate::policies) fn allows_all_of(&self, talk: &Talk) -> bool {
-        self.is_certain && Some(self.ports) == talk.ports
+    pub(in crate::policies) fn allows_all_of(&self, record: &ConnectionRecord) -> bool {
+        self.is_certain && Some(self.ports) == record.ports
     }
 }
 
 impl<'a> Seen<'a> {
-    pub(in crate::policies) fn new(container: &'a Identity, talk: &'a Talk, tally: &'a Tally) -> Self {
-        Self { container, talk, other: tally.end.container.as_deref(), tally }
+    pub(in crate::policies) fn new(
+        container: &'a Identity,
+        record: &'a ConnectionRecord,
+        tally: &'a Tally,
+    ) -> Self {
+        Self { container, record, other: tally.end.container.as_deref(), tally }
     }
 
     /// The client and the server.
     pub(in crate::policies) fn ends(&self) -> (Peer, Peer) {
         let own = Peer::Containers(self.container.workload());
-        match self.talk.direction {
-            Direction::Out => (own, self.talk.peer.clone()),
-            Direction::In => (self.talk.peer.clone(), own),
+        match self.record.direction {
+            Direction::Out => (own, self.record.peer.clone()),
+            Direction::In => (self.record.peer.clone(), own),
         }
     }
 
     /// Whether it was neither denied nor refused, and has got the answer that it needs.
     pub(in crate::policies) fn has_worked(&self) -> bool {
-        matches!(self.tally.fate(self.talk), Fate::Answered | Fate::OneWay)
+        matches!(self.tally.fate(self.record), Fate::Answered | Fate::OneWay)
     }
 
     /// What the container's policies say. `None` if the record does not tell, or they allow only a part.
     pub(in crate::policies) fn judge(&self, selection: &Selection<'_>) -> Option<Verdict> {
-        if let (Peer::Dns(name), None) = (&self.talk.peer, self.talk.ports) {
+        if let (Peer::Dns(name), None) = (&self.record.peer, self.record.ports) {
             return Some(selection.judge_lookup(name.as_str()).verdict);
         }
         let admissions = self.admissions(selection);
-        if admissions.iter().any(|it| it.allows_all_of(self.talk)) {
+        if admissions.iter().any(|it| it.allows_all_of(self.record)) {
             return Some(Verdict::Allowed);
         }
-        admissions.is_empty().then(|| selection.without_rule(self.talk.direction).verdict)
+        admissions.is_empty().then(|| selection.without_rule(self.record.direction).verdict)
     }
 
     /// What the rules in force allow of its connections, or may allow.
     pub(in crate::policies) fn admissions<'p>(&self, selection: &Selection<'p>) -> Vec<Admission<'p>> {
-        let Some(ports) = self.talk.ports else { return Vec::new() };
-        let direction = self.talk.direction;
+        let Some(ports) = self.record.ports else { return Vec::new() };
+        let direction = self.record.direction;
         let ends = self.other_ends();
         let mut admissions = Vec::new();
         let rules = selection.in_force(direction).filter_map(|policy: &'p Policy| policy.rules(direction));
@@ -112,7 +116,7 @@ impl<'a> Seen<'a> {
     fn other_ends(&self) -> Vec<OtherEnd<'a>> {
         let end = &self.tally.end;
         let latest = end.addresses.first().copied();
-        match &self.talk.peer {
+        match &self.record.peer {
             Peer::Containers(_) => {
                 let address = latest.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
                 Vec::from_iter(self.other.map(|identity| OtherEnd::Endpoint(identity, address)))
@@ -128,9 +132,9 @@ impl<'a> Seen<'a> {
         }
     }
 
-    /// Whether a rule's peer includes the talk's by its text alone.
+    /// Whether a rule's peer includes that of the record by its text alone.
     fn is_named_by(&self, peer: &Peer) -> bool {
-        match (&self.talk.peer, peer) {
+        match (&self.record.peer, peer) {
             (Peer::Containers(own), Peer::Containers(wider)) => {
                 wider.terms().all(|term| own.terms().any(|it| it == term))
             }
@@ -140,7 +144,7 @@ impl<'a> Seen<'a> {
 
     /// Whether the record lacks what a rule's peer asks for.
     fn may_be(&self, peer: &Peer) -> bool {
-        match (&self.talk.peer, peer) {
+        match (&self.record.peer, peer) {
             (Peer::Outside, Peer::Subnet(..)) => true,
             (Peer::Containers(_), Peer::Containers(_)) => self.other.is_none(),
             (Peer::Containers(_) | Peer::Dns(_) | Peer::Host, Peer::Subnet(..)) => {

@@ -13,12 +13,12 @@ use crate::policies::selection::is_group;
 const MINUTE: u64 = 60;
 /// A refusal counts until datagrams have gone on for so long without another one. Linux sends one a second.
 const REFUSAL_LASTS: u64 = 5;
-/// How many addresses of its other end a talk keeps.
+/// How many addresses of its other end a record keeps.
 const MAX_ADDRESSES: usize = 8;
 
 /// What one node has recorded.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TalkReport {
+pub struct ConnectionReport {
     pub(in crate::policies) containers: Vec<Watched>,
     /// The connections that are missing in it.
     pub lost: u64,
@@ -29,16 +29,17 @@ pub struct TalkReport {
 pub(in crate::policies) struct Watched {
     pub(in crate::policies) identity: Identity,
     pub(in crate::policies) since: u64,
-    /// A talk may come several times. What has passed comes last, because 0.2.0 keeps only the last.
-    pub(in crate::policies) talks: Vec<(Talk, Tally)>,
+    /// A record may come several times. What has passed comes last, because 0.2.0 keeps only the last.
+    #[serde(rename = "talks")]
+    pub(in crate::policies) records: Vec<(ConnectionRecord, Tally)>,
     /// The names that it has looked up and that no rule can spell, such as `*.example.com` itself, each with the last time.
     #[serde(default)]
     pub(in crate::policies) odd_names: BTreeMap<String, u64>,
 }
 
-/// The connections of a container with one peer on one port.
+/// The connections of a container with one peer on one port. A [`Tally`] counts them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Talk {
+pub struct ConnectionRecord {
     /// Who opens them.
     pub direction: Direction,
     /// The other end. [`Peer::Outside`] stands for clients whose addresses were not kept.
@@ -47,7 +48,7 @@ pub struct Talk {
     pub ports: Option<Ports>,
 }
 
-/// What is known of the connections of a talk.
+/// What is known of the connections of a record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::policies) struct Tally {
     pub(super) verdict: Verdict,
@@ -91,7 +92,7 @@ pub(in crate::policies) struct End {
     pub(in crate::policies) is_host: bool,
 }
 
-/// What has become of the connections of a talk.
+/// What has become of the connections of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::policies) enum Fate {
     /// A policy has dropped them.
@@ -103,7 +104,7 @@ pub(in crate::policies) enum Fate {
     Answered,
 }
 
-impl Talk {
+impl ConnectionRecord {
     /// Whether its client is no endpoint, and is known by its address or not at all.
     pub(in crate::policies) const fn is_from_outside(&self) -> bool {
         matches!((self.direction, &self.peer), (Direction::In, Peer::Outside | Peer::Subnet(..)))
@@ -169,12 +170,12 @@ impl Tally {
         self.last.max(self.open)
     }
 
-    pub(in crate::policies) fn fate(&self, talk: &Talk) -> Fate {
+    pub(in crate::policies) fn fate(&self, record: &ConnectionRecord) -> Fate {
         match self.answer {
             _ if self.verdict == Verdict::Denied => Fate::Denied,
             Answer::Given => Fate::Answered,
             Answer::Refused(at) if self.last_active().saturating_sub(at) <= REFUSAL_LASTS => Fate::Failed,
-            _ if talk.needs_answer() => Fate::Failed,
+            _ if record.needs_answer() => Fate::Failed,
             _ => Fate::OneWay,
         }
     }
