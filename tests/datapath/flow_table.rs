@@ -47,11 +47,11 @@ fn listed(data_path: &DataPath) -> BTreeMap<u32, u32> {
     let flows = data_path.flows().unwrap();
     let by_key: BTreeMap<_, _> =
         flows.iter().map(|(key, flow)| (number(key), version(number(key), *flow))).collect();
-    assert_eq!(by_key.len(), flows.len(), "a key has two places");
+    assert_eq!(by_key.len(), flows.len(), "a key has two slots");
     by_key
 }
 
-/// Connections fill three quarters of the table, and attempts take the other places again and again.
+/// Connections fill three quarters of the table, and attempts take the other slots again and again.
 #[test]
 fn connections_are_found_as_in_a_plain_map() {
     let node = TestNode::new(false);
@@ -116,7 +116,7 @@ fn a_new_flow_evicts_the_longest_idle_one_of_the_first_kind() {
         assert!(data_path.store_flow(key, Flow { seen, state, ..Flow::default() }).unwrap());
     };
     let mut numbers = 0..;
-    // In a table without an unused place, a flow's index in the list is its place.
+    // In a table without an unused slot, a flow's index in the list is its slot.
     while data_path.flows().unwrap().len() < (table.buckets * WAYS) as usize {
         for n in numbers.by_ref().take(100) {
             store(
@@ -136,8 +136,8 @@ fn a_new_flow_evicts_the_longest_idle_one_of_the_first_kind() {
     let (mut flows, mut kinds) = (data_path.flows().unwrap(), BTreeSet::new());
     for new in numbers.take(600).map(key) {
         let buckets = (0..PROBES).map(|probe| table.bucket(table.hash(&new), probe));
-        let places = buckets.flat_map(|bucket| bucket * WAYS..(bucket + 1) * WAYS);
-        let expected = places.map(|place| rank(&flows[place as usize], now)).min().unwrap();
+        let slots = buckets.flat_map(|bucket| bucket * WAYS..(bucket + 1) * WAYS);
+        let expected = slots.map(|slot| rank(&flows[slot as usize], now)).min().unwrap();
         let counted = observer.evicted_total().unwrap();
         store(new, state::ESTABLISHED, now);
         let before = std::mem::replace(&mut flows, data_path.flows().unwrap());
@@ -150,7 +150,7 @@ fn a_new_flow_evicts_the_longest_idle_one_of_the_first_kind() {
     assert_eq!(kinds.len(), 4, "{kinds:?}");
 }
 
-/// All threads store the same new keys at the same time, so that they meet at the same locks and places.
+/// All threads store the same new keys at the same time, so that they meet at the same locks and slots.
 #[test]
 fn no_cpu_sees_a_part_of_a_flow_or_loses_a_connection() {
     let node = TestNode::new(false);

@@ -152,7 +152,7 @@ fn short_connections_end_none_of_a_pool() {
     assert_eq!(evicted(&services), BTreeMap::new());
 }
 
-/// The connections that both ends have closed are the control: they lose their places.
+/// The connections that both ends have closed are the control: they lose their slots.
 #[test]
 fn short_connections_end_none_that_is_half_closed() {
     let mut services = services(false);
@@ -217,7 +217,7 @@ fn new_clients_of_a_table_full_of_connections_are_counted() {
     // A packet in the middle of a connection stores its flows, too.
     clients(20_000).take(FLOWS as usize / 2).for_each(|client| from_client(&mut services, client, ACK));
     assert_eq!(observer.refused_flows().unwrap(), 0);
-    // These take the spare places.
+    // These take the spare slots.
     clients(25_000).chain(clients(30_000)).for_each(|client| from_client(&mut services, client, ACK));
     let before = observer.refused_flows().unwrap();
     clients(40_000).for_each(|client| from_client(&mut services, client, SYN));

@@ -180,7 +180,7 @@ fn an_ingress_node_keeps_the_backend_of_a_client_that_has_closed() {
     for flags in [SYN, ACK, FIN] {
         assert_eq!(backend(&mut services, flags), Some(2));
     }
-    // Most such connections are over, so their places are the first to be taken.
+    // Most such connections are over, so their slots are the first to be taken.
     let flows = services.node.data_path.flows().unwrap();
     assert!(flows.iter().map(|(key, flow)| (key.scope, flow.state)).eq([(scope::INGRESS, state::FIN)]));
     services.publish(3, &[5], asked.1, TARGET_PORT);

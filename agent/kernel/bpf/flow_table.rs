@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, Map, MapData, MapInfo};
 use overlay_abi::LocalEndpoint;
-use overlay_abi::flow_table::{FlowPlace, FlowShare, FlowTable, Stamp, flows_in};
+use overlay_abi::flow_table::{FlowShare, FlowSlot, FlowTable, Stamp, flows_in};
 use overlay_abi::map::{FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE};
 use overlay_abi::services::{Flow, FlowKey, share};
 use overlay_api::model::{MacAddr, Vni};
@@ -40,7 +40,7 @@ pub(super) fn admit_new_flows(maps: &Path, admit: bool) -> Result<()> {
     mmap::write(&table, offset_of!(FlowTable, admits), &u64::from(admit).to_ne_bytes())
 }
 
-/// A whole copy of a place that has a flow. The flow may have expired.
+/// A whole copy of a slot that has a flow. The flow may have expired.
 pub(super) struct Entry<'a> {
     bytes: &'a [u8],
     stamp: Stamp,
@@ -59,9 +59,9 @@ impl Entry<'_> {
         key: impl Fn(&[u8]) -> FlowKey,
         flow: impl Fn(&[u8]) -> Flow,
     ) -> (FlowKey, Flow) {
-        let mut flow = flow(&self.bytes[offset_of!(FlowPlace, flow)..]);
+        let mut flow = flow(&self.bytes[offset_of!(FlowSlot, flow)..]);
         self.stamp.apply(&mut flow);
-        (key(&self.bytes[offset_of!(FlowPlace, key)..]), flow)
+        (key(&self.bytes[offset_of!(FlowSlot, key)..]), flow)
     }
 
     /// Deletes the flow. False if another deletion or an eviction came first.
@@ -87,19 +87,19 @@ pub(super) fn for_each_entry(
     .with_context(|| format!("reading the BPF map {FLOW_ENTRIES}"))
 }
 
-/// Copies a place, and returns its stamp. `None` if it has no flow.
-fn copy_whole(place: &[AtomicU64], bytes: &mut Vec<u8>) -> Option<Stamp> {
+/// Copies a slot, and returns its stamp. `None` if it has no flow.
+fn copy_whole(slot: &[AtomicU64], bytes: &mut Vec<u8>) -> Option<Stamp> {
     for _ in 0..MAX_READS {
-        let stamp = Stamp(place[0].load(Ordering::Acquire));
+        let stamp = Stamp(slot[0].load(Ordering::Acquire));
         if !stamp.has_flow() && !stamp.is_busy() {
             break;
         }
-        bytes.resize(size_of_val(place), 0);
-        for (to, word) in bytes.chunks_mut(8).zip(place) {
+        bytes.resize(size_of_val(slot), 0);
+        for (to, word) in bytes.chunks_mut(8).zip(slot) {
             to.copy_from_slice(&word.load(Ordering::Relaxed).to_ne_bytes());
         }
         fence(Ordering::Acquire);
-        if stamp.is_unchanged_in(Stamp(place[0].load(Ordering::Relaxed))) {
+        if stamp.is_unchanged_in(Stamp(slot[0].load(Ordering::Relaxed))) {
             return Some(stamp);
         }
     }

@@ -192,8 +192,8 @@ fn encode(entry: &NamedEntry) -> Named {
     };
     let list = NameList::of(entry.names.iter().map(String::as_str), (MAX_NAME_IDS, MAX_NAMES_LENGTH));
     let mut named = Named { expires, ids: [0; _], names: [0; _] };
-    named.ids.iter_mut().zip(list.ids).filter(|_| entry.opens).for_each(|(place, id)| *place = id);
-    named.names.iter_mut().zip(list.text.bytes()).for_each(|(place, byte)| *place = byte);
+    named.ids.iter_mut().zip(list.ids).filter(|_| entry.opens).for_each(|(slot, id)| *slot = id);
+    named.names.iter_mut().zip(list.text.bytes()).for_each(|(slot, byte)| *slot = byte);
     named
 }
 

@@ -153,7 +153,7 @@ impl OwnTable {
         to_enable
     }
 
-    /// The count of connections leaves out those that are closed, which also take a place in the host's table for a while. So
+    /// The count of connections leaves out those that are closed, which also take a slot in the host's table for a while. So
     /// an endpoint may open only as many at once, and then as many as the kernel forgets.
     ///
     /// Without an egress IP, the host's own packets pass no filter chain. The kernel calls a chain of type `nat` only for the

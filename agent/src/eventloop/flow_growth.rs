@@ -15,7 +15,7 @@ use crate::eventloop::Request;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Counting takes a while. So it waits until new flows have taken one part in so many of the places.
+/// Counting takes a while. So it waits until new flows have taken one part in so many of the slots.
 const RECOUNT_PART: u64 = 8;
 
 /// Lets the table grow whenever needed flows fill half of it, until it has room for `most`.

@@ -13,9 +13,9 @@ pub mod map {
     /// Per-CPU hash map of [`super::EndpointDropKey`] to a number of packets (`u64`). The agent removes what it has read.
     pub const ENDPOINT_DROPS: &str = "ENDPOINT_DROPS";
 
-    /// A part of the table has two to the power of this many places.
+    /// A part of the table has two to the power of this many slots.
     pub const PART_BITS: u32 = 11;
-    /// The places of all parts.
+    /// The slots of all parts.
     pub const ATTEMPTS_SIZE: u32 = 3 << PART_BITS;
     /// The entries of each hash map.
     pub const ACCOUNTS_SIZE: u32 = 4096;
@@ -98,7 +98,7 @@ shared! {
         took: u32 = 52,
         /// The slot of the backend that this node has selected, or 0.
         backend: u16 = 56,
-        /// The number of a [`Way`]; 0 in a place that was never used.
+        /// The number of a [`Way`]; 0 in a slot that was never used.
         way: u8 = 58,
         /// See [`state`].
         state: u8 = 59,
@@ -116,7 +116,7 @@ shared! {
         way: u32 = 4,
     }
 
-    /// The attempts that got an answer in time. Their places in the table are free at once, so only these numbers are complete.
+    /// The attempts that got an answer in time. Their slots in the table are free at once, so only these numbers are complete.
     Answers: 24 {
         /// Those that were accepted.
         answered: u64 = 0,

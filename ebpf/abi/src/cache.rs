@@ -57,8 +57,8 @@ pub mod change {
 /// The most flows that an entry can depend on. A connection between two guarded endpoints of one node, through a virtual address, has five.
 pub const DEPENDENCIES: usize = 6;
 
-/// In [`Dependency::index`]: the other bits are a place of the flow table. Without it, they are an index in CACHE_STATE.
-pub const OF_PLACE: u32 = 1 << 31;
+/// In [`Dependency::index`]: the other bits are a slot of the flow table. Without it, they are an index in CACHE_STATE.
+pub const OF_FLOW_SLOT: u32 = 1 << 31;
 
 shared! {
     /// All that the slow path may look at in a packet that the cache takes, apart from its size. Bytes of the packet are as the CPU
@@ -111,7 +111,7 @@ shared! {
     /// A number that changes when the result of a flow's lookup does: the stamp of a flow that was found, or else a counter of
     /// stored flows.
     Dependency: 8 {
-        /// Where the number is, see [`OF_PLACE`]. It is 0 behind the last dependency.
+        /// Where the number is, see [`OF_FLOW_SLOT`]. It is 0 behind the last dependency.
         index: u32 = 0,
         /// What it was.
         value: u32 = 4,

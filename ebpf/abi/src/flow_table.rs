@@ -1,25 +1,25 @@
 //! The flow table: a hash table in two arrays, with open addressing.
 //!
-//! A flow has a *place*, which is its index in FLOW_ENTRIES. Eight places are the *ways* of a *bucket*, whose element in FLOW_BUCKETS has one
+//! A flow has a *slot*, which is its index in FLOW_ENTRIES. Eight slots are the *ways* of a *bucket*, whose element in FLOW_BUCKETS has one
 //! byte of each flow's hash. A flow's hash gives a sequence of buckets, its *probes*, and most flows are in the first one. So a
 //! lookup reads one bucket, and then one entry or none.
 
 use crate::services::{Flow, FlowKey, state};
 
-/// The places of a bucket.
+/// The slots of a bucket.
 pub const WAYS: u32 = 8;
-/// The buckets in which a flow may have its place.
+/// The buckets in which a flow may have its slot.
 pub const PROBES: u32 = 16;
 
-/// The size of FLOW_ENTRIES for a table of so many flows. With a fifth of the places spare, one flow in a million finds none.
+/// The size of FLOW_ENTRIES for a table of so many flows. With a fifth of the slots spare, one flow in a million finds none.
 pub const fn entries_for(flows: u32) -> u32 {
     flows + flows / 4 + WAYS
 }
 
 /// The inverse of [`entries_for`].
 pub const fn flows_in(entries: u32) -> u32 {
-    let places = entries.saturating_sub(WAYS);
-    places - places / 5
+    let slots = entries.saturating_sub(WAYS);
+    slots - slots / 5
 }
 
 /// The size of FLOW_BUCKETS for a table of so many flows.
@@ -49,13 +49,13 @@ shared! {
         admits: u64 = 80,
     }
 
-    /// Eight places. The tags and epochs only say which entries are worth reading.
+    /// Eight slots. The tags and epochs only say which entries are worth reading.
     FlowBucket: 32 {
-        /// For each place, the [`tag`] of its flow, or 0 if it was never used.
+        /// For each slot, the [`tag`] of its flow, or 0 if it was never used.
         tags: [u8; 8] = 0,
-        /// For each place, the epoch in which its flow was stored, or was last found to be needed.
+        /// For each slot, the epoch in which its flow was stored, or was last found to be needed.
         epochs: [u8; 8] = 8,
-        /// How many flows have passed this bucket, and have their place in a later probe.
+        /// How many flows have passed this bucket, and have their slot in a later probe.
         overflow: u64 = 16,
         /// 1 while a program stores a flow whose first probe this is.
         lock: u64 = 24,
@@ -63,20 +63,20 @@ shared! {
 
     /// What one user has of the flow table.
     FlowShare: 16 {
-        /// The number of its places.
-        places: u64 = 0,
+        /// The number of its slots.
+        slots: u64 = 0,
         /// How many of its flows were evicted while they were in use.
         evicted: u64 = 8,
     }
 }
 
-/// A place. Agents of other versions read it, so the stamp, the key and the flow keep their offsets.
+/// A slot. Agents of other versions read it, so the stamp, the key and the flow keep their offsets.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct FlowPlace {
+pub struct FlowSlot {
     /// What changes with the flow's packets.
     pub stamp: Stamp,
-    /// The flow's key. Its scope is 0 if the place was never used.
+    /// The flow's key. Its scope is 0 if the slot was never used.
     pub key: FlowKey,
     /// Which of the flow's probes this bucket is.
     pub probe: u32,
@@ -87,11 +87,11 @@ pub struct FlowPlace {
 }
 
 const _: () =
-    assert!(core::mem::offset_of!(FlowPlace, key) == 8 && core::mem::offset_of!(FlowPlace, flow) == 64);
+    assert!(core::mem::offset_of!(FlowSlot, key) == 8 && core::mem::offset_of!(FlowSlot, flow) == 64);
 
 /// The part of a flow that changes with its packets, and a sequence lock for the rest of its entry, in one word.
 ///
-/// It changes only by compare-and-exchange, so no update reaches a flow that has taken the place meanwhile. A reader copies the
+/// It changes only by compare-and-exchange, so no update reaches a flow that has taken the slot meanwhile. A reader copies the
 /// entry between two reads of the stamp, and uses the copy only if [`Stamp::is_unchanged_in`] holds.
 ///
 /// | bits | hold |
@@ -231,7 +231,7 @@ impl FlowTable {
         (((mixed >> 32) * self.buckets as u64) >> 32) as u32
     }
 
-    /// The present epoch. The table's clock counts new flows, so that a flow's age says how soon its place is needed.
+    /// The present epoch. The table's clock counts new flows, so that a flow's age says how soon its slot is needed.
     #[inline(always)]
     pub const fn epoch(&self) -> u8 {
         self.stored.wrapping_shr(self.epoch_bits) as u8

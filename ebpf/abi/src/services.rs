@@ -34,7 +34,7 @@ pub mod map {
         /// [`crate::VtepKey`] of each address of the host to the index of the VPN that replaces its default route, or 0 (`u32`).
         /// It is filled while a port is published.
         HOST_ADDRESSES;
-        /// Array of [`crate::flow_table::FlowPlace`].
+        /// Array of [`crate::flow_table::FlowSlot`].
         FLOW_ENTRIES;
         /// Array of [`crate::flow_table::FlowBucket`].
         FLOW_BUCKETS;
@@ -55,7 +55,7 @@ pub mod map {
     /// Hash map of [`super::FlowKey`] to [`super::Flow`]: the flow table of the builds of 0.1.0. No program uses it.
     pub const FLOWS: &str = "FLOWS";
 
-    /// Array of one `u64`: the new flows that found no place in a full table. It is not pinned.
+    /// Array of one `u64`: the new flows that found no slot in a full table. It is not pinned.
     pub const FLOWS_REFUSED: &str = "FLOWS_REFUSED";
 
     /// The ports of both protocols.

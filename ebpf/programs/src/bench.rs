@@ -83,7 +83,7 @@ pub fn measured_lookup(ctx: XdpContext) -> u32 {
     })
 }
 
-/// The minimum for a new flow in a full table: it is stored in the place of an old one.
+/// The minimum for a new flow in a full table: it is stored in the slot of an old one.
 #[xdp(frags)]
 pub fn measured_store(ctx: XdpContext) -> u32 {
     measured(&ctx, |ctx| {

@@ -34,9 +34,9 @@ impl Population {
         let containers =
             Vec::from_iter(Identity::of_local(own.values(), intent).map(|(it, _)| it).chain(others));
         let mut values: BTreeMap<_, BTreeMap<_, Vec<_>>> = BTreeMap::new();
-        for (place, container) in containers.iter().enumerate() {
+        for (index, container) in containers.iter().enumerate() {
             container.pairs().for_each(|(key, value)| {
-                values.entry(key).or_default().entry(value.clone()).or_default().push(place);
+                values.entry(key).or_default().entry(value.clone()).or_default().push(index);
             });
         }
         Self { containers, values, searches: AtomicUsize::new(0) }
@@ -58,7 +58,7 @@ impl Population {
         let narrowest = selector.terms().filter(|it| is_positive(it)).min_by_key(size);
         let indexed = narrowest.into_iter().flat_map(|term| self.having(term)).flatten().copied();
         let others = 0..if narrowest.is_some() { 0 } else { self.containers.len() };
-        indexed.chain(others).filter(|place| self.containers[*place].matches(selector) == Some(true))
+        indexed.chain(others).filter(|index| self.containers[*index].matches(selector) == Some(true))
     }
 
     /// The places of the containers with each value of a condition that any has.

@@ -97,7 +97,7 @@ fn subscribers_outlast_a_table_full_of_connections() {
 
         let pool = open(db.ip4(), FLOWS)?;
         ensure!(!n1.status()?.evicted_flows.is_empty(), "the table is not full");
-        // Each of these stores four flows, which must all find a place.
+        // Each of these stores four flows, which must all find a slot.
         let newcomers = open(vips[0], 50)?;
         let counts = subscribers.iter().map(|it| hearing(it)).collect::<Result<Vec<_>>>()?;
         ensure!(counts == [12; 4], "of 12 subscribers each, directly and by virtual address: {counts:?}");

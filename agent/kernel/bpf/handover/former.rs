@@ -91,22 +91,22 @@ impl FormerMaps {
     /// Copies the flows that are new or have changed since the last call.
     pub(super) fn copy_flows(&mut self, ebpf: &Ebpf, idle: &FlowTimeouts) -> Result<()> {
         let mut flows = self.changed_flows(idle)?;
-        // In a table that is too small, later flows take the places of earlier ones.
+        // In a table that is too small, later flows take the slots of earlier ones.
         flows.sort_unstable_by_key(|(_, flow)| (state::is_living(flow.state), flow.seen));
-        let mut without_place = 0;
+        let mut without_slot = 0;
         for &(key, flow) in &flows {
             // What the present programs have made of the flow since then stays.
             let is_later =
                 |own: Flow| own.seen >= flow.seen && !self.copied.contains_key(&digest(&key, &own));
             if !find_flow(ebpf, key)?.is_some_and(is_later) {
-                without_place += usize::from(!store_flow(ebpf, key, flow)?);
+                without_slot += usize::from(!store_flow(ebpf, key, flow)?);
             }
             self.copied.insert(digest(&key, &flow), flow.seen);
         }
         info!(flows = flows.len(), from = %self.folder.display(), "carried flows over");
-        if without_place > 0 {
+        if without_slot > 0 {
             warn!(
-                flows = without_place,
+                flows = without_slot,
                 hint = "raise max_flows",
                 "the flow table has no room for some flows"
             );

@@ -115,7 +115,7 @@ impl DataPath {
         handover.step(|former| former.copy_affinity(&mut ebpf.change()));
     }
 
-    /// Stores a flow, for tests. False if there is no place for it.
+    /// Stores a flow, for tests. False if there is no slot for it.
     ///
     /// # Errors
     /// The programs are not [loaded](DataPath::load).

@@ -58,7 +58,7 @@ pub(super) fn open(staging: &Staging, map_pins: &Path, sizes: &Sizes) -> Result<
 
 /// The same with the unpinned maps of `former`, so that all handles to these stay valid. The programs that it has are loaded.
 pub(super) fn open_again(staging: &Staging, map_pins: &Path, sizes: &Sizes, former: &Ebpf) -> Result<Ebpf> {
-    // The entries of the cache refer to places of the former flow table.
+    // The entries of the cache refer to slots of the former flow table.
     let is_kept = |name: &&str| is_unpinned(name) && ![STAMP, CACHE].contains(name);
     let names = former.maps().map(|(name, _)| name).filter(is_kept);
     let unpinned = names.map(|name| Ok((name.to_owned(), tables::duplicate(former, name)?)));

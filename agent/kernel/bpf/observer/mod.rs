@@ -173,7 +173,7 @@ impl Observer {
         flow_table::evicted(&self.maps().flow_shares, &self.maps().endpoints)
     }
 
-    /// Returns how many new flows have found no place in the table.
+    /// Returns how many new flows have found no slot in the table.
     ///
     /// # Errors
     /// The map cannot be read.

@@ -1,4 +1,4 @@
-//! Stores or finds a flow that the agent carries over from other maps. Only a program can give it a place while others do the same.
+//! Stores or finds a flow that the agent carries over from other maps. Only a program can give it a slot while others do the same.
 
 use core::mem::offset_of;
 

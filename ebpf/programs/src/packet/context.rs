@@ -60,7 +60,7 @@ pub struct PacketContext {
     pub cache_tags: [Tags; CACHE_SIZE as usize],
 }
 
-/// The packet as it has arrived, and its place in the cache.
+/// The packet as it has arrived, and its slot in the cache.
 pub struct Draft {
     pub key: CacheKey,
     pub header: ip::Header,

@@ -75,7 +75,7 @@ fn count(packet: &PacketContext, outcome: u8, is_new: bool) {
     let (protocol, port) = ends::service(packet);
     let peer = packet.flow.address.copy_by_words();
     let mut opening = Opening { device: packet.key.vni, peer, port, protocol, judged };
-    if is_client && OPENINGS.get_ptr(&opening).is_none() && !take_place_for_client() {
+    if is_client && OPENINGS.get_ptr(&opening).is_none() && !take_slot_for_client() {
         opening.peer = Address::NONE;
     }
     if let Some(counter) = counter(&opening).or_else(|| OPENINGS_LOST.get_ptr_mut(0)) {
@@ -88,7 +88,7 @@ fn count(packet: &PacketContext, outcome: u8, is_new: bool) {
 /// [`crate::packet::global`].
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn take_place_for_client() -> bool {
+extern "C" fn take_slot_for_client() -> bool {
     let Some(taken) = counter(&Opening::default()) else { return false };
     // SAFETY: the entry stays until the program ends.
     let taken = unsafe { &mut *taken };

@@ -1,7 +1,7 @@
 //! Notes what becomes of attempts to open a TCP connection. Nothing here decides what becomes of a packet.
 //!
-//! A hash selects the place of an attempt. One that waits keeps its place until the agent has seen it, and a SYN that finds its
-//! place taken is not noted. So a flood costs neither memory nor writes. Two CPUs may write one place at once, which spoils one
+//! A hash selects the slot of an attempt. One that waits keeps its slot until the agent has seen it, and a SYN that finds its
+//! slot taken is not noted. So a flood costs neither memory nor writes. Two CPUs may write one slot at once, which spoils one
 //! attempt.
 
 use aya_ebpf::bindings::{__sk_buff, BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
@@ -22,7 +22,7 @@ use crate::packet::headers::Headers;
 use crate::packet::skb;
 
 const MICROSECOND: u64 = 1000;
-/// How long an attempt that waits keeps its place.
+/// How long an attempt that waits keeps its slot.
 const KEPT: u64 = PATIENCE as u64 * MICROSECOND + 2 * SECOND;
 /// A SYN that comes again within this time is the same packet, which XDP has left to tc.
 const SAME_PACKET: u64 = 20 * MILLISECOND;
@@ -172,12 +172,12 @@ fn ends_of(key: &FlowKey) -> Option<&'static Ends> {
 
 #[inline(always)]
 fn present_ends() -> Option<&'static mut Ends> {
-    // SAFETY: the slot is used only here, and zeros are valid ends.
+    // SAFETY: this slot of the scratch memory is used only here, and zeros are valid ends.
     unsafe { scratch::get(Slot::Attempt) }
 }
 
 #[inline(always)]
-fn place(ends: &Ends, way: u8) -> Option<&'static mut Attempt> {
+fn slot(ends: &Ends, way: u8) -> Option<&'static mut Attempt> {
     let ports = u32::from(ends.server_port) << 16 | u32::from(ends.client_port);
     let hash = quick_hash(&ends.client, &ends.server, ports ^ ends.at.rotate_left(20));
     let index = Way::part(way) << PART_BITS | hash >> (u32::BITS - PART_BITS);
@@ -195,7 +195,7 @@ fn has_ends(attempt: &Attempt, ends: &Ends) -> bool {
 
 #[inline(always)]
 fn open(ends: &Ends, way: u8, (sequence, header_length): (u32, u8), backend: u32, now: u64) {
-    let Some(attempt) = place(ends, way) else { return };
+    let Some(attempt) = slot(ends, way) else { return };
     let age = since(attempt.began, now);
     let has_same_ends = has_ends(attempt, ends);
     if has_same_ends && attempt.sequence == sequence {
@@ -232,7 +232,7 @@ fn repeat(attempt: &mut Attempt, age: u64) {
 
 #[inline(always)]
 fn answer(ends: &Ends, way: Way, state: u8, now: u64) {
-    let Some(attempt) = place(ends, way as u8) else { return };
+    let Some(attempt) = slot(ends, way as u8) else { return };
     let took = since(attempt.began, now) / MICROSECOND;
     if attempt.state != state::WAITING || took >= u64::from(PATIENCE) || !has_ends(attempt, ends) {
         return;

@@ -26,7 +26,7 @@ static mut WATCH: Watch = Watch { kinds: 0, until: 0, steered_port: 0, steered_t
 static EVENTS: RingBuf = RingBuf::with_byte_size(EVENTS_SIZE, 0);
 #[map]
 static EVENTS_LOST: PerCpuArray<u64> = PerCpuArray::with_max_entries(1, 0);
-/// The flows that were reported, by their hash. One that loses its place to another is reported again.
+/// The flows that were reported, by their hash. One that loses its slot to another is reported again.
 #[map]
 static SEEN_FLOWS: Array<SeenFlow> = Array::with_max_entries(SEEN_FLOWS_SIZE, 0);
 

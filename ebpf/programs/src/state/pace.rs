@@ -5,7 +5,7 @@ use aya_ebpf::maps::LruHashMap;
 
 use crate::clock;
 
-/// How many senders are remembered. One that loses its place has been silent for long, and would have its whole burst anyway.
+/// How many senders are remembered. One that loses its slot has been silent for long, and would have its whole burst anyway.
 const SENDERS: u32 = 4096;
 
 #[map]

@@ -7,9 +7,9 @@ use overlay_api::model::{Announcement, MoveReason};
 use super::{Election, GRACE, Situation, track};
 use crate::addresses::circle::Fellow;
 
-/// How long a candidate waits for each better one. Those after the last place wait as long as that.
+/// How long a candidate waits for each better one. Those after the last rank wait as long as that.
 const STAGGER: Duration = Duration::from_millis(400);
-const LAST_PLACE: usize = 8;
+const LAST_RANK: usize = 8;
 /// A node that loses the witnesses and the holder within this time is more likely cut off than the last one alive.
 const SAME_FAULT: Duration = Duration::from_secs(10);
 /// If the hooks of so many nodes have failed, the fault is the cloud's, and no further node tries.
@@ -37,24 +37,24 @@ impl Election {
             return;
         };
         // The others may not have said yet whether they can have a new address.
-        let place = self.place(situation) + usize::from(reason == MoveReason::New);
-        if !self.has_come(since + STAGGER * place as u32, now) {
+        let rank = self.rank(situation) + usize::from(reason == MoveReason::New);
+        if !self.has_come(since + STAGGER * rank as u32, now) {
             return;
         }
         if holder_serves { self.take(reason, situation) } else { self.claim_for(me, reason, situation) }
     }
 
     /// How many candidates come before this one: those whose hooks have not failed, then those with more abilities.
-    fn place(&self, situation: &Situation<'_>) -> usize {
+    fn rank(&self, situation: &Situation<'_>) -> usize {
         let own = (self.hook.report().failures == 0, situation.fitness.abilities.len());
         let mut is_earlier = true;
         let is_before = |it: &&Fellow<'_>| {
             is_earlier &= it.node.id != situation.me;
-            let rank = (it.hook().failures == 0, it.fitness.abilities.len());
+            let theirs = (it.hook().failures == 0, it.fitness.abilities.len());
             let competes = it.node.id != situation.me && !self.is_holder(it.node.id) && it.is_able();
-            competes && (rank > own || rank == own && is_earlier)
+            competes && (theirs > own || theirs == own && is_earlier)
         };
-        situation.circle.0.iter().filter(is_before).take(LAST_PLACE).count()
+        situation.circle.0.iter().filter(is_before).take(LAST_RANK).count()
     }
 
     /// Why a node should take an address that no member has, if one should.

@@ -193,8 +193,8 @@ impl Quarantine {
         let mut foreign = Vec::from_iter(foreign.map(|(address, it)| (it.left, *address)));
         foreign.sort_unstable();
         let excess = foreign.len().saturating_sub(MAX_FOREIGN);
-        for (place, (left, address)) in foreign.into_iter().enumerate() {
-            if place < excess || self.absent.is_empty() && known.now.abs_diff(left) >= FOREIGN_MEMORY {
+        for (index, (left, address)) in foreign.into_iter().enumerate() {
+            if index < excess || self.absent.is_empty() && known.now.abs_diff(left) >= FOREIGN_MEMORY {
                 self.entries.remove(&address);
             }
         }

@@ -76,7 +76,7 @@ impl FlowCount {
     /// Counts an entry that belongs to no service, and returns whether it is live.
     ///
     /// Connections that are half open or reset are no reason for the table to grow: a SYN flood fills a table of any size with them,
-    /// they give their places to any new flow, and growing would delay the new connections of all services.
+    /// they give their slots to any new flow, and growing would delay the new connections of all services.
     pub fn add_plain(&mut self, state: FlowState, idle_for: Duration, idle: &FlowTimeouts) -> bool {
         let is_live = is_live(state, idle_for, idle);
         self.live += u64::from(is_live);

@@ -123,7 +123,7 @@ fn a_flow_expires_after_the_timeout_of_its_state() {
 }
 
 #[test]
-fn half_open_reset_and_expired_flows_do_not_need_their_places() {
+fn half_open_reset_and_expired_flows_do_not_need_their_slots() {
     let idle = FlowTimeouts::default();
     for (state, is_needed) in [
         (FlowState::Syn, false),

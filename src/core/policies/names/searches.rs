@@ -52,9 +52,9 @@ impl<T> Searches<T> {
         let mut meant = Vec::new();
         for recent in self.recent.values_mut() {
             let queries = recent.make_contiguous();
-            for place in 0..queries.partition_point(|query| query.at + WINDOW <= now) {
-                let waiting = queries[place].waiting.take();
-                meant.extend(waiting.filter(|_| is_meant(queries, place, &search)));
+            for index in 0..queries.partition_point(|query| query.at + WINDOW <= now) {
+                let waiting = queries[index].waiting.take();
+                meant.extend(waiting.filter(|_| is_meant(queries, index, &search)));
             }
             recent.retain(|query| now < query.at + 2 * WINDOW);
         }
@@ -63,9 +63,9 @@ impl<T> Searches<T> {
     }
 }
 
-fn is_meant<T>(queries: &[Query<T>], place: usize, search: &[String]) -> bool {
-    let Query { name, at, .. } = &queries[place];
-    let around = &queries[place.saturating_sub(NEIGHBOURS)..queries.len().min(place + NEIGHBOURS)];
+fn is_meant<T>(queries: &[Query<T>], index: usize, search: &[String]) -> bool {
+    let Query { name, at, .. } = &queries[index];
+    let around = &queries[index.saturating_sub(NEIGHBOURS)..queries.len().min(index + NEIGHBOURS)];
     let around = around.iter().filter(|other| other.at.abs_diff(*at) <= WINDOW);
     let stems = around.clone().map(|other| other.name.as_str());
     let asked = stems.filter(|stem| domain_after(stem, name).is_some()).max_by_key(|stem| stem.len());

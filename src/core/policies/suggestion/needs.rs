@@ -177,9 +177,9 @@ impl Needs {
             it.has_range() || it.has_wildcard() || matches!(it.peer, Peer::Outside | Peer::Containers(_))
         };
         let wide = Vec::from_iter(all.iter().filter(is_wide));
-        for (place, record) in all.iter().enumerate() {
+        for (index, record) in all.iter().enumerate() {
             // The lookups of a name come right before its connections.
-            let next = all.get(place + 1).filter(|_| record.ports.is_none());
+            let next = all.get(index + 1).filter(|_| record.ports.is_none());
             let is_wider = |other: &&ConnectionRecord| {
                 *other != record && includes(other, record, intent) && self.allowed.contains_key(*other)
             };

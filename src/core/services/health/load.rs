@@ -23,7 +23,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 pub struct AcceptQueue {
     /// Their number.
     pub length: usize,
-    /// Their clients. Those that have sent a reset are missing, although they keep their places.
+    /// Their clients. Those that have sent a reset are missing, although they keep their slots.
     pub clients: BTreeSet<SocketAddr>,
 }
 

@@ -76,8 +76,8 @@ impl<'a> Entry<'a> {
 
     /// The items of a list. A single value is a list of one.
     pub(super) fn items(&self) -> impl Iterator<Item = Self> {
-        self.value.items().iter().enumerate().map(|(place, value)| {
-            let lines = self.lines.below(&place.to_string());
+        self.value.items().iter().enumerate().map(|(index, value)| {
+            let lines = self.lines.below(&index.to_string());
             Self { keys: self.keys.clone(), is_item: true, value, lines, ..*self }
         })
     }

@@ -35,9 +35,9 @@ fn check_braces(mapping: &Entry<'_>) -> Result<(), ApiError> {
         **value == Value::Null && !is_known && !key.starts_with("x-")
     };
     let entries = Vec::from_iter(mapping.value.entries());
-    for (place, (key, value)) in entries.iter().enumerate() {
+    for (index, (key, value)) in entries.iter().enumerate() {
         let Value::Text(first) = value else { continue };
-        let rest = Vec::from_iter(entries[place + 1..].iter().take_while(is_rest).map(|(rest, _)| *rest));
+        let rest = Vec::from_iter(entries[index + 1..].iter().take_while(is_rest).map(|(rest, _)| *rest));
         if rest.is_empty() || *key == "mode" {
             continue;
         }
@@ -62,7 +62,7 @@ fn check_braces(mapping: &Entry<'_>) -> Result<(), ApiError> {
 
 fn check_list(list: &Entry<'_>) -> Result<(), ApiError> {
     let items = Vec::from_iter(list.items());
-    for (place, item) in items.iter().enumerate() {
+    for (index, item) in items.iter().enumerate() {
         // A list as a whole may have one of Compose's tags.
         if let Some(tag) =
             item.lines.tag.as_ref().filter(|tag| !["!override", "!reset"].contains(&tag.as_str()))
@@ -70,7 +70,7 @@ fn check_list(list: &Entry<'_>) -> Result<(), ApiError> {
             let hint = "no rule denies; exclude as in 'service!=web' or '10.0.0.0/8 except 10.1.0.0/16'";
             return Err(item.error(format!("YAML takes {tag} for a tag, and ignores it"), hint));
         }
-        if let Some(slip) = slip_after(&items[place..]) {
+        if let Some(slip) = slip_after(&items[index..]) {
             return Err(item.refuse(slip));
         }
     }

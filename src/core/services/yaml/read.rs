@@ -202,8 +202,8 @@ impl<'a> Reader<'a> {
                 let event = self.next()?;
                 let mut source_lines = Lines::default();
                 let sources = self.value(event, depth, &mut source_lines)?;
-                for place in 0..sources.items().len() {
-                    merged_lines.inherit(source_lines.below(&place.to_string()));
+                for position in 0..sources.items().len() {
+                    merged_lines.inherit(source_lines.below(&position.to_string()));
                 }
                 self.merge(sources, &mut merged)?;
                 continue;

@@ -3,14 +3,14 @@
 use aya_ebpf::bindings::BPF_F_MMAPABLE;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::Array;
-use overlay_abi::flow_table::{FlowBucket, FlowPlace, FlowShare, FlowTable, buckets_for, entries_for};
+use overlay_abi::flow_table::{FlowBucket, FlowShare, FlowSlot, FlowTable, buckets_for, entries_for};
 use overlay_abi::map::{FLOW_SHARES_SIZE, MIN_FLOWS};
 
 use crate::atomic;
 
 // An array that can be mapped begins at a page, and so its elements at cache lines.
 #[map]
-static FLOW_ENTRIES: Array<FlowPlace> = Array::pinned(entries_for(MIN_FLOWS), BPF_F_MMAPABLE);
+static FLOW_ENTRIES: Array<FlowSlot> = Array::pinned(entries_for(MIN_FLOWS), BPF_F_MMAPABLE);
 #[map]
 static FLOW_BUCKETS: Array<FlowBucket> = Array::pinned(buckets_for(MIN_FLOWS), BPF_F_MMAPABLE);
 #[map]
@@ -38,7 +38,7 @@ pub fn bucket(index: u32) -> Option<&'static mut FlowBucket> {
 }
 
 #[inline(always)]
-pub fn place(index: u32) -> Option<&'static mut FlowPlace> {
+pub fn slot(index: u32) -> Option<&'static mut FlowSlot> {
     element!(FLOW_ENTRIES, index)
 }
 

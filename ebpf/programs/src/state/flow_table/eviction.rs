@@ -1,15 +1,15 @@
-//! Chooses the place of a new flow among those of its probes. The new flow takes
+//! Chooses the slot of a new flow among those of its probes. The new flow takes
 //!
-//! 1. an unused place, or one whose flow has expired, has ended or was only attempted, and has had its time. The buckets' epochs show
+//! 1. an unused slot, or one whose flow has expired, has ended or was only attempted, and has had its time. The buckets' epochs show
 //!    the oldest of these, so few entries are read;
 //! 2. otherwise the flow of the first [`Kind`] that has been idle longest, as far as the users' shares allow.
 //!
-//! A new flow that finds no place is not stored. So neither a container with many connections nor a flood of packets ends the
+//! A new flow that finds no slot is not stored. So neither a container with many connections nor a flood of packets ends the
 //! connections of others.
 
 use core::arch::asm;
 
-use overlay_abi::flow_table::{FlowBucket, FlowPlace, PROBES, Stamp, WAYS, preferred_way};
+use overlay_abi::flow_table::{FlowBucket, FlowSlot, PROBES, Stamp, WAYS, preferred_way};
 use overlay_abi::services::{Flow, FlowKey, scope, share, state};
 use overlay_packet::ip;
 
@@ -36,12 +36,12 @@ enum Kind {
     Connection = 1,
 }
 
-/// The places that a flow may have.
-const PLACES: u32 = PROBES * WAYS;
+/// The slots that a flow may have.
+const SLOTS: u32 = PROBES * WAYS;
 /// The calls of [`take_any`]. They go round twice, since another CPU may take the victim first.
-pub const TURNS: u32 = 2 * PLACES;
+pub const TURNS: u32 = 2 * SLOTS;
 
-/// The place of the kind in [`lookup::Victim::order`]. The idle time is below it.
+/// The position of the kind in [`lookup::Victim::order`]. The idle time is below it.
 const KIND_SHIFT: u32 = 60;
 /// How long a flow is [`Kind::Recent`].
 const ANSWER_TIME: u64 = SECOND;
@@ -54,8 +54,8 @@ const OLD_AGE: u64 = 3;
 /// The age from which a flow leaves the way that a new one prefers, although others are older.
 const PREFERRED_AGE: u64 = 5;
 
-/// Locks the preferred place of the search's probe, an unused one, or the oldest one. A flow that stays counts as young again, and the search moves on
-/// when all flows of the bucket are young.
+/// Locks the preferred slot of the search's probe, an unused one, or the oldest one. A flow that stays counts as young again, and
+/// the search moves on when all flows of the bucket are young.
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn take_oldest(search: *mut Found, now: u64) -> bool {
@@ -67,14 +67,14 @@ pub extern "C" fn take_oldest(search: *mut Found, now: u64) -> bool {
         search.probe += 1;
         return false;
     };
-    let Some(place) = search.visit(index * WAYS + way) else { return false };
+    let Some(slot) = search.visit(index * WAYS + way) else { return false };
     let has_room = || arrays::table().is_some_and(|table| table.stored < u64::from(table.size));
-    let is_needed = || state::is_living(search.stamp.state()) && has_user(place);
-    if lookup::is_live(&place.key, search.stamp, now) && (has_room() || is_needed()) {
+    let is_needed = || state::is_living(search.stamp.state()) && has_user(slot);
+    if lookup::is_live(&slot.key, search.stamp, now) && (has_room() || is_needed()) {
         keep_young(search);
         return false;
     }
-    search.lock(place)
+    search.lock(slot)
 }
 
 #[inline(always)]
@@ -105,12 +105,12 @@ fn larger(one: u64, other: u64) -> u64 {
 /// Lets a flow count as new. The time of one that has ended begins with its last packet.
 #[inline(always)]
 pub fn keep_young(found: &Found) {
-    if let (Some(bucket), Some(table)) = (arrays::bucket(found.place / WAYS), arrays::table()) {
-        bucket.epochs[(found.place % WAYS) as usize] = table.epoch();
+    if let (Some(bucket), Some(table)) = (arrays::bucket(found.slot / WAYS), arrays::table()) {
+        bucket.epochs[(found.slot % WAYS) as usize] = table.epoch();
     }
 }
 
-/// Looks at place `n` of all that a new flow may have, and locks it if it is free. After the last one, it locks that of the best victim.
+/// Looks at slot `n` of all that a new flow may have, and locks it if it is free. After the last one, it locks that of the best victim.
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn take_any(key: *const FlowKey, flow: *const Flow, search: *mut Found, n: u32) -> bool {
@@ -119,32 +119,32 @@ pub extern "C" fn take_any(key: *const FlowKey, flow: *const Flow, search: *mut 
     else {
         return false;
     };
-    if n.is_multiple_of(PLACES) {
+    if n.is_multiple_of(SLOTS) {
         search.victim.order = 0;
     }
     search.probe = n / WAYS % PROBES;
     let Some(table) = arrays::table() else { return false };
-    let Some(place) = search.visit(table.bucket(search.hash, search.probe) * WAYS + n % WAYS) else {
+    let Some(slot) = search.visit(table.bucket(search.hash, search.probe) * WAYS + n % WAYS) else {
         return false;
     };
-    if lookup::is_live(&place.key, search.stamp, flow.seen) && has_user(place) {
+    if lookup::is_live(&slot.key, search.stamp, flow.seen) && has_user(slot) {
         // The barriers keep the compiler from holding one step's data on the stack for the next.
         atomic::barrier();
-        compare_with_victim(key, flow, search, place);
-    } else if search.lock(place) {
+        compare_with_victim(key, flow, search, slot);
+    } else if search.lock(slot) {
         note_latest(search);
         return true;
     }
     atomic::barrier();
-    n % PLACES == PLACES - 1 && search.victim.order != 0 && take_victim(search)
+    n % SLOTS == SLOTS - 1 && search.victim.order != 0 && take_victim(search)
 }
 
 /// Makes the flow that the search has reached its victim, if that is the best one so far. A connection that a client outside has only
 /// attempted evicts no flow in use.
 #[inline(always)]
-fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, place: &FlowPlace) {
+fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, slot: &FlowSlot) {
     let idle = since(search.stamp.seen(), flow.seen);
-    let order = (kind(&place.key, search.stamp, idle) as u64) << KIND_SHIFT | idle & ((1 << KIND_SHIFT) - 1);
+    let order = (kind(&slot.key, search.stamp, idle) as u64) << KIND_SHIFT | idle & ((1 << KIND_SHIFT) - 1);
     if order <= search.victim.order || order >> KIND_SHIFT == Kind::Recent as u64 && is_latest(search) {
         return;
     }
@@ -152,7 +152,7 @@ fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, place: &F
     if state::is_living(search.stamp.state()) {
         let is_attempt = flow.endpoint == 0 && !state::is_living(flow.state);
         if is_attempt && is_in_use(order)
-            || !may_evict(share::of_flow(key, flow.endpoint), user_of(place), order)
+            || !may_evict(share::of_flow(key, flow.endpoint), user_of(slot), order)
         {
             return;
         }
@@ -160,20 +160,20 @@ fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, place: &F
     atomic::barrier();
     let victim = &mut search.victim;
     (victim.order, victim.stamp) = (order, search.stamp);
-    (victim.probe, victim.place) = (search.probe, search.place);
+    (victim.probe, victim.slot) = (search.probe, search.slot);
 }
 
-/// Locks the place of the search's victim, and counts the loss if that was in use.
+/// Locks the slot of the search's victim, and counts the loss if that was in use.
 #[inline(always)]
 fn take_victim(search: &mut Found) -> bool {
     search.probe = search.victim.probe;
-    let Some(place) = search.visit(search.victim.place) else { return false };
-    if !search.stamp.differs_only_in_time(search.victim.stamp) || !search.lock(place) {
+    let Some(slot) = search.visit(search.victim.slot) else { return false };
+    if !search.stamp.differs_only_in_time(search.victim.stamp) || !search.lock(slot) {
         return false;
     }
     note_latest(search);
     if is_in_use(search.victim.order)
-        && let Some(share) = arrays::share(user_of(place))
+        && let Some(share) = arrays::share(user_of(slot))
     {
         atomic::add(&mut share.evicted, 1);
     }
@@ -182,7 +182,7 @@ fn take_victim(search: &mut Found) -> bool {
 
 #[inline(always)]
 const fn note_latest(search: &mut Found) {
-    search.latest = search.latest << u16::BITS | search.place as u16 as u64;
+    search.latest = search.latest << u16::BITS | search.slot as u16 as u64;
 }
 
 /// Whether the search has reached one of the latest flows. A SYN stores several, and among connections in use, these would be each
@@ -190,7 +190,7 @@ const fn note_latest(search: &mut Found) {
 #[inline(always)]
 const fn is_latest(search: &Found) -> bool {
     const ONES: u64 = 0x0001_0001_0001_0001;
-    let difference = search.latest ^ (search.place as u16 as u64).wrapping_mul(ONES);
+    let difference = search.latest ^ (search.slot as u16 as u64).wrapping_mul(ONES);
     difference.wrapping_sub(ONES) & !difference & ONES << 15 != 0
 }
 
@@ -219,12 +219,12 @@ const fn is_in_use(order: u64) -> bool {
 
 /// False if the flow's endpoint is gone.
 #[inline(always)]
-fn has_user(place: &FlowPlace) -> bool {
-    let endpoint = place.flow.endpoint;
+fn has_user(slot: &FlowSlot) -> bool {
+    let endpoint = slot.flow.endpoint;
     endpoint == 0 || maps::endpoint(endpoint).is_some()
 }
 
-/// Whether a user may take the place of a living flow. What its owner has within its share stays. A flow in use goes only for its
+/// Whether a user may take the slot of a living flow. What its owner has within its share stays. A flow in use goes only for its
 /// owner, or for a user with less than its share.
 #[inline(always)]
 fn may_evict(user: u32, owner: u32, order: u64) -> bool {
@@ -234,41 +234,41 @@ fn may_evict(user: u32, owner: u32, order: u64) -> bool {
 /// Whether the endpoint behind a host device may have flows.
 #[inline(always)]
 pub fn has_flows(ifindex: u32) -> bool {
-    arrays::share(share::of_endpoint(ifindex)).is_some_and(|share| share.places != 0)
+    arrays::share(share::of_endpoint(ifindex)).is_some_and(|share| share.slots != 0)
 }
 
 #[inline(always)]
-const fn user_of(place: &FlowPlace) -> u32 {
-    share::of_flow(&place.key, place.flow.endpoint)
+const fn user_of(slot: &FlowSlot) -> u32 {
+    share::of_flow(&slot.key, slot.flow.endpoint)
 }
 
-/// Whether a user has all places of its share, or more.
+/// Whether a user has all slots of its share, or more.
 #[inline(always)]
 fn has_share(user: u32) -> bool {
-    let Some(places) = arrays::share(user).map(|share| share.places) else { return false };
+    let Some(slots) = arrays::share(user).map(|share| share.slots) else { return false };
     let Some(table) = arrays::table() else { return false };
     let size = u64::from(table.size);
     let allowed = if user < share::ENDPOINTS { size / 4 } else { size / 2 / table.endpoints.max(1) };
-    places >= allowed
+    slots >= allowed
 }
 
-/// Counts that a new flow takes the place, which the caller has locked.
+/// Counts that a new flow takes the slot, which the caller has locked.
 #[inline(always)]
-pub fn change_user(place: &FlowPlace, key: &FlowKey, flow: &Flow) {
-    let (is_used, former, user) = (place.key.scope != 0, user_of(place), share::of_flow(key, flow.endpoint));
+pub fn change_user(slot: &FlowSlot, key: &FlowKey, flow: &Flow) {
+    let (is_used, former, user) = (slot.key.scope != 0, user_of(slot), share::of_flow(key, flow.endpoint));
     if is_used && former == user {
         return;
     }
-    count_places(user, 1);
+    count_slots(user, 1);
     if is_used {
-        count_places(former, -1);
+        count_slots(former, -1);
     }
 }
 
 #[inline(always)]
-fn count_places(user: u32, change: i64) {
+fn count_slots(user: u32, change: i64) {
     let Some(share) = arrays::share(user) else { return };
-    let before = atomic::add(&mut share.places, change);
+    let before = atomic::add(&mut share.slots, change);
     if user >= share::ENDPOINTS
         && (before == 0 || before.wrapping_add_signed(change) == 0)
         && let Some(table) = arrays::table()

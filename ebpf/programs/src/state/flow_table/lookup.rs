@@ -1,11 +1,11 @@
-//! Finds flows. Another CPU may give a flow's place to a new one at any moment. So callers get a copy that is known to be whole, and
-//! their changes reach the table only while the place still has that flow.
+//! Finds flows. Another CPU may give a flow's slot to a new one at any moment. So callers get a copy that is known to be whole, and
+//! their changes reach the table only while the slot still has that flow.
 
 use core::mem::offset_of;
 use core::ops::Deref;
 
 use overlay_abi::Idle;
-use overlay_abi::flow_table::{FlowPlace, FlowTable, PROBES, Stamp, WAYS, preferred_way, tag};
+use overlay_abi::flow_table::{FlowSlot, FlowTable, PROBES, Stamp, WAYS, preferred_way, tag};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlay_packet::ip;
 
@@ -29,31 +29,31 @@ pub const UNDECIDED: u32 = 2;
 #[repr(C)]
 pub struct Found {
     pub flow: Flow,
-    /// The stamp that the place had.
+    /// The stamp that the slot had.
     pub(super) stamp: Stamp,
     pub(super) hash: u64,
     /// The ways of the present probe that have another key, as [`arrays::ways_with`] has them.
     others: u64,
     pub(super) probe: u32,
-    pub(super) place: u32,
+    pub(super) slot: u32,
     /// The lookups for the present packet. Only the search of [`find`] notes any.
     trail: Trail,
-    /// The best place so far, if a new flow must evict another.
+    /// The best slot so far, if a new flow must evict another.
     pub(super) victim: Victim,
-    /// The last four places that this CPU has taken in a full table, by their lowest 16 bits.
+    /// The last four slots that this CPU has taken in a full table, by their lowest 16 bits.
     pub(super) latest: u64,
     /// Room for [`keep`].
     key: FlowKey,
 }
 
-/// A place that a new flow may take from another.
+/// A slot that a new flow may take from another.
 #[repr(C)]
 pub(super) struct Victim {
     /// The flow with the highest number goes. It is 0 while there is none.
     pub order: u64,
     pub stamp: Stamp,
     pub probe: u32,
-    pub place: u32,
+    pub slot: u32,
 }
 
 /// The first search has the result of [`find`]. The second is that of a program that stores a flow, and the third that for a partner.
@@ -129,22 +129,22 @@ pub fn delete(key: &FlowKey) {
 }
 
 impl Found {
-    /// Moves the search to a place. What is read of it holds only if its stamp stays the same.
+    /// Moves the search to a slot. What is read of it holds only if its stamp stays the same.
     #[inline(always)]
-    pub(super) fn visit(&mut self, index: u32) -> Option<&'static mut FlowPlace> {
-        self.place = index;
-        let place = arrays::place(index)?;
-        self.stamp = Stamp(atomic::load(&place.stamp.0));
+    pub(super) fn visit(&mut self, index: u32) -> Option<&'static mut FlowSlot> {
+        self.slot = index;
+        let slot = arrays::slot(index)?;
+        self.stamp = Stamp(atomic::load(&slot.stamp.0));
         atomic::fence();
-        Some(place)
+        Some(slot)
     }
 
-    /// Locks the place for writing. False if its stamp has changed, or another program writes it.
+    /// Locks the slot for writing. False if its stamp has changed, or another program writes it.
     #[inline(always)]
-    pub(super) fn lock(&self, place: &mut FlowPlace) -> bool {
+    pub(super) fn lock(&self, slot: &mut FlowSlot) -> bool {
         let Stamp(expected) = self.stamp;
         !self.stamp.is_busy()
-            && atomic::compare_exchange(&mut place.stamp.0, expected, self.stamp.next().0) == expected
+            && atomic::compare_exchange(&mut slot.stamp.0, expected, self.stamp.next().0) == expected
     }
 
     /// Writes the copy's time, state and held resets to the table. Other fields change only by [`super::put`].
@@ -160,14 +160,14 @@ impl Found {
     /// the same moment. Returns whether the table has changed.
     #[inline(always)]
     pub fn update(&mut self, change: impl Fn(&mut Flow)) -> bool {
-        let Some(place) = arrays::place(self.place) else { return false };
+        let Some(slot) = arrays::slot(self.slot) else { return false };
         for _ in 0..MAX_ATTEMPTS {
             change(&mut self.flow);
             let stamp = self.stamp.with(&self.flow);
             if stamp == self.stamp {
                 break;
             }
-            let present = Stamp(atomic::compare_exchange(&mut place.stamp.0, self.stamp.0, stamp.0));
+            let present = Stamp(atomic::compare_exchange(&mut slot.stamp.0, self.stamp.0, stamp.0));
             if present == self.stamp {
                 self.stamp = stamp;
                 return true;
@@ -181,10 +181,10 @@ impl Found {
         false
     }
 
-    /// The flow's [scope](FlowKey::scope), if it still has its place.
+    /// The flow's [scope](FlowKey::scope), if it still has its slot.
     #[inline(always)]
     pub fn scope(&self) -> u8 {
-        arrays::place(self.place).map_or(0, |place| place.key.scope)
+        arrays::slot(self.slot).map_or(0, |slot| slot.key.scope)
     }
 
     #[inline(always)]
@@ -202,14 +202,14 @@ impl Deref for Found {
     }
 }
 
-/// Whether a place with this stamp has a flow that has not expired.
+/// Whether a slot with this stamp has a flow that has not expired.
 #[inline(always)]
 pub fn is_live(key: &FlowKey, stamp: Stamp, now: u64) -> bool {
     stamp.has_flow() && since(stamp.seen(), now) < idle_timeout(key, stamp)
 }
 
 /// How long a flow in this state lives without a packet. An ingress node may not know whether the server has closed, too. So its flow
-/// names the backend until a new flow needs the place.
+/// names the backend until a new flow needs the slot.
 #[inline(always)]
 fn idle_timeout(key: &FlowKey, stamp: Stamp) -> u64 {
     let field = match (key.protocol, stamp.plain_state()) {
@@ -228,7 +228,7 @@ fn idle_timeout(key: &FlowKey, stamp: Stamp) -> u64 {
     SECOND * u64::from(maps::idle_timeout(field).unwrap_or(0))
 }
 
-/// Searches the place with this key. Its flow may have expired, or be deleted.
+/// Searches the slot with this key. Its flow may have expired, or be deleted.
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetches: bool) -> u32 {
@@ -238,10 +238,10 @@ pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetche
     (found.hash, found.probe, found.others) = (table.hash(key), 0, 0);
     found.trail.note_search(found.hash);
     if prefetches
-        && let Some(place) = arrays::place(table.bucket(found.hash, 0) * WAYS + preferred_way(found.hash))
+        && let Some(slot) = arrays::slot(table.bucket(found.hash, 0) * WAYS + preferred_way(found.hash))
     {
-        atomic::load(&place.hash);
-        atomic::load(&place.flow.seen);
+        atomic::load(&slot.hash);
+        atomic::load(&slot.flow.seen);
     }
     for _ in 0..MAX_STEPS {
         // Otherwise the compiler keeps the key's words on the stack.
@@ -249,7 +249,7 @@ pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetche
         match step(table, key, found) {
             UNDECIDED => {}
             PRESENT => {
-                found.trail.note_place(found.place, found.stamp);
+                found.trail.note_slot(found.slot, found.stamp);
                 return PRESENT;
             }
             _ => return MISSING,
@@ -290,14 +290,14 @@ fn step(table: &FlowTable, key: &FlowKey, found: &mut Found) -> u32 {
     }
     let (way, bit) = arrays::first(ways);
     found.others |= bit;
-    let Some(place) = found.visit(index * WAYS + way) else { return MISSING };
-    if !place.key.equals_by_words(key) {
+    let Some(slot) = found.visit(index * WAYS + way) else { return MISSING };
+    if !slot.key.equals_by_words(key) {
         return UNDECIDED;
     }
     // SAFETY: both are valid, and in different maps. An assignment would copy through the stack.
-    unsafe { core::ptr::copy_nonoverlapping(&raw const place.flow, &raw mut found.flow, 1) };
+    unsafe { core::ptr::copy_nonoverlapping(&raw const slot.flow, &raw mut found.flow, 1) };
     atomic::fence();
-    if !found.stamp.is_unchanged_in(Stamp(atomic::load(&place.stamp.0))) {
+    if !found.stamp.is_unchanged_in(Stamp(atomic::load(&slot.stamp.0))) {
         found.others = 0;
         return UNDECIDED;
     }
@@ -311,10 +311,10 @@ fn step(table: &FlowTable, key: &FlowKey, found: &mut Found) -> u32 {
 extern "C" fn change_stamp(found: *mut Found, stamp: u64) -> bool {
     // SAFETY: as in `look_up_flow`.
     let Some(found) = (unsafe { found.as_mut() }) else { return false };
-    let Some(place) = arrays::place(found.place) else { return false };
+    let Some(slot) = arrays::slot(found.slot) else { return false };
     let (stamp, mut expected) = (Stamp(stamp), found.stamp);
     for _ in 0..MAX_ATTEMPTS {
-        let present = Stamp(atomic::compare_exchange(&mut place.stamp.0, expected.0, stamp.0));
+        let present = Stamp(atomic::compare_exchange(&mut slot.stamp.0, expected.0, stamp.0));
         if present == expected {
             found.stamp = stamp;
             return true;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `lookup` | finds a flow, and gives the caller a copy |
 //! | `store` | stores a flow |
-//! | `eviction` | chooses the place of a new flow, and knows who may keep how many |
+//! | `eviction` | chooses the slot of a new flow, and knows who may keep how many |
 //! | `partner` | ends the flow of a client's packets together with that of its replies |
 //! | `trail` | notes the lookups on which a cached decision depends |
 //! | `arrays` | owns the maps |

@@ -61,8 +61,8 @@ extern "C" fn write_partner_key(ended: *const Found, is_same_port: bool, key: *m
 /// Writes the partner's key, and returns the port that its flow has.
 #[inline(always)]
 fn write_key(ended: &Found, is_same_port: bool, key: &mut FlowKey) -> Option<u16> {
-    let place = arrays::place(ended.place)?;
-    let own = &place.key;
+    let slot = arrays::slot(ended.slot)?;
+    let own = &slot.key;
     let port;
     (key.scope, key.vni, port) = match own.scope {
         _ if is_same_port => (scope::SAME_PORT, own.vni, own.destination_port),
@@ -83,6 +83,6 @@ fn write_key(ended: &Found, is_same_port: bool, key: &mut FlowKey) -> Option<u16
         (key.destination, key.destination_port) = (ended.address.copy_by_words(), ended.port);
     }
     atomic::fence();
-    // Otherwise the key was that of a new flow in the same place.
-    ended.stamp.is_unchanged_in(Stamp(atomic::load(&place.stamp.0))).then_some(port)
+    // Otherwise the key was that of a new flow in the same slot.
+    ended.stamp.is_unchanged_in(Stamp(atomic::load(&slot.stamp.0))).then_some(port)
 }

@@ -1,4 +1,4 @@
-//! Stores flows. The lock of a key's first bucket keeps two CPUs from storing the same key twice, and the stamp of a place keeps them
+//! Stores flows. The lock of a key's first bucket keeps two CPUs from storing the same key twice, and the stamp of a slot keeps them
 //! from writing the same entry.
 
 use core::ffi::c_void;
@@ -16,7 +16,7 @@ use crate::state::cache_state;
 /// How often a program looks at a lock before it gives up, which takes about 0.2 ms. The holder's virtual CPU may be paused.
 const MAX_SPINS: u32 = 1 << 16;
 
-/// Stores a flow, also in the place of a live one with its key. False if there is no place for it.
+/// Stores a flow, also in the slot of a live one with its key. False if there is no slot for it.
 #[inline(always)]
 pub fn put(key: &FlowKey, flow: &Flow) -> bool {
     store_flow(key, flow, true)
@@ -40,13 +40,13 @@ pub fn has_moved_ports() -> bool {
 extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow, overwrites: bool) -> bool {
     // SAFETY: the caller passes references. The verifier demands the checks for null.
     let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else { return false };
-    // Also without a place: then the next packet must try again.
+    // Also without a slot: then the next packet must try again.
     lookup::abandon_trail();
     let Some(search) = lookup::second_search() else { return false };
     let Some(home) = arrays::table().and_then(|table| lock(table.bucket(table.hash(key), 0))) else {
         return false;
     };
-    let is_stored = take_place(key, flow, search, overwrites) && write_place(key, flow, search);
+    let is_stored = take_slot(key, flow, search, overwrites) && write_slot(key, flow, search);
     atomic::release(home, 0);
     is_stored
 }
@@ -76,15 +76,15 @@ unsafe extern "C" fn try_lock(n: u32, index: *const u32) -> i64 {
     0
 }
 
-/// Locks the place that has the key, or else one for a new flow.
+/// Locks the slot that has the key, or else one for a new flow.
 #[inline(always)]
-fn take_place(key: &FlowKey, flow: &Flow, search: &mut Found, overwrites: bool) -> bool {
+fn take_slot(key: &FlowKey, flow: &Flow, search: &mut Found, overwrites: bool) -> bool {
     for _ in 0..MAX_ATTEMPTS {
         match lookup::look_up_flow(key, search, false) {
-            MISSING => return admits() && take_new_place(key, flow, search),
+            MISSING => return admits() && take_new_slot(key, flow, search),
             PRESENT if !overwrites && lookup::is_live(key, search.stamp, flow.seen) => break,
             PRESENT if !search.stamp.has_flow() && !admits() => break,
-            PRESENT if arrays::place(search.place).is_some_and(|place| search.lock(place)) => return true,
+            PRESENT if arrays::slot(search.slot).is_some_and(|slot| search.lock(slot)) => return true,
             _ => {}
         }
     }
@@ -97,9 +97,9 @@ fn admits() -> bool {
     arrays::table().is_some_and(|table| table.admits != 0)
 }
 
-/// Tries the places in the order that [`eviction`] describes.
+/// Tries the slots in the order that [`eviction`] describes.
 #[inline(always)]
-fn take_new_place(key: &FlowKey, flow: &Flow, search: &mut Found) -> bool {
+fn take_new_slot(key: &FlowKey, flow: &Flow, search: &mut Found) -> bool {
     search.probe = 0;
     for _ in 0..PROBES * (WAYS + 1) {
         if eviction::take_oldest(search, flow.seen) {
@@ -115,38 +115,38 @@ fn take_new_place(key: &FlowKey, flow: &Flow, search: &mut Found) -> bool {
     is_taken
 }
 
-/// Writes the flow to the place that the search has locked, and unlocks it.
+/// Writes the flow to the slot that the search has locked, and unlocks it.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn write_place(key: *const FlowKey, flow: *const Flow, search: *const Found) -> bool {
+extern "C" fn write_slot(key: *const FlowKey, flow: *const Flow, search: *const Found) -> bool {
     // SAFETY: as in `store_flow`.
     let (Some(key), Some(flow), Some(search)) = (unsafe { (key.as_ref(), flow.as_ref(), search.as_ref()) })
     else {
         return false;
     };
-    let Some(place) = arrays::place(search.place) else { return false };
-    eviction::change_user(place, key, flow);
+    let Some(slot) = arrays::slot(search.slot) else { return false };
+    eviction::change_user(slot, key, flow);
     // SAFETY: all are valid, and no caller passes a part of the table. An assignment would copy through the stack.
     unsafe {
-        core::ptr::copy_nonoverlapping(key, &raw mut place.key, 1);
-        core::ptr::copy_nonoverlapping(flow, &raw mut place.flow, 1);
+        core::ptr::copy_nonoverlapping(key, &raw mut slot.key, 1);
+        core::ptr::copy_nonoverlapping(flow, &raw mut slot.flow, 1);
     }
     let Some(table) = arrays::table() else { return false };
-    if place.key.scope == scope::SAME_PORT && place.flow.endpoint != 0 && table.padding == 0 {
+    if slot.key.scope == scope::SAME_PORT && slot.flow.endpoint != 0 && table.padding == 0 {
         table.padding = 1;
         // Until now, direct packets were spared the lookup of such flows.
         cache_state::void_all();
     }
     // If the key stays the same, lookups must reach it all the time.
     count_overflow(table, search.hash, search.probe, 1);
-    count_overflow(table, place.hash, place.probe, -1);
-    (place.hash, place.probe) = (search.hash, search.probe);
-    if let Some(bucket) = arrays::bucket(search.place / WAYS) {
-        let way = (search.place % WAYS) as usize;
+    count_overflow(table, slot.hash, slot.probe, -1);
+    (slot.hash, slot.probe) = (search.hash, search.probe);
+    if let Some(bucket) = arrays::bucket(search.slot / WAYS) {
+        let way = (search.slot % WAYS) as usize;
         (bucket.tags[way], bucket.epochs[way]) = (tag(search.hash), table.epoch());
     }
     atomic::add(&mut table.stored, 1);
-    atomic::release(&mut place.stamp.0, search.stamp.next().next().with(&place.flow).0);
+    atomic::release(&mut slot.stamp.0, search.stamp.next().next().with(&slot.flow).0);
     cache_state::raise(cache_state::stores_of(search.hash));
     true
 }

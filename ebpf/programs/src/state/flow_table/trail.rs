@@ -1,7 +1,7 @@
 //! The trail of a packet's lookups. A decision on that packet holds for later ones as long as each lookup would have the same
 //! result. So whatever ends, replaces, evicts or stores a flow, on any CPU or in the agent, needs to know nothing of the cache.
 
-use overlay_abi::cache::{DEPENDENCIES, Dependency, OF_PLACE};
+use overlay_abi::cache::{DEPENDENCIES, Dependency, OF_FLOW_SLOT};
 use overlay_abi::flow_table::Stamp;
 use overlay_abi::services::state;
 
@@ -47,12 +47,12 @@ impl Trail {
         }
     }
 
-    /// Notes the place that the search has found. In all states but one, the next packet or the passing of time may change a flow.
+    /// Notes the slot that the search has found. In all states but one, the next packet or the passing of time may change a flow.
     #[inline(always)]
-    pub(super) fn note_place(&mut self, place: u32, stamp: Stamp) {
+    pub(super) fn note_slot(&mut self, slot: u32, stamp: Stamp) {
         match self.steps.get_mut(self.next.wrapping_sub(2) as usize) {
             Some(step) if stamp.state() == state::ESTABLISHED => {
-                *step = Dependency { index: OF_PLACE | place, value: stamp.without_time() };
+                *step = Dependency { index: OF_FLOW_SLOT | slot, value: stamp.without_time() };
             }
             Some(_) if stamp.has_flow() => self.abandon(),
             _ => {}
@@ -68,8 +68,8 @@ pub fn are_unchanged(dependencies: &[Dependency; DEPENDENCIES]) -> bool {
 
 #[inline(always)]
 fn present_value(index: u32) -> u32 {
-    if index & OF_PLACE == 0 {
+    if index & OF_FLOW_SLOT == 0 {
         return cache_state::read(index) as u32;
     }
-    arrays::place(index & !OF_PLACE).map_or(0, |place| Stamp(atomic::load(&place.stamp.0)).without_time())
+    arrays::slot(index & !OF_FLOW_SLOT).map_or(0, |slot| Stamp(atomic::load(&slot.stamp.0)).without_time())
 }

@@ -58,7 +58,7 @@ impl PolicyPlanner {
 ///
 /// Until the facts are `complete`, the security identities of other nodes' endpoints are missing. So a guard stays in its epoch
 /// meanwhile, and nothing that it may refer to goes. An address that `is_spared` keeps its security identity, as it keeps its
-/// place in the other tables.
+/// entries in the other tables.
 pub fn plan_policies(
     desired: &PolicyTables,
     observed: &PolicyTables,

@@ -37,7 +37,7 @@ pub struct GuardedContainer {
 #[derive(Debug)]
 pub(super) struct Container {
     guarded: Option<(Arc<GuardedContainer>, Restrictions)>,
-    /// The host device of each endpoint that needs a guard, with the endpoint's place among all of them.
+    /// The host device of each endpoint that needs a guard, with the endpoint's index among all of them.
     devices: Vec<(String, usize)>,
     /// The security identities of its addresses, once they are in the table.
     pub(super) security_identities: Option<Vec<SecurityIdentityClaim>>,
@@ -62,9 +62,9 @@ impl Container {
         intent: &Intent,
     ) -> Self {
         // The placeholder of a held endpoint has a security identity, but nothing to guard.
-        let places =
+        let indexes =
             (0..all.len()).filter(|at| !all[*at].netns.is_reservation() && !all[*at].endpoint.is_of_host());
-        let devices = Vec::from_iter(places.map(|at| (all[at].host_ifname(&host.config.veth_prefix), at)));
+        let devices = Vec::from_iter(indexes.map(|at| (all[at].host_ifname(&host.config.veth_prefix), at)));
         let own = Vec::from_iter(devices.iter().map(|(_, at)| all[*at]));
         let endpoints = Vec::from_iter(own.iter().map(|it| &it.endpoint));
         let identity = Identity::of(endpoints.iter().copied(), intent);
