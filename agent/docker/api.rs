@@ -105,7 +105,9 @@ impl Server {
                 }
                 Ok(result) => return result,
                 Err(_) => {
-                    let (name, seconds, hint) = (self.name, TIMEOUT.as_secs(), self.hint);
+                    let name = self.name;
+                    let seconds = TIMEOUT.as_secs();
+                    let hint = self.hint;
                     let text =
                         Hinted::new(format!("{name} did not answer within {seconds} s"), hint).to_string();
                     bail!(std::io::Error::new(std::io::ErrorKind::TimedOut, text))
@@ -241,7 +243,8 @@ impl Agent {
 
     async fn exchange<T: DeserializeOwned, InAgent>(&self, call: &Call<Json<T, InAgent>>) -> Result<T> {
         let response = self.0.request(call.method.as_str(), &call.target, call.body.clone()).await?;
-        let (status, body) = (response.status(), response.into_body().collect().await?.to_bytes());
+        let status = response.status();
+        let body = response.into_body().collect().await?.to_bytes();
         call.read(status.as_u16(), &body).map_err(|error| match error {
             CallError::Refused(error) => refusal(status, error),
             CallError::Invalid(cause) => {

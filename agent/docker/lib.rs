@@ -120,7 +120,8 @@ const FIRST_DESCRIPTOR: i32 = 3;
 /// The socket cannot be bound.
 pub async fn run(config: &Config) -> Result<()> {
     let listener = listener()?;
-    let (agent, dockerd) = (Agent::new(&config.socket), Dockerd::new());
+    let agent = Agent::new(&config.socket);
+    let dockerd = Dockerd::new();
     let follower = Follower::new(agent.clone(), dockerd.clone());
     let driver = Arc::new(Driver::new(agent.clone(), dockerd.clone(), Arc::clone(&follower)));
     info!(socket = SOCKET, "serving Docker");

@@ -100,9 +100,10 @@ impl PacketSocket {
         let mut data = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
         // SAFETY: both consist of numbers and pointers, which may be zero.
         let (mut message, mut stamp): (libc::msghdr, Timestamp) = unsafe { std::mem::zeroed() };
-        (message.msg_iov, message.msg_iovlen) = (&raw mut data, 1);
-        (message.msg_control, message.msg_controllen) =
-            ((&raw mut stamp).cast(), size_of::<Timestamp>() as _);
+        message.msg_iov = &raw mut data;
+        message.msg_iovlen = 1;
+        message.msg_control = (&raw mut stamp).cast();
+        message.msg_controllen = size_of::<Timestamp>() as _;
         let flags = libc::MSG_DONTWAIT | libc::MSG_TRUNC;
         // SAFETY: the message points to `buffer` and `stamp`, with their lengths.
         let length = unsafe { libc::recvmsg(self.socket.as_raw_fd(), &raw mut message, flags) };
@@ -126,7 +127,8 @@ impl PacketSocket {
     /// The kernel refuses.
     pub fn dropped(&mut self) -> io::Result<u64> {
         let mut stats = libc::tpacket_stats { tp_packets: 0, tp_drops: 0 };
-        let (socket, mut length) = (self.socket.as_raw_fd(), size_of_val(&stats) as libc::socklen_t);
+        let socket = self.socket.as_raw_fd();
+        let mut length = size_of_val(&stats) as libc::socklen_t;
         // SAFETY: the pointer is valid for the given length.
         let result = unsafe {
             libc::getsockopt(

@@ -128,7 +128,8 @@ pub fn connections() -> io::Result<Vec<Connected>> {
         let [_, local, remote, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             return None;
         };
-        let (own, other) = (parse_socket(local)?, parse_socket(remote)?);
+        let own = parse_socket(local)?;
+        let other = parse_socket(remote)?;
         let direction =
             if listening.contains(&(protocol, own.port())) { Direction::In } else { Direction::Out };
         let is_open = other.port() != 0 && !matches!(u8::from_str_radix(state, 16), Ok(SYN_SENT | TIME_WAIT));
@@ -159,7 +160,8 @@ fn are_exhausted_towards_one_server() -> Option<()> {
     let setting = |name| fs::read_to_string(format!("/proc/sys/net/ipv4/{name}")).ok();
     let range = setting("ip_local_port_range")?;
     let mut ends = range.split_whitespace().flat_map(str::parse::<u16>);
-    let (ports, reuses) = (ends.next()?..=ends.next()?, setting("tcp_tw_reuse")?.trim() == "1");
+    let ports = ends.next()?..=ends.next()?;
+    let reuses = setting("tcp_tw_reuse")?.trim() == "1";
     // Reading the table walks the connections of all namespaces.
     (Sums::read().total() >= ports.len()).then_some(())?;
     let mut by_server = BTreeMap::<SocketAddr, usize>::new();
@@ -246,7 +248,8 @@ fn entries(table: impl BufRead) -> impl Iterator<Item = (u8, Socket)> {
         let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else {
             return None;
         };
-        let (local, state) = (parse_socket(local)?, u8::from_str_radix(state, 16).ok()?);
+        let local = parse_socket(local)?;
+        let state = u8::from_str_radix(state, 16).ok()?;
         let socket = Socket {
             address: local.ip(),
             port: local.port(),

@@ -58,7 +58,8 @@ impl Solicitation {
             IpAddr::V6(target) => self.by_icmp(own, target)?,
         };
         let socket = if self.target.is_ipv4() { sender.try_clone()? } else { icmp_socket()? };
-        let (mut answers, mut packet) = (BTreeSet::new(), [0; 256]);
+        let mut answers = BTreeSet::new();
+        let mut packet = [0; 256];
         for _ in 0..ATTEMPTS {
             sender.send_to(&question, &to)?;
             let start = Instant::now();

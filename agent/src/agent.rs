@@ -188,7 +188,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // Without systemd, nobody waits for it.
     sd_notify::notify(&[NotifyState::Ready])?;
 
-    let (bpf_dir, idle, last_state) = (config.bpf_dir.clone(), config.idle, state.clone());
+    let bpf_dir = config.bpf_dir.clone();
+    let idle = config.idle;
+    let last_state = state.clone();
     let (end, ended) = oneshot::channel();
     let events = tokio::spawn(events.run(queue, kernel_events, ended));
     let mut api = tokio::spawn(api.serve(
@@ -242,7 +244,8 @@ pub fn raise_file_limit() -> anyhow::Result<()> {
 }
 
 async fn wait_for_signal() -> anyhow::Result<()> {
-    let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut term = signal(SignalKind::terminate())?;
+    let mut int = signal(SignalKind::interrupt())?;
     tokio::select! {
         _ = term.recv() => {}
         _ = int.recv() => {}

@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_not_written_completely_is_removed() {
-        let (folder, mut out) = (tempfile::tempdir().unwrap(), Vec::new());
+        let folder = tempfile::tempdir().unwrap();
+        let mut out = Vec::new();
         let file = folder.path().join("backup.json");
         let half =
             |target: &mut dyn Write| target.write_all(b"{").and(Err(io::ErrorKind::StorageFull.into()));

@@ -103,7 +103,9 @@ pub(crate) fn used_in(text: &str) -> impl Iterator<Item = Variable<'_>> {
 
 /// Splits a text at each `separator` that is outside of variables.
 pub(crate) fn split(text: &str, separator: char) -> Vec<&str> {
-    let (mut pieces, mut start, mut end) = (Vec::new(), 0, 0);
+    let mut pieces = Vec::new();
+    let mut start = 0;
+    let mut end = 0;
     for (spelling, part) in parts(text) {
         if part == Part::Character(separator) {
             pieces.push(&text[start..end]);
@@ -122,7 +124,8 @@ pub(crate) fn escaped(text: &str) -> String {
 
 /// Replaces each variable for which `change` returns a text. It also gets what follows the variable.
 pub(crate) fn change(text: &str, mut change: impl FnMut(Variable<'_>, &str) -> Option<String>) -> String {
-    let (mut changed, mut rest) = (String::new(), text);
+    let mut changed = String::new();
+    let mut rest = text;
     for (spelling, part) in parts(text) {
         rest = &rest[spelling.len()..];
         let other = if let Part::Variable(variable) = part { change(variable, rest) } else { None };

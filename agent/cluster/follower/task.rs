@@ -229,7 +229,8 @@ impl Shared {
 
     /// Follows one manager after the other, for ever.
     async fn follow(&self) {
-        let (mut failures, mut reports) = (0, ExclusionReports::default());
+        let mut failures = 0;
+        let mut reports = ExclusionReports::default();
         loop {
             while self.credentials.suspension().is_some() {
                 sleep(MIN_RETRY_INTERVAL).await;
@@ -283,7 +284,8 @@ impl Shared {
                 *failures = 0;
                 self.update(*addr, intent, stream.reader.majority().clone()).await;
             };
-            (*addr, stream) = (next.addr, next);
+            *addr = next.addr;
+            stream = next;
             self.update(*addr, intent, Majority::Answers).await;
         }
     }
@@ -304,7 +306,8 @@ impl Shared {
     /// Completes with the stream and the intent of a manager that this node prefers to the `followed` one, as soon as one has a
     /// majority and is not behind. The other stream stays open meanwhile, so the node is never without a manager.
     async fn open_preferred(&self, followed: SocketAddr) -> (Stream, Arc<Intent>) {
-        let (mut intents, mut pause) = (self.intent.subscribe(), MIN_RETURN_INTERVAL);
+        let mut intents = self.intent.subscribe();
+        let mut pause = MIN_RETURN_INTERVAL;
         loop {
             drop(intents.wait_for(|intent| !preferred_to(&self.own, intent, followed).is_empty()).await);
             sleep(rand::random_range(pause / 2..=pause)).await;
@@ -335,7 +338,8 @@ impl Shared {
         let was_from_disk = order.is_ge() && self.is_from_disk.swap(false, Ordering::Relaxed);
         if order.is_gt() || was_from_disk && intent != own {
             let leftovers = self.next_leftovers(&own, &intent).await;
-            let (replica, new) = (Arc::clone(&self.replica), Arc::clone(&intent));
+            let replica = Arc::clone(&self.replica);
+            let new = Arc::clone(&intent);
             let write = move || replica.lock().write(new);
             let written = tokio::task::spawn_blocking(write).await;
             last_error = match written {
@@ -360,8 +364,10 @@ impl Shared {
         if known.is_empty() && !leftovers::is_new_epoch(before, after) {
             return known;
         }
-        let (store, me, before, after) =
-            (self.store.clone(), self.own.node, Arc::clone(before), Arc::clone(after));
+        let store = self.store.clone();
+        let me = self.own.node;
+        let before = Arc::clone(before);
+        let after = Arc::clone(after);
         let next = tokio::task::spawn_blocking(move || leftovers::update(&store, me, &before, &after)).await;
         next.ok().and_then(Result::ok).map_or(known, Arc::new)
     }

@@ -112,7 +112,8 @@ impl Driver {
         // One byte more than the limit, so that the node can tell a datagram that is too long.
         let mut buffer = vec![0; MAX_DATAGRAM + 1];
         let mut alarm = Alarm::default();
-        let (mut peers_open, mut keys_open) = (true, true);
+        let mut peers_open = true;
+        let mut keys_open = true;
         loop {
             let wake = self.node.next_wake().map(|at| self.started + at);
             let input = tokio::select! {
@@ -192,7 +193,9 @@ impl Driver {
     }
 
     fn start_exchange(&mut self, peer: GossipPeer) {
-        let (credentials, handle, node) = (Arc::clone(&self.credentials), self.handle.clone(), peer.node);
+        let credentials = Arc::clone(&self.credentials);
+        let handle = self.handle.clone();
+        let node = peer.node;
         let exchange =
             async move { timeout(EXCHANGE_TIMEOUT, initiate(&credentials, &peer, &handle)).await? };
         let task = self.exchanges.spawn(exchange);

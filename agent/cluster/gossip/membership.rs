@@ -85,7 +85,8 @@ impl Membership {
         }
         // The header may be followed by the number of updates, big endian, and the updates.
         if let Some((count, mut rest)) = rest.split_first_chunk() {
-            let (mut kept, mut updates) = (0_u16, Vec::new());
+            let mut kept = 0_u16;
+            let mut updates = Vec::new();
             for _ in 0..u16::from_be_bytes(*count) {
                 let (member, after) = postcard::take_from_bytes::<foca::Member<MemberIdentity>>(rest)?;
                 let update = &rest[..rest.len() - after.len()];

@@ -43,7 +43,8 @@ pub fn init_cluster(
     let request = CertificateRequest::new(id)?;
     let signed = authority.sign(request.csr(), id, true, cert_lifetime)?;
     let identity = request.complete(signed.chain, authority.cert().to_owned())?;
-    let (worker, manager) = (Secret::random(), Secret::random());
+    let worker = Secret::random();
+    let manager = Secret::random();
     let token = Token { ca: authority.digest()?, secret: worker.clone() };
     let key = hex::encode(&rand::random::<[u8; 32]>());
     let now = unix_seconds();

@@ -128,8 +128,10 @@ impl Store {
     /// Every kind of [`StoreError`].
     pub fn open(state_dir: &Path) -> Result<Self, StoreError> {
         migration::migrate(state_dir)?;
-        let (dir, path) = (state_dir.to_owned(), state_dir.join(FILE));
-        let (file, opened_before) = (path.clone(), AtomicBool::new(false));
+        let dir = state_dir.to_owned();
+        let path = state_dir.join(FILE);
+        let file = path.clone();
+        let opened_before = AtomicBool::new(false);
         let open = move || {
             // Later, a missing file means that its file system is not mounted. A new one would hide the node's identity.
             let opened = open_private(&dir, &file, !opened_before.swap(true, Ordering::Relaxed));

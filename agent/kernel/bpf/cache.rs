@@ -102,7 +102,9 @@ impl DataPath {
     /// # Errors
     /// The map cannot be read.
     pub fn cache_hits(&self) -> Result<u64> {
-        let (contexts, cpus, mut sum) = (self.map_data(CONTEXT)?, batch::possible_cpus()?, 0);
+        let contexts = self.map_data(CONTEXT)?;
+        let cpus = batch::possible_cpus()?;
+        let mut sum = 0;
         let read = batch::for_each_raw_entry(contexts, |_, of_all| {
             sum += of_all.chunks(of_all.len() / cpus).map(pod::read::<u64>).sum::<u64>();
             Ok(())

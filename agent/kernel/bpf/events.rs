@@ -115,7 +115,8 @@ impl PacketEvents {
     /// Takes the reports that wait, but no more than the ring buffer holds: a flood refills it as fast as it is read.
     pub fn take(&mut self) -> Vec<Reported> {
         let next = || {
-            let (bytes, mut event) = (self.ring.next()?, abi::PacketEvent::default());
+            let bytes = self.ring.next()?;
+            let mut event = abi::PacketEvent::default();
             pod::bytes_mut(&mut event).copy_from_slice(bytes.get(..size_of::<abi::PacketEvent>())?);
             Some(decode(&event))
         };
@@ -141,7 +142,8 @@ impl PacketEvents {
 }
 
 fn decode(event: &abi::PacketEvent) -> Reported {
-    let (arrived, mut left) = (headers(&event.arrived), headers(&event.left));
+    let arrived = headers(&event.arrived);
+    let mut left = headers(&event.left);
     // A packet from outside gets its network only now.
     left.vni = left.vni.or(arrived.vni).or(vni_of_gateway(left.source_mac));
     let fate = match DropReason::ALL.iter().find(|reason| **reason as u32 == event.reason) {

@@ -53,7 +53,8 @@ impl DataPath {
             return Ok(false);
         }
         info!(?group, "maps get their full size");
-        let (hooks, staging) = (self.own_hooks()?, Staging::new(&self.dir)?);
+        let hooks = self.own_hooks()?;
+        let staging = Staging::new(&self.dir)?;
         let ebpf = self.open_beside(&staging, &sizes)?;
         for (name, _) in sizes {
             let copy =
@@ -79,7 +80,8 @@ impl DataPath {
             return Ok(false);
         }
         info!(flows, "the flow table grows");
-        let (hooks, staging) = (self.own_hooks()?, Staging::new(&self.dir)?);
+        let hooks = self.own_hooks()?;
+        let staging = Staging::new(&self.dir)?;
         let mut ebpf = self.open_beside(&staging, &sizes::of_flow_table(flows))?;
         object::load_apart(&mut ebpf, staging.path(), &[program::CARRY_FLOW])?;
         flow_table::admit_new_flows(&next_pins(&staging), true)?;

@@ -48,7 +48,8 @@ impl<V: Pod> Elements<V> {
 
     /// As [`read`], for the elements that are wanted.
     pub(super) fn read_where(&self, is_wanted: impl Fn(&V) -> bool) -> BTreeMap<u32, V> {
-        let (first, length) = (self.0.start.cast::<V>(), self.0.length.get() / size_of::<V>());
+        let first = self.0.start.cast::<V>();
+        let length = self.0.length.get() / size_of::<V>();
         let zeros = vec![0_u8; BLOCK * size_of::<V>()];
         let mut elements = BTreeMap::new();
         for block in (0..length).step_by(BLOCK).map(|start| start..length.min(start + BLOCK)) {
@@ -73,9 +74,11 @@ pub(super) fn for_each_element(
     mut visit: impl FnMut(&[AtomicU64]) -> Result<()>,
 ) -> Result<()> {
     let info = array.info()?;
-    let (length, words) = (info.max_entries() as usize, (info.value_size() as usize).div_ceil(8));
+    let length = info.max_entries() as usize;
+    let words = (info.value_size() as usize).div_ceil(8);
     for first in (0..length).step_by(ALIGNMENT / 8) {
-        let (offset, count) = (first * words * 8, (length - first).min(ALIGNMENT / 8) * words);
+        let offset = first * words * 8;
+        let count = (length - first).min(ALIGNMENT / 8) * words;
         let mapping = Mapping::open(array, offset, count * 8, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE)?;
         // SAFETY: so many words stay mapped until `mapping` is dropped, and the start of a page is aligned for them.
         let part = unsafe { std::slice::from_raw_parts(mapping.start.cast().as_ptr(), count) };

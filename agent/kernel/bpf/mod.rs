@@ -125,14 +125,16 @@ impl DataPath {
     /// # Errors
     /// `dir` is not on a bpffs (see [`ensure_bpffs`]), or the kernel refuses a map.
     pub fn open(dir: &Path, flows: u32) -> Result<Self> {
-        let (map_pins, link_pins) = (bpffs::map_pins(dir, ABI_VERSION), dir.join(bpffs::LINKS));
+        let map_pins = bpffs::map_pins(dir, ABI_VERSION);
+        let link_pins = dir.join(bpffs::LINKS);
         for path in [&map_pins, &link_pins] {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
         }
         let ebpf = Object::new(object::open(&bpffs::Staging::new(dir)?, &map_pins, &sizes::first(flows)?)?)?;
         flow_table::admit_new_flows(&map_pins, true)?;
         let handover = Handover::prepare(dir, &ebpf)?;
-        let (observer, xdp_sent) = (Arc::new(Observer::of(&ebpf)?), XdpSent::of(&ebpf)?);
+        let observer = Arc::new(Observer::of(&ebpf)?);
+        let xdp_sent = XdpSent::of(&ebpf)?;
         Ok(Self { ebpf, xdp_sent, handover, observer, dir: dir.to_owned(), link_pins })
     }
 

@@ -83,7 +83,8 @@ struct Keeper {
 
 /// Starts the thread in the caller's network namespace.
 pub(super) fn start() -> io::Result<(mpsc::Sender<Request>, watch::Receiver<Report>)> {
-    let ((requests, inbox), (reports, outbox)) = (mpsc::channel(), watch::channel(Report::default()));
+    let (requests, inbox) = mpsc::channel();
+    let (reports, outbox) = watch::channel(Report::default());
     let keeper = Keeper {
         own_table: OwnTable::default(),
         source_ports: SourcePortTable::default(),
@@ -113,7 +114,8 @@ impl Keeper {
                 Ok(first) => {
                     for new in [first].into_iter().chain(inbox.try_iter()) {
                         if let (Some(tunnel), None) = (&new.wanted.tunnel, &self.tunnel_device) {
-                            (self.tunnel_device, self.done) = (Some(tunnel.device.clone()), None);
+                            self.tunnel_device = Some(tunnel.device.clone());
+                            self.done = None;
                         }
                         request = new;
                     }
@@ -142,11 +144,13 @@ impl Keeper {
     }
 
     fn is_outdated(&mut self, request: &Request) -> bool {
-        let (now, before) = (Instant::now(), self.seen);
+        let now = Instant::now();
+        let before = self.seen;
         self.credit = ((self.credit.0 + (now - self.credit.1) / SHARE_OF_TIME).min(BURST), now);
         let is_resync = now >= self.next_resync;
         if is_resync {
-            (self.seen, self.next_resync) = (self.version(), now + RESYNC_INTERVAL);
+            self.seen = self.version();
+            self.next_resync = now + RESYNC_INTERVAL;
         } else {
             self.seen.nftables = self.generation.read();
         }
@@ -163,7 +167,8 @@ impl Keeper {
     }
 
     fn repair(&mut self, Request { number, wanted, devices }: &Request) -> Report {
-        let (start, version) = (Instant::now(), self.version());
+        let start = Instant::now();
+        let version = self.version();
         let before = self.reports.borrow().clone();
         let egress = attempt(&before.egress, |problems| {
             let Some(egress) = &wanted.egress else { return Ok(()) };

@@ -163,7 +163,8 @@ impl OwnTable {
         let HostAccess { device, tcp_ports, udp_ports, .. } = access;
         let [inside4, inside6] = INSIDE.map(|net| net.to_string());
         let connections = conntrack_setting("max").unwrap_or(DEFAULT_CONNECTIONS);
-        let (limit, burst) = (connections / SHARE, connections / CLOSED_SHARE);
+        let limit = connections / SHARE;
+        let burst = connections / CLOSED_SHARE;
         let time_wait = conntrack_setting("tcp_timeout_time_wait").unwrap_or(DEFAULT_TIME_WAIT);
         let rate = (burst / time_wait.max(1)).max(1);
         let [closed4, closed6, raised] = [&self.closed[0], &self.closed[1], &self.raised].map(|devices| {
@@ -187,8 +188,9 @@ impl OwnTable {
         let too_fast =
             refuse(RATE, "update", "opened", format!("limit rate over {rate}/second burst {burst} packets"));
         let [clients4, clients6] = EGRESS_CLIENTS;
-        let (to_egress_ips, from_egress_ips, routed) =
-            (to_egress_ips(access), from_egress_ips(access), routed(access));
+        let to_egress_ips = to_egress_ips(access);
+        let from_egress_ips = from_egress_ips(access);
+        let routed = routed(access);
         let bridged = self.bridged();
         format!(
             "table inet {TABLE}

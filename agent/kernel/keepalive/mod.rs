@@ -70,9 +70,9 @@ impl Connections {
         let filter = Arc::clone(&self.filter);
         netns::run_in(&self.netns, move || {
             let mut found = Vec::new();
-            Tables::read()?.connections(|it| {
-                if it.phase != Phase::Unclosed && filter(Protocol::Tcp, it.own, it.other) {
-                    found.push(*it);
+            Tables::read()?.connections(|socket| {
+                if socket.phase != Phase::Unclosed && filter(Protocol::Tcp, socket.own, socket.other) {
+                    found.push(*socket);
                 }
             })?;
             Ok(found)

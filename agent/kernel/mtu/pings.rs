@@ -22,14 +22,15 @@ const ECHO_HEADER: usize = 8;
 /// # Errors
 /// There is no route, or a router reports that a size is too large. TCP learns from such a report, too.
 pub fn replies(address: IpAddr, sizes: &[u16], count: u8) -> io::Result<Vec<(u16, u8)>> {
-    let (socket, id) = (open(address)?, rand::random());
+    let socket = open(address)?;
+    let id = rand::random();
     for _ in 0..count {
         for size in sizes {
             socket.send(&request(address, IcmpEchoHeader { id, seq: *size }))?;
         }
     }
-    let (mut replies, end) =
-        (Vec::from_iter(sizes.iter().map(|size| (*size, 0_u8))), Instant::now() + TIMEOUT);
+    let mut replies = Vec::from_iter(sizes.iter().map(|size| (*size, 0_u8)));
+    let end = Instant::now() + TIMEOUT;
     let mut headers = [0; 128];
     while replies.first().is_some_and(|(_, count)| *count == 0)
         && let Some(left) = end.checked_duration_since(Instant::now())
@@ -54,7 +55,8 @@ fn open(address: IpAddr) -> io::Result<Socket> {
     };
     let socket = Socket::new(domain, Type::RAW, Some(protocol))?;
     // `IPV6_PMTUDISC_DO` has the same value.
-    let (never_fragment, length) = (libc::IP_PMTUDISC_DO, size_of::<libc::c_int>() as libc::socklen_t);
+    let never_fragment = libc::IP_PMTUDISC_DO;
+    let length = size_of::<libc::c_int>() as libc::socklen_t;
     // SAFETY: the descriptor is open, and the option is an `int` that outlives the call.
     if unsafe {
         libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const never_fragment).cast(), length)

@@ -130,7 +130,9 @@ fn is_about_broken_interface(error: &io::Error) -> bool {
 
 /// The interface and gateway of a route, if it is a default route that the kernel prefers to all of ours.
 fn next_hop_before_ours(route: &RouteMessage) -> Option<(u32, IpAddr)> {
-    let (mut index, mut gateway, mut metric) = (None, None, 0);
+    let mut index = None;
+    let mut gateway = None;
+    let mut metric = 0;
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Oif(found) => index = Some(*found),

@@ -38,7 +38,8 @@ impl Netlink {
         table: Option<u8>,
     ) -> io::Result<Vec<RouteMessage>> {
         let mut query = RouteMessage::default();
-        (query.header.address_family, query.header.table) = (family, table.unwrap_or(libc::RT_TABLE_UNSPEC));
+        query.header.address_family = family;
+        query.header.table = table.unwrap_or(libc::RT_TABLE_UNSPEC);
         let request = Message::GetRoute(query);
         self.dump(request, |message| if let Message::NewRoute(route) = message { Some(route) } else { None })
     }
@@ -59,7 +60,8 @@ impl Netlink {
         kind: RouteType,
     ) -> io::Result<Vec<RouteMessage>> {
         let mut query = RouteMessage::default();
-        (query.header.address_family, query.header.kind) = (family, kind);
+        query.header.address_family = family;
+        query.header.kind = kind;
         let request = Message::GetRoute(query);
         self.dump(request, |message| if let Message::NewRoute(route) = message { Some(route) } else { None })
     }

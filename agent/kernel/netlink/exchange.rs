@@ -112,7 +112,8 @@ impl Exchange {
 
     /// Reads an answer to its end. `None` if it was interrupted.
     fn receive(&self, is_dump: bool, wanted: Filter<'_>) -> io::Result<Option<Vec<Message>>> {
-        let (mut messages, mut interrupted) = (Vec::new(), false);
+        let mut messages = Vec::new();
+        let mut interrupted = false;
         let mut part = Vec::with_capacity(PART);
         loop {
             part.clear();
@@ -187,7 +188,8 @@ mod tests {
         in_own_netns(async || {
             let add = "for n in $(seq 250); do echo address add 192.0.2.$n/32 dev lo; done | ip -batch -";
             assert!(Command::new("sh").args(["-c", add]).status().unwrap().success());
-            let (exchange, mut attempts) = (Exchange::open(NETLINK_ROUTE).unwrap(), 0);
+            let exchange = Exchange::open(NETLINK_ROUTE).unwrap();
+            let mut attempts = 0;
             let messages = exchange.repeat(&|_| true, || {
                 exchange.send(libc::RTM_GETADDR, NLM_F_DUMP, &[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0])?;
                 attempts += 1;

@@ -63,7 +63,8 @@ impl Netlink {
     /// # Errors
     /// The kernel refuses.
     pub async fn routed_subnets(&self) -> Result<Vec<(IpNet, String)>> {
-        let (routes, devices) = (self.dump_routes(AddressFamily::Unspec, None)?, self.devices().await?);
+        let routes = self.dump_routes(AddressFamily::Unspec, None)?;
+        let devices = self.devices().await?;
         let routes =
             routes.iter().filter(|it| it.header.table == RouteHeader::RT_TABLE_MAIN && it.header.tos == 0);
         let with_device = |route: &RouteMessage| {

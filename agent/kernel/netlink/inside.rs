@@ -125,7 +125,8 @@ impl InsideWatch {
 
 /// Reads one message. Those of the socket's own namespace come without an id.
 fn receive(socket: &Socket) -> io::Result<Option<InsideChange>> {
-    let (mut bytes, mut space) = ([0; READ], nix::cmsg_space!(i32));
+    let mut bytes = [0; READ];
+    let mut space = nix::cmsg_space!(i32);
     let mut data = [IoSliceMut::new(&mut bytes)];
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut data, Some(&mut space), MsgFlags::empty())?;
     let netns = message.cmsgs()?.find_map(|control| match control {

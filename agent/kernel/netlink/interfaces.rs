@@ -230,8 +230,8 @@ impl Interfaces {
 
     /// The names of the veth devices to whose other ends a change matters.
     pub fn concerned_by(&self, change: InsideChange) -> impl Iterator<Item = &str> {
-        let is_concerned = move |it: &&Device| {
-            it.peer_netns.zip(it.peer).is_some_and(|(netns, index)| change.concerns(netns, index))
+        let is_concerned = move |device: &&Device| {
+            device.peer_netns.zip(device.peer).is_some_and(|(netns, index)| change.concerns(netns, index))
         };
         self.devices.values().filter(is_concerned).map(|it| it.name.as_str())
     }
@@ -246,12 +246,12 @@ impl Interfaces {
         let around =
             self.addresses.iter().filter(|held| held.net.contains(&address) && !self.is_bridge_gateway(held));
         let devices = around.filter_map(|held| Some((self.devices.get(&held.index)?, held.net)));
-        let lan = |(it, net): (&Device, IpNet)| {
+        let lan = |(device, net): (&Device, IpNet)| {
             Some(Lan {
-                device: it.index,
+                device: device.index,
                 net,
-                mac: it.mac.as_slice().try_into().ok()?,
-                is_up: it.operational,
+                mac: device.mac.as_slice().try_into().ok()?,
+                is_up: device.operational,
             })
         };
         devices

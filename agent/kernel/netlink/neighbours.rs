@@ -189,7 +189,9 @@ impl Hop {
             RouteAddress::Inet6(address) => Some((*address).into()),
             _ => None,
         };
-        let (mut device, mut router, mut source) = (None, None, None);
+        let mut device = None;
+        let mut router = None;
+        let mut source = None;
         for attribute in &route.attributes {
             match attribute {
                 RouteAttribute::Oif(index) => device = Some(*index),

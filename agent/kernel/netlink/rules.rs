@@ -86,7 +86,8 @@ impl Netlink {
         gateway: IpAddr,
         index: u32,
     ) -> io::Result<()> {
-        let (priority, table) = (RuleAttribute::Priority(publisher as u32), table_of(index));
+        let priority = RuleAttribute::Priority(publisher as u32);
+        let table = table_of(index);
         if !ports.is_empty() && !self.add_rule(specific(unbound_udp(gateway, UDP_SPECIFIC))).await? {
             return Ok(());
         }
@@ -157,7 +158,8 @@ fn from_source(source: IpAddr, priority: u32) -> RuleMessage {
 fn unbound_udp(gateway: IpAddr, priority: u32) -> RuleMessage {
     let mut rule = from_source(Ipv4Addr::UNSPECIFIED.into(), priority);
     if gateway.is_ipv6() {
-        (rule.header.family, rule.header.src_len) = (AddressFamily::Inet6, 0);
+        rule.header.family = AddressFamily::Inet6;
+        rule.header.src_len = 0;
         rule.attributes = vec![RuleAttribute::Priority(priority)];
     }
     rule.attributes.push(RuleAttribute::IpProtocol(IpProtocol::Udp));

@@ -50,7 +50,8 @@ impl Netlink {
     /// # Errors
     /// The process may not watch other namespaces.
     pub async fn add_rules_on_demand(veths: &[VethSpec]) -> Result<Infallible> {
-        let (watch, host) = (InsideWatch::open().context("cannot watch other namespaces")?, Self::open()?);
+        let watch = InsideWatch::open().context("cannot watch other namespaces")?;
+        let host = Self::open()?;
         let mut without_rules = Vec::new();
         for spec in veths.iter().filter(|spec| spec.far_end.ways_out > 0) {
             if let (Ok(netns), Some(index)) = (host.id_of(&spec.netns), Self::add_first_rules(spec).await) {

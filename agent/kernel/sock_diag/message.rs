@@ -81,7 +81,8 @@ pub(super) fn queue(message: &[u8]) -> Option<AcceptQueue> {
 }
 
 pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
-    let (mut tcp_info, mut holds_memory) = (None, false);
+    let mut tcp_info = None;
+    let mut holds_memory = false;
     for (kind, value) in attributes(message.get(header::LEN..)?) {
         match kind {
             TCP_INFO => tcp_info = Some(value),
@@ -108,15 +109,20 @@ pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
     let count = |at| bytes(tcp_info, at).map(u64::from_ne_bytes);
     let since = |at| number(at).map(|millis| Duration::from_millis(millis.into()));
 
-    let (all_sent, retransmitted) = (count(info::BYTES_SENT)?, count(info::BYTES_RETRANS)?);
-    let (sent, acked) = (all_sent.saturating_sub(retransmitted), count(info::BYTES_ACKED)?);
-    let (mss, unread) = (number(info::SND_MSS)?, word(message, header::RECEIVE_QUEUE)?);
+    let all_sent = count(info::BYTES_SENT)?;
+    let retransmitted = count(info::BYTES_RETRANS)?;
+    let sent = all_sent.saturating_sub(retransmitted);
+    let acked = count(info::BYTES_ACKED)?;
+    let mss = number(info::SND_MSS)?;
+    let unread = word(message, header::RECEIVE_QUEUE)?;
     let pending = match phase {
         Phase::Ended => sent.saturating_sub(acked),
         _ => word(message, header::SEND_QUEUE)?.into(),
     };
-    let (since_sent, rto) = (since(info::LAST_DATA_SENT)?, Duration::from_micros(number(info::RTO)?.into()));
-    let (retransmits, probes) = (tcp_info[info::RETRANSMITS], tcp_info[info::PROBES]);
+    let since_sent = since(info::LAST_DATA_SENT)?;
+    let rto = Duration::from_micros(number(info::RTO)?.into());
+    let retransmits = tcp_info[info::RETRANSMITS];
+    let probes = tcp_info[info::PROBES];
     let growth = |timeouts: u8| 1_u32 << timeouts.min(9);
     // Each timeout doubles the wait. What the container's own firewall drops is tried again by the timer of window probes, which
     // leaves the RTO as it is.

@@ -46,7 +46,9 @@ impl Tables {
     /// # Errors
     /// The kernel lacks `CONFIG_INET_TCP_DIAG`.
     pub fn read() -> io::Result<Self> {
-        let (mut queues, mut families, sums) = (Vec::new(), Vec::new(), Sums::read());
+        let mut queues = Vec::new();
+        let mut families = Vec::new();
+        let sums = Sums::read();
         for (family, in_use) in [libc::AF_INET, libc::AF_INET6].into_iter().zip(sums.in_use) {
             let before = queues.len();
             if in_use > 0 {
@@ -96,7 +98,8 @@ impl Endings {
 
     /// Calls `found` with those since the last call, and never waits. Of very many, the kernel keeps only the first.
     pub fn read(&self, mut found: impl FnMut(&TcpSocket)) {
-        let (mut datagram, now) = (Vec::with_capacity(1 << 12), clock::since_boot());
+        let mut datagram = Vec::with_capacity(1 << 12);
+        let now = clock::since_boot();
         for _ in 0..MAX_ENDED {
             datagram.clear();
             match self.0.recv(&mut datagram, 0) {
@@ -142,7 +145,8 @@ impl Sums {
             let mut words = text.lines().find(|line| line.starts_with("TCP"))?.split(' ');
             words.find(|word| *word == name).and_then(|_| words.next()?.parse().ok())
         };
-        let (four, six) = (read("sockstat"), read("sockstat6"));
+        let four = read("sockstat");
+        let six = read("sockstat6");
         let in_use = [&four, &six].map(|text| value(text, "inuse").unwrap_or(0));
         Self { in_use, closed: value(&four, "tw").unwrap_or(0) }
     }
@@ -206,7 +210,8 @@ mod tests {
     fn a_connection_is_seen_from_the_accept_queue_to_its_end() {
         in_own_netns(async || {
             assert!(Tables::read().unwrap().queues.is_empty());
-            let (listener, endings) = (TcpListener::bind("[::]:80").unwrap(), Endings::open().unwrap());
+            let listener = TcpListener::bind("[::]:80").unwrap();
+            let endings = Endings::open().unwrap();
             assert_eq!(Tables::read().unwrap().queues, [AcceptQueue { port: 80, is_full: false }]);
             let wait_for = async |is_it: fn(&TcpSocket) -> bool| loop {
                 let mut all = Vec::new();

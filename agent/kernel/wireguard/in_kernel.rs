@@ -93,7 +93,8 @@ fn read_peer(device: &mut Device, attributes: Vec<PeerAttribute>) {
 }
 
 fn subnet(allowed: &WireguardAllowedIp) -> Option<IpNet> {
-    let (mut address, mut length) = (None, None);
+    let mut address = None;
+    let mut length = None;
     for attribute in &allowed.0 {
         match attribute {
             AllowedAttribute::IpAddr(value) => address = Some(*value),
@@ -107,7 +108,8 @@ fn subnet(allowed: &WireguardAllowedIp) -> Option<IpNet> {
 pub(super) fn apply(name: &str, steps: &[Step]) -> Result<()> {
     let (exchange, family) = open()?;
     for batch in steps.chunks(BATCH) {
-        let (mut attributes, mut peers) = (vec![Attribute::IfName(name.into())], Vec::new());
+        let mut attributes = vec![Attribute::IfName(name.into())];
+        let mut peers = Vec::new();
         for step in batch {
             match *step {
                 Step::SetSecret(secret) => attributes.push(Attribute::PrivateKey(secret.0)),

@@ -12,7 +12,8 @@ use crate::node::state::{AgentState, STARTING};
 /// Whether this node knows all endpoints of the request.
 pub(crate) fn knows_endpoints(state: &AgentState, request: &EndpointsConfirm) -> Result<bool> {
     let member = state.member.as_ref().context(STARTING)?;
-    let (intent, snapshot) = (member.intent(), member.snapshot());
+    let intent = member.intent();
+    let snapshot = member.snapshot();
     let known = snapshot.view.endpoints_with(member.node, &state.attachments).filter(|(node, endpoint)| {
         let service = || intent.service_named(&endpoint.service.as_ref()?.service);
         let serves =

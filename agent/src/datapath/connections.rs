@@ -118,7 +118,8 @@ impl Connections {
         let mut read_until = clock::since_boot();
         while !requests.is_closed() {
             alarm.next_multiple(INTERVAL).await;
-            let (this, state) = (Arc::clone(&self), Arc::clone(&states.borrow()));
+            let this = Arc::clone(&self);
+            let state = Arc::clone(&states.borrow());
             let until = clock::since_boot().saturating_sub(CLOCK_SLACK).max(read_until);
             let ended = std::mem::replace(&mut read_until, until)..until;
             let of_reading = Arc::clone(&state);
@@ -172,7 +173,8 @@ impl Connections {
         }
         let samples = books.ledger.record(&reading, &intent, &state.attachments, ended.end);
         books.detector.record(&samples, &state.attachments, ended.end);
-        (books.intent, books.attachments) = (intent, Arc::clone(&state.attachments));
+        books.intent = intent;
+        books.attachments = Arc::clone(&state.attachments);
         Ok(count)
     }
 

@@ -58,8 +58,15 @@ struct EchoState {
 impl Monitor {
     /// Starts the monitor. It has no peers until [`Monitor::set_peers`] is called.
     pub fn start(echo: EchoClient, mark: u32, data_port: u16) -> Self {
-        let (underlay, peers, kernel_mtus, boot_time) = Default::default();
-        let state = EchoState { echo, mark, data_port, underlay, peers, kernel_mtus, boot_time };
+        let state = EchoState {
+            echo,
+            mark,
+            data_port,
+            underlay: None,
+            peers: Reachability::default(),
+            kernel_mtus: PathMtus::default(),
+            boot_time: Duration::ZERO,
+        };
         let shared = Arc::new(Shared { state: Mutex::new(state), wake: Notify::new() });
         let (results, changed) = watch::channel(ReachabilityReport::default());
         let mut tasks = JoinSet::new();

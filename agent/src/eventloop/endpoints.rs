@@ -79,7 +79,8 @@ impl EventLoop {
         let Some(member) = &self.member else {
             return Err(AttachFailure { error: error::not_member(), is_transient: false });
         };
-        let (intent, snapshot) = (member.intent(), member.snapshot());
+        let intent = member.intent();
+        let snapshot = member.snapshot();
         let missing = self.attachments.missing().iter().map(|(id, missing)| (*id, missing.clone()));
         let (replaced, missing): (BTreeMap<_, _>, BTreeMap<_, _>) =
             missing.partition(|(_, missing)| attach::replaces(&request.endpoint, &missing.endpoint, &intent));
@@ -140,7 +141,8 @@ impl EventLoop {
 
     fn plan_update(&self, id: EndpointId, change: &EndpointUpdate) -> Result<Attachment, ApiError> {
         let member = self.member.as_ref().ok_or_else(error::not_member)?;
-        let (intent, snapshot) = (member.intent(), member.snapshot());
+        let intent = member.intent();
+        let snapshot = member.snapshot();
         let mut others = Endpoints::clone(self.attachments.present());
         let attachment = others.remove(&id).ok_or_else(|| error::not_local(id))?;
         let context = AttachContext {
@@ -170,8 +172,8 @@ impl EventLoop {
             others.filter_map(|other| other.endpoint.container_info.as_ref()),
         );
         if let Some(bytes) = info.omitted_label_bytes {
-            let (limit, node_limit) =
-                (ContainerInfo::MAX_LABEL_BYTES, ContainerInfo::MAX_LABEL_BYTES_PER_NODE);
+            let limit = ContainerInfo::MAX_LABEL_BYTES;
+            let node_limit = ContainerInfo::MAX_LABEL_BYTES_PER_NODE;
             warn!(
                 endpoint = %id.short(), %name, bytes, limit, node_limit,
                 hint = "shorten them", "the container's labels are too large, so proxies do not get it"
@@ -240,7 +242,8 @@ impl EventLoop {
         reply: Reply<T>,
         answer: Result<T, ApiError>,
     ) {
-        let (has_names, has_egress) = (self.docker_dns.wait_for(netns), self.reconciler.firewall_prepared());
+        let has_names = self.docker_dns.wait_for(netns);
+        let has_egress = self.reconciler.firewall_prepared();
         let is_closed = self.reconciler.gate_closed(netns);
         tokio::spawn(async move {
             is_closed.await;
@@ -287,7 +290,8 @@ impl EventLoop {
             let network = intent.networks.get(&endpoint.network);
             network.into_iter().flat_map(|network| network.subnets.iter().map(|subnet| subnet.gateway))
         };
-        let (present, missing) = (self.attachments.present().values(), self.attachments.missing().values());
+        let present = self.attachments.present().values();
+        let missing = self.attachments.missing().values();
         let mut resolvers = Resolvers::new();
         for Attachment { endpoint, netns, .. } in present.clone().chain(missing) {
             resolvers.entry(netns.path.clone()).or_default().extend(gateways(endpoint));
@@ -321,8 +325,10 @@ impl EventLoop {
     /// Attaches the missing endpoints again whose namespaces exist again, and returns whether there were any.
     pub(super) fn restore_endpoints(&mut self) -> bool {
         let Some(member) = &self.member else { return false };
-        let (intent, snapshot) = (member.intent(), member.snapshot());
-        let (prefix, veths) = (&self.config.veth_prefix, self.reconciler.veths());
+        let intent = member.intent();
+        let snapshot = member.snapshot();
+        let prefix = &self.config.veth_prefix;
+        let veths = self.reconciler.veths();
         // An interface that still exists leads to the old namespace. It must be removed first.
         if self.attachments.missing().values().any(|missing| veths.contains(&missing.host_ifname(prefix))) {
             return false;

@@ -15,7 +15,8 @@ impl EventLoop {
             self.reconcile().await;
         }
         let member = self.member.as_ref().ok_or_else(error::not_member)?;
-        let (me, intent) = (member.node(), member.intent());
+        let me = member.node();
+        let intent = member.intent();
         self.holds.change(
             request,
             (me, self.attachments.present()),

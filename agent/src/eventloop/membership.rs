@@ -66,8 +66,11 @@ impl EventLoop {
         self.abandon_proposals();
         self.addresses.clear();
         self.enforced = None;
-        (self.underlay, self.underlay_error, self.next_pass) = (None, None, None);
-        (self.is_serving, self.is_booting) = (false, false);
+        self.underlay = None;
+        self.underlay_error = None;
+        self.next_pass = None;
+        self.is_serving = false;
+        self.is_booting = false;
         self.monitor.set_peers(None, &BTreeMap::new());
         self.monitor.measure(&BTreeSet::new(), &BTreeMap::new());
         managers::delete_membership(&self.store)?;

@@ -218,8 +218,6 @@ impl EventLoop {
     /// Makes the loop, with the state that an earlier run stored. Nothing changes before [`EventLoop::run`].
     pub(crate) fn new(parts: Parts) -> Self {
         let Parts { config, store, reconciler, monitor, member, attachments, answers, state } = parts;
-        let (unused_grants, proposals, majority_check, reclaims) = Default::default();
-        let (underlay, underlay_error, next_pass, last_input) = Default::default();
         let is_serving = reconciler.data_path().links().is_ok_and(|links| !links.is_empty());
         let is_booting = member.is_some() && !is_serving;
         let mut this = Self {
@@ -236,17 +234,17 @@ impl EventLoop {
             answers,
             resolv_conf: NetnsFiles::default(),
             docker_dns: DockerDns::start(),
-            unused_grants,
+            unused_grants: attach::UnusedGrants::default(),
             vacated: Vacated::default(),
             holds: Holds::default(),
             shown: Shown::default(),
-            proposals,
-            majority_check,
-            reclaims,
-            underlay,
-            underlay_error,
-            next_pass,
-            last_input,
+            proposals: JoinSet::default(),
+            majority_check: JoinSet::default(),
+            reclaims: JoinSet::default(),
+            underlay: None,
+            underlay_error: None,
+            next_pass: None,
+            last_input: None,
             is_booting,
             is_serving,
             enforced: None,
@@ -283,7 +281,9 @@ impl EventLoop {
     ) {
         let mut tick = tokio::time::interval(RESYNC_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut pending, mut netlink_events, limit) = (Vec::new(), Vec::new(), requests.max_capacity());
+        let mut pending = Vec::new();
+        let mut netlink_events = Vec::new();
+        let limit = requests.max_capacity();
         loop {
             tokio::select! {
                 _ = &mut ended => break,

@@ -108,9 +108,9 @@ impl Names {
 
     fn has_new_container(&self, attachments: &Endpoints) -> bool {
         let input = self.input.borrow();
-        let is_known = |it: &Attachment| {
-            let known = input.as_ref().and_then(|input| input.attachments.get(&it.endpoint.id));
-            known.is_some_and(|known| known.netns.id == it.netns.id)
+        let is_known = |attachment: &Attachment| {
+            let known = input.as_ref().and_then(|input| input.attachments.get(&attachment.endpoint.id));
+            known.is_some_and(|known| known.netns.id == attachment.netns.id)
         };
         !attachments.values().all(is_known)
     }

@@ -92,7 +92,8 @@ impl EventLoop {
         self.follow_names();
         if let Some(member) = &self.member {
             let intent = self.names.admit(member.node(), member.intent(), self.attachments.present());
-            let (snapshot, now) = (member.snapshot(), clock::since_epoch());
+            let snapshot = member.snapshot();
+            let now = clock::since_epoch();
             self.last_input = Some((Arc::clone(&intent), Arc::clone(&snapshot.view), snapshot.settled));
             self.unused_grants.forget_released(&intent);
             let peers = self.peers(member.node(), &snapshot.view);
@@ -144,7 +145,8 @@ impl EventLoop {
                 is_booting: self.is_booting,
                 now,
             };
-            let (started, was_serving) = (Instant::now(), self.is_serving);
+            let started = Instant::now();
+            let was_serving = self.is_serving;
             if self.reconciler.run(&input).await {
                 self.encryption = intent.encryption();
                 member.applied(intent.version);
@@ -206,7 +208,8 @@ impl EventLoop {
                 None => info!(addr = %member.listen_addr(), "the underlay device is available"),
             }
         }
-        (self.underlay, self.underlay_error) = (underlay, error);
+        self.underlay = underlay;
+        self.underlay_error = error;
     }
 
     fn peers(&self, me: NodeId, view: &View) -> BTreeMap<NodeId, Peer> {
@@ -221,10 +224,14 @@ impl EventLoop {
     /// Follows the current intent and facts if these differ from those of the last pass in endpoints at most, and returns whether
     /// it has. The snapshot also contains gossip's counters, which need no pass at all.
     pub(super) fn follow_without_whole_pass(&mut self) -> bool {
-        let (Some(member), Some((intent, view, settled))) = (&self.member, &mut self.last_input) else {
+        let Some(member) = &self.member else {
             return false;
         };
-        let (me, snapshot) = (member.node(), member.snapshot());
+        let Some((intent, view, settled)) = &mut self.last_input else {
+            return false;
+        };
+        let me = member.node();
+        let snapshot = member.snapshot();
         if !Arc::ptr_eq(intent, &member.intent()) || *settled != snapshot.settled {
             return false;
         }
@@ -232,7 +239,8 @@ impl EventLoop {
             return true;
         }
         let Some(nodes) = scope::only_endpoints(me, view, &snapshot.view) else { return false };
-        let (changed, none) = (snapshot.view.only(&nodes), BTreeMap::new());
+        let changed = snapshot.view.only(&nodes);
+        let none = BTreeMap::new();
         let is_replaced = |it: &Attachment| attach::is_replaced(&it.endpoint, me, intent, &changed, &none);
         let input = ReconcileInput {
             me,
@@ -263,7 +271,8 @@ impl EventLoop {
 
     /// Announces this node's facts to the other nodes: the node itself, and its endpoints in networks that exist.
     fn announce(&self, intent: &Intent) {
-        let (Some(member), Some(underlay)) = (&self.member, &self.underlay) else { return };
+        let Some(member) = &self.member else { return };
+        let Some(underlay) = &self.underlay else { return };
         let mut endpoints = policies::announced(&self.shown.endpoints, intent);
         endpoints.retain(|endpoint| intent.networks.contains_key(&endpoint.network));
         let private = self.reconciler.private_addresses(underlay).into_iter().map(|net| net.addr());

@@ -75,7 +75,8 @@ impl EventLoop {
 
     fn decide(&self, request: &StepRequest) -> Result<Transition, Result<StepOutcome, ApiError>> {
         let member = self.member.as_ref().ok_or_else(|| Err(error::not_member()))?;
-        let (intent, snapshot) = (member.intent(), member.snapshot());
+        let intent = member.intent();
+        let snapshot = member.snapshot();
         let quarantine = self.quarantine.lock();
         let context = AttachContext {
             me: member.node(),
@@ -139,7 +140,8 @@ impl EventLoop {
             match subject {
                 // After this error, Docker ends the connection. That keeps the container's addresses.
                 Some(attachment) if !attachment.netns.is_reservation() => {
-                    let (result, netns) = (self.check_interface(&attachment), attachment.netns.id);
+                    let result = self.check_interface(&attachment);
+                    let netns = attachment.netns.id;
                     self.answer_when_ready(
                         netns,
                         reply,

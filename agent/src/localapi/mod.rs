@@ -159,7 +159,6 @@ impl LocalApi {
         (connections, events, meter): (Arc<Connections>, Arc<Events>, Arc<Meter>),
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
-        let (grant_lock, visitors, entering, first_join, stopping) = Default::default();
         let context = Context {
             config,
             store,
@@ -169,11 +168,11 @@ impl LocalApi {
             examine: self.examine,
             events,
             meter,
-            grant_lock,
-            visitors,
-            entering,
-            first_join,
-            stopping,
+            grant_lock: Arc::default(),
+            visitors: Arc::default(),
+            entering: Arc::default(),
+            first_join: watch::Sender::default(),
+            stopping: watch::Sender::default(),
         };
         let stopping = context.stopping.clone();
         let stop = async move {

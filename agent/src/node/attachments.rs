@@ -254,7 +254,8 @@ impl Attachments {
                 attachment.netns = netns;
                 self.remove(id);
                 self.insert(attachment);
-                (changed, restored) = (true, true);
+                changed = true;
+                restored = true;
             }
         }
         if changed {

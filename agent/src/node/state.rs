@@ -65,10 +65,10 @@ impl AgentState {
     /// The containers whose service is not as they declare it. One with several endpoints is named once.
     pub fn ignored_labels(&self, intent: &Intent) -> Vec<IgnoredLabels> {
         let endpoints = self.attachments.values().map(|attachment| &attachment.endpoint);
-        let ignored = endpoints.filter_map(|it| {
+        let ignored = endpoints.filter_map(|endpoint| {
             Some((
-                it.name.to_string(),
-                declared::ignored(intent, self.member.as_ref()?.node, it)?.to_string(),
+                endpoint.name.to_string(),
+                declared::ignored(intent, self.member.as_ref()?.node, endpoint)?.to_string(),
             ))
         });
         BTreeSet::from_iter(ignored)

@@ -89,11 +89,14 @@ impl<'a> Ends<'a> {
 
 impl Moment {
     fn container(&self, device: u32) -> Option<(&GuardedContainer, &Endpoint)> {
-        self.state.local.guarded.containers.iter().find_map(|it| {
-            let is_on_bridge = it.bridges.iter().any(|port| port.ifindex == device);
-            let attachment =
-                it.endpoints.get(&device).or(it.endpoints.values().next().filter(|_| is_on_bridge))?;
-            Some((&**it, &attachment.endpoint))
+        self.state.local.guarded.containers.iter().find_map(|container| {
+            let is_on_bridge = container.bridges.iter().any(|port| port.ifindex == device);
+            let attachment = container.endpoints.get(&device).or(container
+                .endpoints
+                .values()
+                .next()
+                .filter(|_| is_on_bridge))?;
+            Some((&**container, &attachment.endpoint))
         })
     }
 
@@ -101,9 +104,9 @@ impl Moment {
     fn owner(&self, network: NetworkId, address: IpAddr) -> Option<Other> {
         let own = &self.state.attachments;
         let multicast = &self.intent.networks.typed(self.intent.networks.get(&network)?.id).multicast;
-        let found = self.view.endpoints_with(self.me, own).find(|(_, it)| {
-            let further = multicast.iter().flat_map(|multicast| multicast.further_addresses(it));
-            it.network == network && it.addresses().chain(further).any(|own| own == address)
+        let found = self.view.endpoints_with(self.me, own).find(|(_, endpoint)| {
+            let further = multicast.iter().flat_map(|multicast| multicast.further_addresses(endpoint));
+            endpoint.network == network && endpoint.addresses().chain(further).any(|own| own == address)
         })?;
         if found.1.is_of_host() {
             return Some(Other::Host(Some(address)));

@@ -89,7 +89,8 @@ impl Recorder {
         mut states: watch::Receiver<Arc<AgentState>>,
         stop: impl Future<Output = ()>,
     ) {
-        let (mut tick, mut stop) = (interval(INTERVAL), std::pin::pin!(stop));
+        let mut tick = interval(INTERVAL);
+        let mut stop = std::pin::pin!(stop);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Without guards, nothing is counted, and only old records are to be forgotten.
         let mut sweeps = interval(SWEEP_INTERVAL);

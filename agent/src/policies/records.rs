@@ -27,7 +27,8 @@ pub(crate) async fn reports(
     member: &MemberHandle,
     selector: &Selector,
 ) -> (Vec<ConnectionReport>, Vec<String>) {
-    let (intent, mut warnings) = (member.intent(), Vec::new());
+    let intent = member.intent();
+    let mut warnings = Vec::new();
     let mut nodes = Vec::from_iter(intent.nodes.values().filter(|_| !intent.policies.is_empty()).cloned());
     if !intent.is_manager(member.node) && nodes.len() > 1 {
         nodes.retain(|node| node.id == member.node);
@@ -40,7 +41,8 @@ pub(crate) async fn reports(
         .peers
         .ask_each(nodes, CONNECTION_RECORDS, &ConnectionRecordsRequest { selector: selector.clone() })
         .await;
-    let (mut reports, mut silent) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut silent = Vec::new();
     for (Node { hostname, .. }, answer) in answers {
         match answer {
             Ok(report) => reports.push(report),

@@ -52,19 +52,19 @@ impl Keeper {
         state: watch::Receiver<Arc<AgentState>>,
         requests: mpsc::Sender<Request>,
     ) -> Self {
-        let (containers, elections, announced, switching, switches, reserving) = Default::default();
-        let (agent, list_at) = (Agent::new(&config.socket), Instant::now());
+        let agent = Agent::new(&config.socket);
+        let list_at = Instant::now();
         Self {
             state,
             requests,
             agent,
-            containers,
+            containers: None,
             list_at,
-            elections,
-            announced,
-            switching,
-            switches,
-            reserving,
+            elections: BTreeMap::new(),
+            announced: BTreeMap::new(),
+            switching: BTreeSet::new(),
+            switches: JoinSet::default(),
+            reserving: JoinSet::default(),
         }
     }
 
@@ -127,7 +127,8 @@ impl Keeper {
             Some(spare) if spare.runs => Container::Running,
             Some(_) => Container::Stopped,
         };
-        let (intent, snapshot) = (member.intent(), member.snapshot());
+        let intent = member.intent();
+        let snapshot = member.snapshot();
         let situation = Situation {
             me: member.node,
             intent: &intent,
@@ -184,7 +185,8 @@ impl Keeper {
         if lacking.is_empty() || !self.reserving.is_empty() {
             return;
         }
-        let (agent, SpareContainer { service, spec, .. }) = (self.agent.clone(), spare.clone());
+        let agent = self.agent.clone();
+        let SpareContainer { service, spec, .. } = spare.clone();
         self.reserving.spawn(async move {
             for network in lacking {
                 let step = ContainerStep::Reserve { network, container: spec.clone() };

@@ -86,10 +86,10 @@ impl<'a> Circle<'a> {
         };
         let mut all = Vec::from_iter(intent.nodes.values().map(fellow));
         let hasher = SipHasher13::new();
-        all.sort_by_cached_key(|it| {
+        all.sort_by_cached_key(|fellow| {
             (
-                !it.is_candidate,
-                hasher.hash(&[it.node.id.as_bytes(), address.name.as_str().as_bytes()].concat()),
+                !fellow.is_candidate,
+                hasher.hash(&[fellow.node.id.as_bytes(), address.name.as_str().as_bytes()].concat()),
             )
         });
         Self(all)

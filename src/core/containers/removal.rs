@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn a_reservation_counts_unless_docker_says_that_its_container_is_gone() {
-        let (joined, c5) = ([CONNECTION_LABEL, CONTAINER_LABEL], Some(Need::Container("c5".to_owned())));
+        let joined = [CONNECTION_LABEL, CONTAINER_LABEL];
+        let c5 = Some(Need::Container("c5".to_owned()));
         let nothing = || DockerAnswer::Containers(Vec::new());
         assert_eq!(need_with(&joined, nothing()), None);
         assert_eq!(need_with(&joined, DockerAnswer::Failed(String::new())), c5);
@@ -145,8 +146,8 @@ mod tests {
         let mut intent = World::new().intent;
         let back = network(&mut intent, create(2, "back", &["10.2.0.0/24"])).unwrap();
         for (n, name, networks) in [(1, "web", &[1, 2][..]), (2, "db", &[2])] {
-            let (mut request, (key, value)) =
-                (create_service(n, name, networks, &[]), Service::FOLLOWS_LABELS);
+            let mut request = create_service(n, name, networks, &[]);
+            let (key, value) = Service::FOLLOWS_LABELS;
             request.labels.insert(key.to_owned(), value.to_owned());
             service(&mut intent, request).unwrap();
         }

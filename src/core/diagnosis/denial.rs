@@ -83,7 +83,8 @@ impl<'a> Roster<'a> {
                 .chain(self.endpoint_at(network.id, to.ip()));
             return servers.map(|server| pair(client, Party::Endpoint(server), to.port())).collect();
         }
-        let (node, own) = (self.node_at(to.ip()), client.node());
+        let node = self.node_at(to.ip());
+        let own = client.node();
         let server =
             if node.is_some() && node == own { Party::Host } else { Party::Outside(Some(to.ip()), None) };
         let transport = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| it.number() == protocol);
@@ -183,9 +184,11 @@ pub fn explain(
     cure: Rule,
 ) -> EndVerdict {
     let mut end = EndVerdict::default();
-    (end.direction, end.verdict) = (direction, judgement.verdict);
+    end.direction = direction;
+    end.verdict = judgement.verdict;
     end.policies = judgement.policies.iter().map(|policy| policy.name.clone()).collect();
-    let (who, names) = (container.workload(), list(&end.policies, MAX_NAMED));
+    let who = container.workload();
+    let names = list(&end.policies, MAX_NAMED);
     let way = if direction == Direction::Out { "out of" } else { "into" };
     end.message = match (judgement.rule, end.policies.as_slice()) {
         (Some(rule), _) => {
@@ -236,7 +239,8 @@ pub fn audit_event(
         &judgement,
         Rule::new(peer.clone(), Some(ports.iter().copied().collect())),
     );
-    let (own, port) = (&endpoint.name, ports.map(|ports| format!(" port {ports}")).unwrap_or_default());
+    let own = &endpoint.name;
+    let port = ports.map(|ports| format!(" port {ports}")).unwrap_or_default();
     let ends =
         if *direction == Direction::Out { format!("{own} -> {peer}") } else { format!("{peer} -> {own}") };
     Event {
@@ -251,7 +255,7 @@ pub fn audit_event(
 
 /// The command that adds the rule which an end lacks.
 pub fn cure(end: &EndVerdict) -> Option<String> {
-    let (policy, rule) =
-        (end.policies.first()?, end.rule.as_ref().filter(|_| end.verdict != Verdict::Allowed)?);
+    let policy = end.policies.first()?;
+    let rule = end.rule.as_ref().filter(|_| end.verdict != Verdict::Allowed)?;
     Some(format!("overlayctl policy update {policy} --{}-add '{rule}'", end.direction))
 }

@@ -64,7 +64,8 @@ pub fn json(value: &mut Value) {
 /// Removes from the agent's log what [`text`] removes, and what may have labels or settings: the bodies of requests,
 /// dumped structures, and quoted lines of the settings. That holds for the lines of earlier versions, too.
 pub fn log(log: &str) -> String {
-    let (mut kept, mut continues) = (String::new(), false);
+    let mut kept = String::new();
+    let mut continues = false;
     for line in log.lines() {
         if std::mem::replace(&mut continues, line.len() >= LONG_LINE) {
             continue;

@@ -36,7 +36,8 @@ impl<'a> Roster<'a> {
         view: &'a View,
         attachments: &'a BTreeMap<EndpointId, Attachment>,
     ) -> Self {
-        let (mut by_mac, mut by_address) = (HashMap::new(), HashMap::new());
+        let mut by_mac = HashMap::new();
+        let mut by_address = HashMap::new();
         for (owner, endpoint) in view.endpoints_with(me, attachments) {
             let found = ResolvedEndpoint { owner, endpoint };
             by_mac.insert((endpoint.network, endpoint.mac.bytes()), found);

@@ -200,7 +200,8 @@ impl Identity {
 pub fn announced(own: &BTreeMap<EndpointId, Attachment>, intent: &Intent) -> Vec<Endpoint> {
     let mut firsts = BTreeMap::new();
     let announce = |Attachment { endpoint, netns, .. }: &Attachment| {
-        let (mut endpoint, first) = (endpoint.clone(), *firsts.entry(netns.id).or_insert(endpoint.id));
+        let first = *firsts.entry(netns.id).or_insert(endpoint.id);
+        let mut endpoint = endpoint.clone();
         if !intent.policies.is_empty() && first != endpoint.id {
             endpoint.labels.insert(SIBLING_LABEL.to_owned(), first.to_string());
         }

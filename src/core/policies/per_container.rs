@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn only_the_containers_that_a_change_concerns_are_computed_again() {
-        let (mut world, mut values) = (World::new(), PerContainer::default());
+        let mut world = World::new();
+        let mut values = PerContainer::default();
         let mynet = world.network("mynet");
         let mut computed = |world: &World| {
             let mut computed = Vec::new();

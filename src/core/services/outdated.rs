@@ -27,7 +27,8 @@ pub fn among<'a>(
     if !endpoints.iter().any(|(node, _)| has_marks(node)) {
         return BTreeSet::new();
     }
-    let (mut suspects, mut deployed) = (Vec::new(), BTreeSet::new());
+    let mut suspects = Vec::new();
+    let mut deployed = BTreeSet::new();
     for (node, endpoint) in endpoints {
         let Some((project, service)) = compose_service(endpoint) else { continue };
         let release = Release::of_endpoint(&endpoint.labels);

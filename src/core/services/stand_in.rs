@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn only_the_wait_for_any_port_ends_by_itself() {
-        let (mut sockets, port) = (EndpointSockets::default(), Awaited::Ports([80].into()));
+        let mut sockets = EndpointSockets::default();
+        let port = Awaited::Ports([80].into());
         sockets.udp.insert(40_000);
         assert!(Awaited::AnyPort.lack(&sockets, Duration::ZERO).is_some());
         assert_eq!(Awaited::AnyPort.lack(&sockets, Awaited::TIMEOUT), None);

@@ -167,7 +167,8 @@ impl Election {
         let wait = TURN * u32::try_from((ahead + 1).saturating_sub(vacancies)).unwrap_or(u32::MAX);
         let is_able = has_majority && self.state == SpareState::Ready && !roster.leaves(me);
         lasts(&mut self.vacant_since, is_able && vacancies > 0, wait, now).then(|| {
-            (self.phase, self.state) = (Phase::Up { since: now, served_at: now }, SpareState::Starting);
+            self.phase = Phase::Up { since: now, served_at: now };
+            self.state = SpareState::Starting;
             self.vacant_since = None;
             Action::Start
         })
@@ -204,7 +205,8 @@ impl Election {
             if !lasts(&mut self.surplus_since, is_surplus, SETTLE_TIME, now) {
                 return None;
             }
-            (self.phase, self.backoff) = (Phase::Draining { since: now }, Duration::ZERO);
+            self.phase = Phase::Draining { since: now };
+            self.backoff = Duration::ZERO;
         }
         self.state = SpareState::Draining;
         match self.phase {

@@ -93,9 +93,9 @@ pub fn is_covered(intent: &Intent, view: &View, node: NodeId) -> bool {
         let is_able = |it: &NodeId| *it != node && roster.is_attended(*it) && !roster.leaves(*it);
         let (serving, idle): (Vec<_>, Vec<_>) =
             roster.spares().filter(is_able).partition(|it| roster.serving(*it) > 0);
-        let can_help = |it: &&NodeId| {
+        let can_help = |node: &&NodeId| {
             matches!(
-                roster.state(**it),
+                roster.state(**node),
                 Some(SpareState::Ready | SpareState::Starting | SpareState::Serving | SpareState::Draining)
             )
         };

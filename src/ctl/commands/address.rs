@@ -112,8 +112,8 @@ fn create(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let mut address = FloatingAddress::new(args.name.clone(), args.ips.iter().copied(), args.announce);
-    (address.constraints, address.labels) =
-        (args.constraints.iter().cloned().collect(), args.labels.iter().cloned().collect());
+    address.constraints = args.constraints.iter().cloned().collect();
+    address.labels = args.labels.iter().cloned().collect();
     let row = client.call(routes::CREATE_FLOATING.request(&address))?;
     report(&row, args.format, out, progress)
 }

@@ -100,7 +100,8 @@ impl<T: Filtered> Filters<T> {
 
 impl Comparison {
     fn matches(self, wanted: &str, value: &str) -> bool {
-        let (small_wanted, small) = (wanted.to_lowercase(), value.to_lowercase());
+        let small_wanted = wanted.to_lowercase();
+        let small = value.to_lowercase();
         match self {
             Self::Whole | Self::Word(_) => small == small_wanted,
             Self::Start => small.starts_with(&small_wanted),

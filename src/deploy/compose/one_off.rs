@@ -45,7 +45,8 @@ pub struct OneOffInput<'a> {
 impl<'a> OneOff<'a> {
     /// The services that it needs, also by way of others, and that run nowhere. One whose host serves but cannot be asked may run.
     pub fn missing(&self, project: &Project, cluster: &ClusterSurvey) -> BTreeSet<String> {
-        let (mut needed, mut open) = (BTreeSet::new(), vec![self.service]);
+        let mut needed = BTreeSet::new();
+        let mut open = vec![self.service];
         while let Some(name) = open.pop() {
             let dependencies = project.services.get(name).into_iter().flat_map(|it| it.dependencies.keys());
             open.extend(dependencies.filter(|other| needed.insert((*other).clone())).map(String::as_str));
@@ -109,9 +110,12 @@ impl<'a> OneOff<'a> {
         };
         // A constraint could choose an old copy of the data, so only a service that has nothing on its hosts gets one.
         let is_free = service.data.is_empty() && service.joins.is_empty();
-        let can_leave = plan(&input.project, &input.cluster, &input.options)?.services.iter().all(|it| {
-            is_free && it.local_networks.is_empty() && it.hosts.get(&index).is_none_or(|it| it.count == 0)
-        });
+        let can_leave =
+            plan(&input.project, &input.cluster, &input.options)?.services.iter().all(|service_plan| {
+                is_free
+                    && service_plan.local_networks.is_empty()
+                    && service_plan.hosts.get(&index).is_none_or(|it| it.count == 0)
+            });
         if can_leave {
             let constraint = format!("node.id=={}", cluster.hosts[index].node.id).parse();
             service.deploy.constraints.extend(constraint.map(HostConstraint::Node));
@@ -128,7 +132,8 @@ impl OneOffInput<'_> {
     /// # Errors
     /// `up` would refuse the service, or the chosen node is none of its hosts.
     pub fn plan(&self) -> Result<(usize, ProjectPlan<'_>), ComposeError> {
-        let (OneOff { service, node }, hosts) = (self.one_off, &self.cluster.hosts);
+        let OneOff { service, node } = self.one_off;
+        let hosts = &self.cluster.hosts;
         let mut plan = plan(&self.project, &self.cluster, &self.options)?;
         plan.services.retain(|it| it.service.name == service);
         plan.services.iter_mut().for_each(|it| it.spares.clear());
@@ -157,7 +162,8 @@ impl OneOffInput<'_> {
     /// What the project has on the host from now on. It has the container's data, but no further container of the service.
     pub fn footprint(&self, plan: &ProjectPlan<'_>, index: usize) -> Footprint {
         let host = &self.cluster.hosts[index];
-        let (mut footprint, mut of_up) = (host.footprint.clone(), host.footprint.clone());
+        let mut footprint = host.footprint.clone();
+        let mut of_up = host.footprint.clone();
         plan.record_start(index, &mut of_up);
         footprint.volumes.extend(of_up.volumes);
         for (service, stores) in of_up.data.into_iter().filter(|(_, stores)| !stores.is_empty()) {

@@ -42,17 +42,18 @@ pub fn marks_before(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'
 /// The changes after a service has succeeded. The hosts that have answered have only current containers now.
 pub fn marks_after(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'_>) -> Vec<MarkChange> {
     let service = &plan.service.name;
-    let (mut deployed, mut replaced) = (Vec::new(), Vec::new());
+    let mut deployed = Vec::new();
+    let mut replaced = Vec::new();
     for (index, on_host) in &plan.hosts {
         let host = &cluster.hosts[*index];
         let Some(survey) = host.survey() else { continue };
         deployed.extend(images(survey, plan, on_host));
         let running = host.containers_of(service).filter(|container| container.runs());
         let architecture = architecture(survey, plan);
-        replaced.extend(running.map(|it| Release {
-            revision: it.revision(),
+        replaced.extend(running.map(|container| Release {
+            revision: container.revision(),
             architecture,
-            image: it.image_fingerprint(),
+            image: container.image_fingerprint(),
         }));
     }
     let mut current = BTreeSet::from_iter(deployed.iter().filter_map(|image| image.release(plan)));

@@ -99,7 +99,8 @@ fn document(
     local_networks: &[String],
     placing: &Placing<'_>,
 ) -> Map<String, Value> {
-    let (mut document, mut settings) = (Map::new(), service.settings.clone());
+    let mut document = Map::new();
+    let mut settings = service.settings.clone();
     settings.insert("image".to_owned(), service.image.as_str().into());
     // In a network of one host, Docker publishes the ports.
     if local_networks.len() < service.networks.len() {

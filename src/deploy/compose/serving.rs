@@ -93,7 +93,8 @@ impl Patience {
     }
 
     fn state(&self, &Observation { container, age, endpoints, sockets }: &Observation<'_>) -> Progress {
-        let (code, waiting) = (container.exit_code(), |why: &str| Progress::Waiting(why.to_owned()));
+        let code = container.exit_code();
+        let waiting = |why: &str| Progress::Waiting(why.to_owned());
         match container.status() {
             "running" => {}
             "exited" if code == 0 && (self.must_complete || !self.replaces) => return Progress::Completed,

@@ -69,7 +69,8 @@ impl Failover {
 
 /// The services of all projects that run on one host and have no spare, as in `shop/db on n1`. A single node has no choice.
 pub fn without_failover<'a>(nodes: impl ExactSizeIterator<Item = (&'a str, &'a Labels)>) -> Vec<String> {
-    let (mut hosts, has_choice) = (BTreeMap::<String, Vec<&str>>::new(), nodes.len() > 1);
+    let mut hosts = BTreeMap::<String, Vec<&str>>::new();
+    let has_choice = nodes.len() > 1;
     let mut covered = BTreeSet::new();
     for (name, labels) in nodes {
         covered.extend(Assignment::all(labels).map(|(service, _)| service));

@@ -124,8 +124,6 @@ impl SurveyedHost {
     /// A node whose host has not been asked.
     pub fn new(project: &str, NodeDetail { row, labels, underlay, tunnel, .. }: NodeDetail) -> Self {
         let footprint = Footprint::of(project, &labels);
-        let (gossip_port, api_port, data_port, facts_key, drained_at, ca_generation, key) =
-            Default::default();
         let node = Node {
             id: row.id,
             hostname: row.hostname,
@@ -136,13 +134,13 @@ impl SurveyedHost {
             labels,
             underlay,
             tunnel,
-            gossip_port,
-            api_port,
-            data_port,
-            facts_key,
-            drained_at,
-            ca_generation,
-            key,
+            gossip_port: 0,
+            api_port: 0,
+            data_port: 0,
+            facts_key: String::new(),
+            drained_at: 0,
+            ca_generation: 0,
+            key: String::new(),
         };
         Self { node, footprint, access: Access::Unasked }
     }
@@ -393,8 +391,9 @@ impl ComposeContainer {
     pub fn host_ports(&self) -> impl Iterator<Item = (&str, &str, &str)> {
         self.host_config.port_bindings.iter().flatten().flat_map(|(target, bindings)| {
             let bindings = bindings.as_array().into_iter().flatten();
-            bindings.map(move |it| {
-                let [address, port] = ["HostIp", "HostPort"].map(|key| it[key].as_str().unwrap_or_default());
+            bindings.map(move |binding| {
+                let [address, port] =
+                    ["HostIp", "HostPort"].map(|key| binding[key].as_str().unwrap_or_default());
                 (address, port, target.as_str())
             })
         })

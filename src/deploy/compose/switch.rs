@@ -112,8 +112,8 @@ impl<'a> Switch<'a> {
 
     /// A change of `depends_on` replaces no container, so the file knows better than their labels.
     fn dependencies(&self, warnings: &mut Vec<String>) -> Dependencies {
-        let (file, labels) =
-            (self.file.cloned().unwrap_or_default(), Dependencies::of_containers(self.hosts));
+        let file = self.file.cloned().unwrap_or_default();
+        let labels = Dependencies::of_containers(self.hosts);
         let mut known = if self.is_file_a_guess { labels.or(file) } else { file.or(labels) };
         let services = BTreeSet::from_iter(self.containers().map(|(_, container)| container.service()));
         let unknown =
@@ -146,8 +146,8 @@ impl<'a> Switch<'a> {
             }
             return active;
         }
-        let (mut open, mut reached) =
-            (Vec::from_iter(self.names.iter().map(String::as_str)), BTreeSet::new());
+        let mut open = Vec::from_iter(self.names.iter().map(String::as_str));
+        let mut reached = BTreeSet::new();
         while let Some(name) = open.pop() {
             if reached.insert(name) && self.with_related {
                 open.extend(dependencies.edges().filter_map(|(service, other, need)| match self.verb {
@@ -171,7 +171,8 @@ impl<'a> Switch<'a> {
             || dependencies.edges().any(|(_, other, need)| other == service && need.condition.is_completed);
         // A restart reaches a job that was not named only because its `depends_on` asks for that.
         let is_wanted = self.names.contains(&service) || self.verb == Verb::Restart && !self.names.is_empty();
-        let (mut containers, mut obstacles) = (Vec::new(), Vec::new());
+        let mut containers = Vec::new();
+        let mut obstacles = Vec::new();
         for (host, container) in self.containers().filter(|(_, it)| it.service() == service) {
             let is_finished = is_job && container.status() == "exited" && container.exit_code() == 0;
             match self.verb {
@@ -213,7 +214,8 @@ impl<'a> Switch<'a> {
     /// Why a container must not start.
     fn obstacle(&self, index: usize, container: &ComposeContainer) -> Option<Hinted> {
         const UP: &str = "`overlayctl compose up` brings the service up to date";
-        let (host, service) = (&self.hosts[index], container.service());
+        let host = &self.hosts[index];
+        let service = container.service();
         let refuse = |cause: &str, hint: &str| {
             Some(Hinted::new(
                 format!("{} on {} is not started: {cause}", container.name(), host.name()),

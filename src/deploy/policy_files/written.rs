@@ -100,10 +100,10 @@ impl<'a> FileReader<'a> {
 
     /// `service=api $PORTS` would allow all ports.
     pub(super) fn check_variables(&self, policy: &WrittenPolicy<'_>) -> Result<(), Hinted> {
-        let is_empty = |it: &Variable<'_>| {
-            it.default().is_none()
+        let is_empty = |variable: &Variable<'_>| {
+            variable.default().is_none()
                 && self.environment().is_some()
-                && self.value_of(*it).is_none_or(|it| it.is_empty())
+                && self.value_of(*variable).is_none_or(|it| it.is_empty())
         };
         let mut found = None;
         for (_, value) in policy.value.entries().filter(|(key, _)| *key != "labels") {

@@ -108,7 +108,9 @@ fn split(text: &str) -> Words {
 /// Returns the words, and whether a variable is outside of quotes.
 fn words(text: &str) -> (Vec<Word>, bool) {
     let mut words = Vec::new();
-    let (mut word, mut quote, mut is_split_later) = (None::<Word>, None, false);
+    let mut word = None::<Word>;
+    let mut quote = None;
+    let mut is_split_later = false;
     let mut parts = variables::parts(text);
     while let Some((spelling, part)) = parts.next() {
         match (part, quote) {

@@ -20,7 +20,9 @@ pub(super) fn convert(
     restart: Option<&Value>,
     conversion: &mut Conversion<'_>,
 ) -> Result<Deploy, StackError> {
-    let (mut kept, mut is_dnsrr, mut is_job) = (Map::new(), false, false);
+    let mut kept = Map::new();
+    let mut is_dnsrr = false;
+    let mut is_job = false;
     for (key, value) in deploy.entries().filter(|(_, value)| **value != Value::Null) {
         let path = format!("{service_path}.deploy.{key}");
         match key {

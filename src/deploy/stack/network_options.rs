@@ -82,7 +82,8 @@ fn ipam(path: &str, ipam: &Value, conversion: &mut Conversion<'_>) -> Options {
         }
     }
     let path = format!("{path}.config");
-    let (mut options, mut subnets) = (Vec::new(), Vec::<IpNet>::new());
+    let mut options = Vec::new();
+    let mut subnets = Vec::<IpNet>::new();
     for pool in ipam.get("config").into_iter().flat_map(Value::items) {
         for (key, _) in pool.entries().filter(|(key, _)| !["subnet", "gateway"].contains(key)) {
             conversion.remark(&format!("{path}.{key}"), UNKNOWN);

@@ -90,7 +90,8 @@ impl Port {
         let halves = variables::split(text, '/');
         let mut parts = variables::split(halves[0], ':');
         let mut last = || parts.pop().unwrap_or_default().to_owned();
-        let (target, published) = (last(), last());
+        let target = last();
+        let published = last();
         Self { address: parts.join(":"), published, target, protocol: protocol(&halves[1..].join("/")) }
     }
 

@@ -80,7 +80,10 @@ impl Renewal {
     /// Does what is due now. Returns the time until the next check.
     async fn check(&self, intent: &Intent, jitter: f64) -> Result<Duration, String> {
         let me = self.credentials.current().identity.node;
-        let (Some(cluster), Some(node)) = (&intent.cluster, intent.nodes.get(&me)) else {
+        let Some(cluster) = &intent.cluster else {
+            return Ok(MAX_CHECK_INTERVAL);
+        };
+        let Some(node) = intent.nodes.get(&me) else {
             return Ok(MAX_CHECK_INTERVAL);
         };
         let node = Node { manager: node.manager || self.raft.is_listed(), ..node.clone() };
@@ -124,7 +127,8 @@ impl Renewal {
         let chain = chain.ok_or_else(|| format!("the certificate cannot be renewed: {last_error}"))?;
         let trusted = cluster.trusted().collect();
         let identity = request.complete(chain, trusted).map_err(|error| error.to_string())?;
-        let (store, stored) = (self.store.clone(), identity.clone());
+        let store = self.store.clone();
+        let stored = identity.clone();
         let written = tokio::task::spawn_blocking(move || store.put(Key::Identity, &stored)).await;
         written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         self.credentials.renew(identity).map_err(|error| error.to_string())

@@ -120,7 +120,8 @@ impl ManagerConnections {
     /// Returns an idle connection or a new one, whichever comes first. A new one takes two round trips, and is kept for the
     /// next request if it comes too late.
     async fn connection(&self, to: NodeId, manager: &Arc<Manager>) -> Result<Connection, ClientError> {
-        let (tls, listed) = (self.0.credentials.client_config(), self.addr(to)?);
+        let tls = self.0.credentials.client_config();
+        let listed = self.addr(to)?;
         let addr = manager.moved.lock().filter(|(from, _)| *from == listed).map_or(listed, |(_, to)| to);
         if let Some(suspension) = self.0.credentials.suspension() {
             return Err(ClientError::NotSent(suspension.cause));
@@ -128,8 +129,9 @@ impl ManagerConnections {
         if let Some(idle) = manager.take_idle(&tls, addr) {
             return Ok(idle);
         }
-        let ((send, mut opened), shared, settings) =
-            (oneshot::channel(), Arc::clone(manager), Arc::clone(&tls));
+        let (send, mut opened) = oneshot::channel();
+        let shared = Arc::clone(manager);
+        let settings = Arc::clone(&tls);
         tokio::spawn(async move {
             if let Err(Ok(unused)) = send.send(open(to, addr, &settings).await) {
                 shared.put_back(unused);

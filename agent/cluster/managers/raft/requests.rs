@@ -280,8 +280,8 @@ impl RunningRaft {
             return Ok(());
         }
         let remains = |id: &&NodeId| **id != leaving && intent.is_manager(**id);
-        let (left, reachable) =
-            (voters.iter().filter(remains).count(), reachable.iter().filter(remains).count());
+        let left = voters.iter().filter(remains).count();
+        let reachable = reachable.iter().filter(remains).count();
         if reachable > left / 2 {
             return Ok(());
         }
@@ -304,7 +304,8 @@ impl RunningRaft {
             Some((last, [])) => format!("{last} does"),
             Some((last, others)) => format!("{} and {last} do", others.join(", ")),
         };
-        let (reachable, all) = (reachable.len(), voters.len());
+        let reachable = reachable.len();
+        let all = voters.len();
         format!("no majority of the managers answers ({reachable} of {all}): {silent} not")
     }
 }

@@ -42,9 +42,11 @@ impl Inquiry {
         old: &Intent,
         own: Option<Arc<Intent>>,
     ) -> Result<Self, IdentityError> {
-        let (tls, mut inquiry) = (identity.client_config()?, Self::default());
+        let tls = identity.client_config()?;
+        let mut inquiry = Self::default();
         inquiry.witnesses.extend(own.map(|intent| Witness { node: me.id, addr: me.addr, intent }));
-        let (mut asked, mut heard) = (BTreeSet::from([me.api_addr()]), BTreeSet::from([me.id]));
+        let mut asked = BTreeSet::from([me.api_addr()]);
+        let mut heard = BTreeSet::from([me.id]);
         for _ in 0..ROUNDS {
             let named = inquiry.witnesses.iter().flat_map(|witness| witness.intent.nodes.values());
             let is_open = |node: &&Node| !heard.contains(&node.id) && !old.removed.contains(&node.id);

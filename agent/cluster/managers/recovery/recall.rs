@@ -119,9 +119,11 @@ impl RecallTask {
     /// Runs until all nodes follow, or this node is no manager any more.
     pub async fn run(self) {
         let mut recall = Recall::load(&self.store).unwrap_or_default();
-        let (me, mut pause) = (self.credentials.current().identity.node, MIN_RETRY_INTERVAL);
+        let me = self.credentials.current().identity.node;
+        let mut pause = MIN_RETRY_INTERVAL;
         while !recall.nodes.is_empty() {
-            let (intent, before) = (Arc::clone(&self.log.watch().borrow()), recall.nodes.len());
+            let intent = Arc::clone(&self.log.watch().borrow());
+            let before = recall.nodes.len();
             let open =
                 recall.nodes.values().filter(|it| intent.is_manager(me) && recall.is_open(it, &intent));
             let calls: Vec<_> =

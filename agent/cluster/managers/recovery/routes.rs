@@ -40,7 +40,8 @@ async fn recall(
     RecallRequest { manager, epoch }: RecallRequest,
     asker: Asker,
 ) -> Result<Option<Leftovers>, AnswerError> {
-    let (caller, mut intents) = (asker.id().unwrap_or_default(), log.watch());
+    let caller = asker.id().unwrap_or_default();
+    let mut intents = log.watch();
     let follows = |intent: &Arc<Intent>| {
         let own = Revision::of(intent).epoch;
         own > epoch

@@ -115,7 +115,8 @@ impl FormerMaps {
     }
 
     fn changed_flows(&self, idle: &FlowTimeouts) -> Result<Vec<(FlowKey, Flow)>> {
-        let (mut flows, now) = (Vec::new(), clock::since_boot());
+        let mut flows = Vec::new();
+        let now = clock::since_boot();
         self.for_each_flow(|mut key, mut flow| {
             flow.seen = Stamp::round(flow.seen);
             if self.version == 3 {
@@ -124,7 +125,8 @@ impl FormerMaps {
             }
             // If the backend is gone, no slot has the flow's generation, and the client gets its reset.
             if let Some((slot, backend)) = self.backends.get(&(flow.backend, flow.generation)) {
-                (flow.backend, flow.generation) = (*slot, backend.generation);
+                flow.backend = *slot;
+                flow.generation = backend.generation;
             }
             // An ingress node may not know whether the server has closed, too.
             let is_unsure = key.scope == scope::INGRESS && flow.state == state::FIN;
@@ -176,7 +178,8 @@ impl FormerMaps {
         if !self.folder.join(FLOW_ENTRIES).exists() {
             return self.for_each(FLOWS, visit);
         }
-        let (read_key, read_flow) = (self.layout.reader(), self.layout.reader());
+        let read_key = self.layout.reader();
+        let read_flow = self.layout.reader();
         flow_table::for_each_entry(&self.map(FLOW_ENTRIES)?, |entry| {
             let (key, flow) = entry.read_with(&read_key, &read_flow);
             visit(key, flow)
@@ -188,7 +191,8 @@ impl FormerMaps {
         name: &str,
         mut visit: impl FnMut(K, V) -> Result<()>,
     ) -> Result<()> {
-        let (read_key, read_value) = (self.layout.reader(), self.layout.reader());
+        let read_key = self.layout.reader();
+        let read_value = self.layout.reader();
         batch::for_each_raw_entry(&self.map(name)?, |key, value| visit(read_key(key), read_value(value)))
             .with_context(|| format!("copying the BPF map {name}"))
     }

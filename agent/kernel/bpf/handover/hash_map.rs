@@ -48,7 +48,8 @@ pub fn leave_flows_for_earlier_release(dir: &Path, idle: &FlowTimeouts) -> Resul
     let entries = MapData::from_pin(maps.join(FLOW_ENTRIES))?;
     let size = flow_table::pinned_size(&maps).context("the flow table is gone")? + RESERVE;
     let mut copy = HashMap::<_, FlowKey, Flow>::create(size, NO_PREALLOC)?;
-    let (mut count, now) = (0, clock::since_boot());
+    let mut count = 0;
+    let now = clock::since_boot();
     flow_table::for_each_entry(&entries, |entry| {
         let (key, flow) = entry.read();
         if count < size as usize

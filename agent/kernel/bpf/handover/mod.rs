@@ -157,7 +157,8 @@ fn find_flow(ebpf: &Ebpf, key: FlowKey) -> Result<Option<Flow>> {
 fn carry(ebpf: &Ebpf, frame: CarriedFlow) -> Result<Option<Flow>> {
     let program = ebpf.program(program::CARRY_FLOW).context("the BPF object has no program carry_flow")?;
     let mut result = frame;
-    let (data_in, data_out) = (Some(pod::bytes(&frame)), Some(pod::bytes_mut(&mut result)));
+    let data_in = Some(pod::bytes(&frame));
+    let data_out = Some(pod::bytes_mut(&mut result));
     let run = <&SchedClassifier>::try_from(program)?.test_run(TestRunOptions {
         data_in,
         data_out,

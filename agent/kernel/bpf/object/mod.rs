@@ -119,13 +119,15 @@ fn stamp(map_pins: &Path) -> Result<u64> {
 
 /// Finds the programs in the kernel that have the stamp of this object and these pins, and their other maps.
 fn find_loaded(map_pins: &Path) -> Option<(Vec<ProgramInfo>, Unpinned)> {
-    let (stamp, node) = (stamp(map_pins).ok()?, MapInfo::from_pin(map_pins.join(map::NODE)).ok()?.id());
+    let stamp = stamp(map_pins).ok()?;
+    let node = MapInfo::from_pin(map_pins.join(map::NODE)).ok()?.id();
     // Programs may go at any time.
     let with_maps = |info: ProgramInfo| Some((info.map_ids().ok()??, info));
     let all: Vec<_> = loaded_programs().flatten().filter_map(with_maps).collect();
     let of_this_node = all.iter().filter(|(maps, _)| maps.contains(&node));
     let stamp_map = of_this_node.flat_map(|(maps, _)| maps).copied().find(|id| holds_stamp(*id, stamp))?;
-    let (mut programs, mut unpinned) = (Vec::new(), Unpinned::new());
+    let mut programs = Vec::new();
+    let mut unpinned = Unpinned::new();
     for (maps, info) in all.into_iter().filter(|(maps, _)| maps.contains(&stamp_map)) {
         let has_own_scratch = RUN_BY_AGENT.contains(&info.name_as_str()?);
         for id in maps.into_iter().filter(|_| !has_own_scratch) {

@@ -25,10 +25,8 @@ impl Observer {
     /// A map cannot be read.
     pub fn attempts(&self, ended: Range<Duration>) -> Result<Reading> {
         let maps = self.maps();
-        let (answers, drops) = (
-            batch::take::<Account, abi::Answers>(&maps.answers)?,
-            batch::take::<EndpointDropKey, u64>(&maps.endpoint_drops)?,
-        );
+        let answers = batch::take::<Account, abi::Answers>(&maps.answers)?;
+        let drops = batch::take::<EndpointDropKey, u64>(&maps.endpoint_drops)?;
         let has_ended = |attempt: &abi::Attempt| attempt.way != 0 && ended.contains(&end_of(attempt));
         let mut attempts = Vec::from_iter(maps.attempts.read_where(has_ended).into_values());
         attempts.sort_by_key(end_of);
@@ -45,7 +43,8 @@ impl Observer {
             Way::Ingress => Some((Spot::Port(at.try_into().ok()?), Way::Ingress)),
             way => Some((*endpoints.get(&at)?, way)),
         };
-        let (slots, mut backends) = (Array::<_, Backend>::try_from(&maps.backends)?, BTreeMap::new());
+        let slots = Array::<_, Backend>::try_from(&maps.backends)?;
+        let mut backends = BTreeMap::new();
         let mut backend = |slot: u16| {
             let read = || slots.get(&slot.into(), 0).ok().filter(tables::is_backend);
             *backends.entry(slot).or_insert_with(|| read().map(|it| EndpointId::from_bytes(it.endpoint)))

@@ -110,7 +110,8 @@ impl Observer {
     /// # Errors
     /// As for [`Observer::backends`].
     pub fn traffic(&self) -> Result<Traffic> {
-        let (services, backends) = (self.service_ids()?, self.backend_entries()?);
+        let services = self.service_ids()?;
+        let backends = self.backend_entries()?;
         let mut traffic = Traffic::default();
         for (slot, counter) in self.counters(backends.keys().copied())? {
             let entry = &backends[&slot];
@@ -186,7 +187,8 @@ impl Observer {
     /// # Errors
     /// As for [`Observer::backends`].
     pub fn count_flows(&self, idle: &FlowTimeouts, backends: &BackendIndex) -> Result<FlowCount> {
-        let (mut count, now) = (FlowCount::default(), clock::since_boot());
+        let mut count = FlowCount::default();
+        let now = clock::since_boot();
         flow_table::for_each_entry(&self.maps().flows, |entry| {
             let (key, flow) = entry.read();
             if key.scope == scope::GUARDED {

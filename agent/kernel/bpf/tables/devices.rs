@@ -28,7 +28,8 @@ impl DataPath {
 
     fn set_by_device(&mut self, map: &'static str, wanted: &BTreeMap<u32, u32>) -> Result<()> {
         let mut ebpf = self.ebpf.change();
-        let (mut trie, key) = (trie::<u32, u32>(&mut ebpf, map)?, |device| Key::new(u32::BITS, device));
+        let mut trie = trie::<u32, u32>(&mut ebpf, map)?;
+        let key = |device| Key::new(u32::BITS, device);
         let present: Result<BTreeMap<u32, u32>, _> =
             trie.iter().map(|entry| entry.map(|(key, value)| (key.data(), value))).collect();
         let present = present.with_context(|| format!("reading the BPF map {map}"))?;

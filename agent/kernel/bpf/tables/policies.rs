@@ -164,7 +164,8 @@ impl Encode for (u32, Option<Vni>, IpNet) {
     }
 
     fn decode(raw: &Self::Raw) -> Result<Self> {
-        let (SecurityIdentityKey { epoch, vni, address }, bits) = (raw.data(), raw.prefix_len());
+        let SecurityIdentityKey { epoch, vni, address } = raw.data();
+        let bits = raw.prefix_len();
         let bits = bits
             .checked_sub(SECURITY_IDENTITY_BITS + if address.is_v4() { MAPPED_BITS } else { 0 })
             .context("a security identity's prefix is too short")?;

@@ -76,14 +76,13 @@ pub(super) struct Permit {
 
 impl Clients {
     pub(super) fn new() -> Self {
-        let (attachments, intent, docker, facts, containers, clients) = Default::default();
         Self {
-            attachments,
-            intent,
-            docker,
-            facts,
-            containers,
-            clients,
+            attachments: Arc::default(),
+            intent: Arc::default(),
+            docker: Arc::default(),
+            facts: Arc::default(),
+            containers: PerContainer::default(),
+            clients: HashMap::new(),
             extra_queries: semaphore(ALL_EXTRA_QUERIES),
         }
     }
@@ -132,8 +131,9 @@ impl Clients {
         let is_same_docker = Arc::ptr_eq(&self.docker, docker);
         let mut containers =
             Some(std::mem::take(&mut self.containers)).filter(|_| is_same_docker).unwrap_or_default();
-        (self.attachments, self.intent, self.docker) =
-            (Arc::clone(attachments), Arc::clone(intent), Arc::clone(docker));
+        self.attachments = Arc::clone(attachments);
+        self.intent = Arc::clone(intent);
+        self.docker = Arc::clone(docker);
         let outdated = containers.update(attachments.values(), intent, |all| self.clients_in(me, all));
         if outdated.is_some() || !is_same_docker {
             self.clients = containers.iter().flat_map(|(_, clients)| clients.iter().cloned()).collect();

@@ -338,7 +338,8 @@ impl Resolver {
     fn with_known<T>(&self, read: impl FnOnce(&Known<'_>) -> Option<T>) -> Option<T> {
         // A panic may leave the state incomplete. The next update makes it complete again.
         let mut known = self.known.lock();
-        let ((directory, clients), knowledge) = (&mut *known, &self.knowledge()?);
+        let (directory, clients) = &mut *known;
+        let knowledge = &self.knowledge()?;
         let Knowledge { me, intent, view, attachments, docker, round_trips, .. } = knowledge;
         clients.update(*me, attachments, intent, docker);
         directory.update(intent, view, *me, &clients.facts);

@@ -47,7 +47,9 @@ impl Server {
 
     /// Serves with another descriptor and resolver. The queries over UDP that it has taken are still answered.
     pub(super) fn continue_with(&mut self, tap: Arc<Tap>, resolver: Arc<Resolver>) -> &mut Self {
-        (self.tap, self.resolver, self.stacks) = (tap, resolver, HashMap::new());
+        self.tap = tap;
+        self.resolver = resolver;
+        self.stacks = HashMap::new();
         self
     }
 
@@ -80,8 +82,10 @@ impl Server {
         match self.resolver.answer(origin, query) {
             Some(Answer::Now(message)) => respond(request, &message, &self.tap),
             Some(Answer::Later(permit)) => {
-                let (resolver, tap) = (Arc::clone(&self.resolver), Arc::clone(&self.tap));
-                let (request, query) = (request.without_payload(), query.to_vec());
+                let resolver = Arc::clone(&self.resolver);
+                let tap = Arc::clone(&self.tap);
+                let request = request.without_payload();
+                let query = query.to_vec();
                 while self.waiting.try_join_next().is_some() {}
                 self.waiting.spawn(async move {
                     if let Some(message) = resolver.answer_later(origin, &query, permit).await {
@@ -110,7 +114,8 @@ impl Server {
 
     /// Returns the TCP/IP stack of a network, which is made when it is needed first.
     pub(super) fn stack(&mut self, vni: u32) -> Option<Arc<Stack>> {
-        let (intent, stacks) = (self.resolver.intent()?, &mut self.stacks);
+        let intent = self.resolver.intent()?;
+        let stacks = &mut self.stacks;
         let network = intent.network_with_vni(vni)?;
         let gateways: Vec<_> = network.subnets.iter().map(|subnet| subnet.gateway).collect();
         if stacks.get(&vni).is_none_or(|running| running.gateways != gateways) {

@@ -76,7 +76,8 @@ pub(super) async fn ask_host(conf: &ResolvConf, query: &[u8]) -> Option<Reply> {
     }
     let failovers = u32::try_from(servers.len() - 1).unwrap_or(u32::MAX);
     let turn = conf.timeout.min(FAILOVER_TIME / failovers.max(1));
-    let (mut asked, mut failure) = (FuturesUnordered::new(), None);
+    let mut asked = FuturesUnordered::new();
+    let mut failure = None;
     for (index, server) in servers.iter().enumerate() {
         asked.push(async move { (index, server.ask(query, conf.timeout * conf.attempts).await) });
         let is_last = index + 1 == servers.len();
@@ -184,7 +185,8 @@ impl Server<'_> {
 impl Reply {
     /// Returns `None` unless `bytes` are the response to `query`.
     pub(super) fn parse(bytes: &[u8], query: &[u8]) -> Option<Self> {
-        let ((header, questions), (asked, asked_questions)) = (read_start(bytes)?, read_start(query)?);
+        let (header, questions) = read_start(bytes)?;
+        let (asked, asked_questions) = read_start(query)?;
         // A resolver that does not understand a query need not repeat its question.
         let is_rejection = questions.is_empty() && header.metadata.response_code != ResponseCode::NoError;
         let is_response = header.metadata.message_type == MessageType::Response

@@ -36,9 +36,13 @@ pub(super) async fn run(port: u16, store: Store, mut states: watch::Receiver<Arc
 
 async fn access(state: &AgentState) -> Access {
     let member = state.member.as_ref().filter(|it| it.speaks_for_node() && state.local.underlay.is_some());
-    let (Some(member), Some(tunnel)) = (member, &state.local.tunnel) else { return Access::Unknown };
-    let (intent, snapshot) = (member.intent(), member.snapshot());
-    let (view, alive, found) = (&snapshot.view, &snapshot.alive, &tunnel.found);
+    let Some(member) = member else { return Access::Unknown };
+    let Some(tunnel) = &state.local.tunnel else { return Access::Unknown };
+    let intent = member.intent();
+    let snapshot = member.snapshot();
+    let view = &snapshot.view;
+    let alive = &snapshot.alive;
+    let found = &tunnel.found;
     let access = Contacts { me: member.node, intent: &intent, view, alive, found }.access();
     // Only a majority of the managers can answer a read, and it does not take the tunnel.
     if access == Access::LockedOut && member.log.read().await.is_err() { Access::Unknown } else { access }

@@ -131,8 +131,8 @@ impl Readiness {
             return Err(TunnelObstacle::new(cause).cure("remove one of them"));
         }
         let port = self.config.tunnel_port;
-        let publishes = |it: &overlay_api::model::Publish| {
-            it.protocol() == Protocol::Udp && it.published().contains(port)
+        let publishes = |publish: &overlay_api::model::Publish| {
+            publish.protocol() == Protocol::Udp && publish.published().contains(port)
         };
         match intent.services.values().find(|service| service.publish.iter().any(publishes)) {
             Some(service) => {

@@ -40,7 +40,8 @@ pub(super) async fn advance(mut state: watch::Receiver<Arc<AgentState>>) {
 pub(super) async fn locate(mut state: watch::Receiver<Arc<AgentState>>) {
     while state.changed().await.is_ok() {
         let now = Arc::clone(&state.borrow_and_update());
-        let (Some(member), Some(tunnel)) = (leader(&now), &now.local.tunnel) else { continue };
+        let Some(member) = leader(&now) else { continue };
+        let Some(tunnel) = &now.local.tunnel else { continue };
         let intent = member.intent();
         let Some(own) = intent.nodes.get(&member.node) else { continue };
         for node in intent.nodes_behind_nat() {

@@ -79,10 +79,17 @@ pub(super) enum Observed {
 impl Events {
     /// Starts with nobody who wants events.
     pub fn new(packets: PacketEvents) -> Arc<Self> {
-        let (readers, sessions, probes, pending, lost) = Default::default();
         let history = History::new(clock::unix_ms());
-        let inner =
-            Mutex::new(Inner { packets, readers, sessions, probes, pending, lost, history, steering: None });
+        let inner = Mutex::new(Inner {
+            packets,
+            readers: Vec::new(),
+            sessions: HashMap::new(),
+            probes: HashMap::new(),
+            pending: Vec::new(),
+            lost: 0,
+            history,
+            steering: None,
+        });
         Arc::new(Self { inner, wants_dns: AtomicBool::new(false), wake: Notify::new() })
     }
 
@@ -219,7 +226,8 @@ impl Events {
         let wants =
             |kind| inner.readers.iter().any(|reader| reader.wants.traffic && reader.filter.wants(kind));
         self.wants_dns.store(wants(EventKind::Dns), Ordering::Relaxed);
-        let (drops, flows) = (wants(EventKind::Drop), wants(EventKind::Flow));
+        let drops = wants(EventKind::Drop);
+        let flows = wants(EventKind::Flow);
         let steering =
             inner.steering.filter(|(steered, _)| inner.probes.keys().any(|(_, port)| port == steered));
         inner.packets.ask_for(PacketKinds { drops, flows, probes: !inner.probes.is_empty() }, steering)

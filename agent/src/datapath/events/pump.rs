@@ -28,7 +28,8 @@ pub(crate) fn start(events: &Arc<Events>, state: watch::Receiver<Arc<AgentState>
 
 async fn name_observed(events: Arc<Events>, state: watch::Receiver<Arc<AgentState>>) {
     loop {
-        let (start, own) = (Instant::now(), Arc::clone(&events));
+        let start = Instant::now();
+        let own = Arc::clone(&events);
         let state = state.clone();
         match tokio::task::spawn_blocking(move || name_once(&own, &state)).await.map_err(Into::into).flatten()
         {
@@ -47,7 +48,8 @@ fn name_once(events: &Events, state: &watch::Receiver<Arc<AgentState>>) -> Resul
     let Some(mut observed) = events.take_observed()? else { return Ok(false) };
     let state = Arc::clone(&state.borrow());
     if let Some(member) = state.member.as_ref().filter(|_| !observed.is_empty()) {
-        let (intent, snapshot) = (member.intent(), member.snapshot());
+        let intent = member.intent();
+        let snapshot = member.snapshot();
         let roster = Roster::new(member.node, &intent, &snapshot.view, &state.attachments);
         observed.sort_by_key(|(time_ms, _)| *time_ms);
         let name = |(time_ms, observed): &(u64, Observed)| match observed {

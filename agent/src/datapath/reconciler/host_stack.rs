@@ -34,15 +34,21 @@ impl Reconciler {
             let ports = SourcePorts { clashes, data_port: self.config.data_port };
             pass.record(&PORTS_STEP, self.firewall.want_source_ports(ports));
         }
-        let (Some(tables), Some(services), Some(vxlan)) = (&self.tables, &self.services, &observed.vxlan)
-        else {
+        let Some(tables) = &self.tables else {
+            return Ok(());
+        };
+        let Some(services) = &self.services else {
+            return Ok(());
+        };
+        let Some(vxlan) = &observed.vxlan else {
             return Ok(());
         };
         pass.record(&"let the data path look up routes", host_settings::allow_route_lookups(&vxlan.name));
         if !services.ports.is_empty() || services.lookups.floating {
             pass.record(&"let the host use published ports", host_settings::accept_own_addresses());
         }
-        let (egress_ips, attachments) = (&input.floating.sources, input.attachments.values());
+        let egress_ips = &input.floating.sources;
+        let attachments = input.attachments.values();
         let Some(access) = HostAccess::new(&vxlan.name, (tables, services), egress_ips, attachments) else {
             // Without an endpoint, what is there does no harm.
             return self.firewall.want_egress(None, std::iter::empty());
@@ -61,11 +67,9 @@ impl Reconciler {
 
     /// Lets systemd-resolved, if it runs, ask the gateways of exposed networks for their names.
     pub(super) fn host_names(&self, input: &ReconcileInput<'_>) {
-        let link = |it: &Attachment| {
-            let (network, index) = (
-                input.intent.networks.get(&it.endpoint.network)?,
-                self.interfaces.as_ref()?.index_of(&it.ifname)?,
-            );
+        let link = |attachment: &Attachment| {
+            let network = input.intent.networks.get(&attachment.endpoint.network)?;
+            let index = self.interfaces.as_ref()?.index_of(&attachment.ifname)?;
             Some((index, Forwarding::of(network, &self.config.dns_zone)?))
         };
         let links = input.attachments.values().filter(|it| it.netns.is_host()).filter_map(link).collect();
@@ -117,8 +121,8 @@ impl Reconciler {
 
     /// The rules of the host's firewall that keep endpoints from the outside, or drop VXLAN from the tunnel.
     pub fn firewall_problems(&self) -> Vec<FirewallProblem> {
-        let (mut problems, mut of_tunnel) =
-            (self.firewall.egress_outcome().problems, self.firewall.tunnel_outcome().problems);
+        let mut problems = self.firewall.egress_outcome().problems;
+        let mut of_tunnel = self.firewall.tunnel_outcome().problems;
         of_tunnel.retain(|problem| !problems.contains(problem));
         problems.append(&mut of_tunnel);
         problems.into_iter().map(|Hinted { cause, hint, .. }| FirewallProblem { cause, hint }).collect()

@@ -31,7 +31,7 @@ impl Reconciler {
         self.audit_interfaces(input, &desired, pass).await;
         let was_complete = self.left.links.take().is_some_and(|left| left == desired);
         self.left.links = input.complete.then_some(desired);
-        let (false, Some(interfaces)) = (actions.is_empty(), &mut self.interfaces) else {
+        let Some(interfaces) = self.interfaces.as_mut().filter(|_| !actions.is_empty()) else {
             return Ok(observed);
         };
         for action in &actions {

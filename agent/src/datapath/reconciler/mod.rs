@@ -176,21 +176,18 @@ struct Left {
 impl Reconciler {
     /// Continues with what an earlier run left in the kernel. `mark` is the mark of the data path's own packets.
     pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32) -> Self {
-        let (planner, interfaces, to_nodes, local_addresses) = Default::default();
-        let (tables, services, hooks) = Default::default();
-        let (failures, mesh, xdp_failure, firewall, veths, far_ends, repaired) = Default::default();
         Self {
             config,
             netlink,
             data_path,
             mark,
-            planner,
-            interfaces,
-            to_nodes,
-            local_addresses,
-            tables,
-            services,
-            hooks,
+            planner: Planner::default(),
+            interfaces: None,
+            to_nodes: None,
+            local_addresses: None,
+            tables: None,
+            services: None,
+            hooks: None,
             service_index: None,
             resyncs: Resyncs::default(),
             policies: Policies::start(),
@@ -202,17 +199,17 @@ impl Reconciler {
             namespaces: None,
             bridges: None,
             left: Left::default(),
-            failures,
+            failures: BTreeMap::new(),
             device_failures: BTreeMap::new(),
-            mesh,
-            xdp_failure,
-            firewall,
+            mesh: Mesh::default(),
+            xdp_failure: None,
+            firewall: Firewall::default(),
             resolved: Follower::start(),
             marked_subnets: None,
             tunnel: Tunnel::default(),
-            veths,
-            far_ends,
-            repaired,
+            veths: BTreeSet::new(),
+            far_ends: BTreeMap::new(),
+            repaired: BTreeMap::new(),
             audit: None,
             damaged_tables: BTreeSet::new(),
         }

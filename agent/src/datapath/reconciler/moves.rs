@@ -58,10 +58,11 @@ impl Reconciler {
             return Ok(());
         }
         let inside = self.inside(intent).await?;
-        let backends = Vec::from_iter(input.attachments.values().filter(|it| it.serves()).filter_map(|it| {
-            let vni = intent.networks.get(&it.endpoint.network)?.vni;
-            Some((it.clone(), vni, it.host_ifname(&self.config.veth_prefix)))
-        }));
+        let backends =
+            Vec::from_iter(input.attachments.values().filter(|it| it.serves()).filter_map(|attachment| {
+                let vni = intent.networks.get(&attachment.endpoint.network)?.vni;
+                Some((attachment.clone(), vni, attachment.host_ifname(&self.config.veth_prefix)))
+            }));
         let introducer = Introducer {
             client: self.data_path.echo_client()?,
             injector: self.data_path.injector()?,

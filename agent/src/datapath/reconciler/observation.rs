@@ -114,7 +114,8 @@ impl Reconciler {
     /// The addresses of the host's devices, and those that only have a local route.
     pub(super) async fn host_addresses(&mut self) -> anyhow::Result<BTreeMap<IpAddr, AddressEntry>> {
         let interfaces = self.interfaces().await?;
-        let (of_devices, of_vpns) = (interfaces.addresses(), interfaces.ipv6_addresses_of_vpns());
+        let of_devices = interfaces.addresses();
+        let of_vpns = interfaces.ipv6_addresses_of_vpns();
         let routed = match &mut self.local_addresses {
             Some(addresses) => addresses,
             missing => missing.insert(self.netlink.local_addresses()?),

@@ -43,16 +43,15 @@ pub(super) struct Policies {
 
 impl Policies {
     pub(super) fn start() -> Self {
-        let (desired, planner, observed, left, resyncs, guarded) = Default::default();
         Self {
-            desired,
-            planner,
-            observed,
-            left,
-            resyncs,
+            desired: DesiredPolicies::default(),
+            planner: PolicyPlanner::default(),
+            observed: None,
+            left: None,
+            resyncs: Resyncs::default(),
             is_first_pass: true,
             needs_judging: true,
-            guarded,
+            guarded: Arc::default(),
             gates: Follower::start(),
         }
     }
@@ -231,8 +230,8 @@ impl Reconciler {
         let mut all = Vec::new();
         for container in self.policies.desired.containers() {
             let GuardedContainer { netns, endpoints, bridges, .. } = &**container;
-            let is_running = |it: &Attachment| {
-                let ifname = it.host_ifname(&self.config.veth_prefix);
+            let is_running = |attachment: &Attachment| {
+                let ifname = attachment.host_ifname(&self.config.veth_prefix);
                 self.data_path.attached(Program::TcEndpoint, &ifname).unwrap_or(false)
             };
             let is_new =
@@ -257,7 +256,8 @@ impl Reconciler {
 
     /// Lets each container with an enforced policy or an egress IP use the interfaces that are guarded by now, and no others.
     pub(super) fn gates(&self) {
-        let (Policies { desired, gates, .. }, Some(interfaces)) = (&self.policies, &self.interfaces) else {
+        let Policies { desired, gates, .. } = &self.policies;
+        let Some(interfaces) = &self.interfaces else {
             return;
         };
         let runs = |program, name: &String| {

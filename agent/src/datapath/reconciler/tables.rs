@@ -27,7 +27,8 @@ impl<'a> ReconcileInput<'a> {
         tables: &'a ServiceTables,
         lost_for: &'a BTreeMap<IpAddr, Duration>,
     ) -> desired::ObservedHost<'a> {
-        let (direct, round_trips) = (&self.reachability.direct, &*self.reachability.round_trips);
+        let direct = &self.reachability.direct;
+        let round_trips = &*self.reachability.round_trips;
         desired::ObservedHost { ifindexes, addresses, tables, direct, lost_for, round_trips, now: self.now }
     }
 }
@@ -83,7 +84,8 @@ impl Reconciler {
 
     fn follow_backends(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Option<()> {
         let (mut index, ifindexes) = self.service_index.take()?;
-        let (addresses, lost_for) = (BTreeMap::new(), input.lost_for());
+        let addresses = BTreeMap::new();
+        let lost_for = input.lost_for();
         let found = input.observed_host(&ifindexes, &addresses, self.services.as_ref()?, &lost_for);
         let host = input.host(&self.config, self.mark);
         let (desired, observed) =
@@ -122,8 +124,8 @@ impl Reconciler {
         complete: bool,
         pass: &mut Pass,
     ) -> bool {
-        let (mut actions, kept) =
-            (self.planner.plan(observed, complete), LazyCell::new(|| view.vteps_to_keep()));
+        let mut actions = self.planner.plan(observed, complete);
+        let kept = LazyCell::new(|| view.vteps_to_keep());
         plan::spare_peers(&mut actions, observed, intent, |vtep| kept.contains_key(vtep));
         let mut is_written = true;
         for action in actions {
@@ -158,7 +160,8 @@ impl Reconciler {
         for ip in input.floating.entries.keys() {
             addresses.insert(*ip, self.entry_of_floating(*ip).await?);
         }
-        let (host, lost_for) = (input.host(&self.config, self.mark), input.lost_for());
+        let host = input.host(&self.config, self.mark);
+        let lost_for = input.lost_for();
         let found = input.observed_host(ifindexes, &addresses, &now, &lost_for);
         let ReconcileInput { intent, view, shown, complete, .. } = *input;
         let part = index.and_then(|(mut index, _)| {

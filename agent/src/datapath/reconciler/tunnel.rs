@@ -217,9 +217,13 @@ impl Reconciler {
     }
 
     fn try_shortcuts(&mut self, input: &ReconcileInput<'_>, device: &TunnelDevice) -> Result<()> {
-        let (Some(underlay), Some(state), Some(own)) =
-            (input.underlay, &self.tunnel.state, input.intent.nodes.get(&input.me))
-        else {
+        let Some(underlay) = input.underlay else {
+            return Ok(());
+        };
+        let Some(state) = &self.tunnel.state else {
+            return Ok(());
+        };
+        let Some(own) = input.intent.nodes.get(&input.me) else {
             return Ok(());
         };
         let subnets = self.private_addresses(underlay);

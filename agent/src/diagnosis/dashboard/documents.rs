@@ -118,7 +118,8 @@ fn floating(FloatingRow { address, nodes, reason, moved_at, .. }: &FloatingRow) 
 
 /// The ways into and out of the nodes, and the endpoints with drops. Those with the most failures come first.
 fn connections<'a>(intent: &Intent, nodes: impl Iterator<Item = (NodeId, &'a NodeConnections)>) -> Value {
-    let (mut ways, mut drops) = (Vec::new(), Vec::new());
+    let mut ways = Vec::new();
+    let mut drops = Vec::new();
     for (node, counted) in nodes {
         let ingress =
             counted.ingress.iter().filter_map(|(id, it)| Some((Some(&intent.services.get(id)?.name), it)));
@@ -166,8 +167,8 @@ fn service(intent: &Intent, service: &Service, backends: &[Value], sums: &Sums) 
 
 fn backend(service: &Service, row: &BackendRow, sums: &Sums) -> Value {
     let counts = traffic::sum(&sums.traffic.backends, service.id, row);
-    let (rate, open) =
-        (traffic::sum(&sums.backends, service.id, row), traffic::open(&sums.open, service.id, row));
+    let rate = traffic::sum(&sums.backends, service.id, row);
+    let open = traffic::open(&sums.open, service.id, row);
     let addresses = row.addresses.iter().chain(row.other_endpoints.iter().flat_map(|other| &other.addresses));
     json!({
         "name": row.name, "node": row.hostname, "addresses": addresses.collect::<Vec<_>>(), "weight": row.weight,

@@ -23,7 +23,8 @@ use crate::node::state::MemberHandle;
 pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
     let Sources { config, connections, views, meter, .. } = sources;
     let observer = connections.observer();
-    let (state, flows) = (sources.state(), meter.flows()?);
+    let state = sources.state();
+    let flows = meter.flows()?;
     // A counter that appears with its first packet would hide that packet from `rate()`.
     let mut drops: std::collections::BTreeMap<_, _> =
         DropReason::ALL.iter().map(|reason| (reason.name().to_owned(), 0)).collect();
@@ -46,8 +47,11 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
         ..Reading::default()
     };
     let Some(member) = &state.member else { return Ok(reading) };
-    let (intent, rows, traffic) = (member.intent(), views.endpoints(member), connections.traffic()?);
-    (reading.outside, reading.endpoint_drops) = (traffic.of_node.outside, traffic.of_node.drops.clone());
+    let intent = member.intent();
+    let rows = views.endpoints(member);
+    let traffic = connections.traffic()?;
+    reading.outside = traffic.of_node.outside;
+    reading.endpoint_drops = traffic.of_node.drops.clone();
     let view = Arc::clone(&member.snapshot().view);
     reading.floating = intent.floating.values().map(|it| overview(it, &intent, &view)).collect();
     reading.services = intent

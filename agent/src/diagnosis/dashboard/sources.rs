@@ -92,7 +92,8 @@ impl Sources {
         let due = self.survey().begin_round(clock::since_boot(), (*member.snapshot().alive).clone());
         let intent = member.intent();
         let ask = |node| {
-            let (sources, member) = (Arc::clone(self), member.clone());
+            let sources = Arc::clone(self);
+            let member = member.clone();
             let node = intent.nodes.get(node)?.clone();
             Some(tokio::spawn(async move {
                 let answer = member.peers.ask(&node, REPORT, &()).await.map_err(|error| error.to_string());

@@ -21,7 +21,8 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
     let Some(member) = &state.member else {
         return AgentObservation { is_in_no_cluster: true, ..of_any_host };
     };
-    let (intent, link) = (member.intent(), member.manager.borrow().clone());
+    let intent = member.intent();
+    let link = member.manager.borrow().clone();
     let left = member.peers.certificate_end().duration_since(SystemTime::now()).unwrap_or_default();
     let not_the_node = member.address.borrow().problem().map(|(cause, hint)| Hinted::new(cause, hint));
     let renewal_error = member.certificate_error.borrow().clone();
@@ -29,9 +30,9 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
     // What this node keeps by itself, and the nodes that it still calls.
     let unrecovered =
         [member.log.leftovers().describe(), Recall::load(store).unwrap_or_default().describe(&intent)];
-    let image_labels = state.attachments.values().filter_map(|it| {
-        let keys = declared::used_from_image(&intent, &it.endpoint)?;
-        Some((it.endpoint.name.to_string(), keys))
+    let image_labels = state.attachments.values().filter_map(|attachment| {
+        let keys = declared::used_from_image(&intent, &attachment.endpoint)?;
+        Some((attachment.endpoint.name.to_string(), keys))
     });
     AgentObservation {
         not_the_node,

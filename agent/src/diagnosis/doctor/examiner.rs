@@ -143,7 +143,8 @@ impl Examiner {
     }
 
     async fn examine(&mut self, depth: Depth) {
-        let (state, before) = (self.state(), self.history.latest());
+        let state = self.state();
+        let before = self.history.latest();
         self.known = known(&state);
         let has_differed = before.symptoms.iter().any(|symptom| FindingKind::KernelDiffers.is(&symptom.kind));
         let audit = async {
@@ -161,12 +162,14 @@ impl Examiner {
             endpoints::observe(&self.config, &state, before, depth),
             self.paths.probe(&self.state, before, depth),
         );
-        (host.hangs, host.damaged_tables) = (audited.is_none(), audited.unwrap_or_default());
-        (host.harm, host.surroundings) = ([harm, unsent, stalls].concat(), surroundings);
+        host.hangs = audited.is_none();
+        host.damaged_tables = audited.unwrap_or_default();
+        host.harm = [harm, unsent, stalls].concat();
+        host.surroundings = surroundings;
         let now = clock::unix_seconds();
         if let Some((intent, me)) = state.member.as_ref().map(|member| (member.intent(), member.node)) {
-            host.of_endpoints.extend(endpoints.iter().filter_map(|(it, observed)| {
-                observed.symptom(&intent, me, &state.attachments, &it.endpoint, now)
+            host.of_endpoints.extend(endpoints.iter().filter_map(|(attachment, observed)| {
+                observed.symptom(&intent, me, &state.attachments, &attachment.endpoint, now)
             }));
             let drops = self.connections.lasting_drops();
             let dropped = drop_symptoms(&intent, &state.attachments, &drops, &host.of_endpoints);

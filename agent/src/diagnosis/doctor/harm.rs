@@ -26,7 +26,8 @@ pub(super) async fn observe(
     depth: Depth,
 ) -> Vec<Symptom> {
     let Some(member) = &state.member else { return Vec::new() };
-    let (intent, snapshot) = (member.intent(), member.snapshot());
+    let intent = member.intent();
+    let snapshot = member.snapshot();
     let boot = clock::since_epoch().saturating_sub(clock::since_boot());
     let scene = Scene {
         me: member.node,
@@ -35,7 +36,8 @@ pub(super) async fn observe(
         attachments: &state.attachments,
         boot,
     };
-    let (sufferings, steering) = (connections.sufferings(), &Mutex::new(()));
+    let sufferings = connections.sufferings();
+    let steering = &Mutex::new(());
     let complaints = sufferings.iter().filter_map(|suffering| Some((suffering, scene.complaint(suffering)?)));
     let mut symptoms = Vec::new();
     for (number, (suffering, mut complaint)) in complaints.enumerate() {

@@ -55,8 +55,9 @@ impl Host {
         before: &Report,
         depth: Depth,
     ) -> HostObservation {
-        let (state_dir, observer, shared) =
-            (self.config.state_dir.clone(), Arc::clone(&self.observer), Arc::clone(state));
+        let state_dir = self.config.state_dir.clone();
+        let observer = Arc::clone(&self.observer);
+        let shared = Arc::clone(state);
         let of_kernel = tokio::task::spawn_blocking(move || {
             let held_ports = shared.member.as_ref().map(|member| held_ports(&member.intent(), &shared));
             (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), lost_flows(&observer))

@@ -61,7 +61,8 @@ pub struct Assessment {
 
 /// Makes findings of the agent's state, its last examination, and what the other nodes have announced. It asks nobody.
 pub fn assess(config: &Config, store: &Store, state: &AgentState) -> Assessment {
-    let (agent, examined) = (agent::observe(state, store), &state.local.examined);
+    let agent = agent::observe(state, store);
+    let examined = &state.local.examined;
     let Some(member) = &state.member else {
         // Unless somebody asks `doctor`, it is no fault that a host has not joined, or is not fit to.
         let mut symptoms = HostObservation::default().symptoms(&agent);
@@ -81,9 +82,13 @@ pub fn diagnose(
     member: &MemberHandle,
     reports: &BTreeMap<NodeId, Report>,
 ) -> (AnnouncedFaults, Vec<Finding>) {
-    let (me, intent, snapshot, now) =
-        (member.node, &*member.intent(), member.snapshot(), clock::unix_seconds());
-    let (view, alive, is_settled) = (&*snapshot.view, &snapshot.alive, snapshot.settled);
+    let me = member.node;
+    let intent = &*member.intent();
+    let snapshot = member.snapshot();
+    let now = clock::unix_seconds();
+    let view = &*snapshot.view;
+    let alive = &snapshot.alive;
+    let is_settled = snapshot.settled;
     let endpoints = view.endpoints_with(me, &state.shown);
     let announced = AnnouncedFaults::find(intent, view, endpoints, &member.facts.ungranted_endpoints());
     let findings = match reports.get(&me).filter(|_| !member.speaks_for_node()) {
@@ -105,7 +110,9 @@ pub fn diagnose(
 /// What this node has measured on its paths to all other nodes.
 pub fn paths(state: &AgentState) -> BTreeMap<NodeId, PathRow> {
     let Some(member) = &state.member else { return BTreeMap::new() };
-    let (intent, snapshot, local) = (member.intent(), member.snapshot(), &state.local);
+    let intent = member.intent();
+    let snapshot = member.snapshot();
+    let local = &state.local;
     let row = |node: &NodeId| {
         let measured = local.examined.paths.get(node);
         let vtep = snapshot.view.node(*node).map(|fact| fact.vtep);

@@ -42,7 +42,8 @@ impl Lookout {
         else {
             return found;
         };
-        let (intent, netlink) = (member.intent(), &netlink);
+        let intent = member.intent();
+        let netlink = &netlink;
         let had = |kind: FindingKind| before.symptoms.iter().any(|symptom| kind.is(&symptom.kind));
         let is_missed =
             |(_, liveness): &(&NodeId, &Liveness)| matches!(liveness, Liveness::Silent | Liveness::Lost);
@@ -81,7 +82,8 @@ impl Lookout {
         let routes = self.routes.observe(netlink, &subnets, depth);
         let (dead_ends, own, peers, neighbours, routes) =
             tokio::join!(dead_ends, own, peers, neighbours, routes);
-        (found.neighbours, found.routes) = (neighbours.unwrap_or_default(), routes);
+        found.neighbours = neighbours.unwrap_or_default();
+        found.routes = routes;
 
         let is_open = |network| intent.networks.get(network).is_some_and(|it| !it.options.internal);
         let needs_way_out = state.attachments.values().any(|it| is_open(&it.endpoint.network))

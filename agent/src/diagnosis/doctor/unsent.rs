@@ -27,8 +27,9 @@ pub(super) async fn observe(
 ) -> Vec<Symptom> {
     let earlier = before.symptoms.iter().filter(|symptom| FindingKind::ConnectionsUnsent.is(&symptom.kind));
     let named: BTreeSet<&str> = earlier.flat_map(|symptom| &symptom.endpoints).map(String::as_str).collect();
-    let is_chosen = |it: &&Attachment| {
-        !it.awaits_handover && (depth == Depth::Thorough || named.contains(it.endpoint.name.as_str()))
+    let is_chosen = |attachment: &&Attachment| {
+        !attachment.awaits_handover
+            && (depth == Depth::Thorough || named.contains(attachment.endpoint.name.as_str()))
     };
     let looks: Vec<_> =
         state.attachments.values().filter(is_chosen).map(|it| look_inside(events, state, it)).collect();

@@ -53,7 +53,8 @@ pub(crate) async fn run(
 ) -> Result<TraceReport, ApiError> {
     let member = state.member.as_ref().ok_or_else(not_member)?;
     let target: Target = query.to.parse()?;
-    let (intent, snapshot) = (member.intent(), member.snapshot());
+    let intent = member.intent();
+    let snapshot = member.snapshot();
     let roster = Roster::new(member.node, &intent, &snapshot.view, &state.attachments);
     let mut sender = Sender::find(&roster, &query.from)?;
     let container = match &sender {

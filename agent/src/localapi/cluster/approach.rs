@@ -63,7 +63,8 @@ pub(super) async fn find(
     let Some(sight) = sight::look(token, request.manager).await? else {
         return Ok(Approach { manager: request.manager, addresses, nat, seen_at: None });
     };
-    let (manager, source) = (sight.advertised, sight.source);
+    let manager = sight.advertised;
+    let source = sight.source;
     let addresses = choose(manager).await?;
     if nat.is_none() || read_host(&context.config).await.map_err(internal)?.has(source) && !sight.is_neighbour
     {

@@ -49,7 +49,8 @@ pub(crate) async fn init(
         ..describe_this_node(&context, NodeId::from_bytes(rand::random()), addr, true).await?
     };
     let id = node.id;
-    let (store, options) = (context.store.clone(), options.or(ClusterOptions::of_new_cluster()));
+    let store = context.store.clone();
+    let options = options.or(ClusterOptions::of_new_cluster());
     let created = tokio::task::spawn_blocking(move || init_cluster(&store, node, lifetime, options)).await;
     let token = created.map_err(internal)??.token.to_string();
     start_membership(&context, Vec::new()).await?;
@@ -171,7 +172,8 @@ fn check_can_leave(context: &Context, member: &MemberHandle) -> Result<(), ApiEr
 
 /// Asks the managers to remove this node. The last manager has nobody to ask.
 async fn remove_this_node(member: &MemberHandle) -> Result<(), ProposeError> {
-    let (id, intent) = (member.node, member.intent());
+    let id = member.node;
+    let intent = member.intent();
     if intent.managers().all(|node| node.id == id) {
         return Ok(());
     }

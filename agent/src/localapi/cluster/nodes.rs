@@ -106,8 +106,8 @@ pub(crate) async fn set_role(
 ) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
-    let (node, manager) =
-        (consistency::find_node(&member.intent(), &member, &reference)?.id, role == Role::Manager);
+    let node = consistency::find_node(&member.intent(), &member, &reference)?.id;
+    let manager = role == Role::Manager;
     member.log.propose(Command::SetRole { node, manager }).await?;
     wait_for_role(&member, node, manager).await?;
     let is_applied = |intent: &Intent| intent.nodes.get(&node).is_some_and(|node| node.manager == manager);
@@ -180,7 +180,9 @@ impl<'a> Rows<'a> {
     }
 
     fn without_findings(context: &Context, member: &'a MemberHandle) -> Self {
-        let (state, intent, snapshot) = (context.state(), member.intent(), member.snapshot());
+        let state = context.state();
+        let intent = member.intent();
+        let snapshot = member.snapshot();
         Self { state, member, intent, snapshot, raft_status: None, findings: Vec::new() }
     }
 
@@ -211,7 +213,8 @@ impl<'a> Rows<'a> {
     }
 
     fn row(&self, node: &Node) -> NodeRow {
-        let (view, name) = (&self.snapshot.view, self.intent.unique_name(node.id));
+        let view = &self.snapshot.view;
+        let name = self.intent.unique_name(node.id);
         NodeRow {
             id: node.id,
             hostname: node.hostname.clone(),

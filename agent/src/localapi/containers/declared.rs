@@ -37,14 +37,16 @@ pub(crate) async fn provide(
         declared::check_constraints(intent, member.node, declaration, wanted)
     })
     .await?;
-    let (id, settled) = (ServiceId::from_bytes(rand::random()), Instant::now() + SPREAD_TIME);
+    let id = ServiceId::from_bytes(rand::random());
+    let settled = Instant::now() + SPREAD_TIME;
     let plan = || {
         with_members(context, member, Some(&declaration.service), |members| {
             declared::plan(members, declaration, wanted, id)
         })
     };
     loop {
-        let (is_settled, planned) = (Instant::now() >= settled, plan());
+        let is_settled = Instant::now() >= settled;
+        let planned = plan();
         let result = match planned.clone() {
             Ok(plan) if plan.takes_over && !is_settled => None,
             Ok(plan) => Some(carry_out(member, plan).await),
@@ -146,7 +148,9 @@ fn with_members<T>(
     replaced: Option<&Name>,
     look: impl FnOnce(&Members<'_>) -> T,
 ) -> T {
-    let (state, intent, snapshot) = (context.state(), member.intent(), member.snapshot());
+    let state = context.state();
+    let intent = member.intent();
+    let snapshot = member.snapshot();
     let is_replaced = |node: NodeId, endpoint: &Endpoint| {
         node == member.node
             && !state.attachments.contains_key(&endpoint.id)

@@ -137,7 +137,8 @@ pub(crate) async fn detach(context: Context, reference: String) -> Result<Endpoi
     let (node, endpoint) = resolve(&context.state(), &member, &reference)?;
     let row = row(&context, &member, node, endpoint)?;
     if node != member.node {
-        let (name, host) = (&row.endpoint.name, &row.hostname);
+        let name = &row.endpoint.name;
+        let host = &row.hostname;
         return Err(ApiError::new(ErrorCode::Conflict, format!("endpoint {name} is on node {host}"))
             .hint(format!("detach it there: run `overlayctl endpoint detach {name}` on {host}")));
     }
@@ -166,10 +167,12 @@ pub(crate) fn resolve(
     member: &MemberHandle,
     reference: &str,
 ) -> Result<(NodeId, Endpoint), ApiError> {
-    let (intent, snapshot) = (member.intent(), member.snapshot());
+    let intent = member.intent();
+    let snapshot = member.snapshot();
     let among =
         |attachments| attach::resolve_endpoint(reference, member.node, &intent, &snapshot.view, attachments);
-    let (ignored, none) = (snapshot.view.only_ignored(), Default::default());
+    let ignored = snapshot.view.only_ignored();
+    let none = Default::default();
     let found = among(&state.attachments).or_else(|error| {
         let among_ignored = |_| attach::resolve_endpoint(reference, member.node, &intent, &ignored, &none);
         among(&state.missing).or_else(among_ignored).map_err(|_| error)

@@ -19,12 +19,14 @@ pub(crate) async fn change(context: Context, request: HoldRequest) -> Result<Hol
 }
 
 pub(crate) async fn inspect(context: Context, name: String) -> Result<HoldState, ApiError> {
-    let (member, state) = (context.member()?, context.state());
+    let member = context.member()?;
+    let state = context.state();
     let mut found = HoldState::default();
     let Some(hold) = name.parse::<Name>().ok().and_then(|name| state.holds.get(&name)) else {
         return Ok(found);
     };
-    (found.is_active, found.has_addresses) = (true, hold.has_addresses(member.node, &member.intent()));
+    found.is_active = true;
+    found.has_addresses = hold.has_addresses(member.node, &member.intent());
     for container in hold.containers(&state.attachments).into_values() {
         let age = hold.age(clock::since_boot());
         match netns::run_in(container, activity::of_clients).await {

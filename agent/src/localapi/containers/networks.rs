@@ -74,7 +74,8 @@ async fn propose_with_subnet(member: &MemberHandle, asked: &CreateNetwork) -> Re
 }
 
 pub(crate) async fn inspect(context: Context, reference: String) -> Result<NetworkDetail, ApiError> {
-    let (shared, member) = (context.state(), context.member()?);
+    let shared = context.state();
+    let member = context.member()?;
     let network =
         consistency::find_local_first(&member, |intent| intent.network(&reference).cloned()).await?;
     let endpoints = rows_of(&context, &member, &network);
@@ -145,7 +146,8 @@ async fn needs_of_nodes(
     network: &Network,
 ) -> impl Iterator<Item = (Need, String)> + use<> {
     let request = NeedRequest { id: network.id, name: network.name.clone() };
-    let (intent, snapshot) = (member.intent(), member.snapshot());
+    let intent = member.intent();
+    let snapshot = member.snapshot();
     let others = intent.nodes.values().filter(|node| node.id != member.node).cloned();
     let (asked, down): (Vec<Node>, Vec<Node>) = others.partition(|node| snapshot.alive.contains(&node.id));
     let (own, answers) = tokio::join!(

@@ -27,7 +27,8 @@ pub(crate) async fn examine(
     let (own, others) = tokio::join!((context.examine)(ExamineRequest { repair }), ask_others);
     let own = own.ok_or_else(|| ApiError::new(ErrorCode::Unavailable, "the agent is stopping"))?;
 
-    let (mut answers, own_name) = (Answers::of(others), hostname(&context.config));
+    let mut answers = Answers::of(others);
+    let own_name = hostname(&context.config);
     let own = answers.count(&own_name, own);
     let findings = match member {
         Some(member) => {

@@ -18,8 +18,11 @@ pub(crate) async fn stream(
     context: Context,
     query: EventQuery,
 ) -> Result<BoxStream<'static, Event>, ApiError> {
-    let (member, state, now) = (context.member()?, context.state(), clock::unix_ms());
-    let (intent, snapshot) = (member.intent(), member.snapshot());
+    let member = context.member()?;
+    let state = context.state();
+    let now = clock::unix_ms();
+    let intent = member.intent();
+    let snapshot = member.snapshot();
     let (filter, notices) =
         Filter::new(&query, &Roster::new(member.node, &intent, &snapshot.view, &state.attachments))?;
     let since = query.since_seconds.map(|seconds| now.saturating_sub(seconds.saturating_mul(1000)));

@@ -34,7 +34,9 @@ pub(crate) async fn one(context: Context, reference: String) -> Result<Stats, Ap
 
 pub(crate) async fn connections(context: Context) -> Result<ConnectionStats, ApiError> {
     let member = context.member()?;
-    let (intent, mut stats, mut sum) = (member.intent(), ConnectionStats::default(), Traffic::default());
+    let intent = member.intent();
+    let mut stats = ConnectionStats::default();
+    let mut sum = Traffic::default();
     for (node, answer) in ask(&context, &member, manage::other_nodes(&member).alive).await? {
         let Ok(mut traffic) = answer else { continue };
         traffic.of_node.hostname = intent.unique_name(node.id);
@@ -68,14 +70,16 @@ async fn ask(
 
 async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> Result<Stats, ApiError> {
     let manage::OtherNodes { alive, down } = manage::other_nodes(member);
-    let (mut sum, mut missing) = (Traffic::default(), Vec::new());
+    let mut sum = Traffic::default();
+    let mut missing = Vec::new();
     for (Node { hostname, .. }, answer) in ask(context, member, alive).await? {
         match answer {
             Ok(traffic) => sum.add(traffic),
             Err(error) => missing.push(UnconfirmedNode { hostname, cause: error.to_string() }),
         }
     }
-    let (intent, rows) = (member.intent(), endpoints::rows(context, member));
+    let intent = member.intent();
+    let rows = endpoints::rows(context, member);
     let snapshot = member.snapshot();
     let backends = |service| backends::rows(&intent, &snapshot.view, &rows, service);
     let services = services.iter().map(|service| stats(service, backends(service), &sum)).collect();

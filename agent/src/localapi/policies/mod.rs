@@ -40,8 +40,10 @@ pub(crate) async fn inspect(context: Context, name: String) -> Result<PolicyRow,
 }
 
 pub(crate) async fn check(context: Context, query: TraceQuery) -> Result<PolicyCheck, ApiError> {
-    let (member, state) = (context.member()?, context.state());
-    let (intent, snapshot) = (member.intent(), member.snapshot());
+    let member = context.member()?;
+    let state = context.state();
+    let intent = member.intent();
+    let snapshot = member.snapshot();
     let judge = |query: &TraceQuery| {
         block_in_place(|| {
             check::check(&Roster::new(member.node, &intent, &snapshot.view, &state.attachments), query)
@@ -62,7 +64,8 @@ pub(crate) async fn connections(context: Context, query: ConnectionQuery) -> Res
 }
 
 pub(crate) async fn suggest(context: Context, query: SuggestionQuery) -> Result<Suggestion, ApiError> {
-    let (member, selector) = (context.member()?, &query.selector);
+    let member = context.member()?;
+    let selector = &query.selector;
     if !member.intent().is_manager(member.node) {
         let error = ApiError::new(
             ErrorCode::Invalid,
@@ -88,7 +91,8 @@ pub(crate) async fn suggest(context: Context, query: SuggestionQuery) -> Result<
 
 /// The containers of the cluster.
 pub(super) fn population(context: &Context, member: &MemberHandle) -> Population {
-    let (state, snapshot) = (context.state(), member.snapshot());
+    let state = context.state();
+    let snapshot = member.snapshot();
     block_in_place(|| Population::new((member.node, &state.attachments), &member.intent(), &snapshot.view))
 }
 

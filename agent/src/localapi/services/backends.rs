@@ -24,8 +24,9 @@ pub(crate) fn rows(intent: &Intent, view: &View, rows: &[EndpointRow], service: 
     let outdated = outdated::among(intent, primaries.iter().map(|row| (row.node, &row.endpoint)));
     let mut other_endpoints: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for EndpointRow { endpoint, network_name, .. } in others {
-        let (id, network_name, addresses) =
-            (endpoint.id, network_name.clone(), endpoint.addresses().collect());
+        let id = endpoint.id;
+        let network_name = network_name.clone();
+        let addresses = endpoint.addresses().collect();
         other_endpoints.entry(endpoint.backend_id()).or_default().push(BackendEndpoint {
             id,
             network_name,

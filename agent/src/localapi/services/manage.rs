@@ -26,7 +26,8 @@ use crate::node::state::MemberHandle;
 
 pub(crate) async fn list(context: Context) -> Result<Vec<ListedService>, ApiError> {
     let member = context.member()?;
-    let (intent, rows) = (member.intent(), endpoints::rows(&context, &member));
+    let intent = member.intent();
+    let rows = endpoints::rows(&context, &member);
     let members = members(&intent, &rows);
     let snapshot = member.snapshot();
     let row = |service: &Service| {
@@ -111,7 +112,8 @@ pub(crate) async fn inspect(context: Context, reference: String) -> Result<Servi
     let member = context.member()?;
     let service =
         consistency::find_local_first(&member, |intent| intent.service(&reference).cloned()).await?;
-    let (intent, rows) = (member.intent(), endpoints::rows(&context, &member));
+    let intent = member.intent();
+    let rows = endpoints::rows(&context, &member);
     let networks = service.networks.iter().filter_map(|id| intent.networks.get(id));
     let network_names = networks.map(|network| network.name.clone()).collect();
     let mut backends = backends::rows(&intent, &member.snapshot().view, &rows, &service);
@@ -141,7 +143,9 @@ pub(crate) async fn drain(
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let (service, endpoints) = {
-        let (state, intent, snapshot) = (context.state(), member.intent(), member.snapshot());
+        let state = context.state();
+        let intent = member.intent();
+        let snapshot = member.snapshot();
         let (service, found) =
             attach::resolve_backend(&reference, member.node, &intent, &snapshot.view, &state.attachments)?;
         let all = snapshot.view.endpoints_with(member.node, &state.attachments);

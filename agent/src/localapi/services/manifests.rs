@@ -33,7 +33,8 @@ pub(crate) async fn apply(
 ) -> Result<AppliedManifest, ApiError> {
     let mut manifest = spawn_blocking(move || manifest::read(&file, &content)).await.map_err(internal)??;
     manifest.name = name.or(manifest.name);
-    let (manifest, member) = (Arc::new(manifest), context.member()?);
+    let manifest = Arc::new(manifest);
+    let member = context.member()?;
     let mut attempt = 1;
     loop {
         consistency::sync_replica(&member).await?;
@@ -75,7 +76,8 @@ pub(crate) async fn apply(
             if dry_run { Vec::new() } else { delivery::pending(&context.state(), &member, &versions).await };
         warnings.extend(PendingNode::warnings(&pending));
         let mut applied = AppliedManifest::from(Applied { changed, dry_run, objects, warnings });
-        (applied.policies, applied.addresses) = (policies, floating);
+        applied.policies = policies;
+        applied.addresses = floating;
         applied.impact = impact;
         applied.pending_nodes = pending;
         return Ok(applied);
@@ -104,8 +106,11 @@ async fn plan(
     manifest: &Arc<Manifest>,
     prune: bool,
 ) -> Result<Plan, ApiError> {
-    let (state, intent, snapshot) = (context.state(), member.intent(), member.snapshot());
-    let (node, manifest) = (member.node, Arc::clone(manifest));
+    let state = context.state();
+    let intent = member.intent();
+    let snapshot = member.snapshot();
+    let node = member.node;
+    let manifest = Arc::clone(manifest);
     let planned = spawn_blocking(move || {
         let members = Members::of(&intent, snapshot.view.endpoints_with(node, &state.attachments));
         manifest::plan(&manifest, prune, &intent, &members, rand::random)

@@ -87,7 +87,8 @@ impl Member {
         let node = identity.node;
         let credentials = Credentials::new(identity)?;
         let address_watch = AddressWatch::new(config, store, &credentials).await?;
-        let (address, check_address) = (address_watch.state.subscribe(), Arc::clone(&address_watch.wake));
+        let address = address_watch.state.subscribe();
+        let check_address = Arc::clone(&address_watch.wake);
         let addresses = address.borrow().addresses;
         let listen = SocketAddr::new(addresses.listen, config.api_port);
         let follower = Arc::new(Follower::start(store.clone(), Arc::clone(&credentials), seeds)?);
@@ -204,7 +205,8 @@ impl Member {
             println!("told the other nodes nothing: {cause}");
             return Ok(());
         }
-        let (addresses, intent) = (address.addresses, stored_intent(store)?);
+        let addresses = address.addresses;
+        let intent = stored_intent(store)?;
         let underlay = Netlink::open()?.underlay(addresses.listen, addresses.advertised).await?;
         let (_peers_sender, peers_receiver) = watch::channel(gossip_peers(&intent));
         let (_keys_sender, keys_receiver) = watch::channel(gossip_keys(&intent)?);

@@ -174,7 +174,8 @@ impl Rule {
 
     /// The rule as an item of a manifest's list.
     pub fn in_manifest(&self, direction: Direction) -> String {
-        let (key, peer) = (direction.peer_key(), self.peer.to_string());
+        let key = direction.peer_key();
+        let peer = self.peer.to_string();
         let is_plain = peer.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"=._-/".contains(&byte));
         let peer =
             if is_plain { peer } else { format!("\"{}\"", peer.replace('\\', "\\\\").replace('"', "\\\"")) };

@@ -340,7 +340,8 @@ mod tests {
 
     #[test]
     fn only_ports_of_the_same_protocol_conflict() {
-        let (one, other) = (publish("8000-8010", 80).unwrap(), publish("8005-9000", 1).unwrap());
+        let one = publish("8000-8010", 80).unwrap();
+        let other = publish("8005-9000", 1).unwrap();
         assert_eq!(one.shared_port(&other), Some(8005));
         assert_eq!(one.shared_port(&publish("8011", 80).unwrap()), None);
         let udp = Publish::new(one.published(), 80, Protocol::Udp, PublishMode::Host).unwrap();

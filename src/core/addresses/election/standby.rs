@@ -48,10 +48,11 @@ impl Election {
     fn rank(&self, situation: &Situation<'_>) -> usize {
         let own = (self.hook.report().failures == 0, situation.fitness.abilities.len());
         let mut is_earlier = true;
-        let is_before = |it: &&Fellow<'_>| {
-            is_earlier &= it.node.id != situation.me;
-            let theirs = (it.hook().failures == 0, it.fitness.abilities.len());
-            let competes = it.node.id != situation.me && !self.is_holder(it.node.id) && it.is_able();
+        let is_before = |fellow: &&Fellow<'_>| {
+            is_earlier &= fellow.node.id != situation.me;
+            let theirs = (fellow.hook().failures == 0, fellow.fitness.abilities.len());
+            let competes =
+                fellow.node.id != situation.me && !self.is_holder(fellow.node.id) && fellow.is_able();
             competes && (theirs > own || theirs == own && is_earlier)
         };
         situation.circle.0.iter().filter(is_before).take(LAST_RANK).count()

@@ -336,7 +336,8 @@ impl Grants {
 
 /// The subnet's first address, the address where its first block starts, and the number after its last address.
 fn bounds(subnet: &Subnet) -> (u128, u128, u128) {
-    let (start, size) = (number(subnet.net.network()), size_of(&subnet.net));
+    let start = number(subnet.net.network());
+    let size = size_of(&subnet.net);
     (start, start + (size / 2).min(MAX_START_OFFSET), start + size)
 }
 

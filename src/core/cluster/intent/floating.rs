@@ -39,8 +39,8 @@ impl Intent {
     }
 
     fn find_floating(&self, reference: &str, ip: Option<IpAddr>) -> Result<&FloatingAddress, IntentError> {
-        let is_meant = |it: &&FloatingAddress| {
-            it.name.as_str() == reference || ip.is_some_and(|ip| it.ips.contains(&ip))
+        let is_meant = |address: &&FloatingAddress| {
+            address.name.as_str() == reference || ip.is_some_and(|ip| address.ips.contains(&ip))
         };
         self.floating
             .values()

@@ -214,7 +214,8 @@ mod tests {
     fn entries_before_a_rise_keep_their_meaning() {
         let mut intent = at_first_level();
         let network = network(&mut intent, create(1, "net", &["10.1.0.0/24"])).unwrap();
-        let (network, subnet) = (network.id, network.subnets[0].net);
+        let subnet = network.subnets[0].net;
+        let network = network.id;
         let grant = Command::GrantBlock(GrantBlock { network, node: node_id(1), subnet, address: None });
         let log = [&grant, &grant, &grant, &Command::RaiseLevel(Level::BASE), &grant];
         let sizes = log.into_iter().filter_map(|command| match apply(&mut intent, command).unwrap() {

@@ -257,7 +257,8 @@ impl Intent {
         }
         self.check_not_shared(network, address)?;
         if let Some(service) = self.service_with_vip(network.id, address) {
-            let (network, service) = (network.name.clone(), service.name.clone());
+            let network = network.name.clone();
+            let service = service.name.clone();
             return Err(ServiceError::AddressIsVip { address, network, service }.into());
         }
         match self.block_of(network.id, address) {

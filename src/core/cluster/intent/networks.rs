@@ -37,7 +37,8 @@ pub(super) fn remove(intent: &mut Intent, id: NetworkId) -> Result<Reply, Intent
         return Err(IntentError::NoSuchNetwork { reference: id.to_string() });
     };
     if let Some(service) = intent.services_in(id).next() {
-        let (network, service) = (network.name.clone(), service.name.clone());
+        let network = network.name.clone();
+        let service = service.name.clone();
         return Err(ServiceError::NetworkInUse { network, service }.into());
     }
     intent.networks.remove(&id);

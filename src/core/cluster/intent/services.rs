@@ -141,7 +141,8 @@ pub(super) fn check_node_ports(intent: &Intent, node: &Node) -> Result<(), Servi
     for service in intent.services.with_any(keys) {
         for publish in &service.publish {
             if let Some((protocol, port, purpose)) = port_of_node(node, publish) {
-                let (hostname, service) = (node.hostname.clone(), service.name.clone());
+                let hostname = node.hostname.clone();
+                let service = service.name.clone();
                 return Err(ServiceError::NodePortPublished { protocol, port, purpose, hostname, service });
             }
         }

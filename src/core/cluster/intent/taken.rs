@@ -39,7 +39,8 @@ impl Taken {
     pub(super) fn is_port_of_a_node(&self, intent: &Intent, publish: &Publish) -> bool {
         let all =
             || intent.nodes.values().flat_map(ports_of_node).map(|(protocol, port, _)| (protocol, port));
-        let (protocol, ports) = (publish.protocol(), publish.published());
+        let protocol = publish.protocol();
+        let ports = publish.published();
         let of_nodes = self.node_ports.get_or_init(|| all().collect());
         of_nodes.range((protocol, ports.first())..=(protocol, ports.last())).next().is_some()
     }

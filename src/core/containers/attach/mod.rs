@@ -191,7 +191,9 @@ pub fn update(
         ..overlay_api::EndpointAttach::new("", "", name)
     };
     let Names { name, aliases, container_info } = context.names(network, &request)?;
-    (endpoint.name, endpoint.aliases, endpoint.container_info) = (name, aliases, container_info);
+    endpoint.name = name;
+    endpoint.aliases = aliases;
+    endpoint.container_info = container_info;
     if change.service.is_some() {
         let service = context.membership(network, &request)?;
         let is_same =

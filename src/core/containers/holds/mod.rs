@@ -71,9 +71,9 @@ impl Holds {
         match (request.action, self.0.get_mut(&request.name)) {
             (HoldAction::Begin, None) => {
                 let own = present.values().filter(|it| is_meant(&it.endpoint));
-                let placeholders = own.map(|it| Attachment {
-                    ports: it.ports.clone(),
-                    ..placeholder(&it.endpoint, it.netns.id.ino)
+                let placeholders = own.map(|attachment| Attachment {
+                    ports: attachment.ports.clone(),
+                    ..placeholder(&attachment.endpoint, attachment.netns.id.ino)
                 });
                 self.begin(request, placeholders.collect(), now)?;
             }
@@ -221,7 +221,8 @@ fn as_held(endpoint: &Endpoint) -> Endpoint {
         membership.health = None;
     }
     if let Some(info) = &mut endpoint.container_info {
-        (info.state, info.health) = (ContainerState::Running, None);
+        info.state = ContainerState::Running;
+        info.health = None;
     }
     endpoint
 }

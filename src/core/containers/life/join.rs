@@ -71,7 +71,8 @@ impl Machine<'_> {
         without_service: WithoutService,
     ) -> Result<EndpointId, Halt> {
         let reserved = self.admitted(&join.connection).ok_or(StepError::NotReserved)?.endpoint.clone();
-        let (network, lease) = (self.network(reserved.network)?, Lease::of(&reserved).unwrap_or_default());
+        let network = self.network(reserved.network)?;
+        let lease = Lease::of(&reserved).unwrap_or_default();
         let Joiner { name, info, declared, is_first_network } = self.introduce(join, &reserved, network);
         // Docker connects a container once to a network. So an earlier connection has ended, and a crash has lost that step.
         self.present.retain(|_, it| !is_of(&it.endpoint, &join.container, network));
@@ -99,10 +100,11 @@ impl Machine<'_> {
             ..EndpointAttach::new("", network.id.to_string(), name)
         };
         self.missing.remove(&reserved.id);
-        let (intent, now) = (self.before.intent, self.now());
-        self.missing.retain(|_, it| {
-            !attach::replaces(&request, &it.endpoint, intent)
-                || Stage::of(&it.endpoint, now) != Stage::Stopped
+        let intent = self.before.intent;
+        let now = self.now();
+        self.missing.retain(|_, reserved| {
+            !attach::replaces(&request, &reserved.endpoint, intent)
+                || Stage::of(&reserved.endpoint, now) != Stage::Stopped
         });
         let random = self.random_for(&reserved);
         // No service is created for a container that is refused for another reason.
@@ -146,7 +148,8 @@ impl Machine<'_> {
     /// Docker does not answer while it starts itself. Then the container's former endpoint in the network must do, and without
     /// one the rest follows with `Describe`.
     fn introduce(&self, join: &ContainerJoin, reserved: &Endpoint, network: &Network) -> Joiner {
-        let (id, spec) = (&join.container, join.spec.as_ref());
+        let id = &join.container;
+        let spec = join.spec.as_ref();
         let same = Some(reserved).filter(|it| is_of(it, id, network));
         let mut all = self.present.values().chain(self.missing.values()).map(|it| &it.endpoint);
         let former = same.or_else(|| all.find(|it| is_of(it, id, network)));

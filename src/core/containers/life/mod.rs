@@ -107,7 +107,8 @@ pub fn decide(
     context: &AttachContext<'_>,
     vacated: &Vacated,
 ) -> Result<Transition, Halt> {
-    let (present, missing) = (context.attachments.clone(), context.missing.clone());
+    let present = context.attachments.clone();
+    let missing = context.missing.clone();
     let mut machine = Machine { before: *context, input, vacated, present, missing };
     let subject = match step {
         ContainerStep::Offer(offer) => Some(machine.offer(offer)?),

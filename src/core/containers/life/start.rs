@@ -98,8 +98,8 @@ impl Machine<'_> {
 
     /// Gives a container that has never run the reservation that it would have after a stop.
     pub(super) fn set_aside(&mut self, network: NetworkId, spec: &ContainerSpec) -> Result<EndpointId, Halt> {
-        let is_its = |it: &&Attachment| {
-            it.endpoint.network == network && stage::owner(&it.endpoint) == Some(spec.id.as_str())
+        let is_its = |reserved: &&Attachment| {
+            reserved.endpoint.network == network && stage::owner(&reserved.endpoint) == Some(spec.id.as_str())
         };
         if let Some(known) = self.present.values().chain(self.missing.values()).find(is_its) {
             return Ok(known.endpoint.id);
@@ -139,9 +139,9 @@ impl Machine<'_> {
                 .find(|it| it.endpoint.addresses().any(|address| address == chosen))
                 .map(Former::of);
         }
-        let is_dynamic = |it: &&Attachment| {
-            let mut asked = it.endpoint.addresses().filter(|address| address.is_ipv6() == offer.ipv6);
-            !asked.any(|address| stage::is_static(&it.endpoint, address))
+        let is_dynamic = |reserved: &&Attachment| {
+            let mut asked = reserved.endpoint.addresses().filter(|address| address.is_ipv6() == offer.ipv6);
+            !asked.any(|address| stage::is_static(&reserved.endpoint, address))
         };
         let dynamic = || stopped().filter(is_dynamic);
         let named = |name: &String| {
@@ -187,10 +187,10 @@ impl Machine<'_> {
     pub(super) fn admit(&mut self, admit: &ContainerAdmit) -> Result<EndpointId, Halt> {
         self.check_host_ports(&admit.host_ports)?;
         let holder = |stage| {
-            self.reservations().find(|it| {
-                self.stage(it) == stage
-                    && admit.network.is_none_or(|network| network == it.endpoint.network)
-                    && it.endpoint.addresses().any(|address| admit.addresses.contains(&address))
+            self.reservations().find(|reserved| {
+                self.stage(reserved) == stage
+                    && admit.network.is_none_or(|network| network == reserved.endpoint.network)
+                    && reserved.endpoint.addresses().any(|address| admit.addresses.contains(&address))
             })
         };
         let leased = self.admitted(&admit.connection).or_else(|| holder(Stage::Offered));
@@ -198,7 +198,8 @@ impl Machine<'_> {
         let network = self.network(network)?;
         let mut lease = leased.and_then(|it| Lease::of(&it.endpoint)).unwrap_or_default();
         lease.connection = Some(admit.connection.clone());
-        (lease.ifname, lease.without_ipv6) = (admit.ifname.clone(), admit.without_ipv6);
+        lease.ifname = admit.ifname.clone();
+        lease.without_ipv6 = admit.without_ipv6;
 
         let former = leased.or_else(|| holder(Stage::Stopped)).cloned();
         // Docker does not answer while it starts itself. Then the container is as it was when it last ran.
@@ -251,8 +252,8 @@ impl Machine<'_> {
         };
         let count = self.missing.len();
         self.missing.retain(|id, _| former.as_ref().is_none_or(|it| it.endpoint.id != *id));
-        let is_in_the_way = |it: &&Attachment| {
-            self.stage(it) == Stage::Admitted && attach::replaces(&request, &it.endpoint, intent)
+        let is_in_the_way = |reserved: &&Attachment| {
+            self.stage(reserved) == Stage::Admitted && attach::replaces(&request, &reserved.endpoint, intent)
         };
         if let Some(address) =
             self.reservations().filter(is_in_the_way).find_map(|it| it.endpoint.addresses().next())

@@ -31,7 +31,8 @@ impl Vacated {
     /// Records an endpoint that a step has removed.
     pub fn record(&mut self, endpoint: &Endpoint) {
         let Some(container) = endpoint.dns_names().next() else { return };
-        let (network, addresses) = (endpoint.network, endpoint.addresses().collect());
+        let network = endpoint.network;
+        let addresses = endpoint.addresses().collect();
         self.vacancies.retain(|it| it.network != network || it.container != container);
         if self.vacancies.len() == CAPACITY {
             self.vacancies.pop_front();

@@ -97,7 +97,8 @@ impl Directory {
 
     /// Adds an endpoint to the indexes, or removes it from them.
     fn index(&mut self, node: NodeId, endpoint: &Endpoint, is_present: bool) {
-        let (network, holder) = (endpoint.network, (node, endpoint.id));
+        let network = endpoint.network;
+        let holder = (node, endpoint.id);
         for name in endpoint.names().map(Name::as_str).chain(endpoint.dns_names()) {
             set(&mut self.by_name, (network, Key::of(name), holder), is_present);
         }

@@ -115,15 +115,14 @@ impl Update {
             .unwrap_or_default();
         let mut view = Arc::unwrap_or_clone(had.1);
         for NodeNames { node, endpoints, ejected } in nodes {
-            let (underlay_mtu, version, unreached, shuts_down, private) = Default::default();
             let report = Report::default();
             let fact = NodeFact {
                 vtep: host,
-                underlay_mtu,
-                version,
-                unreached,
-                shuts_down,
-                private,
+                underlay_mtu: 0,
+                version: String::new(),
+                unreached: Default::default(),
+                shuts_down: false,
+                private: Vec::new(),
                 ejected,
                 troubles: Default::default(),
                 advertisements: [].into(),
@@ -201,8 +200,10 @@ mod tests {
     fn a_copy_that_follows_the_updates_has_the_same_names() {
         let mut world = World::new();
         let network = world.network("mynet");
-        let (own, other) = (attachment(1, &network, [10, 1, 0, 1]), attachment(2, &network, [10, 1, 0, 2]));
-        let (mut before, mut copy): (Option<Knowledge>, _) = (None, None);
+        let own = attachment(1, &network, [10, 1, 0, 1]);
+        let other = attachment(2, &network, [10, 1, 0, 2]);
+        let mut before: Option<Knowledge> = None;
+        let mut copy = None;
         let mut resolves = |world: &World| {
             let now = knowledge(world);
             let bytes = codec::encode(&now.update_since(before.as_ref()).unwrap()).unwrap();

@@ -69,7 +69,8 @@ impl Harm {
         }
         tally.failed += weight;
         tally.late += if attempt.fate == Fate::Answered { weight } else { 0 };
-        (self.good_in_a_row, self.latest) = (0, *attempt);
+        self.good_in_a_row = 0;
+        self.latest = *attempt;
         if self.clients.len() < MAX_CLIENTS {
             self.clients.insert(attempt.client);
         }
@@ -81,7 +82,9 @@ impl Harm {
         while self.readings.len() > READINGS || self.readings.front().is_some_and(is_old) {
             self.readings.pop_front();
         }
-        let (failed, attempts, quiet) = (self.failed(), self.attempts(), now.saturating_sub(self.latest.at));
+        let failed = self.failed();
+        let attempts = self.attempts();
+        let quiet = now.saturating_sub(self.latest.at);
         let Some(first) = self.readings.iter().find(|it| it.failed > 0).map(|it| it.at) else { return false };
         let before_the_run = attempts.saturating_sub(self.good_in_a_row).max(failed);
         if self.good_in_a_row * failed >= PROOF * before_the_run && quiet >= SETTLED {

@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn a_hold_explains_failures_at_its_server_until_shortly_after_its_end() {
-        let (mut world, mut servers) = (World::new(), HeldServers::default());
+        let mut world = World::new();
+        let mut servers = HeldServers::default();
         let free = attachment(5, &world.network("mynet"), [10, 1, 0, 5]);
         let mut held = free.clone();
         held.endpoint.labels.insert(HELD_LABEL.to_owned(), String::new());

@@ -34,7 +34,8 @@ impl Outsiders {
                 && (self.0.len() < MAX_CLIENTS || self.0.contains_key(&key))
             {
                 let (syns, last) = self.0.entry(key).or_default();
-                (*syns, *last) = (syns.saturating_add(1 + u32::from(attempt.is_repeated)), attempt.at);
+                *syns = syns.saturating_add(1 + u32::from(attempt.is_repeated));
+                *last = attempt.at;
             }
         }
     }

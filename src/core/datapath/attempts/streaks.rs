@@ -34,7 +34,8 @@ impl Streaks {
         self.0.retain(|(_, reason), streak| now < streak.last + streak.longest_pause(reason));
         for key in drops {
             let streak = self.0.entry(key).or_insert(Streak { readings: 0, first: now, last: now });
-            (streak.readings, streak.last) = (streak.readings.saturating_add(1), now);
+            streak.readings = streak.readings.saturating_add(1);
+            streak.last = now;
         }
     }
 
@@ -71,7 +72,8 @@ mod tests {
 
     #[test]
     fn a_few_packets_are_no_streak_and_a_pause_ends_one() {
-        let (mut streaks, id) = (Streaks::default(), EndpointId::from_bytes([1; 16]));
+        let mut streaks = Streaks::default();
+        let id = EndpointId::from_bytes([1; 16]);
         for second in 0..5 {
             assert_eq!(streaks.lasting(), []);
             streaks.record([(id, "multicast"), (id, "vlan")].into_iter(), Duration::from_secs(30 * second));
@@ -84,7 +86,8 @@ mod tests {
     #[test]
     fn other_drops_last_from_eight_readings_on_and_end_soon_after_their_cause() {
         let lasts = |has_drop: fn(u64) -> bool| {
-            let (mut streaks, id) = (Streaks::default(), EndpointId::from_bytes([1; 16]));
+            let mut streaks = Streaks::default();
+            let id = EndpointId::from_bytes([1; 16]);
             let seconds = Vec::from_iter((0..600).filter(|second| {
                 streaks.record(
                     has_drop(*second).then_some((id, "vlan")).into_iter(),

@@ -114,8 +114,8 @@ impl DesiredFloating {
 
     /// Whether the data path, which has these candidates, has followed a later claim.
     pub fn is_behind(&self, observed: &Candidates) -> bool {
-        observed.iter().any(|((egress_ip, _), it)| {
-            self.egress_ips.get(egress_ip).is_some_and(|known| known.term < it.term)
+        observed.iter().any(|((egress_ip, _), candidate)| {
+            self.egress_ips.get(egress_ip).is_some_and(|known| known.term < candidate.term)
         })
     }
 }

@@ -45,11 +45,14 @@ impl HostAccess {
         let of_networks = tables.networks.values().map(|network| network.mtu).min();
         // A network's MTU is that of the narrowest path already.
         let mtu = of_networks.or_else(|| of_egress_clients.min())?;
-        let routed = attachments.filter(|it| it.netns.is_host()).flat_map(|it| {
-            exposure::allowed(&it.endpoint).into_iter().map(|subnet| (it.ifname.clone(), subnet))
+        let routed = attachments.filter(|it| it.netns.is_host()).flat_map(|attachment| {
+            exposure::allowed(&attachment.endpoint)
+                .into_iter()
+                .map(|subnet| (attachment.ifname.clone(), subnet))
         });
         let ports = |protocol| largest_gap(published(services, protocol, PortRange::UNPRIVILEGED.first()));
-        let (tcp_ports, udp_ports) = (ports(Protocol::Tcp), ports(Protocol::Udp));
+        let tcp_ports = ports(Protocol::Tcp);
+        let udp_ports = ports(Protocol::Udp);
         Some(Self {
             device: device.to_owned(),
             mtu,

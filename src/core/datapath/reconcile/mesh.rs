@@ -301,9 +301,11 @@ mod tests {
         }
         let drain = |intent: &mut Intent, n| {
             let node = intent.nodes.get_mut(&node_id(n)).unwrap();
-            (node.availability, node.drained_at) = (Availability::Drain, 100);
+            node.availability = Availability::Drain;
+            node.drained_at = 100;
         };
-        let (start, end) = (Duration::from_secs(100), Duration::from_secs(100) + grace);
+        let start = Duration::from_secs(100);
+        let end = Duration::from_secs(100) + grace;
         assert_eq!(Busy::of(&intent, node_id(1), end), Some(Busy::Active("host-1")));
         drain(&mut intent, 1);
         drain(&mut intent, 3);

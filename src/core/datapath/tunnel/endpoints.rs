@@ -15,8 +15,8 @@ pub(super) fn candidates(intent: &Intent, own: &Node, peer: &Node, tunnel: &Tunn
     let Some(nat) = &tunnel.nat else { return vec![SocketAddr::new(peer.addr, tunnel.port)] };
     let at_own_port = |address: Option<IpAddr>| address.map(|address| SocketAddr::new(address, tunnel.port));
     let router = public_address(intent, peer);
-    let (private, forwarded) =
-        (at_own_port(nat.private), at_own_port(router).filter(|it| nat.public != Some(*it)));
+    let private = at_own_port(nat.private);
+    let forwarded = at_own_port(router).filter(|it| nat.public != Some(*it));
     let order = match own.nat() {
         _ if router.is_some() && router == public_address(intent, own) => [private, nat.public, forwarded],
         Some(_) => [nat.public, forwarded, private],

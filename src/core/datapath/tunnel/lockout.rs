@@ -99,7 +99,8 @@ mod tests {
         heard: &[u8],
         change: impl Fn(&mut Intent, &mut View, &mut BTreeSet<NodeId>),
     ) -> Access {
-        let (mut intent, mut view) = (encrypted(3), View::default());
+        let mut intent = encrypted(3);
+        let mut view = View::default();
         (4..=5).for_each(|n| drop(apply(&mut intent, &joins(n, Some(n))).unwrap()));
         let mut alive = intent.nodes.keys().copied().collect();
         change(&mut intent, &mut view, &mut alive);

@@ -52,12 +52,15 @@ impl Peers {
             let mut search =
                 before.remove(&key).unwrap_or_else(|| Search { since: now, ..Search::default() });
             if let Some(peer) = observed.filter(|peer| peer.received != search.received) {
-                (search.received, search.since, search.found) = (peer.received, now, peer.endpoint);
+                search.received = peer.received;
+                search.since = now;
+                search.found = peer.endpoint;
             }
             let candidates = endpoints::candidates(intent, own, node, tunnel);
             let has_news = candidates != search.candidates;
             if has_news || has_moved {
-                (search.candidates, search.attempts) = (candidates, 0);
+                search.candidates = candidates;
+                search.attempts = 0;
             }
             let is_due = has_moved
                 || has_news && search.found.is_none()
@@ -101,7 +104,9 @@ impl Search {
     /// Begins the next attempt.
     fn next(&mut self, now: Duration) -> Option<SocketAddr> {
         let candidate = self.candidates.get(self.attempts % self.candidates.len().max(1)).copied();
-        (self.attempts, self.since, self.found) = (self.attempts + 1, now, None);
+        self.attempts = self.attempts + 1;
+        self.since = now;
+        self.found = None;
         candidate
     }
 }

@@ -42,7 +42,8 @@ struct Trial {
 /// The private addresses of `peer` on subnets that `own` has. Each node comes with its private addresses. Two nodes behind NAT
 /// try each other's anyway.
 pub fn shortcuts(intent: &Intent, own: (&Node, &[IpNet]), peer: (&Node, &[IpAddr])) -> Vec<SocketAddr> {
-    let ((own, subnets), (peer, private)) = (own, peer);
+    let (own, subnets) = own;
+    let (peer, private) = peer;
     let Some(tunnel) = peer.tunnel.as_ref().filter(|it| it.nat.is_none() || own.nat().is_none()) else {
         return Vec::new();
     };
@@ -79,7 +80,8 @@ impl Shortcuts {
                 return false;
             };
             let (endpoint, goes_on) = trials.advance(peer, now, || shortcuts_to(node));
-            let (allowed, keepalive) = (node.addr, peer.keepalive);
+            let allowed = node.addr;
+            let keepalive = peer.keepalive;
             let has_prefix = peer.allowed.contains(&prefix(allowed));
             steps.extend(endpoint.map(|_| Step::PutPeer { key, allowed, has_prefix, endpoint, keepalive }));
             goes_on

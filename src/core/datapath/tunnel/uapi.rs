@@ -46,7 +46,8 @@ pub fn set(steps: &[Step]) -> String {
 /// # Errors
 /// Every kind of [`ResponseError`].
 pub fn parse(response: &str) -> Result<Device, ResponseError> {
-    let (mut device, mut peers) = (Device::default(), Vec::new());
+    let mut device = Device::default();
+    let mut peers = Vec::new();
     for (key, value) in response.lines().filter_map(|line| line.split_once('=')) {
         let read = match (key, peers.last_mut()) {
             ("errno", _) => match value.parse::<i32>() {

@@ -210,10 +210,16 @@ fn parties<'a>(roster: &Roster<'a>, word: &str) -> Result<Option<Vec<Party<'a>>>
             .hint("`overlayctl policy check --help` shows examples")
     })?;
     let selector = selector.unwrap_or_else(|| [Term::is(SelectorKey::Service, word)].into_iter().collect());
-    let is_meant = |it: &ResolvedEndpoint<'_>| {
-        it.endpoint.names().map(|name| name.as_str()).chain(it.endpoint.dns_names()).any(|name| name == word)
-            || it.endpoint.addresses().any(|own| Some(own) == address)
-            || roster.identity(*it).through(it.endpoint, roster.intent).matches(&selector) == Some(true)
+    let is_meant = |resolved: &ResolvedEndpoint<'_>| {
+        resolved
+            .endpoint
+            .names()
+            .map(|name| name.as_str())
+            .chain(resolved.endpoint.dns_names())
+            .any(|name| name == word)
+            || resolved.endpoint.addresses().any(|own| Some(own) == address)
+            || roster.identity(*resolved).through(resolved.endpoint, roster.intent).matches(&selector)
+                == Some(true)
     };
     let mut found = Vec::from_iter(roster.endpoints().filter(is_meant));
     match (word, address) {
@@ -239,9 +245,12 @@ fn parties<'a>(roster: &Roster<'a>, word: &str) -> Result<Option<Vec<Party<'a>>>
     }
     if found.len() > MAX_CONTAINERS {
         let mut seen = BTreeSet::new();
-        found.retain(|it| {
+        found.retain(|resolved| {
             seen.insert(
-                roster.identity(*it).through(it.endpoint, roster.intent).without_own_names(&BTreeSet::new()),
+                roster
+                    .identity(*resolved)
+                    .through(resolved.endpoint, roster.intent)
+                    .without_own_names(&BTreeSet::new()),
             )
         });
     }

@@ -54,7 +54,8 @@ pub(super) fn judge<'a>(
 
 /// What a container sends to its own address does not leave it.
 fn stays_inside(pair: &Pair<'_>, address: IpAddr) -> bool {
-    let (Party::Endpoint(client), Party::Endpoint(server)) = (pair.client, pair.server) else { return false };
+    let Party::Endpoint(client) = pair.client else { return false };
+    let Party::Endpoint(server) = pair.server else { return false };
     client == server && client.endpoint.addresses().any(|own| own == address)
 }
 

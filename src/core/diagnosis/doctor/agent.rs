@@ -132,8 +132,8 @@ impl AgentObservation {
         let hint =
             "check the clock, and let the node reach a manager; after the end, it must leave and join again";
         let texts = [text, "without a certificate, the other nodes refuse this one", hint];
-        let (kind, seconds) =
-            (FindingKind::CertificateExpires, left.as_secs().try_into().unwrap_or(u32::MAX));
+        let kind = FindingKind::CertificateExpires;
+        let seconds = left.as_secs().try_into().unwrap_or(u32::MAX);
         shown_by(
             [format!("it has {} left", Seconds(seconds))].into_iter().chain(self.renewal_error.clone()),
             Symptom { severity: kind.severity_unless(!left.is_zero()), ..symptom(kind, texts) },

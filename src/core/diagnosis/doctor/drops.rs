@@ -26,14 +26,15 @@ pub fn drop_symptoms(
         let endpoint = &attachments.get(id)?.endpoint;
         let name = endpoint.name.to_string();
         let network = Some(intent.networks.get(&endpoint.network)?.name.to_string());
-        let explains = |it: &Symptom| {
-            FindingKind::InterfaceChanged.is(&it.kind)
-                && it.severity == FindingKind::InterfaceChanged.severity()
-                && it.network == network
-                && it.endpoints.contains(&name)
+        let explains = |symptom: &Symptom| {
+            FindingKind::InterfaceChanged.is(&symptom.kind)
+                && symptom.severity == FindingKind::InterfaceChanged.severity()
+                && symptom.network == network
+                && symptom.endpoints.contains(&name)
         };
         let (is_mild, what, hint) = meaning(reason, endpoint).filter(|_| !known.iter().any(explains))?;
-        let (kind, text) = (FindingKind::PacketsDropped, format!("a container keeps sending {what}"));
+        let kind = FindingKind::PacketsDropped;
+        let text = format!("a container keeps sending {what}");
         let hint = format!("{hint}; `overlayctl monitor --kind drop` there shows the packets");
         Some(Symptom {
             severity: kind.severity_unless(is_mild),
@@ -96,7 +97,8 @@ fn meaning(reason: &str, endpoint: &Endpoint) -> Option<(bool, &'static str, &'s
 
 /// The symptom of an interface with the MAC address `found`, if that is not the endpoint's.
 pub(super) fn changed_mac(found: Option<MacAddr>, endpoint: &Endpoint, affected: &str) -> Option<Symptom> {
-    let (found, Endpoint { name, mac, .. }) = (found.filter(|it| *it != endpoint.mac)?, endpoint);
+    let found = found.filter(|it| *it != endpoint.mac)?;
+    let Endpoint { name, mac, .. } = endpoint;
     let texts = [
         "a container has changed its MAC address, so all its packets are dropped",
         affected,

@@ -88,7 +88,8 @@ impl<'a> Scene<'a> {
         Suffering { target, harm, is_ejected, .. }: &Suffering,
     ) -> Complaint {
         let service = endpoint.service.as_ref().and_then(|it| self.intent.service_named(&it.service));
-        let (port, is_published) = (target.port, target.way == Way::Published);
+        let port = target.port;
+        let is_published = target.way == Way::Published;
         let server = service.map_or("a container".to_owned(), |it| format!("a backend of {}", it.name));
         let clients = if is_published { "clients outside" } else { "other containers" };
         let text = format!("{server} fails {clients} on port {port}");
@@ -160,7 +161,8 @@ impl<'a> Scene<'a> {
     }
 
     fn at_ingress(&self, service: &Service, Suffering { target, harm, .. }: &Suffering) -> Complaint {
-        let (name, port) = (&service.name, target.port);
+        let name = &service.name;
+        let port = target.port;
         let (text, hint) = match harm.latest.fate {
             Fate::Refused => (
                 format!("the clients of port {port} find no backend of {name}"),

@@ -157,7 +157,8 @@ impl HostObservation {
     fn resolvers(&self) -> Option<Symptom> {
         let dead: Vec<_> =
             self.resolvers.iter().filter(|(_, answers)| !answers).map(|(address, _)| address).collect();
-        let (kind, is_mild) = (FindingKind::ResolverDead, dead.len() < self.resolvers.len());
+        let kind = FindingKind::ResolverDead;
+        let is_mild = dead.len() < self.resolvers.len();
         let affected = if is_mild {
             "containers may wait seconds for names outside the cluster"
         } else {

@@ -290,9 +290,18 @@ impl FindingKind {
 
     /// A finding of this kind at a place, without texts or time.
     pub fn finding(self, place: Place) -> Finding {
-        let (summary, evidence, seconds, affected, hint) = Default::default();
-        let (kind, severity) = (self.code().to_owned(), self.severity());
-        Finding { kind, severity, place, summary, evidence, seconds, affected, hint }
+        let kind = self.code().to_owned();
+        let severity = self.severity();
+        Finding {
+            kind,
+            severity,
+            place,
+            summary: String::new(),
+            evidence: Vec::new(),
+            seconds: None,
+            affected: String::new(),
+            hint: String::new(),
+        }
     }
 
     /// Whether `effect` is not shown beside this kind.

@@ -189,7 +189,8 @@ impl Tally<'_> {
     }
 
     fn symptom(&self, resolvers: &[IpAddr], root_fails: bool) -> Option<Symptom> {
-        let (kind, resolvers) = (FindingKind::LookupsFail, list(resolvers));
+        let kind = FindingKind::LookupsFail;
+        let resolvers = list(resolvers);
         let is_mild = !self.blames_resolver(root_fails);
         let text = if is_mild {
             format!("look-ups in whole domains fail at the host's resolver {resolvers}")
@@ -227,7 +228,8 @@ impl Tally<'_> {
             LookupFailure::Timeout => format!("{names} without a reply in time"),
             LookupFailure::Truncated => format!("{names} with a truncated answer that TCP does not complete"),
         };
-        let (failed, all) = (self.failed.len(), self.failed.len() + self.answered.len());
+        let failed = self.failed.len();
+        let all = self.failed.len() + self.answered.len();
         let shown = |name: &&str| String::from_iter(name.chars().take(MAX_SHOWN_LENGTH));
         vec![
             format!(

@@ -128,7 +128,9 @@ pub fn diagnose_without_agent(
     reports: &BTreeMap<NodeId, Report>,
     now: u64,
 ) -> Vec<Finding> {
-    let (view, announced, alive) = (&View::default(), &AnnouncedFaults::default(), &BTreeSet::new());
+    let view = &View::default();
+    let announced = &AnnouncedFaults::default();
+    let alive = &BTreeSet::new();
     let examination = Examination { me, intent, view, announced, alive, is_settled: false, reports, now };
     let paths = examination.paths();
     let mut absent = absent::find(&examination, &paths);

@@ -75,7 +75,8 @@ impl Fault {
     }
 
     fn evidence(self, examination: &Examination<'_>, from: &str, to: &Node, path: &Path) -> String {
-        let (intent, name) = (examination.intent, to.display_name());
+        let intent = examination.intent;
+        let name = to.display_name();
         let closed = |knock, what: &str, port| match knock {
             Knock::Refused => Some(format!("{what} {port} is refused")),
             Knock::Silent => Some(format!("no answer on {what} {port}")),
@@ -264,7 +265,8 @@ fn lets_nothing_in(worker: &Node, blamed: &Blamed, paths: &Paths) -> bool {
 
 /// The direction in which the data port is blocked, as words, if it is open in the other one.
 fn one_way(examination: &Examination<'_>, blamed: &Blamed, paths: &Paths) -> Option<String> {
-    let (mut senders, mut receivers) = (BTreeSet::new(), BTreeSet::new());
+    let mut senders = BTreeSet::new();
+    let mut receivers = BTreeSet::new();
     for pair @ (from, to) in &blamed.pairs {
         let (sender, receiver) = if paths[pair].hears? { (from, to) } else { (to, from) };
         senders.insert(*sender);

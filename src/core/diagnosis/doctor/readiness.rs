@@ -98,8 +98,8 @@ impl Progress<'_> {
     /// A node behind NAT hears of the others only through the tunnel. Without that, it would not even miss them.
     fn handshake(&self) -> Option<String> {
         self.intent.nodes.get(&self.me)?.nat().filter(|_| !self.has_session)?;
-        let (manager, names) =
-            (self.intent.managers().next()?, self.intent.managers().map(|it| &it.hostname));
+        let manager = self.intent.managers().next()?;
+        let names = self.intent.managers().map(|it| &it.hostname);
         Some(format!(
             "the tunnel: there is no handshake with {}; allow UDP {} there from any address, in the host's firewall and the \
              cloud's security rules; {AFTER_CLOCK_STEP}",
@@ -110,8 +110,8 @@ impl Progress<'_> {
 
     /// Failures between other nodes do not keep this one from being ready.
     fn data_port(&self) -> impl Iterator<Item = String> {
-        let (DataPortStatus { port, unknown, unreached, .. }, me) =
-            (self.data_port, self.intent.hostname(self.me));
+        let DataPortStatus { port, unknown, unreached, .. } = self.data_port;
+        let me = self.intent.hostname(self.me);
         let tunnel = self.intent.nodes.get(&self.me).and_then(|own| own.tunnel.as_ref());
         let port = tunnel.filter(|_| self.intent.encryption().sends()).map_or(*port, |tunnel| tunnel.port);
         let silent = sorted_list(unreached.iter().filter(|pair| pair.from == me).map(|pair| &pair.to));

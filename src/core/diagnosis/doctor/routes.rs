@@ -137,7 +137,8 @@ impl SubnetUse {
 
     fn fault(&self, route: &HostRoute, addresses: &[IpAddr]) -> Option<Symptom> {
         let Self { network, net, .. } = self;
-        let (is_inside, leads_on) = (net.contains(&route.destination), route.rejects.is_none());
+        let is_inside = net.contains(&route.destination);
+        let leads_on = route.rejects.is_none();
         let is_way_in = self.has_entrance && leads_on && route.destination == *net;
         // A broader route of the main table applies only if the interface has lost its own, which is a symptom by itself.
         let diverts = !is_way_in && (is_inside || route.table.is_some());
@@ -183,8 +184,8 @@ impl SubnetUse {
                 hint,
             )
         };
-        let (kind, text) =
-            (FindingKind::RouteOverlap, format!("the route {route} overlaps the network {network}"));
+        let kind = FindingKind::RouteOverlap;
+        let text = format!("the route {route} overlaps the network {network}");
         Some(Symptom {
             severity: kind.severity_unless(is_mild),
             network: Some(network.to_string()),

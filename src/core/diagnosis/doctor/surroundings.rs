@@ -74,7 +74,8 @@ impl Surroundings {
 
     fn dead_ends(&self) -> impl Iterator<Item = Symptom> {
         self.dead_ends.iter().zip(["IPv4", "IPv6"]).filter_map(|(dead_end, family)| {
-            let ((cause, hint), kind) = ((*dead_end)?.explain(), FindingKind::NoWayOut);
+            let (cause, hint) = (*dead_end)?.explain();
+let kind = FindingKind::NoWayOut;
             let affected = format!("containers reach nothing outside by {family}, and clients there get no replies from this host");
             Some(Symptom { severity: kind.severity_unless(family == "IPv6"), ..symptom(kind, [&cause, &affected, hint]) })
         })
@@ -105,7 +106,8 @@ impl Surroundings {
     fn repairs(&self) -> Option<Symptom> {
         let repeating = self.repairs.iter().filter_map(|(what, ages)| {
             let recent = Vec::from_iter(ages.iter().copied().filter(|age| *age < WITHIN));
-            let (first, last) = (*recent.first()?, *recent.last()?);
+            let first = *recent.first()?;
+            let last = *recent.last()?;
             let usual_pause = (first - last) / u32::try_from(recent.len()).ok()?;
             (recent.len() >= REPEATS && last < QUIET.max(3 * usual_pause)).then_some((
                 recent.len(),

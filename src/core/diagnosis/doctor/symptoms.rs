@@ -61,9 +61,9 @@ pub(super) fn add_findings(examination: &Examination<'_>, absent: &Absent, findi
     let managers: Vec<String> = examination.intent.managers().map(|node| name(node.id)).collect();
     for effect in effects {
         let is_involved = |node: &String| managers.contains(node) || effect.place.nodes.contains(node);
-        let explains = |it: &&mut Finding| {
-            causes_of(&effect.kind).iter().any(|cause| cause.is(&it.kind))
-                && it.place.nodes.iter().any(is_involved)
+        let explains = |finding: &&mut Finding| {
+            causes_of(&effect.kind).iter().any(|cause| cause.is(&finding.kind))
+                && finding.place.nodes.iter().any(is_involved)
         };
         match findings.iter_mut().find(explains) {
             Some(cause) => {
@@ -98,33 +98,39 @@ fn add_harms(
             .iter()
             .any(|it| it.is(&harm.kind));
         let has_servers = symptoms.iter().any(|(_, it)| !it.servers.is_empty());
-        let explains_stall = |it: &Finding| match (FindingKind::of(&harm.kind), FindingKind::of(&it.kind)) {
-            (Some(FindingKind::LargePacketsLost), Some(FindingKind::SmallMtu)) => {
-                it.place.nodes.iter().any(|node| towards.contains(node))
-            }
-            (Some(FindingKind::ConnectionsStall), Some(FindingKind::LargePacketsLost)) => true,
-            (Some(FindingKind::ConnectionsStall), Some(FindingKind::PublishedPortFails)) => {
-                !has_servers && !towards.is_empty()
-            }
-            (Some(FindingKind::ConnectionsStall), Some(FindingKind::RequestsUnanswered)) => symptoms
-                .iter()
-                .any(|(_, symptom)| symptom.servers.iter().any(|name| it.place.endpoints.contains(name))),
-            (Some(FindingKind::ConnectionsStall), _) => {
-                is_harm(&it.kind) && !is_stall(&it.kind) && it.place.endpoints.iter().any(is_involved)
-            }
-            _ => false,
-        };
-        let explains = |it: &&mut Finding| match &it.place {
-            _ if explains_stall(it) => true,
+        let explains_stall =
+            |finding: &Finding| match (FindingKind::of(&harm.kind), FindingKind::of(&finding.kind)) {
+                (Some(FindingKind::LargePacketsLost), Some(FindingKind::SmallMtu)) => {
+                    finding.place.nodes.iter().any(|node| towards.contains(node))
+                }
+                (Some(FindingKind::ConnectionsStall), Some(FindingKind::LargePacketsLost)) => true,
+                (Some(FindingKind::ConnectionsStall), Some(FindingKind::PublishedPortFails)) => {
+                    !has_servers && !towards.is_empty()
+                }
+                (Some(FindingKind::ConnectionsStall), Some(FindingKind::RequestsUnanswered)) => {
+                    symptoms.iter().any(|(_, symptom)| {
+                        symptom.servers.iter().any(|name| finding.place.endpoints.contains(name))
+                    })
+                }
+                (Some(FindingKind::ConnectionsStall), _) => {
+                    is_harm(&finding.kind)
+                        && !is_stall(&finding.kind)
+                        && finding.place.endpoints.iter().any(is_involved)
+                }
+                _ => false,
+            };
+        let explains = |finding: &&mut Finding| match &finding.place {
+            _ if explains_stall(finding) => true,
             // The containers' packets end on the holder of their egress address, and not on their own hosts.
-            Place { endpoints, .. } if FindingKind::AddressImpaired.is(&it.kind) => {
+            Place { endpoints, .. } if FindingKind::AddressImpaired.is(&finding.kind) => {
                 FindingKind::OutsideUnanswered.is(&harm.kind) && endpoints.iter().any(is_involved)
             }
-            _ if !costs_connections(&it.kind) || it.kind == harm.kind => false,
+            _ if !costs_connections(&finding.kind) || finding.kind == harm.kind => false,
             Place { nodes, service: None, endpoints, .. } if endpoints.is_empty() => {
                 let is_on_the_way = |node| harm.place.nodes.contains(node) || towards.contains(node);
-                let is_for_outside =
-                    [FindingKind::NoWayOut, FindingKind::FirewallBlocks].iter().any(|kind| kind.is(&it.kind));
+                let is_for_outside = [FindingKind::NoWayOut, FindingKind::FirewallBlocks]
+                    .iter()
+                    .any(|kind| kind.is(&finding.kind));
                 let stays_inside = is_for_outside
                     && (FindingKind::ConnectionsFail.is(&harm.kind) || is_stall(&harm.kind) && has_servers);
                 // These packets have arrived, so the way is not at fault.

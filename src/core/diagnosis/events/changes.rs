@@ -205,12 +205,14 @@ impl Changes<'_> {
         let networks = networks.iter().filter_map(|id| self.new.intent.networks.get(id));
         let networks = networks.map(|network| network.name.clone()).collect();
         self.add(format!("service {name} {what}"), |event| {
-            (event.services, event.networks) = (vec![name.clone()], networks);
+            event.services = vec![name.clone()];
+            event.networks = networks;
         });
     }
 
     fn facts(&mut self) {
-        let (old_view, new_view) = (&self.old.view, &self.new.view);
+        let old_view = &self.old.view;
+        let new_view = &self.new.view;
         let changed = new_view.only_endpoints_changed(old_view);
         let [old_nodes, new_nodes] = [old_view, new_view].map(|view| match &changed {
             Some(nodes) => nodes.iter().filter_map(|node| Some((*node, view.node_view(*node)?))).collect(),
@@ -219,7 +221,8 @@ impl Changes<'_> {
         let nothing = NodeView::default();
         for (node, old, new) in pairs(&old_nodes, &new_nodes) {
             let is_member = self.new.intent.nodes.contains_key(node);
-            let (before, now) = (standing(old_view, *node), standing(new_view, *node));
+            let before = standing(old_view, *node);
+            let now = standing(new_view, *node);
             if before != now && is_member {
                 self.add_for_node(*node, now);
             }
@@ -241,7 +244,8 @@ impl Changes<'_> {
     }
 
     fn ejections(&mut self, node: NodeId, old: &NodeView, new: &NodeView) {
-        let (Some(before), Some(now)) = (&old.fact, &new.fact) else { return };
+        let Some(before) = &old.fact else { return };
+        let Some(now) = &new.fact else { return };
         let [before, now] = [before, now].map(|fact| BTreeSet::from_iter(fact.ejected_on_any_port()));
         for backend in before.symmetric_difference(&now).filter_map(|id| new.endpoints.get(id)) {
             let what = match now.contains(&backend.id) {
@@ -289,7 +293,8 @@ impl Changes<'_> {
     }
 
     fn add_for_endpoint(&mut self, node: NodeId, endpoint: &Endpoint, what: &str) {
-        let (name, hostname) = (&endpoint.name, self.hostname(node));
+        let name = &endpoint.name;
+        let hostname = self.hostname(node);
         let network =
             [self.new, self.old].into_iter().find_map(|it| it.intent.networks.get(&endpoint.network));
         let place = network.map(|network| format!(" in {}", network.name)).unwrap_or_default();
@@ -298,7 +303,8 @@ impl Changes<'_> {
             None => format!("endpoint {name}{place} {what}"),
         };
         self.add(message, |event| {
-            (event.hostname, event.endpoints) = (Some(hostname), vec![name.clone()]);
+            event.hostname = Some(hostname);
+            event.endpoints = vec![name.clone()];
             event.networks.extend(network.map(|network| network.name.clone()));
             event.services.extend(endpoint.service.as_ref().map(|membership| membership.service.clone()));
         });

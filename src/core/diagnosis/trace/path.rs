@@ -171,7 +171,8 @@ impl<'a, 'e> Walk<'a, 'e> {
 
     /// The node's first event in this direction that is wanted, and not used yet.
     fn take(&mut self, node: NodeId, is_wanted: impl Fn(&PacketEvent) -> bool) -> Option<&'e PacketEvent> {
-        let (probe, events) = (self.plan.probe, self.sightings.get(&node)?.as_ref().ok()?);
+        let probe = self.plan.probe;
+        let events = self.sightings.get(&node)?.as_ref().ok()?;
         let (index, event) = events.iter().enumerate().find(|(index, event)| {
             let is_ours =
                 if self.is_reply { probe.is_reply(&event.arrived) } else { probe.is_request(&event.arrived) };
@@ -194,7 +195,8 @@ impl<'a, 'e> Walk<'a, 'e> {
     }
 
     fn hop(&mut self, node: NodeId, tunnel_from: Option<NodeId>, event: &PacketEvent) -> Next<'a> {
-        let (roster, hostname) = (self.roster, self.roster.intent.hostname(node));
+        let roster = self.roster;
+        let hostname = self.roster.intent.hostname(node);
         let mut add = |stage, message| {
             let stage = if self.is_reply { TraceStage::Reply } else { stage };
             self.hops.push(Hop { stage, node, at: event.at, message });
@@ -281,7 +283,8 @@ fn service(plan: &Plan<'_>, event: &PacketEvent) -> Option<String> {
             Some(format!("{} is the virtual address of the service {}", to.ip(), service.name))
         }
         Goal::Node(_, Some((service, publish))) if event.origin != Origin::Endpoint => {
-            let (protocol, target) = (publish.protocol(), publish.target_of(to.port())?);
+            let protocol = publish.protocol();
+            let target = publish.target_of(to.port())?;
             Some(format!(
                 "the service {} publishes {}/{protocol}, with the target port {target}",
                 service.name,

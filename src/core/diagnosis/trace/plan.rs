@@ -84,7 +84,8 @@ impl<'a> Report<'a> {
             Some(address) => (address, target.port),
             None => self.address_of(target)?,
         };
-        let (roster, networks) = (self.roster, self.sender.networks(self.roster));
+        let roster = self.roster;
+        let networks = self.sender.networks(self.roster);
         let network = networks.into_iter().find(|network| network.subnet_of(address).is_some());
         self.check_followable(network, address)?;
         let sharing = network.and_then(|network| roster.sharing(network, address));
@@ -131,12 +132,12 @@ impl<'a> Report<'a> {
     /// Refuses what a trace would judge wrongly.
     fn check_followable(&self, network: Option<&Network>, address: IpAddr) -> Result<(), ApiError> {
         let roster = self.roster;
-        let is_exposed = |it: ResolvedEndpoint<'_>| {
-            it.endpoint.is_of_host()
+        let is_exposed = |resolved: ResolvedEndpoint<'_>| {
+            resolved.endpoint.is_of_host()
                 && roster
                     .intent
                     .networks
-                    .get(&it.endpoint.network)
+                    .get(&resolved.endpoint.network)
                     .is_some_and(|it| it.subnet_of(address).is_some())
         };
         let (cause, hint) = match self.sender {

@@ -147,7 +147,9 @@ impl Report<'_> {
         (receiver, at): (ResolvedEndpoint<'_>, SocketAddr),
         inspections: &Inspections,
     ) -> Trace {
-        let (plan, node, name) = (path.plan, receiver.owner, &receiver.endpoint.name);
+        let plan = path.plan;
+        let node = receiver.owner;
+        let name = &receiver.endpoint.name;
         let end = path.reply.as_ref().map(|reply| &reply.end);
         let has_replied = !matches!(end, None | Some(End::Unseen));
         let is_accepted = has_replied && !path.is_reset;
@@ -234,7 +236,8 @@ impl Report<'_> {
     /// The end of a packet that nobody could follow to its destination.
     fn unanswered(&mut self, plan: &Plan<'_>, sent: &Sent) -> Trace {
         let last = self.last_node(plan);
-        let (to, hostname) = (plan.probe.to, self.hostname(last));
+        let to = plan.probe.to;
+        let hostname = self.hostname(last);
         let networks = self.sender.networks(self.roster);
         let is_isolated = !networks.is_empty() && networks.iter().all(|network| network.options.internal);
         if let Some(fault) = self.dead_end(last).filter(|_| !is_isolated) {
@@ -285,7 +288,8 @@ impl Report<'_> {
 
     /// The fault if the container's interface is down, or if nothing in its networks has the address.
     fn misaddressed(&self, plan: &Plan<'_>) -> Option<Fault> {
-        let (roster, address) = (self.roster, plan.probe.to.ip());
+        let roster = self.roster;
+        let address = plan.probe.to.ip();
         let has_route = |id| roster.intent.networks.get(id).is_some_and(|it| it.subnet_of(address).is_some());
         if let Sender::Container { down, others, .. } = &self.sender
             && let Some(endpoint) = down.iter().find(|it| others.is_empty() || has_route(&it.network))
@@ -329,7 +333,8 @@ impl Report<'_> {
                 (address, format!("{}, which has its node's address {address} there", self.from))
             }
         };
-        let (name, allowed) = (&service.name, &service.options.allow_from);
+        let name = &service.name;
+        let allowed = &service.options.allow_from;
         (!allowed.is_any() && !allowed.subnets().any(|subnet| subnet.contains(&client))).then(|| {
             Fault::new(
                 format!("--allow-from of the service {name} admits {}, and refuses {who}", list(allowed.subnets())),
@@ -340,10 +345,12 @@ impl Report<'_> {
 
     /// The fault if a node's programs leave a packet to the host.
     fn not_published(&self, plan: &Plan<'_>, sent: &Sent) -> Option<Fault> {
-        let (Goal::Node(node, published), Some(protocol)) = (plan.goal, plan.probe.protocol) else {
+        let Goal::Node(node, published) = plan.goal else {
             return None;
         };
-        let (hostname, to) = (self.hostname(node), plan.probe.to);
+        let protocol = plan.probe.protocol?;
+        let hostname = self.hostname(node);
+        let to = plan.probe.to;
         let port = format!("{}/{protocol}", to.port());
         let Some((Service { name, .. }, publish)) = published else {
             // A process of the host may have got the datagram.
@@ -410,7 +417,8 @@ impl Report<'_> {
         backend: &ResolvedEndpoint<'_>,
         inspections: &Inspections,
     ) -> Fault {
-        let (ResolvedEndpoint { owner, endpoint }, roster) = (backend, self.roster);
+        let ResolvedEndpoint { owner, endpoint } = backend;
+        let roster = self.roster;
         let health = endpoint.service.as_ref().and_then(|it| it.health.as_ref());
         let state = if let Some(unmet) = roster.intent.why_ignored(*owner, endpoint) {
             format!("is ignored, because {unmet}")
@@ -460,7 +468,8 @@ impl Report<'_> {
     fn lost(&self, what: &str, from: NodeId, to: NodeId) -> Fault {
         let intent = &self.roster.intent;
         let port = intent.nodes.get(&to).map(|node| intent.traffic_port(node)).unwrap_or_default();
-        let (from, to) = (self.hostname(from), self.hostname(to));
+        let from = self.hostname(from);
+        let to = self.hostname(to);
         Fault::new(
             format!("{what} leaves {from}, but does not arrive at {to}"),
             format!("open UDP port {port} from {from} to {to}; `overlayctl doctor` examines the path"),

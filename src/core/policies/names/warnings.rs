@@ -126,9 +126,9 @@ impl ResolvedNames {
             match addresses {
                 None => unknown.push(name),
                 Some(all) if all.is_empty() => absent.push(name),
-                Some(all) => warnings.extend(all.iter().find(|it| !is_opened_by_name(**it, intent)).map(|it| {
+                Some(all) => warnings.extend(all.iter().find(|it| !is_opened_by_name(**it, intent)).map(|address| {
                     format!(
-                        "{name} leads to {it}, and no name opens an address of a node, of a network of the cluster or of a \
+                        "{name} leads to {address}, and no name opens an address of a node, of a network of the cluster or of a \
                          cloud's metadata; allow it by its address or by a selector"
                     )
                 })),

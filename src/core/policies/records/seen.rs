@@ -44,10 +44,10 @@ pub(in crate::policies) fn seen(reports: &[ConnectionReport]) -> Vec<Seen<'_>> {
             *last = it.tally.last.max(*last);
         }
     }
-    all.retain(|it| match it.record.peer {
-        Peer::Subnet(net, _) if it.record.direction == Direction::Out && !it.tally.end.is_host => named
-            .get(&(net.addr(), it.record.ports, it.container.workload()))
-            .is_none_or(|last| *last < it.tally.last),
+    all.retain(|seen| match seen.record.peer {
+        Peer::Subnet(net, _) if seen.record.direction == Direction::Out && !seen.tally.end.is_host => named
+            .get(&(net.addr(), seen.record.ports, seen.container.workload()))
+            .is_none_or(|last| *last < seen.tally.last),
         _ => true,
     });
     all

@@ -141,15 +141,16 @@ impl Table {
         let before = self.len();
         if !is_summary(record) {
             let opposite = if news.verdict == Verdict::Denied { Group::Passed } else { Group::Denied };
-            self.remove_if(&(record.clone(), opposite), |it| {
-                it.end.container.is_none() || it.end.container == news.end.container
+            self.remove_if(&(record.clone(), opposite), |tally| {
+                tally.end.container.is_none() || tally.end.container == news.end.container
             });
         }
         // 0.2.0 has recorded each address of the host as `host`, and without the address.
         if news.end.is_host && record.peer != Peer::Host && news.verdict != Verdict::Denied {
-            self.remove_if(&(ConnectionRecord { peer: Peer::Host, ..record.clone() }, Group::Passed), |it| {
-                !it.end.is_host
-            });
+            self.remove_if(
+                &(ConnectionRecord { peer: Peer::Host, ..record.clone() }, Group::Passed),
+                |tally| !tally.end.is_host,
+            );
         }
         self.len() != before
     }

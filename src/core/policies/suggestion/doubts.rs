@@ -27,8 +27,8 @@ pub(super) fn of(
             needs.iter().flat_map(|(own, needs)| choose(needs).into_iter().map(move |it| describe(own, it))),
         )
     };
-    let new = records(&|it| {
-        it.allowed.iter().filter(|(_, was_audited)| **was_audited).map(|(record, _)| record).collect()
+    let new = records(&|workload| {
+        workload.allowed.iter().filter(|(_, was_audited)| **was_audited).map(|(record, _)| record).collect()
     });
     let listed_clients = records(&|it| it.allowed.keys().filter(|record| is_single_client(record)).collect());
     let one_way =
@@ -48,8 +48,8 @@ pub(super) fn of(
         failed.map(|it| format!("these get no rule, because they were refused or not answered: {it}")),
         denied.map(|it| format!("these get no rule, because policies deny them: {it}")),
         silent.map(|it| format!("no connection was seen of {it}, which will have none")),
-        unnamed.map(|it| {
-            format!("no name is known for {it}; if a container has looked one up before it was watched, restart it and ask again")
+        unnamed.map(|address| {
+            format!("no name is known for {address}; if a container has looked one up before it was watched, restart it and ask again")
         }),
     ];
     doubts.into_iter().flatten()

@@ -173,8 +173,10 @@ impl Needs {
     /// Removes what another rule allows anyway. Which ports and clients a summary has come after is chance.
     fn remove_included(&mut self, intent: &Intent) {
         let all = Vec::from_iter(self.allowed.keys().cloned());
-        let is_wide = |it: &&ConnectionRecord| {
-            it.has_range() || it.has_wildcard() || matches!(it.peer, Peer::Outside | Peer::Containers(_))
+        let is_wide = |record: &&ConnectionRecord| {
+            record.has_range()
+                || record.has_wildcard()
+                || matches!(record.peer, Peer::Outside | Peer::Containers(_))
         };
         let wide = Vec::from_iter(all.iter().filter(is_wide));
         for (index, record) in all.iter().enumerate() {

@@ -54,7 +54,9 @@ fn of_options(service: &Service, wanted: &ServiceOptions) -> Option<Hinted> {
     let (label, value) = OPTION_LABELS.iter().find_map(|label| {
         Some((label, label.value(wanted).filter(|value| *value != (label.text)(&service.options))?))
     })?;
-    let (name, key, flag) = (&service.name, label.key, label.flag);
+    let name = &service.name;
+    let key = label.key;
+    let flag = label.flag;
     Some(if label.is_open(service) {
         let cause = format!(
             "the service {name} does not have {key}={value}, because a newer container has other labels"

@@ -184,7 +184,8 @@ mod tests {
         image: &[(&str, &str)],
         choice: ImageLabels,
     ) -> Result<Declared, Hinted> {
-        let (mut all, image) = (labels(&[image]), labels(&[image]));
+        let mut all = labels(&[image]);
+        let image = labels(&[image]);
         all.extend(labels(given));
         ContainerLabels::new(&all, &image).read("/web1", ["front"].into_iter(), choice)
     }

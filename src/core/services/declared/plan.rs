@@ -39,7 +39,8 @@ pub fn plan(
     id: ServiceId,
 ) -> Result<Plan, Conflict> {
     let intent = members.intent;
-    let (mut ports, mut networks) = (ports_of(intent, declaration), networks_of(intent, declaration));
+    let mut ports = ports_of(intent, declaration);
+    let mut networks = networks_of(intent, declaration);
     let Some(service) = intent.service_named(&declaration.service) else {
         let (key, value) = Service::FOLLOWS_LABELS;
         let mut commands = release(members, &ports, id);

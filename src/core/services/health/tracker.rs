@@ -116,7 +116,8 @@ impl ProbeTracker {
     }
 
     fn pass(&mut self, now: Duration) {
-        (self.passed, self.failed) = (self.passed.saturating_add(1), 0);
+        self.passed = self.passed.saturating_add(1);
+        self.failed = 0;
         // A backend that has to pass more checks keeps its error meanwhile.
         if self.passed >= self.needed {
             self.is_silent = false;
@@ -125,7 +126,8 @@ impl ProbeTracker {
     }
 
     fn fail(&mut self, checks: &Checks, failure: Failure, now: Duration) {
-        (self.passed, self.failed) = (0, self.failed.saturating_add(1));
+        self.passed = 0;
+        self.failed = self.failed.saturating_add(1);
         let is_certain = matches!(failure, Failure::Refused(_)) || self.failed >= checks.retries;
         // A program that is only very slow must have clients again before it has worked off its queue.
         let may_flap = failure != Failure::Stuck && now < self.since() + FLAPPING;

@@ -193,7 +193,9 @@ impl UdpWatch {
             port.is_occasional |= is_late && !port.had_socket;
             // A port that has had a socket needs one, also while somebody runs tcpdump.
             if port.has_socket || sockets.has_raw_socket && !port.had_socket {
-                (port.is_closed, port.refused_at, port.unrefused_knocks) = (false, None, 0);
+                port.is_closed = false;
+                port.refused_at = None;
+                port.unrefused_knocks = 0;
                 port.next_knock = Duration::ZERO;
                 continue;
             }
@@ -208,7 +210,8 @@ impl UdpWatch {
                 knocks.push(*number);
             }
         }
-        (self.sockets, self.knocks) = (Some(sockets), knocks.len() as u64);
+        self.sockets = Some(sockets);
+        self.knocks = knocks.len() as u64;
         self.conclude(now);
         knocks
     }
@@ -222,12 +225,16 @@ impl UdpWatch {
             let Some(port) = self.ports.get_mut(number) else { continue };
             let is_counted = are_counted && (port.had_socket || port.is_closed);
             if *knock == Knock::Refused || *knock == Knock::Unanswered && is_counted {
-                (port.is_closed, port.unrefused_knocks, port.next_knock) = (true, 0, now + KNOCK_CLOSED);
+                port.is_closed = true;
+                port.unrefused_knocks = 0;
+                port.next_knock = now + KNOCK_CLOSED;
                 continue;
             }
             port.unrefused_knocks += 1;
             if *knock == Knock::Answered || port.unrefused_knocks >= UNREFUSED_KNOCKS {
-                (port.is_closed, port.unrefused_knocks, port.next_knock) = (false, 0, now + KNOCK_SERVED);
+                port.is_closed = false;
+                port.unrefused_knocks = 0;
+                port.next_knock = now + KNOCK_SERVED;
             }
         }
         self.conclude(now);

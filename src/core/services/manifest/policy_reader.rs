@@ -150,8 +150,8 @@ fn of_mapping(item: &Entry<'_>, direction: Direction, is_strict: bool) -> Result
     if let Some(mistake) = item.value.entries().find_map(|(key, value)| wrong_key(key, value, direction)) {
         return Err(item.refuse(mistake));
     }
-    let read_peer = |it: &Entry<'_>| {
-        if is_strict { Peer::read(it.text()?).map_err(|slip| it.refuse(slip)) } else { it.parse() }
+    let read_peer = |entry: &Entry<'_>| {
+        if is_strict { Peer::read(entry.text()?).map_err(|slip| entry.refuse(slip)) } else { entry.parse() }
     };
     let read_ports = |it: &Entry<'_>| Rule::parse_ports(it.text()?).map_err(|error| it.invalid_value(error));
     let mut peers = Vec::new();

@@ -80,7 +80,8 @@ fn check_list(list: &Entry<'_>) -> Result<(), ApiError> {
 /// What is wrong with the comma behind the first of these items.
 fn slip_after(items: &[Entry<'_>]) -> Option<Hinted> {
     let [one, other, further @ ..] = items else { return None };
-    let (Value::Text(first), Value::Text(second)) = (one.value, other.value) else { return None };
+    let Value::Text(first) = one.value else { return None };
+    let Value::Text(second) = other.value else { return None };
     let rule = first.parse::<Rule>().ok()?;
     let comma = other.lines.comma;
     let joined = format!("{first},{second}");

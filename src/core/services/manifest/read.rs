@@ -1,7 +1,8 @@
 //! Reads a manifest. Its keys are the fields of the API's requests, and its values are written as for the flags.
 
 use overlay_api::model::{
-    IFNAME_PREFIX_OPTION, Multicast, Name, NetworkOptions, Publish, ServiceOptions, check_ifname_prefix,
+    IFNAME_PREFIX_OPTION, Labels, Multicast, Name, NetworkOptions, Publish, ServiceOptions,
+    check_ifname_prefix,
 };
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
 use serde::Serialize;
@@ -31,7 +32,11 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
         return Err(invalid(format!("{file}: the file is empty"), EXAMPLE));
     }
     let mut source = ManifestSource { file: file.to_owned(), lines, text: content.to_owned() };
-    let (mut name, mut networks, mut services, mut policies, mut floating) = Default::default();
+    let mut name = None;
+    let mut networks = Vec::new();
+    let mut services = Vec::new();
+    let mut policies = Vec::new();
+    let mut floating = Vec::new();
     let top = Entry::top(file, &value, &source.lines);
     misplaced::check_manifest(&top)?;
     for (key, entry) in top.settings(&["name", "networks", "services", "policies", "addresses"])? {
@@ -51,8 +56,13 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
 }
 
 fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {
-    let (subnets, gateways, options, labels) = Default::default();
-    let mut network = NetworkCreate { name: entry.name()?, subnets, gateways, options, labels };
+    let mut network = NetworkCreate {
+        name: entry.name()?,
+        subnets: Vec::new(),
+        gateways: Vec::new(),
+        options: NetworkOptions::default(),
+        labels: Labels::new(),
+    };
     let options = fields(&NetworkOptions::default());
     let own = [
         "subnets",
@@ -103,8 +113,13 @@ fn driver_options(network: &mut NetworkCreate, entry: &Entry<'_>) -> Result<(), 
 }
 
 fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
-    let (networks, publish, options, labels) = Default::default();
-    let mut service = ServiceCreate { name: entry.name()?, networks, publish, options, labels };
+    let mut service = ServiceCreate {
+        name: entry.name()?,
+        networks: Vec::new(),
+        publish: Vec::new(),
+        options: ServiceOptions::default(),
+        labels: Labels::new(),
+    };
     let options = fields(&ServiceOptions::default());
     let own = ["networks", "publish", "labels", "constraints", "prefer", "reset_after"];
     let own = own.into_iter().chain(LabelledOption::ALL.map(|option| option.key));

@@ -23,7 +23,8 @@ impl Manifest {
         }
         let changes = batch.create_networks.len() + batch.update_networks.len() + batch.put_services.len();
         if changes > MAX_CHANGES || codec::encode(batch).is_ok_and(|bytes| bytes.len() > Batch::MAX_BYTES) {
-            let (file, megabytes) = (&self.source.file, Batch::MAX_BYTES / 1_000_000);
+            let file = &self.source.file;
+            let megabytes = Batch::MAX_BYTES / 1_000_000;
             let cause = format!(
                 "{file}: one run changes at most {MAX_CHANGES} networks and services, and {megabytes} MB"
             );

@@ -90,7 +90,8 @@ impl Settings {
 
     pub(super) fn of_service(service: &ServiceCreate) -> Self {
         let ports: Vec<String> = service.publish.iter().map(port).collect();
-        let (mut labels, mut labelled) = (service.labels.clone(), Map::new());
+        let mut labels = service.labels.clone();
+        let mut labelled = Map::new();
         for option in LabelledOption::ALL {
             // A stored label with a wrong value stays among the labels, where users see it as it is.
             if let Some(Ok(Choice(_, Some(value)))) = labels.get(option.label).map(|text| option.choose(text))
@@ -152,7 +153,8 @@ pub(super) fn fields(options: &impl Serialize) -> serde_json::Map<String, Json> 
 }
 
 fn differences(from: &Map, to: &Map) -> Vec<Difference> {
-    let (from, to) = (texts(from), texts(to));
+    let from = texts(from);
+    let to = texts(to);
     let keys = to.keys().chain(from.keys().filter(|key| !to.contains_key(*key)));
     keys.map(|key| Difference { key: key.clone(), from: from.get(key).cloned(), to: to.get(key).cloned() })
         .filter(|difference| difference.from != difference.to)
@@ -181,8 +183,10 @@ fn list(items: &[impl ToString]) -> Value {
 
 /// Published ports as `--publish` takes them.
 fn port(port: &Publish) -> String {
-    let (published, target, protocol, mode) =
-        (port.published(), port.targets(), port.protocol(), port.mode());
+    let published = port.published();
+    let target = port.targets();
+    let protocol = port.protocol();
+    let mode = port.mode();
     if mode != PublishMode::default() {
         let address = port.address().map(|address| format!(",address={address}")).unwrap_or_default();
         return format!("published={published},target={target},protocol={protocol},mode={mode}{address}");

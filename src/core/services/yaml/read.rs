@@ -191,7 +191,8 @@ impl<'a> Reader<'a> {
     }
 
     fn mapping(&mut self, depth: usize, lines: &mut Lines) -> Result<Map, Failure> {
-        let (mut map, mut merged) = (Map::new(), Map::new());
+        let mut map = Map::new();
+        let mut merged = Map::new();
         let mut merged_lines = Lines::default();
         loop {
             let event = self.next()?;

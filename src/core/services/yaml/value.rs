@@ -141,7 +141,8 @@ fn timestamp(word: &str) -> Option<String> {
         None => word.split_once(' ').map_or((word, "0:0:0", "Z"), |(date, time)| (date, time, "Z")),
     };
     let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
-    let ([year, month, day], [hour, minute, second]) = (numbers(date, '-')?, numbers(time, ':')?);
+    let [year, month, day] = numbers(date, '-')?;
+    let [hour, minute, second] = numbers(time, ':')?;
     let days = match month {
         2 => 28 + u16::from(year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)),
         4 | 6 | 9 | 11 => 30,

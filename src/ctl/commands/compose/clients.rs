@@ -44,7 +44,9 @@ pub(super) struct Clients<'a> {
 impl Clients<'_> {
     /// Waits until a container serves, has ended with success, or has failed. If that takes long, it shows the container's output.
     pub(super) fn await_start(self, host: &Host, id: &str, patience: &Patience) -> Result<Progress, Error> {
-        let (start, mut first_count, mut told) = (Instant::now(), None, BTreeSet::new());
+        let start = Instant::now();
+        let mut first_count = None;
+        let mut told = BTreeSet::new();
         let mut output = Output { due: start + QUIET_TIME, latest: String::new() };
         loop {
             let (container, age) = host.inspect(id)?;
@@ -136,7 +138,8 @@ impl Clients<'_> {
     /// Takes the clients off containers, and lets their connections end. The nodes reset those after the service's grace period,
     /// so at least half of that is left for the program to end them in its own way.
     pub(super) fn drain(self, host: &Host, containers: &[&ComposeContainer]) -> Result<(), Error> {
-        let (mut drained, mut grace) = (Vec::new(), Duration::ZERO);
+        let mut drained = Vec::new();
+        let mut grace = Duration::ZERO;
         for container in containers.iter().filter(|container| container.runs()) {
             let endpoints = host.endpoints(&container.id)?;
             if let Some(service) = self.set_drained(&endpoints, true)? {
@@ -145,7 +148,8 @@ impl Clients<'_> {
                 drained.push((container.name(), endpoints));
             }
         }
-        let (start, mut told) = (Instant::now(), false);
+        let start = Instant::now();
+        let mut told = false;
         for (name, endpoints) in drained {
             while start.elapsed() < DRAIN_TIME.min(grace / 2) {
                 let sockets = host.sockets(&endpoints)?;

@@ -124,7 +124,8 @@ fn absence(host: &SurveyedHost, service: &str, args: &CpArgs) -> Option<Error> {
 fn copy_input(placed: &[Placed], args: &CpArgs, reporter: &Reporter) -> Vec<Result<(), Error>> {
     let mut children = Vec::from_iter(placed.iter().map(|one| start(one, args, Stdio::piped(), reporter)));
     let mut inputs = Vec::from_iter(children.iter_mut().flatten().filter_map(|child| child.stdin.take()));
-    let (mut buffer, mut results) = (vec![0; 64 << 10], Vec::new());
+    let mut buffer = vec![0; 64 << 10];
+    let mut results = Vec::new();
     while !inputs.is_empty() {
         match io::stdin().read(&mut buffer) {
             Ok(0) => inputs.clear(),

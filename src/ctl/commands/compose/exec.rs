@@ -48,7 +48,8 @@ pub(super) fn run(
     args: &ExecArgs,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let ((service, words), logins) = (args.words.split_at(1), Logins::new(client)?);
+    let (service, words) = args.words.split_at(1);
+    let logins = Logins::new(client)?;
     let mut placed = containers(&logins, &logins.find(project)?, service, progress)?;
     placed.retain(|(host, container)| {
         container.runs() && args.node.as_ref().is_none_or(|node| *node == host.name)

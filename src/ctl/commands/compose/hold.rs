@@ -162,12 +162,14 @@ impl Hold {
     fn lease_at(&self, host: &Arc<Host>, name: Name, action: HoldAction) -> Result<Option<Lease>, Error> {
         let mut request = HoldRequest::new(name, action);
         let rest = HOLD_TIME.duration().saturating_sub(self.began.elapsed()).as_secs_f32().ceil();
-        (request.endpoints, request.limit) = (self.endpoints.clone(), Some(Seconds(rest as u32)));
+        request.endpoints = self.endpoints.clone();
+        request.limit = Some(Seconds(rest as u32));
         if !host.agent().call(routes::CHANGE_HOLD.request(&request))?.is_active {
             return Ok(None);
         }
         let (running, stop) = mpsc::channel();
-        let (agent, name) = (impatient(host), request.name.clone());
+        let agent = impatient(host);
+        let name = request.name.clone();
         thread::spawn(move || {
             while stop.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 // The next attempt may still be in time.

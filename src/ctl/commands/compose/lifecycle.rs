@@ -65,7 +65,8 @@ fn read(
 
 /// The values of variables stay off the command line, which all users of a machine can see.
 fn exec(host: &Host, container: &ComposeContainer, hook: &Hook, key: &str) -> Result<(), Error> {
-    let (mut command, mut lines) = (Command::new(DOCKER), String::new());
+    let mut command = Command::new(DOCKER);
+    let mut lines = String::new();
     host.lend_docker(&mut command)?.args(["exec", "--env-file=/dev/stdin"]);
     for (name, value) in &hook.environment {
         // Docker's file of variables has no way to write a line break.

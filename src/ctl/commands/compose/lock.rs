@@ -42,8 +42,8 @@ impl ProjectLock {
             time.format("%T%.3f UTC")
         );
         let claim = Arc::new(Claim { manager: Arc::clone(manager), project: project.to_owned(), holder });
-        let (deadline, mut has_told) =
-            (Instant::now() + LockRequest::LIFETIME.duration() + RENEW_INTERVAL, false);
+        let deadline = Instant::now() + LockRequest::LIFETIME.duration() + RENEW_INTERVAL;
+        let mut has_told = false;
         while let Some(other) = claim.change(LockAction::Take)? {
             if Instant::now() > deadline {
                 return Err(failure(
@@ -61,7 +61,8 @@ impl ProjectLock {
             // Two commands that have begun at the same moment may both have been refused.
             thread::sleep(Duration::from_millis(500 + u64::from(since.subsec_micros() % 500)));
         }
-        let ((running, stop), renewed) = (mpsc::channel(), Arc::clone(&claim));
+        let (running, stop) = mpsc::channel();
+        let renewed = Arc::clone(&claim);
         let renewal = thread::spawn(move || {
             while stop.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 // The next step finds out if the lock is lost.

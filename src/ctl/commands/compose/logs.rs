@@ -103,7 +103,8 @@ pub(super) fn run(
     }
     // A host that hangs delays a look, which must not delay the lines of the others.
     thread::scope(|scope| {
-        let ((sender, lines), (_going_on, end)) = (mpsc::sync_channel(1024), mpsc::channel());
+        let (sender, lines) = mpsc::sync_channel(1024);
+        let (_going_on, end) = mpsc::channel();
         scope.spawn(move || Readers { args, width, lines: sender }.follow(logins, project, placed, &end));
         Ok(lines.iter().try_for_each(|line: Vec<u8>| out.write_all(&line))?)
     })
@@ -135,7 +136,8 @@ impl LogsArgs {
 impl Readers<'_> {
     /// Keeps a reader for each container, until the sender of `end` is dropped.
     fn follow(&self, mut logins: Logins<'_>, project: &str, mut placed: Vec<Placed>, end: &Receiver<()>) {
-        let (mut all, mut options) = (BTreeMap::<String, Followed>::new(), self.args.for_first_look());
+        let mut all = BTreeMap::<String, Followed>::new();
+        let mut options = self.args.for_first_look();
         let mut warnings = None;
         loop {
             for one @ (_, container) in &placed {
@@ -164,15 +166,18 @@ impl Readers<'_> {
                 io::stderr().write_all(&news).ok();
             }
             let services = &self.args.services;
-            (placed, options) = (found.unwrap_or_default(), Vec::new());
+            placed = found.unwrap_or_default();
+            options = Vec::new();
             placed.retain(|(_, it)| services.is_empty() || services.iter().any(|name| name == it.service()));
         }
     }
 
     /// Sends the lines of a container's log, each with its prefix.
     fn read(&self, placed: &Placed, options: Vec<String>) -> Result<Reader, Error> {
-        let ((host, container), (output, input)) = (placed, io::pipe()?);
-        let (Self { args, width, .. }, lines) = (self, self.lines.clone());
+        let (host, container) = placed;
+        let (output, input) = io::pipe()?;
+        let Self { args, width, .. } = self;
+        let lines = self.lines.clone();
         let mut command = Command::new(DOCKER);
         host.lend_docker(&mut command)?.arg("logs").args(&options);
         command

@@ -67,7 +67,8 @@ pub(super) fn run(
     let outcomes = Reporter::show(if args.quiet { &mut sink } else { &mut *progress }, |reporter| {
         images::pull_all(&deployer.logins, &project.name, &cluster, &pulls, reporter)
     });
-    let (mut errors, mut unbuilt) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut unbuilt = Vec::new();
     for (pull, (_, error)) in pulls.iter().zip(outcomes) {
         unbuilt.extend((error.is_some() && pull.image.is_built).then_some(pull.image.name));
         errors.extend(error);

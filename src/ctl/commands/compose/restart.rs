@@ -151,7 +151,8 @@ fn prove(switching: &Switching<'_>, restarted: Restarted<'_>) -> Result<(), Erro
 
 /// Waits until the container listens or has ended, but no longer than a hold lasts.
 fn await_ports(host: &Host, container: &ComposeContainer, patience: &Patience) -> Result<(), Error> {
-    let (start, limit) = (Instant::now(), HOLD_TIME.duration());
+    let start = Instant::now();
+    let limit = HOLD_TIME.duration();
     while start.elapsed() < patience.timeout.map_or(limit, |timeout| timeout.min(limit)) {
         let (now, age) = host.inspect(&container.id)?;
         let sockets = host.sockets(&host.endpoints(&container.id)?)?;

@@ -73,9 +73,17 @@ pub(super) fn run(
         let notes = follow_data(&mut project, &hosts);
         let options =
             UpOptions { services: part.services(), removed: removed.clone(), ..UpOptions::default() };
-        let (cluster, renames) = Default::default();
-        let mut replay =
-            Replay { deployer, archive, part, source, project, options, cluster, renames, notes };
+        let mut replay = Replay {
+            deployer,
+            archive,
+            part,
+            source,
+            project,
+            options,
+            cluster: ClusterSurvey::default(),
+            renames: Renames::default(),
+            notes,
+        };
         Reporter::show(progress, |reporter| replay.survey(reporter))?;
         replays.push(replay);
     }

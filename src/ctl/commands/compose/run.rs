@@ -239,7 +239,8 @@ fn await_dependencies(
             surveyed.containers().iter().filter(|it| it.runs() && !deployed.contains(it.service()))
         {
             let Some(condition) = dependencies.get(container.service()) else { continue };
-            let (mut is_met, name) = (condition.is_met_by(container), container.name());
+            let mut is_met = condition.is_met_by(container);
+            let name = container.name();
             if is_met == Ok(false) {
                 reporter.say(surveyed.name(), format!("waiting for {name}"));
             }
@@ -265,9 +266,11 @@ fn prepare(
     id: &str,
     reporter: &Reporter,
 ) -> Result<Site, Error> {
-    let (OneOffInput { project, cluster, options, .. }, manager) = (input, &*deployer.manager);
+    let OneOffInput { project, cluster, options, .. } = input;
+    let manager = &*deployer.manager;
     let (index, plan) = input.plan().map_err(|error| source.blame(&error))?;
-    let (host, surveyed) = (deployer.logins.host(index)?, &cluster.hosts[index]);
+    let host = deployer.logins.host(index)?;
+    let surveyed = &cluster.hosts[index];
     let survey =
         surveyed.survey().ok_or_else(|| host.error("run the container", "the host has not been asked"))?;
     let mounts = args.volume.iter().map(|it| mount(&host, input, index, it)).collect::<Result<_, _>>()?;
@@ -320,7 +323,8 @@ fn attend(
     signals: &mut Signals,
     until_created: impl Sized,
 ) -> Result<ExitStatus, Error> {
-    let (label, mut until_created) = (format!("label={RUN_LABEL}={id}"), Some(until_created));
+    let label = format!("label={RUN_LABEL}={id}");
+    let mut until_created = Some(until_created);
     let find =
         || host.ask("look for the container", r#"docker ps -aq -f "$1""#, &[&label]).unwrap_or_default();
     let mut passed = 0;

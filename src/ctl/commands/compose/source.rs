@@ -142,7 +142,8 @@ impl<'a> Source<'a> {
         let mut source =
             Self { args, files: Vec::new(), input: Vec::new(), folder: absolute(folder), variables: None };
         for path in &paths {
-            let (name, content) = (files::name(path), files::read(path, MAX_FILE_BYTES)?);
+            let name = files::name(path);
+            let content = files::read(path, MAX_FILE_BYTES)?;
             if content.len() > MAX_FILE_BYTES {
                 let cause = format!("{name} has more than {} MiB", MAX_FILE_BYTES >> 20);
                 return Err(failure(cause, "check that it is a Compose file"));
@@ -289,7 +290,8 @@ impl<'a> Source<'a> {
     }
 
     fn compose(&self) -> Result<Command, Error> {
-        let (mut command, args) = (program()?, self.args);
+        let mut command = program()?;
+        let args = self.args;
         let stdin = Path::new("-");
         command.args(
             args.files.iter().map(|file| option("file", if files::is_stdin(file) { stdin } else { file })),

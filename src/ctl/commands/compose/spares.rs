@@ -21,7 +21,8 @@ pub(super) fn assign(
     service: &str,
     assignment: Option<&Assignment>,
 ) -> Result<(), Error> {
-    let (key, mut update) = (Assignment::key(service), NodeUpdate::default());
+    let key = Assignment::key(service);
+    let mut update = NodeUpdate::default();
     match assignment {
         Some(assignment) => drop(update.labels_add.insert(key, assignment.label())),
         None => update.labels_rm.push(key),

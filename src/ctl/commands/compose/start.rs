@@ -37,8 +37,13 @@ pub(super) fn run(
 ) -> Result<(), Error> {
     let request = Request { verb: Verb::Start, names: &args.services, with_related: true };
     switch::run(client, source, &request, out, progress, |switching| {
-        let (unproven, failed, errors) = Default::default();
-        let mut start = Start { switching, timeout: args.wait_timeout, unproven, failed, errors };
+        let mut start = Start {
+            switching,
+            timeout: args.wait_timeout,
+            unproven: BTreeMap::new(),
+            failed: BTreeSet::new(),
+            errors: Vec::new(),
+        };
         for level in switching.levels {
             start.begin(level);
         }

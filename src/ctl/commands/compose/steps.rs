@@ -25,7 +25,8 @@ static AWAITED: Mutex<Vec<Weak<str>>> = Mutex::new(Vec::new());
 
 /// Makes the progress name a host, for as long as the result is kept.
 pub(super) fn awaiting(host: &str) -> Arc<str> {
-    let (name, mut awaited) = (Arc::from(host), AWAITED.lock());
+    let name = Arc::from(host);
+    let mut awaited = AWAITED.lock();
     awaited.retain(|other| other.strong_count() > 0);
     awaited.push(Arc::downgrade(&name));
     name
@@ -79,7 +80,8 @@ impl Reporter {
 
 /// Calls `work` for all items, for many at once. The results have the order of the items.
 pub(super) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let results = Mutex::new(Vec::new());
     thread::scope(|scope| {
         for _ in 0..items.len().min(MAX_THREADS) {
             scope.spawn(|| {

@@ -66,7 +66,8 @@ pub(super) fn run(
             }
         }
     }
-    let (file, is_file_a_guess) = (file.as_ref(), source.is_file_a_guess());
+    let file = file.as_ref();
+    let is_file_a_guess = source.is_file_a_guess();
     let plan =
         Switch { verb, names, with_related, file, is_file_a_guess, hosts: &hosts, outdated: &outdated }
             .plan();

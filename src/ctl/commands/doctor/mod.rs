@@ -112,7 +112,8 @@ fn ask_other_nodes(
     args: &DoctorArgs,
     is_frozen: bool,
 ) -> Result<Diagnosis, String> {
-    let (socket, config) = (socket.to_string_lossy(), args.config.as_deref().map(Path::to_string_lossy));
+    let socket = socket.to_string_lossy();
+    let config = args.config.as_deref().map(Path::to_string_lossy);
     let mut words = vec!["overlayd", "examine", "--for-socket", &socket];
     words
         .extend(config.iter().flat_map(|config| ["--config", config]).chain(is_frozen.then_some("--frozen")));

@@ -303,7 +303,8 @@ pub(super) fn networks(networks: &[Network], list: ListArgs) -> io::Result<Strin
         |body| body.network.id.to_string(),
         |NetworkBody { network, .. }, id| {
             let subnets: Vec<_> = network.subnets.iter().map(|subnet| subnet.net.to_string()).collect();
-            let (driver, scope) = ("overlay".to_owned(), "cluster".to_owned());
+            let driver = "overlay".to_owned();
+            let scope = "cluster".to_owned();
             [id, network.name.to_string(), driver, scope, subnets.join(", "), options(network)]
         },
     )

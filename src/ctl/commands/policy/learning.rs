@@ -37,7 +37,8 @@ pub(super) fn learn(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let (rows, selector) = (super::all(client)?, &args.selector);
+    let rows = super::all(client)?;
+    let selector = &args.selector;
     let edited = if let Some(row) = rows.iter().find(|row| row.policy.selector == *selector) {
         writeln!(progress, "unchanged: the policy {} watches {selector} already", row.policy.name)?;
         let mut unchanged = EditedPolicies::default();
@@ -86,7 +87,8 @@ pub(super) fn suggest(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let mut query = SuggestionQuery::default();
-    (query.selector, query.mode) = (args.selector.clone(), args.mode);
+    query.selector = args.selector.clone();
+    query.mode = args.mode;
     let suggestion = client.call(routes::SUGGEST_POLICIES.request(&query))?;
     warn(&suggestion.warnings, progress)?;
     let text = match args.format {

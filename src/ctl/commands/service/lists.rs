@@ -32,13 +32,13 @@ impl Filtered for ServiceInNetworks {
     const KEYS: &[Key<Self>] = &[
         Key("id", Start, |it| texts([it.listed.row.service.id])),
         Key("name", Part, |it| texts([&it.listed.row.service.name])),
-        Key("network", Whole, |it| {
-            let ids = it.listed.row.service.networks.iter().flat_map(|id| [id.to_string(), id.short()]);
-            ids.chain(texts(&it.network_names)).collect()
+        Key("network", Whole, |service| {
+            let ids = service.listed.row.service.networks.iter().flat_map(|id| [id.to_string(), id.short()]);
+            ids.chain(texts(&service.network_names)).collect()
         }),
         Key("mode", Word(EndpointMode::VALUES), |it| texts([it.listed.row.service.options.endpoint_mode])),
-        Key("port", Whole, |it| {
-            let ranges = it.listed.row.service.publish.iter().map(Publish::published);
+        Key("port", Whole, |service| {
+            let ranges = service.listed.row.service.publish.iter().map(Publish::published);
             texts(ranges.flat_map(|range| range.first()..=range.last()))
         }),
         Key("label", Label, |it| labels(&it.listed.row.service.labels)),
@@ -72,15 +72,15 @@ pub(in crate::commands) fn services(services: &[ListedService], list: ListArgs) 
     if services.iter().all(|it| it.egress.is_none()) {
         return listing(services, list, ["ID", "NAME", "MODE", "BACKENDS", "PORTS"], id, service_cells);
     }
-    listing(services, list, ["ID", "NAME", "MODE", "BACKENDS", "PORTS", "EGRESS"], id, |it, id| {
-        let [id, name, mode, backends, ports] = service_cells(it, id);
+    listing(services, list, ["ID", "NAME", "MODE", "BACKENDS", "PORTS", "EGRESS"], id, |service, id| {
+        let [id, name, mode, backends, ports] = service_cells(service, id);
         [
             id,
             name,
             mode,
             backends,
             ports,
-            it.egress.as_ref().map(EgressAddress::to_string).unwrap_or_default(),
+            service.egress.as_ref().map(EgressAddress::to_string).unwrap_or_default(),
         ]
     })
 }

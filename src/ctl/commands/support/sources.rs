@@ -188,7 +188,8 @@ fn tail(path: &Path) -> io::Result<String> {
     if !metadata.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut bytes = Vec::new();
     let start = file.seek(SeekFrom::Start(metadata.len().saturating_sub(MAX_FILE)))?;
     file.take(MAX_FILE).read_to_end(&mut bytes)?;
     Ok(whole_lines(&bytes, start > 0))
@@ -196,7 +197,8 @@ fn tail(path: &Path) -> io::Result<String> {
 
 /// Reads the last whole lines of a pipe, up to its end.
 fn tail_of_pipe(mut pipe: impl Read) -> io::Result<String> {
-    let (mut kept, mut is_cut) = (VecDeque::new(), false);
+    let mut kept = VecDeque::new();
+    let mut is_cut = false;
     while io::copy(&mut (&mut pipe).take(MAX_FILE), &mut kept)? > 0 {
         let excess = kept.len().saturating_sub(MAX_FILE as usize);
         kept.drain(..excess);

@@ -32,7 +32,8 @@ pub(super) enum Standing {
 
 impl Standing {
     fn of(users: &Image, hosts: &Image) -> Self {
-        let (named, made) = (users.renewed().cmp(&hosts.renewed()), users.made().cmp(&hosts.made()));
+        let named = users.renewed().cmp(&hosts.renewed());
+        let made = users.made().cmp(&hosts.made());
         match () {
             () if users.is_chosen => Self::Newer,
             () if hosts.is_chosen => Self::Older,
@@ -223,7 +224,8 @@ pub fn passed_over(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPla
         let (Holder::Host(holder), newer) = image.counting(cluster, host)? else { return None };
         let way =
             if image.is_built { "`up --build` deploys your sources" } else { "to deploy yours, tag it anew" };
-        let (name, holder) = (image.name, cluster.hosts[holder].name());
+        let name = image.name;
+        let holder = cluster.hosts[holder].name();
         (!newer.is_chosen && newer.fingerprint() != users.fingerprint())
             .then(|| format!("{holder} has a newer {name} than this machine, so that one counts; {way}"))
     };

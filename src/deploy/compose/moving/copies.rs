@@ -86,12 +86,14 @@ pub(super) fn find(
     old: &[ComposeContainer],
     [source, target]: [&SurveyedHost; 2],
 ) -> Vec<DataCopy> {
-    let (Some(here), Some(there)) = (source.survey(), target.survey()) else { return Vec::new() };
+    let Some(here) = source.survey() else { return Vec::new() };
+    let Some(there) = target.survey() else { return Vec::new() };
     let stores = BTreeSet::from_iter(group.iter().flat_map(|service| service.stores.keys()));
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let mut copies = Vec::new();
     for store in stores.into_iter().filter(|store| !project.is_remote(store)) {
-        let (name, is_data) = (project.describe(store), group.iter().any(|it| it.data.contains(store)));
+        let name = project.describe(store);
+        let is_data = group.iter().any(|it| it.data.contains(store));
         // A login that is not root's cannot see all paths that Docker mounts.
         let is_recorded = source.footprint.data.values().any(|stores| stores.contains(&name));
         let is_marked =
@@ -186,7 +188,8 @@ impl MovePlan {
 
     /// The error for a place of the target that has content which no move has put there.
     pub fn occupied(&self, copy: &DataCopy) -> ComposeError {
-        let ([_, target], place) = (self.names(), &copy.to);
+        let [_, target] = self.names();
+        let place = &copy.to;
         let hint = match copy.is_volume() {
             true => format!("look at it, and if nobody needs it, run `docker volume rm {place}` on {target}"),
             false => format!("rename {place} on {target}, or choose another node"),
@@ -210,8 +213,10 @@ impl MovePlan {
         real_paths: &[String],
     ) -> Result<(), ComposeError> {
         let is_source = host == self.source;
-        let is_other = |it: &&ComposeContainer| {
-            it.runs() && it.label(Self::HELPER_LABEL).is_empty() && self.old.iter().all(|old| old.id != it.id)
+        let is_other = |container: &&ComposeContainer| {
+            container.runs()
+                && container.label(Self::HELPER_LABEL).is_empty()
+                && self.old.iter().all(|old| old.id != container.id)
         };
         for (copy, real) in self.copies.iter().zip(real_paths).filter(|(copy, _)| copy.is_data || !is_source)
         {
@@ -224,7 +229,8 @@ impl MovePlan {
                 })
             };
             if let Some(user) = running.iter().filter(is_other).find(uses) {
-                let (user, host) = (user.name(), self.after.hosts[host].name());
+                let user = user.name();
+                let host = self.after.hosts[host].name();
                 let verb = if is_source { "can write to" } else { "uses" };
                 let cause = format!(
                     "the container {user} on {host} {verb} {}, and is no part of the move",

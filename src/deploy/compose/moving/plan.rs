@@ -71,7 +71,8 @@ pub fn plan_move(
     cluster: &ClusterSurvey,
     request: MoveRequest<'_>,
 ) -> Result<Option<MovePlan>, ComposeError> {
-    let (MoveRequest { service, target, .. }, hosts) = (request, &cluster.hosts);
+    let MoveRequest { service, target, .. } = request;
+    let hosts = &cluster.hosts;
     let all = UpOptions { services: project.services.keys().cloned().collect(), ..UpOptions::default() };
     let group = group_of(project, cluster, &all, service)?;
     let options =
@@ -105,7 +106,8 @@ pub fn plan_move(
         }
     };
     check_target(&group, service, [&hosts[source], &hosts[target]])?;
-    let (old, is_new) = (containers(source), first == MoveStep::Reserve);
+    let old = containers(source);
+    let is_new = first == MoveStep::Reserve;
     let copies = if is_new {
         copies::find(project, &group, &old, [&hosts[source], &hosts[target]])
     } else {
@@ -161,11 +163,11 @@ pub fn plan_move(
     };
     moving.foresee();
     let arrival = plan(&moving.project, &moving.after, &options)?;
-    let differs = |it: &&ComposeContainer| {
+    let differs = |container: &&ComposeContainer| {
         arrival
             .services
             .iter()
-            .any(|plan| plan.service.name == it.service() && plan.revision != it.revision())
+            .any(|plan| plan.service.name == container.service() && plan.revision != container.revision())
     };
     if let Some(container) = moving.old.iter().find(differs).filter(|_| is_new) {
         let cause =
@@ -176,7 +178,8 @@ pub fn plan_move(
     let can_roll = moving.stopped.is_empty() && arrival.services.iter().all(|it| it.stops_first.is_none());
     moving.services = arrival.services.iter().map(|it| it.service.name.clone()).collect();
     if is_new && can_roll && moving.copies.is_empty() {
-        (moving.first, moving.after) = (None, cluster.clone());
+        moving.first = None;
+        moving.after = cluster.clone();
     } else if is_new {
         moving.check_leftovers(&hosts[target], &containers(target), request)?;
     }
@@ -188,7 +191,8 @@ fn interrupted<'a>(
     cluster: &'a ClusterSurvey,
     request: MoveRequest<'_>,
 ) -> Option<(usize, MoveStep, &'a MoveMark)> {
-    let (service, target) = (request.service, &cluster.hosts[request.target]);
+    let service = request.service;
+    let target = &cluster.hosts[request.target];
     if cluster.hosts.iter().any(|it| it.node.id != target.node.id && it.footprint.data.contains_key(service))
     {
         return None;
@@ -217,7 +221,8 @@ fn home(
     options: &UpOptions,
     service: &str,
 ) -> Result<usize, ComposeError> {
-    let (mut free, mut active) = (project.clone(), cluster.clone());
+    let mut free = project.clone();
+    let mut active = cluster.clone();
     free.services.values_mut().for_each(|it| it.deploy.constraints.clear());
     active.hosts.iter_mut().for_each(|host| host.node.availability = Availability::Active);
     // A constraint may be all that tells which of several copies counts.

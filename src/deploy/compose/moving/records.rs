@@ -89,7 +89,8 @@ pub fn revive_old_copy(
     service: &str,
     host: usize,
 ) -> Result<Footprint, ComposeError> {
-    let (mut footprint, name) = (cluster.hosts[host].footprint.clone(), cluster.hosts[host].name());
+    let mut footprint = cluster.hosts[host].footprint.clone();
+    let name = cluster.hosts[host].name();
     let refuse = |cause: String, hint: String| Err(ComposeError::of_service(service, "volumes", cause, hint));
     let is_old = |mark: &MoveMark| mark.state == CopyState::Old && mark.services.contains(service);
     let Some(place) = footprint.moves.iter().position(is_old) else {
@@ -101,8 +102,8 @@ pub fn revive_old_copy(
     // Volumes that were deleted by hand are still recorded.
     let is_a_volume = |store: &String| !store.starts_with(['.', '/']);
     if let Some(holder) = holders.find(|holder| {
-        holder.survey().is_none_or(|it| {
-            mark.stores.iter().any(|store| !is_a_volume(store) || it.volumes.contains(store))
+        holder.survey().is_none_or(|survey| {
+            mark.stores.iter().any(|store| !is_a_volume(store) || survey.volumes.contains(store))
         })
     }) {
         let holder = holder.name();

@@ -74,7 +74,8 @@ impl<'a> Planner<'a> {
         count: usize,
         earlier: &[ServicePlan<'a>],
     ) -> Result<HostPlan<'a>, ComposeError> {
-        let (service, host) = (plan.service, &self.cluster.hosts[index]);
+        let service = plan.service;
+        let host = &self.cluster.hosts[index];
         let (image, source) =
             if count > 0 { self.image(service, index)? } else { (None, ImageSource::Present) };
         let image = image.map(|image| image.fingerprint());
@@ -111,20 +112,26 @@ impl<'a> Planner<'a> {
         let (standing_in, idle): (Vec<_>, Vec<_>) =
             host.spares_of(&service.name).filter(|_| count > 0).partition(|it| it.runs());
         containers.extend(standing_in);
-        containers.sort_by_key(|it| {
-            (!it.runs(), it.health() == Some("unhealthy"), it.status() == "created", it.started())
+        containers.sort_by_key(|container| {
+            (
+                !container.runs(),
+                container.health() == Some("unhealthy"),
+                container.status() == "created",
+                container.started(),
+            )
         });
         let (mut kept, mut outdated): (Vec<_>, Vec<_>) =
             containers.into_iter().partition(|it| difference(it).is_none());
         let mut surplus = kept.split_off(count.min(kept.len()));
         let missing = count - kept.len();
         let reason = outdated.first().filter(|_| missing > 0).and_then(|container| difference(container));
-        let (has_outdated, mut changes) = (outdated.iter().any(|container| container.runs()), Vec::new());
+        let has_outdated = outdated.iter().any(|container| container.runs());
+        let mut changes = Vec::new();
         if plan.stops_first.is_some() && reason.is_some() {
             let mut old = [std::mem::take(&mut kept), outdated].concat();
             // Compose makes the new container before it stops the old one, so an interrupted run may have left both.
-            let is_rest = |(place, it): &(usize, &ComposeContainer)| {
-                *place >= count || *place > 0 && it.status() == "created"
+            let is_rest = |(place, container): &(usize, &ComposeContainer)| {
+                *place >= count || *place > 0 && container.status() == "created"
             };
             let end = old.iter().copied().enumerate().find(is_rest).map_or(old.len(), |(place, _)| place);
             surplus.extend(old.split_off(end));
@@ -132,8 +139,8 @@ impl<'a> Planner<'a> {
         } else {
             let replaced = outdated.iter().take(missing).take_while(|it| it.runs()).count();
             surplus.extend(outdated.split_off(replaced));
-            let is_stopped = |it: &&ComposeContainer| {
-                !it.runs() && it.status() != "restarting" && !is_complete(plan, host, it)
+            let is_stopped = |container: &&ComposeContainer| {
+                !container.runs() && container.status() != "restarting" && !is_complete(plan, host, container)
             };
             if missing > replaced || kept.iter().any(is_stopped) {
                 changes.push(Change::Add(missing - replaced));
@@ -210,7 +217,9 @@ impl<'a> Planner<'a> {
         let notes = mounts.filter(|mount| mount.is_writable).filter_map(|mount| {
             let store = new.iter().find(|store| is_at(store, &mount.destination))?;
             let former = if mount.kind == "volume" { mount.name.clone() } else { mount.source.display().to_string() };
-            let (store, path, host) = (self.project.describe(store), &mount.destination, host.name());
+            let store = self.project.describe(store);
+let path = &mount.destination;
+let host = host.name();
             Some(format!("it starts WITHOUT its data: {path} becomes the new {store}, and {former} stays unused on {host}"))
         });
         notes.collect()

@@ -15,7 +15,8 @@ impl<'a> Planner<'a> {
 
     /// The names of a service's networks in the cluster, and the keys of its other networks.
     pub(super) fn networks_of(self, service: &ComposeService) -> (Vec<Name>, Vec<String>) {
-        let (mut in_cluster, mut local) = (Vec::new(), Vec::new());
+        let mut in_cluster = Vec::new();
+        let mut local = Vec::new();
         for (key, network) in self.project.networks.iter().filter(|(key, _)| service.networks.contains(key)) {
             match (network, self.network(network.name())) {
                 (ProjectNetwork::Own(network, _), _) => in_cluster.push(network.name.clone()),

@@ -27,10 +27,14 @@ impl<'a> Planner<'a> {
     /// # Errors
     /// A service would start while its data may be elsewhere, and the user has not allowed that.
     pub(super) fn check_data(self, plans: &mut [ServicePlan<'a>]) -> Result<BTreeSet<usize>, ComposeError> {
-        let (mut unasked, mut refused, mut first) = (BTreeSet::new(), Vec::new(), None);
+        let mut unasked = BTreeSet::new();
+        let mut refused = Vec::new();
+        let mut first = None;
         for plan in plans {
             let service = plan.service;
-            let (mut causes, mut cures, mut starts) = (Vec::new(), Vec::new(), BTreeSet::new());
+            let mut causes = Vec::new();
+            let mut cures = Vec::new();
+            let mut starts = BTreeSet::new();
             for index in plan.hosts.iter().filter(|(_, it)| it.starts()).map(|(index, _)| *index) {
                 for doubt in self.doubts(plan, index) {
                     match doubt {
@@ -56,14 +60,16 @@ impl<'a> Planner<'a> {
             }
         }
         let Some((service, cause, cure)) = first else { return Ok(unasked) };
-        let (command, names) = (start_empty_command(refused.iter().copied()), list(&refused, 10));
+        let command = start_empty_command(refused.iter().copied());
+        let names = list(&refused, 10);
         let hint =
             format!("{cure}. If there is no such data, or it is lost, {command} starts {names} without it");
         Err(ComposeError::of_service(&service.name, "volumes", format!("it would start {cause}"), hint))
     }
 
     fn doubts(self, plan: &ServicePlan<'a>, index: usize) -> Vec<Doubt> {
-        let (service, host) = (plan.service, &self.cluster.hosts[index]);
+        let service = plan.service;
+        let host = &self.cluster.hosts[index];
         let mut doubts = Vec::new();
         if host.survey().is_none() {
             return doubts;
@@ -87,8 +93,10 @@ impl<'a> Planner<'a> {
     }
 
     fn doubt_store(self, plan: &ServicePlan<'a>, index: usize, store: &Store, doubts: &mut Vec<Doubt>) {
-        let (service, host) = (plan.service, &self.cluster.hosts[index]);
-        let (here, is_recorded) = (self.presence(host, store), self.is_recorded(host, store));
+        let service = plan.service;
+        let host = &self.cluster.hosts[index];
+        let here = self.presence(host, store);
+        let is_recorded = self.is_recorded(host, store);
         let is_settled = is_recorded && self.has(host, store) && here != Presence::Empty;
         if is_settled || here != Presence::Missing && self.is_in_use(host, store) {
             return;
@@ -159,7 +167,8 @@ impl<'a> Planner<'a> {
 
     /// Whether the service gives up a host while it begins on another one. A global service also begins on each new host.
     fn leaves_behind(self, plan: &ServicePlan<'a>, other: usize) -> bool {
-        let (service, hosts) = (plan.service, &self.cluster.hosts);
+        let service = plan.service;
+        let hosts = &self.cluster.hosts;
         !plan.runs_on(other)
             && (service.deploy.scale != Scale::Global
                 || hosts[other].containers_of(&service.name).next().is_some()
@@ -167,7 +176,8 @@ impl<'a> Planner<'a> {
     }
 
     fn found_on(self, service: &ComposeService, host: &SurveyedHost, what: &str) -> Doubt {
-        let (name, host) = (&service.name, host.name());
+        let name = &service.name;
+        let host = host.name();
         let cure = match service.deploy.is_spread() {
             true => format!("let {name} run on {host}"),
             false => format!("give {name} the constraint node.hostname=={host}"),
@@ -176,7 +186,8 @@ impl<'a> Planner<'a> {
     }
 
     fn lost_on(self, host: &SurveyedHost, store: &Store) -> Doubt {
-        let (host, store) = (host.name(), self.project.describe(store));
+        let host = host.name();
+        let store = self.project.describe(store);
         Doubt::Elsewhere {
             cause: format!("{host} has had {store}, and no longer has it"),
             cure: format!("restore {store} on {host}, or mount the disk that has it"),
@@ -193,7 +204,8 @@ impl<'a> Planner<'a> {
                 && mount.source != *path
                 && service.binds.get(&mount.destination) == Some(&Source::Host(path.clone()))
         })?;
-        let (former, path) = (mount.source.display(), path.display());
+        let former = mount.source.display();
+        let path = path.display();
         Some(Doubt::Elsewhere {
             cause: format!("its container on {} has {former} in place of {path}", host.name()),
             cure: format!("write {former} in the file"),
@@ -233,7 +245,8 @@ impl<'a> Planner<'a> {
     /// A volume that shows that plain Compose has run the project on a host, if nothing shows in which folder. A folder in which the
     /// user has files is more likely to hold settings than data.
     fn volume_without_folder(self, host: &SurveyedHost, store: &Store) -> Option<&'a str> {
-        let (Some(survey), Store::Folder(origin)) = (host.survey(), store) else { return None };
+        let survey = host.survey()?;
+        let Store::Folder(origin) = store else { return None };
         let is_unknown = host.footprint.is_empty()
             && survey.containers.is_empty()
             && survey.foreign.is_empty()

@@ -201,13 +201,15 @@ impl<'a> Planner<'a> {
         let mut notes = BTreeSet::new();
         for plan in plans {
             for (_, host) in self.hosts().filter(|(index, _)| plan.runs_on(*index)) {
-                let (name, Some(survey)) = (host.name(), host.survey()) else { continue };
+                let name = host.name();
+                let Some(survey) = host.survey() else { continue };
                 for (origin, seed, own, copied) in self.comparisons(plan.service, host) {
                     let names = |files: Vec<&PathBuf>| {
                         list(&Vec::from_iter(files.into_iter().map(|it| self.describe_file(origin, it))), 5)
                     };
                     let path = data_path(&survey.folder, &self.project.folder, origin);
-                    let (changed, path) = (copied.changed(own), path.display());
+                    let changed = copied.changed(own);
+                    let path = path.display();
                     let recorded = copied.record.iter().flat_map(|record| record.0.keys());
                     let dropped = Vec::from_iter(
                         recorded.filter(|it| !own.0.contains_key(*it) && copied.found.0.contains_key(*it)),

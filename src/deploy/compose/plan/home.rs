@@ -12,11 +12,11 @@ impl<'a> Planner<'a> {
         group: &[&'a ComposeService],
         allowed: &[usize],
     ) -> Result<Option<usize>, ComposeError> {
-        let has_data = |it: &&&'a ComposeService| {
-            !it.data.is_empty()
-                || self
-                    .hosts()
-                    .any(|(_, host)| self.holds(host, it) || self.project.mark_on(host, it).is_some())
+        let has_data = |service: &&&'a ComposeService| {
+            !service.data.is_empty()
+                || self.hosts().any(|(_, host)| {
+                    self.holds(host, service) || self.project.mark_on(host, service).is_some()
+                })
         };
         let Some(first) = group.iter().find(has_data) else {
             return Ok(None);
@@ -91,7 +91,8 @@ impl<'a> Planner<'a> {
         for store in stores.into_iter().filter(is_lacking).filter(|_| !may_start_empty) {
             let mut others = holders.iter().map(|host| &hosts[*host]);
             if let Some(other) = others.find(|it| self.has_content(it, store) && !self.is_seed(it, store)) {
-                let (store, home) = (self.project.describe(store), hosts[home].name());
+                let store = self.project.describe(store);
+                let home = hosts[home].name();
                 let cause = format!("{store} is on {}, and the rest of its data on {home}", other.name());
                 let hint = format!(
                     "before the services share it, `overlayctl compose move SERVICE {home}` moves the one that has \

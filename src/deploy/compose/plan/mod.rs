@@ -173,7 +173,8 @@ pub fn plan<'a>(
     {
         placements.extend(planner.place(group)?);
     }
-    let (mut services, mut unasked) = (Vec::new(), BTreeSet::new());
+    let mut services = Vec::new();
+    let mut unasked = BTreeSet::new();
     for service in planner.in_order()? {
         let Some(placement) = placements.remove(service.name.as_str()) else { continue };
         let planned = planner.service(service, placement, &services)?;
@@ -223,7 +224,8 @@ impl<'a> Planner<'a> {
     }
 
     fn in_order(self) -> Result<Vec<&'a ComposeService>, ComposeError> {
-        let (mut open, mut ordered): (Vec<_>, Vec<&ComposeService>) = (self.selected().collect(), Vec::new());
+        let mut open: Vec<_> = self.selected().collect();
+        let mut ordered: Vec<&ComposeService> = Vec::new();
         while let Some(first) = open.first() {
             let is_free =
                 |it: &&ComposeService| open.iter().all(|other| !it.dependencies.contains_key(&other.name));

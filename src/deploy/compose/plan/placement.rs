@@ -71,13 +71,13 @@ impl<'a> Planner<'a> {
                     HostConstraint::Engine { .. } => None,
                 };
                 let hint = hint.unwrap_or_else(|| "`overlayctl node ls` shows the nodes".to_owned());
-                require("deploy.placement.constraints", format!("meets {constraint}"), hint, &|it| {
-                    constraint.is_met_by(it)
+                require("deploy.placement.constraints", format!("meets {constraint}"), hint, &|host| {
+                    constraint.is_met_by(host)
                 })?;
             }
             for store in self.external(service) {
-                let (what, hint) =
-                    (format!("has {}", self.project.describe(&store)), "it is external, so create it first");
+                let what = format!("has {}", self.project.describe(&store));
+                let hint = "it is external, so create it first";
                 let key = if matches!(store, Store::Volume(_)) { "volumes" } else { "networks" };
                 require(key, what, hint.to_owned(), &|host| {
                     host.survey().is_none() || self.has(host, &store)
@@ -91,7 +91,8 @@ impl<'a> Planner<'a> {
         if allowed.iter().all(is_barred)
             && let Some(mark) = self.mark(&hosts[allowed[0]], group)
         {
-            let (name, host) = (&group[0].name, hosts[allowed[0]].name());
+            let name = &group[0].name;
+            let host = hosts[allowed[0]].name();
             return Err(ComposeError::of_service(name, "volumes", mark.cause(host), mark.hint(name, host)));
         }
         allowed.retain(|host| !is_barred(host));
@@ -118,7 +119,8 @@ impl<'a> Planner<'a> {
         group: &[&ComposeService],
         mut hosts: Vec<usize>,
     ) -> Result<Vec<usize>, ComposeError> {
-        let (all, first) = (&self.cluster.hosts, hosts[0]);
+        let all = &self.cluster.hosts;
+        let first = hosts[0];
         hosts.retain(|host| all[*host].takes_containers());
         if hosts.is_empty() {
             return Err(self.unavailable(group[0], first));
@@ -191,14 +193,15 @@ impl<'a> Planner<'a> {
     /// proxy of that host may need its ports on 127.0.0.1. Each value counts only if those before it are equal.
     fn affinity(self, group: &[&'a ComposeService], index: usize) -> (bool, usize, usize, bool) {
         let host = &self.cluster.hosts[index];
-        let has_run = |it: &&ComposeService| {
-            host.footprint.services.contains(&it.name) || host.footprint.former.contains(&it.name)
+        let has_run = |service: &&ComposeService| {
+            host.footprint.services.contains(&service.name) || host.footprint.former.contains(&service.name)
         };
         let services = || self.project.services.values();
         let is_single = |it: &&'a ComposeService| it.deploy.scale == Scale::Replicas(1);
         let with_data = services().filter(|it| is_single(it) || !it.deploy.is_spread() && self.is_tied(it));
-        let singles = services().filter(is_single).filter(|it| {
-            host.containers_of(&it.name).next().is_some() && self.project.mark_on(host, it).is_none()
+        let singles = services().filter(is_single).filter(|service| {
+            host.containers_of(&service.name).next().is_some()
+                && self.project.mark_on(host, service).is_none()
         });
         let mut stores = group.iter().flat_map(|service| &service.data);
         let has_traces = host.survey().is_some_and(|survey| !survey.former_folders.is_empty())
@@ -298,7 +301,8 @@ impl<'a> Planner<'a> {
 
     /// The error for a service that needs a host which takes no containers.
     pub(super) fn unavailable(self, service: &ComposeService, host: usize) -> ComposeError {
-        let (host, name) = (&self.cluster.hosts[host], self.cluster.hosts[host].name());
+        let host = &self.cluster.hosts[host];
+        let name = host.name();
         let (cause, hint) = match &host.access {
             Access::Absent { cause, hint, .. } => (format!("cannot be used: {cause}"), hint.clone()),
             _ => (

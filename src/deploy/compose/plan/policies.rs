@@ -52,7 +52,8 @@ impl PolicyPlan {
 impl Planner<'_> {
     pub(super) fn policies(self, notes: &mut Vec<String>) -> Result<PolicyPlan, ComposeError> {
         let is_whole = self.selected().count() == self.project.services.len();
-        let (mut plan, mut outdated) = (PolicyPlan::default(), Vec::new());
+        let mut plan = PolicyPlan::default();
+        let mut outdated = Vec::new();
         let stored = BTreeMap::from_iter(self.cluster.policies.iter().map(|it| (&it.name, it)));
         for (keys, wanted) in &self.project.policies {
             let present = stored.get(&wanted.name).copied();

@@ -115,7 +115,8 @@ impl<'a> Planner<'a> {
 
     /// The other paths of a host that may have the data of a folder: those in the folders in which plain Compose may have run.
     pub(super) fn other_places(self, host: &SurveyedHost, store: &Store) -> Vec<(PathBuf, Presence)> {
-        let (Some(survey), Store::Folder(origin)) = (host.survey(), store) else { return Vec::new() };
+        let Some(survey) = host.survey() else { return Vec::new() };
+        let Store::Folder(origin) = store else { return Vec::new() };
         let mut paths =
             Vec::from_iter(survey.former_folders.iter().map(|it| self.project.path_from(it, origin)));
         paths.retain(|path| path != origin);

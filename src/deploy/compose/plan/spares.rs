@@ -52,8 +52,8 @@ impl<'a> Planner<'a> {
     pub(super) fn add_spares(self, plan: &mut ServicePlan<'a>) {
         let service = plan.service;
         let homes = plan.hosts.iter().filter(|(_, it)| it.count > 0);
-        let homes = homes.map(|(host, it)| {
-            (self.cluster.hosts[*host].node.id, u16::try_from(it.count).unwrap_or(u16::MAX))
+        let homes = homes.map(|(host, host_plan)| {
+            (self.cluster.hosts[*host].node.id, u16::try_from(host_plan.count).unwrap_or(u16::MAX))
         });
         let assignment = Assignment { homes: homes.collect(), stopped: false };
         let wanted = if assignment.homes.is_empty() { 0 } else { service.spares };
@@ -104,7 +104,8 @@ impl<'a> Planner<'a> {
 
     /// The hosts that could have a spare, the best first. A spare stays where it is.
     fn spare_hosts(self, plan: &ServicePlan<'a>) -> impl Iterator<Item = usize> + use<> {
-        let (service, all) = (plan.service, &self.cluster.hosts);
+        let service = plan.service;
+        let all = &self.cluster.hosts;
         let mut unpinned = service.clone();
         unpinned.deploy.pin = None;
         let mut hosts = self.allowed(&[&unpinned]).unwrap_or_default();
@@ -135,13 +136,14 @@ impl<'a> Planner<'a> {
         index: usize,
         assignment: &Assignment,
     ) -> Option<(usize, SparePlan)> {
-        let (service, host) = (plan.service, &self.cluster.hosts[index]);
+        let service = plan.service;
+        let host = &self.cluster.hosts[index];
         let (image, source) = self.image(service, index).ok()?;
-        let is_current = |it: &ComposeContainer| {
+        let is_current = |container: &ComposeContainer| {
             !self.options.force_recreate
-                && it.is_complete_spare()
-                && it.revision() == plan.revision
-                && image.is_some_and(|image| image.fingerprint() == it.image_fingerprint())
+                && container.is_complete_spare()
+                && container.revision() == plan.revision
+                && image.is_some_and(|image| image.fingerprint() == container.image_fingerprint())
         };
         let mut old = Vec::from_iter(host.spares_of(&service.name).cloned());
         let kept = old.iter().position(is_current).map(|place| old.remove(place));

@@ -44,7 +44,8 @@ pub(crate) struct Deploy {
 impl Deploy {
     pub(super) fn read(service: &str, settings: &Value) -> Result<Self, ComposeError> {
         let deploy = &settings["deploy"];
-        let (placement, update) = (&deploy["placement"], &deploy["update_config"]);
+        let placement = &deploy["placement"];
+        let update = &deploy["update_config"];
         let number = |value: &Value| value.as_u64().map(|count| usize::try_from(count).unwrap_or(usize::MAX));
         let scale = match text(&deploy["mode"]) {
             "" | "replicated" => {

@@ -108,7 +108,8 @@ impl PreStart<'_> {
     /// the hook gets the service's variables, volumes and networks, and nothing else of it. It has none of its names and
     /// addresses, but the labels by which policies know it. `None` if the text is not such a file.
     pub fn file(&self, rendered: &str) -> Option<String> {
-        let (hook, name) = (self.hook, self.created.service());
+        let hook = self.hook;
+        let name = self.created.service();
         let document: Value = serde_json::from_str(rendered).ok()?;
         let service = document["services"].get(name)?;
         let escape = |text: &String| Value::from(text.replace('$', "$$"));

@@ -83,7 +83,8 @@ impl Project {
         let outputs = [config, unresolved].map(str::to_owned);
         // Compose prints a file that it could read again.
         let parse = |text: &str| serde_json::from_str::<Value>(&text.replace("$$", "$")).unwrap_or_default();
-        let (mut document, unresolved) = (parse(config), parse(unresolved));
+        let mut document = parse(config);
+        let unresolved = parse(unresolved);
         let name = text(&document["name"]).to_owned();
         if name.is_empty() || entries(&document["services"]).next().is_none() {
             return Err(ComposeError::new(
@@ -101,13 +102,12 @@ impl Project {
         for (key, definition) in entries(&document["networks"]) {
             networks.insert(key.clone(), ProjectNetwork::read(&name, key, definition)?);
         }
-        let (services, policies) = Default::default();
         let mut project = Self {
             name,
             folder: folder.to_owned(),
-            services,
+            services: BTreeMap::new(),
             networks,
-            policies,
+            policies: Default::default(),
             document,
             outputs,
             remarks,

@@ -149,8 +149,9 @@ impl Project {
 /// Reads the mounts, devices, configs and secrets of a service. [`find_data`] completes them.
 pub(super) fn read(project: &Project, service: &mut ComposeService, settings: &Value, unresolved: &Value) {
     for mount in items(&settings["volumes"]) {
-        let (source, target, is_writable) =
-            (text(&mount["source"]), text(&mount["target"]), mount["read_only"] != true);
+        let source = text(&mount["source"]);
+        let target = text(&mount["target"]);
+        let is_writable = mount["read_only"] != true;
         let store = match text(&mount["type"]) {
             "volume" if source.is_empty() => {
                 service.anonymous_volume =

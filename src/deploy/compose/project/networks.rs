@@ -39,7 +39,8 @@ impl ProjectNetwork {
         labels.extend(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
         let options =
             NetworkOptions { internal: definition["internal"] == true, ..NetworkOptions::default() };
-        let (subnets, gateways) = (Vec::new(), Vec::new());
+        let subnets = Vec::new();
+        let gateways = Vec::new();
         let mut network = NetworkCreate { name: Name::fit(name), subnets, gateways, options, labels };
         let mut ignored = Vec::new();
         for (option, value) in
@@ -52,7 +53,8 @@ impl ProjectNetwork {
             }
         }
         for (setting, value) in items(&definition["ipam"]["config"]).iter().flat_map(entries) {
-            let (value, invalid) = (text(value), invalid("ipam", text(value)));
+            let invalid = invalid("ipam", text(value));
+            let value = text(value);
             match setting.as_str() {
                 "subnet" => network.subnets.push(value.parse::<ipnet::IpNet>().map_err(|_| invalid)?.trunc()),
                 "gateway" => network.gateways.push(value.parse().map_err(|_| invalid)?),

@@ -27,7 +27,8 @@ pub(crate) struct Ports {
 impl Ports {
     /// `can_publish` says whether the service is in a network of the cluster that leads to the outside.
     pub(super) fn read(service: &str, settings: &Value, can_publish: bool) -> Result<Self, ComposeError> {
-        let (mut ports, mut single) = (Self::default(), BTreeSet::new());
+        let mut ports = Self::default();
+        let mut single = BTreeSet::new();
         for entry in items(&settings["ports"]) {
             let target =
                 entry["target"].as_u64().and_then(|port| u16::try_from(port).ok()).unwrap_or_default();
@@ -50,7 +51,8 @@ impl Ports {
             .chunk_by(follows)
             .flat_map(|run| run.chunks(if run.len() < MIN_RANGE { 1 } else { run.len() }))
         {
-            let ((protocol, first, target), (_, last, _)) = (run[0], run[run.len() - 1]);
+            let (protocol, first, target) = run[0];
+            let (_, last, _) = run[run.len() - 1];
             let publish = PortRange::new(first, last)
                 .and_then(|range| Publish::new(range, target, protocol, PublishMode::Ingress));
             ports
@@ -93,7 +95,8 @@ impl Ports {
                 address(entry).map(|it| if it.is_ipv6() { format!("[{it}]:") } else { format!("{it}:") });
             let published =
                 Some(text(&entry["published"])).filter(|it| !it.is_empty()).map(|it| format!("{it}:"));
-            let (address, published) = (address.unwrap_or_default(), published.unwrap_or_default());
+            let address = address.unwrap_or_default();
+            let published = published.unwrap_or_default();
             format!("{address}{published}{}/{}", entry["target"], entry["protocol"].as_str().unwrap_or("tcp"))
         };
         self.own_host.iter().map(describe).collect()

@@ -186,26 +186,25 @@ impl ComposeService {
 
     /// Finds the services whose namespaces and volumes it uses. Afterwards, the settings name each as `service:NAME`.
     fn read_joins(&mut self, project: &Project) -> Result<(), ComposeError> {
-        let mut join =
-            |key: &str, reference: &str| {
-                let (kind, rest) = reference.split_once(':').unwrap_or_default();
-                let (name, mode) = rest.split_at(rest.find(':').unwrap_or(rest.len()));
-                let mut services = entries(&project.document["services"]);
-                let found = services.find(|(other, it)| {
-                    if kind == "service" { *other == name } else { it["container_name"] == name }
-                });
-                let (other, _) = found.ok_or_else(|| {
-                    let cause = format!("{name} is not of this project, so its host is unknown");
-                    ComposeError::of_service(
-                        &self.name,
-                        key,
-                        cause,
-                        "make it a service of the file, and name that",
-                    )
-                })?;
-                self.joins.insert(other.clone());
-                Ok(Value::from(format!("service:{other}{mode}")))
-            };
+        let mut join = |key: &str, reference: &str| {
+            let (kind, rest) = reference.split_once(':').unwrap_or_default();
+            let (name, mode) = rest.split_at(rest.find(':').unwrap_or(rest.len()));
+            let mut services = entries(&project.document["services"]);
+            let found = services.find(|(other, definition)| {
+                if kind == "service" { *other == name } else { definition["container_name"] == name }
+            });
+            let (other, _) = found.ok_or_else(|| {
+                let cause = format!("{name} is not of this project, so its host is unknown");
+                ComposeError::of_service(
+                    &self.name,
+                    key,
+                    cause,
+                    "make it a service of the file, and name that",
+                )
+            })?;
+            self.joins.insert(other.clone());
+            Ok(Value::from(format!("service:{other}{mode}")))
+        };
         for key in NAMESPACE_KEYS {
             if let Some(setting) = self.settings.get_mut(key)
                 && ["service:", "container:"].iter().any(|kind| text(setting).starts_with(kind))
@@ -354,8 +353,8 @@ fn for_compose(settings: &Value) -> Map<String, Value> {
     if let Some(labels) = settings.get_mut("labels").and_then(Value::as_object_mut) {
         labels.remove(SPARES_LABEL);
     }
-    settings.retain(|key, it| {
-        !OWN_KEYS.contains(&key.as_str()) && !key.starts_with("x-") && !it.is_null() && *it != json!({})
+    settings.retain(|key, value| {
+        !OWN_KEYS.contains(&key.as_str()) && !key.starts_with("x-") && !value.is_null() && *value != json!({})
     });
     let mounts = settings.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten();
     for mount in mounts.filter(|mount| mount["type"] == "bind").filter_map(Value::as_object_mut) {

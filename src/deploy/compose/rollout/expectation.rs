@@ -27,8 +27,10 @@ impl<'a> Expectation<'a> {
         if !self.plan.has_changes() && !self.is_resumed() {
             return Vec::new();
         }
-        let all = self.plan.hosts.iter().flat_map(|(host, it)| {
-            old_containers(it).chain(it.kept.iter().copied()).map(|container| (*host, container))
+        let all = self.plan.hosts.iter().flat_map(|(host, host_plan)| {
+            old_containers(host_plan)
+                .chain(host_plan.kept.iter().copied())
+                .map(|container| (*host, container))
         });
         let mut running = Vec::from_iter(all.filter(|(_, container)| container.runs()));
         running.sort_by_key(|(_, container)| container.started());

@@ -252,8 +252,9 @@ fn phases(
 
 /// The hosts on which containers start beside those that are there, each with the number of new ones.
 fn additions<'p>(plan: &'p ServicePlan<'_>) -> impl Iterator<Item = (usize, usize)> + 'p {
-    plan.hosts.iter().flat_map(|(host, it)| {
-        it.changes
+    plan.hosts.iter().flat_map(|(host, host_plan)| {
+        host_plan
+            .changes
             .iter()
             .filter_map(|change| if let Change::Add(count) = change { Some((*host, *count)) } else { None })
     })
@@ -261,8 +262,8 @@ fn additions<'p>(plan: &'p ServicePlan<'_>) -> impl Iterator<Item = (usize, usiz
 
 /// The changes that replace containers, each with its host and its place there.
 fn replacements<'p>(plan: &'p ServicePlan<'_>) -> impl Iterator<Item = (usize, usize)> + 'p {
-    plan.hosts.iter().flat_map(|(host, it)| {
-        let changes = it.changes.iter().enumerate();
+    plan.hosts.iter().flat_map(|(host, host_plan)| {
+        let changes = host_plan.changes.iter().enumerate();
         changes
             .filter(|(_, it)| matches!(it, Change::Replace(_) | Change::Recreate(_)))
             .map(|(place, _)| (*host, place))

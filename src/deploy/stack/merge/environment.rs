@@ -63,7 +63,8 @@ fn in_files(
     read: Read<'_>,
     conversion: &Conversion<'_>,
 ) -> (BTreeMap<String, bool>, Vec<String>) {
-    let (mut variables, mut unread) = (BTreeMap::new(), Vec::new());
+    let mut variables = BTreeMap::new();
+    let mut unread = Vec::new();
     let files = service.get("env_file").into_iter().flat_map(Value::items).filter_map(Value::text);
     for file in files.map(|file| conversion.expanded(&file)) {
         let Some(text) = read(&file).and_then(|content| yaml::decode(&content).ok()) else {

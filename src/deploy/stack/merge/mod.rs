@@ -231,7 +231,8 @@ fn networks(path: &str, base: &Value, next: &Value, conversion: &mut Conversion<
 /// The options of one driver are merged. Another driver replaces them.
 fn logging(path: &str, base: &mut Map, mut next: Map, conversion: &mut Conversion<'_>) {
     let driver = |it: &Map| conversion.expanded(&it.get("driver").and_then(Value::text).unwrap_or_default());
-    let (old, new) = (driver(base), driver(&next));
+    let old = driver(base);
+    let new = driver(&next);
     if old != new && !old.is_empty() && !new.is_empty() {
         *base = next;
         return;

@@ -13,7 +13,9 @@ use overlay_core::services::yaml::Value;
 type Range = (u32, u32);
 
 pub(super) fn last_of_each(path: &str, entries: Vec<Value>, conversion: &mut Conversion<'_>) -> Vec<Value> {
-    let (mut kept, mut seen, mut taken) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+    let mut kept = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut taken = BTreeMap::new();
     for entry in entries.into_iter().rev() {
         let written = entry.text().unwrap_or_else(|| Port::of(&entry).short());
         let port = Port::parse(&conversion.preview(&written).unwrap_or(written));
@@ -48,11 +50,14 @@ fn range(text: &str) -> Option<Range> {
 fn take(taken: &mut BTreeMap<u32, u32>, (first, last): Range) -> Vec<Range> {
     let overlapping = taken.range(..=last).rev().take_while(|(_, end)| **end >= first);
     let overlapping: Vec<Range> = overlapping.map(|(start, end)| (*start, *end)).collect();
-    let (mut free, mut lowest, mut next) = (Vec::new(), first, first);
+    let mut free = Vec::new();
+    let mut lowest = first;
+    let mut next = first;
     for (start, end) in overlapping.into_iter().rev() {
         free.extend((next < start).then(|| (next, start - 1)));
         taken.remove(&start);
-        (lowest, next) = (lowest.min(start), end + 1);
+        lowest = lowest.min(start);
+        next = end + 1;
     }
     free.extend((next <= last).then_some((next, last)));
     taken.insert(lowest, (last + 1).max(next) - 1);

@@ -19,7 +19,8 @@ pub(in crate::stack) fn merge_labels(
     networks: &Networks,
     conversion: &mut Conversion<'_>,
 ) -> Map {
-    let (container_path, service_path) = (format!("{path}.labels"), format!("{path}.deploy.labels"));
+    let container_path = format!("{path}.labels");
+    let service_path = format!("{path}.deploy.labels");
     let mut labels = read(&container_path, of_container, conversion);
     let of_service = read(&service_path, of_service, conversion);
     let keys: Vec<String> = of_service.keys().filter_map(|key| traefik_key(key, conversion)).collect();

@@ -150,7 +150,8 @@ fn providers(
         let value = conversion.decide_by(path, value.unwrap_or("true"));
         Some(!["false", "f", "0"].contains(&value.to_ascii_lowercase().as_str()))
     };
-    let (mut providers, mut docker) = (Proxies::new(), None);
+    let mut providers = Proxies::new();
+    let mut docker = None;
     for provider in [SWARM, DOCKER, DOCKER_V1] {
         if !is_on(provider, "").unwrap_or_else(|| options.iter().any(|((own, _), _)| *own == provider)) {
             continue;

@@ -90,11 +90,15 @@ impl HealthChecks {
         let mut before = std::mem::take(&mut self.running);
         for Attachment { endpoint, netns, .. } in state.attachments.values() {
             let Some(membership) = &endpoint.service else { continue };
-            let (Some(service), Some(network), Some(address)) = (
-                intent.service_named(&membership.service).filter(|service| service.is_backend(endpoint)),
-                intent.networks.get(&endpoint.network),
-                endpoint.addresses().next(),
-            ) else {
+            let Some(service) =
+                intent.service_named(&membership.service).filter(|service| service.is_backend(endpoint))
+            else {
+                continue;
+            };
+            let Some(network) = intent.networks.get(&endpoint.network) else {
+                continue;
+            };
+            let Some(address) = endpoint.addresses().next() else {
                 continue;
             };
             let container = endpoint.container_info.as_ref();
@@ -102,7 +106,9 @@ impl HealthChecks {
                 continue;
             }
             let Some(stack) = stack_of(network.vni.get()) else { continue };
-            let (id, mac, checks) = (endpoint.id, endpoint.mac, Checks::of(service, container));
+            let id = endpoint.id;
+            let mac = endpoint.mac;
+            let checks = Checks::of(service, container);
             let udp_ports = health::awaited_udp_ports(service, container);
             // A check knows more than that any port is open.
             let awaited = Awaited::of_backend(&intent, service, container)
@@ -141,7 +147,8 @@ impl Checker {
         if let Some(awaited) = awaited.as_ref().filter(|_| self.is_starting()) {
             self.backend.await_listeners(awaited).await;
         }
-        let (known, now) = (self.published(), clock::since_epoch());
+        let known = self.published();
+        let now = clock::since_epoch();
         *self.udp.lock() =
             udp_checks.clone().map(|it| UdpWatch::new(it, addresses.clone(), known.as_ref(), now));
         *self.tracker.lock() = checks.clone().map(|checks| Tracker::new(checks, known));

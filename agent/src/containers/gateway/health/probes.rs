@@ -152,7 +152,8 @@ impl Target {
         limit: Duration,
         answer: impl Future<Output = T>,
     ) -> Result<Option<T>, Failure> {
-        let (start, failed_sends) = (Instant::now(), self.stack.failed_sends());
+        let start = Instant::now();
+        let failed_sends = self.stack.failed_sends();
         match timeout(limit, answer).await {
             Ok(answer) => Ok(Some(answer)),
             Err(_) if start.elapsed() > limit + MAX_LATENESS => Err(Failure::Unknown),

@@ -63,29 +63,29 @@ pub(super) async fn borrow(config: &Config, agent: Pid) -> Result<(Tap, Knowledg
 async fn names(agent: &Agent) -> Result<Knowledge> {
     let status = agent.call(routes::STATUS.request()).await?;
     let (me, underlay) = status.node.zip(status.underlay).context("it is in no cluster")?;
-    let (networks, services) = (
-        agent.call(routes::LIST_NETWORKS.request()).await?,
-        agent.call(routes::LIST_SERVICES.request()).await?,
-    );
+    let networks = agent.call(routes::LIST_NETWORKS.request()).await?;
+    let services = agent.call(routes::LIST_SERVICES.request()).await?;
     let intent = Intent {
         networks: networks.into_iter().map(|it| (it.id, it)).collect(),
         services: services.into_iter().map(|it| (it.service.id, it.service)).collect(),
         ..Intent::default()
     };
-    let (mut view, mut attachments, mut docker) =
-        (View::default(), TypedMap::default(), DockerContainers::new());
+    let mut view = View::default();
+    let mut attachments = TypedMap::default();
+    let mut docker = DockerContainers::new();
     for EndpointRow { endpoint, node, local, .. } in agent.call(routes::LIST_ENDPOINTS.request()).await? {
         let Some(local) = local else {
-            let (underlay_mtu, version, unreached, shuts_down, private, ejected) = Default::default();
-            let (facts, vtep, report) = (view.node_view_mut(node), underlay.vtep, Report::default());
+            let facts = view.node_view_mut(node);
+            let vtep = underlay.vtep;
+            let report = Report::default();
             facts.fact = Some(NodeFact {
                 vtep,
-                underlay_mtu,
-                version,
-                unreached,
-                shuts_down,
-                private,
-                ejected,
+                underlay_mtu: 0,
+                version: String::new(),
+                unreached: Default::default(),
+                shuts_down: false,
+                private: Vec::new(),
+                ejected: Default::default(),
                 troubles: Default::default(),
                 advertisements: [].into(),
                 groups: Default::default(),
@@ -101,7 +101,9 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
         {
             docker.insert(id.clone(), container.names);
         }
-        let (ifname, ports, default_route) = (local.ifname, local.ports, DefaultRoute::default());
+        let ifname = local.ifname;
+        let ports = local.ports;
+        let default_route = DefaultRoute::default();
         attachments.insert(
             endpoint.id,
             Attachment { endpoint, netns, ifname, ports, awaits_handover: false, default_route },

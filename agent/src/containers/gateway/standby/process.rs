@@ -216,8 +216,8 @@ impl Standby {
             Some(server) => server.continue_with(Arc::new(tap), resolver),
             none => none.insert(Server::new(Arc::new(tap), resolver)),
         };
-        let ((reader, mut writer), (outbox, mut queue)) =
-            (socket.into_split(), mpsc::channel::<ToAgent>(QUEUE_SIZE));
+        let (reader, mut writer) = socket.into_split();
+        let (outbox, mut queue) = mpsc::channel::<ToAgent>(QUEUE_SIZE);
         // An agent that hangs reads nothing, and must not hold the answers up.
         let mut write = pin!(async {
             while let Some(message) = queue.recv().await {
@@ -225,7 +225,9 @@ impl Standby {
             }
             anyhow::Ok(())
         });
-        let (mut messages, mut duty, mut has_names) = (pin!(link::messages(reader)), Duty::Standby, false);
+        let mut messages = pin!(link::messages(reader));
+        let mut duty = Duty::Standby;
+        let mut has_names = false;
         loop {
             let tap = Arc::clone(&server.tap);
             tokio::select! {
@@ -292,7 +294,8 @@ async fn connect(
     device: Option<&Arc<Tap>>,
     hello: &Hello,
 ) -> Result<(UnixStream, Tap, Settings), Release> {
-    let (mut without_socket, mut with_earlier_agent) = (0, 0);
+    let mut without_socket = 0;
+    let mut with_earlier_agent = 0;
     loop {
         match UnixStream::connect(config.standby_path()).await {
             Ok(socket) => match greet(socket, device, hello).await {

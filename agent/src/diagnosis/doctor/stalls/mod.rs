@@ -59,7 +59,9 @@ impl Watches {
         depth: Depth,
     ) -> Vec<Symptom> {
         let Some(member) = &state.member else { return Vec::new() };
-        let (intent, snapshot, start) = (member.intent(), member.snapshot(), Instant::now());
+        let intent = member.intent();
+        let snapshot = member.snapshot();
+        let start = Instant::now();
         let scene = scene(state, member, &intent, &snapshot.view);
         let mut containers = Container::all(&scene);
         // A crowded node may not get to all of them.
@@ -67,9 +69,9 @@ impl Watches {
         let present = BTreeSet::from_iter(containers.iter().map(|it| it.netns.id));
         self.0.retain(|id, _| present.contains(id));
         let due = containers.into_iter().filter(|it| it.is_due(before, depth));
-        let due = Vec::from_iter(due.map(|it| {
-            let watch = Arc::clone(self.0.entry(it.netns.id).or_default());
-            (it, watch)
+        let due = Vec::from_iter(due.map(|container| {
+            let watch = Arc::clone(self.0.entry(container.netns.id).or_default());
+            (container, watch)
         }));
         let looks = Look::begin_all(due, start + TIME_TO_BEGIN).await;
         Look::follow(&looks, start + FIRST_LOOK, || false).await;
@@ -97,7 +99,9 @@ impl Watches {
 /// Whether one of these backends on this node answers requests. It waits for one to do so.
 pub(crate) async fn backends_answer(state: &AgentState, request: &BackendsRequest) -> bool {
     let Some(member) = &state.member else { return false };
-    let (intent, snapshot, end) = (member.intent(), member.snapshot(), Instant::now() + SIBLING_LOOK);
+    let intent = member.intent();
+    let snapshot = member.snapshot();
+    let end = Instant::now() + SIBLING_LOOK;
     let mut containers = Container::all(&scene(state, member, &intent, &snapshot.view));
     containers.retain(|it| request.backends.iter().take(MAX_SUSPECTS).any(|id| it.endpoints.contains(id)));
     let looks =

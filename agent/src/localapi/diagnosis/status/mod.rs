@@ -53,7 +53,8 @@ pub(crate) async fn status(context: Context) -> Result<Status, ApiError> {
     let is_up = |node: &NodeId| intent.nodes.contains_key(node) && !snapshot.view.is_restarting(*node);
     let data_port = member.map_or_else(Default::default, |member| {
         let now = [clock::since_boot(), clock::since_epoch()];
-        let (port, report) = (context.config.data_port, &state.local.reachability);
+        let port = context.config.data_port;
+        let report = &state.local.reachability;
         data_port::data_port(port, member.node, report, &intent, &snapshot.view, now)
     });
     let Assessment { agent, announced, findings } = doctor::assess(&context.config, &context.store, &state);
@@ -118,7 +119,8 @@ fn waiting_for(
     agent: &AgentObservation,
     data_port: &DataPortStatus,
 ) -> Vec<String> {
-    let (address, snapshot) = (member.address.borrow().clone(), member.snapshot());
+    let address = member.address.borrow().clone();
+    let snapshot = member.snapshot();
     let ManagerLink { addr, reachable, .. } = *member.manager.borrow();
     let progress = Progress {
         me: member.node,

@@ -102,7 +102,8 @@ impl GrantedView {
 impl CheckedNode {
     fn new(node: NodeId, announced: &Arc<NodeView>, intent: &Intent) -> Self {
         let closed = closed_to(node, &constrained_networks(intent), intent);
-        let (mut granted, mut ungranted) = (Arc::clone(announced), None);
+        let mut granted = Arc::clone(announced);
+        let mut ungranted = None;
         let mut moving = 0;
         for (id, endpoint) in &announced.endpoints {
             let claims = || intent.ungranted_claims(node, endpoint);
@@ -135,9 +136,11 @@ fn closed_to(node: NodeId, networks: &[NetworkId], intent: &Intent) -> BTreeSet<
 
 /// The nodes that have a block in only one of the two intents.
 fn nodes_with_other_blocks(before: &Intent, after: &Intent) -> BTreeSet<NodeId> {
-    let (mut nodes, none) = (BTreeSet::new(), Grants::default());
+    let mut nodes = BTreeSet::new();
+    let none = Grants::default();
     for (_, old, new) in after.grants.changes_since(&before.grants) {
-        let (old, new) = (old.unwrap_or(&none), new.unwrap_or(&none));
+        let old = old.unwrap_or(&none);
+        let new = new.unwrap_or(&none);
         nodes.extend(old.blocks_not_in(new).chain(new.blocks_not_in(old)).map(|block| block.node));
     }
     nodes

@@ -136,7 +136,8 @@ impl FactStore {
     /// Merges facts of another owner, whichever node sent them. Invalid deltas are ignored, and so are deltas with this
     /// node's own facts.
     pub fn merge(&mut self, delta: Delta) -> MergeOutcome {
-        let (owner, generation) = (delta.owner, delta.generation);
+        let owner = delta.owner;
+        let generation = delta.generation;
         if owner == self.me || !delta.is_valid() {
             return MergeOutcome::default();
         }

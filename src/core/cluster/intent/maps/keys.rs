@@ -46,7 +46,8 @@ impl ServiceKey {
     }
 
     pub(in crate::cluster::intent) fn vips_in(network: NetworkId) -> RangeInclusive<Self> {
-        let (lowest, highest) = (Ipv4Addr::UNSPECIFIED, Ipv6Addr::from_bits(u128::MAX));
+        let lowest = Ipv4Addr::UNSPECIFIED;
+        let highest = Ipv6Addr::from_bits(u128::MAX);
         Self::Vip(network, lowest.into())..=Self::Vip(network, highest.into())
     }
 

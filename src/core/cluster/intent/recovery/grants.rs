@@ -28,7 +28,8 @@ pub(super) fn recover(
     for network in intent.networks.values() {
         let claims = claims(intent, sources, network);
         let vips = certain_vips(sources.old(), services, network.id);
-        let (mut grants, mut losers) = (Grants::default(), BTreeSet::new());
+        let mut grants = Grants::default();
+        let mut losers = BTreeSet::new();
         for (evidence, block) in &claims {
             let is_contested = *evidence == Evidence::OwnWord
                 && (vips.iter().any(|vip| block.contains(*vip))
@@ -97,8 +98,8 @@ fn is_granted_in(intent: &Intent, network: NetworkId, block: &Block) -> bool {
 
 /// The virtual addresses that one node's word must not take away.
 fn certain_vips(old: &Intent, services: &[Candidate<'_, Service>], network: NetworkId) -> Vec<IpAddr> {
-    let is_certain = |it: &&Candidate<'_, Service>| {
-        it.weight >= CONFIRMED || old.services.get(&it.item.id) == Some(it.item)
+    let is_certain = |candidate: &&Candidate<'_, Service>| {
+        candidate.weight >= CONFIRMED || old.services.get(&candidate.item.id) == Some(candidate.item)
     };
     services.iter().filter(is_certain).flat_map(|it| it.item.vips_in(network)).collect()
 }

@@ -111,7 +111,8 @@ impl Leftovers {
     /// The commands that make the networks and services again. In this order, they get the same VNIs and virtual addresses
     /// as before, unless others were made or removed in between.
     pub fn commands(&self) -> Vec<Command> {
-        let (mut networks, mut services) = (self.networks.clone(), self.services.clone());
+        let mut networks = self.networks.clone();
+        let mut services = self.services.clone();
         networks.sort_by_key(|network| network.vni);
         services.sort_by(|one, other| other.vips.cmp(&one.vips));
         let networks = networks.into_iter().map(|Network { id, name, subnets, options, labels, .. }| {

@@ -47,7 +47,8 @@ pub struct Recovered {
 /// Merges the replicas of `witnesses` into `old`. The node `me` becomes the only manager, so its own replica needs no
 /// second witness. `now` is in seconds since the Unix epoch.
 pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Recovered {
-    let (mut intent, mut report) = (old.clone(), RecoveryReport::default());
+    let mut intent = old.clone();
+    let mut report = RecoveryReport::default();
     let mut witnesses: Vec<&Witness> = witnesses.iter().filter(|it| it.is_usable(old, now)).collect();
     let vouched = nodes::vouched_for(old, me, &witnesses);
     nodes::recover(&mut intent, me, &witnesses, &vouched, &mut report);
@@ -70,7 +71,8 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     }
     // An option may need a higher level than the old intent has, and a worker may have invented it.
     for (option, value) in sources.best().options().with_defaults().differing_from(&old.options()).given() {
-        let (meaning, flag) = (option.meaning, option.flag);
+        let meaning = option.meaning;
+        let flag = option.flag;
         report
             .unrecovered
             .push(format!("{meaning}; if it is right, run `overlayctl cluster update --{flag} {value}`"));
@@ -172,7 +174,8 @@ fn recover_whole<T: Clone + PartialEq>(
 
 /// Takes the keys that the nodes use. With the old ones, those that have the new epoch could not hear the others.
 fn recover_gossip_keys(intent: &mut Intent, sources: &Sources<'_>) {
-    let (Some(cluster), Some(theirs)) = (&mut intent.cluster, &sources.best().cluster) else { return };
+    let Some(cluster) = &mut intent.cluster else { return };
+    let Some(theirs) = &sources.best().cluster else { return };
     let keys = &theirs.gossip.keys;
     let are_valid = keys.len() <= 2
         && keys.contains_key(&theirs.gossip.current)

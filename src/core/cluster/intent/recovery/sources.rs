@@ -117,7 +117,8 @@ impl<'a> Sources<'a> {
     ) -> Vec<Candidate<'a, T>> {
         let mut versions: BTreeMap<&K, Vec<Candidate<'a, T>>> = BTreeMap::new();
         for source in self.all() {
-            let (newest, holder) = (Revision::of(source.intent), source.nodes.first().copied());
+            let newest = Revision::of(source.intent);
+            let holder = source.nodes.first().copied();
             for (id, item) in things(source.intent) {
                 let versions = versions.entry(id).or_default();
                 match versions.iter_mut().find(|known| known.item == item) {

@@ -204,7 +204,8 @@ impl DesiredTables {
         if self.peers.get(&node).zip(peer).is_some_and(is_same) {
             return;
         }
-        let (before, nothing) = (self.peers.remove(&node), NodeView::default());
+        let before = self.peers.remove(&node);
+        let nothing = NodeView::default();
         let (old_unless_moved, new_unless_moved) = match before.as_ref().zip(peer) {
             Some((old, new)) if old.vtep == new.vtep => (&*old.node_view, &*new.node_view),
             _ => (&nothing, &nothing),
@@ -221,7 +222,8 @@ impl DesiredTables {
 
     /// Adds the claims of a peer's endpoint. It has none without a `vni`.
     fn add_claims(&mut self, node: NodeId, endpoint: &Endpoint, vni: Option<Vni>, vtep: IpAddr) {
-        let (Some(vni), claimant) = (vni, Claimant::Endpoint(node, endpoint.id)) else { return };
+        let Some(vni) = vni else { return };
+        let claimant = Claimant::Endpoint(node, endpoint.id);
         self.fdb.add((vni, endpoint.mac), claimant, Destination::Remote { vtep, forward: endpoint.forward });
         for address in endpoint.addresses() {
             self.neighbours.add((vni, address), claimant, endpoint.mac);
@@ -230,7 +232,8 @@ impl DesiredTables {
 
     /// Removes the claims that [`Self::add_claims`] added.
     fn remove_claims(&mut self, node: NodeId, endpoint: &Endpoint, vni: Option<Vni>) {
-        let (Some(vni), claimant) = (vni, Claimant::Endpoint(node, endpoint.id)) else { return };
+        let Some(vni) = vni else { return };
+        let claimant = Claimant::Endpoint(node, endpoint.id);
         self.fdb.remove((vni, endpoint.mac), claimant);
         for address in endpoint.addresses() {
             self.neighbours.remove((vni, address), claimant);

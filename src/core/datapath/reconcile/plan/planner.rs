@@ -51,7 +51,8 @@ impl Planner {
     /// Returns the steps from the observed tables to the desired ones. See [`super::plan_tables`].
     pub fn plan(&mut self, observed: &Tables, complete: bool) -> Vec<TableAction> {
         let Keys { fdb, neighbours, small_tables, .. } = self.desired.take_changes();
-        let (desired, keys) = (self.desired.tables(), &mut self.unsettled);
+        let desired = self.desired.tables();
+        let keys = &mut self.unsettled;
         keys.fdb.extend(fdb);
         keys.fdb.retain(|key| desired.fdb.get(key) != observed.fdb.get(key));
         keys.neighbours.extend(neighbours);

@@ -83,7 +83,8 @@ fn select(
         _ => true,
     });
     let present: BTreeSet<_> = desired.guards.values().map(|guard| (guard.epoch, guard.policy_set)).collect();
-    let (epoch, mut spared) = (present.first().map(|(epoch, _)| *epoch), BTreeSet::new());
+    let epoch = present.first().map(|(epoch, _)| *epoch);
+    let mut spared = BTreeSet::new();
     deletes.retain(|step| match step {
         PolicyAction::DeleteGuard(_) | PolicyAction::DeleteLimit(_) => true,
         _ if !complete => false,

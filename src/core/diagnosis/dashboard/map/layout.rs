@@ -145,11 +145,13 @@ impl Picture {
 
         for (position, PartyBox { place, .. }) in self.boxes.iter_mut().enumerate() {
             let node = graph.node(&key(position))?;
-            (place.x, place.y) = (node.x?.round(), node.y?.round());
+            place.x = node.x?.round();
+            place.y = node.y?.round();
         }
         for (position, arrow) in self.arrows.iter_mut().enumerate() {
             let edge = graph.edge(&key(arrow.from), &key(arrow.to), Some(&key(position)))?;
-            (arrow.label.x, arrow.label.y) = (edge.x?.round(), edge.y?.round());
+            arrow.label.x = edge.x?.round();
+            arrow.label.y = edge.y?.round();
             // The first and the last point are on the boxes. The page spreads the arrows over their sides.
             if arrow.from != arrow.to {
                 let between = edge.points.get(1..edge.points.len().checked_sub(1)?)?;
@@ -180,12 +182,14 @@ impl Picture {
             .map(|it| &mut it.place)
             .chain(self.arrows.iter_mut().map(|it| &mut it.label))
         {
-            (place.x, place.y) = (place.x - left, place.y - top);
+            place.x = place.x - left;
+            place.y = place.y - top;
         }
         for point in self.arrows.iter_mut().flat_map(|it| &mut it.points) {
             *point = [point[0] - left, point[1] - top];
         }
-        (self.width, self.height) = (right - left, bottom - top);
+        self.width = right - left;
+        self.height = bottom - top;
     }
 }
 

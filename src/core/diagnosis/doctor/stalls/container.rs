@@ -49,25 +49,23 @@ impl Container {
                 && endpoint.container_info.as_ref().is_none_or(|it| it.state == ContainerState::Running)
                 && service.is_none_or(|service| scene.intent.is_active(service, endpoint.id, scene.me))
         };
-        let (mut all, mut excused) = (BTreeMap::<NetnsId, Self>::new(), BTreeSet::new());
+        let mut all = BTreeMap::<NetnsId, Self>::new();
+        let mut excused = BTreeSet::new();
         for Attachment { endpoint, netns, awaits_handover, .. } in scene.attachments.values() {
             if *awaits_handover || endpoint.is_of_host() || !is_serving(endpoint) {
                 excused.insert(netns.id);
             }
-            let container = all.entry(netns.id).or_insert_with(|| {
-                let (endpoints, service, subnets, networks) = Default::default();
-                Self {
-                    netns: netns.clone(),
-                    endpoints,
-                    service,
-                    subnets,
-                    networks,
-                    name: endpoint.name.clone(),
-                }
+            let container = all.entry(netns.id).or_insert_with(|| Self {
+                netns: netns.clone(),
+                endpoints: BTreeSet::new(),
+                service: None,
+                subnets: Vec::new(),
+                networks: Vec::new(),
+                name: endpoint.name.clone(),
             });
             if let Some(membership) = endpoint.service.as_ref().filter(|it| it.primary.is_none()) {
-                (container.service, container.name) =
-                    (Some(membership.service.clone()), endpoint.name.clone());
+                container.service = Some(membership.service.clone());
+                container.name = endpoint.name.clone();
             }
             container.endpoints.insert(endpoint.id);
             container.networks.push(endpoint.network);
@@ -148,7 +146,8 @@ impl Container {
         };
         let server =
             self.service.as_ref().map_or("a container".to_owned(), |name| format!("a backend of {name}"));
-        let (kind, text) = (FindingKind::RequestsUnanswered, format!("{server} {does} on port {port}"));
+        let kind = FindingKind::RequestsUnanswered;
+        let text = format!("{server} {does} on port {port}");
         let name = |address: &IpAddr| {
             self.endpoint_at(scene, *address).map_or(address.to_string(), |(_, it)| it.name.to_string())
         };
@@ -266,8 +265,8 @@ impl Container {
 }
 
 fn backends_of<'a>(scene: &Scene<'a>, service: &Name) -> impl Iterator<Item = (NodeId, &'a Endpoint)> {
-    let is_backend = move |it: &Endpoint| {
-        it.service.as_ref().is_some_and(|it| it.service == *service && it.primary.is_none())
+    let is_backend = move |endpoint: &Endpoint| {
+        endpoint.service.as_ref().is_some_and(|it| it.service == *service && it.primary.is_none())
     };
     scene.view.backends_with(scene.me, scene.attachments).filter(move |(_, it)| is_backend(it))
 }

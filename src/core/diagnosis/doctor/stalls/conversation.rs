@@ -91,17 +91,18 @@ impl Sockets<'_> {
     /// suggests that.
     pub(super) fn stalls(&self) -> Vec<&TcpSocket> {
         let [large, any] = [Loss::Large, Loss::Any].map(|loss| self.delivered_at(loss));
-        let counts = |it: &&TcpSocket| {
-            let has_others_pass = (if it.pending >= LARGE { large } else { any }) > Some(last_sign(it));
-            let lasts = match (matches!(it.phase, Phase::Open | Phase::OwnClosed), has_others_pass) {
+        let counts = |socket: &&TcpSocket| {
+            let has_others_pass =
+                (if socket.pending >= LARGE { large } else { any }) > Some(last_sign(socket));
+            let lasts = match (matches!(socket.phase, Phase::Open | Phase::OwnClosed), has_others_pass) {
                 (true, false) => 2 * RECENT,
                 (false, true) => RECENT / 4,
                 _ => RECENT,
             };
             // A client that resets its connection leaves no time for more.
-            let has_lasted = it.timeouts + u8::from(it.phase == Phase::Ended) >= MIN_TIMEOUTS
-                || it.has_gap && it.since_received > RECENT / 10;
-            is_troubled(it) && has_lasted && self.now < last_sign(it) + lasts
+            let has_lasted = socket.timeouts + u8::from(socket.phase == Phase::Ended) >= MIN_TIMEOUTS
+                || socket.has_gap && socket.since_received > RECENT / 10;
+            is_troubled(socket) && has_lasted && self.now < last_sign(socket) + lasts
         };
         self.all.iter().copied().filter(counts).collect()
     }
@@ -116,7 +117,8 @@ impl Sockets<'_> {
         reach: Option<Reach>,
         is_node: bool,
     ) -> Option<Stalled> {
-        let (mut stalls, is_narrow) = (self.stalls(), matches!(reach, Some(Reach::Narrow(_))));
+        let mut stalls = self.stalls();
+        let is_narrow = matches!(reach, Some(Reach::Narrow(_)));
         // On a congested link, some connections starve while others make their way through the loss.
         let struggled_at = self.latest(Loss::Large, true).map(|(at, _)| at);
         stalls.retain(|it| is_narrow || struggled_at.is_none_or(|at| at + RECENT / 4 < last_sign(it)));
@@ -125,18 +127,18 @@ impl Sockets<'_> {
         let cannot_have_vanished =
             conversation.side != Side::OutsideClient || reach.is_some() || at_first_large >= CROWD;
         let heard_at = self.all.iter().map(|it| it.at(it.since_heard)).max()?;
-        stalls.retain(|it| {
-            let heard_at = if is_node { it.at(it.since_heard) } else { heard_at };
+        stalls.retain(|socket| {
+            let heard_at = if is_node { socket.at(socket.since_heard) } else { heard_at };
             is_narrow
-                || it.has_gap
-                || is_first_large(it) && (it.peer_has_gap || cannot_have_vanished)
-                || heard_at > it.at(it.stalled_for) + MIN_PATIENCE
+                || socket.has_gap
+                || is_first_large(socket) && (socket.peer_has_gap || cannot_have_vanished)
+                || heard_at > socket.at(socket.stalled_for) + MIN_PATIENCE
         });
         let began_at = stalls.iter().map(|it| it.at(it.stalled_for)).max()?;
         let is_large = |it: &&TcpSocket| it.pending >= LARGE || it.has_gap && it.segments_received > 0;
         // A peer that keeps repeating its short request does not even get the acknowledgements.
-        let repeats = |it: &&&TcpSocket| {
-            it.acked <= 1 && it.received < LARGE && it.segments_received > u32::from(MIN_TIMEOUTS)
+        let repeats = |socket: &&&TcpSocket| {
+            socket.acked <= 1 && socket.received < LARGE && socket.segments_received > u32::from(MIN_TIMEOUTS)
         };
         let acknowledgements_pass =
             2 * stalls.iter().filter(repeats).filter(|it| !it.has_gap).count() <= stalls.len();
@@ -158,14 +160,16 @@ impl Sockets<'_> {
     /// The connections that wait or have waited for more from a server, if no large segment has come from it since.
     pub(super) fn starved(&self) -> Vec<&TcpSocket> {
         let fed_at = self.all.iter().filter(|it| it.receives_large).map(|it| it.at(it.since_received)).max();
-        let waits = |it: &&TcpSocket| {
-            let is_waiting = match it.phase {
-                Phase::Unclosed => (MIN_PATIENCE..RECENT).contains(&it.since_heard),
+        let waits = |socket: &&TcpSocket| {
+            let is_waiting = match socket.phase {
+                Phase::Unclosed => (MIN_PATIENCE..RECENT).contains(&socket.since_heard),
                 _ => {
-                    it.sent > 0 && it.received < LARGE && it.since_sent.min(it.since_received) >= MIN_PATIENCE
+                    socket.sent > 0
+                        && socket.received < LARGE
+                        && socket.since_sent.min(socket.since_received) >= MIN_PATIENCE
                 }
             };
-            is_waiting && fed_at < Some(it.at(it.since_heard))
+            is_waiting && fed_at < Some(socket.at(socket.since_heard))
         };
         self.all.iter().copied().filter(waits).collect()
     }
@@ -173,8 +177,8 @@ impl Sockets<'_> {
     /// A firewall that inspects data lets the handshake pass.
     pub(super) fn resets(&self, conversation: Conversation) -> Option<Stalled> {
         let served_at = self.all.iter().filter(|it| it.acked > 1).map(|it| it.at(it.since_sent)).max();
-        let counts = |it: &&&TcpSocket| {
-            is_reset(it) && conversation.port == it.other.port() && served_at < Some(it.seen_at)
+        let counts = |socket: &&&TcpSocket| {
+            is_reset(socket) && conversation.port == socket.other.port() && served_at < Some(socket.seen_at)
         };
         let count = self.all.iter().filter(counts).count();
         let is_fault =

@@ -95,7 +95,8 @@ struct Failure {
 
 impl Serving {
     pub(super) fn begin(&mut self, is_backend: bool) {
-        (self.is_backend, self.resets_often) = (is_backend, false);
+        self.is_backend = is_backend;
+        self.resets_often = false;
         self.reset.clear();
         for port in self.ports.values_mut() {
             (port.accepts, port.queued) = Default::default();
@@ -197,7 +198,8 @@ impl Serving {
     pub(super) fn neglected(&self, now: Duration) -> impl Iterator<Item = Neglected> {
         self.ports.iter().filter_map(move |(number, port)| {
             let (how, clients, is_certain) = port.unaccepted().or_else(|| port.unanswered(now))?;
-            let (is_queue_full, sibling_answers) = (port.is_queue_full, port.sibling_answers(now));
+            let is_queue_full = port.is_queue_full;
+            let sibling_answers = port.sibling_answers(now);
             Some(Neglected { port: *number, how, clients, is_certain, is_queue_full, sibling_answers })
         })
     }
@@ -217,7 +219,8 @@ impl Port {
         if !has_unanswered_request(socket) || socket.has_gap || socket.received == 0 {
             return;
         }
-        let (waited, patience) = (socket.since_received, patience(socket));
+        let waited = socket.since_received;
+        let patience = patience(socket);
         let has_given_up = (MIN_PATIENCE..=MAX_PATIENCE).contains(&patience);
         let is_stuck = waited >= PROMPT && socket.since_heard >= MIN_PATIENCE;
         match socket.phase {
@@ -285,7 +288,8 @@ impl Port {
         }
         let is_closed = 2 * (count(Neglect::Closed) + count(Neglect::Reset)) > clients.len();
         let how = if is_closed { Neglect::Closed } else { Neglect::Unanswered };
-        let (are_many, sibling_answers) = (clients.len() >= MIN_VICTIMS, self.sibling_answers(now));
+        let are_many = clients.len() >= MIN_VICTIMS;
+        let sibling_answers = self.sibling_answers(now);
         if are_many && sibling_answers {
             return Some((how, clients, true));
         }

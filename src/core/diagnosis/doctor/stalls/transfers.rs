@@ -121,7 +121,8 @@ impl Transfers {
             if conversation.side == Side::OutsideClient && !sockets.all.iter().any(|it| is_troubled(it)) {
                 return None;
             }
-            let (reach, is_node) = (reaches.get(&conversation.peer).copied(), is_node(conversation.peer));
+            let reach = reaches.get(&conversation.peer).copied();
+            let is_node = is_node(conversation.peer);
             // The backends of a published port speak for themselves.
             let unanswered = || {
                 sockets
@@ -139,7 +140,8 @@ impl Transfers {
         found.iter().for_each(|(it, _)| *sums.entry(it.conversation.side).or_default() += it.count);
         let [large, any] = [Loss::Large, Loss::Any].map(|loss| self.clients_that_are_well(loss, now));
         let judged = found.into_iter().filter_map(|(stalled, is_lasting)| {
-            let (sum, is_large) = (sums[&stalled.conversation.side], stalled.loss == Loss::Large);
+            let sum = sums[&stalled.conversation.side];
+            let is_large = stalled.loss == Loss::Large;
             let (is_fault, is_certain) = match stalled.conversation.side {
                 Side::OutsideClient if is_large => (sum >= MIN_VICTIMS && 10 * sum >= large, true),
                 Side::OutsideClient => (sum >= MIN_VICTIMS && 10 * sum >= any, sum > any),

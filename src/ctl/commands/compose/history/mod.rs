@@ -61,8 +61,8 @@ impl<'a> Archive<'a> {
     /// Fails if the newest history is on a host that could not tell it.
     pub(super) fn check_complete(&self, hosts: &[SurveyedHost]) -> Result<(), Error> {
         let Some(index) = self.ahead else { return Ok(()) };
-        let (name, cause) =
-            (hosts[index].name(), self.shelves[index].as_ref().err().map_or("", String::as_str));
+        let name = hosts[index].name();
+        let cause = self.shelves[index].as_ref().err().map_or("", String::as_str);
         Err(failure(
             format!("only {name} knows the last release of {}: {cause}", self.project),
             format!(

@@ -108,7 +108,8 @@ impl Archive<'_> {
             }
         }
         for (index, copy) in copies {
-            let (host, shelf) = (self.logins.host(index)?, self.shelf(index)?);
+            let host = self.logins.host(index)?;
+            let shelf = self.shelf(index)?;
             if !shelf.unpack(&host, copy)? {
                 let from =
                     self.holder(copy).ok_or_else(|| failure("no host has the release's files", HINT))?;

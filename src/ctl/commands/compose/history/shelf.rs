@@ -102,7 +102,8 @@ impl Shelf {
         let script = format!(
             "{ENTER}\ndiscard releases/part; mkdir releases/part; tar -x -p --numeric-owner -C releases/part -f -"
         );
-        let (files, mut fed) = (format!("{}/releases/files", from.folder), Ok(String::new()));
+        let files = format!("{}/releases/files", from.folder);
+        let mut fed = Ok(String::new());
         let pack = ["tar", "-c", "--numeric-owner", "-C", &files, "-f", "-", "--", copy];
         let packed = holder.stream("read the release's files", &pack, &mut |archive| {
             let words = ["sh", "-ec", &script, "sh", &self.folder];

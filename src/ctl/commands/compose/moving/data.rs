@@ -67,7 +67,8 @@ pub(super) fn measure(helper: &Helper, mounts: &[usize]) -> Result<Vec<CopyConte
 
 /// Checks that both hosts do not see the same folder of a file server. Emptying the one would empty the other.
 pub(super) fn check_apart(from: &Helper, to: &Helper, copies: &[DataCopy]) -> Result<(), Error> {
-    let (all, doing) = (numbers(copies), "check that the copy has a place of its own");
+    let all = numbers(copies);
+    let doing = "check that the copy has a place of its own";
     to.script(doing, r#"for n; do if [ -d "$n" ]; then : >"$n/.overlay-move"; fi; done"#, &all)?;
     let seen =
         from.script(doing, r#"for n; do ls -a "$n" | grep -qx .overlay-move && echo "$n"; done; true"#, &all);
@@ -94,7 +95,8 @@ pub(super) fn copy(
     expected: u64,
     reporter: &Reporter,
 ) -> Result<(), Error> {
-    let (host, mut told) = (&to.host.name, Instant::now());
+    let host = &to.host.name;
+    let mut told = Instant::now();
     reporter.say(host, format!("copying {} from {}", size(expected), from.host.name));
     let said = from.pipe(to, [SEND, RECEIVE], &numbers(copies), &mut |bytes| {
         if told.elapsed() >= REPORT_INTERVAL {
@@ -113,7 +115,8 @@ pub(super) fn verify(
     copies: &[DataCopy],
     reporter: &Reporter,
 ) -> Result<(), Error> {
-    let (source, target) = (&from.host.name, &to.host.name);
+    let source = &from.host.name;
+    let target = &to.host.name;
     reporter.say(target, format!("verifying the copy against {source}"));
     let jobs = [(from, DIGEST), (to, DIGEST), (to, r#"sync --file-system "$@""#)];
     let digests =

@@ -44,7 +44,8 @@ impl Helper {
         let mut words = Vec::from(["sh", "-ec", RUN, "sh", &name].map(str::to_owned));
         words.push(format!("{}={project}", MovePlan::HELPER_LABEL));
         words.extend(options);
-        let ((running, stop), its_host) = (mpsc::channel(), Arc::clone(host));
+        let (running, stop) = mpsc::channel();
+        let its_host = Arc::clone(host);
         let waiter = thread::spawn(move || {
             its_host
                 .feed(DOING, &Vec::from_iter(words.iter().map(String::as_str)), &mut |input| {
@@ -124,7 +125,8 @@ impl Drop for Helper {
 }
 
 fn relay(from: &mut dyn Read, to: &mut dyn Write, progress: &mut dyn FnMut(u64)) -> io::Result<()> {
-    let (mut buffer, mut bytes) = (vec![0; 256 << 10], 0);
+    let mut buffer = vec![0; 256 << 10];
+    let mut bytes = 0;
     while let length @ 1.. = from.read(&mut buffer)? {
         to.write_all(&buffer[..length])?;
         bytes += length as u64;

@@ -69,8 +69,8 @@ pub(super) fn run(
 ) -> Result<(), Error> {
     let source = &Source::find(source)?;
     let blame = |error: ComposeError| source.blame(&error);
-    let (project, service) =
-        (&source.read_for(std::slice::from_ref(&args.service), progress)?, args.service.as_str());
+    let project = &source.read_for(std::slice::from_ref(&args.service), progress)?;
+    let service = args.service.as_str();
     project.service(service).map_err(blame)?;
     let deployer = &Deployer::open(client, &project.name, !args.dry_run, progress)?;
     let all = UpOptions { services: project.services.keys().cloned().collect(), ..UpOptions::default() };
@@ -106,7 +106,8 @@ pub(super) fn run(
     })?;
     moving.check_images().map_err(blame)?;
     Reporter::show(progress, |reporter| {
-        let (logins, clients) = (&deployer.logins, Clients { manager: &deployer.manager, reporter });
+        let logins = &deployer.logins;
+        let clients = Clients { manager: &deployer.manager, reporter };
         let Some(first) = moving.first else {
             let deployment = Deployment::new(
                 source,

@@ -61,7 +61,8 @@ impl Origin {
         plan: &MovePlan,
         [from, to]: [&Arc<Host>; 2],
     ) -> Result<Self, Error> {
-        let (project, copies) = (&plan.project.name, &plan.copies);
+        let project = &plan.project.name;
+        let copies = &plan.copies;
         let names = Vec::from_iter(copies.iter().filter(|it| it.is_volume()).map(|it| it.from.as_str()));
         let script = r#"if [ $# = 0 ]; then echo []; else docker volume inspect -- "$@"; fi"#;
         let volumes: Vec<Volume> = from.parse(&from.script("inspect the volumes", script, &names)?)?;
@@ -85,7 +86,8 @@ impl Origin {
                 BTreeMap::from_iter(present.iter().copied().zip(data::measure(&helper, &present)?));
             Ok((helper, contents, real_paths))
         })?;
-        let ((_, theirs, _), (helper, ours, real_paths)) = (sides.remove(1), sides.remove(0));
+        let (_, theirs, _) = sides.remove(1);
+        let (helper, ours, real_paths) = sides.remove(0);
         let origin = Self { helper, contents: ours.into_values().collect(), real_paths, volumes };
         let theirs = Vec::from_iter((0..copies.len()).map(|n| theirs.get(&n).copied()));
         plan.check_contents(&origin.contents, &theirs, &origin.free_space(to, copies)?)
@@ -107,7 +109,8 @@ impl Origin {
         reporter: &Reporter,
         lock: &ProjectLock,
     ) -> Result<Helper, Error> {
-        let (helper, copies) = (self.create(plan, to)?, &plan.copies);
+        let helper = self.create(plan, to)?;
+        let copies = &plan.copies;
         // Only now can a volume show that its driver has content for it, and a path that the login could not see.
         let contents = data::measure(&helper, &Vec::from_iter(0..copies.len()))?;
         let filled = Vec::from_iter((0..copies.len()).filter(|n| !contents[*n].is_empty));
@@ -206,8 +209,8 @@ fn make_path(
     // Other users of the host must not enter the project's folder. A link in it may lead to a former path that is gone.
     const IN_FOLDER: &str = r#"umask 022; case $1 in "$3"/*)
         mkdir -p "$3"; chmod 700 "$3"; if [ -L "$1" ] && [ ! -e "$1" ]; then rm "$1"; fi ;; esac"#;
-    let (doing, kind) =
-        (format!("create {}", path.display()), if kind == CopyKind::File { "file" } else { "folder" });
+    let doing = format!("create {}", path.display());
+    let kind = if kind == CopyKind::File { "file" } else { "folder" };
     let script = format!("{IN_FOLDER}\n{MAKE}");
     let made = host.script(&doing, &script, &[&path.to_string_lossy(), kind, &folder.to_string_lossy()]);
     match (made, path.parent().zip(path.file_name())) {

@@ -49,19 +49,18 @@ impl<'a> Transfer<'a> {
         origin: Option<Origin>,
         first: MoveStep,
     ) -> Self {
-        let (footprints, old, receiver, errors) = Default::default();
         Self {
             source,
             logins,
             clients,
             lock,
             before,
-            footprints,
-            old,
+            footprints: BTreeMap::new(),
+            old: OldContainers::default(),
             origin,
-            receiver,
+            receiver: None,
             state: MoveState::at(first),
-            errors,
+            errors: Vec::new(),
         }
     }
 
@@ -97,7 +96,8 @@ impl<'a> Transfer<'a> {
         if self.errors.is_empty() {
             return Ok(());
         }
-        let ([source, target], services) = (moving.names(), list(&moving.services, 10));
+        let [source, target] = moving.names();
+        let services = list(&moving.services, 10);
         let again = "run this command again".to_owned();
         let (cause, hint) = match outcome {
             MoveOutcome::Stayed => {
@@ -127,7 +127,8 @@ impl<'a> Transfer<'a> {
     }
 
     fn perform(&mut self, moving: &MovePlan, step: MoveStep) -> Result<(), Error> {
-        let (clients, logins) = (self.clients, self.logins);
+        let clients = self.clients;
+        let logins = self.logins;
         let source = || logins.host(moving.source);
         match (step, self.origin.as_ref().zip(self.receiver.as_ref())) {
             (MoveStep::Hold, _) => {
@@ -164,10 +165,8 @@ impl<'a> Transfer<'a> {
             }
             (MoveStep::Close, _) => {
                 // The deployment may have changed the footprint.
-                let (nodes, id) = (
-                    clients.manager.call(routes::LIST_NODE_DETAILS.request())?,
-                    self.before.hosts[moving.source].node.id,
-                );
+                let nodes = clients.manager.call(routes::LIST_NODE_DETAILS.request())?;
+                let id = self.before.hosts[moving.source].node.id;
                 let latest = nodes
                     .iter()
                     .filter(|node| node.row.id == id)

@@ -62,7 +62,8 @@ pub(super) fn fingerprints(
 }
 
 fn fingerprint(root: &Path) -> io::Result<String> {
-    let (mut sum, mut buffer) = (Fingerprint::default(), vec![0; 64 << 10]);
+    let mut sum = Fingerprint::default();
+    let mut buffer = vec![0; 64 << 10];
     for (path, metadata) in walk(root)? {
         let length = if metadata.is_file() { metadata.len() } else { 0 };
         let link = if metadata.is_symlink() { path.read_link()? } else { PathBuf::new() };
@@ -110,7 +111,8 @@ impl Folder<'_> {
     /// Keeps the file from which a container was made.
     pub(super) fn keep_revision(&self, revision: &str, file: &str) -> Result<(), Error> {
         let script = r#"umask 077; cat >"$2.part"; [ "$(wc -c <"$2.part")" = "$3" ]; mv "$2.part" "$2""#;
-        let (path, length) = (self.path.join(Placing::REVISIONS).join(revision), file.len().to_string());
+        let path = self.path.join(Placing::REVISIONS).join(revision);
+        let length = file.len().to_string();
         self.at(&path, script, &length, &mut |input| input.write_all(file.as_bytes()))
     }
 
@@ -166,7 +168,8 @@ impl Folder<'_> {
         argument: &str,
         feed: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), Error> {
-        let (script, target) = (format!("{MAKE_FOLDERS}\n{script}"), target.to_string_lossy());
+        let script = format!("{MAKE_FOLDERS}\n{script}");
+        let target = target.to_string_lossy();
         let words = ["sh", "-ec", &script, "sh", &self.path.to_string_lossy(), &target, argument];
         self.host.feed(&format!("write {target}"), &words, feed).map(drop)
     }

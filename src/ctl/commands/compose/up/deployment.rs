@@ -47,7 +47,6 @@ impl<'a> Deployment<'a> {
         lock: &'a ProjectLock,
         timeout: Option<Duration>,
     ) -> Self {
-        let (holds, retried, prepared, retargeting) = Default::default();
         Self {
             source,
             project,
@@ -56,10 +55,10 @@ impl<'a> Deployment<'a> {
             clients,
             lock,
             timeout,
-            holds,
-            retried,
-            prepared,
-            retargeting,
+            holds: Mutex::default(),
+            retried: Mutex::default(),
+            prepared: Mutex::default(),
+            retargeting: Mutex::default(),
         }
     }
 

@@ -70,12 +70,13 @@ pub(super) fn compare(
     let asked =
         Vec::from_iter(asked.filter(|(_, survey)| folders.keys().any(|origin| has_copy(survey, origin))));
     let answers = steps::try_map(&asked, |(index, survey)| {
-        let (host, mut copied) = (logins.host(*index)?, Vec::new());
+        let host = logins.host(*index)?;
+        let mut copied = Vec::new();
         for (origin, name) in folders.iter().filter(|(origin, _)| has_copy(survey, origin)) {
             let sums = cluster.seeds[*origin].sums.as_ref().filter(|sums| sums.paths().next().is_some());
             if let Some(sums) = sums {
-                let (path, record) =
-                    (project.data_folder_on(survey, origin), Copied::record_path(&survey.folder, name));
+                let path = project.data_folder_on(survey, origin);
+                let record = Copied::record_path(&survey.folder, name);
                 copied.push(((*origin).to_owned(), ask(&host, &path, &record, sums)?));
             }
         }
@@ -119,7 +120,8 @@ fn is_text(path: &Path) -> bool {
 }
 
 fn ask(host: &Host, path: &Path, record: &Path, own: &FileSums) -> Result<Copied, Error> {
-    let (script, path) = (format!("{SUMS}\n{COMPARE}"), path.to_string_lossy());
+    let script = format!("{SUMS}\n{COMPARE}");
+    let path = path.to_string_lossy();
     let limits = [(MAX_FILES + 1).to_string(), format!("{}c", MAX_BYTES + 1)];
     let words = ["sh", "-c", &script, "sh", &path, &record.to_string_lossy(), &limits[0], &limits[1]];
     let output = host.feed(&format!("compare {path}"), &words, &mut |input| {
@@ -136,7 +138,8 @@ fn ask(host: &Host, path: &Path, record: &Path, own: &FileSums) -> Result<Copied
 
 /// Writes the user's files into a host's copy. Several services may ask for the same edit.
 pub(super) fn write(host: &Host, folder: &DataFolder, edit: &FolderEdit) -> Result<(), Error> {
-    let (script, stale) = (format!("{SUMS}\n{EDIT}"), folder.record.with_file_name(Copied::STALE));
+    let script = format!("{SUMS}\n{EDIT}");
+    let stale = folder.record.with_file_name(Copied::STALE);
     let [path, record, stale] = [&folder.path, &folder.record, &stale].map(|path| path.to_string_lossy());
     let words = ["sh", "-ec", &script, "sh", &path, &record, &stale];
     let feed = &mut |input: &mut dyn Write| {

@@ -34,7 +34,9 @@ pub(super) fn ensure(
     let Some(service) = found else {
         labels.extend([pair((PROJECT_LABEL, project))]);
         let networks = plan.networks.iter().map(ToString::to_string).collect();
-        let (name, publish, options) = (front.name.clone(), Vec::new(), Default::default());
+        let name = front.name.clone();
+        let publish = Vec::new();
+        let options = Default::default();
         return match manager.call(routes::CREATE_SERVICE.request(&ServiceCreate {
             name,
             networks,

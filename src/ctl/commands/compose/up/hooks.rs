@@ -18,7 +18,8 @@ pub(super) fn start(
     number: usize,
     created: &str,
 ) -> Result<String, Error> {
-    let (project, service) = (&deployment.project.name, &plan.service.name);
+    let project = &deployment.project.name;
+    let service = &plan.service.name;
     let doing = format!("run pre_start of {service}");
     let (created, _) = host.inspect(created)?;
     let hook = PreStart { hook: &plan.service.pre_start[number], number, created: &created };
@@ -53,7 +54,8 @@ pub(super) fn start(
 
 /// Waits until no hook of the service runs on any host that answers.
 pub(super) fn await_others(deployment: &Deployment<'_>, plan: &ServicePlan<'_>) -> Result<(), Error> {
-    let (hosts, service) = (&deployment.cluster.hosts, &plan.service.name);
+    let hosts = &deployment.cluster.hosts;
+    let service = &plan.service.name;
     let is_used = |index: &usize| {
         hosts[*index].survey().is_some() && hosts[*index].footprint.services.contains(service)
     };
@@ -70,7 +72,8 @@ pub(super) fn await_others(deployment: &Deployment<'_>, plan: &ServicePlan<'_>) 
         let host = deployment.logins.host(*index)?;
         for hook in list(&host, &deployment.project.name, service)?.iter().filter(|hook| hook.runs()) {
             if let Progress::TimedOut(_) = deployment.clients.await_start(&host, &hook.id, &patience)? {
-                let (name, host) = (hook.name(), &host.name);
+                let name = hook.name();
+                let host = &host.name;
                 return Err(failure(
                     format!("{name}, a hook of an earlier run, still runs on {host}"),
                     format!(

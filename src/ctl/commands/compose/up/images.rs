@@ -30,8 +30,10 @@ pub(in crate::commands::compose) struct ImageStore<'a> {
 impl ImageStore<'_> {
     /// Keeps an image for a failed release and for a rollback. Each new tag makes an image look newer, so it gets only one.
     pub(crate) fn keep(&self, image: &Image) -> Result<(), Error> {
-        let (tags, fingerprint) = (ImageTags::of(self.project), image.fingerprint());
-        let (first, twin) = (tags.kept(&fingerprint), tags.twin(&fingerprint, &image.id));
+        let tags = ImageTags::of(self.project);
+        let fingerprint = image.fingerprint();
+        let first = tags.kept(&fingerprint);
+        let twin = tags.twin(&fingerprint, &image.id);
         if image.has_tag(&first) || image.has_tag(&twin) {
             return Ok(());
         }
@@ -121,7 +123,8 @@ pub(in crate::commands::compose) fn pull_all(
     reporter: &Reporter,
 ) -> Vec<PullOutcome> {
     let on_host = |pull: &Pull<'_>, index: usize| {
-        let (host, name) = (logins.host(index)?, pull.image.name);
+        let host = logins.host(index)?;
+        let name = pull.image.name;
         let store = ImageStore { host: &host, project };
         if !cluster.hosts[index].containers().is_empty() {
             store.keep_named(name)?;
@@ -142,7 +145,8 @@ pub(in crate::commands::compose) fn pull_all(
         results.into_iter().collect::<Result<Vec<_>, Error>>()
     };
     steps::map(pulls, |pull| {
-        let (mut pulled, mut first_error) = (Vec::new(), None);
+        let mut pulled = Vec::new();
+        let mut first_error = None;
         for result in steps::map(&pull.groups, |group| in_group(pull, group)) {
             match result {
                 Ok(images) => pulled.extend(images),
@@ -211,7 +215,9 @@ fn copy(mut save: Command, host: &Host, name: &str, reporter: &Reporter) -> Resu
     save.args(["save", "--", &format!("{name}{tag}")]).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = save.spawn().map_err(|error| host.error(&format!("get {name}"), &error.to_string()))?;
     let loaded = host.feed(&format!("load {name}"), &["docker", "load", "--quiet"], &mut |input| {
-        let (mut archive, mut bytes, mut told) = (child.stdout.take(), 0, Instant::now());
+        let mut archive = child.stdout.take();
+        let mut bytes = 0;
+        let mut told = Instant::now();
         while let Some(archive) = &mut archive {
             match std::io::copy(&mut archive.take(1 << 20), input)? {
                 0 => break,

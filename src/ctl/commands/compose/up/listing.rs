@@ -21,7 +21,8 @@ pub(super) fn walk(root: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         metadata => vec![(root.to_owned(), metadata?)],
     };
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     while let Some((path, metadata)) = open.pop() {
         if metadata.is_dir() {
             for entry in fs::read_dir(&path)? {

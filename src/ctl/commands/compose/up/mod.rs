@@ -116,7 +116,8 @@ pub(super) fn run(
     let copies = copies::fingerprints(project, &options.services).map_err(blame)?;
 
     let deployer = Deployer::open(client, &project.name, !args.dry_run, progress)?;
-    let (logins, mut cluster) = (&deployer.logins, ClusterSurvey { copies, ..ClusterSurvey::default() });
+    let logins = &deployer.logins;
+    let mut cluster = ClusterSurvey { copies, ..ClusterSurvey::default() };
     deployer.look(project, &options, &mut cluster, progress)?;
     let request = ImageRequest { build: args.build, pull: args.pull == "always", is_dry_run: args.dry_run };
     deployer.renew(source, project, &mut options, &mut cluster, request, progress)?;

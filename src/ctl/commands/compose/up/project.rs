@@ -108,8 +108,8 @@ impl Deployment<'_> {
     fn await_free_ports(&self, plan: &ServicePlan<'_>) -> Result<(), Error> {
         let Some(front) = &plan.front else { return Ok(()) };
         let deadline = Instant::now() + CLOSE_TIMEOUT;
-        let is_in_the_way = |it: &Service| {
-            it.name != front.name && Publish::first_shared(&front.publish, &it.publish).is_some()
+        let is_in_the_way = |other: &Service| {
+            other.name != front.name && Publish::first_shared(&front.publish, &other.publish).is_some()
         };
         let services = || self.clients.manager.call(routes::LIST_SERVICES.request());
         while Instant::now() < deadline && services()?.iter().any(|row| is_in_the_way(&row.service)) {

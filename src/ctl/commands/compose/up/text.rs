@@ -70,7 +70,9 @@ pub(crate) fn plan(
 fn changes(surveyed: &SurveyedHost, host: &HostPlan<'_>) -> String {
     let names =
         |containers: Vec<&ComposeContainer>| list(&Vec::from_iter(containers.iter().map(|it| it.name())), 3);
-    let (mut parts, mut replaced, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut replaced = Vec::new();
+    let mut removed = Vec::new();
     for change in &host.changes {
         match change {
             Change::Add(new) => {
@@ -163,8 +165,8 @@ fn notes(cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<String> {
             list(&ports, usize::MAX)
         ));
     }
-    let (own, hosts) =
-        (service.own_host_ports(), service.hosts.iter().filter(|(_, it)| it.count > 0).map(|it| *it.0));
+    let own = service.own_host_ports();
+    let hosts = service.hosts.iter().filter(|(_, it)| it.count > 0).map(|it| *it.0);
     if !own.is_empty() {
         let verb = if own.len() == 1 { "stays" } else { "stay" };
         notes.push(format!("{} {verb} on {}", list(&own, MAX_NAMES), host_names(cluster, hosts)));

@@ -80,9 +80,13 @@ impl Container {
         let needs_guard =
             restrictions.is_watched || restrictions.rates != [0; 2] || restrictions.egress_ip.is_some();
         let guarded = own.first().filter(|_| needs_guard).map(|first| {
-            let (endpoints, bridges) = Default::default();
             (
-                Arc::new(GuardedContainer { netns: first.netns.clone(), identity, endpoints, bridges }),
+                Arc::new(GuardedContainer {
+                    netns: first.netns.clone(),
+                    identity,
+                    endpoints: BTreeMap::new(),
+                    bridges: Vec::new(),
+                }),
                 restrictions,
             )
         });

@@ -64,10 +64,10 @@ pub struct PolicyHost<'a> {
 impl DesiredPolicies {
     /// Whether any container may need a guard.
     pub fn are_needed(intent: &Intent, attachments: &TypedMap<EndpointId, Attachment>) -> bool {
-        let needs_one = |it: &Attachment| {
-            it.endpoint.is_of_host()
-                || limits(&[it], attachments, intent) != [0; 2]
-                || EgressIpId::of_container(&[&it.endpoint], attachments, intent).is_some()
+        let needs_one = |attachment: &Attachment| {
+            attachment.endpoint.is_of_host()
+                || limits(&[attachment], attachments, intent) != [0; 2]
+                || EgressIpId::of_container(&[&attachment.endpoint], attachments, intent).is_some()
         };
         !intent.policies.is_empty() || attachments.values().any(needs_one)
     }

@@ -114,8 +114,8 @@ pub(super) fn known_backends<'a>(
             return;
         }
         let is_active = drain_state == DrainState::Active;
-        let (presence, is_published) =
-            (view.presence(node), backends::is_published(intent, service, endpoint));
+        let presence = view.presence(node);
+        let is_published = backends::is_published(intent, service, endpoint);
         let accepts = is_active && endpoint.is_healthy() && presence.stays();
         let location = match (location, service.options.return_path) {
             (BackendLocation::Remote { vtep, mtu, .. }, ReturnPath::Direct) => {
@@ -234,7 +234,8 @@ pub(super) fn set_aside_outdated(intent: &Intent, backends: &mut BTreeMap<Endpoi
     backends.iter_mut().for_each(|(id, backend)| backend.is_outdated = outdated.contains(id));
     let serving = serving_networks(backends, |it| it.replaces_outdated());
     for backend in backends.values_mut().filter(|it| it.is_outdated && serving.contains(&it.entry.vni)) {
-        (backend.entry.accepts, backend.entry.vip_only) = (false, false);
+        backend.entry.accepts = false;
+        backend.entry.vip_only = false;
     }
 }
 
@@ -243,7 +244,8 @@ pub(super) fn eject(backends: &mut BTreeMap<EndpointId, Candidate<'_>>) {
     if backends.values().any(|it| it.is_ejected) {
         let serving = serving_networks(backends, |it| !it.is_ejected);
         for backend in backends.values_mut().filter(|it| it.is_ejected && serving.contains(&it.entry.vni)) {
-            (backend.entry.accepts, backend.entry.vip_only) = (false, false);
+            backend.entry.accepts = false;
+            backend.entry.vip_only = false;
         }
     }
 }
@@ -272,7 +274,10 @@ pub(super) fn keep_observed_backends(
     let known: BTreeSet<EndpointId> = view.endpoints().map(|(_, endpoint)| endpoint.id).collect();
     for entry in observed.backends.values().filter(|entry| !known.contains(&entry.endpoint)) {
         let service = observed.services.get(&entry.service).and_then(|entry| services.get(&entry.service));
-        let (Some((slot, service)), BackendLocation::Remote { vtep, .. }) = (service, entry.location) else {
+        let Some((slot, service)) = service else {
+            continue;
+        };
+        let BackendLocation::Remote { vtep, .. } = entry.location else {
             continue;
         };
         let Some(presence) = presence(&vtep) else { continue };
@@ -285,7 +290,8 @@ pub(super) fn keep_observed_backends(
             if drain_state == DrainState::Drained {
                 continue;
             }
-            let (is_active, is_published) = (drain_state == DrainState::Active, !entry.vip_only);
+            let is_active = drain_state == DrainState::Active;
+            let is_published = !entry.vip_only;
             let accepts = entry.accepts && is_active && presence != Presence::Lost;
             let entry =
                 BackendEntry { service: *slot, accepts, vip_only: accepts && !is_published, ..*entry };

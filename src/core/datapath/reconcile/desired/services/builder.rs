@@ -44,7 +44,9 @@ impl ServiceBuilder<'_, '_> {
             if unavailable == Unavailable::ServeAnyway { Unavailable::Reject } else { unavailable };
         let accepting =
             self.backends.values().filter(|it| it.entry.accepts && !it.entry.vip_only).take(2).count();
-        let (service, all, local) = (self.service.id, TablesByFamily::default(), TablesByFamily::default());
+        let service = self.service.id;
+        let all = TablesByFamily::default();
+        let local = TablesByFamily::default();
         let without_tables = ServiceEntry {
             service,
             all,
@@ -94,7 +96,8 @@ impl ServiceBuilder<'_, '_> {
 
     fn add_port(&mut self, publish: &Publish, own_tables: Option<ServiceSlot>) {
         let options = &self.service.options;
-        let (source_ip, restricted) = (options.source_ip, !options.allow_from.is_any());
+        let source_ip = options.source_ip;
+        let restricted = !options.allow_from.is_any();
         let local_only = publish.mode() == PublishMode::Host;
         for (port, target) in publish.published().ports().zip(publish.targets().ports()) {
             let entry =
@@ -175,7 +178,8 @@ impl ServiceBuilder<'_, '_> {
         };
         let best = self.backends.values().filter_map(rank).max();
         let fittest = self.backends.iter().filter(|(_, backend)| best.is_some() && rank(backend) == best);
-        let (mut fittest, prefer) = (Vec::from_iter(fittest), self.service.options.prefer);
+        let mut fittest = Vec::from_iter(fittest);
+        let prefer = self.service.options.prefer;
         keep_preferred(&mut fittest, prefer, self.me, self.round_trips, |(_, backend)| backend.node);
         let entry =
             |slot, backend: &BackendEntry| (backend.endpoint, MaglevBackend { slot, weight: backend.weight });

@@ -25,7 +25,8 @@ impl ServiceBuilder<'_, '_> {
         if by_port.is_empty() {
             return;
         }
-        let (service, standing) = (self.service, self.standing);
+        let service = self.service;
+        let standing = self.standing;
         let vips = self.desired.tables.vips.iter().filter(|(_, vip)| vip.service == self.slot);
         let networks: BTreeSet<_> = vips.map(|((vni, _), _)| *vni).collect();
         for ((protocol, target), out) in by_port {

@@ -27,7 +27,8 @@ pub(super) fn added(
     let members = Members::of(intent, view.backends_with(me, attachments));
     let published = intent.services.values().flat_map(|service| members.open_ports(service));
     let published: Vec<Publish> = published.filter(|port| port.mode() == PublishMode::Ingress).collect();
-    let (mut all, mut attachments) = (intent.clone(), attachments.clone());
+    let mut all = intent.clone();
+    let mut attachments = attachments.clone();
     for Attachment { endpoint, ports, .. } in attachments.values_mut() {
         let is_free = |port: &&Publish| published.iter().all(|other| other.shared_port(port).is_none());
         let publish: Vec<Publish> = ports.iter().filter(is_free).copied().collect();

@@ -178,9 +178,9 @@ fn has_rival(
     intent: &Intent,
     attachments: &TypedMap<EndpointId, Attachment>,
 ) -> bool {
-    let is_rival = |it: &Attachment| {
-        service_of(&it.endpoint) == Some(&service.name)
-            || Publish::first_shared(&it.ports, &service.publish).is_some()
+    let is_rival = |attachment: &Attachment| {
+        service_of(&attachment.endpoint) == Some(&service.name)
+            || Publish::first_shared(&attachment.ports, &service.publish).is_some()
     };
     attachments.values().filter(|it| !it.ports.is_empty()).any(is_rival)
         || intent.services_publishing(&service.publish).any(|other| !ids.contains(&other.id))

@@ -149,7 +149,8 @@ fn of_part(
     let reachable =
         reachable_services(&services, &local_networks, &mut service_slots, &mut desired.shortages);
     let mut backends = backends::known_backends(&reachable, host, intent, view, attachments, &remote, found);
-    let (kept, gone) = (view.vteps_to_keep(), view.vteps_out_of_reach());
+    let kept = view.vteps_to_keep();
+    let gone = view.vteps_out_of_reach();
     let is_in_doubt = |backend: &BackendEntry| matches!(backend.location, BackendLocation::Remote { vtep, .. } if kept.contains_key(&vtep) || gone.contains(&vtep));
     if !complete || observed.backends.values().any(is_in_doubt) {
         let presence = |vtep: &IpAddr| match kept.get(vtep) {
