@@ -26,7 +26,7 @@ pub(super) struct Object {
 pub(super) struct Change<'a>(&'a mut Object);
 
 impl Object {
-    /// Also lets the programs use their cache.
+    /// Takes over the opened object, and lets the programs use their cache.
     pub(super) fn new(ebpf: Ebpf) -> Result<Self> {
         let state = Words::open(tables::data(tables::map(&ebpf, CACHE_STATE)?)?)
             .with_context(|| format!("opening the BPF map {CACHE_STATE}"))?;
@@ -39,7 +39,7 @@ impl Object {
         Change(self)
     }
 
-    /// See [`object::load`].
+    /// Loads a program unless it is loaded.
     pub(super) fn load(&mut self, name: &str) -> Result<()> {
         object::load(&mut self.ebpf, name)
     }

@@ -53,7 +53,7 @@ impl Entry<'_> {
         self.read_with(pod::read, pod::read)
     }
 
-    /// The same in any layout.
+    /// The key and the flow, as these functions read them from the layout of any build.
     pub(super) fn read_with(
         &self,
         key: impl Fn(&[u8]) -> FlowKey,

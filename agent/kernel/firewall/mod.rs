@@ -125,7 +125,7 @@ impl Firewall {
         self.send(Wanted { egress, ..self.request.wanted.clone() }, devices.collect())
     }
 
-    /// The same for the tunnel. With `None`, the thread removes these rules.
+    /// Tells the thread which rules to keep in place for the tunnel, and does not wait for it. With `None`, the thread removes them.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -136,7 +136,7 @@ impl Firewall {
         self.send(Wanted { tunnel, ..self.request.wanted.clone() }, self.request.devices.clone())
     }
 
-    /// The same for the source ports of the host's connections. Returns how the latest attempt has ended.
+    /// Tells the thread which source ports the host's connections may use. Returns how the latest attempt has ended.
     ///
     /// # Errors
     /// The thread cannot be started, or that attempt has failed.

@@ -342,7 +342,7 @@ fn is_off(setting: &str) -> bool {
     fs::read_to_string(setting).is_ok_and(|value| value.trim() == "0")
 }
 
-/// See [`super::remove`].
+/// Removes the table, and switches packet forwarding off again as [`super::remove`] describes.
 pub(super) fn remove(devices: &BTreeSet<String>) -> Result<()> {
     let Some(rules) = nft::table(TABLE)? else { return Ok(()) };
     for (setting, set) in [FORWARD4, FORWARD6].into_iter().zip(CLOSED) {

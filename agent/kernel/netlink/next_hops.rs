@@ -63,7 +63,7 @@ impl NextHop {
         self.answers(1).await
     }
 
-    /// The same for all answers.
+    /// The MAC addresses in all answers that come within 0.6 s. `None` if the address cannot be asked for.
     pub async fn all_answers(self) -> Option<BTreeSet<MacAddr>> {
         self.answers(usize::MAX).await
     }

@@ -135,7 +135,7 @@ pub struct AttachRequest {
     pub netns: NetnsRef,
     /// The names of the interfaces that exist in the namespace.
     pub ifnames: BTreeSet<String>,
-    /// See [`attach::AttachContext::exhausted`].
+    /// The subnets in which the managers have given this request no further address.
     pub exhausted: BTreeSet<IpNet>,
     /// Random bytes for this request.
     pub random: attach::Random,
@@ -198,18 +198,19 @@ pub struct EventLoop {
     next_pass: Option<Instant>,
     /// The intent, the facts, and whether these were complete, in the last pass.
     last_input: Option<(Arc<Intent>, Arc<View>, bool)>,
-    /// See [`crate::datapath::reconciler::ReconcileInput`].
+    /// Whether the node comes back after its host's boot, and has not had its underlay since.
     is_booting: bool,
-    /// See [`crate::node::state::LocalState`], also for the next four fields.
+    /// This field and the next four are published in [`crate::node::state::LocalState`], which describes them.
     is_serving: bool,
     enforced: Option<Arc<Intent>>,
     encryption: Encryption,
     shuts_down: bool,
     examined: Arc<Examinations>,
-    /// See [`Request::Judged`].
+    /// The local backends that fail their clients.
     verdicts: Verdicts,
-    /// See [`Request::Spares`] and [`Request::AskForCover`].
+    /// The state of each of this node's spares.
     spares: BTreeMap<String, SpareState>,
+    /// Until when the spares of other nodes are asked to stand in for this node's containers.
     cover_until: Option<Instant>,
     state: watch::Sender<Arc<AgentState>>,
 }

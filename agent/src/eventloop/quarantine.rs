@@ -29,7 +29,7 @@ impl EventLoop {
         member.handle().with_knowledge(|known| self.quarantine.lock().follow(known, own));
     }
 
-    /// The same for the endpoints of other nodes alone.
+    /// Notes the endpoints of other nodes that have begun or ended since the last call.
     pub(super) fn follow_remote_quarantine(&self) {
         if let Some(member) = &self.member {
             member.handle().with_knowledge(|known| self.quarantine.lock().follow_facts(known));

@@ -20,7 +20,7 @@ pub struct StepRequest {
     pub input: StepInput,
     /// The names of the interfaces that exist in the container's namespace.
     pub ifnames: BTreeSet<String>,
-    /// See [`AttachContext::exhausted`].
+    /// The subnets in which the managers have given this request no further address.
     pub exhausted: BTreeSet<IpNet>,
 }
 

@@ -42,7 +42,8 @@ pub(crate) async fn of_this_node(
     sleep(SPREAD_TIME).await;
 }
 
-/// The same for another node. One that does not answer is drained all the same, and its spares start then.
+/// Returns when spares serve in place of another node's containers, or cannot. A node that does not answer is drained all the
+/// same, and its spares start then.
 pub(crate) async fn of_other_node(member: &MemberHandle, node: &Node) {
     if !is_covered(member, node.id)
         && let Err(error) = member.peers.ask(node, COVER, &()).await

@@ -100,9 +100,9 @@ shared! {
         backend: u16 = 56,
         /// The number of a [`Way`]; 0 in a slot that was never used.
         way: u8 = 58,
-        /// See [`state`].
+        /// One of the values in [`state`].
         state: u8 = 59,
-        /// See [`mark`].
+        /// The bits of [`mark`].
         marks: u8 = 60,
         /// Zero.
         padding: [u8; 3] = 61,
@@ -110,7 +110,7 @@ shared! {
 
     /// Whose attempts are counted.
     Account: 8 {
-        /// See [`Ends::at`].
+        /// The index of the endpoint's host device, or the published port, as in [`Ends::at`].
         at: u32 = 0,
         /// The number of a [`Way`].
         way: u32 = 4,

@@ -86,9 +86,9 @@ shared! {
         source: Address = 16,
         /// The destination address.
         destination: Address = 32,
-        /// See [`exit::PEER`].
+        /// The peer's VTEP, if the packet leaves by [`exit::PEER`].
         vtep: Address = 48,
-        /// See [`exit`].
+        /// The index of the host device for [`exit::ENDPOINT`], or the VNI for [`exit::PEER`].
         target: u32 = 64,
         /// The source port.
         source_port: u16 = 68,
@@ -98,9 +98,9 @@ shared! {
         backend: u16 = 72,
         /// The MTU of the path to the peer.
         mtu: u16 = 74,
-        /// See [`exit`].
+        /// How the packet leaves: one of the values in [`exit`].
         exit: u8 = 76,
-        /// See [`change`].
+        /// What changes in the packet: the bits of [`change`].
         changes: u8 = 77,
         /// 1 if the packet stood for several on the wire. Some ways take only single packets.
         was_merged: u8 = 78,

@@ -159,7 +159,7 @@ impl Stamp {
         }
     }
 
-    /// The same without [`state::REFINED`].
+    /// The flow's state without the bit [`state::REFINED`].
     #[inline(always)]
     pub const fn plain_state(self) -> u8 {
         ((self.0 & Self::STATE) as u8).wrapping_sub(1)

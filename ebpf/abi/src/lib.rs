@@ -70,7 +70,7 @@ pub mod program {
     pub const TC_HOST: &str = "tc_host";
     /// tc ingress of the loopback device, and of the host's other devices with an address.
     pub const TC_CLIENT: &str = "tc_client";
-    /// The same hook of devices without Ethernet headers, before `tc_client`.
+    /// tc ingress of devices without Ethernet headers, before `tc_client`.
     pub const TC_ETHERNET: &str = "tc_ethernet";
     /// tc ingress of the gateway device.
     pub const TC_GATEWAY: &str = "tc_gateway";
@@ -116,7 +116,8 @@ pub mod map {
         ENDPOINTS.counted(ENDPOINTS_SIZE);
         /// [`crate::VtepKey`] to the send time (`u64`) of the latest echo request that this peer has replied to.
         ECHO_REPLIES;
-        /// The same for direct echo requests, see [`overlay_packet::echo`].
+        /// [`crate::VtepKey`] to the send time (`u64`) of the latest direct echo request that this peer has replied to, see
+        /// [`overlay_packet::echo`].
         DIRECT_REPLIES;
         /// Per-CPU array, indexed by [`crate::DropReason`]: number of dropped packets (`u64`).
         DROPS;
@@ -316,7 +317,7 @@ shared! {
         vtep: Address = 8,
         /// The UDP port for VXLAN.
         data_port: u16 = 24,
-        /// See [`services::node_flag`].
+        /// The bits of [`services::node_flag`].
         flags: u16 = 26,
         /// Index of the VXLAN device, or 0.
         vxlan_ifindex: u32 = 28,
@@ -392,7 +393,7 @@ shared! {
         vni: u32 = 0,
         /// Its MAC address.
         mac: Mac = 4,
-        /// See [`endpoint_flag`].
+        /// The bits of [`endpoint_flag`].
         flags: u8 = 10,
         /// 1 if it is a service's backend.
         serves: u8 = 11,
@@ -464,7 +465,7 @@ shared! {
 
 #[cfg(feature = "next-abi")]
 shared! {
-    /// The same struct as a later release might lay it out, for the test of upgrades. Every field has moved.
+    /// A destination as a later release might lay it out, for the test of upgrades. Every field has moved.
     Destination: 28 {
         /// A value that no program of the present layout takes for an interface.
         added: u32 = 0,
@@ -522,13 +523,13 @@ impl NeighbourKey {
 }
 
 impl Node {
-    /// See [`services::node_flag::TUNNEL_SENDS`].
+    /// Whether all VXLAN goes into the tunnel.
     #[inline(always)]
     pub const fn sends_into_tunnel(&self) -> bool {
         self.flags & services::node_flag::TUNNEL_SENDS != 0
     }
 
-    /// See [`services::node_flag::TUNNEL_ONLY`].
+    /// Whether VXLAN is accepted only from the tunnel.
     #[inline(always)]
     pub const fn refuses_clear(&self) -> bool {
         self.flags & services::node_flag::TUNNEL_ONLY != 0

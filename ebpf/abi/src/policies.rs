@@ -111,12 +111,12 @@ pub const fn id_of_name(name: u32) -> Id {
 pub const NAME_LIFETIME: u32 = 3600;
 /// The room in [`Named`].
 pub const MAX_NAME_IDS: usize = 32;
-/// The same for the names' text.
+/// The room for the names' text in [`Named`], in bytes.
 pub const MAX_NAMES_LENGTH: usize = 512;
 
-/// The bits of a [`RuleKey`] before the protocol, and of a [`SecurityIdentityKey`] before the address.
+/// The bits of a [`RuleKey`] before the protocol.
 pub const RULE_BITS: u32 = 8 * core::mem::offset_of!(RuleKey, protocol) as u32;
-/// See [`RULE_BITS`].
+/// The bits of a [`SecurityIdentityKey`] before the address.
 pub const SECURITY_IDENTITY_BITS: u32 = 8 * core::mem::offset_of!(SecurityIdentityKey, address) as u32;
 
 shared! {
@@ -146,7 +146,7 @@ shared! {
 
     /// An endpoint's address, or a subnet.
     SecurityIdentityKey: 24 {
-        /// See [`Guard::epoch`].
+        /// The epoch that the entry belongs to, as in [`Guard::epoch`].
         epoch: u32 = 0,
         /// The VNI of the endpoint's network, or 0 for all that is no endpoint.
         vni: u32 = 4,
@@ -166,11 +166,11 @@ shared! {
 
     /// Connections that are allowed. The prefix may end before the protocol, or anywhere in the port.
     RuleKey: 20 {
-        /// See [`Guard::policy_set`].
+        /// The policies that select the container, as in [`Guard::policy_set`].
         policy_set: Id = 0,
         /// A security identity, [`ANYBODY`], or [`id_of_name`].
         peer: Id = 8,
-        /// See [`direction`].
+        /// Who opens the connections: a [`direction`].
         direction: u8 = 16,
         /// The IP protocol number. That of ICMP stands for both families.
         protocol: u8 = 17,
@@ -180,7 +180,7 @@ shared! {
 
     /// An address that a container has got from DNS.
     NamedKey: 20 {
-        /// See [`Guard::container`].
+        /// The inode of the container's network namespace.
         container: u32 = 0,
         /// The address.
         address: Address = 4,
@@ -203,9 +203,9 @@ shared! {
         peer: Address = 4,
         /// The server's port, if the protocol has ports.
         port: u16 = 20,
-        /// See [`RuleKey::protocol`].
+        /// The IP protocol number. That of ICMP stands for both families.
         protocol: u8 = 22,
-        /// See [`judged`] and [`outcome`].
+        /// The bits of [`judged`] and [`outcome`].
         judged: u8 = 23,
     }
 
@@ -213,7 +213,7 @@ shared! {
     OpenConnection: 64 {
         /// Zero. The kernel takes the start for an Ethernet header.
         header: [u8; 16] = 0,
-        /// See [`direction`].
+        /// Who has opened the connection: a [`direction`].
         direction: u32 = 16,
         /// The key of its flow.
         key: FlowKey = 20,

@@ -258,7 +258,7 @@ shared! {
         service: u32 = 0,
         /// The port that the backends listen on.
         target: u16 = 4,
-        /// See [`port_flag`].
+        /// The bits of [`port_flag`].
         flags: u16 = 6,
     }
 
@@ -326,7 +326,7 @@ shared! {
         id: [u8; 16] = 64,
         /// How long a client keeps its backend (session affinity), in seconds; 0 disables it.
         affinity: u32 = 80,
-        /// See [`service_flag`].
+        /// The bits of [`service_flag`].
         flags: u32 = 84,
     }
 
@@ -374,7 +374,7 @@ shared! {
         vni: u32 = 36,
         /// IP protocol number.
         protocol: u8 = 40,
-        /// See [`scope`].
+        /// The kind of flow: one of the values in [`scope`].
         scope: u8 = 41,
         /// Zero.
         padding: [u8; 2] = 42,
@@ -461,7 +461,7 @@ shared! {
         generation: u32 = 12,
         /// The port that NAT writes together with `address`.
         port: u16 = 16,
-        /// See [`state`].
+        /// How far the connection has come: one of the values in [`state`].
         state: u8 = 18,
         /// For replies: how many more resets that answer a SYN are dropped, so that the client tries another backend.
         resets_to_hold: u8 = 19,
@@ -484,7 +484,7 @@ shared! {
 
 #[cfg(feature = "next-abi")]
 shared! {
-    /// The same struct as a later release might lay it out, for the test of upgrades. It is larger, and every field has moved.
+    /// A flow as a later release might lay it out, for the test of upgrades. It is larger, and every field has moved.
     #[allow(missing_docs, reason = "the fields are documented above")]
     Flow: 72 {
         via: Address = 0,

@@ -218,7 +218,7 @@ impl Header {
         if self.0[0] == V4_WITHOUT_OPTIONS { self.0.last_chunk() } else { None }
     }
 
-    /// The same for changes.
+    /// Borrows the bytes of [`Self::v4_payload_start`] for a change.
     #[inline(always)]
     pub fn v4_payload_start_mut(&mut self) -> Option<&mut [u8; V6_LEN - V4_LEN]> {
         if self.0[0] == V4_WITHOUT_OPTIONS { self.0.last_chunk_mut() } else { None }

@@ -118,7 +118,7 @@ impl ReplyAddresses {
         self.write_reset(&mut frame[PAYLOAD4_AT..], header, payload, offloaded);
     }
 
-    /// The same over IPv6.
+    /// Writes a TCP reset over IPv6, as the reply to a segment with this TCP header and `payload` bytes of data.
     #[inline(always)]
     pub fn write_reset6(
         &self,

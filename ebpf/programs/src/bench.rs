@@ -61,7 +61,7 @@ pub fn measured_underlay(ctx: XdpContext) -> u32 {
     measured(&ctx, xdp_underlay::run)
 }
 
-/// The same without the code that reports packets.
+/// The program of the data path without the code that reports packets.
 #[xdp(frags)]
 pub fn measured_without_reports(ctx: XdpContext) -> u32 {
     measured(&ctx, xdp_underlay::forward)

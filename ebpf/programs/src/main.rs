@@ -164,7 +164,8 @@ fn conclude(ctx: &TcContext, outcome: Outcome) -> i32 {
     report::after(ctx, verdict(outcome))
 }
 
-/// The same for a program that reports only drops. It has not changed such a packet, so the packet can be read afterwards.
+/// Returns the kernel's verdict for a program that reports only drops. It has not changed such a packet, so the packet can be
+/// read afterwards.
 #[inline(always)]
 fn conclude_unchanged(ctx: &TcContext, origin: u8, outcome: Outcome) -> i32 {
     if outcome.is_ok() {

@@ -76,7 +76,7 @@ pub struct PolicyImpact {
     pub warnings: Vec<String>,
     /// The request that restores the former policies.
     pub undo: PolicyEdits,
-    /// The same for a shell. Only `overlayctl` fills it in.
+    /// The shell command that restores the former policies. Only `overlayctl` fills it in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo_command: Option<String>,
 }

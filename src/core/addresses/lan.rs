@@ -63,7 +63,7 @@ enum Place {
     Unopposed,
     /// It is on the address's LAN. If others fall silent, a link has failed.
     Inside,
-    /// The same, with proof.
+    /// It has proof that it is on the address's LAN.
     Sure,
     /// This node is on the address's LAN, and does not answer.
     ApartFrom(NodeId),

@@ -28,7 +28,7 @@ const MAX_NAMED: usize = 3;
 pub struct Router {
     /// Whether it has a socket for VRRP over IPv4.
     pub has_ipv4: bool,
-    /// The same for IPv6.
+    /// Whether it has a socket for VRRP over IPv6.
     pub has_ipv6: bool,
     /// The multicast groups of its interface. A router that has not joined the group of VRRP uses unicast.
     pub groups: BTreeSet<IpAddr>,

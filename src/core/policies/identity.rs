@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 
-/// See [`announced`].
+/// The label with which a container's further endpoints name its first one, see [`announced`].
 const SIBLING_LABEL: &str = "overlay.sibling";
 
 /// What selectors see of an endpoint, or of a container with all its endpoints.
@@ -185,7 +185,7 @@ impl Identity {
         !self.is_incomplete
     }
 
-    /// The same without the names that tell replicas apart, unless they are among `used`.
+    /// This identity without the names that tell replicas apart, unless they are among `used`.
     #[must_use]
     pub fn without_own_names(mut self, used: &BTreeSet<&String>) -> Self {
         if self.workload().terms().all(|term| term.key != SelectorKey::Name) {

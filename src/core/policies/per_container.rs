@@ -67,7 +67,7 @@ impl<T> PerContainer<T> {
         self.containers.values().map(|(endpoints, value)| (endpoints.as_slice(), value))
     }
 
-    /// The same, for a change of the values.
+    /// The endpoints of each container, with its value borrowed for a change.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&[Attachment], &mut T)> {
         self.containers.values_mut().map(|(endpoints, value)| (endpoints.as_slice(), value))
     }

@@ -41,7 +41,7 @@ pub(super) fn wait_for_nodes(
     if args.wait { confirm(client, change, args.timeout, progress) } else { Ok(()) }
 }
 
-/// The same for all changes that this node has.
+/// With `--wait`, waits until all nodes have every change that this node has.
 pub(super) fn wait_for_latest(
     client: &Client,
     args: WaitArgs,

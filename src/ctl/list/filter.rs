@@ -35,7 +35,8 @@ pub(crate) enum Comparison {
     Label,
     /// A selector that has each of the user's conditions.
     Selector,
-    /// The same, an address in the user's subnet, a DNS name that the user's pattern matches, `host` or `outside`.
+    /// A selector that has each of the user's conditions, an address in the user's subnet, a DNS name that the user's pattern
+    /// matches, `host` or `outside`.
     Peer,
 }
 

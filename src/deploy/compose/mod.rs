@@ -84,7 +84,7 @@ pub use self::teardown::{Fate, HostTeardown, Inventory, KnownFile, Teardown, Vol
 
 /// The labels by which Compose knows its containers, networks and volumes.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
-/// See [`PROJECT_LABEL`].
+/// The label with the name of a container's service in its Compose file.
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 
 /// The key of a Compose file that has the project's policies.

@@ -154,9 +154,9 @@ pub(super) struct Node {
     got_everything: bool,
     /// The peers of successful exchanges that this node started.
     synced_with: BTreeSet<NodeId>,
-    /// See [`Snapshot::synced`].
+    /// Whether this node has the facts of all nodes, as far as it can tell. It is published as [`Snapshot::synced`].
     synced: bool,
-    /// See [`Snapshot::settled`].
+    /// Whether absent facts mean something by now. It is published as [`Snapshot::settled`].
     settled: bool,
     counters: Counters,
     /// When each reason for refusing data was last logged.

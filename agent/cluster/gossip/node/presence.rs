@@ -47,7 +47,7 @@ impl Node {
         self.snapshot_outdated = true;
     }
 
-    /// See [`Snapshot::alive`](crate::gossip::Snapshot::alive).
+    /// This node and the listed nodes with a live agent, for [`Snapshot::alive`](crate::gossip::Snapshot::alive).
     pub(super) fn alive_nodes(&self) -> BTreeSet<NodeId> {
         let held = self.held_until.keys().filter(|node| self.liveness_of(node) != Liveness::Lost);
         let listed = self.up.keys().chain(held).filter(|node| self.intent.contains_key(node));

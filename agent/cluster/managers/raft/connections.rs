@@ -111,7 +111,7 @@ impl ManagerConnections {
         }
     }
 
-    /// See [`super::ManagerRole::note_address`].
+    /// Reaches another manager at `addr` until the intent has a new address for it.
     pub(super) fn note_address(&self, node: NodeId, addr: SocketAddr) {
         let manager = Arc::clone(self.0.managers.lock().entry(node).or_default());
         *manager.moved.lock() = self.addr(node).ok().map(|listed| (listed, addr));

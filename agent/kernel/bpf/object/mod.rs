@@ -56,7 +56,8 @@ pub(super) fn open(staging: &Staging, map_pins: &Path, sizes: &Sizes) -> Result<
     Ok(ebpf)
 }
 
-/// The same with the unpinned maps of `former`, so that all handles to these stay valid. The programs that it has are loaded.
+/// Opens the object as [`open`] does, but with the unpinned maps of `former`, so that all handles to these stay valid. The
+/// programs that `former` has are loaded.
 pub(super) fn open_again(staging: &Staging, map_pins: &Path, sizes: &Sizes, former: &Ebpf) -> Result<Ebpf> {
     // The entries of the cache refer to slots of the former flow table.
     let is_kept = |name: &&str| is_unpinned(name) && ![STAMP, CACHE].contains(name);

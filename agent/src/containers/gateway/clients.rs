@@ -48,7 +48,7 @@ pub(super) struct Client {
     pub(super) asker_in_docker: Asker,
     /// Whether one of the container's networks leads to the outside.
     pub(super) has_egress: bool,
-    /// See [`overlay_core::containers::names::DockerContainer::has_own_resolvers`].
+    /// Whether the container has resolvers of its own (`--dns`).
     pub(super) has_own_resolvers: bool,
     /// Whether it has Docker's resolver.
     pub(super) is_of_docker: bool,

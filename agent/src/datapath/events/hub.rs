@@ -154,7 +154,7 @@ impl Events {
         Ok(events)
     }
 
-    /// See [`PacketEvents::receive_on_underlay`].
+    /// Lets an Ethernet frame arrive on the underlay device.
     pub(crate) fn receive_on_underlay(&self, frame: &[u8]) -> Result<()> {
         self.lock().packets.receive_on_underlay(frame)
     }

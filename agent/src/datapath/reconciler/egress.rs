@@ -69,7 +69,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// See [`egress::inside`].
+    /// The subnets that endpoints reach without their egress IPs.
     pub(super) async fn inside(&mut self, intent: &Intent) -> Result<Arc<[IpNet]>> {
         let addresses = self.host_addresses().await?.into_keys().map(IpNet::from);
         Ok(egress::inside(intent, addresses.chain(self.interfaces().await?.bridge_subnets())))

@@ -72,7 +72,7 @@ pub struct ReconcileInput<'a> {
     pub complete: bool,
     /// The endpoints on this node whose network namespace exists.
     pub attachments: &'a TypedMap<EndpointId, Attachment>,
-    /// The same as the tables have them, with those that are held.
+    /// The endpoints on this node as the tables have them, including those that are held.
     pub shown: &'a Shown,
     /// The underlay device, if this host has the node's address.
     pub underlay: Option<&'a Underlay>,

@@ -29,8 +29,9 @@ const ON_BRIDGES: [Program; 2] = [Program::TcBridgeOut, Program::TcBridgeIn];
 pub(super) struct Policies {
     desired: DesiredPolicies,
     planner: PolicyPlanner,
-    /// See [`Reconciler::tables`], and [`super::Left`] for the next field.
+    /// The content of the policy tables. Nobody reports when others change it, so it is read again from time to time.
     observed: Option<PolicyTables>,
+    /// The tables as the passes have left them. What differs from this, others have changed.
     left: Option<PolicyTables>,
     resyncs: Resyncs,
     is_first_pass: bool,

@@ -30,7 +30,7 @@ use crate::node::state::{AgentState, Examinations};
 
 /// The time between two routine examinations.
 const INTERVAL: Duration = Duration::from_secs(15);
-/// The same while something is wrong or suspect.
+/// The time between two examinations while something is wrong or suspect.
 const UNEASY_INTERVAL: Duration = Duration::from_secs(4);
 /// The shortest time between two routine examinations.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ pub struct Examiner {
     watches: Watches,
     paths: paths::Prober,
     history: History,
-    /// See [`known`], as of the last examination.
+    /// How many endpoints were missing and how many steps were failing at the last examination.
     known: (usize, usize),
 }
 

@@ -49,7 +49,7 @@ pub fn receive_restored(ctx: &TcContext, packet: &mut PacketContext, vni: u32, p
     global::outcome_from_number(deliver_from_cache(ctx.skb.skb, packet, vni, peer))
 }
 
-/// See [`global`], also for the next two.
+/// This and the next two are [`global`] functions, so the kernel verifies each only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn find_in_cache(skb: *mut __sk_buff) -> bool {

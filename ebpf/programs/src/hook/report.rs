@@ -46,7 +46,7 @@ pub fn after_xdp(ctx: &XdpContext, is_sent: bool) {
     }
 }
 
-/// See [`crate::packet::global`], also for the next three.
+/// This and the next three are [global](crate::packet::global) functions, so the kernel verifies each only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn tc_packet_arrives(skb: *mut __sk_buff, from: u32) -> u32 {

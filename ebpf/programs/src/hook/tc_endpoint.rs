@@ -84,7 +84,7 @@ fn is_usual(Headers { ethernet, ip: header, .. }: &Headers, endpoint: &LocalEndp
         && has_own_source(endpoint, header)
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn inspect_packet(skb: *mut __sk_buff) -> u32 {

@@ -66,7 +66,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
     Ok(Verdict::Pass)
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn receive_vxlan(skb: *mut __sk_buff, packet: *mut PacketContext, vni: u32) -> u32 {

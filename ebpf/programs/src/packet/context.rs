@@ -122,7 +122,7 @@ pub fn of_caller(packet: *mut PacketContext) -> Option<&'static mut PacketContex
     CONTEXT.get_ptr_mut(0).map(|context| unsafe { &mut *context })
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 extern "C" fn read_headers(skb: *mut __sk_buff, packet: *mut PacketContext, offset: u32) -> u32 {
     // SAFETY: `PacketContext::read` passes a mutable reference. The verifier demands the check for null.

@@ -30,7 +30,7 @@ pub fn upper_layer(ctx: &TcContext, header: &ip::Header) -> Result<Option<UpperL
     upper_layer_at::<{ ethernet::LEN }>(ctx, header)
 }
 
-/// The same for an IP header at the offset `START`.
+/// Finds the header behind the IP header at the offset `START` and its extensions, as [`upper_layer`] does.
 #[inline(always)]
 pub fn upper_layer_at<const START: usize>(
     ctx: &TcContext,

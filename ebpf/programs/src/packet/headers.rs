@@ -183,7 +183,7 @@ impl Headers {
         self.write_from(ctx, ETHERNET)
     }
 
-    /// The same with the outer headers in front.
+    /// Writes the outer headers to the start of the frame, and the inner ones behind them.
     #[inline(always)]
     pub fn write_encapped(&self, ctx: &TcContext, outer4: bool) -> Result<(), DropReason> {
         self.write_from(ctx, if outer4 { OUTER4 } else { OUTER6 })

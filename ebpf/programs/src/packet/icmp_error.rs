@@ -97,7 +97,7 @@ pub fn replace_address(ctx: &TcContext, packet: &mut PacketContext) -> Result<bo
 /// A result of [`replace_address_in_error`] that is no drop reason.
 const NO_SUCH_ERROR: u32 = 1 << 8;
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn replace_address_in_error(skb: *mut __sk_buff, packet: *mut PacketContext) -> u32 {

@@ -20,7 +20,7 @@ pub fn apply(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReas
     global::from_number(apply_change(ctx.skb.skb, packet))
 }
 
-/// The same for the port of one end alone.
+/// Changes the port of one end, and nothing else of the packet.
 #[inline(always)]
 pub fn change_port(
     ctx: &TcContext,
@@ -33,7 +33,7 @@ pub fn change_port(
     apply(ctx, packet)
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 extern "C" fn apply_change(skb: *mut __sk_buff, packet: *mut PacketContext) -> u32 {
     // SAFETY: `apply` passes a mutable reference. The verifier demands the check for null.

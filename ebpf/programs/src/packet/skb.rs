@@ -135,7 +135,7 @@ pub fn load<const N: usize>(ctx: &TcContext, offset: usize) -> Result<[u8; N], D
     ctx.load::<[u8; N]>(offset).map_err(|_| DropReason::Truncated)
 }
 
-/// The same into memory that is not on the stack.
+/// Reads bytes at an offset from the start of the frame, into memory that is not on the stack.
 #[inline(always)]
 pub fn load_into(ctx: &TcContext, offset: usize, bytes: &mut [u8]) -> Result<(), DropReason> {
     // SAFETY: the context is valid, and the slice has room for its length.

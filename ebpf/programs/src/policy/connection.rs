@@ -81,7 +81,8 @@ fn set_key(packet: &mut PacketContext, device: u32, direction: u8) {
 
 /// Returns [`Flow::judged`] if the packet belongs to a known connection, and otherwise 0.
 ///
-/// See [`crate::packet::global`], also for the next functions without a mangled name. They find the packet in the spare context.
+/// This and the next functions without a mangled name are [global](crate::packet::global), so the kernel verifies each only once.
+/// They find the packet in the spare context.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn follow_connection(device: u32, way: u32) -> u32 {

@@ -67,7 +67,7 @@ pub fn is_of_link(ctx: &TcContext, packet: &PacketContext) -> bool {
 /// The length of a neighbour solicitation with a MAC address and a nonce.
 pub const MAX_NEIGHBOUR_LENGTH: usize = ip::V6_LEN + 40;
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn read_unusual_ends(skb: *mut __sk_buff, packet: *mut PacketContext, device: u32) -> u32 {

@@ -44,7 +44,7 @@ pub fn leaves(ctx: &TcContext) -> Result<(), DropReason> {
     leaves_for_backend(ctx, 0)
 }
 
-/// The same for a packet to a virtual address. The backend in this slot is its other end.
+/// Checks a packet that a container sends to a virtual address. The backend in this slot is its other end.
 #[inline(always)]
 pub fn leaves_for_backend(ctx: &TcContext, slot: u32) -> Result<(), DropReason> {
     check(ctx, skb::metadata(ctx).ifindex, direction::OUT.into(), slot)
@@ -78,7 +78,7 @@ fn check(ctx: &TcContext, device: u32, way: u32, backend: u32) -> Result<(), Dro
     }
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn guard_packet(skb: *mut __sk_buff, device: u32, way: u32, backend: u32) -> u32 {

@@ -65,7 +65,7 @@ fn security_identity(guard: &Guard, packet: &PacketContext) -> Option<&'static S
     }))
 }
 
-/// See [`SecurityIdentity::is_near`].
+/// Whether packets for the address stay on this host.
 #[inline(never)]
 pub(super) fn is_near(guard: &Guard, address: &Address) -> bool {
     let key = SecurityIdentityKey { epoch: guard.epoch, vni: 0, address: address.copy_by_words() };
@@ -78,7 +78,7 @@ fn allows(guard: &Guard, peer: &Id) -> bool {
     has_rule(guard.policy_set[0], guard.policy_set[1], peer[0], peer[1])
 }
 
-/// See [`crate::packet::global`].
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn has_rule(policy_set0: u32, policy_set1: u32, peer0: u32, peer1: u32) -> bool {

@@ -37,7 +37,7 @@ impl Socket {
 
 /// Returns the [`Socket`] for the key in the spare context. `endpoint` is a host device of the container.
 ///
-/// See [`crate::packet::global`].
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn find_socket(skb: *mut __sk_buff, endpoint: u32) -> u32 {

@@ -96,7 +96,7 @@ fn translate_both_ends(ctx: &TcContext, packet: &mut PacketContext) -> Result<()
 
 /// Fills in the change of the destination to a port of the backend, and stores the flow of the replies.
 ///
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn prepare_change(packet: *mut PacketContext, backend: *const Backend, port: u16) -> u32 {
@@ -202,7 +202,7 @@ pub fn same_port_key(packet: &PacketContext) -> FlowKey {
     FlowKey::new(scope::SAME_PORT, vni, protocol, packet.source(), packet.destination())
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn find_port_for_client(packet: *mut PacketContext) -> u32 {

@@ -28,7 +28,7 @@ use crate::state::{direct, events, flow, flow_table, fragment};
 
 /// The ports that connections get. Linux chooses none of them by itself, unless it is told to.
 const PORTS: Ports = Ports { first: 1024, last: 32_767 };
-/// The same in place of a port that needs privileges. Servers such as NFS demand one.
+/// The ports that connections get in place of one that needs privileges. Servers such as NFS demand such a port.
 const PRIVILEGED_PORTS: Ports = Ports { first: 600, last: 1023 };
 const PORT_TRIES: u32 = 16;
 /// How long a closed connection keeps its port, because an end may still repeat lost segments.

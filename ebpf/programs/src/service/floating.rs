@@ -81,7 +81,7 @@ fn find(address: &Address) -> Option<&'static mut Floating> {
     unsafe { FLOATING.get_ptr_mut(&*core::ptr::from_ref(address).cast::<VtepKey>()).map(|entry| &mut *entry) }
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn serve_floating(skb: *mut __sk_buff) -> u32 {

@@ -112,7 +112,7 @@ fn note_attempt(ctx: &TcContext, packet: &PacketContext, slot: u32) {
     }
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn address_to_backend(
@@ -171,7 +171,7 @@ fn is_allowed(packet: &PacketContext, port: &Port, from_this_host: bool) -> bool
 /// The slot of the packet's backend; 0 if there is none, or [`BACKEND_GONE`]. A flow has SNAT, or not, for as long as it lives. A
 /// process of this host always gets it, because nothing else would bring the reply back here.
 ///
-/// See [`crate::packet::global`].
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 extern "C" fn find_backend(packet: *mut PacketContext, port: *const Port, from_this_host: bool) -> u32 {
     // SAFETY: the caller passes a reference. The verifier demands the check for null.

@@ -23,7 +23,7 @@ pub fn receive(ctx: &TcContext, peer: &Address) -> Outcome {
     global::from_number(follow_takeover(ctx.skb.skb, peer)).map(|()| Verdict::Consumed)
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn follow_takeover(skb: *mut __sk_buff, peer: *const Address) -> u32 {

@@ -72,7 +72,7 @@ fn note(ctx: &TcContext, headers: &Headers, ifindex: u32, how: u32, backend: u32
     }
 }
 
-/// See [`crate::packet::global`].
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn note_segment(skb: *mut __sk_buff, ifindex: u32, how: u32, backend: u32) -> u32 {
@@ -126,7 +126,7 @@ fn load_address(ctx: &TcContext, offset: usize, v4: bool, to: &mut Address) -> R
 
 /// Notes a client's SYN for a published port. `header_length` is the byte of the TCP header that has it.
 ///
-/// See [`crate::packet::global`], also for the next function.
+/// This and the next one are [global](crate::packet::global) functions, so the kernel verifies each only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn client_asks(key: *const FlowKey, sequence: u32, header_length: u32, backend: u32) -> u32 {

@@ -29,7 +29,7 @@ pub fn check(ctx: &TcContext, headers: &Headers, receiver: u32) -> Result<(), Dr
     Err(DropReason::Held)
 }
 
-/// See [`crate::packet::global`].
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn is_held_syn(skb: *mut __sk_buff, receiver: u32, flags_at: u32) -> u32 {

@@ -213,8 +213,8 @@ fn backend(vni: u32, ethernet: &ethernet::Header, header: &ip::Header) -> Result
     Err(DropReason::NotPublished)
 }
 
-/// See [`Inner::is_merged_for_endpoint`]. If the IP header does not account for all bytes that are `present`, the kernel has
-/// merged whole VXLAN packets, and not TCP segments.
+/// Whether a merged packet consists of TCP segments that the endpoint itself receives. If the IP header does not account for all
+/// bytes that are `present`, the kernel has merged whole VXLAN packets, and not TCP segments.
 #[inline(never)]
 fn ends_at(ifindex: u32, header: &ip::Header, present: usize, from_outside: bool) -> bool {
     let Some(endpoint) = maps::endpoint(ifindex) else { return false };

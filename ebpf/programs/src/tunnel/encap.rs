@@ -46,7 +46,7 @@ pub fn send(
     }
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn send_in_fragments(
@@ -64,7 +64,7 @@ extern "C" fn send_in_fragments(
     global::to_number(send_by_device(&ctx, packet, vni, peer, 0))
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 extern "C" fn send_to_peer(
     skb: *mut __sk_buff,

@@ -27,7 +27,7 @@ pub fn send(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Addres
     global::outcome_from_number(send_translated(ctx.skb.skb, packet, vni, peer))
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn send_translated(
@@ -81,7 +81,7 @@ pub fn restore(ctx: &TcContext, packet: &mut PacketContext, peer: &mut Address) 
     global::from_number(restore_frame(ctx.skb.skb, packet, peer))
 }
 
-/// See [`global`].
+/// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn restore_frame(skb: *mut __sk_buff, packet: *mut PacketContext, peer: *mut Address) -> u32 {

@@ -92,7 +92,7 @@ impl Policy {
         }
     }
 
-    /// The same for changing them.
+    /// Borrows the rules of a direction for a change.
     pub const fn rules_mut(&mut self, direction: Direction) -> &mut Option<Vec<Rule>> {
         match direction {
             Direction::In => &mut self.incoming,

@@ -110,7 +110,7 @@ impl Peer {
         }
     }
 
-    /// The same without what it excludes, and the keys of those conditions. `None` if it excludes nothing.
+    /// This peer without its exclusions, and the keys of those conditions. `None` if it excludes nothing.
     fn widened(&self) -> Option<(Self, BTreeSet<SelectorKey>)> {
         match self {
             Self::Containers(selector) if selector.terms().any(Term::is_exclusion) => {
@@ -126,7 +126,7 @@ impl Peer {
         }
     }
 
-    /// The same that also excludes what `other` does.
+    /// This peer with the exclusions of `other` added.
     fn narrowed_by(&self, other: &Self) -> Self {
         match (self, other) {
             (Self::Containers(one), Self::Containers(other)) => {

@@ -121,7 +121,7 @@ impl<'a> Overview<'a> {
         }
     }
 
-    /// The same, or why it could not do all that the holder does.
+    /// Why a candidate cannot take the address, or could not do all that the holder does. The text follows its name.
     fn handicap(&self, it: &Fellow<'_>) -> Option<String> {
         let is_notable = it.hook().failures >= if it.announces() { NOTABLE_FAILURES } else { 1 };
         self.obstacle(it)

@@ -40,7 +40,7 @@ pub struct SelfTest {
 pub enum Ability {
     /// It has a default route for IPv4, whose router answers. Replies and egress need that.
     RouteV4,
-    /// The same for IPv6.
+    /// It has a default route for IPv6, whose router answers.
     RouteV6,
     /// It has a healthy backend for this port, which is published with `mode=host`.
     HostPort(u16),

@@ -86,7 +86,7 @@ impl View {
         self.nodes.backends()
     }
 
-    /// The same of [`View::endpoints_with`].
+    /// Those of [`View::endpoints_with`] that name a service.
     pub fn backends_with<'a>(
         &'a self,
         me: NodeId,

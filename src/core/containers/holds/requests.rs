@@ -16,7 +16,7 @@ const LONG_POLL: Duration = Duration::from_secs(10);
 pub struct Activity {
     /// The time since the client's last data, or since the handshake.
     pub since_received: Duration,
-    /// The same for the server's.
+    /// The time since the server's last data, or since the handshake.
     pub since_sent: Duration,
     /// Whether the client has sent any data.
     pub has_received: bool,

@@ -37,7 +37,7 @@ enum WithoutService {
 struct Joiner {
     name: Name,
     info: ContainerInfo,
-    /// See [`ContainerSpec::labels`].
+    /// The labels that the container wants for its endpoints, from [`ContainerSpec::labels`].
     declared: Labels,
     is_first_network: bool,
 }

@@ -43,7 +43,7 @@ impl Probing {
         Self { may_reset: is_certain, ..Self::new(sockets, Some(moved_at), MAX_MISSES) }
     }
 
-    /// The same for the connections of a backend's clients. NAT gives many of these one address, so none is reset early.
+    /// For the connections of a backend's clients after a move. NAT gives many of these one address, so none is reset early.
     pub fn of_clients(sockets: impl Iterator<Item = u64>, moved_at: Duration, is_certain: bool) -> Self {
         Self { partners_are_hosts: false, ..Self::of_moved(sockets, moved_at, is_certain) }
     }

@@ -56,7 +56,7 @@ pub struct GroupSources<'a> {
     pub memberships: &'a Memberships,
     /// The tables of endpoints, as the kernel has them.
     pub tables: &'a Tables,
-    /// See [`Receivers::rate`].
+    /// The copies a second that one sender may cause.
     pub rate: u32,
 }
 

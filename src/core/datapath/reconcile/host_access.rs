@@ -24,7 +24,7 @@ pub struct HostAccess {
     /// The source ports of masqueraded TCP connections. None of them is published, because the mesh takes all packets
     /// for published ports.
     pub tcp_ports: PortRange,
-    /// The same for UDP.
+    /// The source ports of masqueraded UDP flows. None of them is published.
     pub udp_ports: PortRange,
     /// The source addresses that egress clients get, each with the number of its egress IP.
     pub egress_ips: BTreeMap<IpAddr, EgressIpId>,

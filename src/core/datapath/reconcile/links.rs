@@ -112,7 +112,7 @@ pub struct VethSpec {
     pub default_route: DefaultRoute,
     /// The MTU of both ends in bytes.
     pub mtu: u16,
-    /// See [`Veth::gso_max_size`].
+    /// The largest frame that the kernel has yet to cut into segments, in bytes.
     pub gso_max_size: u32,
     /// What changes about the endpoint's interface while the pair exists.
     pub far_end: FarEnd,

@@ -30,7 +30,7 @@ pub struct Contacts<'a> {
     pub view: &'a View,
     /// The nodes whose agents its gossip takes for alive.
     pub alive: &'a BTreeSet<NodeId>,
-    /// See [`Peers::found`](super::Peers::found).
+    /// Where the packets of each peer come from, as far as some do.
     pub found: &'a BTreeMap<TunnelKey, SocketAddr>,
 }
 

@@ -113,7 +113,7 @@ pub enum Step {
         has_prefix: bool,
         /// Its new endpoint, if that changes.
         endpoint: Option<SocketAddr>,
-        /// See [`Peer::keepalive`].
+        /// After how many idle seconds it gets an empty packet; 0 for never.
         keepalive: u16,
     },
     /// Removes a peer, and ends its session.

@@ -67,7 +67,7 @@ pub struct ResolverTrial {
     pub address: IpAddr,
     /// Why it has not given the root's name servers.
     pub root: Option<LookupFailure>,
-    /// The same for each of [`LookupLog::to_repeat`].
+    /// Why it has failed at each look-up of [`LookupLog::to_repeat`].
     pub repeated: Vec<Option<LookupFailure>>,
 }
 

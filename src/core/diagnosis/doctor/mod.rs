@@ -120,7 +120,7 @@ pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
     explain(examination, paths, &absent, of_settings)
 }
 
-/// The same for the node `me`, whose agent is stopped or frozen. Without gossip's facts, only the others' reports count.
+/// The faults as the node `me` finds them, whose agent is stopped or frozen. Without gossip's facts, only the others' reports count.
 pub fn diagnose_without_agent(
     me: NodeId,
     is_frozen: bool,

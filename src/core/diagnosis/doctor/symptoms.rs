@@ -19,7 +19,7 @@ pub(super) fn symptom(kind: FindingKind, [text, affected, hint]: [&str; 3]) -> S
     Symptom { kind: code, severity: kind.severity(), text, affected, hint, ..Symptom::default() }
 }
 
-/// The same symptom with evidence. Without any, there is no symptom.
+/// Adds evidence to a symptom. Without any, there is no symptom.
 pub(super) fn shown_by(evidence: impl IntoIterator<Item = String>, symptom: Symptom) -> Option<Symptom> {
     let evidence: Vec<String> = evidence.into_iter().collect();
     (!evidence.is_empty()).then_some(Symptom { evidence, ..symptom })

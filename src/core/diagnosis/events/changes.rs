@@ -96,7 +96,7 @@ fn pairs<'a, K: Ord, V>(
     gone.chain(new.iter().map(|(key, value)| (key, old.get(key), Some(value))))
 }
 
-/// The same for the keys at which two maps of the intent differ.
+/// The old and the new value of each key at which two maps of the intent differ.
 fn changed<'a, K: Ord, V: Eq>(old: &'a SharedMap<K, V>, new: &'a SharedMap<K, V>) -> Vec<Change<'a, K, V>> {
     let mut changes = Vec::from_iter(new.changes_since(old));
     changes.sort_by_key(|(_, _, new)| new.is_some());

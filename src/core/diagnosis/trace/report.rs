@@ -20,7 +20,7 @@ pub struct Report<'a> {
     /// The name that the sender has looked up, in lower case.
     pub(super) looked_up: Option<String>,
     steps: Vec<TraceStep>,
-    /// See [`Report::find_egress`].
+    /// The egress IP that the packet needs, once [`Report::find_egress`] has found it.
     pub(super) egress: Option<EgressAddress>,
     /// What is wrong with the [way out](Report::way_out).
     pub dead_end: Option<DeadEnd>,

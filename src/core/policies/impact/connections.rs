@@ -49,7 +49,7 @@ pub struct OpenReport {
 pub(super) struct Case {
     pub(super) connection: AffectedConnection,
     recorded: Verdict,
-    /// See [`OpenConnection::is_with_host`].
+    /// Whether the end that is an address is the host of the other one.
     is_with_host: bool,
 }
 

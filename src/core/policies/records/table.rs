@@ -15,7 +15,7 @@ use crate::policies::names::is_reverse;
 
 /// After so many clients outside on one port, the rest of them count as one.
 pub(in crate::policies) const MANY_CLIENTS: usize = 16;
-/// The same for the ports above 1023 of one peer, and for reverse lookups.
+/// After so many ports above 1023 of one peer, or so many reverse lookups, the rest of them count as one.
 const MANY_PORTS: usize = 32;
 const MANY_REVERSE_LOOKUPS: usize = 64;
 /// How many records a table has at most.

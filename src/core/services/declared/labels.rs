@@ -50,13 +50,13 @@ impl<'a> ContainerLabels<'a> {
         Self { all, inherited, architecture: String::new() }
     }
 
-    /// The same for an image of this architecture.
+    /// Notes the architecture of the container's image.
     #[must_use]
     pub fn on(self, architecture: &str) -> Self {
         Self { architecture: architecture.to_owned(), ..self }
     }
 
-    /// The same without the image: the container's endpoint remembers which labels come from there.
+    /// The labels of a container whose image is not at hand. Its endpoint remembers which labels come from there.
     pub fn remembered(all: &'a Labels, endpoint: &Endpoint) -> Self {
         let known = endpoint.labels.get(INHERITED_LABEL).map_or("", String::as_str);
         let inherited = ours(all).filter(|key| options::items(known).any(|it| it == *key)).collect();

@@ -18,7 +18,7 @@ impl<'a> Members<'a> {
         Self::of_services(intent, intent.services.with(ServiceKey::Constraints), endpoints)
     }
 
-    /// The same for questions about these services alone.
+    /// Sorts the endpoints as [`Members::of`] does, but only for questions about these services.
     pub fn of_services(
         intent: &'a Intent,
         services: impl Iterator<Item = &'a Service>,

@@ -17,9 +17,9 @@ pub struct Lines {
 /// The comma between two items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Comma {
-    /// As in `[a,b]`.
+    /// No space follows it, as in `[a,b]`.
     Tight,
-    /// As in `[a, b]`.
+    /// A space follows it, as in `[a, b]`.
     Spaced,
 }
 

@@ -74,7 +74,7 @@ impl Clients<'_> {
         failure(Self::cause_of_failure(host, container, why), hint)
     }
 
-    /// The same without a hint.
+    /// Says why a container does not serve, with its last lines and without a hint.
     pub(super) fn cause_of_failure(host: &Host, container: &ComposeContainer, why: &str) -> String {
         let lines: String =
             last_lines(host, container).iter().map(|(_, line)| format!("\n  {line}")).collect();

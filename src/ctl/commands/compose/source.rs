@@ -242,7 +242,7 @@ impl<'a> Source<'a> {
         self.for_rendered_at(project, Path::new("-"))
     }
 
-    /// The same for a file of ours at a path.
+    /// Compose for a file of ours at a path.
     pub(super) fn for_rendered_at(&self, project: &str, file: &Path) -> Result<Command, Error> {
         let mut command = program()?;
         command.arg("--ansi=never").arg(option("file", file)).arg(option("project-name", project));

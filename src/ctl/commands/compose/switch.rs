@@ -32,7 +32,7 @@ pub(super) struct Switching<'a> {
     pub(super) logins: &'a Logins<'a>,
     pub(super) clients: Clients<'a>,
     pub(super) lock: &'a ProjectLock,
-    /// See [`overlay_deploy::compose::SwitchPlan::levels`].
+    /// The services in groups, one after the other. Those of a group do not need each other.
     pub(super) levels: &'a [Vec<Turn<'a>>],
 }
 

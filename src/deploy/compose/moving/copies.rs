@@ -19,7 +19,7 @@ pub struct DataCopy {
     pub title: String,
     /// The name of the volume, or the absolute path, on the source.
     pub from: String,
-    /// The same on the target.
+    /// The name of the volume, or the absolute path, on the target.
     pub to: String,
     /// Whether the target has something of that name.
     pub is_on_target: bool,

@@ -19,7 +19,7 @@ enum Treatment {
     OnHost,
     /// `overlayctl` reads it, and gives it its meaning for several hosts. The plan tells the result.
     Own,
-    /// The same, with a difference to Compose. The text follows the key's name in the plan.
+    /// `overlayctl` reads it, but gives it another meaning than Compose does. The text follows the key's name in the plan.
     Adapted(&'static str),
     /// For these values, it works differently or not at all. The text follows the key's name in the plan.
     Differs(fn(&Value) -> bool, &'static str),

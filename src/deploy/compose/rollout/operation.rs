@@ -26,7 +26,7 @@ pub enum Operation {
     },
 }
 
-/// See [`Operation::Cluster`].
+/// Work in the cluster.
 #[derive(Debug, Clone, Copy)]
 pub enum ClusterAction {
     /// Creates the plan's networks.
@@ -37,7 +37,7 @@ pub enum ClusterAction {
     FinishPolicies,
 }
 
-/// See [`Operation::Host`].
+/// Work on a host.
 #[derive(Debug, Clone)]
 pub enum HostAction {
     /// Stores what the project has there.
@@ -52,7 +52,7 @@ pub enum HostAction {
     Tidy,
 }
 
-/// See [`Operation::Service`].
+/// Work for a service.
 #[derive(Debug, Clone)]
 pub enum ServiceAction {
     /// Asks these containers, each with its host, for their [ports](Answer::Ports).
@@ -72,7 +72,7 @@ pub enum ServiceAction {
     Outdate,
 }
 
-/// See [`Operation::Containers`].
+/// Work on the containers of a service on one host.
 #[derive(Debug, Clone)]
 pub enum ContainerAction {
     /// Asks for the service's [containers](Answer::Containers).
@@ -122,7 +122,7 @@ pub enum ContainerAction {
     Remove(Vec<ComposeContainer>),
 }
 
-/// See [`ContainerAction::Create`].
+/// What becomes of the existing containers when new ones are created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Creation {
     /// They stay, and so many join them.

@@ -172,7 +172,7 @@ fn providers(
     (providers, docker)
 }
 
-/// The same settings for the provider `docker`.
+/// Rewrites the settings for the provider `docker`.
 fn for_docker(
     path: &str,
     mut settings: Vec<Setting>,

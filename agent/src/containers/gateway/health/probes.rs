@@ -173,7 +173,7 @@ impl Target {
             "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: overlay-health\r\nConnection: close\r\n\r\n"
         );
         connection.write_all(request.as_bytes()).await.ok()?;
-        // As in "HTTP/1.1 200 OK".
+        // A response begins like "HTTP/1.1 200 OK".
         let mut start = [0; 12];
         connection.read_exact(&mut start).await.ok()?;
         str::from_utf8(&start).ok()?.strip_prefix("HTTP/1.")?.get(2..)?.parse().ok()

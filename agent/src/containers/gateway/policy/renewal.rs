@@ -38,7 +38,7 @@ pub(crate) struct Renewal {
     clients: Clients,
     answers: Answers,
     asking: JoinSet<(Question, Option<Answer>)>,
-    /// See [`NameProgress::new_names`].
+    /// How often a new name was opened. It is published as [`NameProgress::new_names`].
     new_names: u64,
     next_upkeep: Duration,
     rested: Duration,

@@ -112,7 +112,7 @@ pub fn find(key: &FlowKey, now: u64) -> Option<&'static mut Found> {
     find_expecting(key, now, true)
 }
 
-/// The same for a caller that knows whether the flow is likely to be there.
+/// The flow with this key, unless it has expired, for a caller that knows whether it is likely to be there.
 #[inline(always)]
 pub fn find_expecting(key: &FlowKey, now: u64, is_likely: bool) -> Option<&'static mut Found> {
     let found = of_this_cpu(Slot::FirstSearch)?;
@@ -259,7 +259,7 @@ pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetche
     UNDECIDED
 }
 
-/// The same for a caller that has 32 bytes of stack left. It costs a call for each step.
+/// Searches the slot with this key, for a caller that has 32 bytes of stack left. It costs a call for each step.
 #[inline(always)]
 pub fn look_up_in_steps(key: &FlowKey, found: &mut Found) -> u32 {
     (0..MAX_STEPS).map(|n| take_step(key, found, n)).find(|result| *result != UNDECIDED).unwrap_or(UNDECIDED)

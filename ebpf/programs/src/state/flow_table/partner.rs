@@ -18,7 +18,7 @@ pub fn end_partners(ended: &Found) {
 
 /// Ends the flow that has the backend, or else the one that has the client's changed port. Returns whether there is such a port.
 ///
-/// See [`crate::packet::global`]. The steps are small functions of their own, because XDP has only 64 bytes of stack left.
+/// A [global](crate::packet::global) function. The steps are small functions of their own, because XDP has only 64 bytes of stack left.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn end_partner(ended: *const Found, is_same_port: bool) -> bool {

@@ -59,9 +59,9 @@ pub struct Surroundings<'a> {
 /// What a node announces about its backends.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdicts {
-    /// See [`crate::cluster::facts::NodeFact::ejected`].
+    /// The backends that are ejected on all ports on which they listen.
     pub ejected: BTreeSet<EndpointId>,
-    /// See [`crate::cluster::facts::NodeFact::troubles`].
+    /// The ports on which backends fail clients.
     pub troubles: Troubles,
 }
 

@@ -31,7 +31,7 @@ impl Planner {
         };
     }
 
-    /// See [`DesiredTables::update`].
+    /// Updates the desired tables from all inputs, as [`DesiredTables::update`] describes.
     pub fn update(
         &mut self,
         host: &Host<'_>,
@@ -43,7 +43,7 @@ impl Planner {
         self.desired.update(host, intent, view, attachments, ifindexes);
     }
 
-    /// See [`DesiredTables::update_endpoints`].
+    /// Updates the desired tables if nothing but the endpoints of these nodes has changed since the last update.
     pub fn update_endpoints(&mut self, view: &View, nodes: &[NodeId]) {
         self.desired.update_endpoints(view, nodes);
     }

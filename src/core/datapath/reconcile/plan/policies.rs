@@ -22,7 +22,7 @@ impl PolicyPlanner {
         self.unsettled = None;
     }
 
-    /// See [`plan_policies`].
+    /// The steps that make the `observed` tables the desired ones, in the order of [`plan_policies`].
     pub fn plan(
         &mut self,
         desired: &mut DesiredPolicies,

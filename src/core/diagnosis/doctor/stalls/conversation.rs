@@ -13,7 +13,7 @@ use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
 /// So many timeouts in a row are a stall. They take at least 1.4 s.
 const MIN_TIMEOUTS: u8 = 3;
 
-/// The same for a single connection. They take at least 6 s.
+/// So many timeouts in a row are a stall if only a single connection has them. They take at least 6 s.
 const MIN_TIMEOUTS_ALONE: u8 = 5;
 
 /// The bytes from which on a segment may be too large for a path.

@@ -207,7 +207,7 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Also removes the stopped containers that an earlier move from that host has left.
+    /// Removes the placeholders, and also the stopped containers that an earlier move from that host has left.
     fn remove_placeholders(&self, moving: &MovePlan, to: &Host) -> Result<(), Error> {
         let containers = to.containers(&moving.project.name, None)?;
         let is_moving =

@@ -92,7 +92,7 @@ pub(super) fn clear(host: &Host, project: &str, service: &str) -> Result<(), Err
     remove_finished(host, project, &[service.to_owned()]).map(drop)
 }
 
-/// The same for these services, or for all. Returns the names of the hooks that still run.
+/// Removes the containers of ended hooks, of these services or of all. Returns the names of the hooks that still run.
 pub(in crate::commands::compose) fn remove_finished(
     host: &Host,
     project: &str,

@@ -116,7 +116,7 @@ impl Container {
 }
 
 impl GuardedContainer {
-    /// See [`crate::datapath::reconcile::tables::GuardEntry::container`].
+    /// The number by which the data path knows the container: the inode of its network namespace.
     pub const fn id(&self) -> u32 {
         container_id(&self.netns)
     }
