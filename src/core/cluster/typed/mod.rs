@@ -9,7 +9,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `map` | endpoints by their ids, with their typed options |
+//! | `map` | objects by their ids, with their typed options |
 //! | `options` | the options of each kind of object, and how its labels give them |
 //! | `awaited`, `egress`, [`reset_after`] | the values of single options |
 //! | [`release`] | what a container was made from, and which releases are current on a node |
@@ -25,5 +25,5 @@ mod tests;
 
 pub use awaited::{AWAIT_LABEL, Awaited};
 pub use egress::Egress;
-pub use map::{Labelled, TypedMap};
+pub use map::{IdMap, Labelled, OptionsCell, TypedMap, WithOptions};
 pub use options::{ALIASES_LABEL, InvalidLabel, TrafficOptions, TypedEndpoint, TypedNetwork, TypedService};

@@ -3,13 +3,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Bandwidth, EGRESS_LABEL, Endpoint, Labels, Level, Multicast, Network, Service, ServiceId, VIP_LABEL,
+    Bandwidth, EGRESS_LABEL, Endpoint, EndpointId, Labels, Level, Multicast, Network, Service, ServiceId,
+    VIP_LABEL,
 };
 
 use super::*;
 use crate::cluster::codec;
 use crate::cluster::intent::{
-    Command, CreateNetwork, CreateService, Intent, IntentDelta, IntentError, MulticastError, ServiceError,
+    Command, CreateNetwork, CreateService, IndexedMap, Intent, IntentDelta, IntentError, MulticastError,
+    ServiceError,
 };
 use crate::fixtures::{self, World, bare_service};
 
@@ -103,7 +105,7 @@ fn stored_labels_are_written_back_byte_for_byte() {
     let plain =
         BTreeMap::from([(id(1), service(1, &WRONG)), (id(2), service(2, &ODD)), (id(3), service(3, &[]))]);
     let stored = codec::encode(&plain).unwrap();
-    let opened: TypedMap<ServiceId, Service> = codec::decode_exact(&stored).unwrap();
+    let opened: IndexedMap<ServiceId, Service> = codec::decode_exact(&stored).unwrap();
     assert_eq!(codec::encode(&opened).unwrap(), stored);
     assert_eq!(serde_json::to_string(&opened).unwrap(), serde_json::to_string(&plain).unwrap());
     for (id, service) in &plain {
@@ -113,26 +115,42 @@ fn stored_labels_are_written_back_byte_for_byte() {
 }
 
 #[test]
-fn the_options_follow_each_change_of_the_map() {
-    let mut map = TypedMap::from_iter([(id(1), service(1, &[ALIASES_LABEL]))]);
+fn the_options_of_a_service_follow_each_change_of_the_intent() {
+    let mut map = IndexedMap::from_iter([(id(1), service(1, &[ALIASES_LABEL]))]);
     assert!(map.typed(id(1)).takes_aliases);
     map.get_mut(&id(1)).unwrap().labels.clear();
     assert!(!map.typed(id(1)).takes_aliases);
     map.values_mut().for_each(|it| it.labels = labels(&[ALIASES_LABEL]));
     assert!(map.typed(id(1)).takes_aliases);
 
-    let takers: [fn(&mut TypedMap<ServiceId, Service>); 4] = [
-        |map| drop(map.insert(id(1), service(1, &[]))),
-        |map| drop(map.remove(&id(1))),
-        |map| drop(map.pop_first()),
-        TypedMap::clear,
-    ];
+    let takers: [fn(&mut IndexedMap<ServiceId, Service>); 3] =
+        [|map| drop(map.insert(id(1), service(1, &[]))), |map| drop(map.remove(&id(1))), IndexedMap::clear];
     for take_away in takers {
         let mut changed = map.clone();
         take_away(&mut changed);
         assert_eq!(changed.typed(id(1)), Service::UNSET);
         assert_eq!(changed.with_options().count(), 0);
     }
+}
+
+#[test]
+fn the_options_of_an_endpoint_follow_each_change_of_its_map() {
+    let mut attachment = fixtures::attachment(1, &World::new().network("mynet"), [10, 1, 0, 1]);
+    attachment.endpoint.labels = labels(&ODD);
+    let id = attachment.endpoint.id;
+    let plain = BTreeMap::from([(id, attachment.endpoint)]);
+    let stored = codec::encode(&plain).unwrap();
+    let mut map: TypedMap<EndpointId, Endpoint> = codec::decode_exact(&stored).unwrap();
+    assert_eq!(codec::encode(&map).unwrap(), stored);
+    assert_eq!(*map.typed(id), TypedEndpoint::of(&labels(&ODD)));
+
+    map.get_mut(&id).unwrap().labels.clear();
+    assert_eq!(map.typed(id), Endpoint::UNSET);
+    map.values_mut().for_each(|it| it.labels = labels(&WRONG));
+    assert_eq!(*map.typed(id), TypedEndpoint::of(&labels(&WRONG)));
+    map.pop_first();
+    assert_eq!(map.typed(id), Endpoint::UNSET);
+    assert_eq!(map.with_options().count(), 0);
 }
 
 #[test]

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Deref, RangeInclusive};
-use std::sync::OnceLock;
 
 use imbl::OrdSet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SharedMap;
-use crate::cluster::typed::Labelled;
+use crate::cluster::typed::{IdMap, Labelled, OptionsCell, WithOptions};
 
 /// An object that an [`IndexedMap`] finds by other things than its id.
 pub trait Indexed: Labelled + Clone {
@@ -24,13 +23,13 @@ pub trait Indexed: Labelled + Clone {
 /// it. No change can leave outdated options or keys behind. The default of `K` must be the lowest id.
 #[derive(Clone)]
 pub struct IndexedMap<K, V: Indexed> {
-    objects: SharedMap<K, V>,
-    /// An object without options has no entry. The cell of a borrowed object is empty until somebody asks for the options.
-    typed: SharedMap<K, OnceLock<V::Typed>>,
+    objects: SharedWithOptions<K, V>,
     index: OrdSet<(V::Key, K)>,
     /// The objects that were borrowed for a change. They are not in the index until they are inserted again, so each search visits them.
     borrowed: OrdSet<K>,
 }
+
+type SharedWithOptions<K, V> = WithOptions<SharedMap<K, V>, SharedMap<K, OptionsCell<V>>>;
 
 impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
     /// The objects that have this key, in the order of their ids. The others cost no time.
@@ -38,7 +37,7 @@ impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
         self.with_any([key.clone()..=key])
     }
 
-    /// The same for the objects with a key in any of these ranges.
+    /// The objects with a key in any of these ranges, in the order of their ids.
     pub fn with_any(
         &self,
         ranges: impl IntoIterator<Item = RangeInclusive<V::Key>>,
@@ -61,26 +60,9 @@ impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
         found
     }
 
-    /// The options of an object. They are unset if there is no such object.
-    pub fn typed(&self, id: K) -> &V::Typed {
-        match self.typed.get(&id) {
-            Some(cell) => cell.get_or_init(|| self.objects[&id].parse_labels()),
-            None => V::UNSET,
-        }
-    }
-
-    /// The objects that may have options, with these. The others cost no time.
-    pub fn with_options(&self) -> impl Iterator<Item = (&V, &V::Typed)> {
-        self.typed.keys().map(|id| (&self.objects[id], self.typed(*id)))
-    }
-
     /// Adds or replaces an object. Returns the replaced one.
     pub fn insert(&mut self, id: K, object: V) -> Option<V> {
-        self.forget(id);
-        let typed = object.parse_labels();
-        if typed != *V::UNSET {
-            self.typed.insert(id, OnceLock::from(typed));
-        }
+        self.unindex(id);
         for key in object.index_keys() {
             self.index.insert((key, id));
         }
@@ -89,7 +71,7 @@ impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
 
     /// Removes an object, and returns it.
     pub fn remove(&mut self, id: &K) -> Option<V> {
-        self.forget(*id);
+        self.unindex(*id);
         self.objects.remove(id)
     }
 
@@ -106,49 +88,67 @@ impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
         self.objects.get_mut(id)
     }
 
-    /// The same for all objects.
+    /// Borrows all objects for a change. That slows each search down.
     pub fn values_mut(&mut self) -> std::vec::IntoIter<&mut V> {
-        self.objects.clone().keys().for_each(|id| self.lend(*id));
-        self.objects.values_mut()
+        SharedMap::clone(&self.objects).keys().for_each(|id| self.lend(*id));
+        self.objects.objects_mut().values_mut()
     }
 
     /// The objects in the order of their ids.
     pub fn into_values(self) -> impl Iterator<Item = V> {
-        self.objects.into_values()
+        self.objects.into_objects().into_values()
     }
 
     fn lend(&mut self, id: K) {
-        self.forget(id);
-        self.typed.insert(id, OnceLock::new());
+        self.unindex(id);
         self.borrowed.insert(id);
     }
 
-    /// Removes all that was derived from an object.
-    fn forget(&mut self, id: K) {
+    /// Takes an object out of the index.
+    fn unindex(&mut self, id: K) {
         let Some(object) = self.objects.get(&id) else { return };
         for key in object.index_keys() {
             self.index.remove(&(key, id));
         }
-        self.typed.remove(&id);
         self.borrowed.remove(&id);
+    }
+}
+
+impl<K: Ord + Copy, V: Clone> IdMap for SharedMap<K, V> {
+    type Id = K;
+    type Value = V;
+
+    fn ids(&self) -> impl Iterator<Item = K> {
+        self.keys().copied()
+    }
+
+    fn get(&self, id: &K) -> Option<&V> {
+        self.get(id)
+    }
+
+    fn get_mut(&mut self, id: &K) -> Option<&mut V> {
+        self.get_mut(id)
+    }
+
+    fn insert(&mut self, id: K, value: V) -> Option<V> {
+        self.insert(id, value)
+    }
+
+    fn remove(&mut self, id: &K) -> Option<V> {
+        self.remove(id)
     }
 }
 
 impl<K, V: Indexed> Default for IndexedMap<K, V> {
     fn default() -> Self {
-        Self {
-            objects: SharedMap::default(),
-            typed: SharedMap::default(),
-            index: OrdSet::new(),
-            borrowed: OrdSet::new(),
-        }
+        Self { objects: WithOptions::default(), index: OrdSet::new(), borrowed: OrdSet::new() }
     }
 }
 
 impl<K, V: Indexed> Deref for IndexedMap<K, V> {
-    type Target = SharedMap<K, V>;
+    type Target = SharedWithOptions<K, V>;
 
-    fn deref(&self) -> &SharedMap<K, V> {
+    fn deref(&self) -> &Self::Target {
         &self.objects
     }
 }
