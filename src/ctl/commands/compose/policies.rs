@@ -87,20 +87,21 @@ pub(super) fn own(manager: &Host, project: &str) -> Result<Vec<PolicyRow>, Error
 }
 
 /// Changes and removes policies in one step. Otherwise a policy without rules would close what the removed ones have opened.
+/// Returns whether there was anything to do.
 pub(super) fn change(
     manager: &Host,
     put: &[Policy],
     remove: &[Name],
     reporter: &Reporter,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     if put.is_empty() && remove.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     put.iter().for_each(|it| reporter.say("cluster", format!("applying the policy {}", it.name)));
     let pending = send(manager, put, remove, false)?;
     remove.iter().for_each(|name| reporter.say("cluster", format!("removed the policy {name}")));
     PendingNode::warnings(&pending).into_iter().for_each(|warning| reporter.warn(warning));
-    Ok(())
+    Ok(true)
 }
 
 fn change_and_wait(
@@ -109,11 +110,10 @@ fn change_and_wait(
     remove: &[Name],
     reporter: &Reporter,
 ) -> Result<(), Error> {
-    if put.is_empty() && remove.is_empty() {
-        return Ok(());
+    if change(manager, put, remove, reporter)? {
+        confirm_latest(manager.agent(), CONFIRM_TIMEOUT, &mut std::io::sink())?;
     }
-    change(manager, put, remove, reporter)?;
-    confirm_latest(manager.agent(), CONFIRM_TIMEOUT, &mut std::io::sink())
+    Ok(())
 }
 
 /// Returns the nodes that may lack the change. Other warnings are left out: selectors match nothing before their containers start.
