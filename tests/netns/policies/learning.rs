@@ -8,16 +8,15 @@ use overlay_harness::client::Conversation;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, Topology, eventually, socket};
 
-use super::names::{Internet, look_up, site};
+use super::names::{cluster_with_internet, look_up, site};
 use super::{Container, are_closed, are_open, become_open, create_service, policy, to, wait_for_connections};
 use crate::steps::{TIMEOUT, create_network, expect_error};
 
 #[test]
 fn a_suggestion_allows_what_was_seen_and_nothing_else() {
     Lab::run(Topology::of(2), |lab| {
-        let ([n1, n2], internet) = (lab.nodes(), Internet::start(lab)?);
-        lab.form_cluster()?;
-        create_network(n1, "blue", &[], &[n1, n2])?;
+        let [n1, n2] = lab.nodes();
+        let internet = cluster_with_internet(lab)?;
         create_service(n1, "web", &["--publish", "8080:80", "--publish", "8080:80/udp"])?;
         let vips = create_service(n1, "db", &[])?;
         let web = Container::start(lab, n1, "web1", &["--service", "web"])?;

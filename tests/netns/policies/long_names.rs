@@ -11,9 +11,9 @@ use overlay_harness::dns::Dnsmasq;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Netns, Topology, eventually};
 
-use super::names::{Internet, let_pass, site};
+use super::names::{cluster_with_internet, let_pass, site};
 use super::{Container, are_closed, become_open, policy, to, wait_for_connections};
-use crate::steps::{Running, TIMEOUT, create_network};
+use crate::steps::{Running, TIMEOUT};
 
 /// Starts an nginx of one process, which serves the port 8080 with these directives.
 fn start_nginx(lab: &Lab, netns: &Netns, location: &str) -> Result<Running> {
@@ -66,9 +66,7 @@ fn without_failure(netns: &Netns, change: impl FnOnce() -> Result<()>) -> Result
 fn nginx_loses_no_request_to_a_new_rule_a_quiet_day_or_a_name_that_moves() {
     Lab::run(Topology::of(2), |lab| {
         let [n1, n2] = lab.nodes();
-        let internet = Internet::start(lab)?;
-        lab.form_cluster()?;
-        create_network(n1, "blue", &[], &[n1, n2])?;
+        let internet = cluster_with_internet(lab)?;
         let web = Container::start(lab, n2, "web", &[])?;
         let _api = start_nginx(lab, internet.external.client(), "return 200;")?;
         // A first SYN that is dropped fails the request.

@@ -29,7 +29,7 @@ pub(super) fn site(number: u8) -> IpAddr {
 }
 
 impl Internet {
-    pub(super) fn start(lab: &Lab) -> Result<Self> {
+    fn start(lab: &Lab) -> Result<Self> {
         let (external, mut servers) = (ExternalNetwork::of(lab)?, Vec::new());
         for number in 10..14 {
             external.client().ip(&format!("address add {}/24 dev eth0", site(number)))?;
@@ -64,6 +64,19 @@ impl Internet {
     }
 }
 
+/// Starts the sites outside, and forms a cluster of all nodes with the network `blue`.
+pub(super) fn cluster_with_internet(lab: &Lab) -> Result<Internet> {
+    let internet = Internet::start(lab)?;
+    form_cluster_with_network(lab)?;
+    Ok(internet)
+}
+
+fn form_cluster_with_network(lab: &Lab) -> Result<()> {
+    lab.form_cluster()?;
+    let nodes = Vec::from_iter(lab.all_nodes());
+    create_network(nodes[0], "blue", &[], &nodes)
+}
+
 /// The IPv4 addresses that a container finds for a name.
 pub(super) fn look_up(container: &Container, name: &str) -> Result<Vec<IpAddr>> {
     let client = DnsClient::new(&container.netns, ([10, 77, 0, 1], 53).into(), TIMEOUT / 5)?;
@@ -76,9 +89,8 @@ pub(super) fn look_up(container: &Container, name: &str) -> Result<Vec<IpAddr>> 
 #[test]
 fn a_container_reaches_the_names_of_its_rules_and_nothing_else_also_without_its_agent() {
     Lab::run(Topology::of(2), |lab| {
-        let ([n1, n2], internet) = (lab.nodes(), Internet::start(lab)?);
-        lab.form_cluster()?;
-        create_network(n1, "blue", &[], &[n1, n2])?;
+        let [n1, n2] = lab.nodes();
+        let internet = cluster_with_internet(lab)?;
         let (build, replica) =
             (Container::start(lab, n1, "build1", &[])?, Container::start(lab, n1, "build2", &[])?);
         let _on_node = EchoServer::start(n2.netns(), "n2", 90)?;
@@ -140,9 +152,7 @@ pub(super) fn let_pass(node: &Node, seconds: u32) -> Result<()> {
 fn a_program_that_looks_a_name_up_once_keeps_its_address() {
     Lab::run(Topology::of(2), |lab| {
         let [n1, n2] = lab.nodes();
-        let internet = Internet::start(lab)?;
-        lab.form_cluster()?;
-        create_network(n1, "blue", &[], &[n1, n2])?;
+        let internet = cluster_with_internet(lab)?;
         let web = Container::start(lab, n2, "web", &[])?;
         let _on_node = EchoServer::start(n2.netns(), "n2", 90)?;
         let exact = to(&web.netns, [site(10), site(11), internet.external.address(true)], 90);
@@ -185,8 +195,7 @@ fn an_audit_reports_the_lookups_that_would_fail_and_denied_names_are_explained()
         let _internet = Internet::start(lab)?;
         let conf = std::fs::read_to_string(n1.resolv_conf())?;
         std::fs::write(n1.resolv_conf(), conf + "search a.test b.test\n")?;
-        lab.form_cluster()?;
-        create_network(n1, "blue", &[], &[n1])?;
+        form_cluster_with_network(lab)?;
         let db = Container::start(lab, n1, "db", &[])?;
         let dig =
             |query: &str| run_in(&db, &Vec::from_iter(["dig", "+short"].into_iter().chain(query.split(' '))));
