@@ -22,7 +22,7 @@ use overlay_core::cluster::typed::TypedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::names::Directory;
 use overlay_core::datapath::reconcile::desired::{
-    self, DesiredPolicies, Host, ObservedHost, PolicyHost, ServiceIndex,
+    self, DesiredPolicies, Host, ObservedHost, PolicyHost, ServiceIndex, ServiceInput,
 };
 use overlay_core::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
 use overlay_core::datapath::reconcile::plan::{Planner, PolicyPlanner, plan_services};
@@ -302,13 +302,17 @@ impl Agent {
             black_box(view.peers_to_check(host.me, underlay.vtep, underlay.mtu));
             black_box(desired::links(host, intent, view, attachments));
             planner.update(host, intent, view, attachments, ifindexes);
-            plan_services(&desired::services(host, intent, view, attachments, found, true), services)
+            plan_services(
+                &desired::services(ServiceInput { host, intent, view, attachments, found }, true),
+                services,
+            )
         });
         self.write_tables()?;
         self.write_services(&plan)?;
         self.index =
             Some(on_host(&self.config, &self.underlay, &self.ifindexes, &self.services, |host, found| {
-                ServiceIndex::of(host, &self.intent, &self.view, &self.attachments, found)
+                let Self { intent, view, attachments, .. } = &*self;
+                ServiceIndex::of(ServiceInput { host, intent, view, attachments, found })
             }));
         Ok(())
     }

@@ -14,7 +14,7 @@ use overlay_api::model::{
 use overlay_core::cluster::facts::{NodeFact, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
-use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost, ServiceIndex};
+use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost, ServiceIndex, ServiceInput};
 use overlay_core::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
 use overlay_core::datapath::reconcile::plan::plan_services;
 use overlay_core::datapath::reconcile::tables::{ServiceAction, ServiceTables};
@@ -129,17 +129,13 @@ impl ServiceCluster {
 
     /// Adds services one by one, and returns the median time of a pass that computes only what has changed.
     fn time_of_one_more(&mut self, tables: &mut ServiceTables) -> Result<f64> {
-        let (none, mut times) = (Default::default(), Vec::new());
-        let mut index = Self::on_host(tables, |host, found| {
-            ServiceIndex::of(host, &self.intent, &self.view, &none, found)
-        });
+        let mut times = Vec::new();
+        let mut index = self.on_host(tables, ServiceIndex::of);
         for _ in 0..ROUNDS {
             let new = service(self.intent.services.len().try_into()?, NetworkId::from_bytes(bytes(1)))?;
             self.intent.services.insert(new.id, new);
             let started = Instant::now();
-            let part = Self::on_host(tables, |host, found| {
-                index.follow(host, &self.intent, &self.view, &none, found)
-            });
+            let part = self.on_host(tables, |input| index.follow(input));
             let (desired, observed) = part.context("the new service concerns others")?;
             let plan = plan_services(&desired, &observed);
             times.push(started.elapsed().as_secs_f64() * 1e3);
@@ -150,15 +146,10 @@ impl ServiceCluster {
 
     /// Computes all services, as a pass does after the agent's start or a change of a node.
     fn plan(&self, observed: &ServiceTables) -> Vec<ServiceAction> {
-        Self::on_host(observed, |host, found| {
-            plan_services(
-                &desired::services(host, &self.intent, &self.view, &Default::default(), found, true),
-                observed,
-            )
-        })
+        self.on_host(observed, |input| plan_services(&desired::services(input, true), observed))
     }
 
-    fn on_host<T>(observed: &ServiceTables, compute: impl FnOnce(&Host<'_>, ObservedHost<'_>) -> T) -> T {
+    fn on_host<T>(&self, observed: &ServiceTables, compute: impl FnOnce(ServiceInput<'_>) -> T) -> T {
         let config = Config::default();
         let underlay = Underlay {
             device: String::new(),
@@ -192,7 +183,14 @@ impl ServiceCluster {
             round_trips: &round_trips,
             now: Duration::ZERO,
         };
-        compute(&host, observed_host)
+        let Self { intent, view, .. } = self;
+        compute(ServiceInput {
+            host: &host,
+            intent,
+            view,
+            attachments: &Default::default(),
+            found: observed_host,
+        })
     }
 }
 

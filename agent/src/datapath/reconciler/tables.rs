@@ -20,6 +20,20 @@ use tracing::debug;
 use super::{Pass, ReconcileInput, Reconciler};
 
 impl<'a> ReconcileInput<'a> {
+    fn for_services(
+        &self,
+        host: &'a desired::Host<'a>,
+        found: desired::ObservedHost<'a>,
+    ) -> desired::ServiceInput<'a> {
+        desired::ServiceInput {
+            host,
+            intent: self.intent,
+            view: self.view,
+            attachments: &self.shown.endpoints,
+            found,
+        }
+    }
+
     fn observed_host(
         &self,
         ifindexes: &'a BTreeMap<String, u32>,
@@ -88,8 +102,7 @@ impl Reconciler {
         let lost_for = input.lost_for();
         let found = input.observed_host(&ifindexes, &addresses, self.services.as_ref()?, &lost_for);
         let host = input.host(&self.config, self.mark);
-        let (desired, observed) =
-            index.follow_backends(&host, input.intent, input.view, &input.shown.endpoints, found)?;
+        let (desired, observed) = index.follow_backends(input.for_services(&host, found))?;
         let mut all = self.services.take()?;
         let is_written = self.write_services(plan::plan_services(&desired, &observed), &mut all, pass);
         self.services = Some(all);
@@ -163,21 +176,19 @@ impl Reconciler {
         let host = input.host(&self.config, self.mark);
         let lost_for = input.lost_for();
         let found = input.observed_host(ifindexes, &addresses, &now, &lost_for);
-        let ReconcileInput { intent, view, shown, complete, .. } = *input;
-        let part = index.and_then(|(mut index, _)| {
-            Some((index.follow(&host, intent, view, &shown.endpoints, found)?, index))
-        });
+        let service_input = input.for_services(&host, found);
+        let part = index.and_then(|(mut index, _)| Some((index.follow(service_input)?, index)));
         let (part, index) = part.unzip();
         let (desired, observed) = match part {
             Some((desired, observed)) => (desired, Some(observed)),
-            None => (desired::services(&host, intent, view, &shown.endpoints, found, complete), None),
+            None => (desired::services(service_input, input.complete), None),
         };
         for shortage in &desired.shortages {
             pass.record_failure(shortage.action(), &anyhow::Error::new(shortage.clone()));
         }
         if !desired.tables.ports.is_empty() || observed.is_some() && !now.ports.is_empty() {
             // Verifying them takes a while, and a port should open on all hooks at once.
-            let has_xdp = self.config.mesh_hook == MeshHook::Xdp && !intent.encryption().needs_tunnel();
+            let has_xdp = self.config.mesh_hook == MeshHook::Xdp && !input.intent.encryption().needs_tunnel();
             let xdp = has_xdp.then_some(Program::XdpUnderlay);
             for program in xdp.into_iter().chain([Program::TcClient]) {
                 pass.record(&format!("load {program}"), self.data_path.load_program(program));
@@ -191,8 +202,7 @@ impl Reconciler {
         if complete && input.complete && desired.shortages.is_empty() {
             let host = input.host(&self.config, self.mark);
             let found = input.observed_host(ifindexes, &addresses, &now, &lost_for);
-            let index = index
-                .unwrap_or_else(|| desired::ServiceIndex::of(&host, intent, view, &shown.endpoints, found));
+            let index = index.unwrap_or_else(|| desired::ServiceIndex::of(input.for_services(&host, found)));
             self.service_index = Some((index, ifindexes.clone()));
         }
         self.services = Some(now);

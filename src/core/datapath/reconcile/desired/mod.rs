@@ -9,7 +9,9 @@ mod tables;
 
 pub use links::{DesiredLinks, links};
 pub use policies::{DesiredPolicies, GuardedContainer, MAX_COMPILED_RULES, PolicyHost, container_id};
-pub use services::{DesiredServices, MaglevInputs, ObservedHost, ServiceIndex, Shortage, services};
+pub use services::{
+    DesiredServices, MaglevInputs, ObservedHost, ServiceIndex, ServiceInput, Shortage, services,
+};
 pub use tables::DesiredTables;
 
 use std::collections::{BTreeMap, BTreeSet};

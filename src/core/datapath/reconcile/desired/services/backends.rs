@@ -4,15 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay_api::model::{
-    Attachment, Endpoint, EndpointId, Name, NodeId, Publish, ReturnPath, Service, ServiceId, Vni,
-};
+use overlay_api::model::{Endpoint, EndpointId, Name, NodeId, Publish, ReturnPath, Service, ServiceId, Vni};
 
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::{DrainState, Intent};
 use crate::cluster::typed::{TypedEndpoint, TypedService};
+use crate::datapath::reconcile::desired::ServiceInput;
 use crate::datapath::reconcile::desired::tables::{peers, vteps};
-use crate::datapath::reconcile::desired::{Host, ObservedHost};
 use crate::datapath::reconcile::tables::{BackendEntry, BackendLocation};
 use crate::services::backends::{self, Fitness};
 use crate::services::lb::{Generation, ServiceSlot};
@@ -92,12 +90,8 @@ pub(super) type ReachableServices<'a> = BTreeMap<ServiceId, (ServiceSlot, &'a Se
 /// Returns the known backends that have flows: local ones that have a device, and those of `remote` that are on peers.
 pub(super) fn known_backends<'a>(
     services: &ReachableServices<'_>,
-    host: &Host<'_>,
-    intent: &Intent,
-    view: &View,
-    attachments: &'a BTreeMap<EndpointId, Attachment>,
+    ServiceInput { host, intent, view, attachments, found }: ServiceInput<'a>,
     remote: &[(NodeId, &'a Endpoint)],
-    found: ObservedHost<'_>,
 ) -> Backends<'a> {
     let by_name: BTreeMap<&Name, (ServiceSlot, &Service)> =
         services.values().map(|(slot, service)| (&service.name, (*slot, *service))).collect();
@@ -265,9 +259,7 @@ fn serving_networks(
 pub(super) fn keep_observed_backends(
     backends: &mut Backends<'_>,
     services: &ReachableServices<'_>,
-    intent: &Intent,
-    view: &View,
-    found: ObservedHost<'_>,
+    ServiceInput { intent, view, found, .. }: ServiceInput<'_>,
     presence: impl Fn(&IpAddr) -> Option<Presence>,
 ) {
     let observed = found.tables;

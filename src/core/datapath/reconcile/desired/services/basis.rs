@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use overlay_api::model::{Attachment, EndpointId, Network, NetworkId, Node, NodeId, Service, ServiceId};
 
-use super::ObservedHost;
+use super::ServiceInput;
 use crate::cluster::intent::{IndexedMap, Intent, SharedMap};
 use crate::cluster::reachability::RoundTrips;
-use crate::cluster::typed::TypedMap;
-use crate::datapath::reconcile::desired::Host;
 use crate::datapath::reconcile::links::Underlay;
 use crate::datapath::reconcile::tables::AddressEntry;
 
@@ -48,12 +46,7 @@ struct Common {
 type Endpoints = BTreeMap<EndpointId, (Attachment, Option<u32>)>;
 
 impl Basis {
-    pub(super) fn of(
-        host: &Host<'_>,
-        intent: &Intent,
-        attachments: &TypedMap<EndpointId, Attachment>,
-        found: ObservedHost<'_>,
-    ) -> Self {
+    pub(super) fn of(ServiceInput { host, intent, attachments, found, .. }: ServiceInput<'_>) -> Self {
         let select = |is_meant: fn(&Attachment) -> bool| -> Endpoints {
             let meant = attachments.iter().filter(|(_, it)| is_meant(it));
             meant.map(|(id, it)| (*id, (it.clone(), host.device_of(it, found.ifindexes)))).collect()

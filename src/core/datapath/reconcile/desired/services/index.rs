@@ -9,11 +9,10 @@ use overlay_api::model::{
 };
 
 use super::basis::Basis;
-use super::{DesiredServices, ObservedHost, Part, Room, local_backends, of_part};
+use super::{DesiredServices, ObservedHost, Part, Room, ServiceInput, local_backends, of_part};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::TypedMap;
-use crate::datapath::reconcile::desired::Host;
 use crate::datapath::reconcile::scope;
 use crate::datapath::reconcile::tables::{PortKey, ServiceTables};
 use crate::services::lb::{BackendSlot, ServiceSlot, Slot as _};
@@ -44,16 +43,11 @@ struct EntryKeys {
 }
 
 impl ServiceIndex {
-    /// Indexes the tables in `found`, which must be those that [`super::services`] wants for the same arguments and complete facts.
-    pub fn of(
-        host: &Host<'_>,
-        intent: &Intent,
-        view: &View,
-        attachments: &TypedMap<EndpointId, Attachment>,
-        found: ObservedHost<'_>,
-    ) -> Self {
+    /// Indexes the tables that were found, which must be those that [`super::services`] wants for this input and complete facts.
+    pub fn of(input: ServiceInput<'_>) -> Self {
+        let ServiceInput { host, view, found, .. } = input;
         let mut index = Self {
-            basis: Basis::of(host, intent, attachments, found),
+            basis: Basis::of(input),
             view: view.clone(),
             remote: BTreeMap::new(),
             entries: EntryKeys::by_service(found.tables),
@@ -66,50 +60,34 @@ impl ServiceIndex {
     }
 
     /// Follows any change, for a whole pass.
-    pub fn follow(
-        &mut self,
-        host: &Host<'_>,
-        intent: &Intent,
-        view: &View,
-        attachments: &TypedMap<EndpointId, Attachment>,
-        found: ObservedHost<'_>,
-    ) -> Option<(DesiredServices, ServiceTables)> {
-        let basis = Basis::of(host, intent, attachments, found);
-        let mut ids = basis.concerned(&self.basis, intent)?;
-        ids.extend(self.follow_facts(host.me, intent, view)?);
-        let part = self.compute(&ids, host, intent, attachments, found)?;
+    pub fn follow(&mut self, input: ServiceInput<'_>) -> Option<(DesiredServices, ServiceTables)> {
+        let basis = Basis::of(input);
+        let mut ids = basis.concerned(&self.basis, input.intent)?;
+        ids.extend(self.follow_facts(input)?);
+        let part = self.compute(&ids, input)?;
         self.basis = basis;
         Some(part)
     }
 
     /// Follows the endpoints of other nodes, for a short pass. Nothing else may have changed. It returns `None` also if the pass's other
     /// steps have something to do.
-    pub fn follow_backends(
-        &mut self,
-        host: &Host<'_>,
-        intent: &Intent,
-        view: &View,
-        attachments: &TypedMap<EndpointId, Attachment>,
-        found: ObservedHost<'_>,
-    ) -> Option<(DesiredServices, ServiceTables)> {
-        let ids = self.follow_facts(host.me, intent, view)?;
+    pub fn follow_backends(&mut self, input: ServiceInput<'_>) -> Option<(DesiredServices, ServiceTables)> {
+        let ids = self.follow_facts(input)?;
         // For such a service, the agent measures the round trips to its backends' nodes.
-        if ids
-            .iter()
-            .filter_map(|id| intent.services.get(id))
-            .any(|it| it.options.prefer == Preference::Nearest)
-        {
+        let mut services = ids.iter().filter_map(|id| input.intent.services.get(id));
+        if services.any(|it| it.options.prefer == Preference::Nearest) {
             return None;
         }
-        let part = self.compute(&ids, host, intent, attachments, found);
+        let part = self.compute(&ids, input);
         part.filter(|(desired, observed)| desired.tables.ports == observed.ports)
     }
 
     /// Returns the services in the tables that the changed endpoints name, or have named.
-    fn follow_facts(&mut self, me: NodeId, intent: &Intent, view: &View) -> Option<BTreeSet<ServiceId>> {
+    fn follow_facts(&mut self, input: ServiceInput<'_>) -> Option<BTreeSet<ServiceId>> {
+        let ServiceInput { host, intent, view, .. } = input;
         let before = std::mem::replace(&mut self.view, view.clone());
         let mut ids = BTreeSet::new();
-        for node in scope::only_endpoints(me, &before, view)? {
+        for node in scope::only_endpoints(host.me, &before, view)? {
             let (old, new) = before.node_view(node).zip(view.node_view(node))?;
             let gone = old.endpoints_not_in(new).map(|endpoint| (endpoint, false));
             for (endpoint, is_there) in gone.chain(new.endpoints_not_in(old).map(|endpoint| (endpoint, true)))
@@ -136,11 +114,9 @@ impl ServiceIndex {
     fn compute(
         &mut self,
         ids: &BTreeSet<ServiceId>,
-        host: &Host<'_>,
-        intent: &Intent,
-        attachments: &TypedMap<EndpointId, Attachment>,
-        found: ObservedHost<'_>,
+        input: ServiceInput<'_>,
     ) -> Option<(DesiredServices, ServiceTables)> {
+        let ServiceInput { intent, attachments, found, .. } = input;
         if ids.is_empty() {
             return Some(Default::default());
         }
@@ -161,7 +137,7 @@ impl ServiceIndex {
         }
         let part = Part { services, remote, room: &mut self.room };
         let found_in_part = ObservedHost { tables: &observed, ..found };
-        let desired = of_part(host, intent, &self.view, attachments, found_in_part, true, part);
+        let desired = of_part(ServiceInput { view: &self.view, found: found_in_part, ..input }, true, part);
         if !desired.shortages.is_empty() || !leaves_the_rest(&desired.tables, &observed, found.tables) {
             return None;
         }

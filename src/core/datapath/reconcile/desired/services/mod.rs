@@ -46,6 +46,21 @@ pub struct DesiredServices {
     pub shortages: BTreeSet<Shortage>,
 }
 
+/// All that the service tables are computed from. A new field must also go into the basis of [`ServiceIndex`].
+#[derive(Clone, Copy)]
+pub struct ServiceInput<'a> {
+    /// The node whose tables they are.
+    pub host: &'a Host<'a>,
+    /// What users have asked for.
+    pub intent: &'a Intent,
+    /// The facts of the other nodes.
+    pub view: &'a View,
+    /// The endpoints on the node.
+    pub attachments: &'a TypedMap<EndpointId, Attachment>,
+    /// What the node's kernel has now.
+    pub found: ObservedHost<'a>,
+}
+
 /// The state that was observed on the node.
 #[derive(Debug, Clone, Copy)]
 pub struct ObservedHost<'a> {
@@ -75,29 +90,23 @@ pub struct MaglevInputs {
     pub backends: MaglevBackends,
 }
 
-/// Returns the service tables that `host` should have. Objects that are already in the tables `found` on the host keep
+/// Returns the service tables that a node should have. Objects that are already in the tables that were found there keep
 /// their slots and regions. The result only contains services that clients can reach through this node: by a published
 /// port, or by a virtual address in a network that has a local endpoint.
 ///
 /// `complete` tells whether the facts of all nodes are known. Until they are, remote backends that are already in the
 /// tables are kept.
 ///
-/// A [`ServiceIndex`] does the same for the services that a change concerns. So a new input must also go into its basis.
-pub fn services(
-    host: &Host<'_>,
-    intent: &Intent,
-    view: &View,
-    attachments: &TypedMap<EndpointId, Attachment>,
-    found: ObservedHost<'_>,
-    complete: bool,
-) -> DesiredServices {
+/// A [`ServiceIndex`] does the same for the services that a change concerns.
+pub fn services(input: ServiceInput<'_>, complete: bool) -> DesiredServices {
+    let ServiceInput { host, intent, view, attachments, found } = input;
     let with_host_ports = host_ports::added(host.me, intent, view, attachments);
     let (intent, attachments) =
         with_host_ports.as_ref().map_or((intent, attachments), |(intent, attachments)| (intent, attachments));
     let remote = view.backends().filter(|(node, _)| *node != host.me).collect();
     let part =
         Part { services: intent.services.values().collect(), remote, room: &mut Room::beside(found.tables) };
-    let mut desired = of_part(host, intent, view, attachments, found, complete, part);
+    let mut desired = of_part(ServiceInput { intent, attachments, ..input }, complete, part);
     desired.limit_ports_and_clients();
     desired.open_ports_on(found.addresses);
     desired.tables.lookups = lookups(host, intent, &desired.tables, found.tables);
@@ -131,16 +140,13 @@ impl Room {
     }
 }
 
-/// Returns the entries of some services. `found` need not have those of the others.
+/// Returns the entries of some services. The tables in `input` need not have those of the others.
 fn of_part(
-    host: &Host<'_>,
-    intent: &Intent,
-    view: &View,
-    attachments: &TypedMap<EndpointId, Attachment>,
-    found: ObservedHost<'_>,
+    input: ServiceInput<'_>,
     complete: bool,
     Part { services, remote, room }: Part<'_>,
 ) -> DesiredServices {
+    let ServiceInput { host, intent, view, attachments, found } = input;
     let observed = found.tables;
     let mut desired = DesiredServices::default();
     let local_networks = attachments.values().map(|attachment| attachment.endpoint.network).collect();
@@ -148,7 +154,7 @@ fn of_part(
     let mut service_slots = SlotAllocator::observed(used_slots, &mut room.services);
     let reachable =
         reachable_services(&services, &local_networks, &mut service_slots, &mut desired.shortages);
-    let mut backends = backends::known_backends(&reachable, host, intent, view, attachments, &remote, found);
+    let mut backends = backends::known_backends(&reachable, input, &remote);
     let kept = view.vteps_to_keep();
     let gone = view.vteps_out_of_reach();
     let is_in_doubt = |backend: &BackendEntry| matches!(backend.location, BackendLocation::Remote { vtep, .. } if kept.contains_key(&vtep) || gone.contains(&vtep));
@@ -158,7 +164,7 @@ fn of_part(
             None => gone.contains(vtep).then_some(Presence::Lost),
             kept => kept.copied(),
         };
-        backends::keep_observed_backends(&mut backends, &reachable, intent, view, found, presence);
+        backends::keep_observed_backends(&mut backends, &reachable, input, presence);
     }
     let options_of = |node: NodeId, endpoint: EndpointId| {
         if node == host.me {

@@ -60,8 +60,7 @@ fn whole_plan(world: &World, tables: &ServiceTables) -> Vec<ServiceAction> {
 }
 
 fn index_of(world: &World, tables: &ServiceTables) -> ServiceIndex {
-    let World { intent, view, attachments, .. } = world;
-    on_host(world, tables, |host, found| ServiceIndex::of(host, intent, view, attachments, found))
+    on_host(world, tables, ServiceIndex::of)
 }
 
 /// The plan for a part of the services, with the number of services that it has computed.
@@ -72,9 +71,7 @@ fn small_plan(
     is_short: bool,
 ) -> Option<(Vec<ServiceAction>, usize)> {
     let follow = if is_short { ServiceIndex::follow_backends } else { ServiceIndex::follow };
-    let World { intent, view, attachments, .. } = world;
-    let (desired, observed) =
-        on_host(world, tables, |host, found| follow(index, host, intent, view, attachments, found))?;
+    let (desired, observed) = on_host(world, tables, |input| follow(index, input))?;
     Some((plan_services(&desired, &observed), desired.tables.services.len()))
 }
 

@@ -17,7 +17,7 @@ use overlay_api::model::{
 
 use super::underlay;
 use crate::config::Config;
-use crate::datapath::reconcile::desired::{DesiredServices, Host, ObservedHost, services};
+use crate::datapath::reconcile::desired::{DesiredServices, Host, ObservedHost, ServiceInput, services};
 use crate::datapath::reconcile::links::Underlay;
 use crate::datapath::reconcile::plan::plan_services;
 use crate::datapath::reconcile::tables::{AddressEntry, Lookups, ServiceAction, ServiceTables};
@@ -34,16 +34,14 @@ pub(in crate::datapath::reconcile) fn desired(
     observed: &ServiceTables,
     complete: bool,
 ) -> DesiredServices {
-    on_host(world, observed, |host, found| {
-        services(host, &world.intent, &world.view, &world.attachments, found, complete)
-    })
+    on_host(world, observed, |input| services(input, complete))
 }
 
-/// Calls `compute` with this node, which has the `observed` tables.
+/// Calls `compute` with the input of this node, which has the `observed` tables.
 pub(in crate::datapath::reconcile) fn on_host<T>(
     world: &World,
     observed: &ServiceTables,
-    compute: impl FnOnce(&Host<'_>, ObservedHost<'_>) -> T,
+    compute: impl FnOnce(ServiceInput<'_>) -> T,
 ) -> T {
     let config = Config::default();
     let [.., me] = *world.me.as_bytes();
@@ -64,7 +62,8 @@ pub(in crate::datapath::reconcile) fn on_host<T>(
         round_trips: &world.round_trips,
         now: world.now,
     };
-    compute(&host, found)
+    let World { intent, view, attachments, .. } = world;
+    compute(ServiceInput { host: &host, intent, view, attachments, found })
 }
 
 /// The service tables after a complete plan was applied.
