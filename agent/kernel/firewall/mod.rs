@@ -21,9 +21,9 @@
 //! | `nfnetlink`, `legacy` | ask the kernel whether rules have changed |
 //! | `netconf` | the same for the settings for forwarding |
 
+pub mod default_deny;
 mod features;
 mod firewalld;
-pub mod gate;
 mod iptables;
 mod keeper;
 mod legacy;

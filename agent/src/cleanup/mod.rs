@@ -13,7 +13,7 @@ use overlay_core::datapath::reconcile::links::LinkAction;
 use overlay_core::datapath::tunnel::Step;
 use overlayd_cluster::listen;
 use overlayd_cluster::store::{self, Key, Store, StoreError};
-use overlayd_kernel::firewall::gate;
+use overlayd_kernel::firewall::default_deny;
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{bpf, docker_dns, firewall, netns, wireguard};
 
@@ -149,7 +149,7 @@ async fn remove_from_containers(store: &Store) -> anyhow::Result<()> {
         resolv_conf::remove(&attachment.netns.path)?;
         if netns::exists(&attachment.netns) {
             docker_dns::remove(&attachment.netns).await?;
-            gate::remove(&attachment.netns).await?;
+            default_deny::remove(&attachment.netns).await?;
         }
     }
     Ok(())

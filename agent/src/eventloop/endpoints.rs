@@ -244,7 +244,7 @@ impl EventLoop {
     ) {
         let has_names = self.docker_dns.wait_for(netns);
         let has_egress = self.reconciler.firewall_prepared();
-        let is_closed = self.reconciler.gate_closed(netns);
+        let is_closed = self.reconciler.default_deny_applied(netns);
         tokio::spawn(async move {
             is_closed.await;
             has_names.await;

@@ -325,7 +325,7 @@ impl Reconciler {
         self.host_names(input);
         self.translations(input, &observed, pass);
         self.programs(input, &observed, pass)?;
-        self.gates();
+        self.default_deny();
         self.tunnel_peers(input, &observed, pass);
         self.translations(input, &observed, pass);
         self.egress(input).await?;

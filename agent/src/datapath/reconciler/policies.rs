@@ -15,7 +15,7 @@ use overlay_core::datapath::reconcile::links::BridgePort;
 use overlay_core::datapath::reconcile::plan::PolicyPlanner;
 use overlay_core::datapath::reconcile::scope::Resyncs;
 use overlay_core::datapath::reconcile::tables::{PolicyAction, PolicyTables, Program};
-use overlayd_kernel::firewall::gate::{self, Gate};
+use overlayd_kernel::firewall::default_deny::{self, DefaultDeny};
 use overlayd_kernel::netns::{self, Follower};
 use overlayd_kernel::{ports, repairs};
 use tracing::debug;
@@ -39,7 +39,7 @@ pub(super) struct Policies {
     /// judged by its last change.
     needs_judging: bool,
     guarded: Arc<Guarded>,
-    gates: Follower<Gate>,
+    default_deny: Follower<DefaultDeny>,
 }
 
 impl Policies {
@@ -53,7 +53,7 @@ impl Policies {
             is_first_pass: true,
             needs_judging: true,
             guarded: Arc::default(),
-            gates: Follower::start(),
+            default_deny: Follower::start(),
         }
     }
 
@@ -116,8 +116,8 @@ impl Reconciler {
     }
 
     /// Waits until a container can use no interface that its policies do not cover.
-    pub fn gate_closed(&self, netns: NetnsId) -> impl Future<Output = ()> + use<> {
-        self.policies.gates.wait_for(netns)
+    pub fn default_deny_applied(&self, netns: NetnsId) -> impl Future<Output = ()> + use<> {
+        self.policies.default_deny.wait_for(netns)
     }
 
     /// Writes the tables of policies. Returns whether they are complete, and the devices that may carry traffic: an endpoint whose
@@ -140,7 +140,7 @@ impl Reconciler {
         }
         let bridge_subnets = self.want_policies(input, ifindexes).await?;
         if std::mem::take(&mut self.policies.is_first_pass) {
-            self.open_former_gates(input, &observed).await;
+            self.remove_former_default_deny(input, &observed).await;
         }
         let open = self.open_connections(&observed).await;
         let is_written = self.write_policies(&mut observed, input.complete, pass);
@@ -256,8 +256,8 @@ impl Reconciler {
     }
 
     /// Lets each container with an enforced policy or an egress IP use the interfaces that are guarded by now, and no others.
-    pub(super) fn gates(&self) {
-        let Policies { desired, gates, .. } = &self.policies;
+    pub(super) fn default_deny(&self) {
+        let Policies { desired, default_deny: follower, .. } = &self.policies;
         let Some(interfaces) = &self.interfaces else {
             return;
         };
@@ -268,23 +268,23 @@ impl Reconciler {
         let is_guarded = |port: &&BridgePort| {
             self.policies.is_covered(port.ifindex) && ON_BRIDGES.iter().all(|it| runs(*it, &port.name))
         };
-        let gate = |GuardedContainer { netns, endpoints, bridges, .. }: &GuardedContainer| {
+        let rules_of = |GuardedContainer { netns, endpoints, bridges, .. }: &GuardedContainer| {
             desired.tables().guards.get(endpoints.keys().next()?).filter(|guard| guard.is_enforced())?;
             let own = endpoints.keys().filter_map(|device| interfaces.far_index(*device));
             let indexes = own.chain(bridges.iter().filter(is_guarded).map(|port| port.far_index)).collect();
-            Some((netns.id, Gate { netns: netns.clone(), indexes }))
+            Some((netns.id, DefaultDeny { netns: netns.clone(), indexes }))
         };
-        gates.update(desired.containers().iter().filter_map(|it| gate(it)).collect());
+        follower.update(desired.containers().iter().filter_map(|it| rules_of(it)).collect());
     }
 
-    /// Opens the gates of containers whose policies have gone while no agent ran.
-    async fn open_former_gates(&self, input: &ReconcileInput<'_>, observed: &PolicyTables) {
+    /// Removes the default-deny rules of containers whose policies have gone while no agent ran.
+    async fn remove_former_default_deny(&self, input: &ReconcileInput<'_>, observed: &PolicyTables) {
         let enforced = |tables: &PolicyTables| {
             BTreeSet::from_iter(tables.guards.values().filter(|it| it.is_enforced()).map(|it| it.container))
         };
         let former = &enforced(observed) - &enforced(self.policies.desired.tables());
         for attachment in input.attachments.values().filter(|it| former.contains(&container_id(&it.netns))) {
-            if let Err(error) = gate::remove(&attachment.netns).await {
+            if let Err(error) = default_deny::remove(&attachment.netns).await {
                 debug!("cannot open the interfaces of {}: {error:#}", attachment.endpoint.name);
             }
         }

@@ -1,4 +1,4 @@
-//! Closes the interfaces of a container on which no program enforces its policies.
+//! Default-deny rules, which close the interfaces of a container on which no program enforces its policies.
 //!
 //! Docker gives a container its bridges after Overlay has attached it, or while the agent is away, and an interface of macvlan has
 //! no end on the host at all. Rules in the container's own namespace drop what uses such an interface.
@@ -14,16 +14,16 @@ const TABLE: &str = "overlay_policy";
 /// The kinds of interfaces that lead out of a namespace by themselves. The packets of a tunnel take one of these.
 const KINDS: [&str; 3] = ["veth", "macvlan", "ipvlan"];
 
-/// The interfaces of a container that stay open.
+/// The rules of one container. They name the interfaces that stay open.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Gate {
+pub struct DefaultDeny {
     /// The container's network namespace.
     pub netns: NetnsRef,
-    /// Their indexes: those of its endpoints, and of its guarded interfaces on bridges.
+    /// The indexes of the open interfaces: those of its endpoints, and of its guarded interfaces on bridges.
     pub indexes: Vec<u32>,
 }
 
-impl NetnsRules for Gate {
+impl NetnsRules for DefaultDeny {
     const PURPOSE: &str = "close the container's interfaces that policies do not cover";
 
     fn netns(&self) -> &NetnsRef {
