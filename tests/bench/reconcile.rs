@@ -245,7 +245,7 @@ impl Agent {
         ensure!(steps == 3, "an endpoint is a MAC and two addresses, not {steps} entries");
         let Self { intent, attachments, ifindexes, services, index, .. } = self;
         let plan = on_host(&self.config, &self.underlay, ifindexes, services, |host, found| {
-            index.as_mut()?.follow_backends(host, intent, &view, attachments, found)
+            index.as_mut()?.follow_backends(ServiceInput { host, intent, view: &view, attachments, found })
         });
         let (desired, observed) = plan.context("a short pass for the services")?;
         self.write_services(&plan_services(&desired, &observed))?;

@@ -86,8 +86,8 @@ impl Ledger {
         for (spot, way, Answers { answered, micros, refused }) in &reading.answers {
             let Some(subject) = subjects.get(spot) else { continue };
             let figures = self.figures.entry((*subject, *way)).or_default();
-            figures.answered = figures.answered + answered;
-            figures.refused = figures.refused + refused;
+            figures.answered += answered;
+            figures.refused += refused;
             figures.answer_micros += micros;
             figures.attempts += answered + refused;
             weights.insert((*spot, *way), (answered + refused, 0));

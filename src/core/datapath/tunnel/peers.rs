@@ -104,7 +104,7 @@ impl Search {
     /// Begins the next attempt.
     fn next(&mut self, now: Duration) -> Option<SocketAddr> {
         let candidate = self.candidates.get(self.attempts % self.candidates.len().max(1)).copied();
-        self.attempts = self.attempts + 1;
+        self.attempts += 1;
         self.since = now;
         self.found = None;
         candidate

@@ -182,8 +182,8 @@ impl Picture {
             .map(|it| &mut it.place)
             .chain(self.arrows.iter_mut().map(|it| &mut it.label))
         {
-            place.x = place.x - left;
-            place.y = place.y - top;
+            place.x -= left;
+            place.y -= top;
         }
         for point in self.arrows.iter_mut().flat_map(|it| &mut it.points) {
             *point = [point[0] - left, point[1] - top];

@@ -105,7 +105,7 @@ impl DesiredPolicies {
             Vec::from_iter(kinds.into_iter().map(|(in_force, it)| (in_force.clone(), Arc::clone(it))));
 
         outdated.iter().flatten().for_each(|container| {
-            self.security_identities.remove(container.security_identities.iter().flatten())
+            self.security_identities.remove(container.security_identities.iter().flatten());
         });
         for (all, container) in
             containers.iter_mut().filter(|(_, it)| is_new_epoch || it.security_identities.is_none())

@@ -142,9 +142,9 @@ impl SecurityIdentities {
                 }
             }
         }
-        added.iter().for_each(|(key, claimant, security_identity)| {
-            self.claims.add(*key, *claimant, *security_identity)
-        });
+        for (key, claimant, security_identity) in &added {
+            self.claims.add(*key, *claimant, *security_identity);
+        }
         added
     }
 }
