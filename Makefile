@@ -39,8 +39,8 @@ FUZZ_SECONDS ?= 20
 SCRIPTS := .ci/run netns-scripts/demo.sh netns-scripts/lab.sh netns-scripts/lib.sh scripts/setup scripts/check-deps \
   scripts/check-macos scripts/check-page scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/arm64 scripts/vm.sh scripts/worlds-table examples/voting/run examples/etcd/run \
   scripts/release packaging/build tests/harness/src/machine/boot.sh packaging/version packaging/repack packaging/release packaging/install packaging/debian/postinst \
-  tests/harness/src/machine/rented.sh tests/rehearsal/application/*.sh tests/rehearsal/application/orders/db.sh \
-  tests/fixtures/make scripts/affected scripts/test-only
+  tests/harness/src/machine/rented.sh tests/harness/src/machine/mirror.sh tests/rehearsal/application/*.sh tests/rehearsal/application/orders/db.sh \
+  tests/fixtures/make scripts/affected scripts/test-only src/deploy/servers/survey.sh src/deploy/servers/steps.sh
 
 help: ## Lists the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1|\2/p' Makefile | \

@@ -82,9 +82,9 @@ pub(crate) enum Error {
     /// A stack file cannot be converted.
     #[error("cannot convert {file}: {cause}")]
     InvalidStack { file: String, cause: StackError },
-    /// A step of `compose` has failed.
+    /// A step of a command that works on several hosts has failed.
     #[error("{}", .0.cause)]
-    Compose(Hinted),
+    Step(Hinted),
     /// The command of `compose exec` or `compose run` has ended with this code.
     #[error("the command has ended with the code {0}")]
     Exit(u8),
@@ -100,6 +100,10 @@ pub(crate) enum Error {
     /// The output could not be written.
     #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
+}
+
+pub(crate) fn failure(cause: impl Into<String>, hint: impl Into<String>) -> Error {
+    Error::Step(Hinted::new(cause, hint))
 }
 
 impl From<CallError> for Error {
@@ -145,10 +149,11 @@ impl Error {
                 };
             }
             Self::NotRunning { .. } if !system::IS_LINUX => {
-                "the agent runs only on Linux; name a server with `-H ssh://USER@HOST`"
+                "the agent runs only on Linux; name a server with `-H ssh://USER@HOST`, or run `overlayctl cluster create`"
             }
             Self::NotRunning { .. } => {
-                "start it with `systemctl start overlayd`; if it uses another socket, set --socket or OVERLAY_SOCKET"
+                "start it with `systemctl start overlayd`; if it uses another socket, set --socket or OVERLAY_SOCKET; on a laptop, \
+                 name a server with `-H ssh://USER@HOST`"
             }
             Self::PermissionDenied { .. } => {
                 "run overlayctl as root, for example with `sudo`, or as a member of the group that `socket_group` sets in overlayd.toml"
@@ -165,7 +170,7 @@ impl Error {
             Self::InvalidSocket { .. } => {
                 "name the socket that overlayd.toml sets; the default is /run/overlay/overlayd.sock"
             }
-            Self::Stalled(error) | Self::Compose(error) => &error.hint,
+            Self::Stalled(error) | Self::Step(error) => &error.hint,
             Self::Api(error) => return error.hint.clone(),
             Self::NotReady { .. } => {
                 "`overlayctl doctor` looks for the cause, and `journalctl -u overlayd` shows the agent's log"

@@ -1,16 +1,20 @@
 //! `overlayctl`, the command line tool. It sends requests to an agent and prints the responses. It stores
-//! no state, and never changes the kernel's configuration itself.
+//! only which clusters it knows, and never changes the kernel's configuration itself.
 
 mod cli;
 mod client;
 mod commands;
+mod context;
 mod error;
 mod files;
 mod list;
+mod node_login;
 mod output;
 mod parse;
 mod plugin;
+mod shell;
 mod ssh;
+mod steps;
 mod subprocess;
 mod system;
 #[cfg(test)]

@@ -24,7 +24,7 @@ use overlay_core::services::declared::{ContainerLabels, Declared, MISSPELLED_LAB
 use overlay_core::services::health::PortFaults;
 use overlay_core::services::manifest;
 use overlay_deploy::stack::{Deployment, Files};
-use overlay_deploy::{compose, policy_files};
+use overlay_deploy::{compose, policy_files, servers};
 use overlay_packet::{arp, ip, vxlan};
 use overlayd::containers::gateway;
 use overlayd_cluster::gossip::fuzzing;
@@ -40,7 +40,7 @@ pub use crate::samples::{folder, seeds};
 pub type Target = fn(&[u8]);
 
 /// The targets by name. Each one has a file in `targets/fuzz_targets` and a folder in `corpus`.
-pub const TARGETS: [(&str, Target); 16] = [
+pub const TARGETS: [(&str, Target); 17] = [
     ("api", api),
     ("command", command),
     ("compose", compose),
@@ -56,6 +56,7 @@ pub const TARGETS: [(&str, Target); 16] = [
     ("packet", packet),
     ("resolv_conf", resolv_conf),
     ("stack", stack),
+    ("survey", survey),
     ("wireguard", wireguard),
 ];
 
@@ -232,6 +233,28 @@ pub fn labels(bytes: &[u8]) {
 /// Reads a host's `resolv.conf`.
 pub fn resolv_conf(bytes: &[u8]) {
     assert!(!ResolvConf::parse(bytes, "n1").servers.is_empty());
+}
+
+/// Reads what a server says of itself, and plans a cluster of two such servers, and their upgrade.
+pub fn survey(bytes: &[u8]) {
+    let output = String::from_utf8_lossy(bytes);
+    let Ok(survey) = servers::Survey::parse(&output) else { return };
+    let server = servers::Server {
+        login: None,
+        reached_at: Vec::new(),
+        source: servers::route_source(&output),
+        survey,
+    };
+    let named = [server.clone(), server];
+    let packages = servers::Packages::default();
+    drop(servers::upgrade::plan(&named, &packages, false));
+    let Ok(cluster) = servers::Prospect::of_founder(&named[0], &named[1..], true, &[]) else { return };
+    for named in [&named[..1], &named] {
+        drop(
+            servers::Enrolment { cluster: &cluster, named, others: &[], wishes: &[], packages: &packages }
+                .plan(),
+        );
+    }
 }
 
 /// Reads the response of a WireGuard in user space.

@@ -16,8 +16,8 @@ use self::target::Target;
 use crate::VERSION;
 use crate::client::{Client, dial_stdio};
 use crate::commands::{
-    address, capture, cluster, compose, convert_stack, dashboard, doctor, endpoint, flow, manifest, monitor,
-    network, node, policy, proxy, service, status, support, trace, version,
+    address, capture, cluster, compose, context, convert_stack, dashboard, doctor, endpoint, flow, manifest,
+    monitor, network, node, policy, proxy, service, status, support, trace, version,
 };
 use crate::error::Error;
 use crate::output::warn;
@@ -44,9 +44,9 @@ impl Cli {
 
 const FIRST_STEPS: &str = "\
 First steps:
-  overlayctl cluster init               on the first node; prints the command for the others
-  overlayctl network create mynet       once, on a manager
+  overlayctl cluster create SERVER...   installs Overlay on servers, and forms a cluster
   overlayctl compose up                 runs a Compose file on all hosts
+  overlayctl network create mynet       gives the Docker of each host a network
   overlayctl doctor                     if something does not work
 
 \"overlayctl COMMAND --help\" shows examples for each command.";
@@ -56,7 +56,7 @@ enum Command {
     /// Create, join and leave a cluster; manage its tokens, keys and backups
     #[command(subcommand, disable_help_subcommand = true, alias = "swarm")]
     Cluster(cluster::ClusterCommand),
-    /// Show, change and remove the nodes of the cluster
+    /// Show, add, change, upgrade and remove the nodes of the cluster
     #[command(subcommand, disable_help_subcommand = true)]
     Node(node::NodeCommand),
     /// Create, show and remove networks
@@ -141,6 +141,12 @@ enum Command {
     /// networks, and name each setting that works differently without Swarm. Set the environment variables that you
     /// have set for "docker stack deploy".
     ConvertStack(convert_stack::ConvertStackArgs),
+    /// Show, choose and forget the clusters that this machine remembers
+    ///
+    /// "cluster create" remembers its cluster. Commands go there unless --host, --socket, one of their variables or an agent
+    /// on this machine says otherwise.
+    #[command(subcommand, disable_help_subcommand = true)]
+    Context(context::ContextCommand),
     /// Show the versions of overlayctl and of the agent
     Version(version::VersionArgs),
     /// Print a shell completion script
@@ -162,9 +168,12 @@ enum Command {
 pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
     let client = match &cli.command {
         // These need no agent, or have something to say without one.
-        Command::ConvertStack(_) | Command::Version(_) | Command::Completion(_) | Command::Complete(_) => {
-            Client::default()
-        }
+        Command::Cluster(cluster::ClusterCommand::Create(_))
+        | Command::Context(_)
+        | Command::ConvertStack(_)
+        | Command::Version(_)
+        | Command::Completion(_)
+        | Command::Complete(_) => Client::default(),
         _ => cli.target.connect(&[])?,
     };
     let result = dispatch(&client, cli, out, progress);
@@ -174,7 +183,7 @@ pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> R
 
 fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
     match &cli.command {
-        Command::Cluster(args) => cluster::run(client, args, out, progress),
+        Command::Cluster(args) => cluster::run(client, args, cli.target.rival(), out, progress),
         Command::Node(args) => node::run(client, args, out, progress),
         Command::Network(args) => network::run(client, args, out, progress),
         Command::Endpoint(args) => endpoint::run(client, args, out, progress),
@@ -195,6 +204,7 @@ fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn 
         Command::Apply(args) => manifest::apply(client, args, out, progress),
         Command::Export(args) => manifest::export(client, args, out),
         Command::ConvertStack(args) => convert_stack::run(args, out, progress),
+        Command::Context(args) => context::run(args, cli.target.rival(), out, progress),
         Command::Version(args) => version::run(cli.target.connect(&[]), args, out),
         Command::Completion(args) => completion::script(Cli::command(), args, out),
         Command::Complete(args) => completion::complete(Cli::command(), args, out),

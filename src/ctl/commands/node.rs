@@ -12,7 +12,7 @@ use overlay_api::{
 };
 
 use super::wait::{WaitArgs, wait_for_handover, wait_for_nodes};
-use super::{for_each, warn_of_ignored};
+use super::{for_each, servers, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Word};
@@ -31,6 +31,18 @@ pub(crate) enum NodeCommand {
     /// Show the details of nodes, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(NodeInspectArgs),
+    /// Install Docker and Overlay on further servers, and let them join
+    ///
+    /// It works as "cluster create" does, and also opens the firewalls of the other nodes for the new ones. It promotes
+    /// nodes if that gives the cluster three managers.
+    #[command(after_help = servers::ADD_EXAMPLES)]
+    Add(servers::AddArgs),
+    /// Install a newer package on one node after the other
+    ///
+    /// Containers keep running. After each node, the command watches the cluster, and stops if "doctor" finds a new fault. You
+    /// can interrupt it, and run it again.
+    #[command(after_help = servers::UPGRADE_EXAMPLES)]
+    Upgrade(servers::UpgradeArgs),
     /// Change the availability and the labels of a node
     ///
     /// An active node accepts new endpoints. A paused node does not. A drained node does not either, and its backends
@@ -77,6 +89,8 @@ pub(crate) fn run(
             args.show(client, out, progress, || Ok(nodes(&select(client, &args.filters)?, args.list)?))
         }
         NodeCommand::Inspect(args) => args.shown.show(client, &args.nodes, out, progress),
+        NodeCommand::Add(args) => servers::add(client, args, out, progress),
+        NodeCommand::Upgrade(args) => servers::upgrade(client, args, out, progress),
         NodeCommand::Update(args) => update(client, args, out, progress),
         NodeCommand::PrepareShutdown => prepare_shutdown(client, out, progress),
         NodeCommand::RotateKey => rotate_key(client, out),

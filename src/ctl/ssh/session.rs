@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read};
+use std::net::{IpAddr, ToSocketAddrs as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -116,6 +117,23 @@ impl Session {
         }
         self.holder.kill().and_then(|()| self.holder.wait()).ok();
         Err(Failure::Login(format!("the host has run no command within {} s", SHELL_TIMEOUT.as_secs())))
+    }
+
+    /// Logs in again, because a login keeps the groups that its user had at its start. If the user's settings share logins,
+    /// later commands get a new one too.
+    pub(crate) fn renew(&self) -> Result<Self, Failure> {
+        if self.own_control.is_none() {
+            subprocess::run(&mut ssh(&["-O", "stop"], &self.options, &self.destination));
+        }
+        self.another()
+    }
+
+    /// The addresses of the host to which `ssh` connects, as far as this machine can look them up.
+    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
+        let (settings, _) = subprocess::run(&mut ssh(&["-G"], &self.options, &self.destination));
+        let host = settings.lines().find_map(|line| line.strip_prefix("hostname "));
+        let found = host.and_then(|host| (host, 0).to_socket_addrs().ok());
+        found.into_iter().flatten().map(|address| address.ip()).collect()
     }
 
     pub(crate) fn destination(&self) -> &Destination {

@@ -13,6 +13,7 @@ use overlay_api::{
     TunnelStatus, routes,
 };
 use overlay_core::cluster::intent::EncryptionError;
+use overlay_deploy::servers::is_public;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -168,7 +169,7 @@ pub(in crate::commands) fn check_is_on(client: &Client) -> Result<(), Error> {
 }
 
 /// Warns of a new cluster that would send in clear across the internet.
-pub(super) fn warn_if_public(addr: IpAddr, progress: &mut dyn Write) -> Result<(), Error> {
+pub(in crate::commands) fn warn_if_public(addr: IpAddr, progress: &mut dyn Write) -> Result<(), Error> {
     if is_public(addr) {
         let cause = format!(
             "{addr} is a public address, and whoever is between the nodes can read the containers' packets"
@@ -192,18 +193,6 @@ pub(super) fn warn_if_behind_nat(
         writeln!(progress, "warning: {:#}", Hinted::new(cause, hint))?;
     }
     Ok(())
-}
-
-fn is_public(addr: IpAddr) -> bool {
-    match addr {
-        IpAddr::V4(addr) => {
-            // Tailscale's addresses are those for carriers' NAT (RFC 6598).
-            let is_reserved =
-                matches!(addr.octets(), [100, 64..128, ..] | [198, 18 | 19, ..] | [240..=255, ..]);
-            !(addr.is_private() || addr.is_loopback() || addr.is_link_local() || is_reserved)
-        }
-        IpAddr::V6(addr) => addr.segments()[0] >> 13 == 1,
-    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use clap::{Args, Subcommand};
 use overlay_api::http::{Empty, Json, Route};
 use overlay_api::{Rotation, routes};
 
+use super::servers;
 use crate::client::Client;
 use crate::error::Error;
 
@@ -22,6 +23,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
+    /// Install Docker and Overlay on servers, and make a cluster of them
+    ///
+    /// Run this on your own machine. It logs in by SSH, as root or as a user with sudo, checks each server, prints its plan,
+    /// and asks. It changes no server if one fails a check. The first three servers become managers. This machine
+    /// remembers the cluster. You can interrupt the command, and run it again.
+    #[command(after_help = servers::CREATE_EXAMPLES)]
+    Create(servers::CreateArgs),
     /// Create a cluster with this node as its manager
     ///
     /// Prints the command that adds another node. It contains a secret token, which allows anyone to join the cluster.
@@ -78,13 +86,16 @@ pub(crate) enum ClusterCommand {
     Restore(backup::RestoreArgs),
 }
 
+/// `rival` is what would win over a remembered cluster.
 pub(crate) fn run(
     client: &Client,
     command: &ClusterCommand,
+    rival: Option<&str>,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     match command {
+        ClusterCommand::Create(args) => servers::create(args, rival, out, progress),
         ClusterCommand::Init(args) => membership::init(client, args, out, progress),
         ClusterCommand::Join(args) => join::join(client, args, out, progress),
         ClusterCommand::JoinToken(args) => membership::join_token(client, args, out),

@@ -8,11 +8,11 @@ use overlay_deploy::compose::{ClusterSurvey, UpOptions};
 
 use super::count;
 use super::source::{Source, SourceArgs};
-use super::steps::Reporter;
 use super::up::{Deployer, images};
 use crate::client::Client;
 use crate::error::Error;
 use crate::output::warn;
+use crate::steps::Reporter;
 
 #[derive(Debug, Args)]
 pub(super) struct BuildArgs {

@@ -9,12 +9,12 @@ use overlay_api::text::list;
 use overlay_api::{BackendUpdate, EndpointsConfirm, IntentVersion, routes};
 use overlay_deploy::compose::{ComposeContainer, DRAIN_TIME, HOOK_LABEL, Observation, Patience, Progress};
 
+use super::count;
 use super::hosts::Host;
-use super::steps::Reporter;
-use super::{count, failure};
 use crate::commands::wait::confirm;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::list::unless_gone;
+use crate::steps::Reporter;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 

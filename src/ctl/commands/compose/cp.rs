@@ -7,11 +7,11 @@ use std::process::{Child, Command, Stdio};
 use clap::Args;
 use overlay_deploy::compose::{Access, SurveyedHost};
 
+use super::count;
 use super::hosts::{DOCKER, Logins, Placed, containers};
-use super::steps::{self, Reporter};
-use super::{count, failure};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::steps::{self, Reporter};
 
 #[derive(Debug, Args)]
 pub(super) struct CpArgs {

@@ -6,10 +6,10 @@ use std::process::{Command, ExitStatus};
 
 use clap::Args;
 
+use super::count;
 use super::hosts::{DOCKER, Host, Logins, containers};
-use super::{count, failure};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 
 #[derive(Debug, Args)]
 pub(super) struct ExecArgs {

@@ -12,11 +12,11 @@ use overlay_api::{HOLD_TIME, HoldAction, HoldRequest, HoldState, routes};
 use overlay_deploy::compose::ComposeContainer;
 
 use super::clients::Clients;
+use super::count;
 use super::hosts::Host;
-use super::{count, failure};
 use crate::client::Client;
 use crate::commands::wait::confirm_latest;
-use crate::error::Error;
+use crate::error::{Error, failure};
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

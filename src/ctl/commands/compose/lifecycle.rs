@@ -9,9 +9,10 @@ use overlay_api::text::list;
 use overlay_deploy::compose::{ComposeContainer, Footprint, Hook, PROJECT_LABEL, Placing};
 
 use super::clients::Clients;
-use super::hosts::{DOCKER, Host, capture};
-use super::{failure, steps};
-use crate::error::Error;
+use super::hosts::{DOCKER, Host};
+use crate::error::{Error, failure};
+use crate::shell::process::capture;
+use crate::steps;
 
 /// Runs `pre_stop` in those of the containers that run. A failure is only reported: the hook is part of the container, so no
 /// change of the file could ever get rid of it.

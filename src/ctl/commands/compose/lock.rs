@@ -9,9 +9,8 @@ use std::time::{Duration, Instant, SystemTime};
 use overlay_api::model::Name;
 use overlay_api::{LockAction, LockRequest, routes};
 
-use super::failure;
 use super::hosts::{Host, with_recovery};
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::system;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);

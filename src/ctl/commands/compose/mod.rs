@@ -12,7 +12,6 @@
 //! | `spares` | tells the nodes what their spares are for |
 //! | `history` | keeps the releases, for `rollback` |
 //! | `policies` | puts the project's policies into the cluster, and takes them out |
-//! | `steps` | runs work on many hosts at once, and shows its progress |
 //! | `lifecycle` | runs the hooks `post_start` and `pre_stop` |
 //! | `switch` | stops and starts containers, for `stop`, `start` and `restart` |
 //! | `moving` | the command `move` |
@@ -40,7 +39,6 @@ mod run;
 mod source;
 mod spares;
 mod start;
-mod steps;
 mod stop;
 mod switch;
 mod up;
@@ -49,7 +47,6 @@ use std::io::Write;
 
 use clap::builder::Resettable;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
-use overlay_api::text::Hinted;
 
 use self::source::{Source, SourceArgs};
 use crate::client::Client;
@@ -197,10 +194,6 @@ pub(crate) fn run(
         ComposeCommand::Pull(args) => pull::run(client, source, args, out, progress),
         ComposeCommand::Build(args) => build::run(client, source, args, out, progress),
     }
-}
-
-fn failure(cause: impl Into<String>, hint: impl Into<String>) -> Error {
-    Error::Compose(Hinted::new(cause, hint))
 }
 
 /// A number with its noun, such as "1 host" or "2 hosts".

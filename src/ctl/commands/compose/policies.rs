@@ -10,12 +10,12 @@ use overlay_core::services::manifest;
 use overlay_deploy::compose::{POLICIES_KEY, PROJECT_LABEL, PolicyPlan};
 
 use super::hosts::Host;
-use super::steps::Reporter;
 use crate::commands::policy::impact;
 use crate::commands::wait::confirm_latest;
 use crate::error::Error;
 use crate::list::unless_gone;
 use crate::output::warn;
+use crate::steps::Reporter;
 
 /// How long all nodes may take to enforce a change.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);

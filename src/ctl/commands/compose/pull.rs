@@ -8,11 +8,11 @@ use overlay_deploy::compose::{Access, ClusterSurvey, PullPolicy, Renewal, UpOpti
 
 use super::count;
 use super::source::{Source, SourceArgs};
-use super::steps::Reporter;
 use super::up::{Deployer, images};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::output::warn;
+use crate::steps::Reporter;
 
 #[derive(Debug, Args)]
 pub(super) struct PullArgs {
@@ -57,7 +57,7 @@ pub(super) fn run(
         }
     }
     if cluster.hosts.iter().all(|host| host.survey().is_none()) {
-        return Err(super::failure("no host answers", "`overlayctl compose ps` shows why"));
+        return Err(failure("no host answers", "`overlayctl compose ps` shows why"));
     }
     let policy = args.policy.as_deref().map(PullPolicy::read);
     let mut pulls = Renewal::new(project, &cluster, &options).pulls_of_pull(&cluster, policy);

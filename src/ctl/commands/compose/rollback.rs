@@ -15,14 +15,14 @@ use overlay_deploy::compose::{
 use super::clients::Clients;
 use super::history::{Archive, Renames};
 use super::lock::ProjectLock;
+use super::policies;
 use super::source::{Source, SourceArgs};
-use super::steps::Reporter;
 use super::up::{Deployer, Deployment, text};
-use super::{failure, policies};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::output::printable;
 use crate::parse;
+use crate::steps::Reporter;
 
 #[derive(Debug, Args)]
 pub(super) struct RollbackArgs {

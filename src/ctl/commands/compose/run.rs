@@ -20,15 +20,16 @@ use signal_hook::iterator::Signals;
 
 use super::clients::Clients;
 use super::exec::exit_as;
-use super::hosts::{DOCKER, Host, kill_tree, record};
+use super::hosts::{DOCKER, Host, record};
 use super::lock::ProjectLock;
+use super::policies;
 use super::source::Source;
-use super::steps::Reporter;
 use super::up::{Deployer, Deployment};
-use super::{failure, policies};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::shell::kill_tree;
 use crate::ssh;
+use crate::steps::Reporter;
 
 /// How often the host is asked for a container, and how often Compose is checked for its end.
 const ASK_INTERVAL: Duration = Duration::from_millis(300);
@@ -123,7 +124,7 @@ pub(super) fn run(
     let one_off = OneOff { service: &names[0], node: args.node.as_deref() };
     let project = &source.read_for(names, progress)?;
     let services = project.select(names, !args.no_deps).map_err(blame)?;
-    args.name.iter().try_for_each(|name| OneOff::check_name(project, name)).map_err(Error::Compose)?;
+    args.name.iter().try_for_each(|name| OneOff::check_name(project, name)).map_err(Error::Step)?;
 
     let mut deployer = Deployer::open(client, &project.name, true, progress)?;
     let mut options = UpOptions { services, ..UpOptions::default() };
@@ -301,7 +302,7 @@ fn mount(host: &Host, input: &OneOffInput<'_>, index: usize, mount: &str) -> Res
     if host.is_local() && mount.starts_with('.') {
         return Ok(path::absolute(mount)?.to_string_lossy().into_owned());
     }
-    let (mount, path) = input.mount(mount, index).map_err(Error::Compose)?;
+    let (mount, path) = input.mount(mount, index).map_err(Error::Step)?;
     match path {
         Some(path) if host.script("look for a path", r#"[ ! -e "$1" ] || echo yes"#, &[path])?.is_empty() => {
             Err(failure(

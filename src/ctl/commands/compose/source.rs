@@ -13,11 +13,11 @@ use overlay_core::services::yaml::MAX_FILE_BYTES;
 use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, POLICIES_KEY, Project};
 use overlay_deploy::policy_files::{self, Surroundings};
 
-use super::failure;
-use super::hosts::{DOCKER, capture, capture_both};
-use crate::error::Error;
+use super::hosts::DOCKER;
+use crate::error::{Error, failure};
 use crate::files;
 use crate::output::warn;
+use crate::shell::process::{capture, capture_both, pass_through};
 
 /// The files that Compose looks for, in its order.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
@@ -187,7 +187,7 @@ impl<'a> Source<'a> {
             read: &|path| path.is_file().then(|| files::read(path, MAX_FILE_BYTES).ok()).flatten(),
             environment: &|| self.environment(),
         };
-        policy_files::check_project(&self.files, surroundings).map_err(Error::Compose)
+        policy_files::check_project(&self.files, surroundings).map_err(Error::Step)
     }
 
     /// The variables that Compose replaces. An older Compose does not tell them.
@@ -221,7 +221,7 @@ impl<'a> Source<'a> {
         let mut command = self.compose()?;
         at(command.arg("build").args(options).arg("--").args(services))?;
         let mut feed = |input: &mut dyn Write| input.write_all(&self.input);
-        super::hosts::pass_through(&mut command, &mut feed).map_err(|cause| {
+        pass_through(&mut command, &mut feed).map_err(|cause| {
             failure(
                 format!("the build has failed: {cause}"),
                 "nothing has changed in the cluster; see Compose's output above",

@@ -8,12 +8,13 @@ use clap::Args;
 use overlay_deploy::compose::{Progress, Turn, Verb};
 
 use super::clients::Clients;
+use super::lifecycle;
 use super::source::SourceArgs;
 use super::switch::{self, Request, Switching};
-use super::{lifecycle, steps};
 use crate::client::Client;
 use crate::error::Error;
 use crate::parse;
+use crate::steps;
 
 #[derive(Debug, Args)]
 pub(super) struct StartArgs {

@@ -6,12 +6,13 @@ use std::time::Duration;
 use clap::Args;
 use overlay_deploy::compose::{Located, Turn, Verb};
 
+use super::lifecycle;
 use super::source::SourceArgs;
 use super::switch::{self, Request, Switching};
-use super::{lifecycle, steps};
 use crate::client::Client;
 use crate::error::Error;
 use crate::parse;
+use crate::steps;
 
 #[derive(Debug, Args)]
 pub(super) struct StopArgs {

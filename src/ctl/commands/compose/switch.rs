@@ -14,11 +14,11 @@ use super::hosts::{Host, Logins, containers, foreign_note};
 use super::lock::ProjectLock;
 use super::outdated::is_outdated;
 use super::source::SourceArgs;
-use super::steps::Reporter;
-use super::{count, failure, spares};
+use super::{count, spares};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::output::warn;
+use crate::steps::Reporter;
 
 /// What the user asks for.
 pub(super) struct Request<'a> {
@@ -95,7 +95,7 @@ pub(super) fn run(
     if verb != Verb::Stop {
         errors.extend(set_stopped(false).err());
     }
-    errors.extend(plan.failures.iter().cloned().map(Error::Compose));
+    errors.extend(plan.failures.iter().cloned().map(Error::Step));
     if !errors.is_empty() {
         return Err(Error::Several(errors));
     }

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::output::{StatusFormat, json, printable};
 use crate::{parse, subprocess};
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct DoctorArgs {
     /// First put back what the kernel lacks, also interfaces, addresses and routes in containers: on all nodes if this one

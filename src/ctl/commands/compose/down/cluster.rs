@@ -9,9 +9,9 @@ use overlay_deploy::compose::{Fate, Teardown};
 
 use crate::commands::compose::hosts::Host;
 use crate::commands::compose::policies;
-use crate::commands::compose::steps::Reporter;
 use crate::error::Error;
 use crate::list::unless_gone;
+use crate::steps::Reporter;
 
 /// How long the nodes may take to forget the endpoints of removed containers.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(10);

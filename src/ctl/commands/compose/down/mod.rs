@@ -23,11 +23,11 @@ use super::clients::Clients;
 use super::hosts::{Host, Logins, containers, inventory, record};
 use super::lock::ProjectLock;
 use super::source::SourceArgs;
-use super::steps::{self, Reporter};
 use super::up::hooks;
-use super::{failure, history, policies, spares};
+use super::{history, policies, spares};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::steps::{self, Reporter};
 
 #[derive(Debug, Args)]
 pub(super) struct DownArgs {

@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 pub(super) use self::restore::Renames;
 use self::shelf::Shelf;
 pub(super) use self::shelf::forget;
-use super::failure;
-use super::hosts::{Host, Logins, capture, record};
+use super::hosts::{Host, Logins, record};
 use super::lock::ProjectLock;
 use super::source::Source;
-use super::steps::{self, Reporter};
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::shell::process::capture;
+use crate::steps::{self, Reporter};
 
 /// What the hosts keep of a project's releases.
 pub(super) struct Archive<'a> {

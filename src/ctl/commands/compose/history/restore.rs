@@ -7,10 +7,9 @@ use overlay_deploy::compose::{
 };
 
 use super::Archive;
-use crate::commands::compose::failure;
-use crate::commands::compose::steps::{self, Reporter};
 use crate::commands::compose::up::images::ImageStore;
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::steps::{self, Reporter};
 
 const HINT: &str = "run `overlayctl compose up` with the sources of that release";
 

@@ -12,10 +12,12 @@ use std::{fs, thread};
 
 use parking_lot::Mutex;
 
-use super::process::DOCKER;
-use super::shell::{Job, Shell, pass_on};
 use super::watch::{LIMITS, Watch};
+use crate::shell::{Job, Shell, pass_on};
 use crate::ssh::{self, Session};
+
+/// Docker's command line. It is the user's own, and tests find it only on their machines, so `scripts/programs` does not list it.
+pub(in crate::commands::compose) const DOCKER: &str = "docker";
 
 /// How many connections run `dial-stdio` in the login that the host's other commands use, and in each further one. sshd's
 /// default for `MaxSessions` is ten.

@@ -14,13 +14,13 @@ use overlay_deploy::compose::{ComposeContainer, Image, PROJECT_LABEL};
 use parking_lot::{Condvar, Mutex};
 use serde::de::DeserializeOwned;
 
-use super::docker::DockerSocket;
-use super::process::{DOCKER, Feed};
-use super::shell::Shell;
+use super::docker::{DOCKER, DockerSocket};
 use super::watch::{LIMITS, Watch};
 use crate::client::Client;
-use crate::commands::compose::{failure, steps};
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::shell::Shell;
+use crate::shell::process::Feed;
+use crate::steps;
 
 /// How many commands run on a host at once. sshd allows ten sessions for a login. The login itself, the probe of Docker, the
 /// project's lock and Compose need the others.

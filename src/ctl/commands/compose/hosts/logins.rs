@@ -1,8 +1,6 @@
-//! Finds the way to each host of the cluster, with the user's own settings of SSH.
+//! Keeps a login on each host of the cluster, for one command.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal as _};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -16,18 +14,10 @@ use parking_lot::Mutex;
 use super::Host;
 use super::watch::LIMITS;
 use crate::client::{Client, V0_2_0};
-use crate::commands::compose::{failure, steps};
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::node_login;
 use crate::ssh::{Destination, Session};
-
-/// The label by which an operator says how to log in on a node.
-const SSH_LABEL: &str = "overlay.ssh";
-
-/// A way that is only a guess must neither ask questions nor take long.
-const GUESS: [&str; 2] = ["-oBatchMode=yes", "-oConnectTimeout=7"];
-
-/// What `ssh` says if it has reached a host, and would have asked the user.
-const QUESTIONS: [&str; 2] = ["Host key verification failed", "Permission denied"];
+use crate::steps;
 
 /// After this time, the user is told of a login that goes on.
 const LATE: Duration = Duration::from_secs(5);
@@ -124,7 +114,7 @@ impl<'a> Logins<'a> {
         if let Some((when, error)) = self.failures.lock().get(&row.id)
             && when.elapsed() < LIMITS.retry_after
         {
-            return Err(Error::Compose(error.clone()));
+            return Err(Error::Step(error.clone()));
         }
         let (_awaited, (going_on, end)) = (steps::awaiting(&row.hostname), mpsc::channel::<()>());
         let result = thread::scope(|scope| {
@@ -152,65 +142,7 @@ impl<'a> Logins<'a> {
                 false => Err(failure(format!("{destination} is another machine, {}", status.hostname), "")),
             }
         };
-        let (mut causes, mut with_question) = (Vec::new(), None);
-        for (destination, options) in self.ways(node)? {
-            let cause =
-                match attempt(&destination, &[options.clone(), GUESS.map(str::to_owned).into()].concat()) {
-                    Ok(agent) => return Ok(agent),
-                    // The login has worked.
-                    Err(error @ Error::OnHost { .. }) => return Err(error),
-                    Err(error) => error.to_string(),
-                };
-            if QUESTIONS.iter().any(|question| cause.contains(question)) {
-                with_question.get_or_insert((destination, options));
-            }
-            causes.extend((!causes.contains(&cause)).then_some(cause));
-        }
-        if let Some((destination, options)) = with_question.filter(|_| io::stdin().is_terminal()) {
-            let _terminal = self.terminal.lock();
-            return attempt(&destination, &options);
-        }
-        let name = &node.row.hostname;
-        let hint = format!(
-            "make `ssh {name} docker ps` work, for example by an entry in ~/.ssh/config, or run \
-             `overlayctl node update {name} --label-add {SSH_LABEL}=ssh://USER@HOST:PORT`"
-        );
-        Err(failure(causes.join("; "), hint))
-    }
-
-    /// The destinations to try, each with its options: the node's name and its address, with the user and the port that the user
-    /// has named, and at last its address through the first host.
-    fn ways(&self, node: &NodeDetail) -> Result<Vec<(Destination, Vec<String>)>, Error> {
-        if let Some(label) = node.labels.get(SSH_LABEL) {
-            let destination = label.parse().map_err(|_| {
-                let hint = format!(
-                    "run `overlayctl node update {} --label-add {SSH_LABEL}=ssh://USER@HOST`",
-                    node.row.hostname
-                );
-                failure(format!("its label {SSH_LABEL} is not valid"), hint)
-            })?;
-            return Ok(vec![(destination, Vec::new())]);
-        }
-        let session = self.entry.session();
-        let entry = session.as_ref().map(|session| session.destination());
-        let like_entry = |host| Destination {
-            user: entry.and_then(|it| it.user.clone()),
-            host,
-            port: entry.and_then(|it| it.port),
-        };
-        // A node chooses its own name.
-        let name = format!("ssh://{}", node.row.hostname)
-            .parse::<Destination>()
-            .ok()
-            .filter(|it| it.host == node.row.hostname);
-        let address = like_entry(node.row.addr.to_string());
-        let mut direct =
-            Vec::from_iter(name.map(|it| like_entry(it.host)).into_iter().chain([address.clone()]));
-        if entry.is_some_and(|it| it.host.parse::<IpAddr>().is_ok()) {
-            direct.reverse();
-        }
-        let through_entry = entry.map(|entry| (address, vec![format!("-J{entry}")]));
-        Ok(direct.into_iter().map(|destination| (destination, Vec::new())).chain(through_entry).collect())
+        node_login::log_in(self.entry, node, &self.terminal, attempt)
     }
 }
 

@@ -8,8 +8,7 @@ use overlay_deploy::compose::{
 };
 
 use super::Host;
-use crate::commands::compose::failure;
-use crate::error::Error;
+use crate::error::{Error, failure};
 
 /// Prints the folders in which plain Compose may have run the project `$1`. Docker remembers the labels of removed containers for
 /// its last 256 events. Otherwise only the name tells, since Compose names a project after its folder.

@@ -12,9 +12,9 @@ use overlay_deploy::compose::{
 };
 
 use super::{Host, Logins, places};
-use crate::commands::compose::{failure, steps};
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::output::warn;
+use crate::steps;
 
 /// So many hosts are always asked. In a larger cluster, the others are asked only if the project has something there, or may get it.
 const ALWAYS_ASKED: usize = 32;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::shell::{Job, Program, Shell};
-use crate::commands::compose::steps;
+use crate::shell::{Job, Program, Shell};
+use crate::steps;
 
 #[derive(Clone, Copy)]
 pub(super) struct Limits {

@@ -7,9 +7,8 @@ use overlay_deploy::compose::{CopyContent, DataCopy};
 
 use super::helper::Helper;
 use super::text::size;
-use crate::commands::compose::failure;
-use crate::commands::compose::steps::{self, Reporter};
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::steps::{self, Reporter};
 
 /// The time between two reports of the copy.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);

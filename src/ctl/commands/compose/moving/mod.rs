@@ -29,14 +29,13 @@ use self::helper::Helper;
 use self::places::Origin;
 use self::transfer::{Transfer, arrival};
 use super::clients::Clients;
-use super::failure;
 use super::hosts::record;
 use super::source::{Source, SourceArgs};
-use super::steps::{self, Reporter};
 use super::up::{Deployer, Deployment};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::parse;
+use crate::steps::{self, Reporter};
 
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {

@@ -12,8 +12,9 @@ use super::places::RUNNING;
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Host;
-use crate::commands::compose::{failure, lifecycle, steps};
-use crate::error::Error;
+use crate::commands::compose::lifecycle;
+use crate::error::{Error, failure};
+use crate::steps;
 
 /// The containers on the source during the pause.
 #[derive(Default)]

@@ -15,9 +15,9 @@ use super::helper::Helper;
 use crate::commands::compose::hosts::Host;
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
-use crate::commands::compose::steps::Reporter;
-use crate::commands::compose::{failure, steps};
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::steps;
+use crate::steps::Reporter;
 
 /// Defines `running`, which prints the containers that run, and those in its arguments. One may go between the two commands.
 pub(super) const RUNNING: &str = r#"

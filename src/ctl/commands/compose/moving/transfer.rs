@@ -14,12 +14,11 @@ use super::helper::Helper;
 use super::old::OldContainers;
 use super::places::Origin;
 use crate::commands::compose::clients::Clients;
-use crate::commands::compose::failure;
 use crate::commands::compose::hosts::{Host, Logins, record};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
 use crate::commands::compose::up::Deployment;
-use crate::error::Error;
+use crate::error::{Error, failure};
 
 /// A move that is under way.
 pub(super) struct Transfer<'a> {

@@ -15,9 +15,10 @@ use super::deployment::Deployment;
 use super::{front, hooks};
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
-use crate::commands::compose::hosts::{Host, capture};
+use crate::commands::compose::hosts::Host;
 use crate::commands::compose::{count, lifecycle};
 use crate::error::Error;
+use crate::shell::process::capture;
 
 /// Says whether the container `$1` has a TCP connection whose other end is not on loopback. It fails if it cannot tell.
 const HAS_CONNECTION: &str = r#"net=/proc/$(docker container inspect -f '{{.State.Pid}}' "$1")/net

@@ -17,9 +17,9 @@ use crate::commands::compose::hosts::{Host, Logins, foreign_note};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::policies;
 use crate::commands::compose::source::Source;
-use crate::commands::compose::steps::Reporter;
 use crate::error::Error;
 use crate::output::printable;
+use crate::steps::Reporter;
 
 /// The ways into the cluster, and to the user's images.
 pub(in crate::commands::compose) struct Deployer<'a> {

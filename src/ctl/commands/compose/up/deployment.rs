@@ -11,12 +11,11 @@ use parking_lot::Mutex;
 
 use super::copies::Folder;
 use crate::commands::compose::clients::Clients;
-use crate::commands::compose::failure;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Logins;
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
-use crate::error::Error;
+use crate::error::{Error, failure};
 
 /// All that the operations of a rollout share.
 pub(in crate::commands::compose) struct Deployment<'a> {

@@ -12,9 +12,10 @@ use overlay_deploy::compose::{
 };
 
 use super::listing::{SUMS, walk};
-use crate::commands::compose::hosts::{Host, Logins, capture};
-use crate::commands::compose::steps;
+use crate::commands::compose::hosts::{Host, Logins};
 use crate::error::Error;
+use crate::shell::process::capture;
+use crate::steps;
 use crate::system;
 
 /// A larger folder is not compared, since each run would read all of it on both sides.

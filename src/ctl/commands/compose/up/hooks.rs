@@ -5,9 +5,10 @@ use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{ComposeContainer, HOOK_LABEL, Patience, PreStart, Progress, ServicePlan};
 
 use super::deployment::Deployment;
-use crate::commands::compose::hosts::{Host, capture};
-use crate::commands::compose::{failure, steps};
-use crate::error::Error;
+use crate::commands::compose::hosts::Host;
+use crate::error::{Error, failure};
+use crate::shell::process::capture;
+use crate::steps;
 
 /// Starts the hook at the place `number` of the service's list, with the volumes of the container `created`. Returns the id of
 /// the hook's container. That may be one of an earlier run that still runs or has succeeded, or one that Docker cannot start.

@@ -10,10 +10,10 @@ use overlay_deploy::compose::{
 };
 
 use super::workshop::Workshop;
-use crate::commands::compose::failure;
-use crate::commands::compose::hosts::{DOCKER, Host, Logins, capture};
-use crate::commands::compose::steps::{self, Reporter};
-use crate::error::Error;
+use crate::commands::compose::hosts::{DOCKER, Host, Logins};
+use crate::error::{Error, failure};
+use crate::shell::process::capture;
+use crate::steps::{self, Reporter};
 
 /// The time between two reports of a copy.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);

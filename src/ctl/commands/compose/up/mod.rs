@@ -45,10 +45,10 @@ use super::clients::Clients;
 use super::history::{self, Archive};
 use super::policies;
 use super::source::Source;
-use super::steps::Reporter;
 use crate::client::Client;
 use crate::error::Error;
 use crate::parse;
+use crate::steps::Reporter;
 
 #[derive(Debug, Args)]
 pub(super) struct UpArgs {

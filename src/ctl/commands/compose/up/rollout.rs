@@ -13,8 +13,7 @@ use overlay_deploy::compose::{
 use super::containers::Site;
 use super::deployment::Deployment;
 use crate::commands::compose::clients::Clients;
-use crate::commands::compose::failure;
-use crate::error::Error;
+use crate::error::{Error, failure};
 
 const SLOW_HINT: &str = "it goes on running, because it may be writing data, and gets no clients until it serves. \
                          `overlayctl compose up` waits for it again, and for longer with --wait-timeout. If it will never \

@@ -13,8 +13,8 @@ use overlay_deploy::compose::{
 use super::containers::compose_up;
 use super::deployment::Deployment;
 use crate::commands::compose::hosts::Host;
-use crate::commands::compose::{failure, history, spares};
-use crate::error::Error;
+use crate::commands::compose::{history, spares};
+use crate::error::{Error, failure};
 
 /// How long an agent may take to find a spare, and to get addresses for it.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use overlay_deploy::compose::{ComposeService, Engine, Image, ImageTags, Project};
 
-use crate::commands::compose::failure;
-use crate::commands::compose::hosts::{DOCKER, Host, capture};
+use crate::commands::compose::hosts::{DOCKER, Host};
 use crate::commands::compose::source::Source;
-use crate::error::Error;
+use crate::error::{Error, failure};
+use crate::shell::process::capture;
 use crate::subprocess;
 
 /// This machine's Docker. If it has only Docker's command line, the first host builds.

@@ -11,29 +11,20 @@ const MAX_OUTPUT: u64 = 64 << 20;
 const LAST_LINES: usize = 5;
 
 /// Writes the standard input of a program.
-pub(in crate::commands::compose) type Feed<'a> = &'a mut dyn FnMut(&mut dyn Write) -> io::Result<()>;
-
-/// Docker's command line. It is the user's own, and tests find it only on their machines, so `scripts/programs` does not list it.
-pub(in crate::commands::compose) const DOCKER: &str = "docker";
+pub(crate) type Feed<'a> = &'a mut dyn FnMut(&mut dyn Write) -> io::Result<()>;
 
 /// Returns what a program prints, or its last words if it fails.
-pub(in crate::commands::compose) fn capture(command: &mut Command, feed: Feed<'_>) -> Result<String, String> {
+pub(crate) fn capture(command: &mut Command, feed: Feed<'_>) -> Result<String, String> {
     capture_both(command, feed).map(|[output, _]| output)
 }
 
 /// The same, with what it prints as errors although it succeeds.
-pub(in crate::commands::compose) fn capture_both(
-    command: &mut Command,
-    feed: Feed<'_>,
-) -> Result<[String; 2], String> {
+pub(crate) fn capture_both(command: &mut Command, feed: Feed<'_>) -> Result<[String; 2], String> {
     run(command.stdout(Stdio::piped()).stderr(Stdio::piped()), feed)
 }
 
 /// Lets the user see all that a program prints, as progress.
-pub(in crate::commands::compose) fn pass_through(
-    command: &mut Command,
-    feed: Feed<'_>,
-) -> Result<(), String> {
+pub(crate) fn pass_through(command: &mut Command, feed: Feed<'_>) -> Result<(), String> {
     run(command.stdout(io::stderr()), feed).map(drop)
 }
 

@@ -24,7 +24,7 @@ const SILENCE: Duration = Duration::from_secs(15);
 static AWAITED: Mutex<Vec<Weak<str>>> = Mutex::new(Vec::new());
 
 /// Makes the progress name a host, for as long as the result is kept.
-pub(super) fn awaiting(host: &str) -> Arc<str> {
+pub(crate) fn awaiting(host: &str) -> Arc<str> {
     let name = Arc::from(host);
     let mut awaited = AWAITED.lock();
     awaited.retain(|other| other.strong_count() > 0);
@@ -38,16 +38,16 @@ fn awaited_hosts() -> Option<String> {
 }
 
 /// Says that a host is late with its first answer. That concerns all commands, also those that show no progress.
-pub(super) fn tell_of_wait(host: &str, for_what: &str) {
+pub(crate) fn tell_of_wait(host: &str, for_what: &str) {
     writeln!(io::stderr(), "{}: waiting for {for_what}", printable(host)).ok();
 }
 
 /// Lets any thread tell the user what happens.
-pub(super) struct Reporter(Sender<String>);
+pub(crate) struct Reporter(Sender<String>);
 
 impl Reporter {
     /// Does the work, and writes its reports meanwhile. A reader that has gone must not end a deployment halfway.
-    pub(super) fn show<T: Send>(progress: &mut dyn Write, work: impl FnOnce(&Self) -> T + Send) -> T {
+    pub(crate) fn show<T: Send>(progress: &mut dyn Write, work: impl FnOnce(&Self) -> T + Send) -> T {
         let (sender, lines) = mpsc::channel();
         thread::scope(|scope| {
             let worker = scope.spawn(move || work(&Self(sender)));
@@ -69,17 +69,17 @@ impl Reporter {
     }
 
     /// Reports a step on a host.
-    pub(super) fn say(&self, host: &str, text: impl AsRef<str>) {
+    pub(crate) fn say(&self, host: &str, text: impl AsRef<str>) {
         self.0.send(format!("{host}: {}", text.as_ref())).ok();
     }
 
-    pub(super) fn warn(&self, text: impl AsRef<str>) {
+    pub(crate) fn warn(&self, text: impl AsRef<str>) {
         self.say("warning", text);
     }
 }
 
 /// Calls `work` for all items, for many at once. The results have the order of the items.
-pub(super) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let results = Mutex::new(Vec::new());
     thread::scope(|scope| {
@@ -100,7 +100,7 @@ pub(super) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
 }
 
 /// As [`map`]. All items get their turn, and the first error is returned.
-pub(super) fn try_map<T: Sync, R: Send>(
+pub(crate) fn try_map<T: Sync, R: Send>(
     items: &[T],
     work: impl Fn(&T) -> Result<R, Error> + Sync,
 ) -> Result<Vec<R>, Error> {

@@ -1,6 +1,8 @@
 //! Starts programs on a host. Nothing here waits on a pipe of the program, because a frozen `ssh` may keep that open for ever.
 //! Threads of their own pass the bytes on to a socket, which [`Job::give_up`] can shut down.
 
+pub(crate) mod process;
+
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
@@ -15,7 +17,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::process::{self, Feed, last_words};
+use self::process::{Feed, last_words};
 use crate::ssh::{Session, read_marked_line};
 use crate::system;
 
@@ -30,8 +32,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One piece of work on a host, which another thread can end.
 #[derive(Default)]
-pub(super) struct Job {
-    pub(super) signs: Arc<Signs>,
+pub(crate) struct Job {
+    pub(crate) signs: Arc<Signs>,
     sockets: Mutex<Vec<UnixStream>>,
     /// Why it was given up.
     verdict: OnceLock<String>,
@@ -39,40 +41,40 @@ pub(super) struct Job {
 
 /// What the threads that pass on the bytes of a job have seen.
 #[derive(Default)]
-pub(super) struct Signs {
+pub(crate) struct Signs {
     /// Whether bytes have moved since this was last cleared.
-    pub(super) has_traffic: AtomicBool,
+    pub(crate) has_traffic: AtomicBool,
     /// The id of the process on another host, once it runs.
-    pub(super) process: OnceLock<u32>,
+    pub(crate) process: OnceLock<u32>,
 }
 
 impl Job {
     /// Lets all that waits on this socket end when the job is given up.
-    pub(super) fn own(&self, socket: &UnixStream) -> io::Result<()> {
+    pub(crate) fn own(&self, socket: &UnixStream) -> io::Result<()> {
         self.sockets.lock().push(socket.try_clone()?);
         self.check().map_err(io::Error::other)
     }
 
-    pub(super) fn give_up(&self, cause: &str) {
+    pub(crate) fn give_up(&self, cause: &str) {
         self.verdict.get_or_init(|| cause.to_owned());
         self.sockets.lock().iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));
     }
 
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         self.verdict.get().cloned().map_or(Ok(()), Err)
     }
 }
 
 /// The shell of another host, or of this one. It does not keep the login.
 #[derive(Clone)]
-pub(super) struct Shell(Option<Weak<Session>>);
+pub(crate) struct Shell(Option<Weak<Session>>);
 
 impl Shell {
-    pub(super) fn of(session: Option<&Arc<Session>>) -> Self {
+    pub(crate) fn of(session: Option<&Arc<Session>>) -> Self {
         Self(session.map(Arc::downgrade))
     }
 
-    pub(super) fn session(&self) -> io::Result<Option<Arc<Session>>> {
+    pub(crate) fn session(&self) -> io::Result<Option<Arc<Session>>> {
         self.0
             .as_ref()
             .map(|it| it.upgrade().ok_or_else(|| io::Error::other("the login has ended")))
@@ -80,7 +82,7 @@ impl Shell {
     }
 
     /// Returns what a program prints, or its last words if it fails.
-    pub(super) fn capture(&self, job: &Job, words: &[&str], feed: Feed<'_>) -> Result<String, String> {
+    pub(crate) fn capture(&self, job: &Job, words: &[&str], feed: Feed<'_>) -> Result<String, String> {
         self.converse(job, words, |mut socket| {
             thread::scope(|scope| {
                 let reader = scope.spawn(move || {
@@ -102,7 +104,7 @@ impl Shell {
     }
 
     /// Runs a program to its end. `talk` gets a socket that is the program's standard input and output.
-    pub(super) fn converse<T>(
+    pub(crate) fn converse<T>(
         &self,
         job: &Job,
         words: &[&str],
@@ -127,7 +129,7 @@ impl Shell {
     }
 
     /// Starts a program whose standard input and output are the socket.
-    pub(super) fn start(&self, job: &Job, words: &[&str], socket: UnixStream) -> io::Result<Program> {
+    pub(crate) fn start(&self, job: &Job, words: &[&str], socket: UnixStream) -> io::Result<Program> {
         let (mut command, is_remote) = (self.command(words)?, self.0.is_some());
         let ((stdin, mut input), (mut output, stdout), (errors, stderr)) =
             (io::pipe()?, io::pipe()?, io::pipe()?);
@@ -159,7 +161,7 @@ impl Shell {
 
     /// Ends programs on another host, with their children. sshd leaves them running when their connection closes, and they
     /// would do their work whenever Docker wakes up. Each leads a process group, because sshd gives it a session.
-    pub(super) fn kill(&self, processes: &[u32]) {
+    pub(crate) fn kill(&self, processes: &[u32]) {
         let ids = Vec::from_iter(processes.iter().map(u32::to_string));
         let script = ["sh", "-c", r#"for id; do kill -s KILL -- "-$id"; done"#, "sh"];
         let words = Vec::from_iter(script.into_iter().chain(ids.iter().map(String::as_str)));
@@ -186,19 +188,19 @@ impl Shell {
 }
 
 /// A process of this machine: the program, or the `ssh` that runs it. It is killed when this is dropped.
-pub(super) struct Program {
+pub(crate) struct Program {
     child: Child,
     /// Gets the program's errors, and closes when its output has been passed on.
     ends: Receiver<String>,
 }
 
 impl Program {
-    pub(super) fn has_ended(&mut self) -> bool {
+    pub(crate) fn has_ended(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
     /// Returns how the program has ended, and what it has printed as errors.
-    pub(super) fn wait(&mut self, job: &Job) -> Result<(ExitStatus, String), String> {
+    pub(crate) fn wait(&mut self, job: &Job) -> Result<(ExitStatus, String), String> {
         let mut errors = String::new();
         loop {
             job.check()?;
@@ -222,7 +224,7 @@ impl Drop for Program {
 }
 
 /// Unlike `io::copy`, this leaves no bytes in a buffer while it waits for more.
-pub(super) fn pass_on(from: &mut dyn Read, to: &mut dyn Write, signs: &Signs) -> io::Result<()> {
+pub(crate) fn pass_on(from: &mut dyn Read, to: &mut dyn Write, signs: &Signs) -> io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     loop {
         match from.read(&mut buffer) {
@@ -236,7 +238,7 @@ pub(super) fn pass_on(from: &mut dyn Read, to: &mut dyn Write, signs: &Signs) ->
 }
 
 /// Kills a child with its descendants. They have no process group of their own, because Ctrl-C must reach them.
-pub(in crate::commands::compose) fn kill_tree(child: &mut Child) {
+pub(crate) fn kill_tree(child: &mut Child) {
     // The id of a child that has ended may be another process's by now.
     if !matches!(child.try_wait(), Ok(None)) {
         return;

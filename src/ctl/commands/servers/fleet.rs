@@ -1,0 +1,101 @@
+//! Logs in on many servers, and surveys them.
+
+use std::io::Write;
+
+use overlay_api::NodeDetail;
+use overlay_deploy::servers::Server;
+use parking_lot::Mutex;
+
+use super::login::Login;
+use crate::client::Client;
+use crate::error::{Error, failure};
+use crate::node_login;
+use crate::ssh::Destination;
+use crate::steps::{self, Reporter};
+
+/// With more nodes, a login ends after the survey, so that a large cluster does not take a process for each host.
+const MAX_OPEN_LOGINS: usize = 32;
+
+/// Servers, each with its login at the same index.
+#[derive(Default)]
+pub(super) struct Fleet {
+    pub(super) logins: Vec<Login>,
+    pub(super) servers: Vec<Server>,
+}
+
+impl Fleet {
+    /// The servers that the user has named. The logins take turns, because each may ask the user.
+    pub(super) fn of_servers(destinations: &[Destination], progress: &mut dyn Write) -> Result<Self, Error> {
+        let logins = all_or_errors(destinations.iter().map(|destination| {
+            writeln!(progress, "{}: logging in", destination.host)?;
+            Login::open(destination, &[])
+        }))?;
+        let surveys = Reporter::show(progress, |reporter| {
+            steps::map(&Vec::from_iter(logins.iter().zip(destinations)), |(login, destination)| {
+                let _awaited = steps::awaiting(&destination.host);
+                reporter.say(&destination.host, "checking the server");
+                login.survey(true)
+            })
+        });
+        Ok(Self { servers: all_or_errors(surveys)?, logins })
+    }
+
+    /// Adds those of the nodes that can be reached, and returns an error for each of the others.
+    pub(super) fn add_nodes(
+        &mut self,
+        entry: &Client,
+        nodes: &[NodeDetail],
+        progress: &mut dyn Write,
+    ) -> Vec<Error> {
+        let terminal = Mutex::new(());
+        let reach = |node: &NodeDetail| {
+            let survey = |login: Login| {
+                let server = login.survey(false)?;
+                if !server.survey.is_node(&node.row) {
+                    let cause = format!(
+                        "the login leads to {}, which is not known to be that node",
+                        server.survey.hostname()
+                    );
+                    return Err(failure(cause, "check that `overlayctl status` works there"));
+                }
+                if nodes.len() > MAX_OPEN_LOGINS {
+                    login.rest();
+                }
+                Ok((login, server))
+            };
+            match node.row.this {
+                true => survey(Login::beside(entry)?),
+                false => node_login::log_in(entry, node, &terminal, |to, options| {
+                    survey(Login::open(to, options)?)
+                }),
+            }
+        };
+        if !nodes.is_empty() {
+            writeln!(progress, "checking the nodes of the cluster").ok();
+        }
+        let mut errors = Vec::new();
+        for (node, result) in nodes.iter().zip(steps::map(nodes, reach)) {
+            match result {
+                Ok((login, server)) => {
+                    self.logins.push(login);
+                    self.servers.push(server);
+                }
+                Err(error) => {
+                    errors.push(failure(
+                        format!("{}: {error}", node.row.hostname),
+                        error.hint().unwrap_or_default(),
+                    ));
+                }
+            }
+        }
+        errors
+    }
+}
+
+/// All values, or else all errors.
+pub(super) fn all_or_errors<T>(results: impl IntoIterator<Item = Result<T, Error>>) -> Result<Vec<T>, Error> {
+    let mut errors = Vec::new();
+    let values =
+        results.into_iter().filter_map(|result| result.map_err(|error| errors.push(error)).ok()).collect();
+    if errors.is_empty() { Ok(values) } else { Err(Error::Several(errors)) }
+}

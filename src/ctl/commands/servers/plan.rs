@@ -1,0 +1,66 @@
+//! Shows a plan or the refusals, and asks.
+
+use std::io::{self, IsTerminal as _, Write};
+use std::path::PathBuf;
+
+use clap::Args;
+use overlay_api::text::Hinted;
+
+use crate::error::{Error, failure};
+use crate::output::{list, printable};
+
+/// The flags of all commands that change servers.
+#[derive(Debug, Args)]
+pub(super) struct PlanArgs {
+    /// Package of Overlay, or a folder with packages; may be repeated [default: the current folder, its target/package,
+    /// target/package-arm64 and target/release-page, and the folder of overlayctl]
+    #[arg(long = "package", value_name = "PATH")]
+    pub(super) packages: Vec<PathBuf>,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    /// Only check the servers, and print the plan
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl PlanArgs {
+    /// Prints what is to be done on each host, and returns whether to go on.
+    pub(super) fn propose(
+        &self,
+        hosts: &[(&str, Vec<String>)],
+        out: &mut dyn Write,
+        progress: &mut dyn Write,
+    ) -> Result<bool, Error> {
+        let changed = Vec::from_iter(hosts.iter().filter(|(_, lines)| !lines.is_empty()));
+        if changed.is_empty() {
+            writeln!(out, "No server needs a change.")?;
+            return Ok(!self.dry_run);
+        }
+        for (hostname, lines) in changed {
+            let lines = Vec::from_iter(lines.iter().map(|line| printable(line)));
+            out.write_all(list(&printable(hostname), &lines).as_bytes())?;
+        }
+        out.flush()?;
+        if self.dry_run || self.yes {
+            return Ok(!self.dry_run);
+        }
+        if !io::stdin().is_terminal() {
+            return Err(failure("there is no terminal to ask on, so no server was changed", "add --yes"));
+        }
+        write!(progress, "Carry this plan out? [y/N] ")?;
+        progress.flush()?;
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        match answer.trim().to_lowercase().as_str() {
+            "y" | "yes" => Ok(true),
+            _ => Err(failure("no server was changed", "run the command again, and answer y")),
+        }
+    }
+}
+
+/// The error for checks that servers have failed.
+pub(super) fn refused(refusals: Vec<Hinted>, progress: &mut dyn Write) -> Error {
+    writeln!(progress, "No server was changed.").ok();
+    Error::Several(refusals.into_iter().map(Error::Step).collect())
+}

@@ -1,0 +1,95 @@
+//! Finds the way to a node of the cluster, with the user's own settings of SSH.
+
+use std::io::{self, IsTerminal as _};
+use std::net::IpAddr;
+
+use overlay_api::NodeDetail;
+use parking_lot::Mutex;
+
+use crate::client::Client;
+use crate::context::Contexts;
+use crate::error::{Error, failure};
+use crate::ssh::Destination;
+
+/// The label by which an operator says how to log in on a node.
+const SSH_LABEL: &str = "overlay.ssh";
+
+/// A way that is only a guess must neither ask questions nor take long.
+const GUESS: [&str; 2] = ["-oBatchMode=yes", "-oConnectTimeout=7"];
+
+/// What `ssh` says if it has reached a host, and would have asked the user.
+const QUESTIONS: [&str; 2] = ["Host key verification failed", "Permission denied"];
+
+/// Calls `attempt` with one destination and its options for `ssh` after the other, until it succeeds. It must check that it has
+/// reached the node, and return [`Error::OnHost`] if another way would not help. `entry` is the agent that the user has named.
+/// `terminal` is held while `ssh` may ask the user.
+pub(crate) fn log_in<T>(
+    entry: &Client,
+    node: &NodeDetail,
+    terminal: &Mutex<()>,
+    attempt: impl Fn(&Destination, &[String]) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let mut causes = Vec::new();
+    let mut with_question = None;
+    for (destination, options) in ways(entry, node)? {
+        let cause = match attempt(&destination, &[options.clone(), GUESS.map(str::to_owned).into()].concat())
+        {
+            Ok(login) => return Ok(login),
+            Err(error @ Error::OnHost { .. }) => return Err(error),
+            Err(error) => error.to_string(),
+        };
+        if QUESTIONS.iter().any(|question| cause.contains(question)) {
+            with_question.get_or_insert((destination, options));
+        }
+        causes.extend((!causes.contains(&cause)).then_some(cause));
+    }
+    if let Some((destination, options)) = with_question.filter(|_| io::stdin().is_terminal()) {
+        let _terminal = terminal.lock();
+        return attempt(&destination, &options);
+    }
+    let name = &node.row.hostname;
+    let hint = format!(
+        "make `ssh {name} docker ps` work, for example by an entry in ~/.ssh/config, or run \
+         `overlayctl node update {name} --label-add {SSH_LABEL}=ssh://USER@HOST:PORT`"
+    );
+    Err(failure(causes.join("; "), hint))
+}
+
+/// The destinations to try, each with its options: the remembered one, the node's name and its address with the user and the
+/// port of the entry, and at last its address through the entry.
+fn ways(entry: &Client, node: &NodeDetail) -> Result<Vec<(Destination, Vec<String>)>, Error> {
+    if let Some(label) = node.labels.get(SSH_LABEL) {
+        let destination = label.parse().map_err(|_| {
+            let hint = format!(
+                "run `overlayctl node update {} --label-add {SSH_LABEL}=ssh://USER@HOST`",
+                node.row.hostname
+            );
+            failure(format!("its label {SSH_LABEL} is not valid"), hint)
+        })?;
+        return Ok(vec![(destination, Vec::new())]);
+    }
+    let session = entry.session();
+    let entry = session.as_ref().map(|session| session.destination());
+    let like_entry = |host| Destination {
+        user: entry.and_then(|it| it.user.clone()),
+        host,
+        port: entry.and_then(|it| it.port),
+    };
+    // A node chooses its own name.
+    let name = format!("ssh://{}", node.row.hostname)
+        .parse::<Destination>()
+        .ok()
+        .filter(|it| it.host == node.row.hostname);
+    let address = like_entry(node.row.addr.to_string());
+    let mut direct = Vec::from_iter(name.map(|it| like_entry(it.host)).into_iter().chain([address.clone()]));
+    if entry.is_some_and(|it| it.host.parse::<IpAddr>().is_ok()) {
+        direct.reverse();
+    }
+    // The other ways need no file, so one that cannot be read is no reason to stop.
+    if let Some(remembered) = Contexts::load().ok().and_then(|contexts| contexts.login_of(node.row.id)) {
+        direct.retain(|guess| *guess != remembered);
+        direct.insert(0, remembered);
+    }
+    let through_entry = entry.map(|entry| (address, vec![format!("-J{entry}")]));
+    Ok(direct.into_iter().map(|destination| (destination, Vec::new())).chain(through_entry).collect())
+}

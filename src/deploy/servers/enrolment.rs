@@ -1,0 +1,304 @@
+//! The plan that makes nodes of servers. It follows from their state alone, so a second run does what the first has left.
+
+use std::net::IpAddr;
+
+use overlay_api::model::{HostAddress, Nat, NodeId, UnderlayFamily};
+use overlay_api::text::{Hinted, list};
+use overlay_api::{EncryptionState, NodeRow};
+
+use super::address::NodeAddress;
+use super::package::Packages;
+use super::step::Step;
+use super::survey::Server;
+use super::{firewall, preparation};
+
+const MANAGERS: usize = 3;
+
+/// The cluster that the servers are to be in.
+#[derive(Debug, Clone)]
+pub struct Prospect {
+    /// It has none if the first server creates it.
+    pub nodes: Vec<NodeRow>,
+    /// Whether it encrypts.
+    pub is_encrypted: bool,
+    /// The address of a manager.
+    pub contact: IpAddr,
+}
+
+impl Prospect {
+    /// A cluster that exists.
+    ///
+    /// # Errors
+    /// The list has no manager.
+    pub fn of_nodes(nodes: Vec<NodeRow>, encryption: EncryptionState) -> Result<Self, Hinted> {
+        let manager = nodes.iter().find(|node| node.manager.is_some());
+        let manager =
+            manager.ok_or_else(|| Hinted::new("no manager is known", "`overlayctl status` shows why"))?;
+        let is_encrypted = matches!(encryption, EncryptionState::On | EncryptionState::TurningOn);
+        Ok(Self { contact: manager.addr, nodes, is_encrypted })
+    }
+
+    /// The cluster that the first server creates, or that it has created in an earlier run. `further` are the other servers.
+    ///
+    /// # Errors
+    /// The first server has no address, or is in a cluster that these arguments do not describe.
+    pub fn of_founder(
+        first: &Server,
+        further: &[Server],
+        encrypt: bool,
+        wishes: &[HostAddress],
+    ) -> Result<Self, Hinted> {
+        let Some(agent) = first.survey.agent.as_ref().filter(|_| first.survey.node().is_some()) else {
+            let address = NodeAddress::of_founder(first, wishes).map_err(|error| first.refusal(error))?;
+            return Ok(Self { nodes: Vec::new(), is_encrypted: encrypt, contact: address.advertise });
+        };
+        let refuse = |cause: &str, hint: &str| first.refusal(Hinted::new(cause, hint));
+        let nodes = serde_json::from_str(&first.survey.text("nodes"));
+        let nodes = nodes.map_err(|_| {
+            refuse("its agent does not list the nodes", "`overlayctl status` there shows why")
+        })?;
+        let cluster = Self::of_nodes(nodes, agent.encryption).map_err(|error| first.refusal(error))?;
+        let is_named =
+            |node: &&NodeRow| further.iter().chain([first]).any(|it| it.survey.hostname() == node.hostname);
+        let others = Vec::from_iter(cluster.nodes.iter().filter(|it| !is_named(it)).map(|it| &it.hostname));
+        if !others.is_empty() && further.iter().any(|server| server.survey.node().is_none()) {
+            return Err(refuse(
+                &format!("it is in a cluster with {}", list(&others, 5)),
+                "add servers to that cluster with `overlayctl node add`, or run `overlayctl cluster leave` there",
+            ));
+        }
+        if encrypt && !cluster.is_encrypted {
+            let hint = "leave out --encrypt, and run `overlayctl cluster encryption on` afterwards";
+            return Err(refuse("it is in a cluster that does not encrypt", hint));
+        }
+        Ok(cluster)
+    }
+}
+
+/// How a server gets into the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    /// It is this node already.
+    Member(NodeId),
+    /// It creates the cluster.
+    Init(NodeAddress),
+    /// It joins as a worker.
+    Join(NodeAddress),
+}
+
+/// What happens to one server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerPlan {
+    /// Its name as a node.
+    pub hostname: String,
+    /// These come first, on all servers.
+    pub steps: Vec<Step>,
+    /// What follows the steps.
+    pub admission: Admission,
+    /// Whether it is promoted at last.
+    pub is_promoted: bool,
+}
+
+impl ServerPlan {
+    /// The plan in words. It is empty if there is nothing to do.
+    pub fn lines(&self) -> Vec<String> {
+        let at = |address: NodeAddress| match address.listen {
+            Some(listen) => format!("with the address {}, which leads to {listen}", address.advertise),
+            None => format!("with the address {}", address.advertise),
+        };
+        let role = if self.is_promoted { "manager" } else { "worker" };
+        let last = match self.admission {
+            Admission::Member(_) => self.is_promoted.then(|| "become a manager".to_owned()),
+            Admission::Init(address) => Some(format!("create the cluster {}", at(address))),
+            Admission::Join(address) => Some(format!("join as a {role}, {}", at(address))),
+        };
+        self.steps.iter().map(Step::to_string).chain(last).collect()
+    }
+}
+
+/// All that the plan is made of.
+#[derive(Debug, Clone, Copy)]
+pub struct Enrolment<'a> {
+    /// The cluster.
+    pub cluster: &'a Prospect,
+    /// The servers that the user has named.
+    pub named: &'a [Server],
+    /// Those further nodes of the cluster that could be surveyed. Only their firewalls and their roles change.
+    pub others: &'a [Server],
+    /// The values of `--advertise-addr`.
+    pub wishes: &'a [HostAddress],
+    /// The packages for the servers that have no agent.
+    pub packages: &'a Packages,
+}
+
+/// A node as the firewalls and the choice of managers see it, once all servers have joined.
+struct FutureNode {
+    id: Option<NodeId>,
+    hostname: String,
+    address: IpAddr,
+    is_manager: bool,
+}
+
+impl FutureNode {
+    /// Such a node cannot be a manager, and its packets do not come from its address.
+    fn is_behind_nat(&self) -> bool {
+        [UnderlayFamily::V4, UnderlayFamily::V6].iter().any(|it| Nat::subnet(*it).contains(&self.address))
+    }
+}
+
+impl Enrolment<'_> {
+    /// The plan for each of the named servers, and then for each of the others.
+    ///
+    /// # Errors
+    /// Each check that a server fails.
+    pub fn plan(self) -> Result<Vec<ServerPlan>, Vec<Hinted>> {
+        let mut nodes = Vec::from_iter(self.cluster.nodes.iter().map(|row| FutureNode {
+            id: Some(row.id),
+            hostname: row.hostname.clone(),
+            address: row.addr,
+            is_manager: row.manager.is_some(),
+        }));
+        let mut refusals = Vec::new();
+        let mut plans = Vec::new();
+        for (index, server) in self.servers().enumerate() {
+            let admission = self.admit(index, server, &mut nodes).map_err(|error| vec![error]);
+            match (admission, self.prepare(index, server)) {
+                (Ok(admission), Ok(steps)) => {
+                    plans.push((
+                        server,
+                        ServerPlan {
+                            hostname: server.survey.hostname(),
+                            steps,
+                            admission,
+                            is_promoted: false,
+                        },
+                    ));
+                }
+                (admission, steps) => {
+                    let errors = admission.err().into_iter().chain(steps.err()).flatten();
+                    refusals.extend(errors.map(|error| server.refusal(error)));
+                }
+            }
+        }
+        for (server, plan) in &mut plans {
+            match self.open_ports(server, plan, &nodes) {
+                Ok(steps) => plan.steps.extend(steps),
+                Err(error) => refusals.push(server.refusal(error)),
+            }
+        }
+        if !refusals.is_empty() {
+            return Err(refusals);
+        }
+        let mut plans = Vec::from_iter(plans.into_iter().map(|(_, plan)| plan));
+        self.choose_managers(&mut plans, &nodes);
+        Ok(plans)
+    }
+
+    fn servers(&self) -> impl Iterator<Item = &Server> {
+        self.named.iter().chain(self.others)
+    }
+
+    /// Decides how a server gets into the cluster, and adds it to `nodes`.
+    fn admit(self, index: usize, server: &Server, nodes: &mut Vec<FutureNode>) -> Result<Admission, Hinted> {
+        let hostname = server.survey.hostname();
+        let addresses = Vec::from_iter(server.survey.addresses());
+        let is_same = |other: &Server| {
+            other.survey.hostname() == hostname && other.survey.addresses().eq(addresses.iter().copied())
+        };
+        if self.named.iter().take(index).any(is_same) {
+            return Err(Hinted::new("it is named twice", "name each server once"));
+        }
+        let is_named = index < self.named.len();
+        let row = self.cluster.nodes.iter().find(|row| server.survey.is_node(row));
+        match (row, server.survey.node()) {
+            (Some(row), id) if id.is_some() || !is_named => return Ok(Admission::Member(row.id)),
+            (_, Some(_)) => {
+                let hint = "run `overlayctl cluster leave` there, or leave the server out";
+                return Err(Hinted::new("it is in another cluster", hint));
+            }
+            (_, None) => {}
+        }
+        let is_founder = index == 0 && self.cluster.nodes.is_empty();
+        let address = match is_founder {
+            true => NodeAddress::of_founder(server, self.wishes)?,
+            false => NodeAddress::of_joiner(server, self.wishes, self.cluster.contact)?,
+        };
+        // A worker that has lost its state, or whose first attempt was cut off, replaces its own entry when it joins.
+        let is_own_entry = |node: &FutureNode| {
+            node.id.is_some()
+                && !node.is_manager
+                && node.hostname == hostname
+                && node.address == address.advertise
+        };
+        nodes.retain(|node| !is_own_entry(node));
+        if let Some(node) =
+            nodes.iter().find(|node| node.hostname == hostname || node.address == address.advertise)
+        {
+            let or_remove =
+                node.id.map(|id| format!("; if that node is lost, run `overlayctl node rm --force {id}`"));
+            let (cause, cure) = match node.hostname == hostname {
+                true => (
+                    "another node has its host name".to_owned(),
+                    "rename it with `hostnamectl set-hostname NAME`",
+                ),
+                false => (
+                    format!("{} has its address {}", node.hostname, node.address),
+                    "choose another with --advertise-addr",
+                ),
+            };
+            return Err(Hinted::new(cause, format!("{cure}{}", or_remove.unwrap_or_default())));
+        }
+        nodes.push(FutureNode { id: None, hostname, address: address.advertise, is_manager: is_founder });
+        Ok(if is_founder { Admission::Init(address) } else { Admission::Join(address) })
+    }
+
+    fn prepare(self, index: usize, server: &Server) -> Result<Vec<Step>, Vec<Hinted>> {
+        let survey = &server.survey;
+        if index >= self.named.len() {
+            return Ok(Vec::new());
+        }
+        let mut steps = match survey.node() {
+            Some(_) => Vec::new(),
+            None => preparation::steps(survey, self.packages, self.cluster.is_encrypted)?,
+        };
+        steps.extend(preparation::access(survey).map_err(|error| vec![error])?);
+        Ok(steps)
+    }
+
+    /// A named server gets rules for all nodes. Any other gets them only for the named ones, since it reaches the rest already.
+    fn open_ports(
+        self,
+        server: &Server,
+        plan: &ServerPlan,
+        nodes: &[FutureNode],
+    ) -> Result<Vec<Step>, Hinted> {
+        let is_named = |hostname: &str| self.named.iter().any(|it| it.survey.hostname() == hostname);
+        let is_peer = |node: &&FutureNode| {
+            node.hostname != plan.hostname
+                && !node.is_behind_nat()
+                && (is_named(&plan.hostname) || is_named(&node.hostname))
+        };
+        let peers = Vec::from_iter(nodes.iter().filter(is_peer).map(|node| node.address));
+        let own = match plan.admission {
+            Admission::Member(id) => nodes.iter().find(|node| node.id == Some(id)).map(|node| node.address),
+            Admission::Init(address) | Admission::Join(address) => address.listen.or(Some(address.advertise)),
+        };
+        firewall::openings(&server.survey, own, &peers, self.cluster.is_encrypted)
+    }
+
+    /// Promotes nodes only if that makes three managers, because two are worse than one. A node that the user has not named is
+    /// promoted only when the cluster gets its third node.
+    fn choose_managers(self, plans: &mut [ServerPlan], nodes: &[FutureNode]) {
+        let missing = MANAGERS.saturating_sub(nodes.iter().filter(|node| node.is_manager).count());
+        let eligible = if nodes.len() == MANAGERS { plans.len() } else { self.named.len() };
+        let is_fit = |plan: &&mut ServerPlan| {
+            nodes
+                .iter()
+                .any(|node| node.hostname == plan.hostname && !node.is_manager && !node.is_behind_nat())
+        };
+        let candidates = Vec::from_iter(plans.iter_mut().take(eligible).filter(is_fit).take(missing));
+        if candidates.len() == missing {
+            candidates.into_iter().for_each(|plan| plan.is_promoted = true);
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! One change of a server.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use overlay_api::text::list;
+
+use super::package::{Package, PackageFormat};
+
+/// The script that takes [`Step::words`].
+pub const STEPS_SCRIPT: &str = include_str!("steps.sh");
+
+/// A change that root makes on a server. Its text is a line of the plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the texts below say what the fields are")]
+pub enum Step {
+    /// Installs the distribution's Docker.
+    InstallDocker { format: PackageFormat, version: String },
+    /// Adds Docker's own repository, and installs Docker from it.
+    InstallDockersOwn { format: PackageFormat, repository: String, codename: String },
+    /// Installs, upgrades or downgrades the agent.
+    InstallAgent(Package),
+    /// Starts WireGuard in user space.
+    StartWireguardGo { device: String },
+    /// Lets a user other than root use Docker and the agent.
+    GrantAccess { user: String, group: String },
+    /// Lets the members of a group use the agent.
+    SetSocketGroup { group: String },
+    /// Adds rules to ufw or firewalld.
+    OpenPorts {
+        firewall: &'static str,
+        device: String,
+        ports: String,
+        sources: Vec<IpAddr>,
+        rules: Vec<String>,
+    },
+}
+
+impl Step {
+    /// The function of the script, and its arguments.
+    pub fn words(&self) -> Vec<String> {
+        let manager = |format: &PackageFormat| if *format == PackageFormat::Deb { "apt" } else { "dnf" };
+        match self {
+            Self::InstallDocker { format, .. } => vec![format!("docker_from_{}", manager(format))],
+            Self::InstallDockersOwn { format, repository, codename } => {
+                vec![format!("dockers_own_from_{}", manager(format)), repository.clone(), codename.clone()]
+            }
+            Self::InstallAgent(package) => vec!["install_agent".into(), package.format.word().into()],
+            Self::StartWireguardGo { device } => vec!["start_wireguard_go".into(), device.clone()],
+            Self::GrantAccess { user, group } => vec!["grant_access".into(), user.clone(), group.clone()],
+            Self::SetSocketGroup { group } => vec!["set_socket_group".into(), group.clone()],
+            Self::OpenPorts { firewall, device, rules, .. } => {
+                [&[format!("open_{firewall}"), device.clone()], &rules[..]].concat()
+            }
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::InstallDocker { version, .. } => write!(f, "install the distribution's Docker {version}"),
+            Self::InstallDockersOwn { repository, .. } => {
+                write!(f, "install Docker from its own repository, {repository}")
+            }
+            Self::InstallAgent(Package { file, version, .. }) => {
+                write!(f, "install Overlay {version} from {}", file.display())
+            }
+            Self::StartWireguardGo { .. } => {
+                write!(f, "start wireguard-go, since the kernel has no WireGuard")
+            }
+            Self::GrantAccess { user, group } => {
+                let groups = if group == "docker" {
+                    "group docker".into()
+                } else {
+                    format!("groups docker and {group}")
+                };
+                write!(f, "add {user} to the {groups}, which gives root's power without a password")
+            }
+            Self::SetSocketGroup { group } => write!(f, "let the group {group} use the agent"),
+            Self::OpenPorts { firewall, ports, sources, .. } => {
+                write!(f, "open {ports} in {firewall}, for {}", list(sources, 5))
+            }
+        }
+    }
+}

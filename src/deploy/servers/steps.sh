@@ -1,0 +1,158 @@
+#!/bin/sh
+# Makes one change of a server, as root. A step that has begun runs to its end, also if the connection is lost, and each step can
+# run again. It prints the end of its log if it fails.
+#
+# usage: steps.sh BYTES STEP ARGUMENT…     the standard input has BYTES bytes: a package, or nothing
+# shellcheck disable=SC2317  # an argument names the function that runs
+export LC_ALL=C OVERLAY_HOST='' PATH="$PATH:/usr/local/bin:/usr/sbin:/sbin:/opt/bin:/snap/bin"
+# needrestart would restart other services.
+export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+
+# On a new server, unattended upgrades hold apt's locks for minutes.
+apt_get() {
+    for _ in $(seq 300); do
+        if apt-get -qy --no-remove -o Dpkg::Use-Pty=0 -o Dpkg::Options::=--force-confold "$@" >"$work/apt" 2>&1; then return; fi
+        grep -q 'Could not get lock' "$work/apt" || break
+        sleep 2
+    done
+    cat "$work/apt"
+    return 1
+}
+
+# Prints the package's name, architecture and version, and fails if the file is damaged.
+inspect() {
+    case $1 in
+    deb)
+        dpkg-deb --fsys-tarfile "$work/input" >/dev/null
+        # shellcheck disable=SC2016  # dpkg-deb expands these
+        dpkg-deb --show --showformat '${Package} ${Architecture} ${Version}' "$work/input"
+        ;;
+    rpm)
+        rpm --checksig --nosignature "$work/input" >&2
+        rpm --query --package --queryformat '%{NAME} %{ARCH} %{VERSION}+%{RELEASE}' "$work/input"
+        ;;
+    archive)
+        tar -xzf "$work/input" -C "$work" --strip-components 1
+        version=$("$work/bin/overlayd" --version)
+        echo "${version%% *} $(uname -m) ${version#* }"
+        ;;
+    esac
+}
+
+docker_from_apt() {
+    apt_get update
+    # Newer releases have Docker's command line in a package of its own.
+    # shellcheck disable=SC2046  # one word or none
+    apt_get install docker.io $(apt-cache pkgnames docker-cli | grep -x docker-cli)
+    systemctl enable --now docker
+}
+
+docker_from_dnf() {
+    dnf -qy install moby-engine
+    systemctl enable --now docker
+}
+
+# dockers_own_from_apt REPOSITORY CODENAME
+dockers_own_from_apt() {
+    apt_get update
+    if ! grep -qs "^[^#]*$1" /etc/apt/sources.list /etc/apt/sources.list.d/*.list /etc/apt/sources.list.d/*.sources; then
+        apt_get install ca-certificates curl
+        # A source for a release that Docker does not support would break each later `apt-get update`.
+        curl -fsSL --max-time 60 -o /dev/null "$1/dists/$2/InRelease"
+        curl -fsSL --max-time 60 -o "$work/key" "$1/gpg"
+        install -D -m 644 "$work/key" /etc/apt/keyrings/docker.asc
+        echo "deb [signed-by=/etc/apt/keyrings/docker.asc] $1 $2 stable" >/etc/apt/sources.list.d/docker.list
+        apt_get update
+    fi
+    apt_get install docker-ce docker-ce-cli containerd.io
+    systemctl enable --now docker
+}
+
+# dockers_own_from_dnf REPOSITORY
+dockers_own_from_dnf() {
+    if ! grep -qs "$1" /etc/yum.repos.d/*.repo; then
+        curl -fsSL --max-time 60 -o "$work/repository" "$1/docker-ce.repo"
+        install -D -m 644 "$work/repository" /etc/yum.repos.d/docker-ce.repo
+    fi
+    dnf -qy install docker-ce docker-ce-cli containerd.io
+    systemctl enable --now docker
+}
+
+install_agent() {
+    mv "$work/input" "$work/overlayd.$1"
+    case $1 in
+    deb)
+        command -v nft || apt_get update
+        apt_get install --allow-downgrades "$work/overlayd.deb"
+        ;;
+    rpm) dnf -qy install "$work/overlayd.rpm" ;;
+    archive)
+        tar -xzf "$work/overlayd.archive" -C "$work" --strip-components 1
+        "$work/install"
+        ;;
+    esac
+    if ! systemctl start overlayd; then
+        journalctl --unit overlayd --output cat --no-pager --lines 10
+        return 1
+    fi
+    overlayctl status
+}
+
+start_wireguard_go() { systemctl enable --now "overlayd-wireguard-go@$1"; }
+
+# grant_access USER GROUP
+grant_access() {
+    for group in docker "$2"; do
+        getent group "$group" || groupadd --system "$group"
+        usermod --append --groups "$group" "$1"
+    done
+}
+
+set_socket_group() {
+    # A key at the end of the file would belong to the file's last table. The new first line also takes a byte order mark along.
+    { echo "socket_group = \"$1\"" && sed '1s/^\xef\xbb\xbf//' /etc/overlay/overlayd.toml; } >"$work/settings"
+    cat "$work/settings" >/etc/overlay/overlayd.toml
+    systemctl restart overlayd
+}
+
+# open_ufw DEVICE RULE…
+open_ufw() {
+    shift
+    # shellcheck disable=SC2086  # a rule has several words
+    for rule; do ufw $rule comment Overlay; done
+}
+
+# open_firewalld DEVICE RULE…
+open_firewalld() {
+    zone=$(firewall-cmd --get-zone-of-interface="$1") || zone=$(firewall-cmd --get-default-zone)
+    shift
+    for rule; do
+        set -- "$@" "--add-rich-rule=$rule"
+        shift
+    done
+    firewall-cmd --zone="$zone" "$@"
+    firewall-cmd --permanent --zone="$zone" "$@"
+}
+
+work=$(mktemp -d -p /var/tmp) || exit
+trap 'rm -rf "$work"' EXIT
+trap '' HUP INT
+cat >"$work/input" || exit
+[ "$(wc -c <"$work/input")" = "$1" ] || { echo "the upload is incomplete" >&2 && exit 1; }
+shift
+
+if [ "$1" = inspect ]; then
+    set -e
+    "$@"
+    exit
+fi
+exec 9>/run/overlayctl.lock
+flock 9
+# The shell would ignore `set -e` in a condition. The log keeps a closed connection from ending a package manager halfway.
+(
+    set -e
+    "$@"
+) >"$work/log" 2>&1 </dev/null 9>&-
+status=$?
+[ $status = 0 ] || tail -n 20 "$work/log" >&2
+exit $status

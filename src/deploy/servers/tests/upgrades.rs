@@ -1,0 +1,83 @@
+//! Which nodes get a package, and what stops the upgrade.
+
+use overlay_api::{Diagnosis, Finding, Place, UnconfirmedNode};
+use overlay_core::diagnosis::doctor::FindingKind;
+
+use super::*;
+use crate::servers::upgrade::{NodeUpgrade, faults_of_upgraded, new_faults, plan};
+
+const OLD: &str = "0.3.0+20261201090000.99.gfffffff";
+const NEW: &str = "0.3.0+20261201090000.100.g0000000";
+
+/// The plan for nodes that have these packages.
+fn upgrade(installed: &[String], version: &str, allow_downgrade: bool) -> Result<Vec<NodeUpgrade>, String> {
+    let with_package = |(number, package)| node(number, &[], &[&format!("package {package}")]);
+    let servers = Vec::from_iter((1..).zip(installed).map(with_package));
+    plan(&servers, &packages(&servers, version), allow_downgrade).map_err(|refusals| refusals[0].to_string())
+}
+
+fn finding(kind: FindingKind, node: &str) -> Finding {
+    let place = Place { nodes: vec![node.to_owned()], ..Place::default() };
+    Finding { summary: format!("{kind:?} on {node}"), ..kind.finding(place) }
+}
+
+fn diagnosis(findings: &[Finding], unexamined: &[&str]) -> Diagnosis {
+    let unexamined =
+        unexamined.iter().map(|it| UnconfirmedNode { hostname: (*it).into(), cause: "away".into() });
+    Diagnosis { findings: findings.to_vec(), unexamined: unexamined.collect(), ..Diagnosis::default() }
+}
+
+#[test]
+fn a_node_gets_the_package_in_its_own_format_unless_it_has_it_whole() {
+    let installed = [
+        format!("deb {NEW} installed"),
+        format!("deb {NEW} half-configured"),
+        format!("rpm {OLD} installed"),
+    ];
+    let steps =
+        upgrade(&installed, NEW, false).unwrap().into_iter().map(|node| Some(node.step?.words().join(" ")));
+    assert_eq!(
+        Vec::from_iter(steps),
+        [None, Some("install_agent deb".into()), Some("install_agent rpm".into())]
+    );
+    assert!(upgrade(&[String::new()], NEW, false).unwrap_err().contains("not known to come from a package"));
+}
+
+#[test]
+fn a_downgrade_needs_its_flag() {
+    let installed = [format!("deb {NEW} installed")];
+    assert!(upgrade(&installed, OLD, false).unwrap_err().contains("--allow-downgrade"));
+    assert!(upgrade(&installed, OLD, true).unwrap()[0].step.is_some());
+    let archive = ["archive 0.3.0+999.level5 installed".to_owned()];
+    assert!(upgrade(&archive, "0.3.0+111.level5", false).unwrap()[0].step.is_some());
+    assert!(upgrade(&archive, "0.2.0+9999.level5", false).is_err());
+}
+
+#[test]
+fn only_a_new_fault_stops_the_upgrade() {
+    let old = finding(FindingKind::DiskFull, "n1");
+    let before = diagnosis(std::slice::from_ref(&old), &["n7"]);
+    assert!(new_faults(&before, &before).is_empty());
+    let after = diagnosis(
+        &[old, finding(FindingKind::DiskFull, "n2"), finding(FindingKind::WrongClock, "n1")],
+        &["n7", "n3"],
+    );
+    assert_eq!(
+        new_faults(&before, &after),
+        ["DiskFull on n2", "WrongClock on n1", "n3 cannot be examined: away"]
+    );
+}
+
+#[test]
+fn a_second_run_does_not_spread_the_fault_that_stopped_the_first() {
+    let faults =
+        diagnosis(&[finding(FindingKind::AgentAway, "n1"), finding(FindingKind::DiskFull, "n2")], &[]);
+    let stop = |versions: [&str; 2]| {
+        faults_of_upgraded(
+            &upgrade(&versions.map(|it| format!("deb {it} installed")), NEW, false).unwrap(),
+            &faults,
+        )
+    };
+    assert_eq!(stop([NEW, OLD]), ["AgentAway on n1"]);
+    assert!(stop([OLD, OLD]).is_empty() && stop([NEW, NEW]).is_empty());
+}

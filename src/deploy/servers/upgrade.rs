@@ -1,0 +1,108 @@
+//! Which nodes get a package, and which faults stop the upgrade.
+
+use overlay_api::text::Hinted;
+use overlay_api::{Diagnosis, Finding, Severity};
+
+use super::package::{Installed, Packages};
+use super::step::Step;
+use super::survey::Server;
+
+/// What happens to one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeUpgrade {
+    /// The node's name.
+    pub hostname: String,
+    /// The version that it has.
+    pub version: String,
+    /// Whether that is the package's. A package manager may have failed after it has unpacked the files.
+    pub has_the_package: bool,
+    /// What is left to do.
+    pub step: Option<Step>,
+}
+
+/// The plan for each server.
+///
+/// # Errors
+/// Each server that cannot take its package.
+pub fn plan(
+    servers: &[Server],
+    packages: &Packages,
+    allow_downgrade: bool,
+) -> Result<Vec<NodeUpgrade>, Vec<Hinted>> {
+    let mut upgrades = Vec::new();
+    let mut refusals = Vec::new();
+    for server in servers {
+        match plan_one(server, packages, allow_downgrade) {
+            Ok(upgrade) => upgrades.push(upgrade),
+            Err(error) => refusals.push(server.refusal(error)),
+        }
+    }
+    if refusals.is_empty() { Ok(upgrades) } else { Err(refusals) }
+}
+
+fn plan_one(server: &Server, packages: &Packages, allow_downgrade: bool) -> Result<NodeUpgrade, Hinted> {
+    let installed = Installed::on(&server.survey).ok_or_else(|| {
+        Hinted::new(
+            "its agent is not known to come from a package",
+            "upgrade it by hand, and name the other nodes",
+        )
+    })?;
+    let package = packages.for_server(&server.survey)?;
+    if package.is_older_than(installed.version) && !allow_downgrade {
+        return Err(Hinted::new(
+            format!(
+                "it has {}, and {} has the older {}",
+                installed.version,
+                package.file.display(),
+                package.version
+            ),
+            "name a newer package with --package, or add --allow-downgrade",
+        ));
+    }
+    let has_the_package = package.version == installed.version;
+    Ok(NodeUpgrade {
+        hostname: server.survey.hostname(),
+        version: installed.version.to_owned(),
+        has_the_package,
+        step: (!has_the_package || !installed.is_complete).then_some(Step::InstallAgent(package)),
+    })
+}
+
+/// The faults in `after` that `before` did not have. A node that can no longer be examined is one.
+pub fn new_faults(before: &Diagnosis, after: &Diagnosis) -> Vec<String> {
+    let is_known = |new: &Finding| {
+        before
+            .findings
+            .iter()
+            .any(|old| old.kind == new.kind && old.place == new.place && old.severity >= new.severity)
+    };
+    let was_unexamined = |hostname: &str| before.unexamined.iter().any(|node| node.hostname == hostname);
+    faults(after, |finding| !is_known(finding), |hostname| !was_unexamined(hostname))
+}
+
+/// The errors of the nodes that have their package already, if others wait for it. An earlier run may have stopped at these, and
+/// a second run must not take them for old faults and spread them.
+pub fn faults_of_upgraded(upgrades: &[NodeUpgrade], diagnosis: &Diagnosis) -> Vec<String> {
+    if upgrades.iter().all(|node| node.has_the_package) {
+        return Vec::new();
+    }
+    let is_upgraded =
+        |hostname: &str| upgrades.iter().any(|node| node.has_the_package && node.hostname == hostname);
+    let concerns_them = |finding: &Finding| {
+        finding.severity == Severity::Error && finding.place.nodes.iter().any(|node| is_upgraded(node))
+    };
+    faults(diagnosis, concerns_them, is_upgraded)
+}
+
+fn faults(
+    diagnosis: &Diagnosis,
+    counts: impl Fn(&Finding) -> bool,
+    node_counts: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    let findings = diagnosis.findings.iter().filter(|finding| counts(finding));
+    let unexamined = diagnosis.unexamined.iter().filter(|node| node_counts(&node.hostname));
+    findings
+        .map(|finding| finding.summary.clone())
+        .chain(unexamined.map(|node| format!("{} cannot be examined: {}", node.hostname, node.cause)))
+        .collect()
+}
