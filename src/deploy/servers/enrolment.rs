@@ -187,6 +187,8 @@ impl Enrolment<'_> {
             }
         }
         if !refusals.is_empty() {
+            // Several checks need the same answers.
+            refusals.dedup();
             return Err(refusals);
         }
         let mut plans = Vec::from_iter(plans.into_iter().map(|(_, plan)| plan));
