@@ -1,5 +1,6 @@
 //! The plan that makes nodes of servers. It follows from their state alone, so a second run does what the first has left.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::{HostAddress, Nat, NodeId, UnderlayFamily};
@@ -164,15 +165,8 @@ impl Enrolment<'_> {
             let admission = self.admit(index, server, &mut nodes).map_err(|error| vec![error]);
             match (admission, self.prepare(index, server)) {
                 (Ok(admission), Ok(steps)) => {
-                    plans.push((
-                        server,
-                        ServerPlan {
-                            hostname: server.survey.hostname(),
-                            steps,
-                            admission,
-                            is_promoted: false,
-                        },
-                    ));
+                    let hostname = server.survey.hostname();
+                    plans.push((server, ServerPlan { hostname, steps, admission, is_promoted: false }));
                 }
                 (admission, steps) => {
                     let errors = admission.err().into_iter().chain(steps.err()).flatten();
@@ -180,8 +174,9 @@ impl Enrolment<'_> {
                 }
             }
         }
+        let named = BTreeSet::from_iter(self.named.iter().map(|server| server.survey.hostname()));
         for (server, plan) in &mut plans {
-            match self.open_ports(server, plan, &nodes) {
+            match self.open_ports(server, plan, &nodes, &named) {
                 Ok(steps) => plan.steps.extend(steps),
                 Err(error) => refusals.push(server.refusal(error)),
             }
@@ -273,12 +268,12 @@ impl Enrolment<'_> {
         server: &Server,
         plan: &ServerPlan,
         nodes: &[FutureNode],
+        named: &BTreeSet<String>,
     ) -> Result<Vec<Step>, Hinted> {
-        let is_named = |hostname: &str| self.named.iter().any(|it| it.survey.hostname() == hostname);
         let is_peer = |node: &&FutureNode| {
             node.hostname != plan.hostname
                 && !node.is_behind_nat()
-                && (is_named(&plan.hostname) || is_named(&node.hostname))
+                && (named.contains(&plan.hostname) || named.contains(&node.hostname))
         };
         let peers = Vec::from_iter(nodes.iter().filter(is_peer).map(|node| node.address));
         let own = match plan.admission {
