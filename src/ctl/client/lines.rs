@@ -22,7 +22,8 @@ impl Client {
         call: &Call<JsonLines<T>>,
         mut visit: impl FnMut(T) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let (mut reader, mut bytes) = (self.stream(call)?, Vec::new());
+        let mut reader = self.stream(call)?;
+        let mut bytes = Vec::new();
         let failed = |source| self.connection_error(source);
         system::set_read_timeout(reader.get_ref(), None).map_err(failed)?;
         loop {

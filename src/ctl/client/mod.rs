@@ -162,7 +162,8 @@ impl Client {
         self.check_support(call)?;
         let request = encode(call.method.as_str(), &call.target, &call.body);
         let failed = |source| self.connection_error(source);
-        let (mut stream, mut response) = (BufReader::new(self.send(&request)?), Vec::new());
+        let mut stream = BufReader::new(self.send(&request)?);
+        let mut response = Vec::new();
         let mut head = (&mut stream).take(MAX_RESPONSE);
         while !response.ends_with(b"\r\n\r\n") && head.read_until(b'\n', &mut response).map_err(failed)? > 0 {
         }
@@ -200,7 +201,9 @@ impl Client {
         let interval = self.watch_interval.unwrap_or(self.timeout);
         let stream = self.send(request)?;
         system::set_read_timeout(&stream, Some(interval)).map_err(|source| self.connection_error(source))?;
-        let (mut stream, mut response, mut waited) = (stream.take(MAX_RESPONSE + 1), Vec::new(), interval);
+        let mut stream = stream.take(MAX_RESPONSE + 1);
+        let mut response = Vec::new();
+        let mut waited = interval;
         loop {
             match stream.read_to_end(&mut response) {
                 Ok(_) if response.len() as u64 > MAX_RESPONSE => {
@@ -302,7 +305,10 @@ fn decode(response: &[u8]) -> Result<HttpResponse<'_>, Error> {
         .parse(response)
         .map_err(|error| Error::InvalidResponse { cause: format!("not HTTP: {error}") })?;
     let truncated = Error::Truncated { received: response.len() };
-    let (httparse::Status::Complete(length), Some(status)) = (parsed, head.code) else {
+    let httparse::Status::Complete(length) = parsed else {
+        return Err(truncated);
+    };
+    let Some(status) = head.code else {
         return Err(truncated);
     };
     let body = response.get(length..).unwrap_or_default();

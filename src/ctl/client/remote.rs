@@ -34,7 +34,8 @@ impl Client {
             return UnixStream::connect(local).map_err(|error| failed(Failure::Lost(error.to_string())));
         }
         let start = || -> io::Result<_> {
-            let ((ours, theirs), (errors, stderr)) = (UnixStream::pair()?, io::pipe()?);
+            let (ours, theirs) = UnixStream::pair()?;
+            let (errors, stderr) = io::pipe()?;
             ours.set_read_timeout(Some(START_TIMEOUT))?;
             let mut command = self.overlayctl_on(session, &["dial-stdio"]);
             command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).stderr(stderr);

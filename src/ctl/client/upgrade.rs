@@ -23,7 +23,8 @@ impl Client {
         let request = format!(
             "{method} {target} HTTP/1.1\r\nHost: overlayd\r\nConnection: upgrade\r\nUpgrade: {protocol}\r\n\r\n"
         );
-        let (mut stream, mut response) = (self.send(request.as_bytes())?, Vec::new());
+        let mut stream = self.send(request.as_bytes())?;
+        let mut response = Vec::new();
         let mut read = || -> io::Result<_> {
             // A larger read could take bytes of the other protocol. A refusal has a body.
             let mut byte = [0];

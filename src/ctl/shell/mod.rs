@@ -130,17 +130,21 @@ impl Shell {
 
     /// Starts a program whose standard input and output are the socket.
     pub(crate) fn start(&self, job: &Job, words: &[&str], socket: UnixStream) -> io::Result<Program> {
-        let (mut command, is_remote) = (self.command(words)?, self.0.is_some());
-        let ((stdin, mut input), (mut output, stdout), (errors, stderr)) =
-            (io::pipe()?, io::pipe()?, io::pipe()?);
+        let mut command = self.command(words)?;
+        let is_remote = self.0.is_some();
+        let (stdin, mut input) = io::pipe()?;
+        let (mut output, stdout) = io::pipe()?;
+        let (errors, stderr) = io::pipe()?;
         let (sender, ends) = mpsc::channel();
         let program = Program { child: command.stdin(stdin).stdout(stdout).stderr(stderr).spawn()?, ends };
-        let (from, signs) = (socket.try_clone()?, Arc::clone(&job.signs));
+        let from = socket.try_clone()?;
+        let signs = Arc::clone(&job.signs);
         thread::Builder::new().spawn(move || {
             pass_on(&mut &from, &mut input, &signs).ok();
             from.shutdown(Shutdown::Read).ok();
         })?;
-        let (signs, until_printed) = (Arc::clone(&job.signs), sender.clone());
+        let signs = Arc::clone(&job.signs);
+        let until_printed = sender.clone();
         thread::Builder::new().spawn(move || {
             let process = is_remote.then(|| read_marked_line(&mut output, MARK).ok().flatten());
             if let Some(id) = process.iter().flatten().find_map(|id| id.parse().ok()) {

@@ -18,7 +18,7 @@ pub(crate) fn capture(command: &mut Command, feed: Feed<'_>) -> Result<String, S
     capture_both(command, feed).map(|[output, _]| output)
 }
 
-/// The same, with what it prints as errors although it succeeds.
+/// Runs a program, and returns its output and what it prints as errors although it succeeds.
 pub(crate) fn capture_both(command: &mut Command, feed: Feed<'_>) -> Result<[String; 2], String> {
     run(command.stdout(Stdio::piped()).stderr(Stdio::piped()), feed)
 }
@@ -32,7 +32,9 @@ fn run(command: &mut Command, feed: Feed<'_>) -> Result<[String; 2], String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let mut child =
         command.stdin(Stdio::piped()).spawn().map_err(|error| format!("cannot run {program}: {error}"))?;
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let (fed, [output, errors]) = thread::scope(|scope| {
         let readers = [scope.spawn(|| read(stdout)), scope.spawn(|| read(stderr))];
         (stdin.map_or(Ok(()), |mut stdin| feed(&mut stdin)), readers.map(|it| it.join().unwrap_or_default()))

@@ -73,12 +73,15 @@ pub(crate) struct Messages {
 impl Messages {
     /// Reads the pipe in a thread of its own, so that the program never waits for room in it.
     pub(crate) fn collect(pipe: impl Read + Send + 'static) -> io::Result<Self> {
-        let (lines, (sender, is_open)) = (Arc::new(Mutex::new(Vec::new())), mpsc::channel());
+        let lines = Arc::new(Mutex::new(Vec::new()));
+        let (sender, is_open) = mpsc::channel();
         let kept = Arc::clone(&lines);
         thread::Builder::new().spawn(move || {
-            let (mut pipe, mut line) = (BufReader::new(pipe), Vec::new());
+            let mut pipe = BufReader::new(pipe);
+            let mut line = Vec::new();
             while (&mut pipe).take(MAX_LINE).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
-                let (text, mut kept) = (printable(String::from_utf8_lossy(&line).trim()), kept.lock());
+                let text = printable(String::from_utf8_lossy(&line).trim());
+                let mut kept = kept.lock();
                 kept.extend((!text.is_empty()).then_some(text));
                 if kept.len() > KEPT_LINES {
                     kept.remove(0);

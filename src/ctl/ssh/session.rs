@@ -77,7 +77,8 @@ impl Session {
             options.extend(["-oControlPersist=no".to_owned(), format!("-S{}", control.display())]);
         }
         let start = || -> io::Result<_> {
-            let ((mut output, stdout), (errors, stderr)) = (io::pipe()?, io::pipe()?);
+            let (mut output, stdout) = io::pipe()?;
+            let (errors, stderr) = io::pipe()?;
             let messages = Messages::collect(errors)?;
             let holder = ssh(&["-T", "-oControlMaster=auto"], &options, destination)
                 .arg(HOLD)
@@ -91,7 +92,8 @@ impl Session {
             Ok((holder, messages, greeting))
         };
         let (holder, messages, greeting) = start().map_err(Failure::Program)?;
-        let (destination, extra_options) = (destination.clone(), extra_options.to_vec());
+        let destination = destination.clone();
+        let extra_options = extra_options.to_vec();
         let forwards = Mutex::default();
         let mut session =
             Self { destination, extra_options, options, holder, messages, own_control, forwards };

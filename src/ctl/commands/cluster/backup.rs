@@ -86,7 +86,8 @@ pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) 
 /// Another kind of file is refused at its first wrong byte.
 fn read(file: &Path) -> Result<Backup, Error> {
     let unreadable = |source| files::read_error(file, source);
-    let (mut source, mut start) = (files::open(file, SizeLimit::BACKUP).map_err(unreadable)?, Vec::new());
+    let mut source = files::open(file, SizeLimit::BACKUP).map_err(unreadable)?;
+    let mut start = Vec::new();
     (&mut source).take(BYTE_ORDER_MARK.len() as u64).read_to_end(&mut start).map_err(unreadable)?;
     let start = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start);
     serde_json::from_reader(start.chain(source)).map_err(|error| match error.is_io() {

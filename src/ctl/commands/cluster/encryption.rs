@@ -72,11 +72,14 @@ pub(super) fn change(
             "warning: all networks will travel in clear, also those created with --opt encrypted"
         )?;
     }
-    let (mut step, mut began, mut awaited) = (None, Instant::now(), Vec::new());
+    let mut step = None;
+    let mut began = Instant::now();
+    let mut awaited = Vec::new();
     while now.state == changing && !args.detach {
         if step.replace(now.stage) != Some(now.stage) {
             writeln!(progress, "{}", encryption_step(&now))?;
-            (began, awaited) = (Instant::now(), Vec::new());
+            began = Instant::now();
+            awaited = Vec::new();
         }
         if began.elapsed() > USUAL_STEP && now.waiting_for != awaited {
             progress.write_all(awaited_nodes(&now.waiting_for).as_bytes())?;

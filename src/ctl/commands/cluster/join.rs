@@ -58,7 +58,8 @@ pub(super) fn join(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let (token, manager) = (token(args)?, manager_address(client, &args.manager)?);
+    let token = token(args)?;
+    let manager = manager_address(client, &args.manager)?;
     let (advertise_addr, listen_addr) =
         addresses(client, [&args.advertise_addr, &args.listen_addr], Some(manager.ip()))?;
     let request = ClusterJoin { token, manager, advertise_addr, listen_addr };

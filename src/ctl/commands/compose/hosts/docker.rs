@@ -58,7 +58,8 @@ impl DockerSocket {
         let weak = Arc::downgrade(&route);
         thread::spawn(move || -> Option<()> {
             loop {
-                let ((client, _), route) = (listener.accept().ok()?, weak.upgrade()?);
+                let (client, _) = listener.accept().ok()?;
+                let route = weak.upgrade()?;
                 thread::spawn(move || route.serve(&client));
             }
         });
@@ -81,7 +82,8 @@ fn find_direct(shell: &Shell, job: &Job) -> Result<Option<PathBuf>, String> {
         let there = Path::new(address.trim().strip_prefix("unix://")?);
         let here = shell.session().ok()?.map_or(Some(there.to_owned()), |session| session.forward(there))?;
         // sshd refuses only when a connection comes.
-        let (mut socket, mut start) = (UnixStream::connect(&here).ok()?, [0; 5]);
+        let mut socket = UnixStream::connect(&here).ok()?;
+        let mut start = [0; 5];
         job.own(&socket).ok()?;
         socket.write_all(b"GET /_ping HTTP/1.0\r\n\r\n").and_then(|()| socket.read_exact(&mut start)).ok()?;
         (start == *b"HTTP/").then_some(here)

@@ -45,11 +45,19 @@ pub(in crate::commands::compose) struct Host {
 
 impl Host {
     pub(super) fn new(name: &str, agent: &Client) -> Self {
-        let (agent_silence, running, has_room, docker_socket) = Default::default();
-        let (agent, shell) =
-            (agent.with_silence_limit(LIMITS.later_answer), Shell::of(agent.session().as_ref()));
+        let shell = Shell::of(agent.session().as_ref());
+        let agent = agent.with_silence_limit(LIMITS.later_answer);
         let watch = Watch::start(name, shell.clone(), PROBE, LIMITS);
-        Self { name: name.to_owned(), agent, agent_silence, shell, watch, running, has_room, docker_socket }
+        Self {
+            name: name.to_owned(),
+            agent,
+            agent_silence: Mutex::default(),
+            shell,
+            watch,
+            running: Mutex::default(),
+            has_room: Condvar::default(),
+            docker_socket: Mutex::default(),
+        }
     }
 
     pub(crate) fn agent(&self) -> &Client {
@@ -72,7 +80,8 @@ impl Host {
             {
                 return Err(Error::Stalled(error.clone()));
             }
-            let (_awaited, start) = (steps::awaiting(&self.name), Instant::now());
+            let _awaited = steps::awaiting(&self.name);
+            let start = Instant::now();
             self.agent.call(call).inspect_err(|error| {
                 let is_silence = matches!(error.on_any_host(), Error::Frozen { .. } | Error::Ssh { .. });
                 if is_silence && start.elapsed() > LIMITS.first_answer {

@@ -41,8 +41,13 @@ pub(in crate::commands::compose) struct Logins<'a> {
 
 impl<'a> Logins<'a> {
     pub(crate) fn new(entry: &'a Client) -> Result<Self, Error> {
-        let (nodes, hosts, failures, terminal) = Default::default();
-        let mut logins = Self { entry, nodes, hosts, failures, terminal };
+        let mut logins = Self {
+            entry,
+            nodes: Vec::new(),
+            hosts: Mutex::default(),
+            failures: Mutex::default(),
+            terminal: Mutex::default(),
+        };
         logins.refresh().map(|()| logins)
     }
 
@@ -88,7 +93,8 @@ impl<'a> Logins<'a> {
             .nodes
             .get(index)
             .ok_or_else(|| failure("no node is known", "`overlayctl status` shows why"))?;
-        let (row, name) = (&node.row, &node.row.hostname);
+        let row = &node.row;
+        let name = &node.row.hostname;
         if let Some(host) = self.hosts.lock().get(&row.id) {
             return Ok(Arc::clone(host));
         }
@@ -116,7 +122,8 @@ impl<'a> Logins<'a> {
         {
             return Err(Error::Step(error.clone()));
         }
-        let (_awaited, (going_on, end)) = (steps::awaiting(&row.hostname), mpsc::channel::<()>());
+        let _awaited = steps::awaiting(&row.hostname);
+        let (going_on, end) = mpsc::channel::<()>();
         let result = thread::scope(|scope| {
             scope.spawn(move || {
                 if end.recv_timeout(LATE) == Err(RecvTimeoutError::Timeout) && !self.terminal.is_locked() {

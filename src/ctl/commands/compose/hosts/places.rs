@@ -72,7 +72,8 @@ pub(super) fn look(
     };
     let volumes = BTreeMap::from_iter(listing.lines().filter_map(|line| line.split_once(' ')));
 
-    let (paths, folder) = (project.paths_to_check(survey), survey.folder.to_string_lossy());
+    let paths = project.paths_to_check(survey);
+    let folder = survey.folder.to_string_lossy();
     let paths = Vec::from_iter(paths.iter().filter_map(|path| path.to_str()));
     let skipped = PLACEHOLDERS.map(|name| format!("! -name {name}")).join(" ");
     let arguments =

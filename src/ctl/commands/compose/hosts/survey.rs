@@ -147,7 +147,8 @@ pub(in crate::commands::compose) fn containers(
     services: &[String],
     progress: &mut dyn Write,
 ) -> Result<Vec<Placed>, Error> {
-    let (mut placed, mut known) = (Vec::new(), BTreeSet::new());
+    let mut placed = Vec::new();
+    let mut known = BTreeSet::new();
     for (index, host) in hosts.iter().enumerate() {
         if let Access::Absent { cause, .. } = &host.access
             && !host.footprint.services.is_empty()
@@ -200,7 +201,8 @@ pub(in crate::commands::compose) fn inventory(host: &Host, project: &str) -> Res
         docker ps -a --no-trunc --format \
             'container {"id": {{json .ID}}, "name": {{json .Names}}, "mounts": {{json .Mounts}}}'"#;
     let output = host.ask("list the volumes and networks", script, &[PROJECT_LABEL, project, HOOK_LABEL])?;
-    let (mut inventory, mut hooks) = (Inventory::default(), Vec::new());
+    let mut inventory = Inventory::default();
+    let mut hooks = Vec::new();
     for (kind, json) in output.lines().filter_map(|line| line.split_once(' ')) {
         match kind {
             "volume" => inventory.volumes.extend([host.parse::<(String, String)>(json)?]),
@@ -226,7 +228,8 @@ pub(in crate::commands::compose) fn record(
     host: &SurveyedHost,
     footprint: &Footprint,
 ) -> Result<(), Error> {
-    let (key, mut change) = (Footprint::key(project), NodeUpdate::default());
+    let key = Footprint::key(project);
+    let mut change = NodeUpdate::default();
     match footprint.label() {
         Some(label) => drop(change.labels_add.insert(key, label)),
         None => change.labels_rm.push(key),

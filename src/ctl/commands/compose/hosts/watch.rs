@@ -21,7 +21,7 @@ pub(super) struct Limits {
     probe_interval: Duration,
     /// How long a host may take to show its first sign of life. Its shell and its Docker each get this time.
     pub(super) first_answer: Duration,
-    /// The same for a host that has answered before. The work that it has been given may well slow it down.
+    /// How long a host that has answered before may take for a sign of life. The work that it has been given may well slow it down.
     pub(super) later_answer: Duration,
     /// How long a question may take, although the probes are answered.
     pub(super) question: Duration,
@@ -97,11 +97,13 @@ impl Watch {
 
     /// Watches a job for as long as the result is kept. Fails if the host is silent.
     pub(super) fn begin(&self, limit: Option<Duration>) -> Result<Arc<Job>, String> {
-        let (job, mut state) = (Arc::new(Job::default()), self.state.lock());
+        let job = Arc::new(Job::default());
+        let mut state = self.state.lock();
         if let Some((_, cause)) = &state.silence {
             return Err(cause.clone());
         }
-        let (start, _awaited) = (state.now, steps::awaiting(&self.host));
+        let start = state.now;
+        let _awaited = steps::awaiting(&self.host);
         state.jobs.push(Watched { job: Arc::downgrade(&job), start, last_traffic: start, limit, _awaited });
         Ok(job)
     }
@@ -127,7 +129,8 @@ impl Watch {
 
     fn tick(&self, state: &mut State) {
         state.now += self.limits.tick;
-        let (now, interval) = (state.now, self.limits.probe_interval);
+        let now = state.now;
+        let interval = self.limits.probe_interval;
         state.silence.take_if(|(since, _)| now - *since > self.limits.retry_after);
         state.jobs.retain_mut(|watched| {
             let Some(job) = watched.job.upgrade() else { return false };
@@ -151,7 +154,8 @@ impl Watch {
     }
 
     fn start_probe(&self, start: Duration) -> Option<Probe> {
-        let (job, (ours, theirs)) = (Job::default(), UnixStream::pair().ok()?);
+        let job = Job::default();
+        let (ours, theirs) = UnixStream::pair().ok()?;
         job.own(&ours).ok()?;
         let program = self.shell.start(&job, self.probe, theirs).ok()?;
         Some(Probe { job, program, start, running_since: None })
@@ -159,7 +163,9 @@ impl Watch {
 
     /// Gives the host up if the probe is overdue.
     fn judge(&self, state: &mut State) {
-        let (Some(probe), now, limits) = (&mut state.probe, state.now, self.limits) else { return };
+        let Some(probe) = &mut state.probe else { return };
+        let now = state.now;
+        let limits = self.limits;
         let is_local = matches!(self.shell.session(), Ok(None));
         if is_local || probe.job.signs.process.get().is_some() {
             probe.running_since.get_or_insert(now);
@@ -176,10 +182,12 @@ impl Watch {
         if now - since < limit || state.jobs.iter().any(is_copying) {
             return;
         }
-        let (cause, jobs) =
-            (no_answer(who, limit), Vec::from_iter(state.jobs.drain(..).filter_map(|it| it.job.upgrade())));
+        let cause = no_answer(who, limit);
+        let jobs = Vec::from_iter(state.jobs.drain(..).filter_map(|it| it.job.upgrade()));
         self.give_up(&Vec::from_iter(jobs.iter().map(|job| &**job).chain([&probe.job])), &cause);
-        (state.probe, state.last_answer, state.silence) = (None, None, Some((now, cause)));
+        state.probe = None;
+        state.last_answer = None;
+        state.silence = Some((now, cause));
     }
 
     fn give_up(&self, jobs: &[&Job], cause: &str) {
