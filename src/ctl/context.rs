@@ -165,6 +165,14 @@ mod tests {
         assert_eq!(contexts.login_of(added.id).unwrap().port, Some(2222));
     }
 
+    /// Later releases must read this file too.
+    #[test]
+    fn the_first_format_of_the_file_is_read() {
+        let text = r#"{"current": "shop", "clusters": {"shop": [{"id": "00000000000000000000000000000001", "login": "ssh://a"}]}}"#;
+        let contexts: Contexts = serde_json::from_str(text).unwrap();
+        assert_eq!(contexts.clusters[&contexts.current().unwrap()], [node(1, "ssh://a")]);
+    }
+
     #[test]
     fn no_other_cluster_takes_the_place_of_a_forgotten_one() {
         let mut contexts = Contexts::default();
