@@ -57,10 +57,16 @@ fn changed_paths_call_for_their_suites() -> Result<()> {
     ensure!(runs.is_empty() && after("touch agent/docker/README.md")?.0.is_empty(), "{runs:?}");
 
     let (runs, _) = after("touch packaging/new")?;
-    ensure!(runs == ["test-runtimes ONLY=packages,quick_start", "rehearsal STEP=upgrades"], "{runs:?}");
+    ensure!(
+        runs == ["test-runtimes ONLY=packages,quick_start", "first-hour", "rehearsal STEP=upgrades"],
+        "{runs:?}"
+    );
 
     let (runs, printed) = after("git mv agent/docker/lib.rs elsewhere.rs")?;
-    ensure!(runs == ["test-runtimes", "rehearsal STEP=applications", "rehearsal STEP=upgrades"], "{runs:?}");
+    ensure!(
+        runs == ["test-runtimes", "first-hour", "rehearsal STEP=applications", "rehearsal STEP=upgrades"],
+        "{runs:?}"
+    );
     ensure!(
         printed.contains("agent/docker/lib.rs: ") && printed.contains("because only a real Docker"),
         "{printed}"
