@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail};
 use overlay_harness::Node;
 
 /// The ports in a text such as "TCP 2377, and UDP and TCP 7946".
-#[cfg(any(feature = "long", feature = "runtimes"))]
+#[cfg(feature = "long")]
 pub(crate) fn ports_in(text: &str) -> Vec<(overlay_api::model::Protocol, u16)> {
     use overlay_api::model::Protocol;
 

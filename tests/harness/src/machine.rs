@@ -5,6 +5,7 @@ mod compose;
 mod disk;
 mod images;
 mod ssh;
+mod terminal;
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -66,7 +67,8 @@ pub enum System {
     Sid,
     /// Debian 12 with Podman 4.
     Bookworm,
-    /// A server as providers hand it out: cloud-init, netplan, systemd-resolved, a firewall and Docker. Its [`Disk`] says more.
+    /// A server as providers hand it out: cloud-init, netplan, systemd-resolved, a firewall, and a local mirror of packages.
+    /// It has no container runtime. Its [`Disk`] says more.
     Rented,
 }
 
@@ -94,7 +96,7 @@ impl System {
 
 /// A node of a [`Lab`] that is a whole machine, with its own network card. Dropping it switches it off.
 ///
-/// It has the images `busybox` and `nginx`, and neither an agent nor a way to the outside.
+/// Its runtimes have the images `busybox` and `nginx`. It has neither an agent nor a way to the outside.
 pub struct Machine {
     system: System,
     name: String,

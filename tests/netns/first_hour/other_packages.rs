@@ -1,38 +1,34 @@
 //! The archive and the RPM, on servers whose firewalls are closed.
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use overlay_harness::{Lab, Machine, Topology, eventually};
 
-use super::servers::{FIRST_SERVER, Image, Provider, rent};
+use super::provider::{FIRST_SERVER, INSTALL_DOCKER, Image, Order, Provider, User};
 use crate::hints::command_in;
 use crate::runtimes::cures::hint_for;
 use crate::runtimes::packages::package;
-use crate::runtimes::quick_start::wait_for_network;
+use crate::runtimes::quick_start::{AGREE, wait_for_network};
 use crate::steps::TIMEOUT;
-
-/// Runs the archive's script on a terminal, and types its standard input there.
-const INSTALL_BY_HAND: &str =
-    r#"python3 -c 'import pty, sys; sys.exit(pty.spawn(sys.argv[1]) != 0)' /root/overlayd_*/install"#;
 
 #[test]
 fn the_archive_and_the_rpm_install_upgrade_and_go() {
     Lab::run(Topology::of(2).without_capture(), |lab| {
-        let ([first, second], _provider) = (lab.nodes(), Provider::of(lab)?);
-        let servers = [
-            rent(first, Image::Ubuntu, &[], "tar -xf archive.tar.gz; overlayd_*/install", |disk| {
-                disk.copy(&package("gz")?, "/root/archive.tar.gz")
-            })?,
-            // Debian's nftables is unknown to rpm.
-            rent(second, Image::RedHat, &[], "rpm --install --nodeps overlayd.rpm", |disk| {
-                disk.copy(&package("rpm")?, "/root/overlayd.rpm")
-            })?,
+        let provider = Provider::of(lab)?;
+        let orders = [
+            Order::of(Image::Ubuntu, User::Root)
+                .with_file(package("gz")?, "archive.tar.gz")
+                .with_script(&format!("{INSTALL_DOCKER}; tar -xf archive.tar.gz; overlayd_*/install")),
+            Order::of(Image::RedHat, User::Root)
+                .with_file(package("rpm")?, "overlayd.rpm")
+                .with_script(&format!("{INSTALL_DOCKER}; rpm --install overlayd.rpm")),
         ];
-        let [n1, n2] = &servers;
+        let servers = Vec::from_iter(provider.rent(0, &orders)?.into_iter().map(|server| server.machine));
+        let [n1, n2] = &servers[..] else { bail!("there are two servers") };
 
         // The script opens no port unless somebody agrees.
-        n1.run(&format!("echo n | {INSTALL_BY_HAND}"))?;
+        n1.converse("/root/overlayd_*/install", &[(AGREE.0, "n")])?;
         ensure!(hint_for(n1, "ports_closed")?.contains("ufw allow 7945/udp"));
-        n1.run(&format!("echo y | {INSTALL_BY_HAND}"))?;
+        n1.converse("/root/overlayd_*/install", &[AGREE])?;
         n2.run(command_in(&hint_for(n2, "ports_closed")?)?)?;
         for server in &servers {
             let said = server.run("overlayctl doctor || true")?;
@@ -50,7 +46,7 @@ fn the_archive_and_the_rpm_install_upgrade_and_go() {
         n1.run("docker run -d --name web --network mynet nginx")?;
 
         n1.run("echo 'log = \"debug\"' >>/etc/overlay/overlayd.toml")?;
-        let again = ["/root/overlayd_*/install", "rpm --upgrade --force --nodeps /root/overlayd.rpm"];
+        let again = ["/root/overlayd_*/install", "rpm --upgrade --force /root/overlayd.rpm"];
         for (server, command) in servers.iter().zip(again) {
             let agent = || server.run("systemctl show --property MainPID overlayd");
             let before = agent()?;

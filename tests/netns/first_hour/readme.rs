@@ -1,118 +1,106 @@
-//! README word for word, and the ordinary things that happen to the servers afterwards.
+//! README and the tutorial on HTTPS word for word, from a laptop and on empty servers.
 
-use std::net::TcpListener;
-use std::process::Command;
-use std::time::Instant;
+use anyhow::{Context as _, Result, bail, ensure};
+use overlay_harness::{Lab, Topology, eventually};
 
-use anyhow::{Context as _, Result, ensure};
-use overlay_harness::{Lab, Machine, Topology, eventually};
-
-use super::servers::{Image, OUTSIDE, Provider, forget_network, rent};
-use crate::hints::ports_in;
-use crate::runtimes::cures::hint_for;
-use crate::runtimes::packages::package;
-use crate::runtimes::quick_start::{PAGE, QuickStart};
+use super::laptop::{Laptop, PACKAGES};
+use super::provider::{Image, Order, Provider, Server, User};
+use super::upkeep;
+use crate::runtimes::https::Site;
+use crate::runtimes::quick_start::{PAGE, QuickStart, expect_page};
 use crate::steps::TIMEOUT;
 
-const IMAGES: [Image; 3] = [Image::Ubuntu, Image::Google, Image::RedHat];
-const DOWNLOAD: u64 = 50_000_000;
+const SERVERS: [(Image, User); 4] = [
+    (Image::Ubuntu, User::Root),
+    (Image::Google, User::Sudo),
+    (Image::RedHat, User::Root),
+    (Image::Ubuntu, User::Root),
+];
 
-/// What systemd and Docker log when they wait in vain.
-const TIME_OUTS: &str = "'(scope|service|socket): .*timed out|Unable to connect to plugin'";
+/// Leaves the example's last service, the application, one container and a spare.
+const ONE_WEB: &str =
+    r"sed -i '/^  web:/,$ s/deploy: {replicas: 2}/labels: {overlay.spares: 1}/' /root/https/compose.yaml";
 
 #[test]
-fn three_rented_servers_follow_the_readme() {
-    Lab::run(Topology::of(3).without_capture(), |lab| {
-        let (start, provider) = (Instant::now(), Provider::of(lab)?);
-        let readme = QuickStart::read("README.md", "## Set up three hosts")?;
-        let (installing, rest) = readme.split("Create a cluster")?;
-        let (ports, script, deb) =
-            (ports_in(installing.text()), installing.blocks("sh").concat(), package("deb")?);
-        let uploaded = format!("/root/{}", deb.file_name().context("no name")?.display());
-        let mut servers = std::thread::scope(|scope| {
-            let orders = lab.all_nodes().iter().zip(IMAGES).map(|(node, image)| {
-                let (ports, script, deb, uploaded) = (&ports, &script, &deb, &uploaded);
-                scope.spawn(move || rent(node, image, ports, script, |disk| disk.copy(deb, uploaded)))
-            });
-            Vec::from_iter(orders).into_iter().map(|order| order.join().unwrap()).collect::<Result<Vec<_>>>()
-        })?;
+fn three_empty_servers_follow_the_readme() {
+    Lab::run(Topology::of(5).without_capture(), |lab| {
+        let provider = Provider::of(lab)?;
+        let _registry = provider.start_registry()?;
+        lab.stop_flooding()?;
+        let laptop = Laptop::boot(lab, &provider)?;
+        let site = Site::prepare(lab, &provider.external, &laptop)?;
+        laptop.hand_over(&["nginx", "caddy:2"])?;
+        let orders = SERVERS.map(|(image, user)| Order::of(image, user));
+        let mut servers = provider.rent(0, &orders[..3])?;
         for server in &servers {
-            let said = server.run("overlayctl doctor || true")?;
-            ensure!(said.contains("in no cluster") && !said.contains("firewall"), "README's ports: {said}");
-            server.provide_wireguard()?;
+            server.run(r#"test -z "$(type -P docker dockerd containerd podman overlayd overlayctl)""#)?;
         }
+        laptop.note("the servers run");
 
-        let check = |step: &str, servers: &[Machine]| {
-            expect_all_well(&provider, servers).with_context(|| format!("after the step \"{step}\""))?;
-            println!("{:>4} s  {step}", start.elapsed().as_secs());
-            anyhow::Ok(())
+        let readme = QuickStart::read("README.md", "## Set up three servers")?;
+        readme.save_files(&laptop)?;
+        let logins = SERVERS
+            .iter()
+            .zip(lab.all_nodes())
+            .map(|((_, user), node)| (user.name(), node.addr().to_string()));
+        let [create, deploy, fetch, add, upgrade] = &readme.laptop_commands(&Vec::from_iter(logins))[..]
+        else {
+            bail!("README has other commands than this test knows");
         };
-        let printed = rest.run(&servers)?;
-        ensure!(printed.contains(PAGE), "{printed}");
-        for (server, name) in servers[1..].iter().zip(["web1", "web2"]) {
-            server.run(&format!("docker update --restart always {name}"))?;
-            server.run(&format!("docker exec {name} sh -c 'head -c {DOWNLOAD} /dev/zero >/www/large'"))?;
+        laptop
+            .expect(create, &["install the distribution's Docker", "No faults found (3 nodes examined)."])?;
+        ensure!(laptop.nodes()? == "n1* n2* n3*", "{:?}", laptop.nodes());
+        laptop.expect("overlayctl status", &["encrypted (WireGuard"])?;
+        servers[1].run("ufw status | grep -x 'Status: inactive'; ! ufw show added | grep 2377")?;
+        laptop.expect(deploy, &["shop is deployed: 3 containers on 3 hosts."])?;
+        laptop.expect(fetch, &[PAGE])?;
+
+        laptop.run(ONE_WEB)?;
+        site.follow("Give the site an address")?;
+        let printed = site.follow("Deploy")?;
+        ensure!(printed.contains("6 containers on 3 hosts, and 1 spare"), "{printed}");
+        ensure!(printed.ends_with(&format!("Hello, {}", laptop.address())), "{printed}");
+        let certificates = site.await_proxies(3)?;
+        laptop.note("the site has HTTPS");
+
+        cut_each_power(&laptop, &site, &mut servers)?;
+
+        servers.extend(provider.rent(3, &orders[3..])?);
+        site.under_load(|| laptop.expect(add, &["No faults found (4 nodes examined)."]))?;
+        ensure!(laptop.nodes()? == "n1* n2* n3* n4", "{:?}", laptop.nodes());
+        expect_page(&provider.external, &servers[3])?;
+
+        let version = laptop.repack(PACKAGES, "")?;
+        let before = servers.iter().map(Server::agent).collect::<Result<Vec<_>>>()?;
+        site.under_load(|| laptop.expect(upgrade, &["Upgraded without a new fault"]))?;
+        for (server, (_, former_process)) in servers.iter().zip(before) {
+            let (installed, process) = server.agent()?;
+            ensure!(installed == version && process != former_process, "{} has {installed}", server.name());
         }
-        check("install from a boot script, join and publish", &servers)?;
 
-        on_each(&servers, |_| "overlayctl network expose mynet")?;
-        let check = |step: &str, servers: &[Machine]| {
-            let fetch = |server: &Machine| server.run("curl -sSf -m 2 http://web.mynet.overlay.internal/");
-            servers.iter().try_for_each(|it| {
-                eventually("the host finds a service", 6 * TIMEOUT, || fetch(it)).map(drop)
-            })?;
-            check(step, servers)
-        };
-        check("expose the network", &servers)?;
-
-        on_each(&servers, Image::reload_firewall)?;
-        check("reload the firewall", &servers)?;
-        on_each(&servers, Image::reload_network)?;
-        check("reload the network", &servers)?;
-        // Docker's own package restarts it, and Debian's leaves that to the user.
-        on_each(&servers, |_| "dpkg --install /root/docker.io_*.deb; systemctl restart docker")?;
-        check("upgrade Docker's package", &servers)?;
-
-        servers[1].run("systemctl stop docker")?;
-        hint_for(&servers[0], "docker_incomplete")?;
-        servers[1].run("! systemctl is-active docker && systemctl start docker")?;
-        check("stop Docker, which stays stopped, and start it", &servers)?;
-
-        for (server, node) in servers.iter_mut().zip(lab.all_nodes()) {
-            server.shut_down_for_reboot()?;
-            forget_network(node)?;
-            server.switch_on()?;
-            let waits = server.run(&format!("journalctl --no-pager | {{ grep -E {TIME_OUTS} || true; }}"))?;
-            ensure!(waits.is_empty(), "{} has waited for a time-out:\n{waits}", server.name());
-            server.run("journalctl --no-pager | grep -c 'Reached target.* System Reboot'")?;
-        }
-        check("reboot", &servers)
+        upkeep::go_through(&provider, &laptop, &mut servers[..3])?;
+        ensure!(site.await_proxies(3)? == certificates, "there are new certificates");
+        Ok(())
     });
 }
 
-fn on_each(servers: &[Machine], command: impl Fn(Image) -> &'static str) -> Result<()> {
-    servers.iter().zip(IMAGES).try_for_each(|(server, image)| server.run(command(image)).map(drop))
-}
-
-/// `doctor` is quiet, a client downloads through each server, and containers reach the outside by its name.
-fn expect_all_well(Provider { external, .. }: &Provider, servers: &[Machine]) -> Result<()> {
-    servers.iter().try_for_each(Machine::wait_ready)?;
-    eventually("doctor is quiet", 6 * TIMEOUT, || servers[0].run("overlayctl doctor"))?;
-    let curl = |server: &Machine, path: &str, seconds: &str| {
-        let url = format!("http://{}:8080/{path}", server.address());
-        let options = ["-sSf", "-o", "/dev/null", "-w", "%{size_download}", "-m", seconds, &url];
-        external.client().output(Command::new("curl").args(options))
-    };
+/// While each server is off, the site answers by HTTPS, and the laptop reads and changes the cluster.
+fn cut_each_power(laptop: &Laptop, site: &Site<'_>, servers: &mut [Server<'_>]) -> Result<()> {
+    let mut stand_ins = 0;
     for server in servers {
-        eventually(&format!("{} answers", server.name()), 3 * TIMEOUT, || curl(server, "", "2"))?;
-        let bytes = curl(server, "large", "60")?;
-        ensure!(bytes == DOWNLOAD.to_string(), "{bytes} bytes through {}", server.name());
+        let name = server.name().to_owned();
+        server.cut_power()?;
+        site.await_proxies(2).with_context(|| format!("without {name}"))?;
+        laptop.note(&format!("the site answers without {name}"));
+        laptop.enter(&format!("overlayctl network create without-{name}"))?;
+        let containers = laptop.enter("cd https; overlayctl compose ps")?;
+        stand_ins += containers.matches(&format!("stands in for {name}")).count();
+
+        server.switch_on()?;
+        site.await_proxies(3)?;
+        eventually("doctor is quiet", 12 * TIMEOUT, || laptop.run("overlayctl doctor"))?;
+        laptop.note(&format!("{name} is back"));
     }
-    let outside = external.client().run(|| Ok(TcpListener::bind("0.0.0.0:0")?))?;
-    for (server, name) in servers[1..].iter().zip(["web1", "web2"]) {
-        let connect =
-            format!("docker exec {name} nc -w 2 {OUTSIDE} {} -e true", outside.local_addr()?.port());
-        eventually(&format!("{name} reaches the outside"), 2 * TIMEOUT, || server.run(&connect))?;
-    }
+    ensure!(stand_ins == 1, "the spare has stood in {stand_ins} times");
     Ok(())
 }

@@ -1,38 +1,35 @@
 //! What people do first: the quick start in README, and containers of all runtimes in one network.
 
-use std::process::Command;
+use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{Result, ensure};
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, Topology, binaries, eventually};
 
-use super::quick_start::{PAGE, QuickStart, expect_page, wait_for_network, write};
+use super::quick_start::{AGREE, PAGE, QuickStart, expect_page, wait_for_network, write};
 use crate::steps::TIMEOUT;
 
 #[test]
 fn the_quick_start_works_as_written() {
-    Lab::run(Topology::of(3), |lab| {
+    Lab::run(Topology::of(4).without_capture(), |lab| {
         let external = ExternalNetwork::of(lab)?;
-        let machines = Machine::boot_all::<3>(lab, System::Sid)?;
-        for machine in &machines {
-            machine.copy(
-                &binaries::package()?,
-                concat!("/root/overlayd_", env!("CARGO_PKG_VERSION"), "_amd64.deb"),
-            )?;
+        let [servers @ .., laptop] = &Machine::boot_all::<4>(lab, System::Sid)?;
+        laptop.become_laptop_for(servers)?;
+        laptop.copy(&binaries::package()?, "/root/overlayd.deb")?;
+        for server in servers {
+            // The machines share a kernel that may have no WireGuard.
+            server.copy(Path::new("/usr/bin/wireguard-go"), "/usr/bin/wireguard-go")?;
         }
-        let (installing, rest) =
-            QuickStart::read("README.md", "## Set up three hosts")?.split("Create a cluster")?;
-        installing.run(&machines)?;
-        machines.iter().try_for_each(Machine::provide_wireguard)?;
-        let printed = rest.run(&machines)?;
-        ensure!(printed.contains(PAGE), "{printed}");
-        ensure!(printed.contains("shop is deployed: 3 containers on 3 hosts"), "{printed}");
-        ensure!(
-            external
-                .client()
-                .output(Command::new("curl").args(["-sSf", &format!("{}:8081", machines[2].address())]))?
-                == PAGE
-        );
-        machines.iter().try_for_each(|machine| expect_page(&external, machine))
+        let (readme, _) = QuickStart::read("README.md", "## Set up three servers")?.split("Later, add")?;
+        readme.save_files(laptop)?;
+        let logins = servers.each_ref().map(|server| ("root", server.address().to_owned()));
+        let enter = |command: &String| laptop.converse(&format!("cd; {command}"), &[AGREE]);
+        let shown = readme.laptop_commands(&logins).iter().map(enter).collect::<Result<String>>()?;
+        for part in
+            ["No faults found (3 nodes examined).", "shop is deployed: 3 containers on 3 hosts.", PAGE]
+        {
+            ensure!(shown.contains(part), "{shown}");
+        }
+        servers.iter().try_for_each(|server| expect_page(&external, server))
     });
 }
 

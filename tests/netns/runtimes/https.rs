@@ -59,8 +59,11 @@ impl<'a> Site<'a> {
     /// Runs the commands of one section of the tutorial, and returns what they print.
     pub(crate) fn follow(&self, heading: &str) -> Result<String> {
         let section = QuickStart::read("docs/tutorials/https.md", &format!("## {heading}\n"))?;
-        let commands = section.text().lines().filter_map(|line| line.strip_prefix("laptop$ "));
-        commands.map(|command| self.sh(&command.replace(DOCUMENTED, ADDRESS))).collect()
+        section
+            .laptop_commands(&[])
+            .iter()
+            .map(|command| self.sh(&command.replace(DOCUMENTED, ADDRESS)))
+            .collect()
     }
 
     /// Fetches the page, which must show the client's address. Returns the certificate's serial number.
@@ -79,7 +82,8 @@ impl<'a> Site<'a> {
         (0..REQUESTS).map(|_| self.fetch()).collect()
     }
 
-    fn await_proxies(&self, count: usize) -> Result<BTreeSet<String>> {
+    /// Waits until so many proxies serve all clients, and returns their certificates.
+    pub(crate) fn await_proxies(&self, count: usize) -> Result<BTreeSet<String>> {
         eventually(&format!("{count} proxies serve all clients"), 6 * TIMEOUT, || {
             let certificates = self.certificates()?;
             ensure!(certificates.len() == count, "{certificates:?}");
@@ -87,7 +91,8 @@ impl<'a> Site<'a> {
         })
     }
 
-    fn under_load(&self, work: impl FnOnce() -> Result<String>) -> Result<()> {
+    /// A client fetches the page without a pause while `work` runs. No request may fail.
+    pub(crate) fn under_load(&self, work: impl FnOnce() -> Result<String>) -> Result<()> {
         let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let client = scope.spawn(|| {

@@ -11,7 +11,10 @@ use crate::steps::TIMEOUT;
 /// The page of the image "nginx".
 pub(crate) const PAGE: &str = "Welcome to nginx!\n";
 
-/// The prompt of the user's own machine. The first machine stands in for that.
+/// A question for the user's consent, and the answer that gives it.
+pub(crate) const AGREE: (&str, &str) = ("[y/N] ", "y");
+
+/// The prompt of the user's own machine.
 const LAPTOP: &str = "laptop$ ";
 
 /// A document, or a part of it.
@@ -33,10 +36,31 @@ impl QuickStart {
         Ok((Self(before.to_owned()), Self(after.to_owned())))
     }
 
-    /// The text as it stands.
+    /// The document without these words.
     #[cfg(feature = "runtimes")]
-    pub(crate) fn text(&self) -> &str {
-        &self.0
+    pub(crate) fn without(&self, words: &str) -> Self {
+        Self(self.0.replace(words, ""))
+    }
+
+    /// The commands after the laptop's prompt. The users and addresses of `servers` take the places of the document's, which
+    /// are root and 192.0.2.1 onwards.
+    pub(crate) fn laptop_commands(&self, servers: &[(&str, String)]) -> Vec<String> {
+        let mut text = self.0.clone();
+        for (number, (user, address)) in (1..).zip(servers) {
+            text = text.replace(&format!("root@192.0.2.{number}"), &format!("{user}@{address}"));
+            text = text.replace(&format!("192.0.2.{number}"), address);
+        }
+        text.lines().filter_map(|line| line.strip_prefix(LAPTOP)).map(str::to_owned).collect()
+    }
+
+    /// Saves each YAML block whose first line is its name in /root.
+    pub(crate) fn save_files(&self, machine: &Machine) -> Result<()> {
+        for block in self.blocks("yaml") {
+            if let Some(name) = block.lines().next().and_then(|line| line.strip_prefix("# ")) {
+                write(machine, &format!("/root/{name}"), block)?;
+            }
+        }
+        Ok(())
     }
 
     /// The code blocks in this language.
@@ -50,17 +74,12 @@ impl QuickStart {
     }
 
     /// Runs all commands as a user does: those in `sh` blocks on each machine, and those after a prompt like `n1#` on the
-    /// machine with this number. The machines' addresses and the token take the places of those in the document. A file
-    /// whose first line is its name is saved on the first machine. Returns what the commands have printed.
+    /// machine with this number. The machines' addresses and the token take the places of those in the document. Returns
+    /// what the commands have printed.
     pub(crate) fn run(&self, machines: &[Machine]) -> Result<String> {
         let (mut printed, mut token, mut commands) = (String::new(), String::new(), 0);
         let blocks = self.0.split("```").skip(1).step_by(2);
         for (language, block) in blocks.filter_map(|block| block.split_once('\n')) {
-            if let Some(name) =
-                block.lines().next().and_then(|line| line.strip_prefix("# ")).filter(|_| language == "yaml")
-            {
-                write(&machines[0], &format!("/root/{name}"), block)?;
-            }
             let lines = block.replace("\\\n", "");
             for line in lines.lines() {
                 let (chosen, command) = match (language, line.split_once("# ")) {
@@ -68,10 +87,6 @@ impl QuickStart {
                     ("console", Some((host, command))) if host.len() == 2 && host.starts_with('n') => {
                         let number: usize = host[1..].parse()?;
                         (&machines[number - 1..number], command)
-                    }
-                    ("console", _) if line.starts_with(LAPTOP) => {
-                        machines[0].let_log_in_on(machines)?;
-                        (&machines[..1], &line[LAPTOP.len()..])
                     }
                     _ => continue,
                 };

@@ -1,9 +1,29 @@
-//! The pages about the runtimes in `docs/how-to`, run as they are written.
+//! The first tutorial, and the pages about the runtimes in `docs/how-to`, run as they are written.
 
 use anyhow::{Result, ensure};
-use overlay_harness::{ExternalNetwork, Lab, Machine, System, Topology};
+use overlay_harness::{ExternalNetwork, Lab, Machine, System, Topology, binaries};
 
 use super::quick_start::{PAGE, QuickStart, expect_page, wait_for_network, write};
+
+#[test]
+fn three_hosts_by_hand() {
+    Lab::run(Topology::of(3), |lab| {
+        let external = ExternalNetwork::of(lab)?;
+        let machines = Machine::boot_all::<3>(lab, System::Sid)?;
+        let package = concat!("/root/overlayd_", env!("CARGO_PKG_VERSION"), "_amd64.deb");
+        machines.iter().try_for_each(|machine| machine.copy(&binaries::package()?, package))?;
+        // The page of the machines' nginx is a single line without tags.
+        let tutorial = QuickStart::read("docs/tutorials/three-hosts.md", "")?.without(" | grep title");
+        let (installing, rest) = tutorial.split("## Create the cluster")?;
+        let (using, cleaning) = rest.split("## Clean up")?;
+        installing.run(&machines)?;
+        machines.iter().try_for_each(Machine::provide_wireguard)?;
+        let printed = using.run(&machines)?;
+        ensure!(printed.contains(PAGE), "{printed}");
+        machines.iter().try_for_each(|machine| expect_page(&external, machine))?;
+        cleaning.run(&machines).map(drop)
+    });
+}
 
 #[test]
 fn docker_and_compose() {

@@ -41,15 +41,16 @@ impl Disk {
         Ok(std::os::unix::fs::symlink(format!("/usr/lib/systemd/system/{unit}"), link)?)
     }
 
-    /// The other program stays when Debian's package is installed again.
+    /// The other program stays when Debian's package is installed again. It is not in the search path, so a server without
+    /// Debian's package has no Docker.
     pub(super) fn replace_dockerd(&self) -> Result<()> {
         let Some(dockerd) = std::env::var_os(OTHER_DOCKERD).filter(|path| !path.is_empty()) else {
             return Ok(());
         };
-        self.copy(Path::new(&dockerd), "/usr/local/bin/dockerd")?;
+        self.copy(Path::new(&dockerd), "/usr/local/libexec/dockerd")?;
         self.write(
             "/etc/systemd/system/docker.service.d/other.conf",
-            "[Service]\nExecStart=\nExecStart=/usr/local/bin/dockerd -H fd:// --containerd=/run/containerd/containerd.sock\n",
+            "[Service]\nExecStart=\nExecStart=/usr/local/libexec/dockerd -H fd:// --containerd=/run/containerd/containerd.sock\n",
         )
     }
 

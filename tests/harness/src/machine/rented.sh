@@ -1,16 +1,24 @@
 #!/bin/sh
 # Completes the files of a rented server, which are in the folder $1. scripts/setup runs this.
 set -eu
+here=$(dirname "$(readlink -f "$0")")
 cd "$1"
 export DEBIAN_FRONTEND=noninteractive
 
-export APT_CONFIG="$MMDEBSTRAP_APT_CONFIG"
-(cd root && apt-get -qq -o APT::Sandbox::User=root download docker.io)
-apt-get -qq install --download-only firewalld
-unset APT_CONFIG
-chroot . sh -c 'dpkg --force-conflicts --force-breaks --install /var/cache/apt/archives/*.deb' >/dev/null
+download() { APT_CONFIG="$MMDEBSTRAP_APT_CONFIG" apt-get -qq install --download-only "$@" >/dev/null; }
+
+download firewalld
+chroot . sh -c 'dpkg --force-conflicts --force-breaks --install /var/cache/apt/archives/*.deb; apt-get clean' >/dev/null
 # Debian's cloud-init conflicts with firewalld. RHEL's kin have both.
 sed -i '/^Package: cloud-init$/,/^$/ { /^Conflicts:/d }' var/lib/dpkg/status
+
+# The server has no container runtime, and its mirror has Docker.
+chroot . apt-get -qq purge --autoremove podman >/dev/null
+download docker.io docker-cli
+mkdir -p srv/mirror/pool
+mv var/cache/apt/archives/*.deb srv/mirror/pool
+chroot . bash -c "$(cat "$here/mirror.sh")"
+echo 'deb [trusted=yes] file:/srv/mirror current/' >etc/apt/sources.list
 
 # Each machine enables what its provider would.
 chroot . systemctl --quiet disable firewalld NetworkManager

@@ -1,0 +1,87 @@
+//! `cluster create` and `node upgrade` on distributions that differ from a new Debian. The servers only claim to be those, but
+//! dnf, apt and the packages are real.
+
+use std::process::Command;
+
+use anyhow::{Result, bail, ensure};
+use overlay_harness::{Lab, Topology, binaries};
+
+use super::laptop::{Laptop, PACKAGES};
+use super::provider::{INSTALL_DOCKER, Image, Order, Provider, ROUTER, Server, User};
+use crate::runtimes::quick_start::{QuickStart, expect_page};
+
+const FEDORA: &str = "echo ID=fedora >/etc/os-release";
+
+/// Its Docker is too old. It trusts the provider's copy of download.docker.com.
+const BOOKWORM: &str = r"printf 'ID=debian\nVERSION_CODENAME=bookworm\n' >/etc/os-release
+    sed -i s/current/old/ /etc/apt/sources.list
+    cp /srv/mirror/docker.pem /usr/local/share/ca-certificates/docker.crt; update-ca-certificates";
+
+/// Serves the folder `docker` by HTTPS on the address in its argument.
+const DOCKERS_SITE: &str = "import http.server as web, os, ssl, sys
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+tls.load_cert_chain('docker.pem', 'docker.key')
+os.chdir('docker')
+server = web.ThreadingHTTPServer((sys.argv[1], 443), web.SimpleHTTPRequestHandler)
+server.socket = tls.wrap_socket(server.socket, server_side=True)
+server.serve_forever()";
+
+#[test]
+fn fedora_an_old_debian_and_an_unknown_system_form_a_cluster() {
+    Lab::run(Topology::of(4).without_capture(), |lab| {
+        let provider = Provider::of(lab)?;
+        let _registry = provider.start_registry()?;
+        let mut site = Command::new("python3");
+        site.args(["-c", DOCKERS_SITE, ROUTER])
+            .current_dir(binaries::target()?.join("machines/rented/srv/mirror"));
+        let _site = provider.serve(&mut site, 443)?;
+        let laptop = Laptop::boot(lab, &provider)?;
+        laptop.hand_over(&["nginx"])?;
+        let orders = [
+            Order::of(Image::RedHat, User::Sudo).with_script(FEDORA),
+            Order::of(Image::Ubuntu, User::Root).with_script(BOOKWORM),
+            Order::of(Image::Google, User::Sudo)
+                .with_script(&format!("{INSTALL_DOCKER}; echo ID=other >/etc/os-release")),
+        ];
+        let servers = provider.rent(0, &orders)?;
+        let [fedora, bookworm, other] = &servers[..] else { bail!("there are three servers") };
+
+        let logins = Vec::from_iter(servers.iter().map(Server::login)).join(" ");
+        laptop.expect(
+            &format!("overlayctl cluster create --encrypt {logins}"),
+            &["No faults found (3 nodes examined)."],
+        )?;
+        fedora.run("rpm --query moby-engine overlayd")?;
+        bookworm.run("dpkg --status docker-ce overlayd")?;
+        other.run("test -x /usr/local/bin/overlayd")?;
+        QuickStart::read("README.md", "## Set up three servers")?.save_files(&laptop)?;
+        laptop.expect("overlayctl compose up", &["shop is deployed: 3 containers on 3 hosts."])?;
+
+        // The archive's version is that of its program, so its node has the later build already.
+        let version = laptop.repack(PACKAGES, "")?;
+        repack_as_rpm(&laptop, fedora)?;
+        let agent = || fedora.run("systemctl show --property MainPID overlayd");
+        let before = agent()?;
+        let shown = laptop.expect("overlayctl node upgrade --all", &["Upgraded without a new fault"])?;
+        ensure!(
+            fedora.run("rpm --query --queryformat '%{VERSION}+%{RELEASE}' overlayd")? == version,
+            "{shown}"
+        );
+        ensure!(agent()? != before && bookworm.agent()?.0 == version, "{shown}");
+        servers.iter().try_for_each(|server| expect_page(&provider.external, server))
+    });
+}
+
+/// Replaces the laptop's RPM with one of its Debian package. Only a server has the tools for that.
+fn repack_as_rpm(laptop: &Laptop, builder: &Server<'_>) -> Result<()> {
+    builder.run("install -d -o admin /srv/build")?;
+    for file in ["install", "overlayd.spec", "repack"] {
+        builder.copy(&binaries::workspace().join("packaging").join(file), &format!("/srv/build/{file}"))?;
+    }
+    let login = builder.login();
+    let build = format!(
+        "cd {PACKAGES}; scp *.deb {login}:/srv/build; ssh {login} '/srv/build/repack /srv/build/*.deb'
+        scp '{login}:/srv/build/*.rpm' ."
+    );
+    laptop.run(&build).map(drop)
+}
