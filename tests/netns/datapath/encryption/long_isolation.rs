@@ -5,6 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
 
 use anyhow::{Context as _, Result, ensure};
+use aya::programs::TcAttachType;
+use aya::programs::tc::qdisc_detach_program;
 use overlay_api::model::Protocol;
 use overlay_harness::client::Conversation;
 use overlay_harness::traffic::tcp_transfer;
@@ -101,7 +103,7 @@ fn a_node_cannot_send_from_the_endpoints_of_another() {
         };
 
         expect_drop(n3, "foreign_sender", &forge(&valid, SOURCE))?;
-        remove_programs(n3, &tunnels[2], "tc_vpn_guard")?;
+        remove_program(n3, &tunnels[2], "tc_vpn_guard", TcAttachType::Egress)?;
         eventually("a packet of the node's own endpoint arrives", TIMEOUT, || {
             sender.send(&valid)?;
             ensure!(blue.frames()?.iter().any(|frame| frame.ends_with(VALID)), "none does");
@@ -118,7 +120,7 @@ fn a_node_cannot_send_from_the_endpoints_of_another() {
         ensure!(refused_by_host(n1)? == 0, "packets have reached the host's stack");
 
         // A new device has no programs at first.
-        remove_programs(n1, &tunnels[0], "tc_ethernet")?;
+        remove_program(n1, &tunnels[0], "tc_ethernet", TcAttachType::Ingress)?;
         eventually("the host's stack refuses a translated packet", TIMEOUT, || {
             sender.send(&valid)?;
             ensure!(refused_by_host(n1)? > 0, "it has counted none");
@@ -150,8 +152,13 @@ fn record_valid(node: &Node, from: &LabEndpoint, to: &LabEndpoint) -> Result<Pac
 }
 
 /// Kills the agent, and detaches a program from the tunnel's device.
-fn remove_programs(node: &Node, tunnel: &Tunnel, program: &str) -> Result<()> {
+fn remove_program(node: &Node, tunnel: &Tunnel, program: &str, direction: TcAttachType) -> Result<()> {
     node.kill()?;
     let pin = node.bpf_dir().join(format!("links/{program}:{}", tunnel.device()));
-    fs::remove_file(&pin).with_context(|| pin.display().to_string())
+    if pin.exists() {
+        return fs::remove_file(&pin).with_context(|| pin.display().to_string());
+    }
+    // Kernels before 6.6 have filters in place of pinned links.
+    let remove_filter = || Ok(qdisc_detach_program(tunnel.device(), direction, program)?);
+    node.netns().run(remove_filter).with_context(|| format!("detaching {program}"))
 }
