@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use overlay_harness::{Lab, Topology, binaries};
 
 use super::laptop::{Laptop, PACKAGES};
-use super::provider::{INSTALL_DOCKER, Image, Order, Provider, ROUTER, Server, User};
+use super::provider::{Daemon, INSTALL_DOCKER, Image, Order, Provider, Server, User};
 use crate::runtimes::quick_start::{QuickStart, expect_page};
 
 const FEDORA: &str = "echo ID=fedora >/etc/os-release";
@@ -17,24 +17,23 @@ const BOOKWORM: &str = r"printf 'ID=debian\nVERSION_CODENAME=bookworm\n' >/etc/o
     sed -i s/current/old/ /etc/apt/sources.list
     cp /srv/mirror/docker.pem /usr/local/share/ca-certificates/docker.crt; update-ca-certificates";
 
-/// Serves the folder `docker` by HTTPS on the address in its argument.
-const DOCKERS_SITE: &str = "import http.server as web, os, ssl, sys
-tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-tls.load_cert_chain('docker.pem', 'docker.key')
-os.chdir('docker')
-server = web.ThreadingHTTPServer((sys.argv[1], 443), web.SimpleHTTPRequestHandler)
-server.socket = tls.wrap_socket(server.socket, server_side=True)
-server.serve_forever()";
+/// The Caddyfile of that copy.
+const DOCKERS_SITE: &str = "{
+    admin off
+    auto_https off
+}
+https://download.docker.com {
+    tls docker.pem docker.key
+    root docker
+    file_server
+}";
 
 #[test]
 fn fedora_an_old_debian_and_an_unknown_system_form_a_cluster() {
     Lab::run(Topology::of(4).without_capture(), |lab| {
         let provider = Provider::of(lab)?;
         let _registry = provider.start_registry()?;
-        let mut site = Command::new("python3");
-        site.args(["-c", DOCKERS_SITE, ROUTER])
-            .current_dir(binaries::target()?.join("machines/rented/srv/mirror"));
-        let _site = provider.serve(&mut site, 443)?;
+        let _site = serve_dockers_site(lab, &provider)?;
         let laptop = Laptop::boot(lab, &provider)?;
         laptop.hand_over(&["nginx"])?;
         let orders = [
@@ -70,6 +69,15 @@ fn fedora_an_old_debian_and_an_unknown_system_form_a_cluster() {
         ensure!(agent()? != before && bookworm.agent()?.0 == version, "{shown}");
         servers.iter().try_for_each(|server| expect_page(&provider.external, server))
     });
+}
+
+fn serve_dockers_site(lab: &Lab, provider: &Provider<'_>) -> Result<Daemon> {
+    let machines = binaries::target()?.join("machines");
+    let settings = lab.folder().join("Caddyfile");
+    std::fs::write(&settings, DOCKERS_SITE)?;
+    let mut caddy = Command::new(machines.join("caddy/bin/caddy"));
+    caddy.args(["run", "--config"]).arg(settings).env_clear().env("HOME", lab.folder());
+    provider.serve(caddy.current_dir(machines.join("rented/srv/mirror")), 443)
 }
 
 /// Replaces the laptop's RPM with one of its Debian package. Only a server has the tools for that.

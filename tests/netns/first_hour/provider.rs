@@ -15,7 +15,7 @@ use crate::runtimes::https::Site;
 use crate::steps::TIMEOUT;
 
 /// The provider's router and resolver.
-pub(super) const ROUTER: &str = "198.51.100.254";
+const ROUTER: &str = "198.51.100.254";
 /// The mirror of Docker's images.
 pub(super) const REGISTRY: &str = "198.51.100.254:5000";
 /// The name of the first server.
