@@ -1,7 +1,6 @@
 //! A document whose commands a test runs as they are written.
 
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_harness::{ExternalNetwork, Machine, binaries, eventually};
@@ -76,6 +75,7 @@ impl QuickStart {
     /// Runs all commands as a user does: those in `sh` blocks on each machine, and those after a prompt like `n1#` on the
     /// machine with this number. The machines' addresses and the token take the places of those in the document. Returns
     /// what the commands have printed.
+    #[cfg(feature = "runtimes")]
     pub(crate) fn run(&self, machines: &[Machine]) -> Result<String> {
         let (mut printed, mut token, mut commands) = (String::new(), String::new(), 0);
         let blocks = self.0.split("```").skip(1).step_by(2);
@@ -96,7 +96,7 @@ impl QuickStart {
                     // People do not type as fast as a test does.
                     let is_question =
                         [" run --rm ", " ping ", "curl ", "nomad "].iter().any(|part| command.contains(part));
-                    let timeout = if is_question { TIMEOUT } else { Duration::ZERO };
+                    let timeout = if is_question { TIMEOUT } else { std::time::Duration::ZERO };
                     let output =
                         eventually(&command, timeout, || machine.run(&format!("cd /root; {command}")))?;
                     if let Some(start) = output.find("OVL1-") {
