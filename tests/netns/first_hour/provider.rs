@@ -37,6 +37,15 @@ Type=oneshot
 ExecStart=/bin/sh -e /root/startup
 ";
 
+/// The settings of servers. udev does not run here, so the second part stands for its `85-nm-unmanaged.rules`. Without that,
+/// NetworkManager takes each new veth, and may delete its address.
+const NETWORK_MANAGER: &str = "[main]
+no-auto-default=*
+[device-veth]
+match-device=driver:veth,type:veth,except:interface-name:eth*
+managed=0
+";
+
 /// The kinds of servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Image {
@@ -67,8 +76,7 @@ impl Image {
             }
             Self::RedHat => {
                 disk.write("/etc/sysctl.d/50-redhat.conf", "net.ipv4.conf.*.rp_filter = 1\n")?;
-                // As on servers. Otherwise NetworkManager would try DHCP on each veth, since udev does not hide these here.
-                disk.write("/etc/NetworkManager/conf.d/00-server.conf", "[main]\nno-auto-default=*\n")?;
+                disk.write("/etc/NetworkManager/conf.d/00-server.conf", NETWORK_MANAGER)?;
                 // An empty file masks a unit.
                 for unit in ["systemd-networkd", "systemd-networkd-wait-online"] {
                     disk.write(&format!("/etc/systemd/system/{unit}.service"), "")?;
