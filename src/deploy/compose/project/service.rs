@@ -24,6 +24,9 @@ const OWN_KEYS: [&str; 7] = ["build", "depends_on", "develop", "links", "profile
 /// The label with the number of a service's spares. Compose does not get it, so a change of it replaces no container.
 const SPARES_LABEL: &str = "overlay.spares";
 
+/// The label that turns holds off. Compose does not get it either.
+const HOLD_LABEL: &str = "overlay.hold";
+
 /// A service of a Compose file.
 #[derive(Debug, Clone)]
 pub struct ComposeService {
@@ -47,6 +50,8 @@ pub struct ComposeService {
     pub pre_start: Vec<Hook>,
     /// The images that the hooks of `pre_start` name, without the service's own.
     pub hook_images: BTreeSet<String>,
+    /// Whether new connections wait while `up` recreates its containers. A start that needs a connection cannot bear that.
+    pub is_held: bool,
     /// Its `depends_on`, as the value of a label.
     depends_on: String,
     /// The section `bind` of its mounts as Compose has printed it, by their targets. Versions of Compose differ in its defaults.
@@ -146,7 +151,8 @@ impl ComposeService {
                 .map(|(other, _)| other.clone())
                 .collect(),
             deploy: Deploy::read(name, settings)?,
-            spares: spares(name, &settings["labels"])?,
+            spares: spares(name, settings)?,
+            is_held: is_held(name, &settings["labels"])?,
             ports: Ports::read(name, settings, can_publish)?,
             networks,
             stores: BTreeMap::new(),
@@ -324,7 +330,16 @@ fn image_name(project: &Project, service: &str, settings: &Value) -> String {
     settings["image"].as_str().map_or_else(|| format!("{}-{service}", project.name), str::to_owned)
 }
 
-fn spares(service: &str, labels: &Value) -> Result<usize, ComposeError> {
+fn is_held(service: &str, labels: &Value) -> Result<bool, ComposeError> {
+    let Some(value) = labels.get(HOLD_LABEL) else { return Ok(true) };
+    text(value).trim().parse().map_err(|_| {
+        let cause = format!("{HOLD_LABEL}: {:?} is neither true nor false", text(value));
+        ComposeError::of_service(service, "labels", cause, "write it as in overlay.hold: false")
+    })
+}
+
+fn spares(service: &str, settings: &Value) -> Result<usize, ComposeError> {
+    let labels = &settings["labels"];
     let refuse = |cause: String, hint: &str| Err(ComposeError::of_service(service, "labels", cause, hint));
     let is_slip = |key: &&String| {
         let letters = key.to_ascii_lowercase().replace(['.', '-', '_', ' '], "");
@@ -333,8 +348,15 @@ fn spares(service: &str, labels: &Value) -> Result<usize, ComposeError> {
     if let Some(key) = entries(labels).map(|(key, _)| key).find(is_slip) {
         return refuse(format!("{key} is unknown"), "write overlay.spares");
     }
-    match text(&labels[SPARES_LABEL]).trim() {
-        "" | "false" => Ok(0),
+    if settings["deploy"]["labels"].get(SPARES_LABEL).is_some() {
+        return refuse(
+            format!("{SPARES_LABEL} has no effect below deploy"),
+            "move it to the service's own labels",
+        );
+    }
+    let Some(value) = labels.get(SPARES_LABEL) else { return Ok(0) };
+    match text(value).trim() {
+        "false" => Ok(0),
         "true" => Ok(1),
         number => number.parse().or_else(|_| {
             refuse(
@@ -352,6 +374,7 @@ fn for_compose(settings: &Value) -> Map<String, Value> {
         .retain(|key, it| !deploy::OWN_KEYS.contains(&key.as_str()) && *it != json!({}));
     if let Some(labels) = settings.get_mut("labels").and_then(Value::as_object_mut) {
         labels.remove(SPARES_LABEL);
+        labels.remove(HOLD_LABEL);
     }
     settings.retain(|key, value| {
         !OWN_KEYS.contains(&key.as_str()) && !key.starts_with("x-") && !value.is_null() && *value != json!({})

@@ -53,6 +53,7 @@ impl<'a> ServiceRollout<'a> {
             patience,
             listened: listened.clone(),
             admits_kept: replaces || is_resumed,
+            is_held: plan.service.is_held,
         };
         let with_hooks = hosts_with_hooks(plan);
         let hooks = |host| if with_hooks.contains(host) { plan.service.pre_start.len() } else { 0 };

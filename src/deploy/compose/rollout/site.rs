@@ -18,6 +18,8 @@ pub(super) struct Terms {
     pub(super) has_fallback: bool,
     /// Whether the containers that stay may lack their clients, because a run was interrupted or others are to go.
     pub(super) admits_kept: bool,
+    /// Whether new connections wait while its containers are recreated.
+    pub(super) is_held: bool,
 }
 
 #[derive(Debug)]
@@ -118,7 +120,7 @@ impl<'a> Site<'a> {
         if !running.is_empty() && drains {
             self.then(Action::Drain(running.clone()));
         }
-        if !running.is_empty() && !self.terms.patience.must_complete {
+        if !running.is_empty() && self.terms.is_held && !self.terms.patience.must_complete {
             self.then(Action::Hold(running));
         }
         self.stopped = old;

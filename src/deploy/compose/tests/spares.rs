@@ -138,12 +138,16 @@ fn the_plan_says_why_a_service_gets_no_spare() {
 
 #[test]
 fn a_wrong_label_is_refused() {
-    for text in ["-1", "1.5", "two", "yes"] {
+    for text in ["-1", "1.5", "two", "yes", ""] {
         assert!(web(text).refusal().contains("is not a number of spares"), "{text}");
     }
     for key in ["overlay.spare", "Overlay.Spares", "overlay_spares"] {
         assert!(Stage::new(json!({"web": {"labels": {key: "1"}}})).refusal().contains(key));
     }
+    let as_in_swarm = Stage::new(json!({"web": {"deploy": {"labels": {"overlay.spares": "1"}}}}));
+    assert!(as_in_swarm.refusal().contains("has no effect below deploy"));
+    let hold = Stage::new(json!({"web": {"labels": {"overlay.hold": "off"}}}));
+    assert!(hold.refusal().contains("is neither true nor false"));
 }
 
 #[test]

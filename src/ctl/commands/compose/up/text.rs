@@ -246,6 +246,7 @@ fn pause(service: &ServicePlan<'_>, is_moved: bool) -> String {
     let seconds = HOLD_TIME.0;
     match service.hosts.values().filter(|it| it.count > 0).count() {
         2.. if !is_moved => format!("new connections go to its other hosts meanwhile{refused}"),
+        _ if !service.service.is_held && !is_moved => "its clients are refused meanwhile".to_owned(),
         _ => format!(
             "it pauses: new connections wait until the new container serves, for at most {seconds} s{refused}"
         ),

@@ -42,6 +42,8 @@ enum Mutation {
     FirstHostForAll,
     NoHooks,
     NothingHolds,
+    /// The file turns the holds of the database off.
+    HoldsAreOff,
     NoSpares,
 }
 
@@ -69,6 +71,9 @@ fn releases(mutation: Option<Mutation>) -> Vec<Project> {
             .for_each(|it| stage.set(it, "labels", json!({"overlay.spares": "1"})));
         if mutation == Some(Mutation::NoHooks) {
             stage.set("web", "pre_start", Value::Null);
+        }
+        if mutation == Some(Mutation::HoldsAreOff) {
+            stage.set("db", "labels", json!({"overlay.hold": "false"}));
         }
         stage.project().unwrap()
     };
@@ -119,6 +124,7 @@ fn each_mutation_breaks_its_promise() {
         (Mutation::FirstHostForAll, Promise::Together),
         (Mutation::NoHooks, Promise::Settings),
         (Mutation::NothingHolds, Promise::NoRefusal),
+        (Mutation::HoldsAreOff, Promise::NoRefusal),
         (Mutation::NoSpares, Promise::Spares),
     ] {
         let breaks = |seed| play(seed..=seed, Some(mutation)).is_err_and(|(_, broken)| broken == promise);
