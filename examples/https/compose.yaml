@@ -10,9 +10,11 @@ services:
       SITE: ${SITE:?set SITE to the site's name in DNS}
       ACME_CA: ${ACME_CA:-https://acme-v02.api.letsencrypt.org/directory}
     volumes: ["./https.Caddyfile:/etc/caddy/Caddyfile:ro", "certificates:/data"]
-    # A proxy gets no clients before it has its certificate.
+    # A proxy that is replaced may need a new certificate, so its challenge must not wait until it is healthy.
+    labels: {overlay.hold: "false"}
+    # A proxy gets no clients before it has its certificate from this authority.
     healthcheck:
-      test: ls /data/caddy/certificates/*/$$SITE/$$SITE.crt
+      test: for name in $$SITE; do ls /data/$$ACME_CA/certificates/*/$$name/$$name.crt || exit 1; done
       start_period: 5m
       start_interval: 1s
     depends_on: [http]

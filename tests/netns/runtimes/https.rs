@@ -140,10 +140,26 @@ fn a_site_keeps_its_https_through_redeployments_and_power_cuts() {
         }
         ensure!(site.certificates()? == first && site.pebble.orders()? == 3, "there are new certificates");
 
+        the_authority_changes(&site)?;
+
         lab.disconnect(&lab.all_nodes()[2])?;
         hosts[2].switch_off();
         two_proxies_renew(&site)
     });
+}
+
+/// An authority that does not answer stops the update at the first proxy. One that answers gives each proxy a certificate at once.
+fn the_authority_changes(site: &Site<'_>) -> Result<()> {
+    let before = site.certificates()?;
+    site.sh("! ACME_CA=https://127.0.0.1:1/directory overlayctl compose up --wait-timeout 10")?;
+    ensure!(site.await_proxies(2)?.is_subset(&before));
+
+    // To Caddy, this is another authority.
+    let other = site.pebble.directory().replacen("https://", "https://other@", 1);
+    site.under_load(|| site.sh(&format!("echo ACME_CA={other} >>.env; overlayctl compose up")))?;
+    ensure!(site.await_proxies(3)?.is_disjoint(&before), "a proxy has kept its certificate");
+    ensure!(site.pebble.orders()? == 6, "a challenge has failed");
+    Ok(())
 }
 
 /// Caddy renews after two thirds of a certificate's life. Here it does so after 20 seconds.
