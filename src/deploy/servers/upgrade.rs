@@ -1,7 +1,7 @@
 //! Which nodes get a package, and which faults stop the upgrade.
 
-use overlay_api::text::Hinted;
-use overlay_api::{Diagnosis, Finding, Severity};
+use overlay_api::text::{Hinted, list};
+use overlay_api::{Diagnosis, Finding, ManagerState, NodeRow, Severity};
 
 use super::package::{Installed, Packages};
 use super::step::Step;
@@ -66,6 +66,28 @@ fn plan_one(server: &Server, packages: &Packages, allow_downgrade: bool) -> Resu
         has_the_package,
         step: (!has_the_package || !installed.is_complete).then_some(Step::InstallAgent(package)),
     })
+}
+
+/// Refuses to restart a manager without which the others have no majority, while that is only so because managers are away. Those
+/// that get the package themselves do not count as away: they come first, and the upgrade stops unless they start.
+///
+/// # Errors
+/// A package that fails would leave the cluster without a majority.
+pub fn check_majority(upgrades: &[NodeUpgrade], nodes: &[NodeRow]) -> Result<(), Hinted> {
+    let restarts =
+        |node: &NodeRow| upgrades.iter().any(|it| it.hostname == node.hostname && it.step.is_some());
+    let is_away = |node: &NodeRow| node.manager == Some(ManagerState::Unreachable);
+    let managers = Vec::from_iter(nodes.iter().filter(|node| node.manager.is_some()));
+    let away =
+        Vec::from_iter(managers.iter().filter(|it| is_away(it) && !restarts(it)).map(|it| &it.hostname));
+    let has_one_to_spare = 2 * managers.len().saturating_sub(away.len() + 1) > managers.len();
+    match managers.iter().find(|node| !is_away(node) && restarts(node)) {
+        Some(needed) if !away.is_empty() && !has_one_to_spare => Err(Hinted::new(
+            format!("without {}, the managers need {} for their majority", list(&away, 5), needed.hostname),
+            "bring the missing manager back, or replace it; workers can be upgraded meanwhile",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// The faults in `after` that `before` did not have. A node that can no longer be examined is one.

@@ -64,13 +64,14 @@ pub(in crate::commands) fn upgrade(
     let upgrades = upgrade::plan(&fleet.servers, &packages, args.allow_downgrade);
     let upgrades = upgrades.map_err(|refusals| refused(refusals, progress))?;
 
-    let before = diagnose(entry)?;
-    if args.all && !upgrade::faults_of_upgraded(&upgrades, &before).is_empty() {
+    if args.all && !upgrade::faults_of_upgraded(&upgrades, &diagnose(entry)?).is_empty() {
         // The last node of an interrupted run may only need a moment more.
         writeln!(progress, "waiting for the nodes that have the package already")?;
         await_health(entry, Duration::ZERO, |now| upgrade::faults_of_upgraded(&upgrades, now))
             .map_err(|faults| stopped("a node that has the package already", &faults, &upgrades))?;
     }
+    upgrade::check_majority(&upgrades, &entry.call(routes::LIST_NODES.request())?)
+        .map_err(|refusal| refused(vec![refusal], progress))?;
     let before = diagnose(entry)?;
     let known = before
         .findings
@@ -123,10 +124,12 @@ fn select(entry: &Client, args: &UpgradeArgs) -> Result<Vec<NodeDetail>, Error> 
             nodes.push(node);
         }
     }
-    if args.all {
-        nodes
-            .sort_by_key(|node| (node.row.manager == Some(ManagerState::Leader), node.row.manager.is_some()));
-    }
+    nodes.sort_by_key(|node| match node.row.manager {
+        Some(ManagerState::Unreachable) => 0,
+        None => 1,
+        Some(ManagerState::Reachable) => 2,
+        Some(ManagerState::Leader) => 3,
+    });
     Ok(nodes)
 }
 

@@ -1,10 +1,10 @@
 //! Which nodes get a package, and what stops the upgrade.
 
-use overlay_api::{Diagnosis, Finding, Place, UnconfirmedNode};
+use overlay_api::{Diagnosis, Finding, ManagerState, Place, UnconfirmedNode};
 use overlay_core::diagnosis::doctor::FindingKind;
 
 use super::*;
-use crate::servers::upgrade::{NodeUpgrade, faults_of_upgraded, new_faults, plan};
+use crate::servers::upgrade::{NodeUpgrade, check_majority, faults_of_upgraded, new_faults, plan};
 
 const OLD: &str = "0.3.0+20261201090000.99.gfffffff";
 const NEW: &str = "0.3.0+20261201090000.100.g0000000";
@@ -80,4 +80,18 @@ fn a_second_run_does_not_spread_the_fault_that_stopped_the_first() {
     };
     assert_eq!(stop([NEW, OLD]), ["AgentAway on n1"]);
     assert!(stop([OLD, OLD]).is_empty() && stop([NEW, NEW]).is_empty());
+}
+
+#[test]
+fn no_manager_restarts_while_the_majority_depends_on_it() {
+    // The first node is away, and the nodes with these numbers get the package.
+    let is_allowed = |managers: u8, upgraded: &[u8]| {
+        let mut rows = Vec::from_iter((1..=6).map(|number| row(number, number <= managers)));
+        rows[0].manager = Some(ManagerState::Unreachable);
+        let package =
+            |number| format!("deb {} installed", if upgraded.contains(&number) { OLD } else { NEW });
+        check_majority(&upgrade(&Vec::from_iter((1..=6).map(package)), NEW, false).unwrap(), &rows).is_ok()
+    };
+    assert!(!is_allowed(3, &[2]));
+    assert!(is_allowed(3, &[4]) && is_allowed(3, &[1, 2]) && is_allowed(5, &[2]));
 }
