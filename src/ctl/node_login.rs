@@ -55,8 +55,8 @@ pub(crate) fn log_in<T>(
     Err(failure(causes.join("; "), hint))
 }
 
-/// The destinations to try, each with its options: the remembered one, the node's name and its address with the user and the
-/// port of the entry, and at last its address through the entry.
+/// The destinations to try, each with its options: the remembered one, or else the node's name and its address with the user
+/// and the port of the entry. At last comes its address through the entry.
 fn ways(entry: &Client, node: &NodeDetail) -> Result<Vec<(Destination, Vec<String>)>, Error> {
     if let Some(label) = node.labels.get(SSH_LABEL) {
         let destination = label.parse().map_err(|_| {
@@ -70,6 +70,13 @@ fn ways(entry: &Client, node: &NodeDetail) -> Result<Vec<(Destination, Vec<Strin
     }
     let session = entry.session();
     let entry = session.as_ref().map(|session| session.destination());
+    let through_entry = |address| entry.map(|entry| (address, vec![format!("-J{entry}")]));
+    // The other ways need no file, so one that cannot be read is no reason to stop.
+    if let Some(remembered) = Contexts::load().ok().and_then(|contexts| contexts.login_of(node.row.id)) {
+        // Guessing other users would look like an attack to the node.
+        let address = Destination { host: node.row.addr.to_string(), ..remembered.clone() };
+        return Ok([(remembered, Vec::new())].into_iter().chain(through_entry(address)).collect());
+    }
     let like_entry = |host| Destination {
         user: entry.and_then(|it| it.user.clone()),
         host,
@@ -85,11 +92,9 @@ fn ways(entry: &Client, node: &NodeDetail) -> Result<Vec<(Destination, Vec<Strin
     if entry.is_some_and(|it| it.host.parse::<IpAddr>().is_ok()) {
         direct.reverse();
     }
-    // The other ways need no file, so one that cannot be read is no reason to stop.
-    if let Some(remembered) = Contexts::load().ok().and_then(|contexts| contexts.login_of(node.row.id)) {
-        direct.retain(|guess| *guess != remembered);
-        direct.insert(0, remembered);
-    }
-    let through_entry = entry.map(|entry| (address, vec![format!("-J{entry}")]));
-    Ok(direct.into_iter().map(|destination| (destination, Vec::new())).chain(through_entry).collect())
+    Ok(direct
+        .into_iter()
+        .map(|destination| (destination, Vec::new()))
+        .chain(through_entry(address))
+        .collect())
 }
