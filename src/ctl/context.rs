@@ -1,6 +1,7 @@
 //! The clusters that this machine remembers. A context is a list of logins on a cluster's nodes, so it has no secret.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::{env, fs, io, process};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::files;
+use crate::output::printable;
 use crate::ssh::{Destination, Session};
 
 /// A host without power must not hold a command up for long.
@@ -90,10 +92,12 @@ impl Contexts {
 
     /// Logs in on a manager that has a majority, or else on any node that answers. The next command tries that manager first.
     pub(crate) fn connect(&mut self, name: &str, ssh_options: &[String]) -> Result<Client, Error> {
+        if self.clusters.len() > 1 {
+            writeln!(io::stderr(), "Using the cluster {}.", printable(name)).ok();
+        }
         let options = [ssh_options, &[CONNECT_TIMEOUT.to_owned()]].concat();
         let nodes = self.clusters.entry(name.to_owned()).or_default();
         let mut fallback = None;
-        let mut causes = Vec::new();
         for index in 0..nodes.len().min(MAX_ATTEMPTS) {
             match nodes[index].connect(&options) {
                 Ok((client, status)) if can_change_cluster(&status) => {
@@ -105,13 +109,17 @@ impl Contexts {
                     return Ok(client);
                 }
                 Ok((client, _)) => fallback = fallback.or(Some(client)),
-                Err(error) => causes.push(error.to_string()),
+                Err(error) => {
+                    writeln!(io::stderr(), "warning: {}", printable(&error.to_string())).ok();
+                }
             }
         }
         fallback.ok_or_else(|| {
             failure(
-                format!("no node of the remembered cluster {name} answers: {}", causes.join("; ")),
-                format!("name a node with `-H ssh://USER@HOST`, or forget the cluster with `overlayctl context rm {name}`"),
+                format!("no node of the remembered cluster {name} answers"),
+                format!(
+                    "name a node with `-H ssh://USER@HOST`, or forget the cluster with `overlayctl context rm {name}`"
+                ),
             )
         })
     }

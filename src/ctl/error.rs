@@ -153,7 +153,7 @@ impl Error {
             }
             Self::NotRunning { .. } => {
                 "start it with `systemctl start overlayd`; if it uses another socket, set --socket or OVERLAY_SOCKET; on a laptop, \
-                 name a server with `-H ssh://USER@HOST`"
+                 name a server with `-H ssh://USER@HOST`, or run `overlayctl cluster create`"
             }
             Self::PermissionDenied { .. } => {
                 "run overlayctl as root, for example with `sudo`, or as a member of the group that `socket_group` sets in overlayd.toml"

@@ -76,7 +76,11 @@ impl Target {
                     return Err(failure(cause, "name the node's host with `-H ssh://USER@HOST`"));
                 }
                 Some(name) => return contexts.connect(&name, ssh_options),
-                None => {}
+                None if contexts.clusters.is_empty() => {}
+                None => {
+                    let hint = "run `overlayctl context use NAME`; `overlayctl context ls` lists the names";
+                    return Err(failure("none of the remembered clusters is chosen", hint));
+                }
             }
         }
         let session = self.url.host.as_ref().map(|host| Session::open(host, ssh_options)).transpose()?;

@@ -141,6 +141,25 @@ struct FutureNode {
 }
 
 impl FutureNode {
+    /// Why no further server can have this name and this address.
+    fn conflict(&self, hostname: &str, address: IpAddr) -> Hinted {
+        let remove = self.id.map(|id| format!("if that node is lost, run `overlayctl node rm --force {id}`"));
+        let (cause, cure) = match (self.hostname == hostname, self.address == address) {
+            (true, true) if self.id.is_some() => {
+                ("the cluster has a node with its name and its address".into(), None)
+            }
+            (true, _) => (
+                "another node has its host name".into(),
+                Some("rename it with `hostnamectl set-hostname NAME`"),
+            ),
+            (false, _) => (
+                format!("{} has its address {address}", self.hostname),
+                Some("choose another with --advertise-addr"),
+            ),
+        };
+        Hinted::new(cause, Vec::from_iter(cure.into_iter().chain(remove.as_deref())).join("; "))
+    }
+
     /// Such a node cannot be a manager, and its packets do not come from its address.
     fn is_behind_nat(&self) -> bool {
         [UnderlayFamily::V4, UnderlayFamily::V6].iter().any(|it| Nat::subnet(*it).contains(&self.address))
@@ -210,7 +229,7 @@ impl Enrolment<'_> {
         match (row, server.survey.node()) {
             (Some(row), id) if id.is_some() || !is_named => return Ok(Admission::Member(row.id)),
             (_, Some(_)) => {
-                let hint = "run `overlayctl cluster leave` there, or leave the server out";
+                let hint = "leave the server out, or run `overlayctl cluster leave` there, with --force on a last manager";
                 return Err(Hinted::new("it is in another cluster", hint));
             }
             (_, None) => {}
@@ -231,19 +250,7 @@ impl Enrolment<'_> {
         if let Some(node) =
             nodes.iter().find(|node| node.hostname == hostname || node.address == address.advertise)
         {
-            let or_remove =
-                node.id.map(|id| format!("; if that node is lost, run `overlayctl node rm --force {id}`"));
-            let (cause, cure) = match node.hostname == hostname {
-                true => (
-                    "another node has its host name".to_owned(),
-                    "rename it with `hostnamectl set-hostname NAME`",
-                ),
-                false => (
-                    format!("{} has its address {}", node.hostname, node.address),
-                    "choose another with --advertise-addr",
-                ),
-            };
-            return Err(Hinted::new(cause, format!("{cure}{}", or_remove.unwrap_or_default())));
+            return Err(node.conflict(&hostname, address.advertise));
         }
         nodes.push(FutureNode { id: None, hostname, address: address.advertise, is_manager: is_founder });
         Ok(if is_founder { Admission::Init(address) } else { Admission::Join(address) })
@@ -275,7 +282,8 @@ impl Enrolment<'_> {
                 && !node.is_behind_nat()
                 && (named.contains(&plan.hostname) || named.contains(&node.hostname))
         };
-        let peers = Vec::from_iter(nodes.iter().filter(is_peer).map(|node| node.address));
+        let mut peers = Vec::from_iter(nodes.iter().filter(is_peer).map(|node| node.address));
+        peers.sort();
         let own = match plan.admission {
             Admission::Member(id) => nodes.iter().find(|node| node.id == Some(id)).map(|node| node.address),
             Admission::Init(address) | Admission::Join(address) => address.listen.or(Some(address.advertise)),

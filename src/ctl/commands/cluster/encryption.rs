@@ -172,12 +172,16 @@ pub(in crate::commands) fn check_is_on(client: &Client) -> Result<(), Error> {
 }
 
 /// Warns of a new cluster that would send in clear across the internet.
-pub(in crate::commands) fn warn_if_public(addr: IpAddr, progress: &mut dyn Write) -> Result<(), Error> {
+pub(in crate::commands) fn warn_if_public(
+    addr: IpAddr,
+    hint: &str,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
     if is_public(addr) {
         let cause = format!(
             "{addr} is a public address, and whoever is between the nodes can read the containers' packets"
         );
-        writeln!(progress, "warning: {:#}", Hinted::new(cause, EncryptionError::NotEncrypted.hint()))?;
+        writeln!(progress, "warning: {:#}", Hinted::new(cause, hint))?;
     }
     Ok(())
 }
@@ -218,8 +222,8 @@ mod tests {
     fn only_public_addresses_get_a_warning() {
         let warns = |addr: &str| {
             let mut said = Vec::new();
-            warn_if_public(addr.parse().unwrap(), &mut said).unwrap();
-            String::from_utf8(said).unwrap().contains("cluster encryption on")
+            warn_if_public(addr.parse().unwrap(), "add --encrypt", &mut said).unwrap();
+            String::from_utf8(said).unwrap().contains("hint: add --encrypt")
         };
         assert!(["203.0.113.1", "100.128.0.1", "2001:db8::1"].into_iter().all(warns));
         assert!(

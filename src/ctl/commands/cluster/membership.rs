@@ -10,6 +10,7 @@ use overlay_api::{
     AddressQuery, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterLeave, ClusterLeft,
     ClusterSetAddress, JoinToken, JoinTokenQuery, ManagerQuery, RecoveryReport, routes,
 };
+use overlay_core::cluster::intent::EncryptionError;
 
 use super::encryption;
 use super::options::{self, OptionFlags};
@@ -80,7 +81,7 @@ pub(super) fn init(
     let is_new = matches!(outcome, Outcome::Created(_));
     let cluster = outcome.report("this node is a manager of a cluster already", progress)?;
     if is_new && !args.encrypt && !args.force_new_cluster {
-        encryption::warn_if_public(cluster.manager.ip(), progress)?;
+        encryption::warn_if_public(cluster.manager.ip(), EncryptionError::NotEncrypted.hint(), progress)?;
     }
     let text = match (args.quiet, is_new) {
         (true, _) => format!("{}\n", cluster.join_token),

@@ -83,7 +83,7 @@ pub(in crate::commands) fn create(
     let cluster = cluster.map_err(|refusal| refused(vec![refusal], progress))?;
     let name = context_name(args, &contexts, &cluster, &fleet)?;
     if cluster.nodes.is_empty() && !args.encrypt {
-        warn_if_public(cluster.contact, progress)?;
+        warn_if_public(cluster.contact, "add --encrypt", progress)?;
     }
     let Some(run) = Run::plan(&args.servers, cluster, fleet, &candidates, out, progress)? else {
         return Ok(());
@@ -94,7 +94,11 @@ pub(in crate::commands) fn create(
     contexts.remember(&name, nodes, &run.members());
     contexts.choose(&name);
     contexts.save()?;
-    writeln!(progress, "This machine remembers the cluster as {}.", printable(&name))?;
+    writeln!(
+        progress,
+        "This machine remembers the cluster as {}, and further commands go there.",
+        printable(&name)
+    )?;
     context::note_rival(rival, progress)?;
     examine(&manager, &Diagnosis::default(), out, progress)
 }
@@ -126,7 +130,8 @@ pub(in crate::commands) fn add(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let candidates = Candidates::find(&args.plan.packages)?;
-    let details = entry.watchful().call(routes::LIST_NODE_DETAILS.request())?;
+    let mut details = entry.watchful().call(routes::LIST_NODE_DETAILS.request())?;
+    details.sort_by(|one, other| one.row.hostname.cmp(&other.row.hostname));
     let rows = Vec::from_iter(details.iter().map(|node| node.row.clone()));
     let cluster =
         Prospect::of_nodes(rows, entry.call(routes::STATUS.request())?.encryption).map_err(Error::Step)?;
@@ -138,8 +143,8 @@ pub(in crate::commands) fn add(
     }
     let before = diagnose(entry)?;
     let mut fleet = Fleet::of_servers(&args.servers, progress)?;
-    let is_named = |id| fleet.servers.iter().any(|server| server.survey.node() == Some(id));
-    let others = Vec::from_iter(details.into_iter().filter(|node| !is_named(node.row.id)));
+    let is_named = |hostname: &str| fleet.servers.iter().any(|server| server.survey.hostname() == hostname);
+    let others = Vec::from_iter(details.into_iter().filter(|node| !is_named(&node.row.hostname)));
     // A node that is lost must not keep its replacement out.
     for error in fleet.add_nodes(entry, &others, progress) {
         let text = format!("{error}; if it has a firewall, run this command again when you can log in there");

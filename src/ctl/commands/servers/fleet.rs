@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use overlay_api::NodeDetail;
+use overlay_api::{NodeDetail, NodeStatus};
 use overlay_deploy::servers::Server;
 use parking_lot::Mutex;
 
@@ -79,6 +79,10 @@ impl Fleet {
                 Ok((login, server)) => {
                     self.logins.push(login);
                     self.servers.push(server);
+                }
+                Err(_) if node.row.status == NodeStatus::Down && node.row.answers != Some(true) => {
+                    let name = &node.row.hostname;
+                    errors.push(failure(format!("{name}: it is down"), format!("bring {name} back")));
                 }
                 Err(error) => {
                     errors.push(failure(
