@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -117,6 +118,29 @@ fn captures_decode_vxlan_packets_only() {
             "{packet:?}"
         );
         ensure!(packet.frame == b"frame", "{packet:?}");
+        Ok(())
+    });
+}
+
+/// tcpdump counts the packets that arrive before it has set its filter.
+#[test]
+fn a_capture_that_starts_amid_other_packets_ends_empty() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, n2] = lab.nodes();
+        let socket = n1.netns().run(|| Ok(std::net::UdpSocket::bind((n1.addr(), 0))?))?;
+        let target = (n2.addr(), 9);
+        let is_over = AtomicBool::new(false);
+        let capture = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) && socket.send_to(b"other", target).is_ok() {}
+            });
+            let file = lab.folder().join("wire.pcap");
+            let capture = lab.switch().and_then(|switch| Capture::start(switch, n2.name(), "tcp", &file));
+            is_over.store(true, Ordering::Relaxed);
+            capture
+        })?;
+        let frames = capture.stop()?;
+        ensure!(frames.is_empty(), "{} packets", frames.len());
         Ok(())
     });
 }

@@ -136,15 +136,23 @@ impl Tcpdump {
         // More packets may come all the time.
         let mut goal = None;
         eventually("tcpdump has written all packets", TIMEOUT, || {
+            // Packets that came before tcpdump had set its filter count as passed, but are never written.
+            let has_read_all = self.is_waiting()?;
             self.signal(Signal::SIGUSR1)?;
             let mut line = String::new();
             self.stderr.read_line(&mut line)?;
             // tcpdump prints "tcpdump: 4 packets captured, 4 packets received by filter, 0 packets dropped by kernel".
             let counts: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
             let [written, passed, 0] = counts[..] else { anyhow::bail!("{line}") };
-            ensure!(written >= *goal.get_or_insert(passed), "{line}");
+            ensure!(has_read_all || written >= *goal.get_or_insert(passed), "{line}");
             Ok(())
         })
+    }
+
+    /// Whether tcpdump sleeps in `poll`, from which each packet wakes it. A write to its file sleeps in another state.
+    fn is_waiting(&self) -> Result<bool> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
+        Ok(status.contains("State:\tS"))
     }
 
     fn stop(&mut self) {
