@@ -4,6 +4,7 @@
 
 mod allowed_clients;
 mod client_errors;
+mod floating;
 mod held_resets;
 mod holds;
 mod port_reuse;

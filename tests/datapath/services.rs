@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use overlay_api::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Weight};
+use overlay_core::datapath::reconcile::floating::FloatingEntry;
 use overlay_core::datapath::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Destination, Lookups, PortEntry, PortKey, ServiceAction,
     ServiceEntry, Source, TableAction, TablesByFamily, VipEntry,
@@ -11,6 +12,16 @@ use overlay_core::services::lb::{BackendSlot, Generation, MaglevTable, Region, S
 
 use crate::lab::{self, address, ip};
 use crate::node::TestNode;
+
+const LOOKUPS: Lookups = Lookups {
+    vips: true,
+    ports: true,
+    bound_ports: true,
+    underlay_clients: true,
+    vpn_only: false,
+    floating: false,
+    detours: false,
+};
 
 /// The virtual address of a service in network 100.
 pub(crate) fn vip(service: u8, v6: bool) -> IpAddr {
@@ -55,16 +66,7 @@ impl TestServices {
         node.data_path.apply(&TableAction::PutSource(node.netns.ifindex("ep1"), source)).unwrap();
         let mut services =
             Self { node, source_ip: SourceIp::Preserve, restricted: false, address: None, tables: 0 };
-        let lookups = Lookups {
-            vips: true,
-            ports: true,
-            bound_ports: true,
-            underlay_clients: true,
-            vpn_only: false,
-            floating: false,
-            detours: false,
-        };
-        services.apply(&ServiceAction::SetLookups(lookups));
+        services.apply(&ServiceAction::SetLookups(LOOKUPS));
         services
     }
 
@@ -131,6 +133,12 @@ impl TestServices {
     /// Adds an address of the host, at which clients reach published ports.
     pub(crate) fn add_host_address(&mut self, address: IpAddr) {
         self.apply(&ServiceAction::PutAddress(address, AddressEntry::default()));
+    }
+
+    /// Makes an address of the host a floating address.
+    pub(crate) fn float(&mut self, address: IpAddr) {
+        self.node.data_path.set_floating(address, Some(FloatingEntry::default())).unwrap();
+        self.apply(&ServiceAction::SetLookups(Lookups { floating: true, ..LOOKUPS }));
     }
 
     /// Writes an endpoint's backend entry, which says that it belongs to this service. New flows go to it only when the
