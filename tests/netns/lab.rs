@@ -122,26 +122,30 @@ fn captures_decode_vxlan_packets_only() {
     });
 }
 
-/// tcpdump counts the packets that arrive before it has set its filter.
+/// tcpdump counts the packets that arrive before it has set its filter. In a flood, that happens at about every second start.
 #[test]
 fn a_capture_that_starts_amid_other_packets_ends_empty() {
-    Lab::run(Topology::of(2), |lab| {
+    Lab::run(Topology::of(2).without_capture(), |lab| {
         let [n1, n2] = lab.nodes();
         let socket = n1.netns().run(|| Ok(std::net::UdpSocket::bind((n1.addr(), 0))?))?;
         let target = (n2.addr(), 9);
         let is_over = AtomicBool::new(false);
-        let capture = std::thread::scope(|scope| {
-            scope.spawn(|| {
-                while !is_over.load(Ordering::Relaxed) && socket.send_to(b"other", target).is_ok() {}
-            });
+        let capture = || {
             let file = lab.folder().join("wire.pcap");
-            let capture = lab.switch().and_then(|switch| Capture::start(switch, n2.name(), "tcp", &file));
+            let frames = Capture::start(lab.switch()?, n2.name(), "tcp", &file)?.stop()?;
+            ensure!(frames.is_empty(), "{} packets", frames.len());
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    socket.send_to(b"other", target).expect("the node has a route");
+                }
+            });
+            let captured = (0..6).try_for_each(|_| capture());
             is_over.store(true, Ordering::Relaxed);
-            capture
-        })?;
-        let frames = capture.stop()?;
-        ensure!(frames.is_empty(), "{} packets", frames.len());
-        Ok(())
+            captured
+        })
     });
 }
 
