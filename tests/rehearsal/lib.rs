@@ -9,12 +9,14 @@
 //! | `application` | nginx, PostgreSQL and the writers, started by Compose |
 //! | `load` | the clients |
 //! | `intruder` | a container that policies must shut out |
+//! | `bystanders` | containers that show whether multicast and policies hold during an upgrade |
 //! | `partner` | a server outside that must see only the floating address |
 //! | `doctor` | checks what `overlayctl doctor` says |
 //! | `tally`, `budget`, `table` | count, judge and print the results; they do no I/O |
 
 mod application;
 mod budget;
+mod bystanders;
 mod doctor;
 mod intruder;
 mod load;

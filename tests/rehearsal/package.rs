@@ -39,6 +39,15 @@ impl Build {
         self.expect_on(host)
     }
 
+    /// Gives a laptop this build's `overlayctl`.
+    pub(crate) fn install_client(self, laptop: &Machine) -> Result<()> {
+        let program = match self {
+            Self::Former => release(FORMER_RELEASE)?.join("overlayctl"),
+            Self::Current => binaries::overlayctl()?,
+        };
+        laptop.copy(&program, "/usr/local/bin/overlayctl")
+    }
+
     /// Checks that the processes of the agent and of Docker's driver run the program in this build's package.
     pub(crate) fn expect_on(self, host: &Machine) -> Result<()> {
         let file = self.file();

@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use overlay_harness::{ExternalNetwork, Machine, eventually, socket};
 
-use crate::application::SHOP;
 use crate::stage::{FLOATING_ADDRESS, TIMEOUT};
 
 const PORT: u16 = 8444;
@@ -21,7 +20,7 @@ pub(crate) struct Partner(Arc<Mutex<Calls>>);
 
 impl Partner {
     /// Starts the server, and the containers, which also start at each boot.
-    pub(crate) fn start(hosts: &[Machine], outside: &ExternalNetwork) -> Result<Self> {
+    pub(crate) fn start(hosts: &[Machine], network: &str, outside: &ExternalNetwork) -> Result<Self> {
         let (partner, listener) =
             (Self(Arc::default()), outside.client().run(|| socket::listen((Ipv4Addr::UNSPECIFIED, PORT)))?);
         let calls = Self(Arc::clone(&partner.0));
@@ -37,9 +36,8 @@ impl Partner {
         for host in hosts {
             let call = format!("echo {} >/dev/tcp/{}/{PORT}", host.name(), outside.address(false));
             host.run(&format!(
-                "docker run --detach --init --restart always --network {} --label overlay.egress=front application \
-                 bash -c 'while true; do timeout 1 bash -c \"{call}\"; sleep 0.2; done'",
-                SHOP.name
+                "docker run --detach --init --restart always --network {network} --label overlay.egress=front application \
+                 bash -c 'while true; do timeout 1 bash -c \"{call}\"; sleep 0.2; done'"
             ))?;
         }
         Ok(partner)

@@ -1,6 +1,7 @@
 //! What steps work with: three hosts that run applications, under load.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use anyhow::{Context as _, Result};
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, eventually};
 
 use crate::application::{self, Application, BLOG, CHAT, ORDERS, SHOP, STORE};
+use crate::bystanders::Bystanders;
 use crate::intruder::Intruder;
 use crate::load::requests::ask_for_page;
 use crate::load::{HEALTH_PORT, Load};
@@ -33,6 +35,7 @@ pub(crate) struct Scene {
     /// Whether clients and a partner know only a floating address.
     is_floating: bool,
     is_encrypted: bool,
+    has_bystanders: bool,
 }
 
 pub(crate) static FORMER: Scene = Scene {
@@ -41,8 +44,11 @@ pub(crate) static FORMER: Scene = Scene {
     applications: &[&SHOP],
     is_floating: false,
     is_encrypted: false,
+    has_bystanders: false,
 };
 pub(crate) static FORMER_ENCRYPTED: Scene = Scene { is_encrypted: true, ..FORMER };
+pub(crate) static FORMER_PROJECT: Scene =
+    Scene { applications: &[&STORE], is_floating: true, has_bystanders: true, ..FORMER };
 pub(crate) static UPGRADED: Scene = Scene { build: Build::Current, ..FORMER };
 pub(crate) static FLOATING: Scene = Scene { is_floating: true, ..UPGRADED };
 pub(crate) static SIDE_BY_SIDE: Scene = Scene { managers: 1, applications: &[&BLOG, &CHAT], ..UPGRADED };
@@ -61,6 +67,7 @@ pub(crate) struct Stage<'a> {
     pub(crate) outside: ExternalNetwork,
     pub(crate) intruder: Option<Intruder>,
     pub(crate) partner: Option<Partner>,
+    pub(crate) bystanders: Option<Arc<Bystanders>>,
     applications: &'static [&'static Application],
     /// How often steps have changed the cluster.
     pub(crate) changes: u16,
@@ -92,7 +99,10 @@ impl<'a> Stage<'a> {
 
         let needs_laptop = scene.applications.iter().any(|application| application.needs_laptop());
         let laptop = needs_laptop.then(|| Machine::boot(&lab.all_nodes()[3], System::Sid)).transpose()?;
-        laptop.iter().try_for_each(|laptop| laptop.become_laptop_for(&hosts))?;
+        if let Some(laptop) = &laptop {
+            laptop.become_laptop_for(&hosts)?;
+            scene.build.install_client(laptop)?;
+        }
         for application in scene.applications {
             progress(&format!("deploying {}", application.name));
             match laptop.as_ref().filter(|_| application.needs_laptop()) {
@@ -101,7 +111,9 @@ impl<'a> Stage<'a> {
             }
             wait_for_port(&outside, &hosts, application.port, |address| ask_for_page(application, address))?;
         }
-        let partner = scene.is_floating.then(|| float(lab, &hosts, &outside)).transpose()?;
+        let partner =
+            scene.is_floating.then(|| float(lab, &hosts, scene.applications[0], &outside)).transpose()?;
+        let bystanders = scene.has_bystanders.then(|| Bystanders::start(lab, &hosts)).transpose()?;
         let load = Load::start(
             outside.client(),
             &hosts,
@@ -118,6 +130,7 @@ impl<'a> Stage<'a> {
             outside,
             intruder: None,
             partner,
+            bystanders: bystanders.map(Arc::new),
             applications,
             changes: 0,
         })
@@ -159,11 +172,16 @@ pub(crate) fn prepare(host: &Machine, build: Build) -> Result<()> {
     application::import_image(host)
 }
 
-fn float(lab: &Lab, hosts: &[Machine], outside: &ExternalNetwork) -> Result<Partner> {
+fn float(
+    lab: &Lab,
+    hosts: &[Machine],
+    application: &Application,
+    outside: &ExternalNetwork,
+) -> Result<Partner> {
     progress("creating a floating address");
     lab.stop_flooding()?;
     hosts[0].run(&format!("overlayctl address create front {FLOATING_ADDRESS}"))?;
-    let partner = Partner::start(hosts, outside)?;
+    let partner = Partner::start(hosts, &application.network(), outside)?;
     partner.expect_one_source(hosts).map(|()| partner)
 }
 

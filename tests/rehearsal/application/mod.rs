@@ -116,6 +116,11 @@ impl Application {
         matches!(self.source, Source::Unchanged(_))
     }
 
+    /// The name of its network, if it has only one.
+    pub(crate) fn network(&self) -> String {
+        if self.needs_laptop() { format!("{}_default", self.name) } else { self.name.to_owned() }
+    }
+
     pub(crate) fn has_proxy(&self) -> bool {
         !self.proxies.is_empty()
     }

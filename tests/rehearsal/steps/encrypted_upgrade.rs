@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use overlay_harness::{Machine, eventually};
 
 use super::encryption::without_payload;
-use super::upgrade::switch;
+use super::upgrade;
 use crate::package::Build::{self, Current, Former};
 use crate::stage::{Stage, TIMEOUT};
 
@@ -34,16 +34,8 @@ pub(super) fn all(stage: &mut Stage) -> Result<()> {
     expect_translation(stage, [true; 3])
 }
 
-/// Gives the hosts these builds, one after the other.
 fn install(stage: &mut Stage, builds: [Build; 3]) -> Result<()> {
-    without_payload(stage, |stage| {
-        for (host, build) in builds.into_iter().enumerate() {
-            if build.expect_on(&stage.hosts[host]).is_err() {
-                switch(stage, host, build)?;
-            }
-        }
-        Ok(())
-    })
+    without_payload(stage, |stage| upgrade::install(stage, builds))
 }
 
 fn expect_translation(stage: &Stage, expected: [bool; 3]) -> Result<()> {

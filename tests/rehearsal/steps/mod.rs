@@ -9,6 +9,7 @@ mod encryption;
 mod maintenance;
 mod outage;
 mod policies;
+mod project_upgrade;
 mod redeploy;
 mod upgrade;
 
@@ -17,8 +18,8 @@ use anyhow::{Context as _, Result};
 use crate::application::{BLOG, CHAT};
 use crate::budget::Budget;
 use crate::stage::{
-    FLOATING, FORMER, FORMER_ENCRYPTED, FROM_LAPTOP, ON_MANAGERS, SIDE_BY_SIDE, Scene, Stage, UPGRADED,
-    WITH_DATA,
+    FLOATING, FORMER, FORMER_ENCRYPTED, FORMER_PROJECT, FROM_LAPTOP, ON_MANAGERS, SIDE_BY_SIDE, Scene, Stage,
+    UPGRADED, WITH_DATA,
 };
 
 pub(crate) struct Step {
@@ -37,7 +38,7 @@ pub(crate) struct Act {
 }
 
 /// The whole rehearsal, in its order.
-static ACTS: [Act; 8] = [
+static ACTS: [Act; 9] = [
     Act { name: "upgrades", steps: UPGRADES },
     Act { name: "applications", steps: APPLICATIONS },
     Act { name: "compose", steps: COMPOSE },
@@ -45,6 +46,7 @@ static ACTS: [Act; 8] = [
     Act { name: "hosts", steps: HOSTS },
     Act { name: "encryption", steps: ENCRYPTION },
     Act { name: "encrypted-upgrades", steps: ENCRYPTED_UPGRADES },
+    Act { name: "project-upgrades", steps: PROJECT_UPGRADES },
     Act { name: "policies", steps: POLICIES },
 ];
 
@@ -104,6 +106,12 @@ static ENCRYPTED_UPGRADES: &[Step] = &[
     step("upgrade-two-encrypted", &FORMER_ENCRYPTED, Budget::NOTHING, encrypted_upgrade::two),
     step("roll-back-encrypted", &FORMER_ENCRYPTED, Budget::NOTHING, encrypted_upgrade::roll_back),
     step("upgrade-all-encrypted", &FORMER_ENCRYPTED, Budget::NOTHING, encrypted_upgrade::all),
+];
+
+static PROJECT_UPGRADES: &[Step] = &[
+    step("upgrade-project", &FORMER_PROJECT, Budget::NOTHING, project_upgrade::all),
+    step("roll-back-project", &FORMER_PROJECT, Budget::NOTHING, project_upgrade::roll_back),
+    step("redeploy-project", &FORMER_PROJECT, Budget::DRAINED, project_upgrade::redeploy),
 ];
 
 static POLICIES: &[Step] = &[

@@ -43,8 +43,18 @@ pub(super) fn redeploy(stage: &mut Stage) -> Result<()> {
     redeploy::new_port(stage, &SHOP)
 }
 
+/// Gives the hosts these builds, one after the other.
+pub(super) fn install(stage: &mut Stage, builds: [Build; 3]) -> Result<()> {
+    for (host, build) in builds.into_iter().enumerate() {
+        if build.expect_on(&stage.hosts[host]).is_err() {
+            switch(stage, host, build)?;
+        }
+    }
+    Ok(())
+}
+
 /// Gives one host the other build, and then changes the cluster through each host.
-pub(super) fn switch(stage: &mut Stage, host: usize, build: Build) -> Result<()> {
+fn switch(stage: &mut Stage, host: usize, build: Build) -> Result<()> {
     let host = &stage.hosts[host];
     let before = host.run("cksum /usr/bin/overlayd")?;
     build.install(host)?;
