@@ -16,9 +16,13 @@ pub(super) fn all(stage: &mut Stage) -> Result<()> {
 
 /// The host that goes back is the one that has the floating address.
 pub(super) fn roll_back(stage: &mut Stage) -> Result<()> {
-    let mut builds = [Current; 3];
-    builds[stage.holder()?] = Former;
-    watched(stage, |stage| [[Current; 3], builds].into_iter().try_for_each(|builds| install(stage, builds)))
+    watched(stage, |stage| {
+        let mut builds = [Current; 3];
+        // Alone, this step needs an upgrade to take back.
+        install(stage, builds)?;
+        builds[stage.holder()?] = Former;
+        install(stage, builds)
+    })
 }
 
 /// The laptop gets this build, too. It must find nothing to change, and then brings a new image.
