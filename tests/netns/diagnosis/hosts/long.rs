@@ -168,15 +168,18 @@ fn a_route_that_overlaps_a_network_is_named() {
 
         n1.ctl(&["network", "expose", "blue"])?;
         let (ip4, ip6) = (web.endpoint.ip4(), web.endpoint.ip6());
-        let vpn = "route add 10.0.0.0/8 via 198.51.100.254 table 52\nrule add priority 5270 table 52";
+        let connect_to = |address: IpAddr| {
+            host.run(|| Conversation::open(Protocol::Tcp, (address, TARGET_PORT).into(), PATIENCE))
+        };
         for (fault, address, words) in [
             (format!("route add blackhole {ip4}"), ip4, format!("blackhole {ip4}/32")),
-            (format!("route add {ip6} via 2001:db8::fe"), ip6, format!("{ip6}/128 via 2001:db8::fe")),
-            (format!("route add unreachable {ip6}"), ip6, format!("unreachable {ip6}/128")),
-            (vpn.to_owned(), ip4, "10.0.0.0/8 via 198.51.100.254 dev eth0 table 52".to_owned()),
+            (
+                format!("route add {ip6} via 2001:db8::fe table local"),
+                ip6,
+                format!("{ip6}/128 via 2001:db8::fe"),
+            ),
         ] {
-            let connect =
-                || host.run(|| Conversation::open(Protocol::Tcp, (address, TARGET_PORT).into(), PATIENCE));
+            let connect = || connect_to(address);
             eventually("the host reaches the container", TIMEOUT, connect)?;
             host.ip_batch(&fault)?;
             ensure!(connect().is_err(), "{fault} does no harm");
@@ -185,6 +188,17 @@ fn a_route_that_overlaps_a_network_is_named() {
             follow(n1, &finding.hint)?;
             eventually("the host reaches the container again", TIMEOUT, connect)?;
             expect_quiet(n1)?;
+        }
+
+        // The agent's routes are in the table `local`, which comes before a VPN's table, and for IPv6 before the main one.
+        let harmless = format!(
+            "route add 10.0.0.0/8 via 198.51.100.254 table 52\nrule add priority 5270 table 52\nroute add unreachable {ip6}"
+        );
+        host.ip_batch(&harmless)?;
+        for address in [ip4, ip6] {
+            eventually("the host reaches the container in spite of the routes", TIMEOUT, || {
+                connect_to(address)
+            })?;
         }
         Ok(())
     });
