@@ -263,7 +263,7 @@ pub fn is_reply_of_backend(packet: &mut PacketContext, vni: u32, peer: &Address)
     let Some(port) = published(protocol, &packet.source()) else { return false };
     let sender =
         if floating::has(&packet.key.destination) { slot_of_sender(packet, port.service, vni) } else { 0 };
-    // In a rollback, the agent of 0.2.0 removes the peers' backends from that map while these programs still run.
+    // In a rollback, the agent of 0.2.0 removes the peers' backends from LOCAL_BACKENDS while these programs still run.
     let slot = if sender != 0 { sender } else { choose_backend(&packet.key, port, false) };
     is_backend(slot, vni, peer, mac)
 }
