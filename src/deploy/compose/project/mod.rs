@@ -17,6 +17,7 @@ mod dependencies;
 mod deploy;
 mod hooks;
 mod keys;
+mod labels;
 mod mounts;
 mod networks;
 mod policies;

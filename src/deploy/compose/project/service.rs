@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use super::dependencies::{self, DEPENDENCIES_LABEL};
 use super::deploy::{self, Deploy, MAX_REPLICAS, Scale};
 use super::hooks::{HAS_HOOKS_LABEL, Hook};
+use super::labels::{self, OWN_LABELS};
 use super::mounts::{self, Source, Store};
 use super::ports::Ports;
 use super::{Project, ProjectNetwork};
@@ -20,12 +21,6 @@ pub(crate) const NAMESPACE_KEYS: [&str; 3] = ["network_mode", "pid", "ipc"];
 
 /// The settings that do not describe a container. Compose does not get them.
 const OWN_KEYS: [&str; 7] = ["build", "depends_on", "develop", "links", "profiles", "pull_policy", "scale"];
-
-/// The label with the number of a service's spares. Compose does not get it, so a change of it replaces no container.
-const SPARES_LABEL: &str = "overlay.spares";
-
-/// The label that turns holds off. Compose does not get it either.
-const HOLD_LABEL: &str = "overlay.hold";
 
 /// A service of a Compose file.
 #[derive(Debug, Clone)]
@@ -151,8 +146,8 @@ impl ComposeService {
                 .map(|(other, _)| other.clone())
                 .collect(),
             deploy: Deploy::read(name, settings)?,
-            spares: spares(name, settings)?,
-            is_held: is_held(name, &settings["labels"])?,
+            spares: labels::spares(name, settings)?,
+            is_held: labels::is_held(name, settings)?,
             ports: Ports::read(name, settings, can_publish)?,
             networks,
             stores: BTreeMap::new(),
@@ -330,51 +325,13 @@ fn image_name(project: &Project, service: &str, settings: &Value) -> String {
     settings["image"].as_str().map_or_else(|| format!("{}-{service}", project.name), str::to_owned)
 }
 
-fn is_held(service: &str, labels: &Value) -> Result<bool, ComposeError> {
-    let Some(value) = labels.get(HOLD_LABEL) else { return Ok(true) };
-    text(value).trim().parse().map_err(|_| {
-        let cause = format!("{HOLD_LABEL}: {:?} is neither true nor false", text(value));
-        ComposeError::of_service(service, "labels", cause, "write it as in overlay.hold: false")
-    })
-}
-
-fn spares(service: &str, settings: &Value) -> Result<usize, ComposeError> {
-    let labels = &settings["labels"];
-    let refuse = |cause: String, hint: &str| Err(ComposeError::of_service(service, "labels", cause, hint));
-    let is_slip = |key: &&String| {
-        let letters = key.to_ascii_lowercase().replace(['.', '-', '_', ' '], "");
-        *key != SPARES_LABEL && ["overlayspare", "overlayspares"].contains(&letters.as_str())
-    };
-    if let Some(key) = entries(labels).map(|(key, _)| key).find(is_slip) {
-        return refuse(format!("{key} is unknown"), "write overlay.spares");
-    }
-    if settings["deploy"]["labels"].get(SPARES_LABEL).is_some() {
-        return refuse(
-            format!("{SPARES_LABEL} has no effect below deploy"),
-            "move it to the service's own labels",
-        );
-    }
-    let Some(value) = labels.get(SPARES_LABEL) else { return Ok(0) };
-    match text(value).trim() {
-        "false" => Ok(0),
-        "true" => Ok(1),
-        number => number.parse().or_else(|_| {
-            refuse(
-                format!("{SPARES_LABEL}: {number:?} is not a number of spares"),
-                "write it as in overlay.spares: 1",
-            )
-        }),
-    }
-}
-
 /// The settings without those that only say where and when containers run, and without what versions of Compose differ in.
 fn for_compose(settings: &Value) -> Map<String, Value> {
     let mut settings = settings.as_object().cloned().unwrap_or_default();
     section(&mut settings, "deploy")
         .retain(|key, it| !deploy::OWN_KEYS.contains(&key.as_str()) && *it != json!({}));
     if let Some(labels) = settings.get_mut("labels").and_then(Value::as_object_mut) {
-        labels.remove(SPARES_LABEL);
-        labels.remove(HOLD_LABEL);
+        labels.retain(|key, _| !OWN_LABELS.contains(&key.as_str()));
     }
     settings.retain(|key, value| {
         !OWN_KEYS.contains(&key.as_str()) && !key.starts_with("x-") && !value.is_null() && *value != json!({})

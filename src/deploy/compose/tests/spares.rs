@@ -141,11 +141,14 @@ fn a_wrong_label_is_refused() {
     for text in ["-1", "1.5", "two", "yes", ""] {
         assert!(web(text).refusal().contains("is not a number of spares"), "{text}");
     }
-    for key in ["overlay.spare", "Overlay.Spares", "overlay_spares"] {
-        assert!(Stage::new(json!({"web": {"labels": {key: "1"}}})).refusal().contains(key));
+    for key in ["overlay.spare", "Overlay.Spares", "overlay_spares", "overlay.holds", "overlay-hold"] {
+        let misspelt = Stage::new(json!({"web": {"labels": {key: "false"}}}));
+        assert!(misspelt.refusal().contains(&format!("{key} is unknown")));
     }
-    let as_in_swarm = Stage::new(json!({"web": {"deploy": {"labels": {"overlay.spares": "1"}}}}));
-    assert!(as_in_swarm.refusal().contains("has no effect below deploy"));
+    for key in ["overlay.spares", "overlay.spare", "overlay.hold"] {
+        let as_in_swarm = Stage::new(json!({"web": {"deploy": {"labels": {key: "false"}}}}));
+        assert!(as_in_swarm.refusal().contains(&format!("{key} has no effect below deploy")));
+    }
     let hold = Stage::new(json!({"web": {"labels": {"overlay.hold": "off"}}}));
     assert!(hold.refusal().contains("is neither true nor false"));
 }
