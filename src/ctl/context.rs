@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::files;
-use crate::output::printable;
+use crate::output::{printable, warn};
 use crate::ssh::{Destination, Session};
 
 /// A host without power must not hold a command up for long.
@@ -109,9 +109,7 @@ impl Contexts {
                     return Ok(client);
                 }
                 Ok((client, _)) => fallback = fallback.or(Some(client)),
-                Err(error) => {
-                    writeln!(io::stderr(), "warning: {}", printable(&error.to_string())).ok();
-                }
+                Err(error) => warn(&[printable(&error.to_string())], &mut io::stderr())?,
             }
         }
         fallback.ok_or_else(|| {
