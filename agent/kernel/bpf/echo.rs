@@ -20,7 +20,7 @@ use overlay_core::cluster::reachability::{Reply, Requests};
 use overlay_core::datapath::moves::Introduction;
 use overlay_core::datapath::reconcile::floating::Notice;
 use overlay_core::datapath::reconcile::links::Underlay;
-use overlay_packet::echo::{Echo, EchoKind, LEN, TIME_MASK, VNI, offer};
+use overlay_packet::echo::{Echo, EchoKind, IN_CLEAR, LEN, TIME_MASK, VNI, offer};
 use overlay_packet::{ethernet, vxlan};
 
 use super::encode::Encode as _;
@@ -42,6 +42,8 @@ pub struct Probes {
     pub round_trip: Duration,
     /// When the peer's latest request arrived, since the host's boot.
     pub last_request: Duration,
+    /// The number of replies to [`EchoClient::probe_in_clear`]. They are not among `replies`.
+    pub replies_in_clear: u64,
 }
 
 /// Sends echo requests to peers' data ports.
@@ -204,8 +206,7 @@ impl EchoClient {
     pub fn probe_in_clear(underlay: &Underlay, data_port: u16, mark: u32, peer: IpAddr) -> Result<()> {
         let socket = UdpSocket::bind((underlay.vtep, 0))?;
         setsockopt(&socket, sockopt::Mark, &mark).context("marking a socket")?;
-        let id = clock::since_boot().as_micros() as u64 & TIME_MASK;
-        let packet = packet(EchoKind::Request, underlay.vtep.encode(), peer.encode(), data_port, id, 0);
+        let packet = packet(EchoKind::Request, underlay.vtep.encode(), peer.encode(), data_port, IN_CLEAR, 0);
         socket.send_to(&packet[packet.len() - LEN - vxlan::LEN..], (peer, data_port))?;
         Ok(())
     }
@@ -217,7 +218,7 @@ impl EchoClient {
     pub fn probes(&self, peer: IpAddr) -> Result<Probes> {
         let raw = self.probes.get(&VtepKey { address: peer.encode() }, 0)?;
         let [round_trip, last_request] = [raw.round_trip, raw.last_request].map(Duration::from_nanos);
-        Ok(Probes { replies: raw.replies, round_trip, last_request })
+        Ok(Probes { replies: raw.replies, round_trip, last_request, replies_in_clear: raw.replies_in_clear })
     }
 
     /// Marks the socket for a packet to `peer`, and returns the index of the device to send it to. On a network card,

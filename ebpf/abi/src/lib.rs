@@ -421,13 +421,15 @@ shared! {
 
 shared! {
     /// What the echoes of one peer have shown about the path. Times are in nanoseconds.
-    Probes: 24 {
+    Probes: 32 {
         /// The number of replies to probes, see [`overlay_packet::echo::is_probe`].
         replies: u64 = 0,
         /// The round trip of the latest one.
         round_trip: u64 = 8,
         /// When the peer's latest request arrived, since the host's boot.
         last_request: u64 = 16,
+        /// The number of replies to [probes in clear](overlay_packet::echo::IN_CLEAR). They are not among `replies`.
+        replies_in_clear: u64 = 24,
     }
 
     /// The WireGuard device of an encrypted cluster. [`Node::flags`] decide whether it is used.

@@ -46,6 +46,10 @@ pub const fn is_probe(id: u64) -> bool {
     id <= TIME_MASK
 }
 
+/// The id of each probe that is sent past the tunnel of an encrypted cluster. Its reply comes through the tunnel like any other,
+/// so only the id shows which way the request has gone.
+pub const IN_CLEAR: u64 = 0;
+
 /// The kind of an echo message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EchoKind {

@@ -24,9 +24,8 @@ use crate::node::state::{AgentState, MemberHandle, STARTING};
 /// How long a node waits for its own reconciler before it answers.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// The probes in clear that each peer gets, and how many replies are needed. The doctor's own probes are fewer.
+/// The probes in clear that a peer gets at most.
 const PROBES: u64 = 6;
-const REPLIES: u64 = 4;
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Asks all nodes about `asked`, and returns those that are not there, this one first: with what they lack, or with the error if
@@ -146,17 +145,16 @@ impl Readiness {
     /// The nodes that do not answer probes in clear. A firewall may have closed the data port while the cluster encrypted.
     async fn unreached_in_clear(&self, (intent, me): (&Intent, NodeId), underlay: &Underlay) -> Vec<String> {
         let echo = self.echo.lock().await;
-        let replies = |peer: IpAddr| echo.probes(peer).map_or(0, |probes| probes.replies);
+        let replies = |peer: IpAddr| echo.probes(peer).map_or(0, |probes| probes.replies_in_clear);
         let others = intent.nodes.values().filter(|node| node.id != me);
-        let mut awaited: Vec<(&Node, u64)> =
-            others.map(|node| (node, replies(node.addr) + REPLIES)).collect();
+        let mut awaited: Vec<(&Node, u64)> = others.map(|node| (node, replies(node.addr))).collect();
         for _ in 0..PROBES {
             for (node, _) in &awaited {
                 // A probe that is not sent gets no reply.
                 drop(EchoClient::probe_in_clear(underlay, self.config.data_port, self.mark, node.addr));
             }
             sleep(PROBE_INTERVAL).await;
-            awaited.retain(|(node, enough)| replies(node.addr) < *enough);
+            awaited.retain(|(node, before)| replies(node.addr) <= *before);
         }
         awaited.into_iter().map(|(node, _)| node.hostname.clone()).collect()
     }

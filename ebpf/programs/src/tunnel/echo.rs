@@ -8,7 +8,7 @@ use aya_ebpf::maps::HashMap;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::map::VTEPS_SIZE;
 use overlay_abi::{Address, DropReason, Node, Probes, VtepKey};
-use overlay_packet::echo::{Echo, EchoKind, FROM_AT, KIND_AT, LEN, TIME_MASK, VNI, is_probe};
+use overlay_packet::echo::{Echo, EchoKind, FROM_AT, IN_CLEAR, KIND_AT, LEN, TIME_MASK, VNI, is_probe};
 use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::packet::skb::{self, Outcome, Verdict};
@@ -60,6 +60,8 @@ fn record(peer: &Address, kind: EchoKind, id: u64) {
     let (probes, now) = unsafe { (&mut *probes, bpf_ktime_get_ns()) };
     if kind == EchoKind::Request {
         probes.last_request = now;
+    } else if kind == EchoKind::Reply && id == IN_CLEAR {
+        atomic::add(&mut probes.replies_in_clear, 1);
     } else if kind == EchoKind::Reply && is_probe(id) {
         probes.round_trip = ((now / 1000).wrapping_sub(id) & TIME_MASK) * 1000;
         atomic::add(&mut probes.replies, 1);

@@ -14,6 +14,9 @@ use super::{Application, drops, form_encrypted, turn, turn_on_and_off, wait_for_
 use crate::services::mesh::Hook;
 use crate::steps::{TIMEOUT, expect_error};
 
+/// Enough for the doctor's probes to meet those of a waiting change.
+const DOCTOR_RUNS: usize = 8;
+
 #[test]
 fn encryption_goes_on_and_off_over_ipv6() {
     Lab::run(Topology::of(2).over_ipv6(), |lab| {
@@ -180,6 +183,11 @@ fn a_change_names_what_it_waits_for_and_outlives_its_leader() {
 
             block(4789)?;
             n2.ctl(&["cluster", "encryption", "off", "--detach"])?;
+            waits_for("allow UDP 4789")?;
+            // The doctor's probes go through the tunnel, so their replies say nothing about the closed port.
+            for _ in 0..DOCTOR_RUNS {
+                n2.ctl_output(&["doctor"])?;
+            }
             waits_for("allow UDP 4789")?;
             turn(&[n1, n2, n3], true)
         })?;
