@@ -68,8 +68,8 @@ pub(crate) async fn set(
         let text = format!("this node uses {addr} now, but the managers have not accepted it yet: {cause}");
         return Err(ApiError::new(ErrorCode::Unavailable, text)
             .hint(
-                "the node goes on trying; if the managers have new addresses too, name one with --manager, or on a \
-                 manager run `overlayctl cluster init --force-new-cluster`",
+                "the node goes on trying; let the new address through the other nodes' firewalls; if the managers have new \
+                 addresses too, name one with --manager, or on a manager run `overlayctl cluster init --force-new-cluster`",
             ));
     }
     Ok(ClusterAddressSet { node: me, addr })

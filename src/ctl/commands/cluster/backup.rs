@@ -29,7 +29,7 @@ pub(crate) struct BackupArgs {
 
 pub(super) const BACKUP_EXAMPLES: &str = "\
 Examples:
-  overlayctl cluster backup /root/overlay-$(date +%F).json
+  overlayctl cluster backup /root/overlay-$(date +%F-%H%M%S).json
   overlayctl cluster backup - | gpg --encrypt --recipient ops > overlay.json.gpg";
 
 pub(super) fn backup(
