@@ -179,3 +179,37 @@ fn clients_that_poll_a_closed_port_make_no_finding() {
         with_noise(&[&from_container, &from_outside], || never_finds(n1, misses_answers))
     });
 }
+
+/// Docker does that to a container with two networks when it stops.
+#[test]
+fn a_default_route_that_is_gone_for_a_moment_makes_no_finding() {
+    Lab::run(Topology::of(1), |lab| {
+        let [n1] = lab.nodes();
+        lab.form_cluster()?;
+        n1.ctl(&["network", "create", "blue"])?;
+        let container = lab.attach(n1, "blue", "web", &[])?;
+        expect_quiet(n1)?;
+        let route = container.netns.ip("route show default")?;
+        let look_during_a_gap = || {
+            let start = Instant::now();
+            container.netns.ip("route del default")?;
+            thread::scope(|scope| {
+                let doctor = scope.spawn(|| examine(n1));
+                sleep(Duration::from_millis(600));
+                container.netns.ip(&format!("route add {route}"))?;
+                let gap = start.elapsed();
+                Ok::<_, anyhow::Error>((gap, doctor.join().expect("no panic")?.1.findings))
+            })
+        };
+        for _ in 0..5 {
+            let findings = eventually("a gap is shorter than a second", 3 * TIMEOUT, || {
+                let (gap, findings) = look_during_a_gap()?;
+                ensure!(gap < Duration::from_secs(1), "it has lasted {gap:?}");
+                Ok(findings)
+            })?;
+            ensure!(findings.is_empty(), "{findings:#?}");
+        }
+        container.netns.ip("route del default")?;
+        finds(n1, "interface_changed")
+    });
+}

@@ -1,6 +1,7 @@
 //! Looks into the network namespaces of this node's endpoints.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use overlay_api::model::{Attachment, HealthState};
@@ -9,11 +10,16 @@ use overlay_core::config::Config;
 use overlay_core::diagnosis::doctor::{Depth, EndpointObservation, without_egress_ip};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{netns, ports};
+use tokio::time::sleep;
 
 use crate::node::state::{AgentState, MemberHandle};
 
 /// How many namespaces are entered at a time.
 const MAX_CONCURRENT: usize = 8;
+
+/// A runtime takes a container's interfaces away one by one, and the default route goes with one of them. So an interface counts
+/// as changed only if it still is after this time.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
 
 /// Entering a namespace costs a thread, so a routine enters only those that are suspect.
 pub(super) async fn observe(
@@ -43,10 +49,24 @@ pub(super) async fn observe(
         .attachments
         .values()
         .filter(|it| !it.awaits_handover && (depth == Depth::Thorough || is_suspect(it)));
-    let looks: Vec<_> = chosen.map(|it| look_inside(config, &netlink, it.clone())).collect();
+    let mut seen = look_inside_each(config, &netlink, chosen.cloned().collect()).await;
+    let changed = seen.extract_if(.., |(it, observation)| observation.needs_repair(&intent, &it.endpoint));
+    let changed = Vec::from_iter(changed.map(|(attachment, _)| attachment));
+    if !changed.is_empty() {
+        sleep(SETTLING_TIME).await;
+        seen.extend(look_inside_each(config, &netlink, changed).await);
+    }
+    observed.extend(seen);
     observed
-        .extend(stream::iter(looks).buffered(MAX_CONCURRENT).collect::<Vec<_>>().await.into_iter().flatten());
-    observed
+}
+
+async fn look_inside_each(
+    config: &Config,
+    netlink: &Netlink,
+    attachments: Vec<Attachment>,
+) -> Vec<(Attachment, EndpointObservation)> {
+    let looks = stream::iter(attachments).map(|it| look_inside(config, netlink, it));
+    looks.buffered(MAX_CONCURRENT).collect::<Vec<_>>().await.into_iter().flatten().collect()
 }
 
 /// Returns nothing if the endpoint is just coming or going. What the reconciler cannot make is among its failures.
