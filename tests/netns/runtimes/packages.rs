@@ -46,8 +46,8 @@ const NEXT_IMAGE: &str = r"
     printf 'FROM overlayd\nCOPY overlayd /usr/bin/\n' >Dockerfile
     docker build --tag overlayd .";
 
-/// People fetch it on each host.
-const MAX_IMAGE_BYTES: u64 = 40_000_000;
+/// People fetch its file on each host.
+const MAX_IMAGE_BYTES: u64 = 21_000_000;
 
 /// `docker compose up` replaces the container when there is a new image. `overlayctl` works in the container and, copied out
 /// of it, on the host.
