@@ -27,11 +27,16 @@ pub(super) fn slow_image(stage: &mut Stage) -> Result<()> {
     replace(stage, &format!("sleep 5; {NGINX}"), UP)
 }
 
+/// The new container depends on the database, so it may be writing data, and goes on running until the rollback.
 pub(super) fn bad_image(stage: &mut Stage) -> Result<()> {
     let before = webs(stage)?;
     STORE.build_web(stage.laptop.as_ref().context("no laptop")?, "echo no licence; exec sleep 1000")?;
     let said = run(stage, &format!("! {UP} --wait-timeout 15"))?;
-    ensure!(said.contains("  no licence") && webs(stage)? == before, "{said}");
+    let after = webs(stage)?;
+    let has_kept_all = after.len() == before.len() + 1 && before.iter().all(|old| after.contains(old));
+    ensure!(said.contains("  no licence") && has_kept_all, "{said}");
+    let said = run(stage, "overlayctl compose rollback")?;
+    ensure!(webs(stage)? == before, "{said}");
     expect_whole(stage, 2)
 }
 
