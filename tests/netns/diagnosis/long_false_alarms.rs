@@ -180,7 +180,7 @@ fn clients_that_poll_a_closed_port_make_no_finding() {
     });
 }
 
-/// Docker does that to a container with two networks when it stops.
+/// When a container with two networks stops, Docker removes the interface that has the default route before the other one.
 #[test]
 fn a_default_route_that_is_gone_for_a_moment_makes_no_finding() {
     Lab::run(Topology::of(1), |lab| {
