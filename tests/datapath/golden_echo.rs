@@ -2,10 +2,11 @@
 //! cover requests, replies, and senders that get no reply.
 
 use aya::maps::{HashMap, MapData};
-use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES};
-use overlay_abi::{DropReason, VtepKey, mark_to_route};
+use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES};
+use overlay_abi::{DropReason, Probes, VtepKey, mark_to_route};
 use overlay_core::datapath::reconcile::tables::Program;
 use overlay_packet::Address;
+use overlay_packet::echo::IN_CLEAR;
 
 use crate::frames::{IpPacket, Mac, ethernet, frame, vxlan};
 use crate::lab::DATA_PORT;
@@ -22,6 +23,8 @@ const DIRECT_REPLY: u16 = 4;
 
 /// The id of a request that is no probe: its size and its time.
 const ID: u64 = 120 << 48 | 78;
+/// The id of a probe is only its time.
+const PROBE_ID: u64 = 78;
 
 /// An echo packet in VNI 0 with this id and this many bytes of padding. A reply contains the VTEP that sends it.
 fn echo_payload(packet_type: u16, id: u64, padding: usize) -> Vec<u8> {
@@ -102,6 +105,23 @@ fn check_replies(
             output.dropped
         );
         assert_eq!(replies.get(&peer, 0).ok(), is_probed.then_some(ID));
+    }
+}
+
+/// Encryption goes off only after a reply to a probe in clear, so no other reply may pass for one.
+#[test]
+fn replies_to_probes_in_clear_are_counted_apart() {
+    for v6 in [false, true] {
+        let mut node = TestNode::new(v6);
+        let mut probes = node.open_unpinned_map(Program::TcUnderlay, PROBES);
+        let peer = key(2, v6);
+        for (id, expected) in [(IN_CLEAR, (1, 0)), (PROBE_ID, (0, 1)), (ID, (0, 0))] {
+            probes.insert(peer, Probes::default(), 0).unwrap();
+            let reply = case("reply", from_vtep(2, v6, &echo_payload(REPLY, id, 0)), Expect::Pass);
+            node.run(Program::TcUnderlay, &reply, &reply.packet);
+            let counted: Probes = probes.get(&peer, 0).unwrap();
+            assert_eq!((counted.replies_in_clear, counted.replies), expected, "the reply with the id {id}");
+        }
     }
 }
 
