@@ -220,7 +220,7 @@ impl OwnTable {
                 }}
                 chain exposed {{
                     iifname \"{device}\" drop
-                    ct state related meta l4proto {{ icmp, ipv6-icmp }} accept
+                    ct state related meta l4proto {{ icmp, icmpv6 }} accept
                     {routed}
                     drop
                 }}
@@ -395,4 +395,36 @@ fn elements(table: &str, set: &str) -> Result<BTreeSet<String>> {
     let text = nft::set(TABLE, set)?;
     let elements = text.split_once("elements = {").map_or("", |(_, names)| names);
     Ok(elements.split('"').skip(1).step_by(2).map(str::to_owned).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+    use std::process::Command;
+
+    use overlay_core::addresses::EgressIpId;
+
+    use super::*;
+
+    /// `nft` looks up names such as `ipv6-icmp` in `/etc/protocols`, which a minimal host lacks.
+    #[test]
+    fn the_rules_need_no_names_from_the_hosts_files() {
+        let ports = "1024-65535".parse().unwrap();
+        let addresses = ["192.0.2.9", "2001:db8::9"].map(|text| text.parse::<IpAddr>().unwrap());
+        let access = HostAccess {
+            device: "overlay0".to_owned(),
+            mtu: 1450,
+            tcp_ports: ports,
+            udp_ports: ports,
+            egress_ips: addresses.map(|address| (address, EgressIpId(NonZeroU32::MIN))).into(),
+            routed: addresses.map(|address| ("exposed0".to_owned(), address.into())).into(),
+        };
+        let without_etc = r#"mount -t tmpfs none /etc && echo "$0" | nft -f -"#;
+        let output = Command::new("unshare")
+            .args(["--mount", "--net", "sh", "-c", without_etc])
+            .arg(OwnTable::default().rules(&access))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
 }
