@@ -240,9 +240,13 @@ fn test(left: &Value, right: &Value) -> Test {
         ("meta", _, "pkttype") => {
             names().map(|types| Test::Unicast(types.iter().any(|name| name == "host" || name == "unicast")))
         }
-        ("meta", _, "l4proto") => Some(Test::Protocol(
-            names().map(|names| names.iter().filter_map(|name| super::protocol(name)).collect()),
-        )),
+        ("meta", _, "l4proto") => {
+            // nft prints the number of a protocol that the host's `/etc/protocols` does not name.
+            let word = |value: &Value| name(value).or_else(|| Some(value.as_u64()?.to_string()));
+            let words = values().map(word).collect::<Option<Vec<_>>>();
+            let known = words.map(|words| words.iter().filter_map(|word| super::protocol(word)).collect());
+            Some(Test::Protocol(known))
+        }
         // These also test the family.
         ("payload", "ip", "protocol") | ("payload", "ip6", "nexthdr") => Some(Test::Protocol(None)),
         ("payload", header @ ("tcp" | "udp" | "th"), "dport") => {

@@ -163,3 +163,22 @@ fn rules_of_nftables_are_judged_alike() {
     assert_eq!(judge(&nft_table(&[r#"{"quota": {"val": 1}}, {"drop": null}"#])), "");
     assert_eq!(judge(&nft_table(&[states])), "f 0");
 }
+
+#[test]
+fn protocols_of_nftables_are_read_by_name_and_by_number() {
+    let arrival = Arrival { device: "eth0", family: Family::V4, protocol: Protocol::Tcp, port: 2377 };
+    let left = r#"{"meta": {"key": "l4proto"}}"#;
+    for (accepted, is_closed) in [
+        (r#"{"set": ["icmp", "ipv6-icmp"]}"#, true),
+        (r#"{"set": [1, 58]}"#, true),
+        (r#"{"set": ["udp", 253]}"#, true),
+        (r#""tcp""#, false),
+        ("6", false),
+    ] {
+        let accept = format!(
+            r#"{{"match": {{"op": "==", "left": {left}, "right": {accepted}}}}}, {{"accept": null}}"#
+        );
+        let table = nft_chain("input", &[&accept, r#"{"drop": null}"#]);
+        assert_eq!(table.closes(arrival), is_closed, "{accepted}");
+    }
+}
