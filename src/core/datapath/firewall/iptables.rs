@@ -164,6 +164,7 @@ fn test(option: &str, value: &str) -> Option<Test> {
             .collect::<Option<_>>()
             .map_or(Test::Unknown, |ports| Test::Port(None, ports)),
         ("--state" | "--ctstate", _) => Test::State(value.split(',').map(str::to_lowercase).collect()),
+        ("--match-set", _) => Test::NamedSet,
         ("--limit", _) => Test::Limit,
         ("--pkt-type", _) => Test::Unicast(value == "unicast"),
         ("--src-type" | "--dst-type", "BROADCAST" | "MULTICAST" | "ANYCAST") => Test::Unicast(false),

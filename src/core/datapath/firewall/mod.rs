@@ -134,7 +134,9 @@ enum Test {
     ReversePath,
     /// A rate that the packets stay below.
     Limit,
-    /// Anything else, such as source ports, marks and named sets.
+    /// Whether a part of the packet is in a named set, whose elements are not read.
+    NamedSet,
+    /// Anything else, such as source ports and marks.
     Unknown,
 }
 

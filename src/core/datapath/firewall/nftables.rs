@@ -263,7 +263,8 @@ fn test(left: &Value, right: &Value) -> Test {
         ("payload", "ip" | "ip6", "daddr") => ranges().map(Test::Destination),
         _ => None,
     };
-    test.unwrap_or(Test::Unknown)
+    let is_named_set = text(right).starts_with('@');
+    test.unwrap_or(if is_named_set { Test::NamedSet } else { Test::Unknown })
 }
 
 fn range(value: &Value) -> Option<RangeInclusive<IpAddr>> {

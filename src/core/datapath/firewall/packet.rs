@@ -121,9 +121,11 @@ impl Rule {
         self.matches.iter().map(|it| it.matches(kind)).min().unwrap_or(Matches::Always)
     }
 
-    /// Whether the rule is for certain ports or senders.
+    /// Whether the rule is for certain ports or senders. A named set may hold either.
     pub(super) fn names_ports_or_senders(&self) -> bool {
-        self.matches.iter().any(|it| !it.negated && matches!(it.test, Test::Port(..) | Test::Source(_)))
+        self.matches
+            .iter()
+            .any(|it| !it.negated && matches!(it.test, Test::Port(..) | Test::Source(_) | Test::NamedSet))
     }
 
     /// Whether the rule's author has chosen the packets by their device or their addresses. "All but those of docker0" is no such

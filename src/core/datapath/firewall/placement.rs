@@ -68,6 +68,7 @@ impl Table {
                                     | Test::Output(_)
                                     | Test::Port(..)
                                     | Test::ReversePath
+                                    | Test::NamedSet
                                     | Test::Unknown
                             )
                         })

@@ -164,21 +164,33 @@ fn rules_of_nftables_are_judged_alike() {
     assert_eq!(judge(&nft_table(&[states])), "f 0");
 }
 
+/// Whether a chain that accepts what has this value, and drops the rest, closes a TCP port.
+fn closes_despite(left: &str, right: &str) -> bool {
+    let accept =
+        format!(r#"{{"match": {{"op": "==", "left": {left}, "right": {right}}}}}, {{"accept": null}}"#);
+    let table = nft_chain("input", &[&accept, r#"{"drop": null}"#]);
+    table.closes(Arrival { device: "eth0", family: Family::V4, protocol: Protocol::Tcp, port: 2377 })
+}
+
 #[test]
 fn protocols_of_nftables_are_read_by_name_and_by_number() {
-    let arrival = Arrival { device: "eth0", family: Family::V4, protocol: Protocol::Tcp, port: 2377 };
-    let left = r#"{"meta": {"key": "l4proto"}}"#;
     for (accepted, is_closed) in [
         (r#"{"set": ["icmp", "ipv6-icmp"]}"#, true),
         (r#"{"set": [1, 58]}"#, true),
-        (r#"{"set": ["udp", 253]}"#, true),
+        (r#"{"set": ["tcp", 253]}"#, false),
         (r#""tcp""#, false),
         ("6", false),
     ] {
-        let accept = format!(
-            r#"{{"match": {{"op": "==", "left": {left}, "right": {accepted}}}}}, {{"accept": null}}"#
-        );
-        let table = nft_chain("input", &[&accept, r#"{"drop": null}"#]);
-        assert_eq!(table.closes(arrival), is_closed, "{accepted}");
+        assert_eq!(closes_despite(r#"{"meta": {"key": "l4proto"}}"#, accepted), is_closed, "{accepted}");
     }
+}
+
+#[test]
+fn a_port_that_a_named_set_may_open_is_not_called_closed() {
+    let source = r#"{"payload": {"protocol": "ip", "field": "saddr"}}"#;
+    let port = r#"{"payload": {"protocol": "tcp", "field": "dport"}}"#;
+    for left in [source, port, &format!(r#"{{"concat": [{source}, {port}]}}"#)] {
+        assert!(!closes_despite(left, r#""@allowed""#), "{left}");
+    }
+    assert!(closes_despite(port, r#"{"set": [22, 80]}"#));
 }

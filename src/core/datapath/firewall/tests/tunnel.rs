@@ -61,6 +61,9 @@ fn a_port_is_closed_only_if_no_sender_reaches_it() {
         ("DROP", "-A INPUT -s 192.0.2.0/24 -p tcp -m tcp --dport 22 -j ACCEPT", true),
         ("DROP", "-A INPUT -s 192.0.2.0/24 -p tcp -m tcp --dport 2377 -j ACCEPT", false),
         ("DROP", "-A INPUT -s 192.0.2.0/24 -j A; -A A -j ACCEPT", false),
+        ("DROP", "-A INPUT -m set --match-set nodes src -j ACCEPT", false),
+        ("DROP", "-A INPUT -m set --match-set admins src -p tcp -m tcp --dport 22 -j ACCEPT", true),
+        ("DROP", "-A INPUT -m set --match-set banned src -j DROP", true),
     ] {
         assert_eq!(table(policy, rules).closes(arrival), is_closed, "{policy}: {rules}");
     }
