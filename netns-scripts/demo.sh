@@ -12,11 +12,12 @@ export MESH_HOOK=xdp
 remove_lab_at_exit
 
 # show NODE COMMAND…: prints the command as a person on that node would type it, then runs it there.
+# The time limit is for commands such as `cluster encryption on`, which wait for as long as a node has a fault.
 show() {
     local node=$1
     shift
     printf '%s%s$ %s%s\n' "$BOLD" "$node" "$*" "$PLAIN"
-    on "$node" "$@"
+    on "$node" timeout --foreground --verbose 5m "$@"
 }
 
 # inside ENDPOINT COMMAND…: the same in an endpoint's namespace.
