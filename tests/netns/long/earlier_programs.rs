@@ -93,6 +93,28 @@ fn this_overlayctl_works_with_the_agent_of_173ed4e() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_overlayctl_of_9dd4d0e_works_with_this_agent() -> Result<()> {
+    Programs {
+        ctl: release("9dd4d0e")?.join("overlayctl"),
+        agent: binaries::overlayd()?,
+        since_98b5dfd: true,
+    }
+    .test();
+    Ok(())
+}
+
+#[test]
+fn this_overlayctl_works_with_the_agent_of_9dd4d0e() -> Result<()> {
+    Programs {
+        ctl: binaries::overlayctl()?,
+        agent: release("9dd4d0e")?.join("overlayd"),
+        since_98b5dfd: true,
+    }
+    .test();
+    Ok(())
+}
+
 /// Commands with options that an agent of 0b44f1c takes and ignores, each with the words for its option.
 const IGNORED_BY_0B44F1C: [(&str, &str); 7] = [
     ("network create lan --multicast", "--multicast"),

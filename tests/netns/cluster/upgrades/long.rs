@@ -23,6 +23,11 @@ use crate::services::mesh::{
 use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
 
 #[test]
+fn nodes_of_9dd4d0e_are_upgraded_and_taken_back_in_any_order() {
+    upgrade_and_take_back("9dd4d0e");
+}
+
+#[test]
 fn nodes_of_173ed4e_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("173ed4e");
 }
@@ -38,9 +43,18 @@ fn nodes_of_98b5dfd_are_upgraded_and_taken_back_in_any_order() {
 }
 
 #[test]
+fn connections_survive_an_upgrade_from_9dd4d0e_and_the_way_back() {
+    connections_survive_both_ways("9dd4d0e");
+}
+
+#[test]
 fn connections_survive_an_upgrade_from_173ed4e_and_the_way_back() {
+    connections_survive_both_ways("173ed4e");
+}
+
+fn connections_survive_both_ways(former: &str) {
     Lab::run(Hook::Xdp.three_nodes(), |lab| {
-        let old = release("173ed4e")?.join("overlayd");
+        let old = release(former)?.join("overlayd");
         lab.all_nodes().iter().for_each(|node| node.install(old.clone()));
         let [upgrade, downgrade] = [binaries::overlayd()?, old].map(|program| {
             move |node: &Node| {

@@ -1,4 +1,4 @@
-//! Nodes of 173ed4e share a cluster with today's. Each build has a manager and a worker, and each manager asks both nodes of the
+//! Nodes of a release share a cluster with today's. Each build has a manager and a worker, and each manager asks both nodes of the
 //! other build. So every request between nodes, and every feature of level 5, crosses between the builds in both directions.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,19 +33,29 @@ const BANDWIDTH: f64 = 4e6;
 const PARTNER_PORT: u16 = 443;
 
 #[test]
+fn nodes_of_9dd4d0e_share_a_cluster_that_one_of_them_has_created() {
+    share_a_cluster("9dd4d0e", ["n1", "n3"]);
+}
+
+#[test]
+fn nodes_of_9dd4d0e_share_a_cluster_that_they_have_joined() {
+    share_a_cluster("9dd4d0e", ["n2", "n4"]);
+}
+
+#[test]
 fn nodes_of_173ed4e_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster(["n1", "n3"]);
+    share_a_cluster("173ed4e", ["n1", "n3"]);
 }
 
 #[test]
 fn nodes_of_173ed4e_share_a_cluster_that_they_have_joined() {
-    share_a_cluster(["n2", "n4"]);
+    share_a_cluster("173ed4e", ["n2", "n4"]);
 }
 
-fn share_a_cluster(former: [&str; 2]) {
+fn share_a_cluster(commit: &str, former: [&str; 2]) {
     Lab::run(Topology::of(4).without_capture(), |lab| {
         let nodes @ [n1, n2, n3, n4] = lab.nodes();
-        let program = release("173ed4e")?.join("overlayd");
+        let program = release(commit)?.join("overlayd");
         for node in nodes.iter().filter(|node| former.contains(&node.name())) {
             node.install(program.clone());
         }
