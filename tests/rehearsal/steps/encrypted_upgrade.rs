@@ -1,5 +1,4 @@
-//! An encrypted cluster goes from the former release to this build and back. Two hosts of this build translate TCP in the
-//! tunnel, and the former release knows only VXLAN. So the format of open connections changes in each step.
+//! An encrypted cluster goes from the former release to this build and back. Its tunnels carry translated TCP after each step.
 
 use std::process::Command;
 
@@ -16,8 +15,7 @@ const SAMPLE: &str = "1000";
 
 /// The first host is the first leader, and has the database.
 pub(super) fn two(stage: &mut Stage) -> Result<()> {
-    install(stage, [Current, Current, Former])?;
-    expect_translation(stage, [true, true, false])
+    install(stage, [Current, Current, Former])
 }
 
 pub(super) fn roll_back(stage: &mut Stage) -> Result<()> {
@@ -25,23 +23,19 @@ pub(super) fn roll_back(stage: &mut Stage) -> Result<()> {
     if Former.expect_on(&stage.hosts[0]).is_ok() {
         two(stage)?;
     }
-    install(stage, [Former, Current, Former])?;
-    expect_translation(stage, [false; 3])
+    install(stage, [Former, Current, Former])
 }
 
 pub(super) fn all(stage: &mut Stage) -> Result<()> {
-    install(stage, [Current; 3])?;
-    expect_translation(stage, [true; 3])
+    install(stage, [Current; 3])
 }
 
 fn install(stage: &mut Stage, builds: [Build; 3]) -> Result<()> {
-    without_payload(stage, |stage| upgrade::install(stage, builds))
-}
-
-fn expect_translation(stage: &Stage, expected: [bool; 3]) -> Result<()> {
-    eventually(&format!("the hosts that translate TCP are {expected:?}"), TIMEOUT, || {
-        let found = stage.hosts.iter().map(translates).collect::<Result<Vec<_>>>()?;
-        ensure!(found == expected, "they are {found:?}");
+    without_payload(stage, |stage| upgrade::install(stage, builds))?;
+    eventually("all hosts translate TCP", TIMEOUT, || {
+        for host in &stage.hosts {
+            ensure!(translates(host)?, "{} does not", host.name());
+        }
         Ok(())
     })
 }
