@@ -242,3 +242,14 @@ fn programs_stay_far_below_the_verifiers_limit() {
         assert!(count < 150_000, "{program:?}: {count} instructions; the verifier's limit is a million");
     }
 }
+
+#[test]
+fn programs_leave_room_for_more_maps() {
+    let bpffs = Bpffs::new();
+    let (data_path, _programs) = bpffs.loaded_data_path();
+    for program in PROGRAMS.into_iter().chain([Program::TcClient, Program::TcEthernet, Program::XdpUnderlay])
+    {
+        let count = data_path.info(program).unwrap().map_ids().unwrap().unwrap().len();
+        assert!(count <= 56, "{program:?} uses {count} maps; the kernel allows 64");
+    }
+}

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::programs::Program;
-use overlay_abi::cache::map::{CACHE, CACHE_STATE, CONTEXT};
+use overlay_abi::cache::map::{CACHE, CACHE_STATE, SCRATCH};
 use overlay_abi::cache::word;
 
 use super::mmap::Words;
@@ -102,13 +102,13 @@ impl DataPath {
     /// # Errors
     /// The map cannot be read.
     pub fn cache_hits(&self) -> Result<u64> {
-        let contexts = self.map_data(CONTEXT)?;
+        let contexts = self.map_data(SCRATCH)?;
         let cpus = batch::possible_cpus()?;
         let mut sum = 0;
         let read = batch::for_each_raw_entry(contexts, |_, of_all| {
             sum += of_all.chunks(of_all.len() / cpus).map(pod::read::<u64>).sum::<u64>();
             Ok(())
         });
-        read.map(|()| sum).with_context(|| format!("reading the BPF map {CONTEXT}"))
+        read.map(|()| sum).with_context(|| format!("reading the BPF map {SCRATCH}"))
     }
 }

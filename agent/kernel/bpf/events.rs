@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
-use aya::maps::{Array, Map, MapData, PerCpuArray, RingBuf};
+use aya::maps::{Array, Map, MapData, RingBuf};
 use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions};
-use overlay_abi::events::map::{EVENTS, EVENTS_LOST, EVENTS_SIZE, WATCH};
+use overlay_abi::events::map::{EVENTS, EVENTS_SIZE, WATCH};
 use overlay_abi::events::{self as abi, PacketSummary, Watch, kind, origin};
+use overlay_abi::notes::Count;
 use overlay_abi::{Address, DropReason, HOST_MAC, program, vni_of_gateway};
 use overlay_core::datapath::moves::Introduction;
 use overlay_core::diagnosis::events::{Fate, Headers, Origin, PacketEvent};
 use overlay_core::services::lb::{BackendSlot, Slot as _};
 
+use super::notes::Notes;
 use super::{pod, tables};
 use crate::{clock, keepalive};
 
@@ -49,7 +51,7 @@ pub struct Reported {
 pub struct PacketEvents {
     watch: Array<MapData, Watch>,
     ring: RingBuf<MapData>,
-    lost: PerCpuArray<MapData, u64>,
+    notes: Notes,
     /// The lost events that [`PacketEvents::take_lost`] has returned.
     lost_before: u64,
     injector: Injector,
@@ -85,7 +87,7 @@ impl PacketEvents {
         let mut events = Self {
             watch: Map::Array(data(WATCH)?).try_into()?,
             ring: Map::RingBuf(data(EVENTS)?).try_into()?,
-            lost: Map::PerCpuArray(data(EVENTS_LOST)?).try_into()?,
+            notes: Notes::of(ebpf)?,
             lost_before: 0,
             injector: Injector::of(ebpf)?,
         };
@@ -128,7 +130,7 @@ impl PacketEvents {
     /// # Errors
     /// The map cannot be read.
     pub fn take_lost(&mut self) -> Result<u64> {
-        let lost = self.lost.get(&0, 0).context("reading the number of lost events")?.iter().sum();
+        let lost = self.notes.read(Count::EventsLost)?;
         Ok(lost - std::mem::replace(&mut self.lost_before, lost))
     }
 

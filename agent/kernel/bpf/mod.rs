@@ -19,6 +19,7 @@ mod links;
 mod mmap;
 mod named;
 mod next_hops;
+mod notes;
 mod object;
 mod observer;
 mod openings;

@@ -13,8 +13,8 @@ pub mod map {
 
     /// Per-CPU array of [`super::CacheEntry`]. It is not pinned.
     pub const CACHE: &str = "CACHE";
-    /// Per-CPU array with the programs' memory for the current packet. Each element begins with a number of hits (`u64`). It is not pinned.
-    pub const CONTEXT: &str = "CONTEXT";
+    /// Per-CPU array with the programs' memory for the current packet. Its element begins with a number of hits (`u64`). It is not pinned.
+    pub const SCRATCH: &str = "SCRATCH";
 
     /// The most entries that a CPU has. More would push other data out of the processor's own cache.
     pub const CACHE_SIZE: u32 = 1024;

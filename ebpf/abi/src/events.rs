@@ -9,8 +9,6 @@ pub mod map {
     pub const WATCH: &str = ".bss";
     /// Ring buffer of [`super::PacketEvent`].
     pub const EVENTS: &str = "EVENTS";
-    /// Per-CPU array of one `u64`: the events for which the ring buffer had no room.
-    pub const EVENTS_LOST: &str = "EVENTS_LOST";
 
     /// The size of the ring buffer in bytes.
     pub const EVENTS_SIZE: u32 = 256 << 10;

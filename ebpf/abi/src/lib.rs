@@ -44,6 +44,7 @@ pub mod floating;
 pub mod flow_table;
 pub mod layout;
 pub mod multicast;
+pub mod notes;
 mod pinned;
 pub mod policies;
 pub mod services;
@@ -142,8 +143,6 @@ pub mod map {
     pub const TUNNEL: &str = "TUNNEL";
     /// The [number](overlay_packet::translation::number) of a peer (`u32`) to [`crate::Translation`]. It is not pinned.
     pub const TRANSLATIONS: &str = "TRANSLATIONS";
-    /// Array of `u64`, whose first element says how often the host's routes have changed. It is not pinned.
-    pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
     /// Array of one program: the one that `xdp_entry` jumps to. It is pinned beside the links.
     pub const XDP_SLOT: &str = "XDP_SLOT";
     /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.

@@ -55,9 +55,6 @@ pub mod map {
     /// Hash map of [`super::FlowKey`] to [`super::Flow`]: the flow table of the builds of 0.1.0. No program uses it.
     pub const FLOWS: &str = "FLOWS";
 
-    /// Array of one `u64`: the new flows that found no slot in a full table. It is not pinned.
-    pub const FLOWS_REFUSED: &str = "FLOWS_REFUSED";
-
     /// The ports of both protocols.
     pub const PORTS_SIZE: u32 = 2 * 65536;
     /// Ports that are open on one address.

@@ -66,3 +66,11 @@ pub fn barrier() {
     // SAFETY: this does nothing.
     unsafe { asm!("", options(nostack)) };
 }
+
+/// Keeps the compiler from computing with a pointer before its check for null, which the verifier forbids.
+#[inline(always)]
+pub fn checked<T>(mut pointer: *mut T) -> *mut T {
+    // SAFETY: this does nothing.
+    unsafe { asm!("{0} = {0}", inout(reg) pointer, options(nostack, readonly)) };
+    pointer
+}

@@ -1,5 +1,8 @@
 //! Linux 6.1 refuses a program whose deepest chain of calls has more than 512 bytes of stack, with each frame rounded up to 32
-//! (`check_max_stack_depth`, kernel/bpf/verifier.c). The test keeps room for the next change, and for another compiler.
+//! (`check_max_stack_depth`, kernel/bpf/verifier.c). All kernels refuse a chain of more than 8 frames.
+//! The test keeps room for the next change, and for another compiler.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use aya_obj::Object;
 use aya_obj::generated::bpf_insn;
@@ -8,6 +11,7 @@ use super::OBJECT;
 
 const LIMIT: u32 = 512;
 const SPARE: u32 = 64;
+const MAX_FRAMES: usize = 7;
 const FRAME_POINTER: u8 = 10;
 
 /// Operation codes, and the source registers that mark references to functions (RFC 9669).
@@ -38,12 +42,22 @@ fn frame(function: &[bpf_insn]) -> u32 {
     lowest.unsigned_abs()
 }
 
-/// The frames of the deepest chain of calls from the function at `start`.
-fn deepest(program: &[bpf_insn], start: usize) -> Vec<u32> {
-    let calls = || program.iter().enumerate().filter_map(|(at, it)| Some((at, callee(at, it)?)));
-    let end = calls().map(|(_, to)| to).filter(|to| *to > start).min().unwrap_or(program.len());
-    let chains = calls().filter(|(at, _)| (start..end).contains(at)).map(|(_, to)| deepest(program, to));
-    [vec![frame(&program[start..end])], chains.max_by_key(|chain| total(chain)).unwrap_or_default()].concat()
+/// The calls of a program, by their places.
+type Calls = BTreeMap<usize, usize>;
+
+/// The frames of the chain of calls that has the greatest weight.
+fn heaviest<W: Ord>(program: &[bpf_insn], weight: impl Fn(&[u32]) -> W) -> Vec<u32> {
+    let calls: Calls =
+        program.iter().enumerate().filter_map(|(at, it)| Some((at, callee(at, it)?))).collect();
+    let starts = Vec::from_iter(BTreeSet::from_iter(calls.values().copied().chain([0, program.len()])));
+    let mut chains = BTreeMap::<usize, Vec<u32>>::new();
+    // Each round makes the chains longer by a frame at least.
+    for function in (0..=MAX_FRAMES).flat_map(|_| starts.windows(2)).map(|ends| ends[0]..ends[1]) {
+        let below = calls.range(function.clone()).filter_map(|(_, to)| chains.get(to));
+        let below = below.max_by_key(|chain| weight(chain)).cloned().unwrap_or_default();
+        chains.insert(function.start, [vec![frame(&program[function])], below].concat());
+    }
+    chains[&0].clone()
 }
 
 fn total(frames: &[u32]) -> u32 {
@@ -56,7 +70,10 @@ fn each_program_leaves_stack_free_on_the_oldest_kernel() {
     object.relocate_calls(&object.functions.keys().map(|(section, _)| *section).collect()).unwrap();
     let mut most = 0;
     for (name, program) in &object.programs {
-        let frames = deepest(&object.functions[&program.function_key()].instructions, 0);
+        let instructions = &object.functions[&program.function_key()].instructions;
+        let longest = heaviest(instructions, <[u32]>::len);
+        assert!(longest.len() <= MAX_FRAMES, "{name} has too many frames: {longest:?}");
+        let frames = heaviest(instructions, total);
         assert!(total(&frames) <= LIMIT - SPARE, "{name} has frames of {frames:?} bytes");
         most = most.max(total(&frames));
     }

@@ -14,9 +14,9 @@ use overlay_abi::DropReason;
 use overlay_abi::attempts::map::{ANSWERS, ATTEMPTS, ENDPOINT_DROPS};
 use overlay_abi::flow_table::FlowTable;
 use overlay_abi::map::{
-    BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, FLOWS_REFUSED, SERVICE_DROPS,
-    SERVICES,
+    BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, SERVICE_DROPS, SERVICES,
 };
+use overlay_abi::notes::Count;
 use overlay_abi::services::{Counter, Flow, FlowKey, scope};
 use overlay_api::Counts;
 use overlay_api::model::ServiceId;
@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 pub use self::usage::MapUsage;
 use super::encode::{Encode, decode_flow, decode_slot, liveness};
 use super::mmap::Elements;
+use super::notes::Notes;
 use super::{flow_table, tables};
 use crate::clock;
 
@@ -39,7 +40,7 @@ pub struct Observer(Mutex<Arc<Maps>>);
 struct Maps {
     flows: MapData,
     flow_table: Map,
-    flows_refused: Map,
+    notes: Notes,
     flow_shares: MapData,
     endpoints: MapData,
     services: MapData,
@@ -58,7 +59,7 @@ impl Maps {
         Ok(Self {
             flows: data(FLOW_ENTRIES)?,
             flow_table: Map::Array(data(FLOW_TABLE)?),
-            flows_refused: Map::Array(data(FLOWS_REFUSED)?),
+            notes: Notes::of(ebpf)?,
             flow_shares: data(FLOW_SHARES)?,
             endpoints: data(ENDPOINTS)?,
             services: data(SERVICES)?,
@@ -179,7 +180,7 @@ impl Observer {
     /// # Errors
     /// The map cannot be read.
     pub fn refused_flows(&self) -> Result<u64> {
-        Ok(Array::try_from(&self.maps().flows_refused)?.get(&0, 0)?)
+        self.maps().notes.read(Count::FlowsRefused)
     }
 
     /// Counts the flows, also those of policies.

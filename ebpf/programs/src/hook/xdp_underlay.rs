@@ -24,17 +24,16 @@ use crate::{clock, maps};
 const IP_AT: usize = ethernet::LEN;
 
 /// A client's packet to a published port.
+#[repr(C)]
 struct ClientPacket {
-    key: FlowKey,
-    /// TCP's flags.
-    flags: u8,
+    /// It comes first, because an `Option` has its tag here, and the kernel refuses the BTF of a tag at another offset.
+    v4: bool,
     ecn: u8,
-    ethertype: u16,
-    /// The packet's length with its Ethernet header, as the IP header gives it.
-    total: usize,
+    /// The length of the IP packet, as its header gives it.
+    length: u16,
+    key: FlowKey,
+    transport: Transport,
     port: &'static Port,
-    /// When the packet came in.
-    now: u64,
 }
 
 /// Where the packet goes.
@@ -82,13 +81,13 @@ fn send_to_backend6(ctx: &XdpContext) -> xdp_action::Type {
 #[inline(always)]
 fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action::Type> {
     let Selected { slot, backend, snat_port } = select_backend(packet)?;
-    let length = packet.total - ethernet::LEN;
-    if backend.ifindex != 0 || length > usize::from(backend.mtu) || !xdp::has_length(ctx, packet.total) {
+    let length = usize::from(packet.length);
+    if backend.ifindex != 0 || length > usize::from(backend.mtu) || !xdp::has_length(ctx, IP_AT + length) {
         return None;
     }
     let node = maps::node()?;
-    let next_hop = next_hop::to_peer(node, &backend.vtep, packet.now, XDP_RENEWAL_INTERVAL)?;
-    if packet.transport().opens() {
+    let next_hop = next_hop::to_peer(node, &backend.vtep, packet.transport.now, XDP_RENEWAL_INTERVAL)?;
+    if packet.transport.opens() {
         note_attempt(ctx, packet, slot);
     }
     let room = if node.vtep.is_v4() { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN };
@@ -114,7 +113,7 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
 
 #[inline(always)]
 fn note_attempt(ctx: &XdpContext, packet: &ClientPacket, slot: u32) -> Option<u32> {
-    let start = IP_AT + if packet.ethertype == ethernet::IPV4 { ip::V4_LEN } else { ip::V6_LEN };
+    let start = IP_AT + if packet.v4 { ip::V4_LEN } else { ip::V6_LEN };
     let header_length: u8 = xdp::load(ctx, start + tcp::FLAGS_AT - 1)?;
     let sequence = xdp::load(ctx, start + tcp::SEQUENCE_AT)?;
     Some(attempts::client_asks(&raw const packet.key, sequence, header_length.into(), slot))
@@ -123,27 +122,33 @@ fn note_attempt(ctx: &XdpContext, packet: &ClientPacket, slot: u32) -> Option<u3
 /// Reads a plain TCP or UDP packet to a published port.
 #[inline(always)]
 fn read4(ctx: &XdpContext) -> Option<ClientPacket> {
-    read(ctx, xdp::ip4(ctx, IP_AT)?, IP_AT + ip::V4_LEN, ethernet::IPV4)
+    read(ctx, xdp::ip4(ctx, IP_AT)?, IP_AT + ip::V4_LEN)
 }
 
 /// Not inlined, so that its copies of the addresses do not stay on the stack.
 #[inline(never)]
 fn read6(ctx: &XdpContext) -> Option<ClientPacket> {
-    read(ctx, xdp::ip6(ctx, IP_AT)?, IP_AT + ip::V6_LEN, ethernet::IPV6)
+    read(ctx, xdp::ip6(ctx, IP_AT)?, IP_AT + ip::V6_LEN)
 }
 
 #[inline(always)]
-fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize, ethertype: u16) -> Option<ClientPacket> {
+fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize) -> Option<ClientPacket> {
     if !matches!(header.protocol, ip::protocol::TCP | ip::protocol::UDP) {
         return None;
     }
     let [from, to] = xdp::ports(ctx, transport_at)?;
     let port = select::published(header.protocol, &(header.destination.copy_by_words(), to))?;
-    let flags = xdp::flags(ctx, transport_at, header.protocol)?;
     let ends = ((header.source, from), (header.destination, to));
     let key = FlowKey::new(scope::INGRESS, 0, header.protocol, ends.0, ends.1);
-    let now = clock::now();
-    Some(ClientPacket { key, flags, ecn: header.ecn, ethertype, total: IP_AT + header.total, port, now })
+    let transport = xdp::transport(&key, xdp::flags(ctx, transport_at, header.protocol)?, clock::now());
+    Some(ClientPacket {
+        key,
+        transport,
+        ecn: header.ecn,
+        v4: header.v4,
+        length: header.total.try_into().ok()?,
+        port,
+    })
 }
 
 /// The backend that the flow already has, or a new one.
@@ -153,24 +158,16 @@ fn select_backend(packet: &ClientPacket) -> Option<Selected> {
     if !select::is_allowed(packet.port, &packet.key.source) {
         return None;
     }
-    let transport = packet.transport();
     let snat = select::has_snat(packet.port);
-    let (slot, snat_port) = match select::known_backend(&packet.key, &transport, packet.port, snat) {
+    let (slot, snat_port) = match select::known_backend(&packet.key, &packet.transport, packet.port, snat) {
         // tc finds the port for a new flow with SNAT.
         (0, _) if !snat && maps::is_host_address(packet.key.destination) => {
-            (select::new_backend(&packet.key, &transport, packet.port, false), 0)
+            (select::new_backend(&packet.key, &packet.transport, packet.port, false), 0)
         }
         known => known,
     };
     let backend = select::backend(slot)?;
     Some(Selected { slot, backend, snat_port })
-}
-
-impl ClientPacket {
-    #[inline(always)]
-    fn transport(&self) -> Transport {
-        xdp::transport(&self.key, self.flags, self.now)
-    }
 }
 
 /// Puts this node's address and `port` in the client's place, in the frame that begins after `room` bytes.
@@ -179,7 +176,7 @@ impl ClientPacket {
 #[inline(never)]
 fn translate(ctx: &XdpContext, packet: &ClientPacket, port: u16, room: usize) -> bool {
     let key = &packet.key;
-    let (v4, udp) = (packet.ethertype == ethernet::IPV4, key.protocol == ip::protocol::UDP);
+    let (v4, udp) = (packet.v4, key.protocol == ip::protocol::UDP);
     let client = OldEnd { is_destination: false, address: &key.source, port: key.source_port };
     xdp::rewrite(ctx, room + ethernet::LEN, (v4, udp), client, &key.destination, port)
 }
@@ -192,8 +189,8 @@ fn owns_port(packet: &ClientPacket, port: u16) -> bool {
     if port == key.source_port {
         return true;
     }
-    let Some(flow) = select::find_snat_reply(key, port, packet.now) else { return false };
-    flow::track(flow, &packet.transport());
+    let Some(flow) = select::find_snat_reply(key, port, packet.transport.now) else { return false };
+    flow::track(flow, &packet.transport);
     true
 }
 
@@ -216,9 +213,10 @@ fn encap<const V4: bool>(
         ecn: packet.ecn,
         source_port: vxlan::source_port(flow::quick_hash(&packet.key)),
         vni: backend.vni,
-        inner_length: packet.total,
+        inner_length: IP_AT + usize::from(packet.length),
     };
-    let inner = ethernet::Header::new(backend.mac, select::source_mac(backend, true), packet.ethertype);
+    let ethertype = if packet.v4 { ethernet::IPV4 } else { ethernet::IPV6 };
+    let inner = ethernet::Header::new(backend.mac, select::source_mac(backend, true), ethertype);
     outer::patch::<V4>(template, &fields, &inner, |at, word| {
         // SAFETY: every offset is within the headers that were just written.
         unsafe { *((start + at) as *mut u16) = word };

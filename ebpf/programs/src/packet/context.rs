@@ -1,8 +1,6 @@
 //! What a tc program knows of the packet that it handles.
 
 use aya_ebpf::bindings::{__sk_buff, bpf_fib_lookup};
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::cache::CacheKey;
 use overlay_abi::cache::map::CACHE_SIZE;
@@ -13,11 +11,7 @@ use overlay_packet::ip;
 use super::global;
 use super::headers::Headers;
 use super::transport::{Part, Transport};
-use crate::clock;
-
-/// For each CPU, since the stack has no room: that of the program, and the [`spare`] one.
-#[map]
-static CONTEXT: PerCpuArray<PacketContext> = PerCpuArray::with_max_entries(2, 0);
+use crate::{clock, scratch};
 
 /// Everything that a tc program has read of its packet, and the change that it will make.
 #[repr(C)]
@@ -102,14 +96,14 @@ pub struct Change {
 #[inline(always)]
 pub fn get() -> Option<&'static mut PacketContext> {
     // SAFETY: no other program runs on this CPU until this one ends, and each calls this once.
-    CONTEXT.get_ptr_mut(0).map(|context| unsafe { &mut *context })
+    unsafe { scratch::CONTEXT.get() }
 }
 
 /// A second context, in which policies read the packet while the program's own stays as it is.
 #[inline(always)]
 pub fn spare() -> Option<&'static mut PacketContext> {
     // SAFETY: no other program runs on this CPU until this one ends.
-    CONTEXT.get_ptr_mut(1).map(|context| unsafe { &mut *context })
+    unsafe { scratch::SPARE_CONTEXT.get() }
 }
 
 /// The context that a program has passed to a global function. The verifier of Linux 6.1 accepts no part of an argument as the key of a
@@ -119,7 +113,7 @@ pub fn of_caller(packet: *mut PacketContext) -> Option<&'static mut PacketContex
     // Otherwise the compiler may conclude that the function leaves the caller's context as it is.
     core::hint::black_box(packet);
     // SAFETY: this is the caller's context, which the caller does not use until the function returns.
-    CONTEXT.get_ptr_mut(0).map(|context| unsafe { &mut *context })
+    unsafe { scratch::CONTEXT.get() }
 }
 
 /// A [`global`] function, so the kernel verifies it only once.

@@ -220,8 +220,8 @@ fn change_address6(
     skb::store(ctx, outer_at, &change.address.0)
 }
 
-/// Whether that address is at an offset. Not inlined, because the caller's stack has no room for it.
-#[inline(never)]
+/// Whether that address is at an offset.
+#[inline(always)]
 fn has_address6(ctx: &TcContext, offset: usize, address: &[u32; 4]) -> Result<bool, DropReason> {
     let ([a, b, c, d], [e, f, g, h]) = (*address, words(ctx, offset)?);
     Ok(a == e && b == f && c == g && d == h)

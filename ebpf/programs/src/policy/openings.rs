@@ -64,7 +64,7 @@ pub(super) extern "C" fn count_answer(found: *mut Found, way: u32) -> bool {
     true
 }
 
-#[inline(never)]
+#[inline(always)]
 fn count(packet: &PacketContext, outcome: u8, is_new: bool) {
     let judged = packet.flow.judged | outcome;
     let is_client = judged & (judged::DIRECTION | judged::ENDPOINT) == direction::IN;

@@ -89,7 +89,7 @@ extern "C" fn has_rule(policy_set0: u32, policy_set1: u32, peer0: u32, peer1: u3
 }
 
 /// Whether a rule allows one of the names under which the container knows the address. An open connection keeps its name.
-#[inline(never)]
+#[inline(always)]
 fn has_allowed_name(guard: &Guard, packet: &mut PacketContext, is_new: bool) -> bool {
     if packet.flow.name != 0 && allows(guard, &id_of_name(packet.flow.name)) {
         return true;

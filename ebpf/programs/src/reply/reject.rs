@@ -5,8 +5,6 @@
 
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::bpf_csum_diff;
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::services::service_flag;
 use overlay_abi::{DropReason, node_local};
@@ -32,10 +30,6 @@ const ERROR_BURST: u64 = 100;
 /// The bytes of a UDP packet that an ICMP error quotes: its sender finds the socket by them.
 const UDP_QUOTED: usize = 8;
 
-/// One for each CPU, since the stack has no room for it.
-#[map]
-static REPLY: PerCpuArray<Scratch> = PerCpuArray::with_max_entries(1, 0);
-
 struct Scratch {
     /// When the next ICMP error would leave if all left at the average distance.
     next_error: u64,
@@ -49,7 +43,7 @@ struct Scratch {
 #[inline(always)]
 fn scratch() -> Option<&'static mut Scratch> {
     // SAFETY: no other program runs on this CPU until this one ends, and each sends one reply.
-    REPLY.get_ptr_mut(0).map(|scratch| unsafe { &mut *scratch })
+    unsafe { crate::scratch::REPLY.get() }
 }
 
 /// Rejects a packet of a service, and counts it as dropped for that reason. The sender gets no reply if the service is set to

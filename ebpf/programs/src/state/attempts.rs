@@ -16,10 +16,10 @@ use overlay_abi::{Address, DropReason, vni_of_gateway};
 use overlay_packet::transport::{quick_hash, tcp};
 use overlay_packet::{ethernet, ip};
 
-use super::scratch::{self, Slot};
 use crate::clock::{self, MILLISECOND, SECOND, since};
 use crate::packet::headers::Headers;
 use crate::packet::skb;
+use crate::scratch;
 
 const MICROSECOND: u64 = 1000;
 /// How long an attempt that waits keeps its slot.
@@ -173,7 +173,7 @@ fn ends_of(key: &FlowKey) -> Option<&'static Ends> {
 #[inline(always)]
 fn present_ends() -> Option<&'static mut Ends> {
     // SAFETY: this slot of the scratch memory is used only here, and zeros are valid ends.
-    unsafe { scratch::get(Slot::Attempt) }
+    unsafe { scratch::ATTEMPT.get() }
 }
 
 #[inline(always)]

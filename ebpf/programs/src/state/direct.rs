@@ -4,25 +4,18 @@
 //! All keys are those of the connection's replies.
 
 use aya_ebpf::bindings::{BPF_TCP_ESTABLISHED, BPF_TCP_LISTEN, BPF_TCP_TIME_WAIT};
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::Array;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::services::FlowKey;
 use overlay_packet::ip;
 use overlay_packet::transport::flow_hash;
 
+use super::notes::DATAGRAMS;
 use super::sockets;
 use crate::clock::SECOND;
 use crate::packet::skb;
 
-const INDEX_BITS: u32 = 12;
 /// For how many seconds a datagram keeps its port.
 const DATAGRAM_LIFETIME: u32 = 120;
-
-/// The hash of a key in the upper half, and the second of its latest datagram in the lower one. The hash selects the element, so
-/// a key may displace another.
-#[map]
-static DATAGRAMS: Array<u64> = Array::with_max_entries(1 << INDEX_BITS, 0);
 
 /// Whether the endpoint that has sent the packet has this connection.
 #[inline(always)]
@@ -34,10 +27,13 @@ pub fn exists(ctx: &TcContext, key: &FlowKey, now: u64) -> bool {
 }
 
 /// Notes a datagram. False if one with this key was already noted in this second.
+///
+/// A note has the hash of a key in the upper half, and the second of its latest datagram in the lower one. The hash selects the
+/// element, so a key may displace another.
 #[inline(never)]
 pub fn note_datagram(key: &FlowKey, now: u64) -> bool {
     let hash = hash(key);
-    let Some(element) = DATAGRAMS.get_ptr_mut(hash >> (u32::BITS - INDEX_BITS)) else { return true };
+    let Some(element) = DATAGRAMS.by_hash::<u64>(hash) else { return true };
     let note = u64::from(hash) << u32::BITS | u64::from(second(now));
     // SAFETY: the memory is the map's, and a number of this size is read and written at once.
     unsafe {
@@ -52,7 +48,8 @@ pub fn note_datagram(key: &FlowKey, now: u64) -> bool {
 #[inline(never)]
 fn has_recent_datagram(key: &FlowKey, now: u64) -> bool {
     let hash = hash(key);
-    DATAGRAMS.get(hash >> (u32::BITS - INDEX_BITS)).copied().is_some_and(|note| {
+    // SAFETY: as in `note_datagram`.
+    DATAGRAMS.by_hash::<u64>(hash).map(|note| unsafe { *note }).is_some_and(|note| {
         note >> u32::BITS == u64::from(hash) && second(now).saturating_sub(note as u32) < DATAGRAM_LIFETIME
     })
 }

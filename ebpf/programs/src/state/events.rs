@@ -3,19 +3,20 @@
 
 use aya_ebpf::bindings::{BPF_RB_AVAIL_DATA, BPF_RB_NO_WAKEUP};
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::{Array, PerCpuArray, RingBuf};
+use aya_ebpf::maps::RingBuf;
 use overlay_abi::DropReason;
 use overlay_abi::events::map::EVENTS_SIZE;
 use overlay_abi::events::{FIRST_PROBE_PORT, PacketEvent, PacketSummary, Watch, kind};
+use overlay_abi::notes::Count;
 use overlay_packet::transport::flow_hash;
 
-use super::scratch::{self, Slot};
+use super::notes::{self, SEEN_FLOWS};
 use crate::clock::{self, SECOND};
 use crate::packet::summary::Buffer;
+use crate::scratch;
 
 /// The part of the ring buffer that other events than probes may fill, in bytes. So a trace works during a flood.
 const SHARED_ROOM: u64 = EVENTS_SIZE as u64 / 4 * 3;
-const SEEN_FLOWS_SIZE: u32 = 32_768;
 /// A flow without packets for so many seconds is new again.
 const FLOW_IDLE: u32 = 30;
 
@@ -24,11 +25,6 @@ static mut WATCH: Watch = Watch { kinds: 0, until: 0, steered_port: 0, steered_t
 
 #[map]
 static EVENTS: RingBuf = RingBuf::with_byte_size(EVENTS_SIZE, 0);
-#[map]
-static EVENTS_LOST: PerCpuArray<u64> = PerCpuArray::with_max_entries(1, 0);
-/// The flows that were reported, by their hash. One that loses its slot to another is reported again.
-#[map]
-static SEEN_FLOWS: Array<SeenFlow> = Array::with_max_entries(SEEN_FLOWS_SIZE, 0);
 
 /// The event of the packet that this CPU handles.
 pub struct Draft {
@@ -38,6 +34,7 @@ pub struct Draft {
     pub is_open: bool,
 }
 
+/// A flow that was reported. One that loses its element to another is reported again.
 struct SeenFlow {
     hash: u32,
     /// The time of its latest packet, in seconds.
@@ -86,7 +83,7 @@ pub fn is_current() -> bool {
 #[inline(always)]
 pub fn draft() -> Option<&'static mut Draft> {
     // SAFETY: the slot is used only here, and zeros are a valid draft.
-    unsafe { scratch::get(Slot::Event) }
+    unsafe { scratch::EVENT.get() }
 }
 
 /// Counts a dropped packet, and puts the reason into its event.
@@ -112,7 +109,7 @@ pub fn remember_flow(packet: &PacketSummary) -> bool {
     let destination = hash_end(&packet.destination, packet.destination_port, packet.protocol);
     // The sequence number tells a repeated SYN from the next connection between the same ports.
     let hash = source.wrapping_add(destination) ^ packet.sequence;
-    let Some(flow) = SEEN_FLOWS.get_ptr_mut(hash % SEEN_FLOWS_SIZE) else { return false };
+    let Some(flow) = SEEN_FLOWS.get::<SeenFlow>(hash) else { return false };
     // SAFETY: the memory is the map's. If two CPUs write at once, a flow is reported twice at worst.
     let (flow, now) = (unsafe { &mut *flow }, seconds());
     let is_new = flow.hash != hash || now > flow.seen + FLOW_IDLE;
@@ -132,10 +129,7 @@ pub fn report(event: &PacketEvent) {
     if has_room && EVENTS.output::<PacketEvent>(event, BPF_RB_NO_WAKEUP.into()).is_ok() {
         return;
     }
-    if let Some(lost) = EVENTS_LOST.get_ptr_mut(0) {
-        // SAFETY: no other program uses this CPU's counter until this one ends.
-        unsafe { *lost += 1 };
-    }
+    notes::raise(Count::EventsLost);
 }
 
 #[inline(always)]

@@ -17,7 +17,7 @@
 //! | `holds` | the endpoints whose SYNs go unanswered for a while |
 //! | `attempts` | what becomes of attempts to open a connection |
 //! | `cache_state` | whether the entries of the cache still hold |
-//! | `scratch` | what the stack has no room for, during one packet |
+//! | `notes` | the counters and small tables of these modules, in one map |
 //! | `events` | what the agent wants to hear of, and the flows that it has heard of |
 
 pub mod affinity;
@@ -33,8 +33,8 @@ pub mod handshake;
 pub mod holds;
 pub mod nat;
 pub mod next_hop;
+mod notes;
 pub mod pace;
 pub mod route;
-mod scratch;
 pub mod sockets;
 pub mod xdp_sent;

@@ -69,7 +69,7 @@ pub enum Translated {
 /// Finds the new source of a packet and fills in `packet.change`. `known` is the port that its flow already has, or 0.
 ///
 /// The steps are functions of their own, because the stack has no room for all of their data at once.
-#[inline(never)]
+#[inline(always)]
 pub fn translate(packet: &mut PacketContext, by: &Translation, known: u16) -> Translated {
     if known == 0 && packet.is_icmp_error() {
         return Translated::No;

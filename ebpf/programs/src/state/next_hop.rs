@@ -9,32 +9,16 @@
 
 use aya_ebpf::bindings::xdp_action;
 use aya_ebpf::helpers::{bpf_redirect, bpf_redirect_neigh};
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::Array;
 use aya_ebpf::programs::TcContext;
+use overlay_abi::notes::Count;
 use overlay_abi::{Address, DropReason, Node};
 use overlay_packet::{ethernet, ip, transport, vxlan};
 
+use super::notes::{self, CLIENT_HOPS, LATEST_MISS, PEER_HOPS};
 use super::{route, xdp_sent};
 use crate::clock::{self, MILLISECOND, since};
 use crate::packet::outer::Template;
 use crate::packet::skb;
-
-/// Many more than there are peers: two whose hashes share an element take turns.
-const PEERS_SIZE: u32 = 1 << 15;
-/// Clients that are served at the same time. The kernel routes packets to a client without an element.
-const CLIENTS_SIZE: u32 = 1 << 15;
-
-#[map]
-static PEER_HOPS: Array<PeerNextHop> = Array::with_max_entries(PEERS_SIZE, 0);
-#[map]
-static CLIENT_HOPS: Array<ClientNextHop> = Array::with_max_entries(CLIENTS_SIZE, 0);
-/// It also has the element [`LATEST_MISS`], because a program may use only 64 maps.
-#[map]
-static ROUTE_CHANGES: Array<u64> = Array::with_max_entries(LATEST_MISS + 1, 0);
-
-/// The index of the time when a lookup last found no fresh entry; 0 if that never happened. It is in another cache line than the count.
-const LATEST_MISS: u32 = 16;
 
 /// How long an entry is used.
 const LIFETIME: u64 = 500 * MILLISECOND;
@@ -94,7 +78,7 @@ pub fn to_client(
 /// The time by which entries age. It jumps ahead whenever the agent sees a route change, so that all of them expire at once.
 #[inline(always)]
 fn with_jumps(now: u64) -> u64 {
-    now.wrapping_add(ROUTE_CHANGES.get(0).map_or(0, |changes| changes.wrapping_mul(LIFETIME)))
+    now.wrapping_add(notes::read(Count::RouteChanges).wrapping_mul(LIFETIME))
 }
 
 /// The hash that selects an element. Different destinations may share one, so an element says whose it is.
@@ -105,22 +89,21 @@ fn hash(from: &Address, to: &Address) -> u32 {
 
 #[inline(always)]
 fn peer(hash: u32) -> Option<&'static mut PeerNextHop> {
-    let index = hash >> (32 - PEERS_SIZE.trailing_zeros());
     // SAFETY: any bytes are a valid value. Where two CPUs write at once, packets go astray until the next renewal at worst.
-    PEER_HOPS.get_ptr_mut(index).map(|hop| unsafe { &mut *hop })
+    PEER_HOPS.by_hash(hash).map(|hop| unsafe { &mut *hop })
 }
 
 #[inline(always)]
 fn client(hash: u32) -> Option<&'static mut ClientNextHop> {
-    let index = hash >> (32 - CLIENTS_SIZE.trailing_zeros());
     // SAFETY: as in `peer`.
-    CLIENT_HOPS.get_ptr_mut(index).map(|hop| unsafe { &mut *hop })
+    CLIENT_HOPS.by_hash(hash).map(|hop| unsafe { &mut *hop })
 }
 
+/// The time when a lookup last found no fresh entry; 0 if that never happened.
 #[inline(always)]
 fn latest_miss() -> Option<&'static mut u64> {
     // SAFETY: any bytes are a valid value, and it does not matter which CPU writes last.
-    ROUTE_CHANGES.get_ptr_mut(LATEST_MISS).map(|miss| unsafe { &mut *miss })
+    LATEST_MISS.get(0).map(|miss| unsafe { &mut *miss })
 }
 
 impl<To: Copy + PartialEq, const WORDS: usize> NextHop<To, WORDS> {

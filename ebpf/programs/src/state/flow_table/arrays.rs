@@ -17,8 +17,6 @@ static FLOW_BUCKETS: Array<FlowBucket> = Array::pinned(buckets_for(MIN_FLOWS), B
 static FLOW_TABLE: Array<FlowTable> = Array::pinned(1, BPF_F_MMAPABLE);
 #[map]
 static FLOW_SHARES: Array<FlowShare> = Array::pinned(FLOW_SHARES_SIZE, BPF_F_MMAPABLE);
-#[map]
-static FLOWS_REFUSED: Array<u64> = Array::with_max_entries(1, 0);
 
 macro_rules! element {
     ($map:ident, $index:expr) => {
@@ -45,11 +43,6 @@ pub fn slot(index: u32) -> Option<&'static mut FlowSlot> {
 #[inline(always)]
 pub fn share(user: u32) -> Option<&'static mut FlowShare> {
     element!(FLOW_SHARES, user)
-}
-
-#[inline(always)]
-pub fn refused() -> Option<&'static mut u64> {
-    element!(FLOWS_REFUSED, 0)
 }
 
 /// The ways of a bucket that have this tag, each as the highest bit of its byte.

@@ -12,7 +12,7 @@ use overlay_packet::ip;
 use super::arrays;
 use super::trail::Trail;
 use crate::clock::{SECOND, since};
-use crate::state::scratch::{self, Slot};
+use crate::scratch::{FIRST_SEARCH, Part, SECOND_SEARCH, THIRD_SEARCH};
 use crate::{atomic, maps};
 
 /// The steps of a lookup: one for each bucket and each entry with the same tag. The rest wait for a program that writes the entry.
@@ -58,15 +58,15 @@ pub(super) struct Victim {
 
 /// The first search has the result of [`find`]. The second is that of a program that stores a flow, and the third that for a partner.
 #[inline(always)]
-fn of_this_cpu(search: Slot) -> Option<&'static mut Found> {
-    // SAFETY: the slots of searches are used only here, and zeros are a valid search.
-    unsafe { scratch::get(search) }
+fn of_this_cpu<const START: usize, const END: usize>(search: Part<START, END>) -> Option<&'static mut Found> {
+    // SAFETY: the parts for searches are used only here, and zeros are a valid search.
+    unsafe { search.get() }
 }
 
 /// The trail of the calls of [`find`].
 #[inline(always)]
 pub fn trail() -> Option<&'static mut Trail> {
-    of_this_cpu(Slot::FirstSearch).map(|found| &mut found.trail)
+    of_this_cpu(FIRST_SEARCH).map(|found| &mut found.trail)
 }
 
 /// Keeps the decision on the present packet out of the cache.
@@ -80,25 +80,25 @@ pub fn abandon_trail() {
 /// Room for a search that leaves the result of [`find`] as it is.
 #[inline(always)]
 pub fn second_search() -> Option<&'static mut Found> {
-    of_this_cpu(Slot::SecondSearch)
+    of_this_cpu(SECOND_SEARCH)
 }
 
 /// Room for a key and its search, which also leave the result of [`keep`] as it is.
 #[inline(always)]
 pub fn third_search() -> Option<(&'static mut FlowKey, &'static mut Found)> {
-    Some((&mut of_this_cpu(Slot::FirstSearch)?.key, of_this_cpu(Slot::ThirdSearch)?))
+    Some((&mut of_this_cpu(FIRST_SEARCH)?.key, of_this_cpu(THIRD_SEARCH)?))
 }
 
 /// Room for a flow that is about to be stored. It is that of the result of [`find`].
 #[inline(always)]
 pub fn draft() -> Option<&'static mut Flow> {
-    of_this_cpu(Slot::FirstSearch).map(|found| &mut found.flow)
+    of_this_cpu(FIRST_SEARCH).map(|found| &mut found.flow)
 }
 
 /// Keeps a key until the next call, for a caller whose stack has no room for it.
 #[inline(always)]
 pub fn keep(key: FlowKey) -> Option<&'static FlowKey> {
-    let room = &mut of_this_cpu(Slot::SecondSearch)?.key;
+    let room = &mut of_this_cpu(SECOND_SEARCH)?.key;
     // An assignment of the whole key would copy through the stack.
     (room.source, room.destination) = (key.source.copy_by_words(), key.destination.copy_by_words());
     (room.source_port, room.destination_port, room.vni) = (key.source_port, key.destination_port, key.vni);
@@ -115,13 +115,13 @@ pub fn find(key: &FlowKey, now: u64) -> Option<&'static mut Found> {
 /// The flow with this key, unless it has expired, for a caller that knows whether it is likely to be there.
 #[inline(always)]
 pub fn find_expecting(key: &FlowKey, now: u64, is_likely: bool) -> Option<&'static mut Found> {
-    let found = of_this_cpu(Slot::FirstSearch)?;
+    let found = of_this_cpu(FIRST_SEARCH)?;
     (look_up_flow(key, found, is_likely) == PRESENT && is_live(key, found.stamp, now)).then_some(found)
 }
 
 #[inline(always)]
 pub fn delete(key: &FlowKey) {
-    if let Some(found) = of_this_cpu(Slot::FirstSearch)
+    if let Some(found) = of_this_cpu(FIRST_SEARCH)
         && look_up_flow(key, found, true) == PRESENT
     {
         found.delete();

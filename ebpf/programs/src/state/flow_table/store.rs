@@ -5,13 +5,14 @@ use core::ffi::c_void;
 
 use aya_ebpf::helpers::bpf_loop;
 use overlay_abi::flow_table::{FlowTable, PROBES, WAYS, tag};
+use overlay_abi::notes::Count;
 use overlay_abi::services::{Flow, FlowKey, scope};
 
 use super::arrays;
 use super::eviction;
 use super::lookup::{self, Found, MAX_ATTEMPTS, MISSING, PRESENT};
 use crate::atomic;
-use crate::state::cache_state;
+use crate::state::{cache_state, notes};
 
 /// How often a program looks at a lock before it gives up, which takes about 0.2 ms. The holder's virtual CPU may be paused.
 const MAX_SPINS: u32 = 1 << 16;
@@ -109,8 +110,8 @@ fn take_new_slot(key: &FlowKey, flow: &Flow, search: &mut Found) -> bool {
         }
     }
     let is_taken = (0..eviction::TURNS).any(|n| eviction::take_any(key, flow, search, n));
-    if !is_taken && let Some(refused) = arrays::refused() {
-        atomic::add(refused, 1);
+    if !is_taken {
+        notes::raise(Count::FlowsRefused);
     }
     is_taken
 }
