@@ -90,7 +90,9 @@ fn connections_are_found_as_in_a_plain_map() {
 enum Kind {
     Spent,
     QuietStream,
+    Abandoned,
     Stream,
+    HalfClosed,
     Connection,
 }
 
@@ -98,6 +100,8 @@ enum Kind {
 fn rank((key, flow): &(FlowKey, Flow), now: u64) -> (Kind, i64) {
     let kind = match (key.protocol, flow.state) {
         (TCP, state::SYN | state::FIN | state::RST) | (UDP, state::NONE | state::EXCHANGE) => Kind::Spent,
+        (TCP, state::SERVER_FIN | state::SERVER_CLOSED) => Kind::Abandoned,
+        (TCP, state::CLIENT_CLOSED) if now.wrapping_sub(flow.seen) >= 5 * SECOND => Kind::HalfClosed,
         (TCP, _) => Kind::Connection,
         _ if now.wrapping_sub(flow.seen) >= 5 * SECOND => Kind::QuietStream,
         _ => Kind::Stream,
@@ -134,7 +138,7 @@ fn a_new_flow_evicts_the_longest_idle_one_of_the_first_kind() {
         store(key, *states.choose(&mut random).unwrap(), now - random.random_range(SECOND..9 * SECOND));
     }
     let (mut flows, mut kinds) = (data_path.flows().unwrap(), BTreeSet::new());
-    for new in numbers.take(600).map(key) {
+    for new in numbers.take(1000).map(key) {
         let buckets = (0..PROBES).map(|probe| table.bucket(table.hash(&new), probe));
         let slots = buckets.flat_map(|bucket| bucket * WAYS..(bucket + 1) * WAYS);
         let expected = slots.map(|slot| rank(&flows[slot as usize], now)).min().unwrap();
@@ -144,10 +148,10 @@ fn a_new_flow_evicts_the_longest_idle_one_of_the_first_kind() {
         let victim = rank(&before[flows.iter().position(|(key, _)| *key == new).unwrap()], now);
         // Among spent flows, the table goes by its own clock, which counts new flows.
         assert!(victim == expected || victim.0 == Kind::Spent, "{victim:?} went before {expected:?}");
-        assert_eq!(observer.evicted_total().unwrap() - counted, u64::from(victim.0 >= Kind::Stream));
+        assert_eq!(observer.evicted_total().unwrap() - counted, u64::from(victim.0 >= Kind::Abandoned));
         kinds.insert(victim.0);
     }
-    assert_eq!(kinds.len(), 4, "{kinds:?}");
+    assert_eq!(kinds.len(), 6, "{kinds:?}");
 }
 
 /// All threads store the same new keys at the same time, so that they meet at the same locks and slots.

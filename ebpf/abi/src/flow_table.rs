@@ -82,12 +82,52 @@ pub struct FlowSlot {
     pub probe: u32,
     /// The hash of the key.
     pub hash: u64,
-    /// The flow as it was stored. See [`Stamp::apply`].
+    /// The flow as it was stored. See [`Stamp::apply`]. The stamp has its time, so [`Expected`] lies in the place of that field.
     pub flow: Flow,
 }
 
 const _: () =
     assert!(core::mem::offset_of!(FlowSlot, key) == 8 && core::mem::offset_of!(FlowSlot, flow) == 64);
+
+/// The sequence numbers that a TCP connection's client and server are expected to send next, by the other end's latest acknowledgment.
+/// Packets that the cache serves do not change them, so they may lag. A flow of 0.3.0 has any numbers until its next packets.
+#[repr(C, align(8))]
+#[derive(Clone, Copy)]
+pub struct Expected(pub [u32; 2]);
+
+/// What the receiver of a reset does with it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reset {
+    /// It ends the connection.
+    Accepted,
+    /// The number is right if there was data that the flow has not seen acknowledged.
+    Plausible,
+    /// It goes on with the connection.
+    Ignored,
+}
+
+impl Expected {
+    /// The other end has acknowledged nothing.
+    pub const NOTHING: u32 = 0;
+    /// The flow was carried over from another table.
+    pub const UNKNOWN: u32 = u32::MAX;
+    /// By how many bytes a number may lag.
+    const MAX_LAG: u32 = 1 << 24;
+
+    /// Judges a reset by its sequence number, which must be exactly the expected one (RFC 5961, section 3.2). Linux also accepts the
+    /// number of a FIN that it has acknowledged.
+    #[inline(always)]
+    pub const fn judge(expected: u32, sequence: u32) -> Reset {
+        if expected == sequence || expected == Self::NOTHING {
+            Reset::Accepted
+        } else if expected == Self::UNKNOWN || sequence.wrapping_sub(expected).wrapping_add(1) < Self::MAX_LAG
+        {
+            Reset::Plausible
+        } else {
+            Reset::Ignored
+        }
+    }
+}
 
 /// The part of a flow that changes with its packets, and a sequence lock for the rest of its entry, in one word.
 ///

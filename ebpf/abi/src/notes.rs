@@ -1,11 +1,13 @@
 //! The programs' *notes*: counters and small tables that all CPUs share, and that need not outlast the programs. They are areas of one
 //! array, because a program may use only 64 maps.
 
+use crate::flow_table::FlowSlot;
+
 /// Array of [`Row`]. It is not pinned.
 pub const NOTES: &str = "NOTES";
 
-/// An element of the array.
-pub type Row = [u64; 16];
+/// An element of the array. The largest note is a flow in the waiting room.
+pub type Row = [u64; size_of::<FlowSlot>().next_power_of_two() / 8];
 
 /// The numbers that the agent reads or writes. Each is the first word of the row with this index.
 #[derive(Clone, Copy)]
@@ -14,8 +16,14 @@ pub enum Count {
     RouteChanges,
     /// The events for which the ring buffer had no room.
     EventsLost,
-    /// The new flows that found no slot in a full table.
+    /// The new flows that found no slot in a full table, and stayed in its waiting room.
     FlowsRefused,
+    /// Those that a newer one has displaced there, while their answer may have been on the way.
+    FlowsDisplaced,
+    /// The flows that were cheap to lose, and gave their slot to a new one.
+    FlowsReclaimed,
+    /// The idle connections that lost their SNAT port, because nearly all were taken.
+    PortsReclaimed,
 }
 
 /// The rows that are kept for them.

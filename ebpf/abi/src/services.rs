@@ -231,6 +231,8 @@ pub mod state {
     pub const FIN: u8 = 3;
     /// TCP after a reset.
     pub const RST: u8 = 4;
+    /// TCP after a reset that its receiver has probably accepted. The flow stays until that is known, or its slot is needed.
+    pub const DOUBTED: u8 = 6;
 
     /// The higher bits.
     pub const REFINED: u8 = 0b11 << 3;
@@ -239,6 +241,12 @@ pub mod state {
     #[inline(always)]
     pub const fn has_ended(state: u8) -> bool {
         matches!(state, FIN | RST)
+    }
+
+    /// Whether nothing more is expected from the server of a TCP connection that has not ended.
+    #[inline(always)]
+    pub const fn is_abandoned(state: u8) -> bool {
+        matches!(state, SERVER_FIN | SERVER_CLOSED | DOUBTED)
     }
 
     /// Whether a flow is more than an attempt, and has not ended.

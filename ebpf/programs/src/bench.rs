@@ -12,7 +12,7 @@ use overlay_packet::{Address, ethernet, vxlan};
 use crate::clock;
 use crate::hook::xdp_underlay;
 use crate::packet::xdp;
-use crate::state::flow_table;
+use crate::state::{flow_table, follow_up};
 
 /// The length of the smallest Ethernet frame, without its checksum.
 const LENGTH: i32 = 60;
@@ -64,7 +64,7 @@ pub fn measured_underlay(ctx: XdpContext) -> u32 {
 /// The program of the data path without the code that reports packets.
 #[xdp(frags)]
 pub fn measured_without_reports(ctx: XdpContext) -> u32 {
-    measured(&ctx, xdp_underlay::forward)
+    measured(&ctx, |ctx| follow_up::after(xdp_underlay::forward(ctx)))
 }
 
 /// The minimum for a program that knows its flows: one lookup.
@@ -89,6 +89,7 @@ pub fn measured_store(ctx: XdpContext) -> u32 {
     measured(&ctx, |ctx| {
         let send = || {
             flow_table::claim(&flow_key(ctx)?, &Flow { seen: clock::now(), ..Flow::default() });
+            follow_up::run();
             encapsulate(ctx)
         };
         send().unwrap_or(xdp_action::XDP_ABORTED)

@@ -45,6 +45,7 @@ use hook::{delivery, report};
 use multicast::copies;
 use packet::skb::{Outcome, Verdict};
 use service::floating;
+use state::follow_up;
 
 #[classifier]
 pub fn tc_endpoint(ctx: TcContext) -> i32 {
@@ -114,22 +115,22 @@ pub fn tc_gateway(ctx: TcContext) -> i32 {
 
 #[classifier]
 pub fn tc_bridge_out(ctx: TcContext) -> i32 {
-    conclude_unchanged(&ctx, origin::HOST, hook::tc_bridge::run_out(&ctx))
+    conclude_unchanged(&ctx, origin::HOST, follow_up::after(hook::tc_bridge::run_out(&ctx)))
 }
 
 #[classifier]
 pub fn tc_bridge_in(ctx: TcContext) -> i32 {
-    conclude_unchanged(&ctx, origin::HOST, hook::tc_bridge::run_in(&ctx))
+    conclude_unchanged(&ctx, origin::HOST, follow_up::after(hook::tc_bridge::run_in(&ctx)))
 }
 
 #[classifier]
 pub fn adopt_flow(ctx: TcContext) -> i32 {
-    hook::adopt_flow::run(&ctx).into()
+    follow_up::after_agent(hook::adopt_flow::run(&ctx)).into()
 }
 
 #[classifier]
 pub fn carry_flow(ctx: TcContext) -> i32 {
-    hook::carry_flow::run(&ctx).into()
+    follow_up::after_agent(hook::carry_flow::run(&ctx)).into()
 }
 
 #[classifier]
@@ -162,7 +163,7 @@ pub fn xdp_batch_sent(event: RawTracePointContext) -> i32 {
 /// Returns the kernel's verdict, and reports the packet if the agent asks for that.
 #[inline(always)]
 fn conclude(ctx: &TcContext, outcome: Outcome) -> i32 {
-    report::after(ctx, verdict(outcome))
+    report::after(ctx, follow_up::after(verdict(outcome)))
 }
 
 /// Returns the kernel's verdict for a program that reports only drops. It has not changed such a packet, so the packet can be
@@ -173,7 +174,7 @@ fn conclude_unchanged(ctx: &TcContext, origin: u8, outcome: Outcome) -> i32 {
         return verdict(outcome);
     }
     report::before(ctx, origin);
-    conclude(ctx, outcome)
+    report::after(ctx, verdict(outcome))
 }
 
 /// Turns an outcome into the kernel's verdict, and counts a drop.

@@ -16,8 +16,9 @@ pub const SECOND_SEARCH: Part<10_560, 10_880> = Part;
 pub const THIRD_SEARCH: Part<10_880, 11_200> = Part;
 pub const ATTEMPT: Part<11_200, 11_520> = Part;
 pub const EVENT: Part<11_520, 11_840> = Part;
-pub const REPLY: Part<11_840, SIZE> = Part;
-const SIZE: usize = 12_544;
+pub const TASKS: Part<11_840, 12_096> = Part;
+pub const REPLY: Part<12_096, SIZE> = Part;
+const SIZE: usize = 12_800;
 
 #[map]
 static SCRATCH: PerCpuArray<[u64; SIZE / 8]> = PerCpuArray::with_max_entries(1, 0);

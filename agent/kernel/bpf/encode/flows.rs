@@ -81,7 +81,7 @@ fn decode_state(protocol: u8, number: u8) -> Result<FlowState> {
         (true, state::SYN) => FlowState::Syn,
         (true, state::ESTABLISHED | state::CLIENT_CLOSED | state::SERVER_CLOSED) => FlowState::Established,
         (true, state::FIN | state::SERVER_FIN) => FlowState::Fin,
-        // The BPF programs treat all other numbers as this state, too.
+        // A doubted reset counts as a reset, although its flow stays longer.
         (true, _) => FlowState::Rst,
         (false, state::ESTABLISHED | state::EXCHANGE) => FlowState::Stream,
         (false, _) => FlowState::New,

@@ -128,8 +128,9 @@ impl FormerMaps {
                 flow.backend = *slot;
                 flow.generation = backend.generation;
             }
-            // An ingress node may not know whether the server has closed, too.
-            let is_unsure = key.scope == scope::INGRESS && flow.state == state::FIN;
+            // An ingress node may not know whether the server has closed, too, and no node whether a doubted reset was accepted.
+            let is_unsure =
+                key.scope == scope::INGRESS && state::has_ended(flow.state) || flow.state == state::DOUBTED;
             let lives = liveness(&key, &flow, now).is_ok_and(|(state, idle_for)| {
                 is_live(if is_unsure { FlowState::Established } else { state }, idle_for, idle)
             });

@@ -10,7 +10,7 @@ use crate::packet::context;
 use crate::policy::connection;
 
 /// Returns whether a flow was stored.
-#[inline(always)]
+#[inline(never)]
 pub fn run(ctx: &TcContext) -> bool {
     let Some(packet) = context::spare() else { return false };
     let Ok(direction) = ctx.load::<u32>(offset_of!(OpenConnection, direction)) else { return false };

@@ -9,11 +9,11 @@ use crate::clock;
 use crate::state::flow_table;
 
 /// Returns whether the flow was stored, or found. In the second case, the frame has it.
-#[inline(always)]
+#[inline(never)]
 pub fn run(ctx: &TcContext) -> bool {
     let Ok(CarriedFlow { stores, key, flow, .. }) = &ctx.load(0) else { return false };
     if *stores != 0 {
-        return flow_table::put(key, flow);
+        return flow_table::carry(key, flow);
     }
     let at = offset_of!(CarriedFlow, flow);
     flow_table::find(key, clock::now()).is_some_and(|found| ctx.store(at, &found.flow, 0).is_ok())

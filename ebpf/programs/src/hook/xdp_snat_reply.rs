@@ -107,10 +107,9 @@ fn read<const V4: bool>(ctx: &XdpContext, node: &Node, room: usize) -> Option<Re
         return None;
     }
     let [from, to] = xdp::ports(ctx, transport_at)?;
-    let flags = xdp::flags(ctx, transport_at, header.protocol)?;
     let ends = ((header.source, from), (header.destination, to));
     let key = FlowKey::new(scope::SNAT_REPLY, 0, header.protocol, ends.0, ends.1);
-    let transport = xdp::transport(&key, flags, clock::now());
+    let transport = xdp::transport(ctx, transport_at, &key, clock::now())?;
     Some(Reply { vni, peer: outer.source, backend: ethernet.source, header, key, transport })
 }
 

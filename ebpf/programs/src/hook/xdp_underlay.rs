@@ -17,7 +17,7 @@ use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
 use crate::service::select;
 use crate::state::next_hop::{self, XDP_RENEWAL_INTERVAL};
-use crate::state::{attempts, events, flow};
+use crate::state::{attempts, events, flow, follow_up};
 use crate::{clock, maps};
 
 /// The offset of the IP header.
@@ -48,6 +48,7 @@ struct Selected {
 pub fn run(ctx: &XdpContext) -> xdp_action::Type {
     report::before_xdp(ctx);
     let action = forward(ctx);
+    follow_up::run();
     // tc reports the packets that pass.
     if action != xdp_action::XDP_PASS {
         report::after_xdp(ctx, action != xdp_action::XDP_DROP);
@@ -115,7 +116,7 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
 fn note_attempt(ctx: &XdpContext, packet: &ClientPacket, slot: u32) -> Option<u32> {
     let start = IP_AT + if packet.v4 { ip::V4_LEN } else { ip::V6_LEN };
     let header_length: u8 = xdp::load(ctx, start + tcp::FLAGS_AT - 1)?;
-    let sequence = xdp::load(ctx, start + tcp::SEQUENCE_AT)?;
+    let [sequence, _] = packet.transport.numbers;
     Some(attempts::client_asks(&raw const packet.key, sequence, header_length.into(), slot))
 }
 
@@ -140,7 +141,7 @@ fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize) -> Option<Client
     let port = select::published(header.protocol, &(header.destination.copy_by_words(), to))?;
     let ends = ((header.source, from), (header.destination, to));
     let key = FlowKey::new(scope::INGRESS, 0, header.protocol, ends.0, ends.1);
-    let transport = xdp::transport(&key, xdp::flags(ctx, transport_at, header.protocol)?, clock::now());
+    let transport = xdp::transport(ctx, transport_at, &key, clock::now())?;
     Some(ClientPacket {
         key,
         transport,

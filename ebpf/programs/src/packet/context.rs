@@ -46,6 +46,8 @@ pub struct PacketContext {
     pub snat: bool,
     /// The port that replaces the client's, if an earlier packet of the flow got one; else 0.
     pub snat_port: u16,
+    /// How many of the ports that SNAT has tried were taken, but not by a TCP connection.
+    pub contested_ports: u32,
     /// The network of a packet from a peer that was translated, or whose verdict is [`super::skb::Verdict::Copy`].
     pub vni: u32,
     /// The parameters of a route lookup, in the [`spare`] context. A program may use only 64 maps, so they have none of their own.

@@ -20,6 +20,8 @@ pub struct Transport {
     pub destination_port: u16,
     /// TCP's flags; 0 for UDP.
     pub flags: u8,
+    /// TCP's sequence and acknowledgment numbers, in network byte order. They mean nothing without flags.
+    pub numbers: [u32; 2],
     /// Where the transport header was found.
     pub part: Part,
     /// The identification that all fragments of a packet share.
@@ -40,7 +42,17 @@ impl Transport {
     #[inline(always)]
     pub const fn unread(now: u64) -> Self {
         let (protocol, at, source_port, destination_port, flags, identification) = (0, 0, 0, 0, 0, 0);
-        Self { protocol, at, source_port, destination_port, flags, part: Part::Whole, identification, now }
+        Self {
+            protocol,
+            at,
+            source_port,
+            destination_port,
+            flags,
+            numbers: [0; 2],
+            part: Part::Whole,
+            identification,
+            now,
+        }
     }
 }
 
@@ -72,22 +84,29 @@ pub fn read(ctx: &TcContext, headers: &Headers, to: &mut Transport) -> bool {
     if to.part == Part::LaterFragment {
         return true;
     }
-    if let Some([a, b, c, d, .., flags, _, _, _, _, _, _]) = headers.v4_payload_start() {
-        (to.source_port, to.destination_port) = transport::ports(&[*a, *b, *c, *d]);
-        to.flags = if to.protocol == ip::protocol::TCP { *flags } else { 0 };
+    if let Some([start @ .., _, _, _, _, _, _]) = headers.v4_payload_start() {
+        read_start(start, to);
         return true;
     }
     // The cost of a read does not depend on its length, so TCP's flags are read together with the ports.
     if to.protocol == ip::protocol::TCP {
-        let Ok(start) = skb::load::<{ transport::tcp::FLAGS_AT + 1 }>(ctx, to.at) else { return false };
-        let [a, b, c, d, .., flags] = start;
-        (to.source_port, to.destination_port) = transport::ports(&[a, b, c, d]);
-        to.flags = flags;
+        let Ok(start) = skb::load(ctx, to.at) else { return false };
+        read_start(&start, to);
     } else {
         let Ok(ports) = skb::load(ctx, to.at) else { return false };
         (to.source_port, to.destination_port) = transport::ports(&ports);
     }
     true
+}
+
+#[inline(always)]
+fn read_start(start: &[u8; transport::tcp::FLAGS_AT + 1], to: &mut Transport) {
+    let word = |at: usize| [start[at], start[at + 1], start[at + 2], start[at + 3]];
+    (to.source_port, to.destination_port) = transport::ports(&word(0));
+    if to.protocol == ip::protocol::TCP {
+        to.flags = start[transport::tcp::FLAGS_AT];
+        to.numbers = [u32::from_ne_bytes(word(4)), u32::from_ne_bytes(word(8))];
+    }
 }
 
 /// Finds the transport header behind the IP header. IPv6's fragment header may stand between them if it is the only extension

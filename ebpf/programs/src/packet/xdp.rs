@@ -94,22 +94,16 @@ pub fn ports(ctx: &XdpContext, offset: usize) -> Option<[u16; 2]> {
     Some([u16::from_be(from), u16::from_be(to)])
 }
 
-/// Reads TCP's flags; 0 for UDP.
+/// Reads the transport header of a packet with that key, as far as flows need it.
 #[inline(always)]
-pub fn flags(ctx: &XdpContext, offset: usize, protocol: u8) -> Option<u8> {
-    if protocol == ip::protocol::UDP { Some(0) } else { load(ctx, offset + transport::tcp::FLAGS_AT) }
-}
-
-/// The transport header of a packet with that key, as far as flows need it.
-#[inline(always)]
-pub fn transport(key: &FlowKey, flags: u8, now: u64) -> Transport {
-    Transport {
-        protocol: key.protocol,
-        source_port: key.source_port,
-        destination_port: key.destination_port,
-        flags,
-        ..Transport::unread(now)
+pub fn transport(ctx: &XdpContext, offset: usize, key: &FlowKey, now: u64) -> Option<Transport> {
+    let FlowKey { protocol, source_port, destination_port, .. } = *key;
+    let mut read = Transport { protocol, source_port, destination_port, ..Transport::unread(now) };
+    if protocol == ip::protocol::TCP {
+        let [sequence, acknowledged, rest]: [u32; 3] = load(ctx, offset + transport::tcp::SEQUENCE_AT)?;
+        (read.numbers, read.flags) = ([sequence, acknowledged], rest.to_ne_bytes()[1]);
     }
+    Some(read)
 }
 
 /// The address and port of one end of a packet, before NAT.

@@ -11,7 +11,6 @@
 //! | module | does | runs on |
 //! |---|---|---|
 //! | `select` | finds or selects the backend of a flow, for tc and XDP | ingress node |
-//! | `detour` | leads past a backend that is out on one port | ingress node, endpoint's node |
 //! | `ingress` | sends a client's packet to its backend | ingress node |
 //! | `snat` | puts the node's address in the client's place, and back | ingress node |
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
@@ -25,7 +24,6 @@
 
 pub mod backend;
 pub mod collision;
-mod detour;
 pub mod egress_ip;
 pub mod floating;
 pub mod ingress;

@@ -4,19 +4,17 @@
 //! that entry is the only one, and the lookup goes through it.
 
 use overlay_abi::attempts::state as attempt_state;
-use overlay_abi::services::{
-    AffinityKey, Backend, Flow, FlowKey, Port, Service, port_flag, scope, service_flag, state,
-};
+use overlay_abi::services::{Backend, Flow, FlowKey, Port, port_flag, scope, service_flag, state};
 use overlay_abi::{Address, Mac, gateway_mac, ingress_mac};
 use overlay_packet::ip;
 use overlay_packet::transport::tcp;
 
-use super::{detour, floating};
+use super::floating;
 use crate::maps;
-use crate::packet::context::PacketContext;
+use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
 use crate::state::flow_table::{self, Found};
-use crate::state::{affinity, attempts, events, flow, handshake};
+use crate::state::{attempts, choice, detour, events, flow, handshake};
 
 /// In place of a slot: the flow's backend is gone. No backend has this slot, so XDP leaves the packet to tc, which rejects it.
 pub const BACKEND_GONE: u32 = u32::MAX;
@@ -53,7 +51,7 @@ pub fn known_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bo
     if let Some(flow) = flow_table::find_expecting(key, transport.now, !transport.opens()) {
         let snat_port = flow.port;
         if !flow::is_reopened(flow, transport)
-            && let slot @ 1.. = backend_of(key, flow, transport)
+            && let slot @ 1.. = backend_of(key, flow, transport, false)
         {
             return (slot, snat_port);
         }
@@ -88,7 +86,7 @@ fn known_by_snat_entry(key: &FlowKey, transport: &Transport, snat: bool) -> u32 
         return 0;
     };
     if !flow::is_reopened(flow, transport)
-        && let slot @ 1.. = backend_of(key, flow, transport)
+        && let slot @ 1.. = backend_of(key, flow, transport, true)
     {
         return slot;
     }
@@ -108,7 +106,7 @@ pub fn delete_snat_entry(key: &FlowKey, now: u64) {
 
 /// The slot of the flow's backend, which gets another packet; 0 if a new backend may be selected, or [`BACKEND_GONE`].
 #[inline(always)]
-fn backend_of(key: &FlowKey, flow: &mut Found, transport: &Transport) -> u32 {
+fn backend_of(key: &FlowKey, flow: &mut Found, transport: &Transport, sees_replies: bool) -> u32 {
     let (slot, generation) = (flow.backend, flow.generation);
     match maps::backend(slot) {
         Some(backend)
@@ -119,7 +117,11 @@ fn backend_of(key: &FlowKey, flow: &mut Found, transport: &Transport) -> u32 {
             if flow.state == state::SYN {
                 note_answer(key, transport);
             }
-            flow::track(flow, transport);
+            if sees_replies {
+                flow::track(flow, transport);
+            } else {
+                flow::track_one_way(flow, transport, false);
+            }
             slot
         }
         _ => without_backend(transport),
@@ -156,10 +158,15 @@ fn note_answer(key: &FlowKey, transport: &Transport) {
 }
 
 /// The slot of the backend for a packet without a flow; 0 if there is none. The rest of a handshake follows its SYN.
+///
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn choose_backend(key: &FlowKey, port: &Port, is_syn: bool) -> u32 {
+extern "C" fn choose_backend(key: *const FlowKey, port: *const Port, is_syn: bool) -> u32 {
+    // SAFETY: the caller passes references. The verifier demands the checks for null.
+    let (Some(key), Some(port)) = (unsafe { (key.as_ref(), port.as_ref()) }) else { return 0 };
     let Some(service) = maps::service(port.tables()) else { return 0 };
-    let hash = flow::hash(key, service);
+    let hash = choice::hash(key, service);
     // With session affinity, a client has one hash for all ports.
     let handshake = hash ^ u32::from(key.destination_port);
     if !is_syn && key.protocol == ip::protocol::TCP {
@@ -169,14 +176,7 @@ fn choose_backend(key: &FlowKey, port: &Port, is_syn: bool) -> u32 {
         }
     }
     let slot = match events::steered_backend(key.source_port) {
-        0 => {
-            let table = Service::table(!key.source.is_v4(), is_local_only(port));
-            let usual = match affinity::backend(&client(key, port)) {
-                0 => maps::maglev_slot(&service.tables[table & 3], hash),
-                slot => slot,
-            };
-            detour::follow(usual, key, hash)
-        }
+        0 => choice::backend(key, port, service, hash),
         slot => slot,
     };
     // The agent may be rewriting the table at this moment. Then the slot may belong to another service.
@@ -190,18 +190,6 @@ fn choose_backend(key: &FlowKey, port: &Port, is_syn: bool) -> u32 {
     slot
 }
 
-#[inline(always)]
-fn is_local_only(port: &Port) -> bool {
-    port.flags & port_flag::LOCAL_ONLY != 0
-}
-
-/// A port with its own tables finds no backend by this key: the client's usual one may not serve it. The hash of the client's
-/// address selects one.
-#[inline(always)]
-fn client(key: &FlowKey, port: &Port) -> AffinityKey {
-    AffinityKey { client: key.source, service: port.tables(), vni: 0, local: is_local_only(port).into() }
-}
-
 /// Stores the backend of a new flow.
 #[inline(always)]
 fn store(key: &FlowKey, transport: &Transport, port: &Port, slot: u32, snat: bool) {
@@ -212,9 +200,14 @@ fn store(key: &FlowKey, transport: &Transport, port: &Port, slot: u32, snat: boo
     }
 }
 
+/// A [global](crate::packet::global) function, which must have a result.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn store_affinity(key: &FlowKey, port: &Port, slot: u32) {
-    detour::store_affinity(&client(key, port), key, slot);
+extern "C" fn store_affinity(key: *const FlowKey, port: *const Port, slot: u32) -> bool {
+    // SAFETY: as in `choose_backend`.
+    let (Some(key), Some(port)) = (unsafe { (key.as_ref(), port.as_ref()) }) else { return false };
+    detour::store_affinity(&choice::client(key, port), key, slot);
+    true
 }
 
 #[inline(never)]
@@ -252,8 +245,15 @@ pub fn source_mac(backend: &Backend, is_reachable_for_all: bool) -> Mac {
 /// select for the client. Nothing is stored: the client's own packets do that.
 ///
 /// At a floating address, a former holder may have selected any backend of the service. A client that only listens would hang without its replies.
+///
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-pub fn is_reply_of_backend(packet: &mut PacketContext, vni: u32, peer: &Address) -> bool {
+pub extern "C" fn is_reply_of_backend(packet: *mut PacketContext, vni: u32, peer: *const Address) -> bool {
+    // SAFETY: the caller passes references. The verifier demands the checks for null.
+    let (Some(packet), Some(peer)) = (context::of_caller(packet), unsafe { peer.as_ref() }) else {
+        return false;
+    };
     let protocol = packet.transport.protocol;
     packet.key = FlowKey::new(scope::INGRESS, 0, protocol, packet.destination(), packet.source());
     let mac = packet.headers.ethernet.source;

@@ -10,16 +10,16 @@ use overlay_abi::{Address, DropReason};
 
 use super::{loopback, select};
 use crate::maps;
-use crate::packet::context::{Change, End, PacketContext};
+use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::rewrite;
-use crate::state::flow;
 use crate::state::flow_table::{self, Found};
 use crate::state::nat::{self, Ports, Translated, Translation};
+use crate::state::{flow, port_shortage};
 use crate::tunnel::route_out;
 
 /// All ports that need no privileges. Packets between an address and itself never leave the overlay, so none of these can clash
 /// with a socket of the host.
-const PORTS: Ports = Ports { first: 1024, last: u16::MAX };
+const PORTS: Ports = Ports { first: port_shortage::FIRST_PORT, last: u16::MAX };
 
 /// Whether the ingress node has put its address in the client's place.
 #[inline(always)]
@@ -64,8 +64,15 @@ pub fn explain(peer: &Address) -> DropReason {
 }
 
 /// At the ingress node: fills in the change back to the client, if a client waits for the reply and `peer` has the flow's backend.
+///
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-pub fn reverse_for_peer(packet: &mut PacketContext, vni: u32, peer: &Address) -> bool {
+pub extern "C" fn reverse_for_peer(packet: *mut PacketContext, vni: u32, peer: *const Address) -> bool {
+    // SAFETY: the caller passes references. The verifier demands the checks for null.
+    let (Some(packet), Some(peer)) = (context::of_caller(packet), unsafe { peer.as_ref() }) else {
+        return false;
+    };
     let Some(flow) = find_flow(packet) else { return false };
     let is_from_backend = select::is_from_backend(flow, vni, peer, packet.headers.ethernet.source);
     if is_from_backend {

@@ -10,12 +10,12 @@ use overlay_abi::services::{AffinityKey, Backend, FlowKey, Vip, scope};
 use overlay_abi::{DropReason, LocalEndpoint};
 use overlay_packet::ip;
 
-use super::{backend, collision, detour, ingress, select};
+use super::{backend, collision, ingress, select};
 use crate::packet::context::{Change, End, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{icmp_error, mss, rewrite};
 use crate::reply::gateway;
-use crate::state::{affinity, attempts, flow, flow_table, fragment};
+use crate::state::{affinity, attempts, choice, detour, flow, flow_table, fragment};
 use crate::tunnel::encap::{self, Passage};
 use crate::{cache, maps, policy};
 
@@ -83,7 +83,7 @@ fn find_backend(packet: &mut PacketContext, vni: u32, vip: &Vip) -> u32 {
     }
     let Some(service) = maps::service(vip.service) else { return 0 };
     let client = AffinityKey { client: packet.key.source, service: vip.service, vni, local: 0 };
-    let hash = flow::hash(&packet.key, service);
+    let hash = choice::hash(&packet.key, service);
     let usual = match affinity::backend(&client) {
         0 => maps::maglev_slot(&vip.table, hash),
         slot => slot,

@@ -4,10 +4,14 @@
 //! |---|---|
 //! | `flow` | flows, and how far each connection is |
 //! | `flow_table` | where each flow is, and who may keep how many |
+//! | `follow_up` | what is left to do for a packet's flows when it has its verdict |
 //! | `fragment` | the ports of fragmented packets |
 //! | `handshake` | the backends of connections that have no flow yet |
 //! | `affinity` | the backend of each client with session affinity |
+//! | `detour` | the way past a backend that is out on one port |
+//! | `choice` | by these two and the Maglev table, the backend that a client gets without a flow |
 //! | `nat` | the ports that NAT has given to flows |
+//! | `port_shortage` | which connections give their ports up when nearly all are taken |
 //! | `direct` | the ports of endpoints' direct connections |
 //! | `sockets` | the namespaces of endpoints, in which it finds their sockets |
 //! | `next_hop` | the MAC addresses of next hops |
@@ -23,10 +27,13 @@
 pub mod affinity;
 pub mod attempts;
 pub mod cache_state;
+pub mod choice;
+pub mod detour;
 pub mod direct;
 pub mod events;
 pub mod flow;
 pub mod flow_table;
+pub mod follow_up;
 pub mod fragment;
 pub mod groups;
 pub mod handshake;
@@ -35,6 +42,7 @@ pub mod nat;
 pub mod next_hop;
 mod notes;
 pub mod pace;
+pub mod port_shortage;
 pub mod route;
 pub mod sockets;
 pub mod xdp_sent;

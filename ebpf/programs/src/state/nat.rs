@@ -7,20 +7,31 @@ use core::ffi::c_void;
 
 use aya_ebpf::helpers::bpf_loop;
 use overlay_abi::Address;
+use overlay_abi::notes::Count;
 use overlay_abi::services::{Flow, FlowKey, state};
+use overlay_packet::ip;
 use overlay_packet::transport::flow_hash;
 
-use super::flow;
 use super::flow_table::{self, Found};
+use super::{flow, notes, port_shortage};
 use crate::clock::{SECOND, since};
 use crate::packet::context::{self, Change, End, PacketContext};
 
-/// How many ports are tried. With nine of ten ports taken, 8 % of new flows find none among the tries before [`FIRST_EVICTING`].
-const TRIES: u32 = 24;
+/// How many ports are tried. That is enough for the few that [`port_shortage`] keeps free.
+const TRIES: u32 = 512;
+/// The search ends after so many ports that no TCP connection has. So the packets of a flood cost few lookups.
+const MAX_CONTESTED: u32 = 24;
+/// The first try that also takes the port of an idle connection, if all ports so far had a connection. No client could make room then.
+const FIRST_DESPERATE: u32 = TRIES - 16;
 /// The first try that also takes the port of a connection that has ended or was never completed.
 const FIRST_EVICTING: u32 = 16;
 /// How long a half-open connection keeps its port against that.
 const HALF_OPEN_GRACE: u64 = SECOND;
+
+/// The results of [`claim_port`].
+const CLAIMED: u32 = 0;
+const CONNECTED: u32 = 1;
+const CONTESTED: u32 = 2;
 
 /// A range of ports for NAT.
 #[derive(Clone, Copy)]
@@ -122,7 +133,7 @@ fn delete_flow(packet: &mut PacketContext, by: &Translation) {
 /// first if it is not 0. Returns 0 if no port is free.
 #[inline(always)]
 fn take_port(packet: &mut PacketContext, preferred: u16, ports: Ports) -> u16 {
-    if preferred != 0 && claim_port(packet, preferred, false) {
+    if preferred != 0 && claim_port(packet, preferred, 0) == CLAIMED {
         return preferred;
     }
     let hash = hash(packet);
@@ -149,6 +160,7 @@ struct Search<'a> {
 /// `bpf_loop` counts the tries. In an ordinary loop, the verifier would follow each of them.
 #[inline(always)]
 fn search(packet: &mut PacketContext, hash: u32, ports: Ports) -> u16 {
+    packet.contested_ports = 0;
     let mut search = Search { packet, hash, ports, found: 0 };
     // SAFETY: `try_port` gets a pointer to `search`, which outlives the loop.
     unsafe { bpf_loop(TRIES, try_port as *mut c_void, (&raw mut search).cast(), 0) };
@@ -159,33 +171,48 @@ fn search(packet: &mut PacketContext, hash: u32, ports: Ports) -> u16 {
 unsafe extern "C" fn try_port(n: u32, search: *mut Search<'_>) -> i64 {
     // SAFETY: `search` passes a valid pointer that nobody else uses.
     let Search { packet, hash, ports, found } = unsafe { &mut *search };
-    let port = ports.nth(*hash, n);
-    if !claim_port(*packet, port, n >= FIRST_EVICTING) {
-        return 0;
+    // Small steps would not leave the range that clients' own ports have filled. So a long search starts anew now and then.
+    let port = ports.nth(*hash ^ (n / MAX_CONTESTED).wrapping_mul(0x9e37_79b9), n);
+    match claim_port(*packet, port, n) {
+        CLAIMED => *found = port,
+        CONNECTED => return 0,
+        _ => {
+            packet.contested_ports += 1;
+            return (packet.contested_ports >= MAX_CONTESTED).into();
+        }
     }
-    *found = port;
     1
 }
 
-/// Takes a port if it is free or belongs to the flow already. With `evict`, it also takes the port of a connection that has
-/// ended, or that is half open as in a SYN flood.
+/// Takes a port if it is free or belongs to the flow already. Later tries also take the ports of others.
 ///
 /// A global function, so that the kernel verifies it once and not for each call.
 #[unsafe(no_mangle)]
-extern "C" fn claim_port(packet: *mut PacketContext, port: u16, evict: bool) -> bool {
-    let Some(packet) = context::of_caller(packet) else { return false };
+extern "C" fn claim_port(packet: *mut PacketContext, port: u16, n: u32) -> u32 {
+    let Some(packet) = context::of_caller(packet) else { return CONTESTED };
     packet.key.destination_port = port;
     let now = packet.transport.now;
     match flow_table::find(&packet.key, now) {
         Some(taken) if has_same_end(taken, &packet.flow) => {
             renew(packet, taken);
-            return true;
+            return CLAIMED;
         }
-        Some(taken) if evict && may_be_evicted(taken, now) => taken.delete(),
-        Some(_) => return false,
+        Some(taken) if n >= FIRST_EVICTING && may_be_evicted(taken, now) => taken.delete(),
+        Some(taken) if packet.key.protocol == ip::protocol::TCP && state::is_living(taken.state) => {
+            // An open connection goes only at the last try.
+            let may_go = n == TRIES - 1 || n >= FIRST_DESPERATE && taken.state != state::ESTABLISHED;
+            if !may_go || packet.contested_ports != 0 || !port_shortage::is_expendable(taken, now) {
+                return CONNECTED;
+            }
+            taken.delete();
+            notes::raise(Count::PortsReclaimed);
+        }
+        // A later try may take such a port.
+        Some(taken) if flow::has_ended(taken) => return CONNECTED,
+        Some(_) => return CONTESTED,
         None => {}
     }
-    flow_table::claim(&packet.key, &packet.flow)
+    if flow_table::claim(&packet.key, &packet.flow) { CLAIMED } else { CONTESTED }
 }
 
 /// Whether a connection loses its port when ports are short.

@@ -3,9 +3,12 @@
 use aya_ebpf::bindings::BPF_F_MMAPABLE;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::Array;
-use overlay_abi::flow_table::{FlowBucket, FlowShare, FlowSlot, FlowTable, buckets_for, entries_for};
+use overlay_abi::flow_table::{
+    Expected, FlowBucket, FlowShare, FlowSlot, FlowTable, buckets_for, entries_for,
+};
 use overlay_abi::map::{FLOW_SHARES_SIZE, MIN_FLOWS};
 
+use super::waiting_room;
 use crate::atomic;
 
 // An array that can be mapped begins at a page, and so its elements at cache lines.
@@ -38,6 +41,18 @@ pub fn bucket(index: u32) -> Option<&'static mut FlowBucket> {
 #[inline(always)]
 pub fn slot(index: u32) -> Option<&'static mut FlowSlot> {
     element!(FLOW_ENTRIES, index)
+}
+
+/// A slot of the table, or a place in the waiting room.
+#[inline(always)]
+pub fn slot_or_place(index: u32) -> Option<&'static mut FlowSlot> {
+    if index & waiting_room::PLACE == 0 { slot(index) } else { waiting_room::slot(index) }
+}
+
+#[inline(always)]
+pub fn expected(slot: &mut FlowSlot) -> &mut Expected {
+    // SAFETY: both have the same size and alignment, and any bytes are valid.
+    unsafe { &mut *(&raw mut slot.flow.seen).cast() }
 }
 
 #[inline(always)]

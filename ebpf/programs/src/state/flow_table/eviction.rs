@@ -2,37 +2,47 @@
 //!
 //! 1. an unused slot, or one whose flow has expired, has ended or was only attempted, and has had its time. The buckets' epochs show
 //!    the oldest of these, so few entries are read;
-//! 2. otherwise the flow of the first [`Kind`] that has been idle longest, as far as the users' shares allow.
+//! 2. otherwise the flow of the first [`Kind`] that has been idle longest, as far as the users' shares allow. A client outside takes
+//!    the slot of a flow in use only after it has completed its handshake.
 //!
-//! A new flow that finds no slot is not stored. So neither a container with many connections nor a flood of packets ends the
-//! connections of others.
+//! Between the two steps, and if neither finds a slot, the flow is in the waiting room. So no dead connection keeps a client out, and
+//! neither a container with many connections nor a flood of packets ends the connections of others.
 
 use core::arch::asm;
 
 use overlay_abi::flow_table::{FlowBucket, FlowSlot, PROBES, Stamp, WAYS, preferred_way};
+use overlay_abi::notes::Count;
 use overlay_abi::services::{Flow, FlowKey, scope, share, state};
 use overlay_packet::ip;
 
 use super::arrays;
 use super::lookup::{self, Found};
 use crate::clock::{SECOND, since};
-use crate::state::cache_state;
+use crate::state::{cache_state, choice, notes};
 use crate::{atomic, maps};
 
 /// Flows, in the order in which they go. The first has the highest number.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// It has ended, was only attempted, or was a short exchange.
-    Spent = 6,
+    Spent = 10,
     /// A stream of UDP that pauses, or is over.
-    Quiet = 5,
+    Quiet = 9,
+    /// One of many recent flows, as in a flood.
+    Surplus = 8,
+    /// It is [cheap to lose](choice::is_cheap_to_lose).
+    Cheap = 7,
+    /// A TCP connection that its server has closed, or that was probably reset. If it lives, its client sends next, and that restores it.
+    Abandoned = 6,
     /// Like a spent one, but its answer or its last ACK may be on the way.
-    Recent = 4,
+    Recent = 5,
     /// A stream of UDP that has just had a packet.
-    Stream = 3,
+    Stream = 4,
     /// The verdict of a policy on a living TCP connection. The container's socket can restore it.
-    Verdict = 2,
-    /// A living TCP connection of a service.
+    Verdict = 3,
+    /// A TCP connection of a service that its client has closed, and that pauses.
+    HalfClosed = 2,
+    /// Any other TCP connection of a service.
     Connection = 1,
 }
 
@@ -42,11 +52,17 @@ const SLOTS: u32 = PROBES * WAYS;
 pub const TURNS: u32 = 2 * SLOTS;
 
 /// The position of the kind in [`lookup::Victim::order`]. The idle time is below it.
-const KIND_SHIFT: u32 = 60;
+const KIND_SHIFT: u32 = 59;
 /// How long a flow is [`Kind::Recent`].
-const ANSWER_TIME: u64 = SECOND;
-/// The pause after which a stream is [`Kind::Quiet`].
+pub const ANSWER_TIME: u64 = SECOND;
+/// The pause after which a stream is [`Kind::Quiet`], and a connection [`Kind::HalfClosed`].
 const QUIET_TIME: u64 = 5 * SECOND;
+/// The pause after which most connections are dead.
+pub const LONG_IDLE: u64 = 120 * SECOND;
+/// The recent flows among the slots beyond which they are [`Kind::Surplus`].
+const FEW_RECENT: u32 = 4;
+/// After so many slots, a cheap flow that has long been idle is good enough. The table of an old ingress node is full of them.
+const FIRST_SLOTS: u32 = SLOTS / 4;
 
 /// The age in epochs from which a flow has had its time. Before, fewer new flows than a sixteenth of the table may have come, and an
 /// attempt may still get its answer.
@@ -94,7 +110,7 @@ fn choose_way(bucket: &FlowBucket, preferred: u32, epoch: u8) -> Option<u32> {
 
 /// The larger of two small numbers, without a branch: the CPU would guess wrong, and the verifier would follow each.
 #[inline(always)]
-fn larger(one: u64, other: u64) -> u64 {
+pub fn larger(one: u64, other: u64) -> u64 {
     let difference = one.wrapping_sub(other);
     let mut is_less = (difference.cast_signed() >> 63).cast_unsigned();
     // SAFETY: this does nothing. But the compiler no longer sees a comparison.
@@ -113,14 +129,20 @@ pub fn keep_young(found: &Found) {
 /// Looks at slot `n` of all that a new flow may have, and locks it if it is free. After the last one, it locks that of the best victim.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn take_any(key: *const FlowKey, flow: *const Flow, search: *mut Found, n: u32) -> bool {
+pub extern "C" fn take_any(
+    key: *const FlowKey,
+    flow: *const Flow,
+    search: *mut Found,
+    n: u32,
+    is_proven: bool,
+) -> bool {
     // SAFETY: as in `take_oldest`.
     let (Some(key), Some(flow), Some(search)) = (unsafe { (key.as_ref(), flow.as_ref(), search.as_mut()) })
     else {
         return false;
     };
     if n.is_multiple_of(SLOTS) {
-        search.victim.order = 0;
+        (search.victim.order, search.victim.recent) = (0, 0);
     }
     search.probe = n / WAYS % PROBES;
     let Some(table) = arrays::table() else { return false };
@@ -130,32 +152,42 @@ pub extern "C" fn take_any(key: *const FlowKey, flow: *const Flow, search: *mut 
     if lookup::is_live(&slot.key, search.stamp, flow.seen) && has_user(slot) {
         // The barriers keep the compiler from holding one step's data on the stack for the next.
         atomic::barrier();
-        compare_with_victim(key, flow, search, slot);
+        compare_with_victim(key, flow, search, slot, is_proven);
     } else if search.lock(slot) {
         note_latest(search);
         return true;
     }
     atomic::barrier();
-    n % SLOTS == SLOTS - 1 && search.victim.order != 0 && take_victim(search)
+    let is_good_enough = n == FIRST_SLOTS - 1
+        && (order(Kind::Cheap, LONG_IDLE)..order(Kind::Surplus, 0)).contains(&search.victim.order);
+    (is_good_enough || n % SLOTS == SLOTS - 1 && search.victim.order != 0) && take_victim(search)
 }
 
-/// Makes the flow that the search has reached its victim, if that is the best one so far. A connection that a client outside has only
-/// attempted evicts no flow in use.
+/// Makes the flow that the search has reached its victim, if that is the best one so far.
 #[inline(always)]
-fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, slot: &FlowSlot) {
+fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, slot: &FlowSlot, is_proven: bool) {
+    let least = larger(search.victim.order, lowest_order(flow, is_proven));
     let idle = since(search.stamp.seen(), flow.seen);
-    let order = (kind(&slot.key, search.stamp, idle) as u64) << KIND_SHIFT | idle & ((1 << KIND_SHIFT) - 1);
-    if order <= search.victim.order || order >> KIND_SHIFT == Kind::Recent as u64 && is_latest(search) {
-        return;
-    }
-    atomic::barrier();
-    if state::is_living(search.stamp.state()) {
-        let is_attempt = flow.endpoint == 0 && !state::is_living(flow.state);
-        if is_attempt && is_in_use(order)
-            || !may_evict(share::of_flow(key, flow.endpoint), user_of(slot), order)
-        {
+    let mut kind = kind(&slot.key, search.stamp, idle);
+    if kind == Kind::Recent {
+        if is_latest(search) {
             return;
         }
+        search.victim.recent += 1;
+        if search.victim.recent > FEW_RECENT {
+            kind = Kind::Surplus;
+        }
+    } else if (kind as u8) < Kind::Cheap as u8
+        && order(Kind::Cheap, idle) > least
+        && choice::is_cheap_to_lose(&slot.key, &slot.flow)
+    {
+        kind = Kind::Cheap;
+    }
+    let order = order(kind, idle);
+    // The flows of clients outside have two shares, and a cheap one in either goes before a connection.
+    let has_owner = state::is_living(search.stamp.state()) && (kind != Kind::Cheap || flow.endpoint != 0);
+    if order <= least || has_owner && !may_evict(share::of_flow(key, flow.endpoint), user_of(slot), order) {
+        return;
     }
     atomic::barrier();
     let victim = &mut search.victim;
@@ -163,7 +195,24 @@ fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, slot: &Fl
     (victim.probe, victim.slot) = (search.probe, search.slot);
 }
 
-/// Locks the slot of the search's victim, and counts the loss if that was in use.
+/// A new flow evicts only those above this [`order`]. Anybody can forge a packet from outside, and most floods are of first packets.
+#[inline(always)]
+const fn lowest_order(flow: &Flow, is_proven: bool) -> u64 {
+    match state::is_living(flow.state) {
+        _ if flow.endpoint != 0 => 0,
+        true if is_proven => 0,
+        true => order(Kind::Recent, 0) - 1,
+        false => order(Kind::Cheap, LONG_IDLE),
+    }
+}
+
+/// See [`lookup::Victim::order`].
+#[inline(always)]
+const fn order(kind: Kind, idle: u64) -> u64 {
+    (kind as u64) << KIND_SHIFT | idle & ((1 << KIND_SHIFT) - 1)
+}
+
+/// Locks the slot of the search's victim, and counts the loss if that may have been in use.
 #[inline(always)]
 fn take_victim(search: &mut Found) -> bool {
     search.probe = search.victim.probe;
@@ -172,7 +221,10 @@ fn take_victim(search: &mut Found) -> bool {
         return false;
     }
     note_latest(search);
-    if is_in_use(search.victim.order)
+    let kind = search.victim.order >> KIND_SHIFT;
+    if kind == Kind::Cheap as u64 || search.stamp.state() == state::DOUBTED {
+        notes::raise(Count::FlowsReclaimed);
+    } else if (kind == Kind::Abandoned as u64 || is_in_use(search.victim.order))
         && let Some(share) = arrays::share(user_of(slot))
     {
         atomic::add(&mut share.evicted, 1);
@@ -198,8 +250,12 @@ const fn is_latest(search: &Found) -> bool {
 const fn kind(key: &FlowKey, stamp: Stamp, idle: u64) -> Kind {
     match (key.protocol, stamp.state()) {
         (ip::protocol::TCP, state) if state::is_living(state) => {
-            if key.scope == scope::GUARDED {
+            if state::is_abandoned(state) {
+                Kind::Abandoned
+            } else if key.scope == scope::GUARDED {
                 Kind::Verdict
+            } else if is_half_closed(state, idle) {
+                Kind::HalfClosed
             } else {
                 Kind::Connection
             }
@@ -209,6 +265,12 @@ const fn kind(key: &FlowKey, stamp: Stamp, idle: u64) -> Kind {
         _ if idle < ANSWER_TIME => Kind::Recent,
         _ => Kind::Spent,
     }
+}
+
+/// Whether a living TCP connection goes before the open ones.
+#[inline(always)]
+pub const fn is_half_closed(state: u8, idle: u64) -> bool {
+    state::is_abandoned(state) || state == state::CLIENT_CLOSED && idle >= QUIET_TIME
 }
 
 /// Whether somebody would miss the flow with this [order](lookup::Victim::order).

@@ -5,12 +5,12 @@ use core::mem::offset_of;
 use core::ops::Deref;
 
 use overlay_abi::Idle;
-use overlay_abi::flow_table::{FlowSlot, FlowTable, PROBES, Stamp, WAYS, preferred_way, tag};
+use overlay_abi::flow_table::{Expected, FlowSlot, FlowTable, PROBES, Stamp, WAYS, preferred_way, tag};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlay_packet::ip;
 
-use super::arrays;
 use super::trail::Trail;
+use super::{arrays, waiting_room};
 use crate::clock::{SECOND, since};
 use crate::scratch::{FIRST_SEARCH, Part, SECOND_SEARCH, THIRD_SEARCH};
 use crate::{atomic, maps};
@@ -42,8 +42,10 @@ pub struct Found {
     pub(super) victim: Victim,
     /// The last four slots that this CPU has taken in a full table, by their lowest 16 bits.
     pub(super) latest: u64,
-    /// Room for [`keep`].
-    key: FlowKey,
+    /// What a flow that is being stored begins with.
+    pub(super) expected: Expected,
+    /// The key, in the result of [`reread`]. Other searches have room for another one here.
+    pub key: FlowKey,
 }
 
 /// A slot that a new flow may take from another.
@@ -54,9 +56,11 @@ pub(super) struct Victim {
     pub stamp: Stamp,
     pub probe: u32,
     pub slot: u32,
+    /// How many recent flows the search has passed.
+    pub recent: u32,
 }
 
-/// The first search has the result of [`find`]. The second is that of a program that stores a flow, and the third that for a partner.
+/// The first search has the result of [`find`]. The second is that of a program that stores a flow, and the third that of [`reread`].
 #[inline(always)]
 fn of_this_cpu<const START: usize, const END: usize>(search: Part<START, END>) -> Option<&'static mut Found> {
     // SAFETY: the parts for searches are used only here, and zeros are a valid search.
@@ -83,10 +87,16 @@ pub fn second_search() -> Option<&'static mut Found> {
     of_this_cpu(SECOND_SEARCH)
 }
 
-/// Room for a key and its search, which also leave the result of [`keep`] as it is.
+/// A copy of the flow in a slot and of its key, if the slot still has this version. No other search overwrites it.
 #[inline(always)]
-pub fn third_search() -> Option<(&'static mut FlowKey, &'static mut Found)> {
-    Some((&mut of_this_cpu(FIRST_SEARCH)?.key, of_this_cpu(THIRD_SEARCH)?))
+pub fn reread(index: u32, version: u32) -> Option<&'static mut Found> {
+    let found = of_this_cpu(THIRD_SEARCH)?;
+    let slot = found.visit_any(index)?;
+    // SAFETY: as in `Found::copy`.
+    unsafe { core::ptr::copy_nonoverlapping(&raw const slot.key, &raw mut found.key, 1) };
+    (found.hash, found.expected) = (slot.hash, *arrays::expected(slot));
+    (found.copy(slot) && found.stamp.has_flow() && found.stamp.is_unchanged_in(Stamp(version.into())))
+        .then_some(found)
 }
 
 /// Room for a flow that is about to be stored. It is that of the result of [`find`].
@@ -133,10 +143,75 @@ impl Found {
     #[inline(always)]
     pub(super) fn visit(&mut self, index: u32) -> Option<&'static mut FlowSlot> {
         self.slot = index;
-        let slot = arrays::slot(index)?;
+        arrays::slot(index).inspect(|slot| self.read_stamp(slot))
+    }
+
+    /// The same for an index that may be a place in the waiting room.
+    #[inline(always)]
+    pub(super) fn visit_any(&mut self, index: u32) -> Option<&'static mut FlowSlot> {
+        self.slot = index;
+        arrays::slot_or_place(index).inspect(|slot| self.read_stamp(slot))
+    }
+
+    #[inline(always)]
+    fn read_stamp(&mut self, slot: &FlowSlot) {
         self.stamp = Stamp(atomic::load(&slot.stamp.0));
         atomic::fence();
-        Some(slot)
+    }
+
+    /// Copies the flow of the visited slot. False if a program has written the slot meanwhile.
+    #[inline(always)]
+    fn copy(&mut self, slot: &FlowSlot) -> bool {
+        // SAFETY: both are valid, and in different maps. An assignment would copy through the stack.
+        unsafe { core::ptr::copy_nonoverlapping(&raw const slot.flow, &raw mut self.flow, 1) };
+        atomic::fence();
+        self.stamp.apply(&mut self.flow);
+        self.stamp.is_unchanged_in(Stamp(atomic::load(&slot.stamp.0)))
+    }
+
+    #[inline(always)]
+    pub const fn is_waiting(&self) -> bool {
+        self.slot & waiting_room::PLACE != 0
+    }
+
+    /// The sequence number that is [`Expected`] of the server, or of the client.
+    #[inline(always)]
+    pub fn expected(&self, of_server: bool) -> u32 {
+        let Some(Expected([client, server])) =
+            arrays::slot_or_place(self.slot).map(|slot| *arrays::expected(slot))
+        else {
+            return Expected::NOTHING;
+        };
+        if of_server { server } else { client }
+    }
+
+    /// Changes that number. If another flow has just taken the slot, its next packet corrects it.
+    #[inline(always)]
+    pub fn expect(&self, of_server: bool, sequence: u32) {
+        let Some(Expected([client, server])) = arrays::slot_or_place(self.slot).map(arrays::expected) else {
+            return;
+        };
+        // Each write takes the cache line from the CPU of the other direction.
+        if of_server && *server != sequence {
+            *server = sequence;
+            // Otherwise the compiler computes the place from the flag, whose range the verifier does not know.
+            atomic::barrier();
+        } else if !of_server && *client != sequence {
+            *client = sequence;
+        }
+    }
+
+    /// Whether the backend sees another port than the client's, if this is a flow of replies.
+    #[inline(always)]
+    pub fn has_changed_port(&self) -> bool {
+        let is_by_snat = |key: &FlowKey| key.scope == scope::SNAT_REPLY && key.destination_port != self.port;
+        self.client_port != 0 || arrays::slot_or_place(self.slot).is_some_and(|slot| is_by_snat(&slot.key))
+    }
+
+    #[inline(always)]
+    pub fn set_state(&mut self, state: u8, seen: u64) {
+        (self.flow.state, self.flow.seen) = (state, seen);
+        self.save();
     }
 
     /// Locks the slot for writing. False if its stamp has changed, or another program writes it.
@@ -160,7 +235,7 @@ impl Found {
     /// the same moment. Returns whether the table has changed.
     #[inline(always)]
     pub fn update(&mut self, change: impl Fn(&mut Flow)) -> bool {
-        let Some(slot) = arrays::slot(self.slot) else { return false };
+        let Some(slot) = arrays::slot_or_place(self.slot) else { return false };
         for _ in 0..MAX_ATTEMPTS {
             change(&mut self.flow);
             let stamp = self.stamp.with(&self.flow);
@@ -184,7 +259,7 @@ impl Found {
     /// The flow's [scope](FlowKey::scope), if it still has its slot.
     #[inline(always)]
     pub fn scope(&self) -> u8 {
-        arrays::slot(self.slot).map_or(0, |slot| slot.key.scope)
+        arrays::slot_or_place(self.slot).map_or(0, |slot| slot.key.scope)
     }
 
     #[inline(always)]
@@ -205,17 +280,19 @@ impl Deref for Found {
 /// Whether a slot with this stamp has a flow that has not expired.
 #[inline(always)]
 pub fn is_live(key: &FlowKey, stamp: Stamp, now: u64) -> bool {
-    stamp.has_flow() && since(stamp.seen(), now) < idle_timeout(key, stamp)
+    // No timeout is shorter than a second.
+    let idle = since(stamp.seen(), now);
+    stamp.has_flow() && (idle < SECOND || idle < idle_timeout(key, stamp))
 }
 
-/// How long a flow in this state lives without a packet. An ingress node may not know whether the server has closed, too. So its flow
-/// names the backend until a new flow needs the slot.
+/// How long a flow in this state lives without a packet. An ingress node may not know whether the server has closed, too, or has
+/// accepted a reset. So its flow names the backend until a new flow needs the slot.
 #[inline(always)]
 fn idle_timeout(key: &FlowKey, stamp: Stamp) -> u64 {
     let field = match (key.protocol, stamp.plain_state()) {
         (ip::protocol::TCP, state::SYN) => offset_of!(Idle, syn),
-        (ip::protocol::TCP, state::ESTABLISHED) => offset_of!(Idle, established),
-        (ip::protocol::TCP, state::FIN)
+        (ip::protocol::TCP, state::ESTABLISHED | state::DOUBTED) => offset_of!(Idle, established),
+        (ip::protocol::TCP, state::FIN | state::RST)
             if stamp.state() == state::SERVER_CLOSED || key.scope == scope::INGRESS =>
         {
             offset_of!(Idle, established)
@@ -252,30 +329,25 @@ pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetche
                 found.trail.note_slot(found.slot, found.stamp);
                 return PRESENT;
             }
-            _ => return MISSING,
+            _ => return look_in_waiting_room(key, found),
         }
     }
     found.trail.abandon();
     UNDECIDED
 }
 
-/// Searches the slot with this key, for a caller that has 32 bytes of stack left. It costs a call for each step.
 #[inline(always)]
-pub fn look_up_in_steps(key: &FlowKey, found: &mut Found) -> u32 {
-    (0..MAX_STEPS).map(|n| take_step(key, found, n)).find(|result| *result != UNDECIDED).unwrap_or(UNDECIDED)
-}
-
-#[unsafe(no_mangle)]
-#[inline(never)]
-extern "C" fn take_step(key: *const FlowKey, found: *mut Found, n: u32) -> u32 {
-    // SAFETY: as in `look_up_flow`.
-    let (Some(key), Some(found)) = (unsafe { (key.as_ref(), found.as_mut()) }) else { return UNDECIDED };
-    let Some(table) = arrays::table() else { return UNDECIDED };
-    if n == 0 {
-        (found.hash, found.probe, found.others) = (table.hash(key), 0, 0);
-    }
+fn look_in_waiting_room(key: &FlowKey, found: &mut Found) -> u32 {
+    // As in `look_up_flow`.
     atomic::barrier();
-    step(table, key, found)
+    let Some(slot) = waiting_room::find(found.hash).and_then(|place| found.visit_any(place)) else {
+        return MISSING;
+    };
+    if !found.stamp.has_flow() || !slot.key.equals_by_words(key) {
+        return MISSING;
+    }
+    found.trail.abandon();
+    if found.copy(slot) { PRESENT } else { UNDECIDED }
 }
 
 /// Reads the next entry that may have the key, or moves on to the next probe.
@@ -294,14 +366,10 @@ fn step(table: &FlowTable, key: &FlowKey, found: &mut Found) -> u32 {
     if !slot.key.equals_by_words(key) {
         return UNDECIDED;
     }
-    // SAFETY: both are valid, and in different maps. An assignment would copy through the stack.
-    unsafe { core::ptr::copy_nonoverlapping(&raw const slot.flow, &raw mut found.flow, 1) };
-    atomic::fence();
-    if !found.stamp.is_unchanged_in(Stamp(atomic::load(&slot.stamp.0))) {
+    if !found.copy(slot) {
         found.others = 0;
         return UNDECIDED;
     }
-    found.stamp.apply(&mut found.flow);
     PRESENT
 }
 
@@ -311,7 +379,7 @@ fn step(table: &FlowTable, key: &FlowKey, found: &mut Found) -> u32 {
 extern "C" fn change_stamp(found: *mut Found, stamp: u64) -> bool {
     // SAFETY: as in `look_up_flow`.
     let Some(found) = (unsafe { found.as_mut() }) else { return false };
-    let Some(slot) = arrays::slot(found.slot) else { return false };
+    let Some(slot) = arrays::slot_or_place(found.slot) else { return false };
     let (stamp, mut expected) = (Stamp(stamp), found.stamp);
     for _ in 0..MAX_ATTEMPTS {
         let present = Stamp(atomic::compare_exchange(&mut slot.stamp.0, expected.0, stamp.0));

@@ -5,7 +5,9 @@
 //! | `lookup` | finds a flow, and gives the caller a copy |
 //! | `store` | stores a flow |
 //! | `eviction` | chooses the slot of a new flow, and knows who may keep how many |
-//! | `partner` | ends the flow of a client's packets together with that of its replies |
+//! | `partner` | tells the flow of a client's packets what that of its replies knows |
+//! | `waiting_room` | keeps new flows for which a full table has no slot |
+//! | `tasks` | notes what must be done for a flow at the program's end |
 //! | `trail` | notes the lookups on which a cached decision depends |
 //! | `arrays` | owns the maps |
 //!
@@ -16,10 +18,12 @@ mod eviction;
 mod lookup;
 mod partner;
 mod store;
+pub mod tasks;
 mod trail;
+mod waiting_room;
 
-pub use eviction::{has_flows, keep_young};
-pub use lookup::{Found, abandon_trail, delete, draft, find, find_expecting, keep, trail};
-pub use partner::end_partners;
-pub use store::{claim, has_moved_ports, put};
+pub use eviction::{LONG_IDLE, has_flows, is_half_closed, keep_young, larger};
+pub use lookup::{Found, abandon_trail, delete, draft, find, find_expecting, keep, reread, trail};
+pub use partner::tell_partners;
+pub use store::{admit_flow, carry, claim, has_moved_ports, put};
 pub use trail::are_unchanged;

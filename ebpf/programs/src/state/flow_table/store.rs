@@ -4,29 +4,35 @@
 use core::ffi::c_void;
 
 use aya_ebpf::helpers::bpf_loop;
-use overlay_abi::flow_table::{FlowTable, PROBES, WAYS, tag};
+use overlay_abi::flow_table::{Expected, FlowSlot, FlowTable, PROBES, WAYS, tag};
 use overlay_abi::notes::Count;
-use overlay_abi::services::{Flow, FlowKey, scope};
+use overlay_abi::services::{Flow, FlowKey, scope, state};
 
-use super::arrays;
-use super::eviction;
 use super::lookup::{self, Found, MAX_ATTEMPTS, MISSING, PRESENT};
+use super::{arrays, eviction, tasks, waiting_room};
 use crate::atomic;
-use crate::state::{cache_state, notes};
+use crate::clock::since;
+use crate::state::{cache_state, choice, notes};
 
 /// How often a program looks at a lock before it gives up, which takes about 0.2 ms. The holder's virtual CPU may be paused.
 const MAX_SPINS: u32 = 1 << 16;
 
-/// Stores a flow, also in the slot of a live one with its key. False if there is no slot for it.
+/// Stores a flow, also in the slot of a live one with its key. In a full table, it goes to the waiting room. False if it was not stored.
 #[inline(always)]
 pub fn put(key: &FlowKey, flow: &Flow) -> bool {
-    store_flow(key, flow, true)
+    store_flow(key, flow, true, Expected::NOTHING)
+}
+
+/// The same for a flow of another table.
+#[inline(always)]
+pub fn carry(key: &FlowKey, flow: &Flow) -> bool {
+    store_flow(key, flow, true, Expected::UNKNOWN)
 }
 
 /// Stores a flow unless a live one has its key. False if it was not stored.
 #[inline(always)]
 pub fn claim(key: &FlowKey, flow: &Flow) -> bool {
-    store_flow(key, flow, false)
+    store_flow(key, flow, false, Expected::NOTHING)
 }
 
 /// Whether any connection of an endpoint has got another source port since the table was made.
@@ -38,18 +44,49 @@ pub fn has_moved_ports() -> bool {
 /// The steps are functions of their own, because the stack has no room for all of their data at once.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow, overwrites: bool) -> bool {
+extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow, overwrites: bool, expected: u32) -> bool {
     // SAFETY: the caller passes references. The verifier demands the checks for null.
     let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else { return false };
     // Also without a slot: then the next packet must try again.
     lookup::abandon_trail();
     let Some(search) = lookup::second_search() else { return false };
+    search.expected = Expected([expected; 2]);
     let Some(home) = arrays::table().and_then(|table| lock(table.bucket(table.hash(key), 0))) else {
         return false;
     };
     let is_stored = take_slot(key, flow, search, overwrites) && write_slot(key, flow, search);
     atomic::release(home, 0);
+    if is_stored && search.is_waiting() {
+        tasks::add_task(search, tasks::NEW);
+    }
     is_stored
+}
+
+/// Moves a flow from the waiting room to the table, if it may have a slot there. `waiting` is a result of [`lookup::reread`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn admit_flow(waiting: *mut Found, is_proven: bool) -> bool {
+    // SAFETY: as in `store_flow`.
+    let (Some(waiting), Some(search)) = (unsafe { waiting.as_mut() }, lookup::second_search()) else {
+        return false;
+    };
+    let Some(home) = arrays::table().and_then(|table| lock(table.bucket(waiting.hash, 0))) else {
+        return false;
+    };
+    let Found { key, flow, .. } = &*waiting;
+    search.expected = waiting.expected;
+    // Another CPU may have moved or replaced it.
+    let is_moved = admits()
+        && lookup::look_up_flow(key, search, false) == PRESENT
+        && search.is_waiting()
+        && search.stamp.is_unchanged_in(waiting.stamp)
+        && (0..eviction::TURNS).any(|n| eviction::take_any(key, flow, search, n, is_proven))
+        && write_slot(key, flow, search);
+    if is_moved {
+        waiting.delete();
+    }
+    atomic::release(home, 0);
+    is_moved
 }
 
 /// Takes the lock of a bucket, and returns it.
@@ -82,10 +119,18 @@ unsafe extern "C" fn try_lock(n: u32, index: *const u32) -> i64 {
 fn take_slot(key: &FlowKey, flow: &Flow, search: &mut Found, overwrites: bool) -> bool {
     for _ in 0..MAX_ATTEMPTS {
         match lookup::look_up_flow(key, search, false) {
-            MISSING => return admits() && take_new_slot(key, flow, search),
+            MISSING => return admits() && take_new_slot(flow, search),
             PRESENT if !overwrites && lookup::is_live(key, search.stamp, flow.seen) => break,
             PRESENT if !search.stamp.has_flow() && !admits() => break,
-            PRESENT if arrays::slot(search.slot).is_some_and(|slot| search.lock(slot)) => return true,
+            PRESENT => {
+                let Some(slot) = arrays::slot_or_place(search.slot) else { break };
+                if flow.state != state::SYN && lookup::is_live(key, search.stamp, flow.seen) {
+                    search.expected = *arrays::expected(slot);
+                }
+                if search.lock(slot) {
+                    return true;
+                }
+            }
             _ => {}
         }
     }
@@ -98,9 +143,9 @@ fn admits() -> bool {
     arrays::table().is_some_and(|table| table.admits != 0)
 }
 
-/// Tries the slots in the order that [`eviction`] describes.
+/// Locks a slot that nobody needs, or else a place in the waiting room.
 #[inline(always)]
-fn take_new_slot(key: &FlowKey, flow: &Flow, search: &mut Found) -> bool {
+fn take_new_slot(flow: &Flow, search: &mut Found) -> bool {
     search.probe = 0;
     for _ in 0..PROBES * (WAYS + 1) {
         if eviction::take_oldest(search, flow.seen) {
@@ -109,24 +154,38 @@ fn take_new_slot(key: &FlowKey, flow: &Flow, search: &mut Found) -> bool {
             break;
         }
     }
-    let is_taken = (0..eviction::TURNS).any(|n| eviction::take_any(key, flow, search, n));
-    if !is_taken {
-        notes::raise(Count::FlowsRefused);
+    take_place(search, flow.seen)
+}
+
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn take_place(search: *mut Found, now: u64) -> bool {
+    // SAFETY: as in `store_flow`.
+    let Some(search) = (unsafe { search.as_mut() }) else { return false };
+    let Some(slot) = search.visit_any(waiting_room::choose(search.hash)) else { return false };
+    if search.stamp.has_flow()
+        && !state::has_ended(search.stamp.state())
+        && since(search.stamp.seen(), now) < eviction::ANSWER_TIME
+        && !choice::only_names_backend(&slot.key, &slot.flow)
+    {
+        notes::raise(Count::FlowsDisplaced);
     }
-    is_taken
+    search.lock(slot)
 }
 
 /// Writes the flow to the slot that the search has locked, and unlocks it.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn write_slot(key: *const FlowKey, flow: *const Flow, search: *const Found) -> bool {
+extern "C" fn write_slot(key: *const FlowKey, flow: *const Flow, search: *mut Found) -> bool {
     // SAFETY: as in `store_flow`.
-    let (Some(key), Some(flow), Some(search)) = (unsafe { (key.as_ref(), flow.as_ref(), search.as_ref()) })
+    let (Some(key), Some(flow), Some(search)) = (unsafe { (key.as_ref(), flow.as_ref(), search.as_mut()) })
     else {
         return false;
     };
-    let Some(slot) = arrays::slot(search.slot) else { return false };
-    eviction::change_user(slot, key, flow);
+    let Some(slot) = arrays::slot_or_place(search.slot) else { return false };
+    if !search.is_waiting() {
+        eviction::change_user(slot, key, flow);
+    }
     // SAFETY: all are valid, and no caller passes a part of the table. An assignment would copy through the stack.
     unsafe {
         core::ptr::copy_nonoverlapping(key, &raw mut slot.key, 1);
@@ -138,18 +197,30 @@ extern "C" fn write_slot(key: *const FlowKey, flow: *const Flow, search: *const 
         // Until now, direct packets were spared the lookup of such flows.
         cache_state::void_all();
     }
+    if search.is_waiting() {
+        waiting_room::note(search.hash, search.slot);
+    } else {
+        enter_in_buckets(table, slot, search);
+    }
+    search.stamp = search.stamp.next().next().with(&slot.flow);
+    (slot.hash, *arrays::expected(slot)) = (search.hash, search.expected);
+    atomic::release(&mut slot.stamp.0, search.stamp.0);
+    cache_state::raise(cache_state::stores_of(search.hash));
+    true
+}
+
+/// Lets lookups reach the search's slot in place of the flow that it had.
+#[inline(always)]
+fn enter_in_buckets(table: &mut FlowTable, slot: &mut FlowSlot, search: &Found) {
     // If the key stays the same, lookups must reach it all the time.
     count_overflow(table, search.hash, search.probe, 1);
     count_overflow(table, slot.hash, slot.probe, -1);
-    (slot.hash, slot.probe) = (search.hash, search.probe);
+    slot.probe = search.probe;
     if let Some(bucket) = arrays::bucket(search.slot / WAYS) {
         let way = (search.slot % WAYS) as usize;
         (bucket.tags[way], bucket.epochs[way]) = (tag(search.hash), table.epoch());
     }
     atomic::add(&mut table.stored, 1);
-    atomic::release(&mut slot.stamp.0, search.stamp.next().next().with(&slot.flow).0);
-    cache_state::raise(cache_state::stores_of(search.hash));
-    true
 }
 
 /// Changes the overflow of the buckets that a flow has passed before its probe.

@@ -8,9 +8,9 @@ use overlay_abi::services::map::DETOURS_SIZE;
 use overlay_abi::services::{AffinityKey, Detour, DetourKey, FlowKey, node_flag};
 use overlay_packet::ip;
 
+use super::affinity;
 use crate::maps;
 use crate::packet::transport::{Part, Transport};
-use crate::state::affinity;
 
 #[map]
 static DETOURS: HashMap<DetourKey, Detour> = HashMap::pinned(DETOURS_SIZE, BPF_F_NO_PREALLOC);

@@ -1,0 +1,76 @@
+//! The backend that a client of a published port gets without a flow.
+
+use overlay_abi::services::{AffinityKey, Flow, FlowKey, Port, Service, port_flag, scope};
+use overlay_packet::ip;
+use overlay_packet::transport::{client_hash, flow_hash};
+
+use super::{affinity, detour};
+use crate::maps;
+
+/// The hash that selects the backend of a new flow. With session affinity, all flows of a client have the same.
+#[inline(always)]
+pub fn hash(key: &FlowKey, service: &Service) -> u32 {
+    if service.affinity != 0 {
+        return client_hash(&key.source);
+    }
+    let ports = u32::from(key.source_port) << 16 | u32::from(key.destination_port);
+    flow_hash(&key.source, &key.destination, ports, key.protocol)
+}
+
+/// The slot of the backend, or 0. `service` has the port's tables.
+#[inline(always)]
+pub fn backend(key: &FlowKey, port: &Port, service: &Service, hash: u32) -> u32 {
+    let usual = match affinity::backend(&client(key, port)) {
+        0 => by_maglev(key, port, service, hash),
+        slot => slot,
+    };
+    detour::follow(usual, key, hash)
+}
+
+/// A port with its own tables finds no backend by this key: the client's usual one may not serve it. The hash of the client's
+/// address selects one.
+#[inline(always)]
+pub fn client(key: &FlowKey, port: &Port) -> AffinityKey {
+    AffinityKey { client: key.source, service: port.tables(), vni: 0, local: is_local_only(port).into() }
+}
+
+/// Whether a flow does nothing but name the backend of a client outside.
+#[inline(always)]
+pub const fn only_names_backend(key: &FlowKey, flow: &Flow) -> bool {
+    key.scope == scope::INGRESS && flow.port == 0
+}
+
+/// Whether a connection would fare the same without this flow: its backend is gone, or would be chosen again.
+///
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn is_cheap_to_lose(key: *const FlowKey, flow: *const Flow) -> bool {
+    // SAFETY: the caller passes references. The verifier demands the checks for null.
+    let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else { return false };
+    if flow.backend == 0 {
+        return false;
+    }
+    if maps::backend(flow.backend).is_none_or(|backend| backend.generation != flow.generation) {
+        return true;
+    }
+    if !only_names_backend(key, flow) {
+        return false;
+    }
+    let port = maps::port(key.protocol == ip::protocol::UDP, key.destination_port, &key.destination);
+    let Some(port) = port.filter(|port| port.flags & port_flag::SNAT == 0) else { return false };
+    let Some(service) = maps::service(port.tables()) else { return false };
+    let hash = hash(key, service);
+    // Session affinity and detours end by themselves, so the choice must hold with and without them.
+    by_maglev(key, port, service, hash) == flow.backend && backend(key, port, service, hash) == flow.backend
+}
+
+#[inline(always)]
+fn by_maglev(key: &FlowKey, port: &Port, service: &Service, hash: u32) -> u32 {
+    maps::maglev_slot(&service.tables[Service::table(!key.source.is_v4(), is_local_only(port)) & 3], hash)
+}
+
+#[inline(always)]
+fn is_local_only(port: &Port) -> bool {
+    port.flags & port_flag::LOCAL_ONLY != 0
+}
