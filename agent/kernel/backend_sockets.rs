@@ -51,9 +51,15 @@ pub fn udp_sockets() -> io::Result<UdpSockets> {
         let sockets = if state == ESTABLISHED { &mut found.connected } else { &mut found.unconnected };
         sockets.extend(parse_socket(local).map(|local| (local.ip(), local.port())));
     })?;
-    found.has_raw_socket = has_raw_sockets(Ports::UDP)?.contains(&true);
+    found.has_raw_socket = has_raw_sockets(Ports::UDP)?.contains(&true) || has_packet_socket()?;
+    Ok(found)
+}
+
+/// Whether a program reads IP packets past the kernel's network stack.
+pub(crate) fn has_packet_socket() -> io::Result<bool> {
+    let mut found = false;
     read_tables(&["packet"], |fields| {
-        found.has_raw_socket |= fields.get(3).is_some_and(|protocol| IP_FRAMES.contains(protocol));
+        found |= fields.get(3).is_some_and(|protocol| IP_FRAMES.contains(protocol));
     })?;
     Ok(found)
 }

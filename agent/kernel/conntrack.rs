@@ -1,4 +1,4 @@
-//! The connections that the host translates for endpoints and egress clients, from the kernel's connection tracking
+//! The connections that the host translates for endpoints and egress clients, or a container for itself, from the kernel's connection tracking
 //! (linux/netfilter/nfnetlink_conntrack.h).
 
 use std::cell::RefCell;
@@ -29,6 +29,7 @@ const IP_SRC: [u16; 2] = [1, 3];
 const IP_DST: [u16; 2] = [2, 4];
 const PROTO_NUM: u16 = 1;
 const PROTO_SRC_PORT: u16 = 2;
+const PROTO_DST_PORT: u16 = 3;
 
 /// A connection that an endpoint or an egress client has opened.
 struct Translated {
@@ -71,17 +72,41 @@ pub fn ports_in_use() -> io::Result<BTreeMap<PortPool, u64>> {
     Ok(counts.into_inner())
 }
 
+/// Calls `found` with the source and destination of both directions, for each connection with ports that the calling thread's namespace
+/// translates.
+pub(crate) fn for_each_translated(found: impl FnMut([SocketAddr; 2], [SocketAddr; 2])) -> io::Result<()> {
+    let found = RefCell::new(found);
+    let visit = |body: &[u8]| {
+        if let Some(([from, to], reply)) = ends(body, TUPLE_ORIG).zip(ends(body, TUPLE_REPLY))
+            && reply != [to, from]
+        {
+            found.borrow_mut()([from, to], reply);
+        }
+        false
+    };
+    Exchange::open(NETLINK_NETFILTER)?.dump_where(GET, &ALL_FAMILIES, &visit).map(drop)
+}
+
+fn ends(body: &[u8], direction: u16) -> Option<[SocketAddr; 2]> {
+    let tuple = attribute(body.get(ALL_FAMILIES.len()..)?, direction)?;
+    let end = |ip, kind| Some(SocketAddr::new(address(tuple, ip)?, port(tuple, kind)?));
+    Some([end(IP_SRC, PROTO_SRC_PORT)?, end(IP_DST, PROTO_DST_PORT)?])
+}
+
+fn port(tuple: &[u8], kind: u16) -> Option<u16> {
+    attribute(attribute(tuple, TUPLE_PROTO)?, kind)?.try_into().ok().map(u16::from_be_bytes)
+}
+
 impl Translated {
     fn read(body: &[u8]) -> Option<Self> {
         let attributes = body.get(ALL_FAMILIES.len()..)?;
         let sender = address(attribute(attributes, TUPLE_ORIG)?, IP_SRC)?;
         let reply = attribute(attributes, TUPLE_REPLY)?;
         let transport = attribute(reply, TUPLE_PROTO)?;
-        let port = attribute(transport, PROTO_SRC_PORT).and_then(|port| port.try_into().ok());
         let translated = Self {
             source: address(reply, IP_DST)?,
             protocol: *attribute(transport, PROTO_NUM)?.first()?,
-            partner: (address(reply, IP_SRC)?, port.map_or(0, u16::from_be_bytes)).into(),
+            partner: (address(reply, IP_SRC)?, port(reply, PROTO_SRC_PORT).unwrap_or(0)).into(),
         };
         (is_node_local(sender) && translated.source != sender).then_some(translated)
     }

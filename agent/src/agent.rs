@@ -155,6 +155,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         mark,
     );
     tokio::spawn(examiner.run(questions));
+    tokio::spawn(crate::datapath::sweeper::keep_sweeping(Arc::clone(&observer), state.clone()));
     // Both run at each full second. Two tasks would wake two threads.
     tokio::spawn(futures_util::future::join(
         Arc::clone(&connections).follow(state.clone(), requests.clone()),

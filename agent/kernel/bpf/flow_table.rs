@@ -64,6 +64,12 @@ impl Entry<'_> {
         (key(&self.bytes[offset_of!(FlowSlot, key)..]), flow)
     }
 
+    /// Gives the flow another state, or deletes it. False if it has changed since it was read, if only in its time.
+    pub(super) fn replace(&self, by: Option<&Flow>) -> bool {
+        let Stamp(new) = by.map_or(self.stamp.without_flow(), |flow| self.stamp.with(flow));
+        self.present_stamp.compare_exchange(self.stamp.0, new, Ordering::SeqCst, Ordering::SeqCst).is_ok()
+    }
+
     /// Deletes the flow. False if another deletion or an eviction came first.
     pub(super) fn delete(&self) -> bool {
         let deleted = |present| {
@@ -75,23 +81,29 @@ impl Entry<'_> {
 }
 
 /// Calls `visit` for each flow in the map FLOW_ENTRIES. Flows that are stored or deleted meanwhile may be missed.
-pub(super) fn for_each_entry(
+pub(super) fn for_each_entry(entries: &MapData, visit: impl FnMut(Entry<'_>) -> Result<()>) -> Result<()> {
+    for_each_entry_where(entries, |_| true, visit)
+}
+
+/// The same for the flows with some stamps. The others cost little.
+pub(super) fn for_each_entry_where(
     entries: &MapData,
+    is_wanted: impl Fn(Stamp) -> bool,
     mut visit: impl FnMut(Entry<'_>) -> Result<()>,
 ) -> Result<()> {
     let mut bytes = Vec::new();
-    mmap::for_each_element(entries, |words| match copy_whole(words, &mut bytes) {
+    mmap::for_each_element(entries, |words| match copy_whole(words, &is_wanted, &mut bytes) {
         Some(stamp) => visit(Entry { bytes: &bytes, stamp, present_stamp: &words[0] }),
         None => Ok(()),
     })
     .with_context(|| format!("reading the BPF map {FLOW_ENTRIES}"))
 }
 
-/// Copies a slot, and returns its stamp. `None` if it has no flow.
-fn copy_whole(slot: &[AtomicU64], bytes: &mut Vec<u8>) -> Option<Stamp> {
+/// Copies a slot, and returns its stamp. `None` if it has no flow that is wanted.
+fn copy_whole(slot: &[AtomicU64], is_wanted: impl Fn(Stamp) -> bool, bytes: &mut Vec<u8>) -> Option<Stamp> {
     for _ in 0..MAX_READS {
         let stamp = Stamp(slot[0].load(Ordering::Acquire));
-        if !stamp.has_flow() && !stamp.is_busy() {
+        if !(stamp.is_busy() || stamp.has_flow() && is_wanted(stamp)) {
             break;
         }
         bytes.resize(size_of_val(slot), 0);

@@ -55,7 +55,7 @@ pub use handover::{leave_flows_for_earlier_release, set_aside_other_size};
 pub use named::NamedAddresses;
 pub use next_hops::NextHops;
 use object::{RUN_BY_AGENT, load_apart};
-pub use observer::{MapUsage, Observer};
+pub use observer::{MapUsage, Observer, Shortages};
 pub use openings::{Opening, OpeningPeer, Openings};
 pub use order::foreign_programs;
 pub use sizes::{flow_table_sizes, next_flow_table_size};

@@ -10,6 +10,7 @@ use crate::netlink::exchange::attributes;
 /// The states of TCP (include/net/tcp_states.h).
 pub(super) const ESTABLISHED: u8 = 1;
 pub(super) const SYN_SENT: u8 = 2;
+pub(super) const SYN_RECV: u8 = 3;
 pub(super) const FIN_WAIT1: u8 = 4;
 pub(super) const FIN_WAIT2: u8 = 5;
 const CLOSE: u8 = 7;
@@ -90,8 +91,7 @@ pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
             _ => {}
         }
     }
-    let own = address(message, header::OWN_ADDRESS, header::OWN_PORT)?;
-    let other = address(message, header::OTHER_ADDRESS, header::OTHER_PORT)?;
+    let (own, other) = ends(message)?;
     let phase = match message[header::STATE] {
         SYN_SENT => Phase::Opening,
         ESTABLISHED => Phase::Open,
@@ -165,6 +165,20 @@ pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
             _ => since(info::LAST_ACK_RECV)?.min(since(info::LAST_DATA_RECV)?),
         },
     })
+}
+
+/// The socket's own address, and that of the other end.
+pub(super) fn ends(message: &[u8]) -> Option<(SocketAddr, SocketAddr)> {
+    address(message, header::OWN_ADDRESS, header::OWN_PORT).zip(address(
+        message,
+        header::OTHER_ADDRESS,
+        header::OTHER_PORT,
+    ))
+}
+
+/// Whether the socket has heard nothing from the other end yet.
+pub(super) fn is_opening(message: &[u8]) -> bool {
+    message.get(header::STATE) == Some(&SYN_SENT)
 }
 
 /// An IPv4-mapped IPv6 address becomes an IPv4 address.

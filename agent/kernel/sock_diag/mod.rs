@@ -3,6 +3,7 @@
 //! All namespaces share one table of connections, and a listing walks all of it. So the namespace's own sums decide first
 //! whether there is anything to list.
 
+pub mod census;
 mod message;
 
 use std::fs;
@@ -118,17 +119,24 @@ impl Endings {
 /// The namespace's counters. One that cannot be read is 0.
 pub fn counters() -> TcpCounters {
     let text = read("snmp") + &read("netstat");
-    // A line of names is followed by a line of values.
-    let pairs =
-        text.lines().zip(text.lines().skip(1)).step_by(2).filter(|(names, _)| names.starts_with("Tcp"));
-    let pairs = Vec::from_iter(pairs.flat_map(|(names, values)| names.split(' ').zip(values.split(' '))));
-    let value =
-        |name| pairs.iter().find(|it| it.0 == name).and_then(|it| it.1.parse::<u64>().ok()).unwrap_or(0);
+    let value = |name| counter(&text, "Tcp", name).unwrap_or(0);
     TcpCounters {
         accepted: value("PassiveOpens"),
         aborts: value("TCPAbortOnData") + value("TCPAbortOnClose"),
         segments_sent: value("TCPOrigDataSent"),
     }
+}
+
+/// A counter of the groups that begin with `group`, in a file where a line of names is followed by a line of values.
+fn counter(text: &str, group: &str, name: &str) -> Option<u64> {
+    let lines =
+        text.lines().zip(text.lines().skip(1)).step_by(2).filter(|(names, _)| names.starts_with(group));
+    lines
+        .flat_map(|(names, values)| names.split(' ').zip(values.split(' ')))
+        .find(|it| it.0 == name)?
+        .1
+        .parse()
+        .ok()
 }
 
 /// The numbers of the namespace's TCP sockets.

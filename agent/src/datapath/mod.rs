@@ -7,9 +7,11 @@
 //! | [`reachability`] | checks which peers VXLAN packets reach |
 //! | [`events`] | collects drops, flows, DNS queries and changes for those who ask |
 //! | [`connections`] | follows what becomes of clients' connections, and ejects backends |
+//! | [`sweeper`] | deletes the flows of connections whose sockets are gone |
 
 pub mod connections;
 pub mod encryption;
 pub mod events;
 pub mod reachability;
 pub mod reconciler;
+pub mod sweeper;

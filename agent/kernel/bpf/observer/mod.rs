@@ -2,6 +2,7 @@
 //! because it takes too long for the event loop.
 
 mod attempts;
+mod sweep;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use overlay_abi::map::{
     BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, SERVICE_DROPS, SERVICES,
 };
 use overlay_abi::notes::Count;
+use overlay_abi::policies::map::GUARDS;
 use overlay_abi::services::{Counter, Flow, FlowKey, scope};
 use overlay_api::Counts;
 use overlay_api::model::ServiceId;
@@ -27,7 +29,7 @@ use overlay_core::datapath::traffic::Traffic;
 use overlay_core::services::lb::{BackendSlot, ServiceSlot};
 use parking_lot::Mutex;
 
-pub use self::usage::MapUsage;
+pub use self::usage::{MapUsage, Shortages};
 use super::encode::{Encode, decode_flow, decode_slot, liveness};
 use super::mmap::Elements;
 use super::notes::Notes;
@@ -43,6 +45,7 @@ struct Maps {
     notes: Notes,
     flow_shares: MapData,
     endpoints: MapData,
+    guards: MapData,
     services: MapData,
     backends: Map,
     counters: Map,
@@ -62,6 +65,7 @@ impl Maps {
             notes: Notes::of(ebpf)?,
             flow_shares: data(FLOW_SHARES)?,
             endpoints: data(ENDPOINTS)?,
+            guards: data(GUARDS)?,
             services: data(SERVICES)?,
             backends: Map::Array(data(BACKENDS)?),
             counters: Map::PerCpuArray(data(COUNTERS)?),
@@ -175,7 +179,7 @@ impl Observer {
         flow_table::evicted(&self.maps().flow_shares, &self.maps().endpoints)
     }
 
-    /// Returns how many new flows have found no slot in the table.
+    /// Returns how many new flows have found no slot in the table, and had to wait.
     ///
     /// # Errors
     /// The map cannot be read.

@@ -5,6 +5,7 @@ use aya::Ebpf;
 use aya::maps::MapData;
 use overlay_abi::flow_table::FlowShare;
 use overlay_abi::map::{self, BACKENDS, BACKENDS_SIZE, FLOWS, SERVICES, SERVICES_SIZE};
+use overlay_abi::notes::Count;
 
 use super::Observer;
 use crate::bpf::{batch, flow_table_sizes, mmap, tables};
@@ -17,6 +18,19 @@ pub struct MapUsage {
     pub entries: u64,
     /// The number of entries that it has room for at its full size.
     pub capacity: u32,
+}
+
+/// What the programs have done for lack of slots or ports, beside evicting flows in use. [`Count`] describes the numbers.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Shortages {
+    /// New flows that had to wait for a slot.
+    pub waited: u64,
+    /// New flows that were lost while they waited.
+    pub displaced: u64,
+    /// Flows that were cheap to lose.
+    pub reclaimed: u64,
+    /// Connections that lost their SNAT port.
+    pub ports: u64,
 }
 
 /// The hash maps whose entries are counted, with their full sizes.
@@ -54,6 +68,20 @@ impl Observer {
             usage.push(MapUsage { name, entries, capacity });
         }
         Ok(usage)
+    }
+
+    /// Returns the shortages since the programs were loaded.
+    ///
+    /// # Errors
+    /// The map cannot be read.
+    pub fn shortages(&self) -> Result<Shortages> {
+        let notes = &self.maps().notes;
+        Ok(Shortages {
+            waited: self.refused_flows()?,
+            displaced: notes.read(Count::FlowsDisplaced)?,
+            reclaimed: notes.read(Count::FlowsReclaimed)?,
+            ports: notes.read(Count::PortsReclaimed)?,
+        })
     }
 
     /// The sum of [`Observer::evicted_flows`], but with the flows of endpoints that are gone.

@@ -44,6 +44,7 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
         maps: observer.usage(flows.live, config.max_flows)?,
         repairs: repairs::count(),
         evicted_flows: observer.evicted_total()?,
+        shortages: observer.shortages()?,
         ..Reading::default()
     };
     let Some(member) = &state.member else { return Ok(reading) };

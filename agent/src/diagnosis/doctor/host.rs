@@ -135,9 +135,9 @@ fn disk(state_dir: &Path) -> Option<Disk> {
     Some(Disk { path: state_dir.display().to_string(), space: Usage { used, size }, is_read_only })
 }
 
-/// The flows that a full table has evicted or refused.
+/// The flows that a full table has evicted while they were in use, or lost while they waited for a slot.
 fn lost_flows(observer: &Observer) -> Option<u64> {
-    Some(observer.evicted_total().ok()? + observer.refused_flows().ok()?)
+    Some(observer.evicted_total().ok()? + observer.shortages().ok()?.displaced)
 }
 
 fn conntrack() -> Option<Usage> {

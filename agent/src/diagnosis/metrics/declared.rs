@@ -110,6 +110,10 @@ metrics! {
         "For a map that grows, this is its full size.";
     MAP_ENTRIES: Gauge "map_entries" ["map"] of node, "Entries in a BPF map";
     EVICTED_FLOWS: Counter "evicted_flows" [] of node, "Flows in use that were forgotten because the flow table was full";
+    RECLAIMED_FLOWS: Counter "reclaimed_flows" [] of node, "Flows that gave their slot to a new one because they were cheap to lose. This is normal on an ingress node";
+    WAITING_FLOWS: Counter "waiting_flows" [] of node, "New flows that were served from the waiting room of a full flow table";
+    DISPLACED_FLOWS: Counter "displaced_flows" [] of node, "New flows that were lost because that waiting room was full";
+    RECLAIMED_PORTS: Counter "reclaimed_snat_ports" [] of node, "Idle connections that were forgotten because nearly all SNAT ports were taken";
 
     MANAGER_REACHABLE: Gauge "manager_reachable" [] of node, "Whether this node follows a manager";
     INTENT_VERSION: Gauge "intent_version" [] of node, "The version of the managers' state on this node";

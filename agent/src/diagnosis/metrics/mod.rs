@@ -169,6 +169,10 @@ fn tables(out: &mut Families, reading: &Reading) {
         capacity.set([&name], map.capacity.into());
     }
     out.counter(&declared::EVICTED_FLOWS).add([], reading.evicted_flows);
+    out.counter(&declared::RECLAIMED_FLOWS).add([], reading.shortages.reclaimed);
+    out.counter(&declared::WAITING_FLOWS).add([], reading.shortages.waited);
+    out.counter(&declared::DISPLACED_FLOWS).add([], reading.shortages.displaced);
+    out.counter(&declared::RECLAIMED_PORTS).add([], reading.shortages.ports);
 }
 
 fn managers(out: &mut Families, managers: &Managers) {

@@ -2,6 +2,8 @@
 //!
 //! A connection has an entry for each direction that a BPF program handles, on each node that handles it.
 
+pub mod sweep;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,6 +16,9 @@ use overlay_api::{FlowProtocol, FlowScope, FlowState};
 use crate::config::FlowTimeouts;
 use crate::datapath::reconcile::tables::BackendEntry;
 use crate::services::lb::{BackendSlot, Generation, ServiceSlot};
+
+/// The pause after which most connections are dead.
+const LONG_IDLE: Duration = Duration::from_mins(2);
 
 /// An entry of the flow table. It covers one direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +69,8 @@ pub fn is_live(state: FlowState, idle_for: Duration, idle: &FlowTimeouts) -> boo
 /// The numbers of a table's flows.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FlowCount {
-    /// The flows that have not expired.
+    /// The flows that have not expired, but for those of an ingress node that have long been idle. Most of these are dead, and any new
+    /// flow may take their slots.
     pub live: u64,
     /// Those that are a reason for the table to grow.
     pub needed: u64,
@@ -89,6 +95,8 @@ impl FlowCount {
         if !self.add_plain(flow.state, flow.idle, idle) {
             return;
         }
+        let is_plain_ingress = flow.scope == FlowScope::Ingress && flow.translated.is_none();
+        self.live -= u64::from(is_plain_ingress && flow.idle >= LONG_IDLE);
         // A connection has several flows, but only one from its client on the node that chooses the backend.
         if matches!(flow.scope, FlowScope::Ingress | FlowScope::Vip)
             && matches!(flow.state, FlowState::Established | FlowState::New | FlowState::Stream)

@@ -1,0 +1,126 @@
+//! Lists all TCP connections that pass the interfaces of the calling thread's network namespace, or says that it cannot.
+//!
+//! The kernel has no socket for the connections of a sandbox with its own network stack, of a virtual machine, or of containers in the
+//! container. To take these for ended would break them.
+
+use std::{fs, io};
+
+use overlay_core::datapath::flows::sweep::Sockets;
+
+use super::message::{
+    self, CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, LAST_ACK, SYN_RECV, SYN_SENT,
+};
+use super::{counter, dump, read};
+use crate::{backend_sockets, conntrack};
+
+/// The connections that have not ended. `None` if there may be others.
+///
+/// # Errors
+/// The kernel lacks `CONFIG_INET_TCP_DIAG`, or `CONFIG_NF_CT_NETLINK` while the namespace tracks connections.
+pub fn connections() -> io::Result<Option<Sockets>> {
+    let (counters, counters6) = (read("snmp"), read("snmp6"));
+    let forwards = counter(&counters, "Ip:", "ForwDatagrams") != Some(0)
+        || column(&counters6, "Ip6OutForwDatagrams", 1).is_some_and(|packets| packets > 0)
+        || read("ip_vs_conn").lines().nth(1).is_some();
+    if forwards || backend_sockets::has_packet_socket()? {
+        return Ok(None);
+    }
+    // Where a filter of tc leads all packets to a virtual machine, the kernel's TCP hears only from loopback.
+    let segments = counter(&counters, "Tcp:", "InSegs").zip(column(&read("dev"), "lo:", 2));
+    let mut gets_packets = segments.is_some_and(|(all, by_loopback)| all > by_loopback);
+    let mut sockets = Sockets::default();
+    let states = [SYN_SENT, SYN_RECV, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, CLOSE_WAIT, LAST_ACK, CLOSING];
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        dump(family, &states, |message| {
+            if let Some((own, other)) = message::ends(message) {
+                gets_packets |=
+                    !message::is_opening(message) && !other.ip().is_loopback() && other.ip() != own.ip();
+                sockets.insert(own, other);
+            }
+        })?;
+    }
+    // With NAT in the namespace, as for a sidecar, a socket has other addresses than its packets.
+    if fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count").is_ok_and(|count| count.trim() != "0")
+    {
+        conntrack::for_each_translated(|[from, to], [reply_from, reply_to]| {
+            if sockets.contains(reply_from, reply_to) {
+                sockets.insert(to, from);
+            } else if sockets.contains(from, to) {
+                sockets.insert(reply_to, reply_from);
+            }
+        })?;
+    }
+    Ok(gets_packets.then_some(sockets))
+}
+
+/// A number in the line that begins with the word `name`.
+fn column(text: &str, name: &str, index: usize) -> Option<u64> {
+    let line = text.lines().find(|line| line.split_whitespace().next() == Some(name))?;
+    line.split_whitespace().nth(index)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+    use std::process::Command;
+
+    use socket2::{Domain, Protocol, Socket, Type};
+
+    use super::*;
+    use crate::netns::run_in;
+    use crate::testing::{Netns, in_own_netns, ip};
+
+    /// A neighbour with the address 10.0.`subnet`.2, for which this namespace is the router.
+    async fn neighbour(subnet: u8) -> Netns {
+        let netns = Netns::new();
+        ip(&format!(
+            "link add to{subnet} up type veth peer name eth0 netns {}",
+            netns.reference().path.display()
+        ));
+        ip(&format!("address add 10.0.{subnet}.1/24 dev to{subnet}"));
+        netns.ip("link set eth0 up").await;
+        netns.ip(&format!("address add 10.0.{subnet}.2/24 dev eth0")).await;
+        netns.ip(&format!("route add default via 10.0.{subnet}.1")).await;
+        netns
+    }
+
+    async fn connect(from: &Netns, to: &'static str) -> TcpStream {
+        run_in(&from.reference(), move || Ok(TcpStream::connect(to)?)).await.unwrap()
+    }
+
+    fn has(client: &TcpStream) -> Option<bool> {
+        Some(connections().unwrap()?.contains(client.peer_addr().unwrap(), client.local_addr().unwrap()))
+    }
+
+    #[test]
+    fn connections_are_listed_only_where_the_kernel_has_all() {
+        in_own_netns(async || {
+            let (outside, inside) = (neighbour(1).await, neighbour(2).await);
+            let _listener = TcpListener::bind("[::]:80").unwrap();
+            assert_eq!(
+                has(&TcpStream::connect("127.0.0.1:80").unwrap()),
+                None,
+                "nothing has come from outside"
+            );
+            let client = connect(&outside, "10.0.1.1:80").await;
+            assert_eq!(has(&client), Some(true));
+
+            let rules = "table ip sidecar { chain in { type nat hook prerouting priority 0; tcp dport 81 redirect to :80; }; }";
+            assert!(Command::new("nft").arg(rules).status().unwrap().success());
+            assert_eq!(has(&connect(&outside, "10.0.1.1:81").await), Some(true));
+
+            let all = Protocol::from(i32::from((libc::ETH_P_ALL as u16).to_be()));
+            let sandbox = Socket::new(Domain::PACKET, Type::RAW, Some(all)).unwrap();
+            assert_eq!(has(&client), None);
+            drop(sandbox);
+            // The child process of another test may have the socket for a moment.
+            while has(&client).is_none() {
+                tokio::task::yield_now().await;
+            }
+
+            fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
+            let _nested = run_in(&inside.reference(), || Ok(TcpListener::bind("0.0.0.0:80")?)).await.unwrap();
+            assert_eq!(has(&connect(&outside, "10.0.2.2:80").await), None);
+        });
+    }
+}

@@ -1,0 +1,124 @@
+//! Finds the TCP flows of connections that have ended without a packet that says so. Only the container's kernel knows, so a *sweep*
+//! compares idle flows with its sockets. Where these may not be all of the container's connections, its flows stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use overlay_api::model::Vni;
+
+/// Linux keeps the socket of a client that never closes for a minute. With this interval, the flow still goes within two.
+pub const INTERVAL: Duration = Duration::from_secs(40);
+/// How long before a sweep a flow must have had its last packet. A handshake may have no socket yet.
+pub const MIN_IDLE: Duration = Duration::from_secs(3);
+/// A listing may miss a socket while others come and go. So one counts as gone only if so many have missed it.
+pub const LISTINGS: u8 = 2;
+
+/// A container, by one of its addresses.
+pub type Holder = (Vni, IpAddr);
+
+/// The TCP connections of a network namespace. They are kept as hashes, because there may be a million.
+#[derive(Debug, Default)]
+pub struct Sockets(BTreeSet<u64>);
+
+impl Sockets {
+    /// Adds a connection.
+    pub fn insert(&mut self, own: SocketAddr, other: SocketAddr) {
+        self.0.insert(hash(own, other));
+    }
+
+    /// Whether it has a connection.
+    pub fn contains(&self, own: SocketAddr, other: SocketAddr) -> bool {
+        self.0.contains(&hash(own, other))
+    }
+}
+
+fn hash(own: SocketAddr, other: SocketAddr) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (own, other).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// What is known of a flow's connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Liveness {
+    /// The container has its socket.
+    Alive,
+    /// The container does not have it any more.
+    Gone,
+    /// Nothing is known, or not yet.
+    Unknown,
+}
+
+/// What one sweep has learned of the containers' sockets.
+#[derive(Debug, Default)]
+pub struct Sweep {
+    /// The sockets of all listings, and their number. `None` if one has failed.
+    listed: BTreeMap<Holder, Option<(Sockets, u8)>>,
+    wanted: BTreeSet<Holder>,
+}
+
+impl Sweep {
+    /// Judges a container's connection. If another listing can tell more, [`Sweep::list`] will ask for it.
+    pub fn judge(&mut self, holder: Holder, own: SocketAddr, other: SocketAddr) -> Liveness {
+        match self.listed.get(&holder) {
+            Some(Some((sockets, _))) if sockets.contains(own, other) => return Liveness::Alive,
+            Some(Some((_, LISTINGS..))) => return Liveness::Gone,
+            Some(None) => {}
+            _ => _ = self.wanted.insert(holder),
+        }
+        Liveness::Unknown
+    }
+
+    /// Takes the listings that are wanted, and returns whether there is a new one. `read` gives `None` if it cannot know all
+    /// connections of a container.
+    pub fn list(&mut self, mut read: impl FnMut(Holder) -> Option<Sockets>) -> bool {
+        let mut has_news = false;
+        for holder in std::mem::take(&mut self.wanted) {
+            let (mut all, count) = self.listed.remove(&holder).flatten().unwrap_or_default();
+            let listed = read(holder).map(|mut sockets| {
+                all.0.append(&mut sockets.0);
+                (all, count + 1)
+            });
+            has_news |= listed.is_some();
+            self.listed.insert(holder, listed);
+        }
+        has_news
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each listing has the socket, lacks it, or fails.
+    fn verdict(listings: &[Option<bool>]) -> Liveness {
+        let (own, other): (SocketAddr, _) =
+            ("10.0.0.2:80".parse().unwrap(), "192.0.2.1:4000".parse().unwrap());
+        let (mut sweep, mut listings) = (Sweep::default(), listings.iter());
+        loop {
+            let verdict = sweep.judge((Vni::new(100).unwrap(), own.ip()), own, other);
+            let read = |_| {
+                listings
+                    .next()
+                    .unwrap()
+                    .map(|has| Sockets(has.then(|| hash(own, other)).into_iter().collect()))
+            };
+            if !sweep.list(read) {
+                assert_eq!(listings.len(), 0);
+                return verdict;
+            }
+            assert_eq!(verdict, Liveness::Unknown);
+        }
+    }
+
+    #[test]
+    fn a_socket_is_gone_only_if_two_listings_lack_it() {
+        assert_eq!(verdict(&[Some(true)]), Liveness::Alive);
+        assert_eq!(verdict(&[Some(false), Some(true)]), Liveness::Alive);
+        assert_eq!(verdict(&[Some(false), Some(false)]), Liveness::Gone);
+        assert_eq!(verdict(&[Some(false), None]), Liveness::Unknown);
+        assert_eq!(verdict(&[None]), Liveness::Unknown);
+    }
+}
