@@ -4,6 +4,7 @@
 //! The tests need root. Each test works in network and mount namespaces of its own, which disappear with it.
 #![cfg(test)]
 
+mod age;
 mod cache;
 mod flow_table;
 mod forgery;

@@ -1,0 +1,6 @@
+//! A node with a history: clients that never say goodbye, forged packets, and days that pass.
+
+mod connection;
+mod forged;
+mod month;
+mod shortage;
