@@ -193,11 +193,11 @@ fn a_virtual_address_answers_only_pings() {
             let drops = |name, packet: &IpPacket| case(name, packet, Expect::Drop(DropReason::NotServed));
             cases.push(drops("echo reply", &icmp_echo(address(0, v6), vip, true)));
             cases.push(drops("SCTP", &IpPacket::new(address(0, v6), vip, 132, &[0; 12])));
-            let options_header = [&[17, 0, 0, 0, 0, 0, 0, 0][..], &frames::udp(1, 2, b"x")].concat();
+            let routing_header = [&[17, 0, 0, 0, 0, 0, 0, 0][..], &frames::udp(1, 2, b"x")].concat();
             if v6 {
                 cases.push(drops(
-                    "UDP behind a destination options header",
-                    &IpPacket::new(address(0, v6), vip, 60, &options_header),
+                    "UDP behind a routing header",
+                    &IpPacket::new(address(0, v6), vip, 43, &routing_header),
                 ));
             }
         }

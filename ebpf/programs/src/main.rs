@@ -47,7 +47,9 @@ use packet::skb::{Outcome, Verdict};
 use service::floating;
 use state::follow_up;
 
+// The macro wraps the function in another one, which would cost a frame.
 #[classifier]
+#[inline(always)]
 pub fn tc_endpoint(ctx: TcContext) -> i32 {
     let count = |reason: &_| state::attempts::count_drop(packet::skb::metadata(&ctx).ifindex, *reason);
     match cache::send(&ctx) {

@@ -8,6 +8,7 @@ pub(crate) mod flows;
 pub(crate) mod full_table;
 pub(crate) mod health;
 pub(crate) mod holds;
+mod ipv6_options;
 #[cfg(feature = "long")]
 pub(crate) mod long_busy;
 #[cfg(feature = "long")]

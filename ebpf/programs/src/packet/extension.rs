@@ -1,5 +1,6 @@
 //! IPv6 extension headers (RFC 8200, section 4).
 
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::DropReason;
 use overlay_packet::{ethernet, ip};
@@ -70,6 +71,45 @@ pub fn follow<const START: usize>(
         protocol = next;
     }
     if is_extension(protocol) { Err(DropReason::Unreadable) } else { Ok(Some(UpperLayer { protocol, at })) }
+}
+
+/// The header behind the frame's IP header and IPv6's options. Unlike a routing header, these change nothing for NAT.
+#[inline(always)]
+pub fn behind_options(ctx: &TcContext, header: &ip::Header) -> UpperLayer {
+    UpperLayer { protocol: header.protocol(), at: ethernet::LEN + header.length() }
+        .behind_options(ctx, header.is_v4())
+}
+
+impl UpperLayer {
+    /// This header, or the next one that has no options.
+    #[inline(always)]
+    pub fn behind_options(self, ctx: &TcContext, v4: bool) -> Self {
+        if v4 || !is_options(self.protocol) {
+            return self;
+        }
+        let found = skip_options(ctx.skb.skb, self.protocol, self.at as u32);
+        Self { protocol: found as u8, at: (found >> u8::BITS) as usize }
+    }
+}
+
+/// Returns the next protocol, and above it its offset. A [global](super::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn skip_options(skb: *mut __sk_buff, mut protocol: u8, mut at: u32) -> u32 {
+    for _ in 0..MAX_HEADERS {
+        match skb::load(&TcContext::new(skb), at as usize) {
+            Ok([next, length]) if is_options(protocol) => {
+                (protocol, at) = (next, at + (u32::from(length) + 1) * 8)
+            }
+            _ => break,
+        }
+    }
+    at << u8::BITS | u32::from(protocol)
+}
+
+#[inline(always)]
+pub const fn is_options(protocol: u8) -> bool {
+    matches!(protocol, ip::protocol::HOP_BY_HOP | ip::protocol::DESTINATION_OPTIONS)
 }
 
 #[inline(always)]

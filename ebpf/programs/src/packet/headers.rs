@@ -93,13 +93,13 @@ impl Headers {
         if self.has_transport == 0 { None } else { Some(payload) }
     }
 
-    /// False if it is no TCP segment, or surely has neither SYN nor RST. This costs no call of the kernel. The frame starts with its
+    /// False if it surely is no TCP segment, or has neither SYN nor RST. This costs no call of the kernel. The frame starts with its
     /// Ethernet header.
     #[inline(always)]
     pub fn may_open_or_reset(&self, ctx: &TcContext) -> bool {
         const FLAGS6_AT: usize = WITH_IP6 + tcp::FLAGS_AT;
         if self.ip.protocol() != ip::protocol::TCP {
-            return false;
+            return !self.ip.is_v4() && super::extension::is_options(self.ip.protocol());
         }
         let flags = match self.v4_payload_start() {
             Some(start) => start[tcp::FLAGS_AT],

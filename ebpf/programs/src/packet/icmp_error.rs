@@ -34,6 +34,7 @@ pub fn read(ctx: &TcContext, packet: &mut PacketContext) -> bool {
     }
     to.protocol = quoted.protocol();
     to.at = at + quoted.length();
+    to.skip_options(ctx, quoted.is_v4());
     // No router fragments an IPv6 fragment further, so its sender has to learn the path's MTU.
     if !quoted.is_v4() && to.protocol == ip::protocol::FRAGMENT {
         let Ok([protocol, _, high, low]) = skb::load(ctx, to.at) else { return false };
@@ -42,6 +43,7 @@ pub fn read(ctx: &TcContext, packet: &mut PacketContext) -> bool {
         }
         to.protocol = protocol;
         to.at += extension::FRAGMENT_LEN;
+        to.skip_options(ctx, false);
     }
     if !matches!(to.protocol, ip::protocol::TCP | ip::protocol::UDP) {
         return false;
@@ -81,7 +83,11 @@ pub fn swap_quoted_addresses(ctx: &TcContext, header: &ip::Header) -> Result<(),
 /// afterwards.
 #[inline(always)]
 pub fn rewrite(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
-    if rewrite_icmp_error(ctx.skb.skb, packet) { Ok(()) } else { Err(DropReason::RewriteFailed) }
+    if rewrite_icmp_error(ctx.skb.skb, packet) && read(ctx, packet) {
+        Ok(())
+    } else {
+        Err(DropReason::RewriteFailed)
+    }
 }
 
 /// Makes the address in `packet.change` replace the flow's address in the error's own header and in the quoted one, whatever the
@@ -143,7 +149,7 @@ extern "C" fn rewrite_icmp_error(skb: *mut __sk_buff, packet: *mut PacketContext
     let ctx = TcContext::new(skb);
     let changed = change_quoted(&ctx, packet.ip(), &packet.transport, &packet.change).is_ok();
     let v4 = packet.ip().is_v4();
-    changed && skb::load_ip_header(&ctx, ethernet::LEN, v4, &mut packet.headers.ip) && read(&ctx, packet)
+    changed && skb::load_ip_header(&ctx, ethernet::LEN, v4, &mut packet.headers.ip)
 }
 
 #[inline(always)]

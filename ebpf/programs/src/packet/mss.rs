@@ -11,7 +11,7 @@ use overlay_abi::DropReason;
 use overlay_packet::transport::tcp;
 use overlay_packet::{ethernet, ip};
 
-use super::{checksum, global, skb};
+use super::{checksum, extension, global, skb};
 
 /// The number of TCP options that are looked at. Network stacks put the MSS option first.
 const MAX_OPTIONS: u32 = 8;
@@ -19,10 +19,11 @@ const MAX_OPTIONS: u32 = 8;
 /// Lowers the MSS in a SYN to what fits `mtu`. Any other packet stays as it is. The frame starts with its Ethernet header.
 #[inline(always)]
 pub fn clamp(ctx: &TcContext, header: &ip::Header, mtu: u16) -> Result<(), DropReason> {
-    if header.protocol() != ip::protocol::TCP || header.is_fragment() {
+    let upper = extension::behind_options(ctx, header);
+    if upper.protocol != ip::protocol::TCP || header.is_fragment() {
         return Ok(());
     }
-    global::from_number(clamp_mss(ctx.skb.skb, header.length() as u32, mtu, u16::MAX))
+    global::from_number(clamp_mss(ctx.skb.skb, (upper.at - ethernet::LEN) as u32, mtu, u16::MAX))
 }
 
 /// Lowers the MSS in a TCP segment with SYN to just below `sizes`, if it is one of them.

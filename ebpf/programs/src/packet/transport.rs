@@ -1,9 +1,9 @@
 //! TCP's and UDP's headers, as far as flows need them.
 
 use aya_ebpf::programs::TcContext;
-use overlay_packet::{ethernet, ip, transport};
+use overlay_packet::{ip, transport};
 
-use super::extension::FRAGMENT_LEN;
+use super::extension::{self, FRAGMENT_LEN, UpperLayer};
 use super::headers::Headers;
 use super::skb;
 
@@ -36,6 +36,17 @@ impl Transport {
     pub fn opens(&self) -> bool {
         self.flags & (transport::tcp::SYN | transport::tcp::ACK) == transport::tcp::SYN
             && self.part != Part::Quoted
+    }
+
+    /// Moves on to the header behind IPv6's options, if it is at these.
+    #[inline(always)]
+    pub fn skip_options(&mut self, ctx: &TcContext, v4: bool) {
+        self.move_to(UpperLayer { protocol: self.protocol, at: self.at }.behind_options(ctx, v4));
+    }
+
+    #[inline(always)]
+    const fn move_to(&mut self, header: UpperLayer) {
+        (self.protocol, self.at) = (header.protocol, header.at);
     }
 
     /// Only the time of arrival is known yet.
@@ -109,19 +120,24 @@ fn read_start(start: &[u8; transport::tcp::FLAGS_AT + 1], to: &mut Transport) {
     }
 }
 
-/// Finds the transport header behind the IP header. IPv6's fragment header may stand between them if it is the only extension
-/// header, as it is where a host fragments its own packets.
+/// Finds the transport header behind the IP header. IPv6's options and its fragment header may stand between them.
 #[inline(always)]
 fn find(ctx: &TcContext, header: &ip::Header, to: &mut Transport) -> bool {
-    to.protocol = header.protocol();
-    to.at = ethernet::LEN + header.length();
+    to.move_to(extension::behind_options(ctx, header));
     let (is_fragment, is_later) = if to.protocol == ip::protocol::FRAGMENT && !header.is_v4() {
         let Ok([next, _, high, low, a, b, c, d]) = skb::load(ctx, to.at) else { return false };
         to.protocol = next;
         to.at += FRAGMENT_LEN;
         to.identification = u32::from_be_bytes([a, b, c, d]);
         let offset_and_more = u16::from_be_bytes([high, low]);
-        (offset_and_more & 0xfff9 != 0, offset_and_more & 0xfff8 != 0)
+        let is_later = offset_and_more & extension::FRAGMENT_OFFSET != 0;
+        if !is_later {
+            to.skip_options(ctx, false);
+        } else if extension::is_options(next) {
+            // Only the first fragment tells the protocol, and TCP needs no fragments.
+            to.protocol = ip::protocol::UDP;
+        }
+        (offset_and_more & 0xfff9 != 0, is_later)
     } else {
         to.identification = header.identification();
         (header.is_fragment(), header.is_later_fragment())

@@ -19,7 +19,7 @@ use crate::clock::{self, MILLISECOND};
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::transport::{Part, Transport};
-use crate::packet::{checksum as packet_checksum, skb};
+use crate::packet::{checksum as packet_checksum, extension, skb};
 use crate::state::events;
 
 /// The average distance between ICMP errors, on each CPU.
@@ -148,12 +148,16 @@ fn try_reset(ctx: &TcContext, header: &ip::Header, transport: &Transport) -> Res
     skb::load_into(ctx, transport.at, &mut scratch.tcp)?;
     let present = (ctx.len() as usize).saturating_sub(ethernet::LEN);
     let total = if header.total_length() == 0 { present } else { header.total_length() };
-    let headers = header.length() + usize::from(scratch.tcp[12] >> 4) * 4;
+    let headers = transport.at - ethernet::LEN + usize::from(scratch.tcp[12] >> 4) * 4;
     let payload = total.saturating_sub(headers) as u32;
     let offloaded = packet_checksum::is_offloaded(ctx, transport.at + tcp::CHECKSUM_AT)?;
     if header.is_v4() {
         write_reset4(ctx, scratch, payload, offloaded)?
     } else {
+        // The device expects an offloaded checksum where the segment began, so IPv6's options must go in front of it.
+        if let options @ 1.. = transport.at as i32 - (ethernet::LEN + ip::V6_LEN) as i32 {
+            skb::adjust_room(ctx, -options, 0, DropReason::RewriteFailed)?;
+        }
         write_reset6(ctx, scratch, payload, offloaded)?
     }
     skb::redirect_back(ctx);
@@ -206,15 +210,17 @@ fn try_error(ctx: &TcContext, header: &ip::Header, error: IcmpError) -> Result<(
     if header.is_later_fragment() || !may_reply(&scratch.addresses) || !is_within_rate(scratch) {
         return Err(NoReply);
     }
-    let offloaded = clear_offloaded_checksum(ctx, header)?;
+    let upper = extension::behind_options(ctx, header);
+    let offloaded = clear_offloaded_checksum(ctx, upper.protocol, upper.at)?;
+    let ip_length = upper.at - ethernet::LEN;
     let most = match error {
         IcmpError::TooBig(_) => MAX_QUOTE_LEN,
-        IcmpError::PortUnreachable => header.length() + UDP_QUOTED,
+        IcmpError::PortUnreachable => ip_length + UDP_QUOTED,
     };
     let length = most.min(ctx.len() as usize - ethernet::LEN);
     skb::resize(ctx, ethernet::LEN + length)?;
     // The bytes under an offloaded checksum add up to nothing once the checksum is computed.
-    let sum = sum(ctx, scratch, if offloaded { header.length() } else { length })?;
+    let sum = sum(ctx, scratch, if offloaded { ip_length } else { length })?;
     let quote = Quote { length: length as u16, sum };
     if header.is_v4() {
         prepend_error4(ctx, scratch, error, &quote)?
@@ -240,10 +246,9 @@ fn is_within_rate(scratch: &mut Scratch) -> bool {
 /// Clears a checksum that is still to be computed, because the packet will be quoted: then all bytes that it covers, itself
 /// included, add up to nothing, whatever it becomes. False if there is none.
 #[inline(never)]
-fn clear_offloaded_checksum(ctx: &TcContext, header: &ip::Header) -> Result<bool, NoReply> {
-    let at = ethernet::LEN
-        + header.length()
-        + match header.protocol() {
+fn clear_offloaded_checksum(ctx: &TcContext, protocol: u8, start: usize) -> Result<bool, NoReply> {
+    let at = start
+        + match protocol {
             ip::protocol::TCP => tcp::CHECKSUM_AT,
             ip::protocol::UDP => udp::CHECKSUM_AT,
             _ => return Ok(false),

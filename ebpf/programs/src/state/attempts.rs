@@ -17,6 +17,7 @@ use overlay_packet::transport::{quick_hash, tcp};
 use overlay_packet::{ethernet, ip};
 
 use crate::clock::{self, MILLISECOND, SECOND, since};
+use crate::packet::extension::UpperLayer;
 use crate::packet::headers::Headers;
 use crate::packet::skb;
 use crate::scratch;
@@ -45,6 +46,8 @@ static ENDPOINT_DROPS: PerCpuHashMap<EndpointDropKey, u64> =
 /// Which segments [`note_segment`] notes, as bits beside the number of the way.
 const IS_V4: u32 = 1 << 8;
 const ONLY_ANSWERS: u32 = 1 << 9;
+/// The protocol in the IP header is above them.
+const PROTOCOL_SHIFT: u32 = 16;
 
 /// Notes a TCP segment that enters the endpoint behind a host device. The frame is final, and starts with its Ethernet header.
 #[inline(always)]
@@ -65,6 +68,7 @@ pub fn leaves(ctx: &TcContext, headers: &Headers, way: Option<Way>, backend: u32
 #[inline(always)]
 fn note(ctx: &TcContext, headers: &Headers, ifindex: u32, how: u32, backend: u32) {
     let header = &headers.ip;
+    let how = how | u32::from(header.protocol()) << PROTOCOL_SHIFT;
     if !header.is_v4() {
         note_segment(ctx.skb.skb, ifindex, how, backend);
     } else if header.length() == ip::V4_LEN && !header.is_later_fragment() {
@@ -82,7 +86,11 @@ extern "C" fn note_segment(skb: *mut __sk_buff, ifindex: u32, how: u32, backend:
 #[inline(always)]
 fn read_segment(ctx: &TcContext, at: u32, how: u32, backend: u32) -> Result<(), DropReason> {
     let (way, v4) = (how as u8, how & IS_V4 != 0);
-    let start = ethernet::LEN + if v4 { ip::V4_LEN } else { ip::V6_LEN };
+    let ip_end = ethernet::LEN + if v4 { ip::V4_LEN } else { ip::V6_LEN };
+    let first = UpperLayer { protocol: (how >> PROTOCOL_SHIFT) as u8, at: ip_end };
+    let UpperLayer { protocol: ip::protocol::TCP, at: start } = first.behind_options(ctx, v4) else {
+        return Ok(());
+    };
     let [source_port, destination_port] = load::<[u16; 2]>(ctx, start)?.map(u16::from_be);
     let [header_length, flags] = skb::load(ctx, start + tcp::FLAGS_AT - 1)?;
     let is_syn = flags & (tcp::SYN | tcp::ACK) == tcp::SYN;
@@ -95,7 +103,7 @@ fn read_segment(ctx: &TcContext, at: u32, how: u32, backend: u32) -> Result<(), 
     (ends.client_port, ends.server_port, ends.at) = (client_port, server_port, at);
     // Both addresses end the IP header, the source first.
     let length = if v4 { 4 } else { 16 };
-    let (source, destination) = (start - 2 * length, start - length);
+    let (source, destination) = (ip_end - 2 * length, ip_end - length);
     load_address(ctx, if is_syn { source } else { destination }, v4, &mut ends.client)?;
     load_address(ctx, if is_syn { destination } else { source }, v4, &mut ends.server)?;
     // SAFETY: the helper only reads the clock.

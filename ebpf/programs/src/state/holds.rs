@@ -9,11 +9,11 @@ use aya_ebpf::maps::HashMap;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::map::ENDPOINTS_SIZE;
 use overlay_abi::{DropReason, FdbKey, NO_DEVICE};
-use overlay_packet::ethernet;
+use overlay_packet::ip;
 use overlay_packet::transport::tcp;
 
 use crate::packet::headers::Headers;
-use crate::packet::skb;
+use crate::packet::{extension, skb};
 use crate::{clock, maps};
 
 #[map]
@@ -22,8 +22,12 @@ static HOLDS: HashMap<FdbKey, u64> = HashMap::with_max_entries(ENDPOINTS_SIZE, B
 /// Checks a TCP segment that enters the endpoint behind a host device. The frame is final, and starts with its Ethernet header.
 #[inline(always)]
 pub fn check(ctx: &TcContext, headers: &Headers, receiver: u32) -> Result<(), DropReason> {
-    let flags_at = ethernet::LEN + headers.ip.length() + tcp::FLAGS_AT;
-    if headers.ip.is_later_fragment() || is_held_syn(ctx.skb.skb, receiver, flags_at as u32) == 0 {
+    let upper = extension::behind_options(ctx, &headers.ip);
+    let flags_at = upper.at + tcp::FLAGS_AT;
+    if upper.protocol != ip::protocol::TCP
+        || headers.ip.is_later_fragment()
+        || is_held_syn(ctx.skb.skb, receiver, flags_at as u32) == 0
+    {
         return Ok(());
     }
     Err(DropReason::Held)

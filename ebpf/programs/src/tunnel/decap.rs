@@ -145,18 +145,24 @@ fn check_address(vni: u32, address: &Address, mac: &Mac) -> Result<(), DropReaso
 /// one has come in several outer fragments, so it is still on its way through the VXLAN device, and it has the ports.
 #[inline(always)]
 pub fn follows_large_fragment(ctx: &TcContext, header: &ip::Header, offset: usize, peer: &Address) -> bool {
-    (header.is_later_fragment() || header.protocol() == ip::protocol::FRAGMENT)
+    (header.is_later_fragment() || extension::is_extension(header.protocol()))
         && exceed_path(earlier_fragments(ctx, header, offset), peer)
 }
 
 /// The size in bytes that the earlier fragments of a packet have as one.
-#[inline(always)]
+#[inline(never)]
 fn earlier_fragments(ctx: &TcContext, header: &ip::Header, offset: usize) -> usize {
     if header.is_v4() {
         return header.length() + header.fragment_offset();
     }
-    let word = skb::load(ctx, offset + ethernet::LEN + ip::V6_LEN + 2).map_or(0, u16::from_be_bytes);
-    ip::V6_LEN + extension::FRAGMENT_LEN + usize::from(word & extension::FRAGMENT_OFFSET)
+    let start = offset + ethernet::LEN;
+    let next = extension::UpperLayer { protocol: header.protocol(), at: start + ip::V6_LEN }
+        .behind_options(ctx, false);
+    if next.protocol != ip::protocol::FRAGMENT {
+        return 0;
+    }
+    let word = skb::load(ctx, next.at + 2).map_or(0, u16::from_be_bytes);
+    next.at - start + extension::FRAGMENT_LEN + usize::from(word & extension::FRAGMENT_OFFSET)
 }
 
 #[inline(never)]

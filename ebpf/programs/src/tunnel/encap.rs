@@ -20,7 +20,7 @@ use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::outer::Fields;
 use crate::packet::skb::Verdict;
-use crate::packet::{global, skb};
+use crate::packet::{extension, global, skb};
 use crate::state::next_hop::{self, TC_RENEWAL_INTERVAL};
 use crate::state::route;
 
@@ -171,7 +171,8 @@ pub fn passage(ctx: &TcContext, header: &ip::Header, mtu: u16) -> Option<Passage
     }
     let may_fragment = !header.dont_fragment()
         || !header.is_v4()
-            && (header.protocol() == ip::protocol::FRAGMENT || fits(ctx, header, ip::V6_MIN_MTU));
+            && (extension::behind_options(ctx, header).protocol == ip::protocol::FRAGMENT
+                || fits(ctx, header, ip::V6_MIN_MTU));
     if may_fragment { in_fragments() } else { None }
 }
 
@@ -252,15 +253,15 @@ pub fn fits(ctx: &TcContext, header: &ip::Header, mtu: u32) -> bool {
     if segment == 0 {
         return ctx.len() - ethernet::LEN as u32 <= mtu;
     }
-    let at = ethernet::LEN + header.length();
-    let transport = match header.protocol() {
+    let extension::UpperLayer { protocol, at } = extension::behind_options(ctx, header);
+    let transport = match protocol {
         ip::protocol::UDP => vxlan::UDP_LEN as u32,
         ip::protocol::TCP => match skb::load::<1>(ctx, at + 12) {
             Ok([offset]) => u32::from(offset >> 4) * 4,
             Err(_) => 60,
         },
-        // TCP behind extension headers. The largest TCP header makes up for their length.
+        // TCP behind a routing header. The largest TCP header makes up for its length.
         _ => 60,
     };
-    header.length() as u32 + transport + segment <= mtu
+    (at - ethernet::LEN) as u32 + transport + segment <= mtu
 }
