@@ -3,6 +3,7 @@
 pub(crate) mod blips;
 pub(crate) mod collisions;
 pub(crate) mod commands;
+mod dead_clients;
 pub(crate) mod dead_udp;
 pub(crate) mod flows;
 pub(crate) mod full_table;
