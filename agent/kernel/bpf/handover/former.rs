@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use aya::maps::MapData;
 use aya::{Ebpf, Pod};
-use overlay_abi::flow_table::{FlowTable, Stamp};
+use overlay_abi::flow_table::{FlowTable, Stamp, flows_in};
 use overlay_abi::layout::Described;
 use overlay_abi::map::{AFFINITY, BACKENDS, FLOW_ENTRIES, FLOWS, FRAGMENTS, LAYOUT};
 use overlay_abi::policies::map::NAMED;
@@ -28,6 +28,9 @@ use crate::clock;
 
 /// A flow that is otherwise unchanged is copied again if its latest packet is so many nanoseconds later.
 const SEEN_TOLERANCE: u64 = 5_000_000_000;
+
+/// So many flows are in the agent's memory at once, if the present table has room for all.
+const BATCH: usize = 1 << 14;
 
 /// Pinned maps of another version or size.
 pub(super) struct FormerMaps {
@@ -90,20 +93,24 @@ impl FormerMaps {
 
     /// Copies the flows that are new or have changed since the last call.
     pub(super) fn copy_flows(&mut self, ebpf: &Ebpf, idle: &FlowTimeouts) -> Result<()> {
-        let mut flows = self.changed_flows(idle)?;
-        // In a table that is too small, later flows take the slots of earlier ones.
-        flows.sort_unstable_by_key(|(_, flow)| (state::is_living(flow.state), flow.seen));
-        let mut without_slot = 0;
-        for &(key, flow) in &flows {
-            // What the present programs have made of the flow since then stays.
-            let is_later =
-                |own: Flow| own.seen >= flow.seen && !self.copied.contains_key(&digest(&key, &own));
-            if !find_flow(ebpf, key)?.is_some_and(is_later) {
-                without_slot += usize::from(!store_flow(ebpf, key, flow)?);
+        let size = flows_in(tables::data(tables::map(ebpf, FLOW_ENTRIES)?)?.info()?.max_entries());
+        let has_room = flow_table::pinned_size(&self.folder).is_some_and(|former| former <= size);
+        let mut copied = std::mem::take(&mut self.copied);
+        let (mut batch, mut flows, mut without_slot) = (Vec::new(), 0, 0);
+        let result = self.for_each_live_flow(idle, |key, flow| {
+            if copied.get(&digest(&key, &flow)).is_none_or(|seen| flow.seen > seen + SEEN_TOLERANCE) {
+                batch.push((key, flow));
+                flows += 1;
             }
-            self.copied.insert(digest(&key, &flow), flow.seen);
-        }
-        info!(flows = flows.len(), from = %self.folder.display(), "carried flows over");
+            if has_room && batch.len() == BATCH {
+                without_slot += store_batch(ebpf, &mut batch, &mut copied)?;
+            }
+            Ok(())
+        });
+        self.copied = copied;
+        result?;
+        without_slot += store_batch(ebpf, &mut batch, &mut self.copied)?;
+        info!(flows, from = %self.folder.display(), "carried flows over");
         if without_slot > 0 {
             warn!(
                 flows = without_slot,
@@ -114,8 +121,12 @@ impl FormerMaps {
         Ok(())
     }
 
-    fn changed_flows(&self, idle: &FlowTimeouts) -> Result<Vec<(FlowKey, Flow)>> {
-        let mut flows = Vec::new();
+    /// Calls `visit` with each flow that has not expired, as the present maps need it.
+    fn for_each_live_flow(
+        &self,
+        idle: &FlowTimeouts,
+        mut visit: impl FnMut(FlowKey, Flow) -> Result<()>,
+    ) -> Result<()> {
         let now = clock::since_boot();
         self.for_each_flow(|mut key, mut flow| {
             flow.seen = Stamp::round(flow.seen);
@@ -134,14 +145,8 @@ impl FormerMaps {
             let lives = liveness(&key, &flow, now).is_ok_and(|(state, idle_for)| {
                 is_live(if is_unsure { FlowState::Established } else { state }, idle_for, idle)
             });
-            if lives
-                && self.copied.get(&digest(&key, &flow)).is_none_or(|seen| flow.seen > seen + SEEN_TOLERANCE)
-            {
-                flows.push((key, flow));
-            }
-            Ok(())
-        })?;
-        Ok(flows)
+            if lives { visit(key, flow) } else { Ok(()) }
+        })
     }
 
     pub(super) fn copy_affinity(&self, ebpf: &mut Ebpf) -> Result<()> {
@@ -202,6 +207,26 @@ impl FormerMaps {
         let pin = self.folder.join(name);
         MapData::from_pin(&pin).with_context(|| format!("opening {}", pin.display()))
     }
+}
+
+/// Moves these flows to the present table, and returns how many it has not taken.
+fn store_batch(
+    ebpf: &Ebpf,
+    batch: &mut Vec<(FlowKey, Flow)>,
+    copied: &mut HashMap<u64, u64>,
+) -> Result<usize> {
+    // In a table that is too small, later flows take the slots of earlier ones.
+    batch.sort_unstable_by_key(|(_, flow)| (state::is_living(flow.state), flow.seen));
+    let mut without_slot = 0;
+    for (key, flow) in batch.drain(..) {
+        // What the present programs have made of the flow since then stays.
+        let is_later = |own: Flow| own.seen >= flow.seen && !copied.contains_key(&digest(&key, &own));
+        if !find_flow(ebpf, key)?.is_some_and(is_later) {
+            without_slot += usize::from(!store_flow(ebpf, key, flow)?);
+        }
+        copied.insert(digest(&key, &flow), flow.seen);
+    }
+    Ok(without_slot)
 }
 
 /// A digest of a flow without the time of its latest packet.
