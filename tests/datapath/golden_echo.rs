@@ -159,3 +159,15 @@ fn the_kernel_routes_the_agents_requests() {
         assert_eq!((output.verdict, output.mark, output.packet), (REDIRECT, MARK, packet));
     }
 }
+
+#[test]
+fn a_starting_agent_forgets_the_replies_of_former_peers() {
+    let node = TestNode::growing(false);
+    let mut replies = node.open_map::<VtepKey, u64>(ECHO_REPLIES);
+    let keys = [2, 9].map(|number| VtepKey { address: vtep(number, false).into() });
+    for key in keys {
+        replies.insert(key, 1, 0).unwrap();
+    }
+    node.bpffs.data_path();
+    assert_eq!(keys.map(|key| replies.get(&key, 0).is_ok()), [true, false]);
+}

@@ -12,8 +12,8 @@ use aya::Ebpf;
 use aya::maps::{HashMap, Map, MapData, MapError};
 use nix::sys::socket::{setsockopt, sockopt};
 use overlay_abi::floating::{self, Takeover};
-use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES};
-use overlay_abi::{Address, VtepKey, mark_to_route};
+use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES, VTEPS};
+use overlay_abi::{Address, Vtep, VtepKey, mark_to_route};
 use overlay_api::model::TunnelStage;
 use overlay_api::text::Hinted;
 use overlay_core::cluster::reachability::{Reply, Requests};
@@ -288,6 +288,20 @@ impl EchoClient {
         }
         Ok(())
     }
+}
+
+/// Removes the replies of nodes that are no peers any more. An agent forgets only the peers that it has known itself.
+pub(super) fn forget_former_peers(ebpf: &Ebpf) -> Result<()> {
+    let peers = HashMap::<_, VtepKey, Vtep>::try_from(tables::map(ebpf, VTEPS)?)?;
+    for name in [ECHO_REPLIES, DIRECT_REPLIES] {
+        let mut replies = HashMap::<_, VtepKey, u64>::try_from(Map::HashMap(tables::duplicate(ebpf, name)?))?;
+        for key in replies.keys().collect::<Result<Vec<_>, _>>()? {
+            if matches!(peers.get(&key, 0), Err(MapError::KeyNotFound)) {
+                replies.remove(&key).with_context(|| format!("removing from the BPF map {name}"))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// A request's id: the size of the packet and the time in milliseconds. The reply contains it, too. Requests of one round

@@ -133,6 +133,7 @@ impl DataPath {
         }
         let ebpf = Object::new(object::open(&bpffs::Staging::new(dir)?, &map_pins, &sizes::first(flows)?)?)?;
         flow_table::admit_new_flows(&map_pins, true)?;
+        echo::forget_former_peers(&ebpf)?;
         let handover = Handover::prepare(dir, &ebpf)?;
         let observer = Arc::new(Observer::of(&ebpf)?);
         let xdp_sent = XdpSent::of(&ebpf)?;
