@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use schemars::JsonSchema;
 
@@ -14,7 +15,8 @@ pub const TAG_LABEL: &str = "overlay.tag.";
 /// Conditions that must all hold for a container, such as `project=shop,service=web|api,tag.tier!=test`. `all` has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
 #[schemars(with = "String")]
-pub struct Selector(BTreeSet<Term>);
+// The conditions are sorted and distinct. Copies share them, because thousands of connection records may name one workload.
+pub struct Selector(Arc<[Term]>);
 
 /// One condition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,7 +64,7 @@ impl Selector {
 
 impl FromIterator<Term> for Selector {
     fn from_iter<I: IntoIterator<Item = Term>>(terms: I) -> Self {
-        Self(terms.into_iter().collect())
+        Self(BTreeSet::from_iter(terms).into_iter().collect())
     }
 }
 
