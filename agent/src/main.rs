@@ -164,6 +164,7 @@ fn start(cli: Cli) -> anyhow::Result<()> {
     let runtime = || tokio::runtime::Runtime::new().context("cannot start the runtime");
     match cli.command {
         None => {
+            overlayd_kernel::process::heap::configure();
             if let Err(cause) = overlayd::agent::raise_priority() {
                 tracing::warn!(%cause, hint = "give it CAP_SYS_NICE", "cannot raise the agent's priority");
             }

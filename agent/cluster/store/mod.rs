@@ -35,6 +35,9 @@ use self::format::{FORMAT_KEY, VALUES, WRITER_KEY};
 pub use self::names::is_own;
 use crate::version;
 
+/// The size of redb's cache, in bytes. With its default of 1 GiB, it keeps large values in memory that are read only once.
+const CACHE_SIZE: usize = 1 << 20;
+
 /// The key of a stored value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Key {
@@ -137,7 +140,7 @@ impl Store {
             let opened = open_private(&dir, &file, !opened_before.swap(true, Ordering::Relaxed));
             let opened =
                 opened.map_err(|error| StoreError::Io { path: file.clone(), cause: error.to_string() })?;
-            checked_database(&file, || Database::builder().create_file(opened))
+            checked_database(&file, || Database::builder().set_cache_size(CACHE_SIZE).create_file(opened))
         };
         Self::open_with(open, &path)
     }
@@ -211,9 +214,9 @@ impl Store {
         let value = self.with_database(|database| {
             let table = database.begin_read()?.open_table(VALUES)?;
             let value = table.get(key.name())?;
-            Ok::<_, redb::Error>(value.map(|value| value.value().to_vec()))
+            Ok::<_, redb::Error>(value.map(|value| self.decode(key, value.value())))
         })?;
-        value.map(|value| self.decode(key, &value)).transpose()
+        value.transpose()
     }
 
     /// Writes the value of a key and replaces the previous one.
@@ -303,6 +306,11 @@ impl WriteBatch<'_> {
             path: self.store.path.to_path_buf(),
             cause: format!("the value of {}: {error}", key.name()),
         })?;
+        if json.len() > CACHE_SIZE {
+            // redb would hold the former value in memory beside the new one. A removal would merge its page with those of
+            // other keys, and each use of these would then copy the large value.
+            self.table.insert(key.name(), [].as_slice()).map_err(|error| self.store.error(error))?;
+        }
         self.table.insert(key.name(), json.as_slice()).map_err(|error| self.store.error(error))?;
         Ok(())
     }
