@@ -10,7 +10,7 @@ use overlay_api::{Event, Verdict};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::FlowTimeouts;
 use overlay_core::diagnosis::denial;
-use overlay_core::policies::{ConnectionLedger, ConnectionReport};
+use overlay_core::policies::{Census, ConnectionLedger, ConnectionReport};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_kernel::bpf::{NamedAddresses, Observer, Opening, OpeningPeer, Openings};
 use overlayd_kernel::clock;
@@ -33,6 +33,10 @@ const MAX_READINGS: u8 = 10;
 /// How long a new kind of connection may wait to be stored, and how long new counts may.
 const SAVE_NEWS: Duration = Duration::from_secs(2);
 const SAVE_COUNTS: Duration = Duration::from_secs(300);
+/// Each save writes all records. So news wait a second longer for each so many bytes of them, which spares the disk.
+const SAVE_RATE: usize = 512 << 10;
+/// The pause between two evictions, each of which visits all endpoints of the cluster.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 /// How often open connections are looked for, and old records are forgotten.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -53,6 +57,7 @@ pub(crate) struct Recorder {
     moments: VecDeque<Moment>,
     swept: Instant,
     saved: Instant,
+    next_eviction: Instant,
 }
 
 /// What the recorder reads in the kernel.
@@ -80,6 +85,7 @@ impl Recorder {
             moments: VecDeque::new(),
             swept: now,
             saved: now,
+            next_eviction: now,
         }
     }
 
@@ -170,14 +176,27 @@ impl Recorder {
             }
             self.follow(now);
         }
+        if is_last || Instant::now() >= self.next_eviction {
+            self.make_room();
+        }
         let waited = self.saved.elapsed();
+        let pause = SAVE_NEWS + Duration::from_secs((self.ledger.lock().size() / SAVE_RATE) as u64);
         let unsaved =
-            self.ledger.lock().take_changed(is_last || waited > SAVE_NEWS, is_last || waited > SAVE_COUNTS);
+            self.ledger.lock().take_changed(is_last || waited > pause, is_last || waited > SAVE_COUNTS);
         if let Some(report) = unsaved {
             self.saved = Instant::now();
             block_in_place(|| self.store.put(Key::ConnectionRecords, &report))?;
         }
         Ok(())
+    }
+
+    fn make_room(&mut self) {
+        let Some(now) = self.moments.front().filter(|_| self.ledger.lock().needs_room()) else { return };
+        block_in_place(|| {
+            let census = Census::new((now.me, &now.state.attachments), &now.intent, &now.view);
+            self.ledger.lock().make_room(&census);
+        });
+        self.next_eviction = Instant::now() + EVICTION_INTERVAL;
     }
 
     /// A container may connect before the nodes know who it is. Its connections wait for that during a few readings.

@@ -180,6 +180,17 @@ impl Identity {
         })
     }
 
+    /// The bytes of its values as they are stored, with their quotes.
+    pub(super) fn text_size(&self) -> usize {
+        let values = self.project.iter().chain(&self.services).chain(&self.names).chain(&self.networks);
+        values.chain(self.tags.keys()).chain(self.tags.values()).map(|text| text.len() + 3).sum()
+    }
+
+    /// An estimate of the memory that it takes together with its [workload](Self::workload), in bytes.
+    pub(super) fn size(&self) -> usize {
+        1200 + 500 * self.tags.len() + 2 * self.text_size()
+    }
+
     /// Whether Docker has told all of it.
     pub const fn is_complete(&self) -> bool {
         !self.is_incomplete

@@ -41,7 +41,7 @@ pub use self::names::{
 };
 pub use self::per_container::PerContainer;
 pub use self::records::{
-    ConnectionLedger, ConnectionRecord, ConnectionReport, Outcome, Sighting, merge, odd_name_warnings,
+    Census, ConnectionLedger, ConnectionRecord, ConnectionReport, Outcome, Sighting, merge, odd_name_warnings,
 };
 pub use self::rulebook::{Id, PortPrefix, RuleEntry, Rulebook, SecurityIdentity};
 pub(crate) use self::selection::{GROUPS, is_group};

@@ -15,6 +15,7 @@ mod long_manual;
 mod long_names;
 #[cfg(feature = "long")]
 mod long_stale;
+mod memory;
 mod names;
 mod paths;
 mod slips;

@@ -144,7 +144,7 @@ impl<'a> Parties<'a> {
             .into_values()
             .for_each(|party| workloads.entry(party.identity.workload()).or_default().push(party));
         for watched in evidence.reports.iter().flat_map(|report| &report.containers) {
-            let ended = || vec![Party::new(watched.identity.clone(), difference)];
+            let ended = || vec![Party::new(Identity::clone(&watched.identity), difference)];
             for party in workloads.entry(watched.identity.workload()).or_insert_with(ended) {
                 party.since = Some(party.since.map_or(watched.since, |since| since.min(watched.since)));
             }

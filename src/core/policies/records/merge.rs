@@ -1,9 +1,9 @@
 //! Adds the records of all nodes up, as `overlayctl connections` and the dashboard show them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use overlay_api::Connection;
-use overlay_api::model::Peer;
+use overlay_api::model::{Direction, Peer, Ports};
+use overlay_api::{Connection, Verdict};
 
 use super::record::{ConnectionReport, Fate};
 use super::seen::{Seen, seen};
@@ -11,19 +11,19 @@ use super::seen::{Seen, seen};
 /// Adds the reports of the nodes up. A connection that both of its ends have counted counts once. The clients outside of one port are
 /// one connection for each verdict.
 pub fn merge(reports: &[ConnectionReport], now: u64) -> Vec<Connection> {
-    let mut ends = BTreeMap::new();
-    for it in seen(reports) {
-        let (client, server) = it.ends();
-        let apart = it.record.is_from_outside().then_some(it.tally.verdict);
-        let client = if apart.is_some() { Peer::Outside } else { client };
-        ends.entry((client, server, it.record.ports, apart, it.record.direction))
-            .or_insert_with(Vec::new)
-            .push(it);
+    // The records of one container follow each other, and share its name.
+    let seen = seen(reports);
+    let mut keyed = Vec::with_capacity(seen.len());
+    for records in seen.chunk_by(|one, other| one.container == other.container) {
+        let own = Peer::Containers(records[0].container.workload());
+        keyed.extend(records.iter().map(|it| (own.clone(), it)));
     }
-    let mut all = Vec::from_iter(
-        ends.into_iter()
-            .map(|((from, to, port, ..), records)| sum(Connection::new(from, to, port), &records, now)),
-    );
+    keyed.sort_unstable_by(|one, other| key(one).cmp(&key(other)));
+    let mut all = Vec::from_iter(keyed.chunk_by(|one, other| key(one) == key(other)).map(|same| {
+        let (from, to, port, ..) = key(&same[0]);
+        let records = Vec::from_iter(same.iter().map(|(_, it)| **it));
+        sum(Connection::new(from.clone(), to.clone(), port), &records, now)
+    }));
     all.dedup_by(|server, client| {
         let is_same = client.from != Peer::Outside
             && (&server.from, &server.to, server.port) == (&client.from, &client.to, client.port);
@@ -48,6 +48,19 @@ pub fn odd_name_warnings(reports: &[ConnectionReport]) -> BTreeSet<String> {
             format!("no rule can allow {workload} to look up the very name {name:?} alone")
         })
         .collect()
+}
+
+/// The client, the server, and what else keeps records apart. `own` is the name of the record's container.
+fn key<'a>(
+    (own, seen): &'a (Peer, &Seen<'_>),
+) -> (&'a Peer, &'a Peer, Option<Ports>, Option<Verdict>, Direction) {
+    let Seen { record, tally, .. } = seen;
+    let (client, server, apart) = match record.direction {
+        _ if record.is_from_outside() => (&Peer::Outside, own, Some(tally.verdict)),
+        Direction::In => (&record.peer, own, None),
+        Direction::Out => (own, &record.peer, None),
+    };
+    (client, server, record.ports, apart, record.direction)
 }
 
 fn sum(mut sum: Connection, records: &[Seen<'_>], now: u64) -> Connection {

@@ -1,11 +1,14 @@
 //! The records that nodes store and send. Nodes of 0.2.0 read them too, and write them without the fields that have a default.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use overlay_api::Verdict;
 use overlay_api::model::{Direction, Peer, PortRange, Ports};
-use serde::{Deserialize, Serialize};
+use serde::de::{SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::policies::identity::Identity;
 use crate::policies::selection::is_group;
@@ -19,6 +22,7 @@ const MAX_ADDRESSES: usize = 8;
 /// What one node has recorded.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnectionReport {
+    #[serde(deserialize_with = "read_shared")]
     pub(in crate::policies) containers: Vec<Watched>,
     /// The connections that are missing in it.
     pub lost: u64,
@@ -27,15 +31,18 @@ pub struct ConnectionReport {
 /// A container with its replicas on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::policies) struct Watched {
-    pub(in crate::policies) identity: Identity,
+    pub(in crate::policies) identity: Arc<Identity>,
     pub(in crate::policies) since: u64,
     /// A record may come several times. What has passed comes last, because 0.2.0 keeps only the last.
     #[serde(rename = "talks")]
-    pub(in crate::policies) records: Vec<(ConnectionRecord, Tally)>,
+    pub(in crate::policies) records: Records,
     /// The names that it has looked up and that no rule can spell, such as `*.example.com` itself, each with the last time.
     #[serde(default)]
     pub(in crate::policies) odd_names: BTreeMap<String, u64>,
 }
+
+/// The records of one workload. A report shares them with the ledger, until that changes them.
+pub(super) type Records = Arc<Vec<(ConnectionRecord, Tally)>>;
 
 /// The connections of a container with one peer on one port. A [`Tally`] counts them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,6 +60,9 @@ pub struct ConnectionRecord {
 pub(in crate::policies) struct Tally {
     pub(super) verdict: Verdict,
     pub(super) count: u64,
+    /// When the first was opened, if that was before the latest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) first: Option<u64>,
     /// When the latest was opened.
     pub(super) last: u64,
     /// The counts in the minute of `last`, and in the one before.
@@ -85,7 +95,7 @@ pub(super) enum Answer {
 #[serde(default)]
 pub(in crate::policies) struct End {
     /// The latest replica, if it is a container.
-    pub(in crate::policies) container: Option<Box<Identity>>,
+    pub(in crate::policies) container: Option<Arc<Identity>>,
     /// The latest comes first.
     pub(in crate::policies) addresses: Vec<IpAddr>,
     /// Whether it is the container's own host.
@@ -104,7 +114,70 @@ pub(in crate::policies) enum Fate {
     Answered,
 }
 
+/// The containers at the other ends of records, each with its name as a peer. Both take several times the memory of a record, so
+/// all records share one copy.
+#[derive(Debug, Default)]
+pub(super) struct SharedEnds(BTreeMap<Arc<Identity>, Peer>);
+
+impl SharedEnds {
+    /// Lets a record use the shared copy of its other end. Returns the size of that, if it is new.
+    pub(super) fn share(&mut self, record: &mut ConnectionRecord, tally: &mut Tally) -> usize {
+        let Some(container) = &mut tally.end.container else { return 0 };
+        let Some((shared, peer)) = self.0.get_key_value(container) else {
+            self.0.insert(Arc::clone(container), record.peer.clone());
+            return container.size();
+        };
+        *container = Arc::clone(shared);
+        if record.peer == *peer {
+            record.peer = peer.clone();
+        }
+        0
+    }
+
+    /// Forgets those that nothing else has, and returns the size of the rest.
+    pub(super) fn prune(&mut self) -> usize {
+        self.0.retain(|identity, _| Arc::strong_count(identity) > 1);
+        self.0.keys().map(|identity| identity.size()).sum()
+    }
+}
+
+/// Shares the ends of each workload's records before it reads the next workload, so that the copies never exist all at once.
+fn read_shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Watched>, D::Error> {
+    deserializer.deserialize_seq(SharedEnds::default())
+}
+
+impl<'de> Visitor<'de> for SharedEnds {
+    type Value = Vec<Watched>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a list of containers")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Self::Value, A::Error> {
+        let mut all = Vec::new();
+        while let Some(mut watched) = list.next_element::<Watched>()? {
+            let records = Arc::make_mut(&mut watched.records);
+            records.shrink_to_fit();
+            for (record, tally) in records {
+                self.share(record, tally);
+            }
+            all.push(watched);
+        }
+        Ok(all)
+    }
+}
+
 impl ConnectionRecord {
+    /// An estimate of the bytes that it takes in the store. In memory, it takes fewer, beside its [shared end](SharedEnds).
+    pub(super) fn size(&self, Tally { end, .. }: &Tally) -> usize {
+        let addresses: usize = end.addresses.iter().map(|it| if it.is_ipv4() { 18 } else { 42 }).sum();
+        let other = match &self.peer {
+            Peer::Dns(name) => name.as_str().len(),
+            _ => end.container.as_ref().map_or(0, |it| 100 + 2 * it.text_size()),
+        };
+        250 + addresses + other
+    }
+
     /// Whether its client is no endpoint, and is known by its address or not at all.
     pub(in crate::policies) const fn is_from_outside(&self) -> bool {
         matches!((self.direction, &self.peer), (Direction::In, Peer::Outside | Peer::Subnet(..)))
@@ -130,7 +203,17 @@ impl ConnectionRecord {
 impl Tally {
     /// Connections that have just been opened.
     pub(super) const fn new(verdict: Verdict, count: u64, answer: Answer, end: End, now: u64) -> Self {
-        Self { verdict, count, last: now, minutes: [count, 0], open: 0, answer, was_audited: false, end }
+        Self {
+            verdict,
+            count,
+            first: None,
+            last: now,
+            minutes: [count, 0],
+            open: 0,
+            answer,
+            was_audited: false,
+            end,
+        }
     }
 
     /// Adds later connections. Only those with the latest verdict are counted.
@@ -143,6 +226,7 @@ impl Tally {
         let [this, before] = self.minutes_at(later.last);
         self.minutes = [this + later.count, before];
         self.count = (self.count + later.count).max(1);
+        self.first.get_or_insert(self.last);
         self.last = later.last;
         if self.answer != Answer::Given && later.answer != Answer::Missing {
             self.answer = later.answer;

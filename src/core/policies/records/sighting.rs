@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use overlay_api::Verdict;
@@ -70,7 +71,7 @@ impl<'a> Sighting<'a> {
             Outcome::Answered => Answer::Given,
         };
         let container = match self.other {
-            OtherEnd::Endpoint(identity, _) => Some(Box::new(identity.clone())),
+            OtherEnd::Endpoint(identity, _) => Some(Arc::new(identity.clone())),
             _ => None,
         };
         let is_host = matches!(self.other, OtherEnd::Host(_));

@@ -4,13 +4,14 @@
 //! Where clients, ports or reverse lookups are too many, a *summary* stands for the rest of them. A suggestion allows all that a summary
 //! stands for, so what was denied or never answered must not count towards one that has passed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use overlay_api::Verdict;
 use overlay_api::model::{Direction, Peer, PortRange, Ports};
 
-use super::record::{ConnectionRecord, Fate, Tally, overlap};
+use super::record::{ConnectionRecord, Fate, Records, Tally, overlap};
 use crate::policies::names::is_reverse;
 
 /// After so many clients outside on one port, the rest of them count as one.
@@ -19,13 +20,14 @@ pub(in crate::policies) const MANY_CLIENTS: usize = 16;
 const MANY_PORTS: usize = 32;
 const MANY_REVERSE_LOOKUPS: usize = 64;
 /// How many records a table has at most.
-const MAX_RECORDS: usize = 2000;
+pub(super) const MAX_RECORDS: usize = 2000;
 /// How long a record is remembered, and one that was in vain.
 pub(super) const MEMORY: u64 = 35 * 86_400;
 const SHORT_MEMORY: u64 = 86_400;
 
+/// The records are sorted by their [`key`]. Most workloads have few, and a B-tree would take the memory of eleven for the first.
 #[derive(Debug, Default)]
-pub(super) struct Table(BTreeMap<(ConnectionRecord, Group), Tally>);
+pub(super) struct Table(Records);
 
 /// What keeps the tallies of one record apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +49,7 @@ pub(super) enum Added {
 
 /// Which records make room first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Worth {
+pub(super) enum Worth {
     InVain,
     Doubtful,
     Needed,
@@ -63,35 +65,46 @@ impl Table {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&ConnectionRecord, &Tally)> + Clone {
-        self.0.iter().map(|((record, _), tally)| (record, tally))
+        self.0.iter().map(|(record, tally)| (record, tally))
     }
 
-    /// Adds connections. Without `may_grow`, a new record must take the place of another.
-    pub(super) fn add(&mut self, record: ConnectionRecord, mut news: Tally, may_grow: bool) -> Added {
+    pub(super) fn shared(&self) -> Records {
+        Arc::clone(&self.0)
+    }
+
+    /// Adds connections. Without `may_grow`, a new record must take the place of another, which is worth `expendable` at most.
+    pub(super) fn add(
+        &mut self,
+        record: ConnectionRecord,
+        mut news: Tally,
+        may_grow: bool,
+        expendable: Worth,
+    ) -> Added {
         let record = self.with_former_name(record, &news);
         let has_replaced = self.remove_outdated(&record, &news);
-        let key = key(self.summed_up(record, &news), &news);
-        if let Some(tally) = self.0.get_mut(&key) {
-            let before = (tally.verdict, tally.fate(&key.0));
+        let record = self.summed_up(record, &news);
+        if let Ok(index) = self.find(key(&record, &news)) {
+            let (_, tally) = &mut Arc::make_mut(&mut self.0)[index];
+            let before = (tally.verdict, tally.fate(&record));
             tally.add(news);
-            let is_same = !has_replaced && before == (tally.verdict, tally.fate(&key.0));
+            let is_same = !has_replaced && before == (tally.verdict, tally.fate(&record));
             return if is_same { Added::Counts } else { Added::News };
         }
         let has_room = has_replaced || may_grow && self.len() < MAX_RECORDS;
-        if !has_room && !self.make_room(worth(&key.0, &news)) {
+        if !has_room && !self.make_room(worth(&record, &news), expendable) {
             return Added::Nothing;
         }
         news.count = news.count.max(1);
-        self.0.insert(key, news);
+        self.put(record, news);
         Added::News
     }
 
     /// Notes that a connection was still open at a time. That adds no record: the flow may have outlived its other end.
     pub(super) fn keep_open(&mut self, open: &ConnectionRecord, address: Option<IpAddr>, at: u64) {
-        for ((record, group), tally) in &mut self.0 {
+        for (record, tally) in Arc::make_mut(&mut self.0) {
             let has_port =
                 record.ports.zip(open.ports).is_some_and(|(one, other)| overlap(one, other).is_some());
-            if *group == Group::Denied || record.direction != open.direction || !has_port {
+            if tally.verdict == Verdict::Denied || record.direction != open.direction || !has_port {
                 continue;
             }
             let is_same_peer = match record.peer {
@@ -109,7 +122,7 @@ impl Table {
 
     /// Withdraws the reports of an audit for the records that are allowed by now.
     pub(super) fn acquit(&mut self, is_allowed: impl Fn(&ConnectionRecord, &Tally) -> bool) {
-        for ((record, _), tally) in &mut self.0 {
+        for (record, tally) in Arc::make_mut(&mut self.0) {
             if tally.verdict == Verdict::Audited && is_allowed(record, tally) {
                 tally.set_verdict(Verdict::Allowed);
             }
@@ -117,10 +130,32 @@ impl Table {
     }
 
     pub(super) fn forget_old(&mut self, now: u64) {
-        self.0.retain(|(record, _), tally| {
+        self.retain(|record, tally| {
             let memory = if worth(record, tally) == Worth::InVain { SHORT_MEMORY } else { MEMORY };
             now < tally.last_active() + memory
         });
+    }
+
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&ConnectionRecord, &Tally) -> bool) {
+        let records = Arc::make_mut(&mut self.0);
+        records.retain(|(record, tally)| keep(record, tally));
+        records.shrink_to_fit();
+    }
+
+    fn find(&self, wanted: (&ConnectionRecord, Group)) -> Result<usize, usize> {
+        self.0.binary_search_by(|(record, tally)| key(record, tally).cmp(&wanted))
+    }
+
+    pub(super) fn put(&mut self, record: ConnectionRecord, tally: Tally) {
+        let place = self.find(key(&record, &tally));
+        let records = Arc::make_mut(&mut self.0);
+        match place {
+            Ok(index) => records[index] = (record, tally),
+            Err(index) => {
+                records.reserve_exact(1);
+                records.insert(index, (record, tally));
+            }
+        }
     }
 
     /// An open connection may outlast the name under which it was opened.
@@ -141,30 +176,30 @@ impl Table {
         let before = self.len();
         if !is_summary(record) {
             let opposite = if news.verdict == Verdict::Denied { Group::Passed } else { Group::Denied };
-            self.remove_if(&(record.clone(), opposite), |tally| {
+            self.remove_if((record, opposite), |tally| {
                 tally.end.container.is_none() || tally.end.container == news.end.container
             });
         }
         // 0.2.0 has recorded each address of the host as `host`, and without the address.
         if news.end.is_host && record.peer != Peer::Host && news.verdict != Verdict::Denied {
             self.remove_if(
-                &(ConnectionRecord { peer: Peer::Host, ..record.clone() }, Group::Passed),
+                (&ConnectionRecord { peer: Peer::Host, ..record.clone() }, Group::Passed),
                 |tally| !tally.end.is_host,
             );
         }
         self.len() != before
     }
 
-    fn remove_if(&mut self, key: &(ConnectionRecord, Group), is_outdated: impl Fn(&Tally) -> bool) {
-        if self.0.get(key).is_some_and(is_outdated) {
-            self.0.remove(key);
+    fn remove_if(&mut self, key: (&ConnectionRecord, Group), is_outdated: impl Fn(&Tally) -> bool) {
+        if let Some(index) = self.find(key).ok().filter(|index| is_outdated(&self.0[*index].1)) {
+            Arc::make_mut(&mut self.0).remove(index);
         }
     }
 
     /// The record itself, or the summary that it belongs to.
     fn summed_up(&self, record: ConnectionRecord, news: &Tally) -> ConnectionRecord {
         let is_known = |record: &ConnectionRecord| {
-            self.0.get(&key(record.clone(), news)).is_some_and(|it| group(it) >= group(news))
+            self.find(key(record, news)).is_ok_and(|index| group(&self.0[index].1) >= group(news))
         };
         if is_known(&record) {
             return record;
@@ -184,16 +219,15 @@ impl Table {
     }
 
     /// Forgets the oldest of the records that are worth least, unless it is worth as much as the new one.
-    fn make_room(&mut self, needed: Worth) -> bool {
-        let all = self.0.iter().map(|(key, tally)| (worth(&key.0, tally), tally.last_active(), key));
-        let victim = all.min().filter(|(worth, ..)| *worth == Worth::InVain || *worth < needed);
-        victim.map(|(.., key)| key.clone()).is_some_and(|key| self.0.remove(&key).is_some())
-    }
-}
-
-impl FromIterator<(ConnectionRecord, Tally)> for Table {
-    fn from_iter<I: IntoIterator<Item = (ConnectionRecord, Tally)>>(records: I) -> Self {
-        Self(records.into_iter().map(|(record, tally)| (key(record, &tally), tally)).collect())
+    fn make_room(&mut self, needed: Worth, expendable: Worth) -> bool {
+        let all = self
+            .iter()
+            .zip(0..)
+            .map(|((record, tally), index)| (worth(record, tally), tally.last_active(), index));
+        let victim = all
+            .min()
+            .filter(|(worth, ..)| *worth == Worth::InVain || *worth < needed && *worth <= expendable);
+        victim.map(|(.., index)| Arc::make_mut(&mut self.0).remove(index)).is_some()
     }
 }
 
@@ -206,9 +240,9 @@ fn group(tally: &Tally) -> Group {
 }
 
 /// A single record keeps its tally when its answer comes.
-fn key(record: ConnectionRecord, tally: &Tally) -> (ConnectionRecord, Group) {
+fn key<'a>(record: &'a ConnectionRecord, tally: &Tally) -> (&'a ConnectionRecord, Group) {
     match group(tally) {
-        Group::Unanswered if !is_summary(&record) => (record, Group::Passed),
+        Group::Unanswered if !is_summary(record) => (record, Group::Passed),
         group => (record, group),
     }
 }
@@ -218,7 +252,7 @@ fn is_summary(record: &ConnectionRecord) -> bool {
 }
 
 /// Refused datagrams are kept as long as unanswered ones, because they tell a port scan from one-way traffic.
-fn worth(record: &ConnectionRecord, tally: &Tally) -> Worth {
+pub(super) fn worth(record: &ConnectionRecord, tally: &Tally) -> Worth {
     match (tally.fate(record), record.ports.map(Ports::protocol)) {
         (Fate::Failed, Some(Ports::UDP)) | (Fate::OneWay, _) | (Fate::Answered, None) => Worth::Doubtful,
         (Fate::Denied | Fate::Failed, _) => Worth::InVain,

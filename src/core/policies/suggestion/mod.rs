@@ -16,6 +16,7 @@ mod text;
 mod workloads;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use overlay_api::model::{Direction, Peer, Selector};
 use overlay_api::{Suggestion, SuggestionQuery, Verdict};
@@ -42,7 +43,7 @@ pub fn suggest(
     let containers = || reports.iter().flat_map(|report| &report.containers);
     let period = now.saturating_sub(containers().map(|it| it.since).min()?);
     let watched =
-        BTreeMap::from_iter(containers().map(|it| (&it.identity, Selection::of(&it.identity, intent))));
+        BTreeMap::from_iter(containers().map(|it| (&*it.identity, Selection::of(&it.identity, intent))));
     let recorded = seen(reports);
     let workloads = Workloads::new(&query.selector, watched.keys().copied(), &recorded, running);
     let mirrored = mirrored(&recorded, &watched, &query.selector);
@@ -92,7 +93,7 @@ fn mirrored<'a>(
         };
         let record = ConnectionRecord { direction: Direction::In, peer: client, ports: it.record.ports };
         let mut tally = it.tally.clone();
-        tally.end = End { container: Some(Box::new(it.container.clone())), ..End::default() };
+        tally.end = End { container: Some(Arc::new(it.container.clone())), ..End::default() };
         let is_open = |replica: &&&Identity| {
             let selection = &watched[**replica];
             !needs::is_enforced(selection, Direction::In)

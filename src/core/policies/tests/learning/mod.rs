@@ -1,5 +1,6 @@
 //! The record of connections and the suggestion, in a model of two nodes that judge and count as the data path does.
 
+mod jobs;
 mod property;
 mod record;
 mod suggestion;
