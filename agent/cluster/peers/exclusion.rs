@@ -30,7 +30,8 @@ impl Exclusion {
             }
             Self::CertificateExpired => {
                 "check this node's clock; if it is right, run `overlayctl cluster leave --force` on this node, and let \
-                 it join again"
+                 it join again; if the certificates of all managers have ended, run \
+                 `overlayctl cluster init --force-new-cluster` on one of them instead"
             }
             Self::OtherCluster { .. } => {
                 "if this node shall be in that other cluster, run `overlayctl cluster leave --force` on it, and let it \

@@ -13,6 +13,8 @@ mod inquiry;
 mod recall;
 mod routes;
 
+use std::time::SystemTime;
+
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{Backup, RecoveryReport};
 use overlay_core::cluster::intent::{Cluster, Command, Intent, Recovered, State, apply, recover};
@@ -50,14 +52,8 @@ impl Restoration {
         let secret = backup.secrets.worker_secret.0.parse();
         let secret = secret.map_err(|_| BackupError::Damaged("it contains no join token".to_owned()))?;
         let token = Token { ca: authority.digest()?, secret };
-        let request = CertificateRequest::new(node.id)?;
-        let known = backup.intent.cluster.as_ref();
-        let lifetime = known.map_or(Cluster::CERT_LIFETIME, |cluster| cluster.cert_lifetime);
-        let signed = authority.sign(request.csr(), node.id, true, lifetime)?;
-        let trusted =
-            known.map_or_else(|| authority.cert().to_owned(), |cluster| cluster.trusted().collect());
-        let identity = request.complete(signed.chain, trusted)?;
-        let node = Node { key: signed.key, ..node };
+        let (identity, key) = sign_own(&authority, node.id, &backup.intent)?;
+        let node = Node { key, ..node };
         Ok(Self { backup, node, cluster: NewCluster { authority, identity, token } })
     }
 
@@ -117,16 +113,33 @@ pub fn force_new_cluster(store: &Store) -> Result<(), ClusterError> {
 /// # Errors
 /// The same.
 pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
-    let me = store.get::<Identity>(Key::Identity)?.ok_or(ClusterError::NotMember)?.node;
+    let identity = store.get::<Identity>(Key::Identity)?.ok_or(ClusterError::NotMember)?;
+    let me = identity.node;
     let State { intent, secrets } = read_state(store.dir())?;
     let Recovered { intent, epoch, newest, vouched, mut report } =
         recover(&intent, me, &inquiry.witnesses, unix_seconds());
     let mut state = State { intent, secrets };
     apply(&mut state, &Command::ForceNewCluster { node: me, epoch })?;
     let recall = inquiry.conclude(me, &state.intent, newest, &vouched, &mut report);
-    start_epoch(store, me, state, None)?;
+    // A renewal needs a valid certificate, also where a manager asks itself.
+    let has_expired = identity.certificate()?.expires_at <= SystemTime::now();
+    let renewed = match state.secrets.ca.clone().filter(|_| has_expired) {
+        Some(ca) => Some(sign_own(&ca.into(), me, &state.intent)?.0),
+        None => None,
+    };
+    start_epoch(store, me, state, renewed.as_ref())?;
     recall.save(store)?;
     Ok(report)
+}
+
+/// A manager's identity for this node, and the digest of its key.
+fn sign_own(authority: &Authority, me: NodeId, intent: &Intent) -> Result<(Identity, String), ClusterError> {
+    let request = CertificateRequest::new(me)?;
+    let known = intent.cluster.as_ref();
+    let lifetime = known.map_or(Cluster::CERT_LIFETIME, |cluster| cluster.cert_lifetime);
+    let signed = authority.sign(request.csr(), me, true, lifetime)?;
+    let trusted = known.map_or_else(|| authority.cert().to_owned(), |cluster| cluster.trusted().collect());
+    Ok((request.complete(signed.chain, trusted)?, signed.key))
 }
 
 /// Replaces the log and the replica of a member, and its certificate if it has a new one.

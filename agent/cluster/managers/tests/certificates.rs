@@ -152,6 +152,26 @@ async fn a_demoted_manager_loses_access_and_its_managers_certificate() {
 }
 
 #[tokio::test]
+async fn a_manager_whose_certificate_has_expired_can_force_a_new_cluster() {
+    let manager = Manager::start().await;
+    manager.log.propose(network("kept")).await.unwrap();
+    let (dir, cluster) = manager.stop().await;
+    let me = cluster.identity.node;
+    let request = CertificateRequest::new(me).unwrap();
+    let signed = cluster.authority.sign(request.csr(), me, true, overlay_api::model::Seconds(0)).unwrap();
+    let expired = request.complete(signed.chain, cluster.authority.cert().to_owned()).unwrap();
+    let store = reopen(&dir).await;
+    store.put(Key::Identity, &expired).unwrap();
+    crate::managers::force_new_cluster(&store).unwrap();
+    assert_ne!(store.get(Key::Identity).unwrap(), Some(expired));
+    drop(store);
+
+    let manager = Manager::restart(dir, cluster).await;
+    manager.log.propose(network("new")).await.unwrap();
+    assert!(has_network(&manager.log.watch().borrow(), "kept"));
+}
+
+#[tokio::test]
 async fn a_certificate_is_renewed_before_it_expires() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();

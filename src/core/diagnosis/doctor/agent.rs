@@ -129,8 +129,8 @@ impl AgentObservation {
         } else {
             return None;
         };
-        let hint =
-            "check the clock, and let the node reach a manager; after the end, it must leave and join again";
+        let hint = "check the clock, and let the node reach a manager; after the end, it must leave and join again, but the \
+             last manager runs `overlayctl cluster init --force-new-cluster`";
         let texts = [text, "without a certificate, the other nodes refuse this one", hint];
         let kind = FindingKind::CertificateExpires;
         let seconds = left.as_secs().try_into().unwrap_or(u32::MAX);
