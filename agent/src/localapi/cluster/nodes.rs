@@ -10,6 +10,7 @@ use overlay_api::{
     NodeStatus, NodeUpdate, ShutdownPrepared,
 };
 use overlay_core::cluster::intent::{Command, Intent, NodeChange};
+use overlay_core::containers::attach::forget_drains_of_node;
 use overlayd_cluster::gossip::Snapshot;
 use overlayd_cluster::peers::RaftGroupStatus;
 use overlayd_kernel::clock;
@@ -152,6 +153,12 @@ pub(crate) async fn remove(
             .hint("run `overlayctl cluster leave` on it, or use --force to exclude it at once"));
     }
     member.log.propose(Command::RemoveNode { id: row.id, force }).await?;
+    for command in forget_drains_of_node(&rows.intent, row.id) {
+        if let Err(error) = member.log.propose(command).await {
+            tracing::warn!(%error, "cannot forget that a backend of the removed node was drained");
+            break;
+        }
+    }
     Ok(row)
 }
 

@@ -3,7 +3,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::cluster::intent::{Command, Reply};
-use crate::fixtures::{World, apply, attach_request, attachment, cluster, create, netns, network, node_id};
+use crate::fixtures::{
+    World, apply, attach_request, attachment, cluster, create, create_service, netns, network, node_id,
+    service,
+};
 
 pub(super) fn random(n: u8) -> Random {
     Random { id: [n; 16], mac: [n; 6] }
@@ -451,4 +454,15 @@ fn the_hint_for_an_address_in_another_nodes_block_lists_free_addresses() {
     let error = plan(&request, netns(2), &world.attach_context(), random(2)).unwrap_err();
     assert!(!error.is_transient("host-2"));
     insta::assert_snapshot!(error.hint().unwrap(), @"choose one of 10.1.0.2 to 10.1.0.127 or 10.1.0.132 to 10.1.0.254, or leave it out to get a free one");
+}
+
+#[test]
+fn the_drains_of_a_removed_node_are_forgotten() {
+    let mut world = World::new();
+    let endpoint = attach(&mut world, &attach_request("mynet", "web"), 1).unwrap().endpoint.id;
+    let service = service(&mut world.intent, create_service(1, "shop", &[1], &[])).unwrap().id;
+    let drain = |since| Command::DrainBackend { service, endpoint, since };
+    apply(&mut world.intent, &drain(Some(1))).unwrap();
+    assert_eq!(forget_drains_of_node(&world.intent, node_id(1)), [drain(None)]);
+    assert_eq!(forget_drains_of_node(&world.intent, node_id(2)), []);
 }
