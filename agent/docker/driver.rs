@@ -65,6 +65,15 @@ struct Joined {
     is_handed_over: bool,
 }
 
+impl Memory {
+    /// Also forgets the askers in networks that have gone.
+    fn note_asker(&mut self, network: NetworkId, name: &str) {
+        let present = BTreeSet::from_iter(self.networks.values());
+        self.askers.retain(|network, _| present.contains(network));
+        self.askers.insert(network, name.to_owned());
+    }
+}
+
 impl Driver {
     pub(crate) fn new(agent: Agent, dockerd: Dockerd, follower: Arc<Follower>) -> Self {
         Self { agent, dockerd, removals: Removals::default(), memory: Mutex::default(), follower }
@@ -85,7 +94,7 @@ impl Driver {
         let mut offer = ContainerOffer::new(network, ipv6);
         (offer.chosen, offer.name) = (request.chosen(), request.name().map(str::to_owned));
         match &offer.name {
-            Some(name) => drop(self.memory.lock().askers.insert(network, name.clone())),
+            Some(name) => self.memory.lock().note_asker(network, name),
             None => {
                 self.memory.lock().askers.remove(&network);
                 offer.candidates = processes::starting()?;
@@ -274,5 +283,18 @@ impl Driver {
             self.agent.step(&ContainerStep::Forget { endpoints }).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_askers_of_removed_networks_are_forgotten() {
+        let id = |n| NetworkId::from_bytes([n; 16]);
+        let mut memory = Memory { networks: [("docker".to_owned(), id(0))].into(), ..Memory::default() };
+        (0..100).for_each(|n| memory.note_asker(id(n), "job"));
+        assert_eq!(Vec::from_iter(memory.askers.into_keys()), [id(0), id(99)]);
     }
 }

@@ -26,6 +26,7 @@ impl Node {
         self.intent = peers.into_iter().map(|peer| (peer.node, peer)).collect();
         self.intent.remove(&self.me);
         self.heard_at.retain(|node, _| self.intent.contains_key(node));
+        self.synced_with.retain(|node| self.intent.contains_key(node));
         self.membership.set_cluster_size(self.intent.len() + 1);
         self.membership.hearsay.set_listed(self.intent.keys().copied().chain([self.me]).collect());
         self.opener.set_members(self.intent.values().map(|peer| (peer.node, peer.facts_key)).collect());
@@ -106,5 +107,21 @@ impl Node {
             self.snapshot_outdated = true;
             self.hold(node, self.store.restart_hold(node).unwrap_or_default().max(MIN_HOLD), now);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::samples::{keys, node, peer, signer};
+
+    #[test]
+    fn the_exchanges_with_a_removed_node_are_forgotten() {
+        let addr = "192.0.2.1:7946".parse().unwrap();
+        let mut own =
+            Node::new(&MemberIdentity::new(node(1), addr, 1), keys(), signer(node(1)), Default::default());
+        own.synced_with.extend([node(2), node(3)]);
+        own.set_intent(vec![peer(node(2), addr)]);
+        assert_eq!(own.synced_with, [node(2)].into());
     }
 }

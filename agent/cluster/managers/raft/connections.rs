@@ -76,7 +76,7 @@ impl ManagerConnections {
         route: Route<Q, A>,
         query: &Q,
     ) -> Result<A, ClientError> {
-        let manager = Arc::clone(self.0.managers.lock().entry(to).or_default());
+        let manager = self.manager(to);
         let mut connection = self.connection(to, &manager).await?;
         let response = connection.post(route, query).await;
         // A node whose manager role does not run responds with an error, and does not count as reachable.
@@ -113,8 +113,16 @@ impl ManagerConnections {
 
     /// Reaches another manager at `addr` until the intent has a new address for it.
     pub(super) fn note_address(&self, node: NodeId, addr: SocketAddr) {
-        let manager = Arc::clone(self.0.managers.lock().entry(node).or_default());
+        let manager = self.manager(node);
         *manager.moved.lock() = self.addr(node).ok().map(|listed| (listed, addr));
+    }
+
+    /// Also closes the idle connections to removed nodes, which no request would take again.
+    fn manager(&self, node: NodeId) -> Arc<Manager> {
+        let intent = Arc::clone(&self.0.intent.borrow());
+        let mut managers = self.0.managers.lock();
+        managers.retain(|id, _| !intent.removed.contains(id));
+        Arc::clone(managers.entry(node).or_default())
     }
 
     /// Returns an idle connection or a new one, whichever comes first. A new one takes two round trips, and is kept for the
@@ -160,5 +168,27 @@ async fn open(to: NodeId, addr: SocketAddr, tls: &Arc<ClientConfig>) -> Result<C
     match connection.node() {
         Some(node) if node == to => Ok(connection),
         _ => Err(ClientError::NotSent(format!("another node answers at {addr}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_api::model::Seconds;
+
+    use super::*;
+    use crate::identity::{Authority, CertificateRequest};
+
+    #[test]
+    fn the_connections_to_a_removed_manager_are_dropped() {
+        let [me, retired, other] = [1, 2, 3].map(|n| NodeId::from_bytes([n; 16]));
+        let (ca, request) = (Authority::new("test").unwrap(), CertificateRequest::new(me).unwrap());
+        let chain = ca.sign(request.csr(), me, true, Seconds(3600)).unwrap().chain;
+        let credentials = Credentials::new(request.complete(chain, ca.cert().to_owned()).unwrap()).unwrap();
+        let intent = watch::Sender::default();
+        let connections = ManagerConnections::new(credentials, intent.subscribe());
+        let held = [retired, other].map(|node| Arc::downgrade(&connections.manager(node)));
+        intent.send_replace(Arc::new(Intent { removed: [retired].into(), ..Intent::default() }));
+        connections.manager(other);
+        assert_eq!(held.map(|it| it.strong_count()), [0, 1]);
     }
 }
