@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use overlay_api::model::Level;
-use overlay_core::cluster::intent::{Cluster, GossipKeys, Intent};
+use overlay_core::cluster::intent::{CaKeys, Cluster, GossipKeys, Intent};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -140,6 +140,25 @@ async fn a_certificate_of_another_ca_is_rejected_by_clients_and_servers() {
     stranger.update_trust(&intent_trusting(&ours, None)).unwrap();
     assert!(connect(&member, &stranger, server_name()).await.0.is_err());
     assert!(connect(&stranger, &member, server_name()).await.1.is_err());
+}
+
+/// Nothing renews a CA. It is a trust anchor, whose validity is no input of the check (RFC 5280, section 6.1.1).
+#[tokio::test]
+async fn a_cluster_outlives_the_certificate_of_its_ca() {
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
+    params.not_after = rcgen::date_time_ymd(2021, 1, 1);
+    let cert = params.self_signed(&key).unwrap().pem();
+    let authority = Authority::from(CaKeys { cert, key: key.serialize_pem().into() });
+    let [worker, manager] = [1, 2].map(|n| credentials(&authority, n, n == 2));
+    let (connected, accepted) = connect(&worker, &manager, manager_name()).await;
+    connected.and(accepted).unwrap();
+
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let joining = TlsConnector::from(joining_client_config(authority.digest().unwrap()).unwrap());
+    let acceptor = TlsAcceptor::from(manager.server_config(ClientCertificate::Optional));
+    tokio::try_join!(joining.connect(manager_name(), near), acceptor.accept(far)).unwrap();
 }
 
 /// An identity whose certificate has expired.

@@ -53,6 +53,19 @@ fn a_rotation_has_three_steps() {
 }
 
 #[test]
+fn rotations_go_on_for_a_year_although_the_ids_wrap() {
+    let (mut state, made) = start();
+    for now in (1..=730).map(|n| made + n * KEY_LIFETIME) {
+        let before = gossip(&state).current;
+        for _ in 0..3 {
+            let step = next(&state, now).unwrap();
+            apply(&mut state, &step.command).unwrap();
+        }
+        assert_eq!((gossip(&state).current, gossip(&state).keys.len()), (before.wrapping_add(1), 1));
+    }
+}
+
+#[test]
 fn a_rotation_is_due_when_the_key_is_old_or_on_request() {
     let (mut state, made) = start();
     assert_eq!(next(&state, made + KEY_LIFETIME - 1), None);
