@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::net::UnixListener;
 use tracing::{debug, info};
 
-use super::handler::ErrorResponse;
+use super::handler::{ErrorResponse, RawBody};
 
 /// The maximum size of the part of a body that is logged, in bytes.
 const LOGGED_LIMIT: usize = 512;
@@ -122,7 +122,7 @@ pub(super) async fn log(
             info!(%user, pid, %command, %method, path, %body, status, "handled a request");
         }
     };
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let body = match read(body, limit).await {
         Ok(body) => body,
         Err(error) => {
@@ -131,6 +131,7 @@ pub(super) async fn log(
         }
     };
     let loggable = policy.loggable(&body);
+    parts.extensions.insert(RawBody(body.clone()));
     let response = next.run(Request::from_parts(parts, Body::from(body))).await;
     record(&loggable, response.status());
     response

@@ -26,6 +26,10 @@ use super::Context;
 /// The number of JSON lines that are written at once.
 const BATCH: usize = 256;
 
+/// The body as the client has written it. Each request has it as an extension.
+#[derive(Clone)]
+pub(crate) struct RawBody(pub(super) Bytes);
+
 /// A router, and the routes that it serves.
 #[derive(Default)]
 pub(super) struct Routes {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Direction, Name, Policy, PolicyMode, Selector, Term};
+use overlay_api::model::{Direction, Name, Policy, PolicyMode, Rule, Selector, Term};
 use overlay_api::text::list;
 use overlay_api::{ApiError, ErrorCode, PolicyChange, PolicyEdits, PolicyImpact, Verdict};
+use serde_json::Value;
 
 use super::selection::DIRECTIONS;
 use crate::cluster::codec;
@@ -112,6 +113,20 @@ fn check_new(policy: &Policy, intent: &Intent) -> Result<(), ApiError> {
         return Err(IntentError::from(PolicyError::Exists { name: policy.name.clone() }).into());
     }
     check_slips(policy, intent.policies.get(&policy.name))
+}
+
+/// The [warnings](Rule::spelling_warnings) for the rules in the JSON of a policy, or of a change of policies.
+pub fn spelling_warnings(json: &Value) -> Vec<String> {
+    let of_field = |(key, value): (&String, &Value)| match (key.as_str(), value) {
+        ("peer", Value::String(text)) => Rule::spelling_warnings(text),
+        ("labels" | "rules_rm", _) => Vec::new(),
+        _ => spelling_warnings(value),
+    };
+    match json {
+        Value::Array(items) => items.iter().flat_map(spelling_warnings).collect(),
+        Value::Object(fields) => fields.iter().flat_map(of_field).collect(),
+        _ => Vec::new(),
+    }
 }
 
 fn check_slips(policy: &Policy, stored: Option<&Policy>) -> Result<(), ApiError> {

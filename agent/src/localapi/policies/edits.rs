@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use axum::Extension;
 use overlay_api::model::{Node, Policy, Selector};
 use overlay_api::text::list;
 use overlay_api::{ApiError, EditedPolicies, ErrorCode, PolicyChange, PolicyEdits, PolicyImpact, PolicyRow};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::policies::{
     self, EditPlan, Evidence, OpenConnection, PolicyDifference, RunningContainer, check_opening,
-    name_warnings,
+    name_warnings, spelling_warnings,
 };
 use overlayd_cluster::peers::table::OPEN_CONNECTIONS;
 use overlayd_cluster::peers::wire::OpenConnectionsRequest;
@@ -16,6 +17,7 @@ use overlayd_kernel::clock;
 use tokio::task::block_in_place;
 
 use super::{names, population, row};
+use crate::localapi::handler::RawBody;
 use crate::localapi::level::warning_of_rise;
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
@@ -26,41 +28,46 @@ const MAX_SELECTORS: usize = 50;
 /// How many nodes a line names.
 const MAX_NAMED: usize = 5;
 
-pub(crate) async fn create(context: Context, policy: Policy) -> Result<PolicyRow, ApiError> {
+/// Only the raw body still has the spelling of the rules.
+type Request = (Context, Extension<RawBody>);
+
+pub(crate) async fn create(request: Request, policy: Policy) -> Result<PolicyRow, ApiError> {
     let mut edits = PolicyEdits::default();
     edits.create = Some(policy);
-    edit_one(context, edits).await
+    edit_one(request, edits).await
 }
 
 pub(crate) async fn update(
-    context: Context,
+    request: Request,
     name: String,
     change: PolicyChange,
 ) -> Result<PolicyRow, ApiError> {
     let mut edits = PolicyEdits::default();
     edits.update.push(name);
     edits.change = change;
-    edit_one(context, edits).await
+    edit_one(request, edits).await
 }
 
-pub(crate) async fn remove(context: Context, name: String) -> Result<PolicyRow, ApiError> {
+pub(crate) async fn remove(request: Request, name: String) -> Result<PolicyRow, ApiError> {
+    let (context, _) = &request;
     let member = context.member()?;
     let mut edits = PolicyEdits::default();
     edits.remove.push(consistency::find_latest(&member, |intent| intent.policy(&name).cloned()).await?.name);
-    edit_one(context, edits).await
+    edit_one(request, edits).await
 }
 
 /// The response of a route for one policy has no room for the impact.
-async fn edit_one(context: Context, mut edits: PolicyEdits) -> Result<PolicyRow, ApiError> {
+async fn edit_one(request: Request, mut edits: PolicyEdits) -> Result<PolicyRow, ApiError> {
     edits.without_impact = true;
-    let EditedPolicies { mut policies, warnings, .. } = edit(context, edits).await?;
+    let EditedPolicies { mut policies, warnings, .. } = edit(request, edits).await?;
     let gone = || ApiError::new(ErrorCode::NotFound, "somebody else has just removed the policy");
     let mut row = policies.pop().ok_or_else(gone)?;
     row.warnings.extend(warnings);
     Ok(row)
 }
 
-pub(crate) async fn edit(context: Context, edits: PolicyEdits) -> Result<EditedPolicies, ApiError> {
+pub(crate) async fn edit(request: Request, edits: PolicyEdits) -> Result<EditedPolicies, ApiError> {
+    let (context, Extension(RawBody(body))) = request;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let mut edited = EditedPolicies::default();
@@ -100,6 +107,8 @@ pub(crate) async fn edit(context: Context, edits: PolicyEdits) -> Result<EditedP
         edited.policies.iter_mut().for_each(|row| row.set_pending(pending.clone()));
     }
     edited.warnings.extend(plan.warnings);
+    // A request without a body has no rules.
+    edited.warnings.extend(spelling_warnings(&serde_json::from_slice(&body).unwrap_or_default()));
     Ok(edited)
 }
 

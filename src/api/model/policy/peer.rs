@@ -7,11 +7,9 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::Selector;
-use super::spelling::check_spelling;
-use crate::model::Invalid;
+use crate::model::{Invalid, serde_as_text};
 
 /// The other end of a connection: `any`, `host`, `outside`, a selector, `dns:NAME`, or a subnet such as
 /// `10.0.0.0/8 except 10.1.0.0/16,10.2.0.0/16`.
@@ -167,18 +165,4 @@ fn subnet(text: &str) -> Result<IpNet, Invalid> {
     }
 }
 
-impl Serialize for Peer {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-/// Only here the spelling in a request to the API is still known.
-impl<'de> Deserialize<'de> for Peer {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        let peer = text.parse().map_err(de::Error::custom)?;
-        check_spelling(&text).map_err(|it| de::Error::custom(format_args!("{}: {}", it.cause, it.hint)))?;
-        Ok(peer)
-    }
-}
+serde_as_text!(Peer);

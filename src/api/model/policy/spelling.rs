@@ -21,9 +21,25 @@ impl Rule {
     pub fn read(text: &str) -> Result<Self, Hinted> {
         let usual = "write it as in 'service=api port 80,443', with a rule for each other end";
         let rule = text.parse::<Self>().map_err(with_hint(usual)).map_err(|it| with_spelling(it, text))?;
-        check_spelling(text)?;
         rule.check_slips()?;
         Ok(rule)
+    }
+
+    /// Warns of each part of a valid rule, or of its other end, that gets wider when it is parsed.
+    pub fn spelling_warnings(text: &str) -> Vec<String> {
+        let name = text.trim().strip_prefix("dns:").and_then(|rest| rest.split_whitespace().next());
+        if name == Some("*.") {
+            return vec![
+                "dns:*. is read as dns:*, which allows all names; write that, or add a domain".to_owned(),
+            ];
+        }
+        let words = text.split(|it: char| it == ',' || it.is_whitespace());
+        let nets = words.filter_map(|word| word.parse::<IpNet>().ok()).filter(|net| *net != net.trunc());
+        let warning = |net: IpNet| {
+            let (subnet, address) = (net.trunc(), net.addr());
+            format!("{net} is read as the subnet {subnet}; write that, or {address} for the address alone")
+        };
+        nets.map(warning).collect()
     }
 
     /// Refuses a rule that hardly means what its author meant.
@@ -61,28 +77,9 @@ impl Selector {
     }
 }
 
-/// Refuses what gets wider when it is parsed. No release writes that, so stored rules pass.
-pub(super) fn check_spelling(text: &str) -> Result<(), Hinted> {
-    let name = text.trim().strip_prefix("dns:").and_then(|rest| rest.split_whitespace().next());
-    if name == Some("*.") {
-        let hint = "add it, as in 'dns:*.example.com', or write 'dns:*' for all names";
-        return Err(Hinted::new("dns:*. lacks its domain", hint));
-    }
-    let words = text.split(|it: char| it == ',' || it.is_whitespace());
-    let Some(net) = words.filter_map(|word| word.parse::<IpNet>().ok()).find(|net| *net != net.trunc())
-    else {
-        return Ok(());
-    };
-    Err(Hinted::new(
-        format!("{net} is both an address and a subnet"),
-        format!("write {} for the address alone, or {} for the whole subnet", net.addr(), net.trunc()),
-    ))
-}
-
 fn read_peer(text: &str) -> Result<Peer, Hinted> {
     let usual = "write it as in service=api, 10.0.0.0/8 or dns:example.com, and several as a list";
     let peer = text.parse::<Peer>().map_err(with_hint(usual))?;
-    check_spelling(text)?;
     peer.check_slips()?;
     Ok(peer)
 }

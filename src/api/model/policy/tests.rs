@@ -73,15 +73,12 @@ fn a_new_rule_with_a_slip_gets_a_spelling_that_is_taken() {
         ("dns:http://192.0.2.1:8080/", "192.0.2.1 port 8080"),
         ("[fd00::1]:80", "fd00::1 port 80"),
         ("Host:22", "host port 22"),
-        ("dns:*. port 443", "dns:*"),
     ] {
         let hint = Rule::read(written).unwrap_err().hint;
         assert!(hint.contains(&format!("write '{meant}'")), "{written}: {hint}");
         assert_eq!(Rule::read(meant).unwrap().to_string(), meant);
     }
     for (written, words) in [
-        ("203.0.113.7/24", "203.0.113.7 for the address alone, or 203.0.113.0/24"),
-        ("10.0.0.0/8 except 10.1.0.1/16", "10.1.0.0/16 for the whole"),
         ("10.0.0.0/8 except 10.0.0.0/8", "leaves no address"),
         ("service=web,service!=web|api", "excludes all"),
         ("tag.a=*,tag.a!=*", "excludes all"),
@@ -97,7 +94,26 @@ fn a_new_rule_with_a_slip_gets_a_spelling_that_is_taken() {
     Selector::read("network=a,network=b").unwrap();
     assert!(Selector::read("service=a,service=b").unwrap_err().hint.ends_with("'service=a|b'"));
     assert!(Selector::read("db").unwrap_err().hint.ends_with("'service=db'"));
-    assert!(serde_json::from_str::<Peer>(r#""203.0.113.7/24""#).is_err());
+}
+
+#[test]
+fn a_spelling_that_gets_wider_is_read_with_a_warning() {
+    for (written, meant, warnings) in [
+        ("192.168.1.1/24", "192.168.1.0/24", 1),
+        ("fd00::1/64", "fd00::/64", 1),
+        ("10.0.0.1/8 except 10.1.0.1/16,10.2.0.1/32", "10.0.0.0/8 except 10.1.0.0/16,10.2.0.1", 2),
+        ("dns:*.", "dns:*", 1),
+    ] {
+        let rule = format!("{written} port 443");
+        let of_json = serde_json::from_value(written.into()).unwrap();
+        for peer in [Rule::read(&rule).unwrap().peer, Peer::read(written).unwrap(), of_json] {
+            assert_eq!(peer.to_string(), meant);
+        }
+        assert_eq!(
+            [&rule, written, meant].map(|it| Rule::spelling_warnings(it).len()),
+            [warnings, warnings, 0]
+        );
+    }
 }
 
 fn admitting(rules: &str) -> Policy {

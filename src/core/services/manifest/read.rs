@@ -37,6 +37,7 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
     let mut services = Vec::new();
     let mut policies = Vec::new();
     let mut floating = Vec::new();
+    let mut reader = PolicyReader::new(Strictness::Strict);
     let top = Entry::top(file, &value, &source.lines);
     misplaced::check_manifest(&top)?;
     for (key, entry) in top.settings(&["name", "networks", "services", "policies", "addresses"])? {
@@ -46,13 +47,13 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
             "addresses" => {
                 floating = entry.entries()?.iter().map(floating::read).collect::<Result<_, _>>()?;
             }
-            "policies" => policies = PolicyReader::new(Strictness::Strict).read_all(&entry)?,
+            "policies" => policies = reader.read_all(&entry)?,
             _ => services = entry.entries()?.iter().map(service).collect::<Result<_, _>>()?,
         }
     }
     // Later errors know only the usual spelling of a setting.
     source.lines.respell(2, &usual_spelling);
-    Ok(Manifest { name, networks, services, policies, floating, source })
+    Ok(Manifest { name, networks, services, policies, floating, warnings: reader.take_warnings(), source })
 }
 
 fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {

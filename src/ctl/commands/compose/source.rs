@@ -177,7 +177,10 @@ impl<'a> Source<'a> {
         // Without it, only the paths in the project's folder count as the project's.
         let unresolved = of_all_profiles.flatten().or_else(|| self.config(&[UNRESOLVED], &services).ok());
         let [unresolved, _] = unresolved.unwrap_or_default();
-        Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))
+        let project =
+            Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))?;
+        warn(&project.warnings, progress)?;
+        Ok(project)
     }
 
     /// Checks what Compose's output does not show, and returns warnings.

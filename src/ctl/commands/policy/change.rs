@@ -8,12 +8,16 @@ use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{Direction, Name, Policy, PolicyMode, Rule, Selector};
 use overlay_api::{ApiError, DirectedRule, ErrorCode, PolicyEdits, routes};
 use overlay_core::config::SizeLimit;
+use overlay_core::policies::spelling_warnings;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::edit::{EditArgs, untold};
 use crate::client::Client;
 use crate::commands::for_each;
 use crate::error::Error;
 use crate::files;
+use crate::output::warn;
 use crate::parse::{self, words};
 
 #[derive(Debug, Args)]
@@ -25,10 +29,10 @@ pub(crate) struct CreateArgs {
     selector: Selector,
     /// Who may connect to them, or "none"; may be repeated
     #[arg(long = "in", value_name = "RULE", value_parser = rule_or_none)]
-    incoming: Vec<Given>,
+    incoming: Vec<Given<Option<Rule>>>,
     /// Whom they may connect to, or "none"; may be repeated
     #[arg(long = "out", value_name = "RULE", value_parser = rule_or_none)]
-    outgoing: Vec<Given>,
+    outgoing: Vec<Given<Option<Rule>>>,
     /// With "audit", it drops nothing, and reports what it would drop
     #[arg(long, default_value = "enforce", value_parser = words::<PolicyMode>(PolicyMode::VALUES))]
     mode: PolicyMode,
@@ -39,16 +43,28 @@ pub(crate) struct CreateArgs {
     edit: EditArgs,
 }
 
-/// A rule, or "none".
+/// An argument, and the warnings about its spelling.
 #[derive(Debug, Clone)]
-struct Given(Option<Rule>);
-
-fn rule_or_none(text: &str) -> Result<Given, String> {
-    (text != "none").then(|| rule(text)).transpose().map(Given)
+struct Given<T> {
+    value: T,
+    warnings: Vec<String>,
 }
 
-fn rule(text: &str) -> Result<Rule, String> {
-    Rule::read(text).map_err(|error| format!("{error:#}"))
+/// Prints the warnings of arguments, and returns their values.
+fn accept<T: Clone>(given: &[Given<T>], progress: &mut dyn Write) -> Result<Vec<T>, Error> {
+    given.iter().map(|it| warn(&it.warnings, progress).map(|()| it.value.clone())).collect()
+}
+
+fn rule_or_none(text: &str) -> Result<Given<Option<Rule>>, String> {
+    if text == Rule::NONE {
+        return Ok(Given { value: None, warnings: Vec::new() });
+    }
+    rule(text).map(|Given { value, warnings }| Given { value: Some(value), warnings })
+}
+
+fn rule(text: &str) -> Result<Given<Rule>, String> {
+    let value = Rule::read(text).map_err(|error| format!("{error:#}"))?;
+    Ok(Given { value, warnings: Rule::spelling_warnings(text) })
 }
 
 pub(super) fn selector(text: &str) -> Result<Selector, String> {
@@ -81,7 +97,7 @@ pub(super) fn create(
     let mut policy = Policy::new(args.name.clone(), args.selector.clone(), args.mode);
     policy.labels = args.labels.iter().cloned().collect();
     for (direction, given) in [(Direction::In, &args.incoming), (Direction::Out, &args.outgoing)] {
-        let rules = Vec::from_iter(given.iter().filter_map(|Given(rule)| rule.clone()));
+        let rules = Vec::from_iter(accept(given, progress)?.into_iter().flatten());
         if !rules.is_empty() && rules.len() < given.len() {
             let error =
                 ApiError::new(ErrorCode::Invalid, format!("--{direction} has both rules and \"none\""));
@@ -105,7 +121,7 @@ pub(crate) struct UpdateArgs {
     selector: Option<Selector>,
     /// Let somebody connect to them; may be repeated
     #[arg(long, value_name = "RULE", value_parser = rule, group = "change")]
-    in_add: Vec<Rule>,
+    in_add: Vec<Given<Rule>>,
     /// Remove such a rule; may be repeated
     #[arg(long, value_name = "RULE", value_parser = stored_rule, group = "change")]
     in_rm: Vec<Rule>,
@@ -114,7 +130,7 @@ pub(crate) struct UpdateArgs {
     in_open: bool,
     /// Let them connect to somebody; may be repeated
     #[arg(long, value_name = "RULE", value_parser = rule, group = "change")]
-    out_add: Vec<Rule>,
+    out_add: Vec<Given<Rule>>,
     /// Remove such a rule; may be repeated
     #[arg(long, value_name = "RULE", value_parser = stored_rule, group = "change")]
     out_rm: Vec<Rule>,
@@ -155,7 +171,7 @@ pub(super) fn update(
     edits.update.clone_from(&args.policies);
     edits.change.selector.clone_from(&args.selector);
     edits.change.mode = args.mode;
-    edits.change.rules_add = directed(&args.in_add, &args.out_add);
+    edits.change.rules_add = directed(&accept(&args.in_add, progress)?, &accept(&args.out_add, progress)?);
     edits.change.rules_rm = directed(&args.in_rm, &args.out_rm);
     edits.open.extend(args.in_open.then_some(Direction::In));
     edits.open.extend(args.out_open.then_some(Direction::Out));
@@ -211,7 +227,7 @@ pub(super) fn rm(
 pub(crate) struct RestoreArgs {
     /// A policy as it was, in the JSON of "policy inspect"
     #[arg(value_name = "JSON", value_parser = policy_of_json, group = "former")]
-    policies: Vec<Policy>,
+    policies: Vec<Given<Policy>>,
     /// A policy that did not exist; may be repeated
     #[arg(long, value_name = "POLICY", group = "former")]
     rm: Vec<Name>,
@@ -222,8 +238,13 @@ pub(crate) struct RestoreArgs {
     edit: EditArgs,
 }
 
-fn policy_of_json(text: &str) -> Result<Policy, String> {
+fn of_json<T: DeserializeOwned>(json: Value) -> serde_json::Result<Given<T>> {
+    Ok(Given { warnings: spelling_warnings(&json), value: serde_json::from_value(json)? })
+}
+
+fn policy_of_json(text: &str) -> Result<Given<Policy>, String> {
     serde_json::from_str(text)
+        .and_then(of_json)
         .map_err(|error| parse::with_hint(error.to_string(), "run the command as the change has printed it"))
 }
 
@@ -239,10 +260,12 @@ pub(super) fn restore(
     let mut edits = PolicyEdits::default();
     if let Some(file) = &args.file {
         let read = files::open(file, SizeLimit::FILE_REQUEST)
-            .and_then(|content| serde_json::from_reader(content).map_err(io::Error::from));
-        edits = read.map_err(|source| files::read_error(file, source))?;
+            .and_then(|content| serde_json::from_reader(content).and_then(of_json).map_err(io::Error::from));
+        let given = read.map_err(|source| files::read_error(file, source))?;
+        warn(&given.warnings, progress)?;
+        edits = given.value;
     }
-    edits.put.extend(args.policies.iter().cloned());
+    edits.put.extend(accept(&args.policies, progress)?);
     edits.remove.extend(args.rm.iter().cloned());
     args.edit.run(client, edits, out, progress)
 }

@@ -54,6 +54,8 @@ pub struct Project {
     pub folder: PathBuf,
     /// The services by their names.
     pub services: BTreeMap<String, ComposeService>,
+    /// The spellings in its policies that may allow more than their author has meant.
+    pub warnings: Vec<String>,
     /// The networks by their keys.
     pub(super) networks: BTreeMap<String, ProjectNetwork>,
     /// The policies by the keys that lead to them in the file.
@@ -107,6 +109,7 @@ impl Project {
             name,
             folder: folder.to_owned(),
             services: BTreeMap::new(),
+            warnings: Vec::new(),
             networks,
             policies: Default::default(),
             document,
@@ -121,8 +124,9 @@ impl Project {
         mounts::find_data(&mut services);
         ports::check_unique(&services)?;
         project.services = services;
-        project.policies = policies::read(&project, &unresolved, strictness)?;
-        Ok(project)
+        let mut warnings = Vec::new();
+        let policies = policies::read(&project, &unresolved, strictness, &mut warnings)?;
+        Ok(Self { warnings, policies, ..project })
     }
 
     /// What the plan must say about the settings of these services, and about those of the whole project.

@@ -99,6 +99,14 @@ fn what_old_containers_need_goes_last() {
 }
 
 #[test]
+fn an_address_with_a_prefix_is_its_subnet_with_a_warning() {
+    let stage = stage(json!({"db": {"for": "all", "in": ["192.168.1.1/24"]}}));
+    assert_eq!(texts(&planned(&stage).before), ["shop-db for project=shop; in 192.168.1.0/24"]);
+    let warning = stage.project().unwrap().warnings.concat();
+    assert!(warning.starts_with("x-overlay-policies.db.in: 192.168.1.1/24 is read as"), "{warning}");
+}
+
+#[test]
 fn a_slip_is_refused_but_not_in_an_earlier_release() {
     let stage = stage(json!({"db": {"for": "service=db", "in": ["service=web:5432"]}}));
     assert!(stage.project().unwrap_err().hint().contains("'service=web port 5432'"));
