@@ -10,6 +10,9 @@
 //! JSON object: see [`http::Extended`]. A response gets a new struct that has the former one with `#[serde(flatten)]`. Every new
 //! type is `#[non_exhaustive]`, so that it can grow.
 //!
+//! Programs also name the type of a route, so that type never changes, not even in the second parameter of [`http::Json`]. A
+//! request or a response that needs a new type needs a new constant, too.
+//!
 //! Networks and services have some of their `options` also as fields of their own: see [`former`].
 #![forbid(unsafe_code)]
 

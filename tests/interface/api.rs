@@ -1,5 +1,6 @@
-//! Lists the local API: its routes with their bodies, and the errors.
+//! Lists the local API: its routes with their types and bodies, and the errors.
 
+use overlay_api::http::Description;
 use overlay_api::{ApiError, routes};
 use schemars::SchemaGenerator;
 
@@ -16,7 +17,14 @@ pub(crate) fn lines() -> Lines {
         if let Some(response) = route.response {
             lines.extend(fields::lines(&format!("{name} gives"), response, Direction::Out));
         }
-        lines.insert(name);
+        lines.extend([name, rust_type(route)]);
     }
     lines
+}
+
+/// Once this line is recorded, `build.rs` lets the compiler check it.
+fn rust_type(route: &Description) -> String {
+    let [name, takes, gives] = route.declaration.map(|it| it.replace([' ', '\n'], "").replace(',', ", "));
+    let takes = if takes.is_empty() { "Empty" } else { &takes };
+    format!("overlay::api::routes::{name}: Route<{}, {takes}, {gives}>", route.info.path.contains('{'))
 }

@@ -11,6 +11,7 @@ const CALLS: &[(&str, &str)] = &[
     ("ApiError::new", r#"any(), """#),
     ("EndpointAttach::new", r#""", "", any()"#),
     ("Event::new", r#"0, any(), """#),
+    ("FloatingMove::to", r#""""#),
 ];
 
 fn main() -> io::Result<()> {
@@ -34,6 +35,10 @@ fn usage(line: &str, name: &str) -> String {
             format!("{owner}::{}", call.replace('(', &format!("({PREFIX}{owner}::")))
         });
         return format!("format!(\"{PREFIX}{name} = {{}}\", {PREFIX}{value})");
+    } else if let Some((route, its_type)) = line.split_once(": ") {
+        format!(
+            "use std::net::*; use {PREFIX}{{*, former::*, http::*, model::*}}; let _: {its_type} = {route};"
+        )
     } else if let Some((owner, field)) = name.split_once('.') {
         format!("let _ = |it: &{PREFIX}{owner}| {{ let _ = &it.{field}; }};")
     } else if let Some((owner, member)) = name.split_once("::") {

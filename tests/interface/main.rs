@@ -8,6 +8,7 @@
 mod api;
 mod client_of_0b44f1c;
 mod client_of_173ed4e;
+mod client_of_9dd4d0e;
 mod cni;
 mod command_line;
 mod docker;
@@ -38,6 +39,9 @@ const RELEASES: &[(&str, u64)] = &[
     ("0b44f1c", 0xef7b_cfe9_2078_313b),
     ("173ed4e", 0xe816_c871_7321_48a9),
     ("173ed4e-names", 0xd337_ad6f_f9b0_1ea7),
+    ("173ed4e-schemas", 0x234a_64fc_8105_fab1),
+    ("9dd4d0e", 0xe617_0854_6128_25db),
+    ("9dd4d0e-names", 0x879e_3eb8_8b91_66ad),
 ];
 
 #[test]
@@ -49,6 +53,7 @@ fn the_interface_only_grows() -> Result<()> {
     let mut offered = command_line::lines()?;
     offered.extend(fields::lines("setting", SchemaGenerator::subschema_for::<Config>, Direction::In));
     offered.extend(api::lines());
+    offered.extend(openapi::lines());
     offered.extend(names::lines());
     offered.extend(docker::lines());
     offered.extend(cni::lines(&(&released | &read(&list("unreleased"))?))?);

@@ -3,10 +3,12 @@
 use anyhow::Result;
 use heck::ToLowerCamelCase as _;
 use overlay_api::http::{Description, RouteInfo};
-use overlay_api::{API_VERSION, ApiError, routes};
+use overlay_api::model::{Labels, ServiceOptions};
+use overlay_api::{API_VERSION, ApiError, Applied, ServiceRow, Status, Trace, routes};
 use schemars::SchemaGenerator;
 use serde_json::{Value, json};
 
+use crate::Lines;
 use crate::fields::Direction;
 use crate::schema::{self, Components};
 
@@ -50,6 +52,40 @@ fn each_type_and_field_has_a_description_and_a_name_of_its_own() {
     }
 }
 
+/// Lists the names of the schemas, and the one in each body. Generators of clients name their types after them.
+pub(crate) fn lines() -> Lines {
+    let document = document();
+    let mut lines = Lines::from_iter(
+        entries(&document["components"]["schemas"]).map(|(name, _)| format!("schema {name}")),
+    );
+    for RouteInfo { method, path, .. } in routes::all().map(|route| route.info) {
+        let operation = &document["paths"][path][method.as_str().to_lowercase()];
+        let path = path.replace("{reference}", "*");
+        for (verb, body) in [("takes", &operation["requestBody"]), ("gives", &operation["responses"]["200"])]
+        {
+            for (_, content) in entries(&body["content"]) {
+                let schema = content["schema"].get("items").unwrap_or(&content["schema"]);
+                let name = schema["$ref"].as_str().and_then(|it| it.rsplit('/').next());
+                lines.extend(name.map(|name| format!("{method} {path} {verb} schema {name}")));
+            }
+        }
+    }
+    lines
+}
+
+fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
+
+/// Adds the schemas that earlier releases have named, and to which no route refers today.
+fn add_former_schemas(requests: &mut SchemaGenerator, responses: &mut SchemaGenerator) {
+    requests.subschema_for::<ServiceOptions>();
+    responses.subschema_for::<(Applied, ServiceRow, Status, Trace)>();
+    let mut labels = responses.subschema_for::<Labels>().to_value();
+    labels["description"] = "Key-value pairs that users attach to an object.".into();
+    responses.definitions_mut().insert("Labels".to_owned(), labels);
+}
+
 fn document() -> Value {
     let (mut requests, mut responses) = (schema::generator(Direction::In), schema::generator(Direction::Out));
     let error = schema::of(&mut responses, SchemaGenerator::subschema_for::<ApiError>);
@@ -58,6 +94,7 @@ fn document() -> Value {
         (route, request, route.response.map(|response| schema::of(&mut responses, response)))
     };
     let routes: Vec<_> = routes::all().map(with_bodies).collect();
+    add_former_schemas(&mut requests, &mut responses);
     let components = Components::new(requests, responses);
     let mut paths = json!({});
     for (route, request, response) in routes {

@@ -28,7 +28,10 @@ macro_rules! routes {
                     Route::new(RouteInfo::new(Method::$method, $path) $(.$mark($($argument)?))*);
             )+
 
-            pub(crate) const DESCRIPTIONS: &[Description] = &[$($name.describe(concat!($($doc, "\n"),+))),+];
+            pub(crate) const DESCRIPTIONS: &[Description] = &[$($name.describe(
+                concat!($($doc, "\n"),+),
+                [stringify!($name), stringify!($($request)?), stringify!($response)],
+            )),+];
         }
     };
     (@request) => { Empty };
@@ -50,10 +53,11 @@ impl<const HAS_REFERENCE: bool, Request: Content, Response: Content> Route<HAS_R
         Self { info, content: PhantomData }
     }
 
-    pub(crate) const fn describe(&self, doc: &'static str) -> Description {
+    pub(crate) const fn describe(&self, doc: &'static str, declaration: [&'static str; 3]) -> Description {
         Description {
             info: self.info,
             doc,
+            declaration,
             request: Request::SCHEMA,
             response: Response::SCHEMA,
             media_type: Response::MEDIA_TYPE,
@@ -148,6 +152,8 @@ pub struct Description {
     pub info: RouteInfo,
     /// The doc comment.
     pub doc: &'static str,
+    /// The constant's name, and the types after `takes` and `gives`, as they are written.
+    pub declaration: [&'static str; 3],
     /// The request's body, if it has one.
     pub request: Option<SchemaFn>,
     /// The response's body, or each of its lines, if that is JSON.

@@ -274,10 +274,11 @@ mod tests {
                 ("98b5dfd", None),
                 ("0b44f1c", Some(BUILD_0B44F1C)),
                 ("173ed4e", Some(V0_2_0)),
+                ("9dd4d0e", Some(V0_3_0)),
             ];
             match releases.into_iter().find(|(commit, _)| has_added(commit, &line)) {
                 Some((_, release)) => assert_eq!(since, release, "{line}"),
-                None => assert!(since > Some(V0_2_0), "{line} needs a row in FEATURES"),
+                None => assert!(since > Some(V0_3_0), "{line} needs a row in FEATURES"),
             }
         }
     }
