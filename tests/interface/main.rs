@@ -16,6 +16,7 @@ mod fields;
 mod fixtures;
 mod names;
 mod openapi;
+mod project;
 mod schema;
 
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 use std::iter::{once, repeat};
 
 use overlay_api::Backup;
-use overlay_api::model::{HealthCheck, Level};
+use overlay_api::model::{Attachment, HealthCheck, Level};
 use overlay_core::cluster::intent::State;
 use overlay_core::policies::{ConnectionReport, merge};
 
@@ -57,14 +57,28 @@ fn a_backup_is_restored_with_all_options() {
 }
 
 #[test]
-fn the_connections_that_173ed4e_has_recorded_are_read() {
-    let fixture = fixture("173ed4e");
-    let store = Store::open(&fixture.path().join("n4/state")).unwrap();
-    let report: ConnectionReport = store.get(Key::ConnectionRecords).unwrap().unwrap();
-    let connections = merge(&[report], backup_of(&fixture).taken_at);
-    let [connection] = &connections[..] else { panic!("{connections:?}") };
-    let line = format!("{} {} {}", connection.from, connection.to, connection.port.unwrap());
-    assert_eq!(line, "service=web service=web icmp");
+fn the_connections_that_releases_have_recorded_are_read() {
+    for fixture in ["173ed4e", "9dd4d0e"].map(fixture) {
+        let store = Store::open(&fixture.path().join("n4/state")).unwrap();
+        let report: ConnectionReport = store.get(Key::ConnectionRecords).unwrap().unwrap();
+        let connections = merge(&[report], backup_of(&fixture).taken_at);
+        let [connection] = &connections[..] else { panic!("{connections:?}") };
+        let line = format!("{} {} {}", connection.from, connection.to, connection.port.unwrap());
+        assert_eq!(line, "service=web service=web icmp");
+    }
+}
+
+#[test]
+fn the_hosts_of_a_deployed_project_keep_its_intent_and_endpoints() {
+    let fixture = fixture("9dd4d0e-project");
+    let expected = state_of(&backup_of(&fixture)).unwrap();
+    assert_eq!(read_state(&fixture.path().join("n1/state")).unwrap(), expected);
+    for (node, container) in [("n1", "shop-db-1"), ("n2", "shop-web")] {
+        let store = Store::open(&fixture.path().join(node).join("state")).unwrap();
+        assert_eq!(stored_intent(&store).unwrap(), expected.intent, "{node}");
+        let stored: Vec<Attachment> = store.get(Key::Attachments).unwrap().unwrap();
+        assert!(stored.iter().any(|it| it.endpoint.name.as_str().starts_with(container)), "{stored:#?}");
+    }
 }
 
 #[test]

@@ -245,6 +245,11 @@ fn a_cluster_of_173ed4e_comes_up_whole() {
     comes_up_at_level_5("173ed4e");
 }
 
+#[test]
+fn a_cluster_of_9dd4d0e_comes_up_whole() {
+    comes_up_at_level_5("9dd4d0e");
+}
+
 fn comes_up_at_level_5(fixture: &str) {
     Lab::run(Topology::of(4), |lab| {
         let _tunnels = Tunnel::on_all(lab)?;

@@ -95,7 +95,7 @@ fn has_all_of(new: &Value, old: &Value) -> Result<()> {
         (Value::Object(_), Value::Object(fields)) => {
             fields.iter().try_for_each(|(name, old)| match name.as_str() {
                 "this" | "local" | "status" | "manager" | "version" | "backends_active" | "findings"
-                | "answers" => Ok(()),
+                | "answers" | "holder" => Ok(()),
                 "mtu" if fields.contains_key("hostname") => Ok(()),
                 "health" if fields.contains_key("weight") => Ok(()),
                 // Only the first half of an endpoint's id stays. Clients show that the drains do.

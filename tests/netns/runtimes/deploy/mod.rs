@@ -6,6 +6,8 @@ mod data;
 #[cfg(feature = "runtimes")]
 mod down;
 #[cfg(feature = "runtimes")]
+mod former_release;
+#[cfg(feature = "runtimes")]
 mod hold;
 #[cfg(feature = "runtimes")]
 mod hosts;
@@ -99,7 +101,7 @@ impl<const HOSTS: usize> Stage<HOSTS> {
 }
 
 /// What port 8080 says. A client outside asks each host, and waits for so many seconds.
-fn page(stage: &Stage, seconds: u32) -> Result<String> {
+fn page<const HOSTS: usize>(stage: &Stage<HOSTS>, seconds: u32) -> Result<String> {
     let urls = stage.hosts.iter().map(|host| format!("http://{}:8080/", host.address()));
     let pages = stage
         .external
@@ -108,8 +110,12 @@ fn page(stage: &Stage, seconds: u32) -> Result<String> {
     Ok(pages.split_inclusive('\n').next_back().unwrap_or_default().to_owned())
 }
 
-/// A client outside asks both hosts without a pause.
-fn under_load(stage: &Stage, seconds: u32, work: impl FnOnce() -> Result<()>) -> Result<()> {
+/// A client outside asks each host without a pause.
+fn under_load<const HOSTS: usize>(
+    stage: &Stage<HOSTS>,
+    seconds: u32,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let client = scope.spawn(|| {

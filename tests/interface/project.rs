@@ -1,0 +1,69 @@
+//! A project that a release has deployed means the same today. `tests/netns/runtimes/deploy/former_release.rs` has its file.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+use overlay_api::NodeDetail;
+use overlay_deploy::compose::{
+    Access, ClusterSurvey, Footprint, History, HostSurvey, Release, SurveyedHost, UpOptions, plan,
+};
+use overlay_harness::{binaries, command};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+const HISTORY: &str = "n1/shop/releases/history.json";
+
+#[test]
+fn a_project_of_9dd4d0e_is_up_to_date_and_can_be_rolled_back() -> Result<()> {
+    let unpacked = tempfile::tempdir()?;
+    let folder = unpacked.path();
+    let archive = binaries::workspace().join("tests/fixtures/9dd4d0e-project.tar.gz");
+    command::output(Command::new("tar").arg("-xzf").arg(archive).current_dir(folder))?;
+    let nodes: Vec<NodeDetail> = read(folder, "node-details.json")?;
+    let cluster = ClusterSurvey {
+        hosts: nodes.into_iter().map(|node| host(folder, node)).collect::<Result<_>>()?,
+        networks: read(folder, "networks.json")?,
+        services: read(folder, "services.json")?,
+        policies: read(folder, "policies.json")?,
+        ..ClusterSurvey::default()
+    };
+    assert_eq!(cluster.hosts.iter().flat_map(SurveyedHost::spares).count(), 1);
+    let history: History = read(folder, HISTORY)?;
+    assert_eq!(json!(history), read::<Value>(folder, HISTORY)?);
+
+    assert_eq!(changes(history.releases().next().context("there is no release")?, &cluster)?, None);
+    let previous = history.target(&cluster.hosts).context("there is no way back")?.release;
+    assert_eq!(changes(previous, &cluster)?, Some(vec!["web".to_owned()]));
+    Ok(())
+}
+
+/// The services whose containers change if a release is deployed, or `None` if nothing changes at all.
+fn changes(release: &Release, cluster: &ClusterSurvey) -> Result<Option<Vec<String>>> {
+    let part = &release.parts[0];
+    let project = part.project()?;
+    let cluster = ClusterSurvey { copies: part.copies.clone(), ..cluster.clone() };
+    let options = UpOptions { services: part.services(), ..UpOptions::default() };
+    let plan = plan(&project, &cluster, &options)?;
+    let changed = plan.services.iter().filter(|it| it.has_changes()).map(|it| it.service.name.clone());
+    Ok(plan.has_changes().then(|| changed.collect()))
+}
+
+fn host(fixture: &Path, node: NodeDetail) -> Result<SurveyedHost> {
+    let host = SurveyedHost::new("shop", node);
+    assert_eq!(host.footprint.label().as_ref(), Some(&host.node.labels[&Footprint::key("shop")]));
+    let folder = fixture.join(host.name());
+    let survey = HostSurvey {
+        engine: read(&folder, "engine.json")?,
+        volumes: fs::read_to_string(folder.join("volumes"))?.lines().map(str::to_owned).collect(),
+        images: [("busybox".to_owned(), read(&folder, "image.json")?)].into(),
+        folder: "/var/lib/overlay-compose/shop".into(),
+        ..HostSurvey::new(read(&folder, "containers.json")?, &host.footprint, &[])
+    };
+    Ok(SurveyedHost { access: Access::Answered(survey.into()), ..host })
+}
+
+fn read<T: DeserializeOwned>(folder: &Path, file: &str) -> Result<T> {
+    serde_json::from_slice(&fs::read(folder.join(file))?).with_context(|| file.to_owned())
+}

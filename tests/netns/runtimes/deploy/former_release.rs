@@ -1,0 +1,118 @@
+//! A project that the programs of the former release have deployed twice.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use overlay_harness::lab::READY_TIMEOUT;
+use overlay_harness::{
+    ExternalNetwork, Lab, Machine, System, Topology, binaries, command, eventually, release,
+};
+
+use super::{PATIENCE, Stage, page, under_load};
+
+const FORMER_RELEASE: &str = "9dd4d0e";
+
+const FILE: &str = r#"
+x-server: &server {image: busybox, init: true, restart: always, command: httpd -f}
+services:
+  web:
+    <<: *server
+    command: sh -ec 'echo $$RELEASE $$(cat /motd /run/secrets/token) >/index.html; exec httpd -f'
+    environment: [RELEASE]
+    ports: ["8080:80"]
+    volumes: ["./motd:/motd:ro"]
+    secrets: [token]
+    depends_on: [db]
+    deploy: {replicas: 3}
+  api:
+    <<: *server
+    labels: {overlay.spares: 1}
+  db:
+    <<: *server
+    command: sh -ec 'echo row >>/data/rows; exec httpd -f'
+    volumes: ["data:/data"]
+    deploy: {placement: {constraints: [node.hostname == n1]}}
+volumes: {data: }
+secrets: {token: {environment: TOKEN}}
+x-overlay-policies:
+  db: {for: service=db, in: [service=web port 80, 192.168.1.0/24]}
+"#;
+
+/// Collects what a host stores of the project, and what its Docker tells of it.
+const COLLECT: &str = "
+    mkdir /root/fixture; cd /root/fixture
+    systemctl stop overlayd; cp -a /var/lib/overlay state; cp -a /var/lib/overlay-compose/shop .
+    docker inspect $(docker ps -aq) >containers.json
+    docker image inspect -f '{{json .}}' busybox >image.json
+    docker info -f '{\"Architecture\": {{json .Architecture}}, \"ServerVersion\": {{json .ServerVersion}}}' >engine.json
+    docker volume ls -q >volumes";
+
+#[test]
+fn a_project_of_the_former_release_is_upgraded_and_rolled_back() {
+    with_project(|_, stage| {
+        let before = stage.containers("")?;
+        stage.laptop.become_laptop_for(&stage.hosts)?;
+        stage.laptop.copy(&binaries::package()?, "/root/current.deb")?;
+        under_load(stage, PATIENCE, || {
+            let upgrade = "overlayctl node upgrade --all --yes --package /root/current.deb";
+            stage.expect(upgrade, &["Upgraded without a new fault"])
+        })?;
+        stage.expect("compose up", &["is up to date"])?;
+        stage.write("compose.yaml", &FILE.replace("1.0/24", "1.1/24"))?;
+        stage.expect("compose up", &["is read as the subnet 192.168.1.0/24", "is up to date"])?;
+        ensure!(stage.containers("")? == before, "a container was replaced");
+        stage.expect("compose rollback", &["shop is rolled back"])?;
+        ensure!(page(stage, PATIENCE)? == "one motd-one token-one\n");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "it writes the fixture of a new release"]
+fn write_the_fixture_of_a_project() {
+    let file = binaries::workspace().join(format!("tests/fixtures/{FORMER_RELEASE}-project.tar.gz"));
+    assert!(!file.exists(), "{} belongs to a release, and never changes", file.display());
+    with_project(|lab, stage| {
+        let folder = lab.folder().join("fixture");
+        fs::create_dir(&folder)?;
+        for path in ["node-details", "networks", "services", "policies", "cluster/backup"] {
+            let get =
+                format!("curl -sSf --unix-socket /run/overlay/overlayd.sock http://localhost/v1/{path}");
+            let name = path.trim_start_matches("cluster/");
+            fs::write(folder.join(format!("{name}.json")), stage.hosts[0].run(&get)?)?;
+        }
+        for host in &stage.hosts {
+            host.run(COLLECT)?;
+            command::output(
+                Command::new("cp").arg("-a").arg(host.path("/root/fixture")?).arg(folder.join(host.name())),
+            )?;
+        }
+        command::output(Command::new("tar").arg("-czf").arg(&file).arg(".").current_dir(folder)).map(drop)
+    });
+}
+
+/// A spare needs three hosts.
+fn with_project(test: impl FnOnce(&Lab, &Stage<3>) -> Result<()>) {
+    Lab::run(Topology::of(4).without_capture(), |lab| {
+        let (former, external) = (release(FORMER_RELEASE)?, ExternalNetwork::of(lab)?);
+        let [hosts @ .., laptop]: [_; 4] = Machine::boot_all(lab, System::Sid)?;
+        let stage = Stage { laptop, hosts, external };
+        for host in &stage.hosts {
+            host.copy(&former.join("overlayd.deb"), "/root/former.deb")?;
+            host.run("dpkg --install /root/former.deb")?;
+            eventually("the agent answers", READY_TIMEOUT, || host.run("overlayctl status"))?;
+        }
+        Machine::form_cluster(&stage.hosts.each_ref())?;
+        stage.laptop.copy(&former.join("overlayctl"), "/usr/local/bin/overlayctl")?;
+        stage.laptop.let_log_in_on(&stage.hosts)?;
+        stage.laptop.run("mkdir /root/shop")?;
+        stage.write("compose.yaml", FILE)?;
+        for name in ["one", "two"] {
+            stage.write("motd", &format!("motd-{name}\n"))?;
+            stage.write(".env", &format!("RELEASE={name}\nTOKEN=token-{name}\n"))?;
+            stage.expect("compose up", &["shop is deployed"])?;
+        }
+        test(lab, &stage)
+    });
+}
