@@ -1,11 +1,12 @@
 //! The addresses that containers know by DNS names. The agent and its standby both write them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Map, MapData};
+use overlay_abi::policies::map::GUARDS_SIZE;
 use overlay_abi::policies::{MAX_NAME_IDS, MAX_NAMES_LENGTH, Named, NamedKey};
 use overlay_core::policies::{MAX_NAMED, NameList, NamedEntry, NamedTable, Tenure};
 use parking_lot::Mutex;
@@ -62,10 +63,10 @@ impl NamedAddresses {
         let key = key(container, address);
         let mut state = self.state.lock();
         let mut entry =
-            NamedEntry { names: vec![name.to_owned()], opens, tenure: Tenure::after_use(now(), ttl) };
+            NamedEntry { names: [name.to_owned()].into(), opens, tenure: Tenure::after_use(now(), ttl) };
         match state.get(&key) {
             Some(earlier) => {
-                entry.names.extend(earlier.names);
+                entry.names = [entry.names, earlier.names].concat().into();
                 entry.tenure = entry.tenure.max(earlier.tenure);
             }
             None => state.make_room(container),
@@ -105,11 +106,11 @@ impl NamedAddresses {
     /// # Errors
     /// The map is full.
     pub fn change(&self, observed: &NamedTable, desired: &NamedTable) -> Result<bool> {
-        let kept = BTreeSet::from_iter(keys(desired));
         // Removals come first, and make room.
-        let removed = keys(observed).filter(|key| !kept.contains(key));
+        let removed = keys(observed)
+            .filter(|(container, address)| desired.get(container).is_none_or(|it| !it.contains_key(address)));
         let mut is_complete = true;
-        for (container, address) in removed.chain(kept.iter().copied()) {
+        for (container, address) in removed.chain(keys(desired)) {
             let [before, after] = [observed, desired].map(|table| table.get(&container)?.get(&address));
             if before != after {
                 is_complete &= self.state.lock().swap(&key(container, address), before, after)?;
@@ -161,7 +162,7 @@ impl State {
     fn make_room(&mut self, container: u32) {
         let added = self.added.entry(container).or_default();
         *added += 1;
-        if *added < SURPLUS {
+        if *added < SURPLUS && self.added.len() <= GUARDS_SIZE as usize {
             return;
         }
         let mut containers = BTreeMap::<u32, Vec<_>>::new();

@@ -37,7 +37,7 @@ enum Other {
     Container(Identity, IpAddr),
     Host(Option<IpAddr>),
     /// With the names under which the container knows a server.
-    Outside(Option<IpAddr>, Vec<String>),
+    Outside(Option<IpAddr>, Arc<[String]>),
 }
 
 impl<'a> Ends<'a> {

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use super::answers::{Answers, Need, Question};
 use super::rules::{Care, NameRules};
@@ -34,8 +35,8 @@ type Addresses = BTreeMap<IpAddr, NamedEntry>;
 /// What a container knows an address as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamedEntry {
-    /// The names. If there is no room for all, the first ones stay.
-    pub names: Vec<String>,
+    /// The names. If there is no room for all, the first ones stay. The observed and the desired table share them.
+    pub names: Arc<[String]>,
     /// Whether a rule for one of them opens the address.
     pub opens: bool,
     /// Why it stays.
@@ -162,7 +163,7 @@ impl<'a> Container<'a> {
         let of_rules = self.resolved(self.rules.exact_names());
         let renewed = self.resolved(renewed_names(self.rules, self.observed).into_iter());
         for (address, names) in renewed.iter().chain(&of_rules) {
-            let fresh = NamedEntry { names: Vec::new(), opens: true, tenure: Tenure::Resolved };
+            let fresh = NamedEntry { names: Arc::default(), opens: true, tenure: Tenure::Resolved };
             desired.entry(*address).or_insert(fresh).include(names);
         }
         // The other half is for what the container looks up itself.
@@ -188,7 +189,7 @@ impl<'a> Container<'a> {
         let mut latest = LatestUses::new();
         for (address, entry) in self.observed {
             let Tenure::Used(time) = entry.tenure else { continue };
-            for name in &entry.names {
+            for name in entry.names.iter() {
                 let known = latest.entry((name.as_str(), address.is_ipv6())).or_default();
                 *known = time.max(*known);
             }
@@ -222,8 +223,8 @@ impl NamedEntry {
     fn include(&mut self, names: &[&str]) {
         self.tenure = self.tenure.max(Tenure::Resolved);
         if names.iter().any(|name| !self.names.iter().any(|known| known == name)) {
-            self.names.retain(|known| !names.contains(&known.as_str()));
-            self.names.splice(..0, names.iter().map(|name| (*name).to_owned()));
+            let others = self.names.iter().map(String::as_str).filter(|known| !names.contains(known));
+            self.names = names.iter().copied().chain(others).map(str::to_owned).collect();
         }
     }
 }
@@ -233,7 +234,8 @@ fn names_and_families(addresses: &Addresses) -> BTreeSet<(&String, bool)> {
 }
 
 fn renewed_names<'a>(rules: &NameRules<'_>, addresses: &'a Addresses) -> BTreeSet<&'a str> {
-    let mut names = BTreeSet::from_iter(addresses.values().flat_map(|it| &it.names).map(String::as_str));
+    let mut names =
+        BTreeSet::from_iter(addresses.values().flat_map(|it| it.names.iter()).map(String::as_str));
     names.retain(|name| rules.care(name) == Care::Renew);
     names
 }

@@ -56,8 +56,11 @@ impl Node {
 
     /// The first container gets an address, or connects to it.
     fn uses(&mut self, name: &str, address: IpAddr) {
-        let entry =
-            NamedEntry { names: vec![name.to_owned()], opens: true, tenure: Tenure::after_use(self.now, 5) };
+        let entry = NamedEntry {
+            names: [name.to_owned()].into(),
+            opens: true,
+            tenure: Tenure::after_use(self.now, 5),
+        };
         self.table.entry(1).or_default().insert(address, entry);
     }
 
