@@ -6,12 +6,12 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use aya::Ebpf;
 use aya::maps::Map;
-use aya::{Ebpf, EbpfLoader};
 use overlay_abi::map;
 use overlay_abi::program::{ADOPT_FLOW, CARRY_FLOW};
 
-use super::{OBJECT, is_loaded, load, take_over};
+use super::{OBJECT, is_loaded, load, loader, take_over};
 use crate::bpf::bpffs::Staging;
 use crate::bpf::tables;
 
@@ -34,7 +34,7 @@ pub(in crate::bpf) fn load_apart(ebpf: &mut Ebpf, dir: &Path, names: &[&str]) ->
 }
 
 fn open_copy(ebpf: &Ebpf, staging: &Staging) -> Result<Ebpf> {
-    let mut loader = EbpfLoader::new();
+    let mut loader = loader();
     for (name, _) in ebpf.maps().filter(|(name, map)| is_shared(name, map)) {
         let pin = staging.path().join(name);
         tables::duplicate(ebpf, name)?.pin(&pin).with_context(|| format!("pinning {}", pin.display()))?;

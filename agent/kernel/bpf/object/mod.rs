@@ -78,7 +78,7 @@ pub(super) fn open_again(staging: &Staging, map_pins: &Path, sizes: &Sizes, form
 }
 
 fn open_with(staging: &Staging, map_pins: &Path, sizes: &Sizes, unpinned: &Unpinned) -> Result<Ebpf> {
-    let mut loader = EbpfLoader::new();
+    let mut loader = loader();
     loader.map_max_entries(CACHE, sizes::of_cache()?);
     for (name, size) in sizes {
         loader.map_max_entries(name, *size);
@@ -103,6 +103,13 @@ fn open_with(staging: &Staging, map_pins: &Path, sizes: &Sizes, unpinned: &Unpin
     let map = ebpf.map_mut(STAMP).context("the BPF object has no map STAMP")?;
     Array::try_from(map)?.set(0, stamp(map_pins)?, 0)?;
     Ok(ebpf)
+}
+
+/// The programs refer to no type of the kernel, whose parsed BTF would stay in memory during the whole load.
+fn loader<'a>() -> EbpfLoader<'a> {
+    let mut loader = EbpfLoader::new();
+    loader.btf(None);
+    loader
 }
 
 fn is_unpinned(name: &str) -> bool {
