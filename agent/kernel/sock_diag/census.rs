@@ -5,7 +5,7 @@
 
 use std::{fs, io};
 
-use overlay_core::datapath::flows::sweep::Sockets;
+use overlay_core::datapath::flows::sweep::{Client, Sockets};
 
 use super::message::{
     self, CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, LAST_ACK, SYN_RECV, SYN_SENT,
@@ -39,13 +39,13 @@ pub fn connections() -> io::Result<Option<Sockets>> {
             }
         })?;
     }
-    // With NAT in the namespace, as for a sidecar, a socket has other addresses than its packets.
+    // With SNAT in the namespace, a socket has another client than its packets.
     if fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count").is_ok_and(|count| count.trim() != "0")
     {
         conntrack::for_each_translated(|[from, to], [reply_from, reply_to]| {
-            if sockets.contains(reply_from, reply_to) {
+            if sockets.contains(Client::Remote(reply_to)) {
                 sockets.insert(to, from);
-            } else if sockets.contains(from, to) {
+            } else if sockets.contains(Client::Local(from.port())) {
                 sockets.insert(reply_to, reply_from);
             }
         })?;
@@ -89,7 +89,7 @@ mod tests {
     }
 
     fn has(client: &TcpStream) -> Option<bool> {
-        Some(connections().unwrap()?.contains(client.peer_addr().unwrap(), client.local_addr().unwrap()))
+        Some(connections().unwrap()?.contains(Client::Remote(client.local_addr().unwrap())))
     }
 
     #[test]
@@ -105,9 +105,9 @@ mod tests {
             let client = connect(&outside, "10.0.1.1:80").await;
             assert_eq!(has(&client), Some(true));
 
-            let rules = "table ip sidecar { chain in { type nat hook prerouting priority 0; tcp dport 81 redirect to :80; }; }";
+            let rules = "table ip sidecar { chain in { type nat hook input priority 0; tcp dport 80 snat to :999; }; }";
             assert!(Command::new("nft").arg(rules).status().unwrap().success());
-            assert_eq!(has(&connect(&outside, "10.0.1.1:81").await), Some(true));
+            assert_eq!(has(&connect(&outside, "10.0.1.1:80").await), Some(true));
 
             let all = Protocol::from(i32::from((libc::ETH_P_ALL as u16).to_be()));
             let sandbox = Socket::new(Domain::PACKET, Type::RAW, Some(all)).unwrap();

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Result;
 use overlay_abi::flow_table::Stamp;
-use overlay_abi::policies::Guard;
+use overlay_abi::policies::{Guard, direction, judged};
 use overlay_abi::services::{Backend, Flow, FlowKey, scope, state};
 use overlay_abi::{Address, LocalEndpoint};
 use overlay_api::model::{Ports, Vni};
-use overlay_core::datapath::flows::sweep::{Holder, LISTINGS, Liveness, MIN_IDLE, Sockets, Sweep};
+use overlay_core::datapath::flows::sweep::{Client, Holder, LISTINGS, Liveness, MIN_IDLE, Sockets, Sweep};
 
 use super::{Maps, Observer};
 use crate::bpf::flow_table::{self, Entry};
@@ -120,7 +120,10 @@ impl Devices {
             _ => return Liveness::Unknown,
         };
         let holder = self.0.get(&device).copied().or_else(|| Some((Vni::new(key.vni).ok()?, own.ip())));
-        holder.map_or(Liveness::Unknown, |holder| sweep.judge(holder, own, other))
+        let is_server = key.scope == scope::REPLY
+            || key.scope == scope::GUARDED && flow.judged & judged::DIRECTION == direction::IN;
+        let client = if is_server { Client::Remote(other) } else { Client::Local(own.port()) };
+        holder.map_or(Liveness::Unknown, |holder| sweep.judge(holder, client))
     }
 }
 

@@ -50,7 +50,8 @@ impl Observer {
     pub fn usage(&self, live_flows: u64, max_flows: Option<u32>) -> Result<Vec<MapUsage>> {
         let flows = *flow_table_sizes(max_flows)?.end();
         let mut usage = vec![
-            MapUsage { name: FLOWS, entries: live_flows, capacity: flows },
+            // Flows may also take the spare slots.
+            MapUsage { name: FLOWS, entries: live_flows.min(flows.into()), capacity: flows },
             MapUsage { name: SERVICES, entries: self.service_ids()?.len() as u64, capacity: SERVICES_SIZE },
             MapUsage {
                 name: BACKENDS,

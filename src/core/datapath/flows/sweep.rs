@@ -18,25 +18,34 @@ pub const LISTINGS: u8 = 2;
 /// A container, by one of its addresses.
 pub type Holder = (Vni, IpAddr);
 
+/// A connection, by its client's end. A container may lead the server's end elsewhere, by means that nobody else can see.
+#[derive(Debug, Clone, Copy, Hash)]
+pub enum Client {
+    /// The container has accepted the connection of this client.
+    Remote(SocketAddr),
+    /// The container has opened it from this port.
+    Local(u16),
+}
+
 /// The TCP connections of a network namespace. They are kept as hashes, because there may be a million.
 #[derive(Debug, Default)]
 pub struct Sockets(BTreeSet<u64>);
 
 impl Sockets {
-    /// Adds a connection.
+    /// Adds a connection. A socket does not tell which end has opened it.
     pub fn insert(&mut self, own: SocketAddr, other: SocketAddr) {
-        self.0.insert(hash(own, other));
+        self.0.extend([Client::Local(own.port()), Client::Remote(other)].map(hash));
     }
 
     /// Whether it has a connection.
-    pub fn contains(&self, own: SocketAddr, other: SocketAddr) -> bool {
-        self.0.contains(&hash(own, other))
+    pub fn contains(&self, client: Client) -> bool {
+        self.0.contains(&hash(client))
     }
 }
 
-fn hash(own: SocketAddr, other: SocketAddr) -> u64 {
+fn hash(client: Client) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (own, other).hash(&mut hasher);
+    client.hash(&mut hasher);
     hasher.finish()
 }
 
@@ -61,9 +70,9 @@ pub struct Sweep {
 
 impl Sweep {
     /// Judges a container's connection. If another listing can tell more, [`Sweep::list`] will ask for it.
-    pub fn judge(&mut self, holder: Holder, own: SocketAddr, other: SocketAddr) -> Liveness {
+    pub fn judge(&mut self, holder: Holder, client: Client) -> Liveness {
         match self.listed.get(&holder) {
-            Some(Some((sockets, _))) if sockets.contains(own, other) => return Liveness::Alive,
+            Some(Some((sockets, _))) if sockets.contains(client) => return Liveness::Alive,
             Some(Some((_, LISTINGS..))) => return Liveness::Gone,
             Some(None) => {}
             _ => _ = self.wanted.insert(holder),
@@ -94,16 +103,12 @@ mod tests {
 
     /// Each listing has the socket, lacks it, or fails.
     fn verdict(listings: &[Option<bool>]) -> Liveness {
-        let (own, other): (SocketAddr, _) =
-            ("10.0.0.2:80".parse().unwrap(), "192.0.2.1:4000".parse().unwrap());
+        let client = Client::Local(40_000);
         let (mut sweep, mut listings) = (Sweep::default(), listings.iter());
         loop {
-            let verdict = sweep.judge((Vni::new(100).unwrap(), own.ip()), own, other);
+            let verdict = sweep.judge((Vni::new(100).unwrap(), [10, 0, 0, 2].into()), client);
             let read = |_| {
-                listings
-                    .next()
-                    .unwrap()
-                    .map(|has| Sockets(has.then(|| hash(own, other)).into_iter().collect()))
+                listings.next().unwrap().map(|has| Sockets(has.then(|| hash(client)).into_iter().collect()))
             };
             if !sweep.list(read) {
                 assert_eq!(listings.len(), 0);

@@ -69,7 +69,14 @@ fn open(from: &Netns, to: SocketAddr, at: &TcpListener) -> Result<Pair> {
 }
 
 /// Waits until no node lists a flow of these clients.
-fn wait_until_forgotten(lab: &Lab, clients: &[SocketAddr], timeout: Duration) -> Result<()> {
+fn wait_until_forgotten(
+    lab: &Lab,
+    mut clients: Vec<SocketAddr>,
+    living: &[Pair],
+    timeout: Duration,
+) -> Result<()> {
+    // A client may have used one port for two destinations.
+    clients.retain(|client| living.iter().all(|it| it.client.local_addr().ok() != Some(*client)));
     eventually("the flows are gone", timeout, || {
         lab.all_nodes().iter().try_for_each(|node| {
             let mut flows: Vec<FlowRow> = node.ctl_json(&["flow", "ls"])?;
@@ -113,9 +120,7 @@ fn a_reset_outside_of_the_window_ends_no_connection() {
                 reset.push(pair.client.local_addr()?);
             }
         }
-        // A client may have used one port for two destinations.
-        reset.retain(|client| living.iter().all(|it| it.client.local_addr().ok() != Some(*client)));
-        wait_until_forgotten(lab, &reset, TIMEOUT)?;
+        wait_until_forgotten(lab, reset, &living, TIMEOUT)?;
         ensure!(hearing(&living)? == living.len(), "a server's message is lost");
         Ok(())
     });
@@ -137,6 +142,18 @@ fn nested_server(lab: &Lab, node: &Node) -> Result<TcpListener> {
     listen(&inner, 82)
 }
 
+/// Connects to a backend whose stateless rules lead the clients to another port.
+fn with_rewritten_port(lab: &Lab, node: &Node, from: &Netns) -> Result<Pair> {
+    node.ctl(&["service", "create", "moved", "--network", "blue", "--publish", "8083:83"])?;
+    let netns = lab.attach(node, "blue", "moved1", &["--service", "moved"])?.netns;
+    let rules = "table ip moved {
+        chain in { type filter hook prerouting priority raw; tcp dport 83 tcp dport set 84; }
+        chain out { type filter hook output priority raw; tcp sport 84 tcp sport set 83; }
+    }";
+    netns.output(Command::new("nft").arg(rules))?;
+    open(from, SocketAddr::new(node.address(false), 8083), &listen(&netns, 84)?)
+}
+
 #[test]
 fn flows_go_with_their_sockets_and_stay_where_these_are_unknown() {
     Lab::run(Topology::of(2), |lab| {
@@ -145,6 +162,7 @@ fn flows_go_with_their_sockets_and_stay_where_these_are_unknown() {
         let mut living = Vec::from_iter(service.connect(n2)?.into_iter().map(|it| it.1));
         let nested = nested_server(lab, n2)?;
         living.push(open(n1.netns(), (Ipv4Addr::LOCALHOST, 8082).into(), &nested)?);
+        living.push(with_rewritten_port(lab, n2, service.external.client())?);
         let mut dead = Vec::new();
         for (_, Pair { client, server }) in service.connect(n2)? {
             dead.push(client.local_addr()?);
@@ -153,7 +171,7 @@ fn flows_go_with_their_sockets_and_stay_where_these_are_unknown() {
         }
         // An agent sweeps soon after its start.
         [n1, n2].iter().try_for_each(|node| node.stop().and_then(|()| node.start()))?;
-        wait_until_forgotten(lab, &dead, sweep::INTERVAL + 2 * TIMEOUT)?;
+        wait_until_forgotten(lab, dead, &living, sweep::INTERVAL + 2 * TIMEOUT)?;
         ensure!(hearing(&living)? == living.len(), "a server's message is lost");
         Ok(())
     });
