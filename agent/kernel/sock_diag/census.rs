@@ -5,6 +5,7 @@
 
 use std::{fs, io};
 
+use overlay_api::model::Ports;
 use overlay_core::datapath::flows::sweep::{Client, Sockets};
 
 use super::message::{
@@ -22,7 +23,10 @@ pub fn connections() -> io::Result<Option<Sockets>> {
     let forwards = counter(&counters, "Ip:", "ForwDatagrams") != Some(0)
         || column(&counters6, "Ip6OutForwDatagrams", 1).is_some_and(|packets| packets > 0)
         || read("ip_vs_conn").lines().nth(1).is_some();
-    if forwards || backend_sockets::has_packet_socket()? {
+    if forwards
+        || backend_sockets::has_packet_socket()?
+        || backend_sockets::has_raw_sockets(Ports::TCP)?.contains(&true)
+    {
         return Ok(None);
     }
     // Where a filter of tc leads all packets to a virtual machine, the kernel's TCP hears only from loopback.
@@ -110,12 +114,14 @@ mod tests {
             assert_eq!(has(&connect(&outside, "10.0.1.1:80").await), Some(true));
 
             let all = Protocol::from(i32::from((libc::ETH_P_ALL as u16).to_be()));
-            let sandbox = Socket::new(Domain::PACKET, Type::RAW, Some(all)).unwrap();
-            assert_eq!(has(&client), None);
-            drop(sandbox);
-            // The child process of another test may have the socket for a moment.
-            while has(&client).is_none() {
-                tokio::task::yield_now().await;
+            for (domain, protocol) in [(Domain::PACKET, all), (Domain::IPV4, Protocol::TCP)] {
+                let sandbox = Socket::new(domain, Type::RAW, Some(protocol)).unwrap();
+                assert_eq!(has(&client), None);
+                drop(sandbox);
+                // The child process of another test may have the socket for a moment.
+                while has(&client).is_none() {
+                    tokio::task::yield_now().await;
+                }
             }
 
             fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
