@@ -482,7 +482,8 @@ shared! {
         judged: u8 = 58,
         /// Zero.
         reserved: [u8; 1] = 59,
-        /// In that scope: the DNS name that has allowed it, as in [`crate::policies::Named::ids`], or 0.
+        /// In that scope: the DNS name that has allowed it, as in [`crate::policies::Named::ids`], or 0. In [`scope::INGRESS`]: the
+        /// hash that selects its entry in the service's Maglev table, or 0.
         name: u32 = 60,
     }
 }

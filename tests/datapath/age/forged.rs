@@ -3,7 +3,7 @@
 use overlay_abi::services::state;
 
 use super::connection::End::{Client, Server};
-use super::connection::{HOUR, Node, PUSH, REQUEST, RST, SYN, WAYS, Way};
+use super::connection::{FIN, HOUR, Node, PUSH, REQUEST, RST, SYN, WAYS, Way};
 use crate::golden_mesh::{FIRST_PORT, TARGET_PORT};
 use crate::netns::FLOWS;
 
@@ -75,4 +75,17 @@ fn an_ingress_node_keeps_a_draining_backend_after_a_reset() {
     node.wait(HOUR);
     flood(&mut node);
     assert!(connection.play(&mut node, PUSH));
+}
+
+#[test]
+fn an_ingress_node_keeps_what_seems_ended_when_the_backends_change() {
+    let mut node = Node::new();
+    let [mut half_closed, mut reset] = [(); 2].map(|()| node.open(Way::Ingress { returns: true }));
+    assert!(half_closed.play(&mut node, &[(Client, FIN)]));
+    reset.forge(&mut node, Client, RST, 1 << 31);
+    node.services.set_backend(3, 5);
+    node.services.publish(3, &[5], FIRST_PORT + 2, TARGET_PORT);
+    node.wait(HOUR / 2);
+    flood(&mut node);
+    assert!(half_closed.play(&mut node, PUSH) && reset.play(&mut node, PUSH));
 }

@@ -195,6 +195,7 @@ extern "C" fn choose_backend(key: *const FlowKey, port: *const Port, is_syn: boo
 fn store(key: &FlowKey, transport: &Transport, port: &Port, slot: u32, snat: bool) {
     store_affinity(key, port, slot);
     if !snat && let Some(flow) = new_flow(transport, slot) {
+        flow.name = choice::hash_to_keep(key, port);
         flow_table::put(key, flow);
         maps::count_flow(slot);
     }
@@ -211,7 +212,7 @@ extern "C" fn store_affinity(key: *const FlowKey, port: *const Port, slot: u32) 
 }
 
 #[inline(never)]
-fn new_flow(transport: &Transport, slot: u32) -> Option<&'static Flow> {
+fn new_flow(transport: &Transport, slot: u32) -> Option<&'static mut Flow> {
     let (backend, flow) = (maps::backend(slot)?, flow_table::draft()?);
     *flow = flow::new(transport, (slot, backend.generation), (Address::NONE, 0));
     Some(flow)

@@ -65,6 +65,30 @@ pub extern "C" fn is_cheap_to_lose(key: *const FlowKey, flow: *const Flow) -> bo
     by_maglev(key, port, service, hash) == flow.backend && backend(key, port, service, hash) == flow.backend
 }
 
+/// The [`Flow::name`] of a new flow at an ingress node. A [global](crate::packet::global) function, too.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn hash_to_keep(key: *const FlowKey, port: *const Port) -> u32 {
+    // SAFETY: as in `is_cheap_to_lose`.
+    let (Some(key), Some(port)) = (unsafe { (key.as_ref(), port.as_ref()) }) else { return 0 };
+    let is_useful = key.protocol == ip::protocol::TCP && port.tables() == port.service;
+    maps::service(port.service).filter(|_| is_useful).map_or(0, |service| hash(key, service))
+}
+
+/// Whether a flow leads to a backend on another node that the Maglev table no longer chooses. Unlike [`is_cheap_to_lose`], this needs
+/// next to no stack.
+#[inline(always)]
+pub fn is_outdated(key: &FlowKey, flow: &Flow) -> bool {
+    if key.scope != scope::INGRESS || flow.name == 0 {
+        return false;
+    }
+    let backend =
+        maps::backend(flow.backend).filter(|it| it.generation == flow.generation && it.ifindex == 0);
+    let Some(service) = backend.and_then(|backend| maps::service(backend.service)) else { return false };
+    maps::maglev_slot(&service.tables[Service::table(!key.source.is_v4(), false) & 1], flow.name)
+        != flow.backend
+}
+
 #[inline(always)]
 fn by_maglev(key: &FlowKey, port: &Port, service: &Service, hash: u32) -> u32 {
     maps::maglev_slot(&service.tables[Service::table(!key.source.is_v4(), is_local_only(port)) & 3], hash)

@@ -59,6 +59,9 @@ pub const ANSWER_TIME: u64 = SECOND;
 const QUIET_TIME: u64 = 5 * SECOND;
 /// The pause after which most connections are dead.
 pub const LONG_IDLE: u64 = 120 * SECOND;
+/// An ingress node cannot tell a half-closed connection from one that has ended. If only the flow knows the backend, it stays so long,
+/// unless the table is full.
+const UNSURE_TIME: u64 = 3600 * SECOND;
 /// The recent flows among the slots beyond which they are [`Kind::Surplus`].
 const FEW_RECENT: u32 = 4;
 /// After so many slots, a cheap flow that has long been idle is good enough. The table of an old ingress node is full of them.
@@ -85,7 +88,13 @@ pub extern "C" fn take_oldest(search: *mut Found, now: u64) -> bool {
     };
     let Some(slot) = search.visit(index * WAYS + way) else { return false };
     let has_room = || arrays::table().is_some_and(|table| table.stored < u64::from(table.size));
-    let is_needed = || state::is_living(search.stamp.state()) && has_user(slot);
+    let is_needed = || {
+        if state::is_living(search.stamp.state()) {
+            has_user(slot)
+        } else {
+            since(search.stamp.seen(), now) < UNSURE_TIME && choice::is_outdated(&slot.key, &slot.flow)
+        }
+    };
     if lookup::is_live(&slot.key, search.stamp, now) && (has_room() || is_needed()) {
         keep_young(search);
         return false;
