@@ -93,7 +93,7 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
     if ecn == ip::ecn::CE && inner.ecn == ip::ecn::NOT_ECT {
         return Err(DropReason::CongestionUnmarked);
     }
-    let is_congested = ecn == ip::ecn::CE && inner.ecn != ip::ecn::CE;
+    packet.is_congested = ecn == ip::ecn::CE && inner.ecn != ip::ecn::CE;
     decap::remove_outer_headers(ctx, offset, packet.ip())?;
     packet.set_arrival();
     match inner.kind {
@@ -110,7 +110,7 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
         packet.receiver = inner.ifindex;
         skb::redirect_to_endpoint(ctx, inner.ifindex);
     }
-    if is_congested {
+    if packet.is_congested {
         // SAFETY: the context is valid.
         unsafe { bpf_skb_ecn_set_ce(ctx.skb.skb) };
     }

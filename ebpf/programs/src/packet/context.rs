@@ -46,6 +46,8 @@ pub struct PacketContext {
     pub snat: bool,
     /// The port that replaces the client's, if an earlier packet of the flow got one; else 0.
     pub snat_port: u16,
+    /// Whether only the outer header had a congestion mark. For a local variable, the verifier would follow all later steps twice.
+    pub is_congested: bool,
     /// How many of the ports that SNAT has tried were taken, but not by a TCP connection.
     pub contested_ports: u32,
     /// The network of a packet from a peer that was translated, or whose verdict is [`super::skb::Verdict::Copy`].

@@ -4,6 +4,7 @@
 //! Both hooks that receive such packets share them: `tc_underlay`, which removes the outer headers itself, and `tc_overlay`
 //! behind the VXLAN device.
 
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::bindings::BPF_F_ADJ_ROOM_FIXED_GSO;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason, Mac, endpoint_flag, gateway_mac, ingress_mac};
@@ -145,13 +146,18 @@ fn check_address(vni: u32, address: &Address, mac: &Mac) -> Result<(), DropReaso
 /// one has come in several outer fragments, so it is still on its way through the VXLAN device, and it has the ports.
 #[inline(always)]
 pub fn follows_large_fragment(ctx: &TcContext, header: &ip::Header, offset: usize, peer: &Address) -> bool {
-    (header.is_later_fragment() || extension::is_extension(header.protocol()))
-        && exceed_path(earlier_fragments(ctx, header, offset), peer)
+    (header.is_later_fragment() || !matches!(header.protocol(), ip::protocol::TCP | ip::protocol::UDP))
+        && exceed_path(earlier_fragments(ctx.skb.skb, header, offset), peer)
 }
 
 /// The size in bytes that the earlier fragments of a packet have as one.
+///
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn earlier_fragments(ctx: &TcContext, header: &ip::Header, offset: usize) -> usize {
+extern "C" fn earlier_fragments(skb: *mut __sk_buff, header: *const ip::Header, offset: usize) -> usize {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let (ctx, Some(header)) = (&TcContext::new(skb), unsafe { header.as_ref() }) else { return 0 };
     if header.is_v4() {
         return header.length() + header.fragment_offset();
     }

@@ -47,9 +47,7 @@ enum Kind {
 }
 
 /// The slots that a flow may have.
-const SLOTS: u32 = PROBES * WAYS;
-/// The calls of [`take_any`]. They go round twice, since another CPU may take the victim first.
-pub const TURNS: u32 = 2 * SLOTS;
+pub const SLOTS: u32 = PROBES * WAYS;
 
 /// The position of the kind in [`lookup::Victim::order`]. The idle time is below it.
 const KIND_SHIFT: u32 = 59;
@@ -150,10 +148,10 @@ pub extern "C" fn take_any(
     else {
         return false;
     };
-    if n.is_multiple_of(SLOTS) {
+    if n == 0 {
         (search.victim.order, search.victim.recent) = (0, 0);
     }
-    search.probe = n / WAYS % PROBES;
+    search.probe = n / WAYS;
     let Some(table) = arrays::table() else { return false };
     let Some(slot) = search.visit(table.bucket(search.hash, search.probe) * WAYS + n % WAYS) else {
         return false;
@@ -169,7 +167,7 @@ pub extern "C" fn take_any(
     atomic::barrier();
     let is_good_enough = n == FIRST_SLOTS - 1
         && (order(Kind::Cheap, LONG_IDLE)..order(Kind::Surplus, 0)).contains(&search.victim.order);
-    (is_good_enough || n % SLOTS == SLOTS - 1 && search.victim.order != 0) && take_victim(search)
+    (is_good_enough || n == SLOTS - 1 && search.victim.order != 0) && take_victim(search)
 }
 
 /// Makes the flow that the search has reached its victim, if that is the best one so far.

@@ -80,7 +80,7 @@ pub extern "C" fn admit_flow(waiting: *mut Found, is_proven: bool) -> bool {
         && lookup::look_up_flow(key, search, false) == PRESENT
         && search.is_waiting()
         && search.stamp.is_unchanged_in(waiting.stamp)
-        && (0..eviction::TURNS).any(|n| eviction::take_any(key, flow, search, n, is_proven))
+        && (0..eviction::SLOTS).any(|n| eviction::take_any(key, flow, search, n, is_proven))
         && write_slot(key, flow, search);
     if is_moved {
         waiting.delete();
