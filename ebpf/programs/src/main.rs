@@ -47,6 +47,11 @@ use packet::skb::{Outcome, Verdict};
 use service::floating;
 use state::follow_up;
 
+/// The kernel reserves some of its helpers for programs whose license is compatible with the GPL.
+#[unsafe(link_section = "license")]
+#[unsafe(no_mangle)]
+static LICENSE: [u8; 4] = *b"GPL\0";
+
 // The macro wraps the function in another one, which would cost a frame.
 #[classifier]
 #[inline(always)]

@@ -210,3 +210,15 @@ fn bind(program: BorrowedFd<'_>, map: BorrowedFd<'_>) -> io::Result<()> {
         unsafe { libc::syscall(libc::SYS_bpf, BIND_MAP, &raw const attributes, size_of_val(&attributes)) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::OBJECT;
+
+    /// Without that section, aya would claim a license in our place.
+    #[test]
+    fn the_object_declares_its_license() {
+        assert!(OBJECT.windows(9).any(|name| name == b"\0license\0"));
+        assert_eq!(aya_obj::Object::parse(OBJECT).unwrap().license.as_c_str(), c"GPL");
+    }
+}
