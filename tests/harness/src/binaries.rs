@@ -67,19 +67,15 @@ pub fn workspace() -> &'static Path {
     &ROOT
 }
 
-/// Cargo's target folder, derived from the path of the running program: `TARGET/PROFILE/deps/TEST`, or
-/// `TARGET/PROFILE/PROGRAM`.
+/// Cargo's target folder, derived from the path of the running program: it lies below `TARGET/PROFILE`, at a depth that
+/// depends on Cargo's version.
 ///
 /// # Errors
 /// The test is somewhere else.
 pub fn target() -> Result<PathBuf> {
     let test = std::env::current_exe().context("cannot find the path of the test binary")?;
-    let is_test = test.parent().is_some_and(|folder| folder.ends_with("deps"));
-    Ok(test
-        .ancestors()
-        .nth(if is_test { 3 } else { 2 })
-        .context("the test is not in a target folder")?
-        .to_owned())
+    let profile = test.ancestors().find(|folder| folder.ends_with("debug") || folder.ends_with("release"));
+    Ok(profile.and_then(Path::parent).context("the test is not in a target folder")?.to_owned())
 }
 
 /// The folder that contains the binaries. If `OVERLAY_BIN_DIR` is set, the tests use the binaries in that folder and
