@@ -75,6 +75,21 @@ fn changed_paths_call_for_their_suites() -> Result<()> {
 }
 
 #[test]
+fn without_apt_setup_names_the_missing_programs_of_one_target() -> Result<()> {
+    let programs = tempfile::tempdir()?;
+    let link = r#"ln -s $(type -P bash cut dirname paste sort uname) "$0""#;
+    output(Command::new("bash").args(["-c", link]).arg(programs.path()))?;
+    let mut setup = Command::new(binaries::workspace().join("scripts/setup"));
+    let result = setup.args(["packages", "build"]).env("PATH", programs.path()).output()?;
+    let said = String::from_utf8_lossy(&result.stderr);
+    ensure!(
+        !result.status.success() && said.starts_with("error: these are missing: ar as cc ld\nhint: "),
+        "{said}"
+    );
+    Ok(())
+}
+
+#[test]
 fn an_interactive_lab_starts_and_stops() -> Result<()> {
     let name = unique("play");
     let lab = |arguments: &[&str]| output(script("lab.sh")?.args(arguments).env("OVERLAY_LAB", &name));

@@ -76,7 +76,7 @@ impl System {
     /// The folder of its files, and the part of `scripts/setup` that installs them.
     const fn source(self) -> (&'static str, &'static str) {
         match self {
-            Self::Sid => ("sid", "test"),
+            Self::Sid => ("sid", "labs"),
             Self::Bookworm => ("bookworm", "runtimes"),
             Self::Rented => ("rented", "rented"),
         }

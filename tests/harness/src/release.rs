@@ -1,4 +1,4 @@
-//! The programs of earlier releases. They are built from git's history, so the tests of `make test` must not use them.
+//! The programs of earlier releases. They are built from git's history, so only the long suites may use them.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

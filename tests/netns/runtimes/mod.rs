@@ -1,4 +1,4 @@
-//! Tests with real container runtimes on whole machines. `make test` runs the core of them, `make test-runtimes` all.
+//! Tests with real container runtimes on whole machines. `make test-labs` runs the core of them, `make test-runtimes` all.
 
 #[cfg(feature = "runtimes")]
 mod bridges;
@@ -40,6 +40,7 @@ mod quick_starts;
 mod refusals;
 #[cfg(feature = "runtimes")]
 mod removal;
+mod setup;
 #[cfg(feature = "runtimes")]
 mod stacks;
 #[cfg(feature = "runtimes")]
