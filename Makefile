@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build package demo demo-voting demo-etcd test worlds kernels arm64 fresh test-long setup-runtimes test-runtimes \
+.PHONY: help setup build package demo demo-voting demo-etcd test test-labs worlds kernels arm64 fresh test-long setup-runtimes test-runtimes \
   first-hour release rehearsal affected sim fuzz check bench clean record-interface reference
 
 # The demo takes the programs from a folder that the user names, and then builds nothing.
@@ -17,6 +17,7 @@ RELEASE := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/release
 # Tests run as root, because they create labs. They find only programs that setup installs; the build finds all.
 HOST := $(shell rustc -vV 2>/dev/null | sed -n 's/^host: //p' | tr a-z- A-Z_)
 export CARGO_TARGET_$(HOST)_RUNNER := scripts/only-listed
+reference sim: export IS_PRIVILEGED := false
 
 # The number of simulated schedules. A schedule that fails prints its seed.
 SCHEDULES ?= 3000
@@ -36,37 +37,31 @@ override export CYCLONUS_VERDICTS := $(abspath $(or $(CYCLONUS_VERDICTS),target/
 # How long each fuzz target runs.
 FUZZ_SECONDS ?= 20
 
-SCRIPTS := .ci/run netns-scripts/demo.sh netns-scripts/lab.sh netns-scripts/lib.sh scripts/setup scripts/check-deps \
-  scripts/check-macos scripts/check-page scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/arm64 scripts/vm.sh scripts/worlds-table examples/voting/run examples/etcd/run \
-  scripts/release packaging/build tests/harness/src/machine/boot.sh packaging/version packaging/repack packaging/release packaging/install packaging/debian/postinst \
-  tests/harness/src/machine/rented.sh tests/harness/src/machine/mirror.sh tests/rehearsal/application/*.sh tests/rehearsal/application/orders/db.sh \
-  tests/fixtures/make scripts/affected scripts/test-only src/deploy/servers/survey.sh src/deploy/servers/steps.sh
+# The files that end in .sh, or whose first line names a shell.
+SCRIPTS = $(sort $(shell git ls-files '*.sh'; git grep -nE '^.!/.*\b(ba)?sh$$' | sed -n 's/:1:.*//p'))
 
 help: ## Lists the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1|\2/p' Makefile | \
 	  while IFS='|' read -r target does; do printf '  make %-16s%s\n' "$$target" "$$does"; done
 
-setup: ## Installs what building and testing need (quick when nothing is missing)
+setup: ## Installs what cargo build needs (quick when nothing is missing)
 	@scripts/setup
 
-FORECAST := $(if $(IS_FIRST_BUILD),The first build takes about 10 minutes on two cores.)
-demo: FORECAST := The demo takes about $(if $(INSTALLED),a minute,$(if $(IS_FIRST_BUILD),10 minutes on two cores with the first build,a minute)).
+FORECAST := $(if $(IS_FIRST_BUILD),The first build takes about 8 minutes on two cores.)
+demo: FORECAST := The demo takes about $(if $(INSTALLED),a minute,$(if $(IS_FIRST_BUILD),9 minutes on two cores with the first build,a minute)).
 
 # There are no examples. Asking for them gives the dependencies the features that they have in tests, so that
 # `cargo test` builds none of them again.
 build: ## Builds overlayd and overlayctl
 	@$(if $(FORECAST),echo '$(FORECAST)')
-	@scripts/setup build
+	@scripts/setup $(filter demo,$(MAKECMDGOALS)) build
 	cargo build --bin overlayd --bin overlayctl --examples
 
-package: setup ## Builds the Debian package, the RPM, the archive and the container image in target/package (ARCH=arm64: for that architecture)
+package: ## Builds the Debian package, the RPM, the archive and the container image in target/package (ARCH=amd64 or arm64: for that architecture)
 	@scripts/setup package
-	@[ "$(ARCH)" != arm64 ] || [ "$$(dpkg --print-architecture)" = arm64 ] || scripts/setup arm64
 	@packaging/build
 
-release: ## Builds all packages for both architectures, with checksums, in target/release-page
-	@$(MAKE) --no-print-directory package
-	@$(MAKE) --no-print-directory package ARCH=arm64
+release: ## Builds the packages and overlayctl for both architectures, with checksums, in target/release-page
 	@packaging/release
 
 demo: $(if $(INSTALLED),,build) ## Shows three nodes on this machine, one network, and traffic between them (OVERLAY_BIN_DIR=FOLDER: with the programs there)
@@ -85,18 +80,21 @@ demo-etcd: build ## Shows a key-value store that loses a member and no key
 	@examples/etcd/run
 
 # Most labs wait most of the time. Half of the threads start one only while a core is idle: tests/harness/src/admission.rs.
-test: export RUST_TEST_THREADS := $(shell echo $$(($$(nproc) * 4)))
-test: $(if $(ONLY),,build) ## Runs the quick tests, with labs of network namespaces (needs root; ONLY=A,B: those with A or B in their names)
-	@scripts/setup test
-	$(if $(ONLY),scripts/test-only '$(ONLY)',cargo test --no-fail-fast)
+test test-labs: export RUST_TEST_THREADS = $(shell echo $$(($$(nproc) * 4)))
+test: $(if $(ONLY),,build) ## Runs the unit tests, and with root the golden packets and some labs (ONLY=A,B: the tests with A or B in their names)
+	@$(if $(ONLY),scripts/test-only '$(ONLY)',scripts/test quick)
 
-worlds: setup build ## Prints what works on which kinds of hosts and networks (needs root)
+test-labs: $(if $(ONLY),,build) ## Runs the other labs, also with Docker, and the simulations at full size (ONLY as above; needs root)
+	@$(if $(ONLY),scripts/test-only '$(ONLY)',scripts/test labs)
+
+worlds: build ## Prints what works on which kinds of hosts and networks (needs root)
+	@scripts/setup packages demo test labs
 	@cargo test --quiet --test netns --features overlay-netns/long worlds:: -- --show-output | scripts/worlds-table
 
 kernels: setup ## Runs some tests of the data path and the demo on other Linux kernels, in virtual machines (KERNELS=6.1,7.3:igb: only these; needs root)
 	@scripts/kernels $$(tr , ' ' <<<'$(KERNELS)')
 
-arm64: setup ## Builds a package for arm64 with little optimization, and lets containers ping in a virtual machine that has it
+arm64: ## Builds a package for arm64 with little optimization, and lets containers ping in a virtual machine that has it
 	@scripts/setup arm64
 	@ARCH=arm64 packaging/build debug
 	@scripts/arm64
@@ -104,14 +102,14 @@ arm64: setup ## Builds a package for arm64 with little optimization, and lets co
 fresh: ## Sets up, builds and tries all of it in a minimal Debian of its own, as on a new machine (needs root)
 	@scripts/fresh
 
-test-long: export RUST_TEST_THREADS := $(shell echo $$(($$(nproc) * 2)))
-test-long: setup build ## Runs the tests that take more than half a minute each (ONLY as above; needs root)
+test-long: export RUST_TEST_THREADS = $(shell echo $$(($$(nproc) * 2)))
+test-long: build ## Runs the tests that take more than half a minute each (ONLY as above; needs root)
 	@scripts/setup long
 	cargo build --features overlayd/next-abi --bin overlayd-next --examples
 	scripts/test-only '$(ONLY)' long
 	[ -n '$(ONLY)' ] || for example in voting/run "voting/run haproxy" etcd/run; do examples/$$example </dev/null; done
 
-setup-runtimes: setup ## Installs what test-runtimes needs, such as the files of its machines (needs root)
+setup-runtimes: ## Installs what test-runtimes needs, such as the files of its machines (needs root)
 	@scripts/setup runtimes
 
 test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (ONLY as above; DOCKERD=PATH: with that dockerd; NEWEST_COMPOSE=1: with conda-forge's Compose; needs root)
@@ -123,8 +121,7 @@ first-hour: build package ## Follows README on servers as providers hand them ou
 	@scripts/kernels 6.12:first-hour
 
 rehearsal: build ## Upgrades Overlay and redeploys applications under load, and counts what clients lose (STEP=name: one step; needs root)
-	@scripts/setup test
-	@scripts/setup traefik
+	@scripts/setup labs traefik
 	@tests/rehearsal/application/image.sh
 	cargo test --bench rehearsal -- $(STEP)
 
@@ -132,6 +129,7 @@ affected: ## Runs the long suites that the changes since a commit call for (SINC
 	@scripts/affected $(if $(DRY),--dry) $(SINCE)
 
 record-interface: build ## Records new commands, flags, settings, routes and JSON fields, which then stay for good
+	@scripts/setup test
 	OVERLAY_RECORD_INTERFACE=1 cargo test --test interface
 
 reference: ## Writes what is generated from the code: docs/reference
@@ -166,9 +164,11 @@ bench: ## Measures the overlay beside bare hosts, as ratios in one run (ONLY=PAR
 	[ -n '$(ONLY)' ] || cargo test --quiet --release -p overlayd-cluster --lib -- --nocapture --test-threads 1 \
 	  managers::tests::fanout gossip::simulation::joiner
 
-check: setup build ## Checks format, lints, scripts, links, dependencies, called programs, the client for macOS, and that Linux 6.1 loads the BPF programs
+check: build ## Checks format, lints, scripts, links, dependencies, called programs, the client for macOS, and that Linux 6.1 loads the BPF programs
+	@scripts/setup check
 	cargo fmt --all --check
 	cargo clippy --all-targets --features overlay-netns/long,overlay-netns/runtimes,overlay-netns/kernels -- -D warnings
+	scripts/check-bpf
 	shellcheck -x $(SCRIPTS)
 	/usr/bin/pyflakes3 scripts/check-links examples/hetzner-address-hook
 	/usr/bin/mypy --strict --cache-dir=/dev/null --scripts-are-modules scripts/check-links examples/hetzner-address-hook

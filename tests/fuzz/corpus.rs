@@ -4,7 +4,7 @@ use overlay_fuzz::{TARGETS, folder, seeds};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// The number of mutations of each corpus file.
+/// The number of mutations of each corpus file, unless `CORPUS_MUTATIONS` sets another one.
 const MUTATIONS: usize = 2000;
 
 #[test]
@@ -18,6 +18,7 @@ fn the_seed_files_match_the_current_encoding() {
 
 #[test]
 fn no_target_panics() {
+    let mutations = std::env::var("CORPUS_MUTATIONS").map_or(MUTATIONS, |count| count.parse().unwrap());
     let mut rng = SmallRng::seed_from_u64(7);
     for (name, target) in TARGETS {
         let mut corpus: Vec<Vec<u8>> = std::fs::read_dir(folder(name))
@@ -29,7 +30,7 @@ fn no_target_panics() {
         target(&[]);
         for seed in &corpus {
             target(seed);
-            for _ in 0..MUTATIONS {
+            for _ in 0..mutations {
                 target(&mutated(seed, &mut rng));
             }
         }

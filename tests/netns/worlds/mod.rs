@@ -120,7 +120,7 @@ fn network_cards() {
     check_all(World::Cards);
 }
 
-/// Together, these would make `make test` too slow.
+/// Together, these would make `make test-labs` too slow.
 #[cfg(feature = "long")]
 mod long_hosts {
     use overlay_harness::world::VpnSetup;
@@ -242,7 +242,7 @@ struct Cluster<'a> {
 /// One column of the table.
 type Check = fn(&Cluster<'_>) -> Result<()>;
 
-/// The checks of `make test`.
+/// The checks of `make test-labs`.
 const CHECKS: [Check; 4] = [
     containers_reach_each_other,
     containers_reach_the_outside,
