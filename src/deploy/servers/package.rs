@@ -121,7 +121,14 @@ impl PackageKind {
     /// How to get such a package.
     pub fn hint(self) -> String {
         let [architecture, _] = self.architecture;
-        format!("build it with `make package ARCH={architecture}`, and name its folder with --package")
+        let options = match architecture {
+            "amd64" => "--output target/package".to_owned(),
+            other => format!("--build-arg ARCH={other} --output target/package-{other}"),
+        };
+        format!(
+            "in Overlay's sources, run `docker build {options} .`, or on Linux `make package ARCH={architecture}`; \
+             then name the package's directory with --package"
+        )
     }
 }
 

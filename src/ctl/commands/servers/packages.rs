@@ -12,7 +12,8 @@ use crate::error::Error;
 use crate::files;
 
 /// Where `make package` and `make release` put the packages. The folder of this program follows.
-const FOLDERS: [&str; 4] = [".", "target/package", "target/package-arm64", "target/release-page"];
+const FOLDERS: [&str; 5] =
+    [".", "target/package", "target/package-amd64", "target/package-arm64", "target/release-page"];
 
 /// The files that may be packages.
 pub(super) struct Candidates {

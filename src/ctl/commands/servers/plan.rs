@@ -13,7 +13,7 @@ use crate::output::{list, printable};
 #[derive(Debug, Args)]
 pub(super) struct PlanArgs {
     /// Package of Overlay, or a folder with packages; may be repeated [default: the current folder, its target/package,
-    /// target/package-arm64 and target/release-page, and the folder of overlayctl]
+    /// target/package-ARCH and target/release-page, and the folder of overlayctl]
     #[arg(long = "package", value_name = "PATH")]
     pub(super) packages: Vec<PathBuf>,
     /// Do not ask

@@ -17,7 +17,7 @@ fn one_unfit_server_leaves_no_plan_for_any() {
         (&["-has systemd"], "does not run systemd"),
         (&["-has wireguard"], "no WireGuard"),
         (&["processor riscv64"], "processor is riscv64"),
-        (&["processor aarch64", "distribution fedora"], "make package ARCH=arm64"),
+        (&["processor aarch64", "distribution fedora"], "docker build --build-arg ARCH=arm64 --output"),
         (&["docker 26.1.5+dfsg1 inactive"], "Docker 26.1.5+dfsg1 is too old"),
         (&["docker 28.5.2 active"], "in a Docker swarm"),
         (&["+listeners udp UNCONN 0 0 [::]:7946 [::]:* users:((\"serf\",pid=9,fd=7))"], "7946/udp (serf)"),
