@@ -6,13 +6,15 @@ SHELL := bash
 .PHONY: help setup build package demo demo-voting demo-etcd test test-labs worlds kernels arm64 fresh test-long setup-runtimes test-runtimes \
   first-hour release rehearsal affected sim fuzz check bench clean record-interface reference
 
+# Scripts and tests find what Cargo has built there, whatever its own settings say.
+override export CARGO_TARGET_DIR := $(if $(filter /%,$(CARGO_TARGET_DIR)),,$(CURDIR)/)$(or $(CARGO_TARGET_DIR),target)
 # The demo takes the programs from a folder that the user names, and then builds nothing.
 INSTALLED := $(OVERLAY_BIN_DIR)
 # Debug builds: they are not optimized, so the demo and the tests start soon after a change.
-export OVERLAY_BIN_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/debug
+export OVERLAY_BIN_DIR := $(CARGO_TARGET_DIR)/debug
 IS_FIRST_BUILD := $(if $(wildcard $(OVERLAY_BIN_DIR)/overlayd),,yes)
 # Benchmarks need optimized builds.
-RELEASE := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/release
+RELEASE := $(CARGO_TARGET_DIR)/release
 
 # Tests run as root, because they create labs. They find only programs that setup installs; the build finds all.
 HOST := $(shell rustc -vV 2>/dev/null | sed -n 's/^host: //p' | tr a-z- A-Z_)
@@ -154,7 +156,7 @@ fuzz: ## Runs each fuzz target for a while
 	done
 
 # Unlike tests, it finds all programs: it runs servers and their load generators, and a wireguard-go with offloads.
-BENCH = $(if $(filter 0,$(shell id -u)),,sudo --preserve-env) env OVERLAY_BIN_DIR=$(RELEASE) \
+BENCH = scripts/as-root env OVERLAY_BIN_DIR=$(RELEASE) \
   "PATH=$(RELEASE)/../machines/wireguard-go/usr/bin:$$PATH:/usr/sbin:/sbin" $(RELEASE)/bench
 bench: ## Measures the overlay beside bare hosts, as ratios in one run (ONLY=PART; BESIDE=COMMIT: also that version; needs root)
 	@scripts/setup bench
@@ -180,5 +182,6 @@ check: build ## Checks format, lints, scripts, links, dependencies, called progr
 	scripts/affected --check
 	scripts/kernels load
 
+# Labs leave files of root.
 clean: ## Removes what was built
-	cargo clean
+	cargo clean || scripts/as-root cargo clean

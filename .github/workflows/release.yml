@@ -4,6 +4,8 @@ on:
     tags: ["v*"]
 permissions:
   contents: read
+env:
+  TAG: ${{ github.ref_name }}
 jobs:
   macos:
     runs-on: macos-15
@@ -23,6 +25,6 @@ jobs:
       - uses: actions/download-artifact@v5
         with: {name: macos, path: target/release-page}
       - run: make release
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md says what is new." target/release-page/*
+      - run: gh release create "$TAG" --verify-tag --notes "CHANGELOG.md says what is new." target/release-page/*
         env:
           GH_TOKEN: ${{ github.token }}

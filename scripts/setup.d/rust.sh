@@ -89,8 +89,12 @@ unpack_debian() {
 }
 
 # Provides $BPF_TOOLS/run, under which Cargo builds BPF programs. bpf-linker uses the compiler's own LLVM.
-bpf_tools() {
+bpf_tools() (
     local run=$BPF_TOOLS/run sysroot library
+    # All clones of this user share the directory.
+    mkdir -p "${BPF_TOOLS%/*}"
+    exec 9<"${BPF_TOOLS%/*}"
+    flock 9
     [[ $("$run" "$BPF_TOOLS/bin/bpf-linker" --version 2>/dev/null) != *$BPF_LINKER_VERSION* ]] || return 0
     local hint="get https://rustup.rs, and run: rustup toolchain install ${TESTED_RUST[0]} --component rust-src"
     rm -rf "$BPF_TOOLS"
@@ -108,7 +112,7 @@ bpf_tools() {
     say "building bpf-linker $BPF_LINKER_VERSION in $BPF_TOOLS, for $("$run" rustc -V)"
     LLVM_PREFIX=$BPF_TOOLS "$run" cargo install --locked bpf-linker --version "$BPF_LINKER_VERSION" --root "$BPF_TOOLS" \
         --no-default-features --features "llvm-$LLVM" "${UNOPTIMIZED[@]}"
-}
+)
 
 rust_linters() {
     { cargo clippy --version && cargo fmt --version; } &>/dev/null || try_rustup component add clippy rustfmt ||

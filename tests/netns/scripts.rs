@@ -77,7 +77,7 @@ fn changed_paths_call_for_their_suites() -> Result<()> {
 #[test]
 fn without_apt_setup_names_the_missing_programs_of_one_target() -> Result<()> {
     let programs = tempfile::tempdir()?;
-    let link = r#"ln -s $(type -P bash cut dirname paste sort uname) "$0""#;
+    let link = r#"ln -s $(type -P bash cut dirname flock paste sort uname) "$0""#;
     output(Command::new("bash").args(["-c", link]).arg(programs.path()))?;
     let mut setup = Command::new(binaries::workspace().join("scripts/setup"));
     let result = setup.args(["packages", "build"]).env("PATH", programs.path()).output()?;
