@@ -1,4 +1,4 @@
-//! `overlayctl compose` from a laptop, over the real sshd, on a manager and a worker. `make test` runs `core`.
+//! `overlayctl compose` from a laptop, over the real sshd, on a manager and a worker. `make test-labs` runs `core`.
 
 mod core;
 #[cfg(feature = "runtimes")]
