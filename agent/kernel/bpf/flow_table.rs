@@ -76,7 +76,7 @@ impl Entry<'_> {
             let present = Stamp(present);
             (present.has_flow() && self.stamp.is_unchanged_in(present)).then_some(present.without_flow().0)
         };
-        self.present_stamp.fetch_update(Ordering::SeqCst, Ordering::SeqCst, deleted).is_ok()
+        self.present_stamp.try_update(Ordering::SeqCst, Ordering::SeqCst, deleted).is_ok()
     }
 }
 

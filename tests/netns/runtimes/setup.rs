@@ -1,6 +1,6 @@
 //! What `scripts/setup` does to a developer's machine.
 
-use anyhow::{Result, ensure};
+use anyhow::ensure;
 use overlay_harness::{Lab, Machine, System, Topology, binaries, command};
 
 /// Overlay's own package stands in for the servers that labs need: its scripts are debhelper's, like theirs.
