@@ -51,7 +51,8 @@ fn a_vxlan_device_is_created_found_and_removed() {
             assert_eq!(observed.links.vxlan, Some(vxlan_spec()));
             assert!(observed.ifindexes["overlay0"] > 0);
         }
-        let shown = ip("-details link show overlay0");
+        // The name depends on the version of iproute2.
+        let shown = ip("-details link show overlay0").replace("udp_zero_csum6_rx", "udp6zerocsumrx");
         for property in ["external", "nolearning", "udp6zerocsumrx", "mtu 65535", "addrgenmode none"] {
             assert!(shown.contains(property), "{property}: {shown}");
         }
