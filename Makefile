@@ -40,7 +40,8 @@ override export CYCLONUS_VERDICTS := $(abspath $(or $(CYCLONUS_VERDICTS),target/
 FUZZ_SECONDS ?= 20
 
 # The files that end in .sh, or whose first line names a shell.
-SCRIPTS = $(sort $(shell git ls-files '*.sh'; git grep -nE '^.!/.*\b(ba)?sh$$' | sed -n 's/:1:.*//p'))
+SCRIPTS = $(sort $(shell grep -rl --exclude-dir=target --include='*.sh' ''; \
+  grep -rnIE --exclude-dir=target --exclude-dir=.git '^.!/.*\b(ba)?sh$$' | sed -n 's/:1:.*//p'))
 
 help: ## Lists the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1|\2/p' Makefile | \
@@ -182,6 +183,5 @@ check: build ## Checks format, lints, scripts, links, dependencies, called progr
 	scripts/affected --check
 	scripts/kernels load
 
-# Labs leave files of root.
 clean: ## Removes what was built
-	cargo clean || scripts/as-root cargo clean
+	@cargo clean || { echo 'hint: if labs have left files of root, run: scripts/as-root cargo clean' >&2; exit 1; }

@@ -111,7 +111,7 @@ bpf_tools() (
     ln -s "$library" "$BPF_TOOLS/lib/libLLVM.so"
     say "building bpf-linker $BPF_LINKER_VERSION in $BPF_TOOLS, for $("$run" rustc -V)"
     LLVM_PREFIX=$BPF_TOOLS "$run" cargo install --locked bpf-linker --version "$BPF_LINKER_VERSION" --root "$BPF_TOOLS" \
-        --no-default-features --features "llvm-$LLVM" "${UNOPTIMIZED[@]}"
+        --no-default-features --features "llvm-$LLVM" "${UNOPTIMIZED[@]}" 9<&-
 )
 
 rust_linters() {
