@@ -15,7 +15,6 @@ mod plugin;
 mod shell;
 mod ssh;
 mod steps;
-mod subprocess;
 mod system;
 #[cfg(test)]
 mod tests;

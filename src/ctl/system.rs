@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::subprocess;
+use crate::shell::process;
 
 pub(crate) const IS_LINUX: bool = cfg!(target_os = "linux");
 
@@ -74,7 +74,8 @@ fn parents_from_procfs() -> Vec<(u32, u32)> {
 }
 
 fn parents_from_ps() -> Vec<(u32, u32)> {
-    let (table, _) = subprocess::run(Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid="]));
+    let table =
+        process::ask(Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid="])).unwrap_or_default();
     let row = |line: &str| {
         let mut ids = line.split_whitespace().map(str::parse);
         Some((ids.next()?.ok()?, ids.next()?.ok()?))

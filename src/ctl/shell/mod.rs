@@ -1,7 +1,12 @@
 //! Starts programs on a host. Nothing here waits on a pipe of the program, because a frozen `ssh` may keep that open for ever.
 //! Threads of their own pass the bytes on to a socket, which [`Job::give_up`] can shut down.
+//!
+//! A writer is always stopped by `shutdown(Write)` of its own socket. On macOS, `shutdown(Read)` of the other end does not wake it.
 
+mod error;
 pub(crate) mod process;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -17,7 +22,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
-use self::process::{Feed, last_words};
+pub(crate) use self::error::RunError;
+use self::process::Feed;
+#[cfg(test)]
+pub(crate) use self::tests::run_script_in;
 use crate::ssh::{Session, read_marked_line};
 use crate::system;
 
@@ -29,6 +37,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long processes may take to end when they are killed.
 const KILL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The command that runs a script. Users' text goes only into its `arguments`. A `.sh` file ends with `"$@"`, so its first
+/// argument names one of its functions.
+pub(crate) fn script_words<'a>(script: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
+    [&["sh", "-ec", script, "sh"], arguments].concat()
+}
 
 /// One piece of work on a host, which another thread can end.
 #[derive(Default)]
@@ -57,11 +71,11 @@ impl Job {
 
     pub(crate) fn give_up(&self, cause: &str) {
         self.verdict.get_or_init(|| cause.to_owned());
-        self.sockets.lock().iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));
+        self.sockets.lock().iter().for_each(hang_up);
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
-        self.verdict.get().cloned().map_or(Ok(()), Err)
+    pub(crate) fn check(&self) -> Result<(), RunError> {
+        self.verdict.get().cloned().map_or(Ok(()), |cause| Err(RunError::TimedOut(cause)))
     }
 }
 
@@ -82,25 +96,34 @@ impl Shell {
     }
 
     /// Returns what a program prints, or its last words if it fails.
-    pub(crate) fn capture(&self, job: &Job, words: &[&str], feed: Feed<'_>) -> Result<String, String> {
-        self.converse(job, words, |mut socket| {
+    pub(crate) fn capture(&self, job: &Job, words: &[&str], feed: Feed<'_>) -> Result<String, RunError> {
+        let mut printed = String::new();
+        let result = self.converse(job, words, |mut socket| {
             thread::scope(|scope| {
                 let reader = scope.spawn(move || {
                     let output = process::read(Some(socket));
-                    // A program that prints more than is read must not wait for room.
-                    socket.shutdown(Shutdown::Read).ok();
-                    output
+                    if socket.read_exact(&mut [0]).is_ok() {
+                        job.sockets.lock().iter().for_each(hang_up);
+                        return Err(io::Error::other("its output is too long"));
+                    }
+                    Ok(output)
                 });
                 let fed = feed(&mut socket);
                 socket.shutdown(Shutdown::Write).ok();
-                let output = reader.join().unwrap_or_default();
+                printed = reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
                 match fed {
                     // A program need not read its input.
-                    Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
-                    _ => Ok(output),
+                    Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+                    fed => fed,
                 }
             })
-        })
+        });
+        match result {
+            Err(RunError::Failed { code, cause, .. }) => {
+                Err(RunError::Failed { code, output: printed, cause })
+            }
+            result => result.map(|()| printed),
+        }
     }
 
     /// Runs a program to its end. `talk` gets a socket that is the program's standard input and output.
@@ -109,27 +132,36 @@ impl Shell {
         job: &Job,
         words: &[&str],
         talk: impl FnOnce(&UnixStream) -> io::Result<T>,
-    ) -> Result<T, String> {
+    ) -> Result<T, RunError> {
         let start = || -> io::Result<_> {
             let (ours, theirs) = UnixStream::pair()?;
             // If one end closed with unread bytes, the other would take that for a reset.
             job.own(&ours).and(job.own(&theirs))?;
-            Ok((ours, self.start(job, words, theirs)?))
+            let writer = ours.try_clone()?;
+            let stop_input = move || _ = writer.shutdown(Shutdown::Write);
+            Ok((self.start(job, words, theirs.try_clone()?, stop_input)?, ours, theirs))
         };
-        let (socket, mut program) = start().map_err(|error| format!("cannot run {}: {error}", words[0]))?;
-        let talked = talk(&socket);
-        socket.shutdown(Shutdown::Both).ok();
+        let (mut program, ours, theirs) = start().map_err(|error| RunError::not_started(words[0], &error))?;
+        let talked = talk(&ours);
+        ours.shutdown(Shutdown::Write).ok();
+        theirs.shutdown(Shutdown::Write).ok();
         match (program.wait(job)?, talked) {
-            ((status, errors), Ok(_)) if !status.success() => Err(last_words(words[0], status, &errors)),
-            ((_, errors), Err(error)) => {
-                Err(errors.lines().next_back().map_or(error.to_string(), |last| format!("{error}: {last}")))
+            ((status, errors), Ok(_)) if !status.success() => {
+                Err(RunError::exited(words[0], status, String::new(), &errors))
             }
+            ((_, errors), Err(error)) => Err(RunError::broken(&error, &errors)),
             (_, Ok(result)) => Ok(result),
         }
     }
 
-    /// Starts a program whose standard input and output are the socket.
-    pub(crate) fn start(&self, job: &Job, words: &[&str], socket: UnixStream) -> io::Result<Program> {
+    /// Starts a program whose standard input and output are the socket. `stop_input` is called when it takes no more input.
+    pub(crate) fn start(
+        &self,
+        job: &Job,
+        words: &[&str],
+        socket: UnixStream,
+        stop_input: impl FnOnce() + Send + 'static,
+    ) -> io::Result<Program> {
         let mut command = self.command(words)?;
         let is_remote = self.0.is_some();
         let (stdin, mut input) = io::pipe()?;
@@ -141,7 +173,7 @@ impl Shell {
         let signs = Arc::clone(&job.signs);
         thread::Builder::new().spawn(move || {
             pass_on(&mut &from, &mut input, &signs).ok();
-            from.shutdown(Shutdown::Read).ok();
+            stop_input();
         })?;
         let signs = Arc::clone(&job.signs);
         let until_printed = sender.clone();
@@ -204,7 +236,7 @@ impl Program {
     }
 
     /// Returns how the program has ended, and what it has printed as errors.
-    pub(crate) fn wait(&mut self, job: &Job) -> Result<(ExitStatus, String), String> {
+    pub(crate) fn wait(&mut self, job: &Job) -> Result<(ExitStatus, String), RunError> {
         let mut errors = String::new();
         loop {
             job.check()?;
@@ -214,7 +246,7 @@ impl Program {
                 Err(RecvTimeoutError::Disconnected) => match self.child.try_wait() {
                     Ok(None) => thread::sleep(Duration::from_millis(2)),
                     Ok(Some(status)) => return job.check().map(|()| (status, errors)),
-                    Err(error) => return Err(error.to_string()),
+                    Err(error) => return Err(RunError::broken(&error, &errors)),
                 },
             }
         }
@@ -225,6 +257,12 @@ impl Drop for Program {
     fn drop(&mut self) {
         kill_tree(&mut self.child);
     }
+}
+
+/// Wakes all threads that wait on this socket. On macOS, `Shutdown::Both` does nothing once the other end has stopped writing.
+pub(crate) fn hang_up(socket: &UnixStream) {
+    socket.shutdown(Shutdown::Write).ok();
+    socket.shutdown(Shutdown::Read).ok();
 }
 
 /// Unlike `io::copy`, this leaves no bytes in a buffer while it waits for more.

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::{Destination, Failure, Messages};
 use crate::error::Error;
-use crate::subprocess;
+use crate::shell::process;
 
 /// Settings for interactive logins would get in the way of a command.
 const OVERRIDES: [&str; 3] = ["RemoteCommand=none", "ClearAllForwardings=yes", "PermitLocalCommand=no"];
@@ -68,7 +68,7 @@ impl Session {
     fn log_in(destination: &Destination, extra_options: &[String], may_share: bool) -> Result<Self, Failure> {
         let mut options = extra_options.to_vec();
         // If the settings are wrong, the login says so.
-        let (settings, _) = subprocess::run(&mut ssh(&["-G"], &options, destination));
+        let settings = process::ask(&mut ssh(&["-G"], &options, destination)).unwrap_or_default();
         let defaults = DEFAULTS.iter().filter(|(unset, _)| settings.lines().any(|line| line == *unset));
         options.extend(defaults.map(|(_, option)| option).chain(&OVERRIDES).map(|it| format!("-o{it}")));
         let user_shares = may_share && settings.lines().any(|line| line.starts_with("controlpath "));
@@ -125,14 +125,14 @@ impl Session {
     /// later commands get a new one too.
     pub(crate) fn renew(&self) -> Result<Self, Failure> {
         if self.own_control.is_none() {
-            subprocess::run(&mut ssh(&["-O", "stop"], &self.options, &self.destination));
+            process::ask(&mut ssh(&["-O", "stop"], &self.options, &self.destination)).ok();
         }
         self.another()
     }
 
     /// The addresses of the host to which `ssh` connects, as far as this machine can look them up.
     pub(crate) fn addresses(&self) -> Vec<IpAddr> {
-        let (settings, _) = subprocess::run(&mut ssh(&["-G"], &self.options, &self.destination));
+        let settings = process::ask(&mut ssh(&["-G"], &self.options, &self.destination)).unwrap_or_default();
         let host = settings.lines().find_map(|line| line.strip_prefix("hostname "));
         let found = host.and_then(|host| (host, 0).to_socket_addrs().ok());
         found.into_iter().flatten().map(|address| address.ip()).collect()
@@ -178,7 +178,7 @@ impl Session {
     fn control(&self, request: &str, local: &Path, remote: &Path) -> bool {
         let forward = format!("-L{}:{}", local.display(), remote.display());
         let flags = ["-O", request, "-oClearAllForwardings=no", &forward];
-        subprocess::run(&mut ssh(&flags, &self.options, &self.destination)).1.is_none()
+        process::ask(&mut ssh(&flags, &self.options, &self.destination)).is_ok()
     }
 }
 

@@ -16,7 +16,8 @@ use overlay_deploy::compose::without_failover;
 use crate::client::Client;
 use crate::error::Error;
 use crate::output::{StatusFormat, json, printable};
-use crate::{parse, subprocess};
+use crate::parse;
+use crate::shell::process;
 
 #[derive(Debug, Default, Args)]
 #[command(after_help = EXAMPLES)]
@@ -127,13 +128,14 @@ fn ask_other_nodes(
             command
         }
     };
-    match subprocess::run(&mut command) {
-        (output, None) => {
+    match process::ask(&mut command) {
+        Ok(output) => {
             // Another host's shell may have printed lines of its own.
             serde_json::from_str(&output[output.find('{').unwrap_or_default()..])
                 .map_err(|error| format!("overlayd's answer is invalid: {error}"))
         }
-        (_, Some(problem)) => {
+        Err(problem) => {
+            let problem = problem.to_string();
             let error = problem.lines().find_map(|line| line.strip_prefix("error: "));
             // The error may quote the settings, and `support` collects this text.
             let error = redact::log(error.unwrap_or(&problem));

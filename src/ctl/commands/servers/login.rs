@@ -14,7 +14,7 @@ use crate::error::{Error, failure};
 use crate::files;
 use crate::output::printable;
 use crate::shell::process::Feed;
-use crate::shell::{Job, Shell};
+use crate::shell::{Job, RunError, Shell};
 use crate::ssh::{Destination, Session};
 use crate::steps::{self, Reporter};
 
@@ -77,6 +77,7 @@ impl Login {
         let mut attempts = 0..PASSWORD_ATTEMPTS;
         let _prompt = PROMPT.lock();
         while let Err(cause) = self.run(&["sh", "-c", "true"], &mut |_| Ok(()))? {
+            let cause = cause.to_string();
             let wants_password =
                 ["password", "authentication"].iter().any(|it| cause.to_lowercase().contains(it));
             let password =
@@ -148,7 +149,7 @@ impl Login {
         &self,
         arguments: &[String],
         upload: Option<&Path>,
-    ) -> Result<Result<String, String>, Error> {
+    ) -> Result<Result<String, RunError>, Error> {
         let open = |path: &Path| {
             let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
             opened.map_err(|error| files::read_error(path, error))
@@ -161,7 +162,7 @@ impl Login {
     }
 
     /// Runs a program as root. The outer error is one of SSH, and says nothing about the server.
-    fn run(&self, words: &[&str], feed: Feed<'_>) -> Result<Result<String, String>, Error> {
+    fn run(&self, words: &[&str], feed: Feed<'_>) -> Result<Result<String, RunError>, Error> {
         let sudo: &[&str] = match self.root {
             Root::Already => &[],
             Root::Sudo => &["env", "LC_ALL=C", "sudo", "-k", "-n"],

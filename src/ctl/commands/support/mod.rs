@@ -14,8 +14,9 @@ use flate2::write::GzEncoder;
 use self::sources::Part;
 use crate::client::Client;
 use crate::error::Error;
+use crate::shell::process;
 use crate::ssh::{Failure, Session};
-use crate::{files, parse, subprocess};
+use crate::{files, parse};
 
 const INTRODUCTION: &str = "\
 `overlayctl support` has collected these files on one node. They have names, addresses and firewall rules.
@@ -63,7 +64,7 @@ pub(crate) fn run(
         let archive = collect_on(&session, client, args)?;
         return files::write_new(&file, out, |target| target.write_all(&archive));
     }
-    writeln!(progress, "Collecting, for at most {} s.", subprocess::TIMEOUT.as_secs())?;
+    writeln!(progress, "Collecting, for at most {} s.", process::TIMEOUT.as_secs())?;
     let parts = sources::collect(client.socket(), &args.config, args.log.as_deref());
     let incomplete: Vec<_> =
         parts.iter().filter(|part| part.problem.is_some()).map(|part| part.name).collect();

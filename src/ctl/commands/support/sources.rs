@@ -13,7 +13,8 @@ use std::thread;
 use overlay_core::config::SizeLimit;
 use overlay_core::diagnosis::redact;
 
-use crate::subprocess::{TIMEOUT, run};
+use crate::shell::RunError;
+use crate::shell::process::{self, TIMEOUT};
 use crate::system;
 use crate::{VERSION, files};
 
@@ -150,6 +151,15 @@ fn program(name: &'static str, line: &str, redact: fn(&str) -> String) -> Part {
     let mut words = line.split(' ');
     let (output, problem) = run(Command::new(words.next().unwrap_or_default()).args(words));
     Part::new(name, line, (redact(&output), problem))
+}
+
+/// The content and the problem of a part. What a program has printed before it failed is kept.
+fn run(command: &mut Command) -> (String, Option<String>) {
+    match process::ask(command) {
+        Ok(output) => (output, None),
+        Err(RunError::Failed { output, cause, .. }) => (output, Some(cause)),
+        Err(error) => (String::new(), Some(error.to_string())),
+    }
 }
 
 fn file(name: &'static str, path: &Path, redact: fn(&str) -> Result<String, String>) -> Part {

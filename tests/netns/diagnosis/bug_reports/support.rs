@@ -173,7 +173,7 @@ fn collect(lab: &Lab, node: &Node, name: &str) -> Result<Files> {
             ("overlayd.log", "started"),
             ("overlayd.toml", "state_dir"),
             ("host/addresses.txt", &node.addr().to_string()),
-            ("README.txt", "cannot be run"),
+            ("README.txt", "cannot run"),
         ],
     )?;
     Ok(files)

@@ -13,7 +13,7 @@ use std::{fs, thread};
 use parking_lot::Mutex;
 
 use super::watch::{LIMITS, Watch};
-use crate::shell::{Job, Shell, pass_on};
+use crate::shell::{Job, RunError, Shell, hang_up, pass_on};
 use crate::ssh::{self, Session};
 
 /// Docker's command line. It is the user's own, and tests find it only on their machines, so `scripts/programs` does not list it.
@@ -23,6 +23,9 @@ pub(in crate::commands::compose) const DOCKER: &str = "docker";
 /// default for `MaxSessions` is ten.
 const IN_FIRST_LOGIN: usize = 2;
 const IN_FURTHER_LOGIN: usize = 8;
+
+/// The most bytes of a response of Docker that are read.
+const MAX_RESPONSE: u64 = 64 << 20;
 
 /// The socket and its further logins end when this is dropped.
 pub(super) struct DockerSocket {
@@ -48,13 +51,13 @@ struct Login {
 }
 
 impl DockerSocket {
-    pub(super) fn open(shell: &Shell, watch: &Arc<Watch>) -> Result<Self, String> {
+    pub(super) fn open(shell: &Shell, watch: &Arc<Watch>) -> Result<Self, RunError> {
         let direct = find_direct(shell, &*watch.begin(Some(LIMITS.question))?)?;
         let first = Login { shell: Arc::new(shell.clone()), capacity: IN_FIRST_LOGIN, own: None };
         let logins = Mutex::new(vec![first]);
         let route = Arc::new(Route { shell: shell.clone(), watch: Arc::clone(watch), direct, logins });
-        let path = ssh::private_socket().map_err(|error| error.to_string())?;
-        let listener = UnixListener::bind(&path).map_err(|error| error.to_string())?;
+        let path = ssh::private_socket().map_err(|error| RunError::NotStarted(io::Error::other(error)))?;
+        let listener = UnixListener::bind(&path).map_err(RunError::NotStarted)?;
         let weak = Arc::downgrade(&route);
         thread::spawn(move || -> Option<()> {
             loop {
@@ -74,8 +77,30 @@ impl Drop for DockerSocket {
     }
 }
 
+/// Asks the Docker behind a socket for a path of its API. Returns `None` only if Docker says that there is no such thing.
+pub(super) fn get(socket: &Path, path: &str, job: &Job) -> io::Result<Option<String>> {
+    let mut socket = UnixStream::connect(socket)?;
+    job.own(&socket)?;
+    // A response to HTTP/1.0 has no chunks.
+    socket.write_all(format!("GET {path} HTTP/1.0\r\nHost: docker\r\n\r\n").as_bytes())?;
+    let response = io::read_to_string(socket.take(MAX_RESPONSE));
+    job.check().map_err(io::Error::other)?;
+    let response = response?;
+    let mut headers = [httparse::EMPTY_HEADER; 64];
+    let mut head = httparse::Response::new(&mut headers);
+    let Ok(httparse::Status::Complete(length)) = head.parse(response.as_bytes()) else {
+        return Err(io::Error::other("docker.sock has given no response"));
+    };
+    let body = response[length..].trim();
+    match head.code {
+        Some(200) => Ok(Some(body.to_owned())),
+        Some(404) => Ok(None),
+        _ => Err(io::Error::other(format!("Docker has answered {body}"))),
+    }
+}
+
 /// A socket of this machine on which the host's Docker answers, if there can be one. Fails only if the job is given up.
-fn find_direct(shell: &Shell, job: &Job) -> Result<Option<PathBuf>, String> {
+fn find_direct(shell: &Shell, job: &Job) -> Result<Option<PathBuf>, RunError> {
     let find = || {
         let words = [DOCKER, "context", "inspect", "--format={{.Endpoints.docker.Host}}"];
         let address = shell.capture(job, &words, &mut |_| Ok(())).ok()?;
@@ -101,12 +126,13 @@ impl Route {
             Some(docker) => job.own(&docker).and_then(|()| splice(client, &docker, &job)),
             None => self.dial(client, &job),
         };
-        client.shutdown(Shutdown::Both).and(result)
+        hang_up(client);
+        result
     }
 
     fn dial(&self, client: &UnixStream, job: &Job) -> io::Result<()> {
         let shell = self.shell_with_room()?;
-        let mut relay = shell.start(job, &[DOCKER, "system", "dial-stdio"], client.try_clone()?)?;
+        let mut relay = shell.start(job, &[DOCKER, "system", "dial-stdio"], client.try_clone()?, || ())?;
         relay.wait(job).map(drop).map_err(io::Error::other)
     }
 
@@ -134,10 +160,11 @@ fn splice(mut client: &UnixStream, mut docker: &UnixStream, job: &Job) -> io::Re
     thread::scope(|scope| {
         scope.spawn(move || {
             pass_on(&mut client, &mut docker, &job.signs).ok();
-            docker.shutdown(Shutdown::Write).and(client.shutdown(Shutdown::Read)).ok();
+            docker.shutdown(Shutdown::Write).ok();
         });
         let result = pass_on(&mut docker, &mut client, &job.signs);
-        client.shutdown(Shutdown::Both).and(docker.shutdown(Shutdown::Both)).ok();
+        hang_up(client);
+        hang_up(docker);
         result
     })
 }

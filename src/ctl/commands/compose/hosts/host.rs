@@ -1,7 +1,9 @@
 //! One host: its shell, its Docker and its agent.
 
+use std::fmt::Display;
 use std::io::{self, Read};
 use std::net::Shutdown;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,12 +16,12 @@ use overlay_deploy::compose::{ComposeContainer, Image, PROJECT_LABEL};
 use parking_lot::{Condvar, Mutex};
 use serde::de::DeserializeOwned;
 
-use super::docker::{DOCKER, DockerSocket};
+use super::docker::{self, DOCKER, DockerSocket};
 use super::watch::{LIMITS, Watch};
 use crate::client::Client;
 use crate::error::{Error, failure};
-use crate::shell::Shell;
 use crate::shell::process::Feed;
+use crate::shell::{Shell, script_words};
 use crate::steps;
 
 /// How many commands run on a host at once. sshd allows ten sessions for a login. The login itself, the probe of Docker, the
@@ -100,13 +102,24 @@ impl Host {
 
     /// Runs a script. Users' text goes only into its `arguments`.
     pub(crate) fn script(&self, doing: &str, script: &str, arguments: &[&str]) -> Result<String, Error> {
-        self.run(doing, &[&["sh", "-ec", script, "sh"], arguments].concat())
+        self.run(doing, &script_words(script, arguments))
+    }
+
+    /// As [`Host::script`], with a standard input.
+    pub(crate) fn feed_script(
+        &self,
+        doing: &str,
+        script: &str,
+        arguments: &[&str],
+        feed: Feed<'_>,
+    ) -> Result<String, Error> {
+        self.feed(doing, &script_words(script, arguments), feed)
     }
 
     /// As [`Host::script`], for a question that Docker answers at once. It has a time limit, because a Docker may hang on only
     /// one container.
     pub(crate) fn ask(&self, doing: &str, script: &str, arguments: &[&str]) -> Result<String, Error> {
-        let words = [&["sh", "-ec", script, "sh"], arguments].concat();
+        let words = script_words(script, arguments);
         let answer = self.capture(doing, &words, Some(LIMITS.question), &mut |_| Ok(()))?;
         self.watch.note_answer();
         Ok(answer)
@@ -158,7 +171,8 @@ impl Host {
     }
 
     /// The error of a command, or that of the host if it is silent, or that of SSH if the login has ended.
-    pub(crate) fn error(&self, doing: &str, cause: &str) -> Error {
+    pub(crate) fn error(&self, doing: &str, cause: &(impl Display + ?Sized)) -> Error {
+        let cause = cause.to_string();
         if let Some(silence) = self.watch.silence() {
             return failure(format!("{}: cannot {doing}: {silence}", self.name), self.silence_hint());
         }
@@ -242,18 +256,31 @@ impl Host {
     /// Makes a command of this machine's Docker or Compose work on the host. If the host falls silent, the command loses its
     /// connections and fails, and [`Host::error`] tells why.
     pub(crate) fn lend_docker<'a>(&self, command: &'a mut Command) -> Result<&'a mut Command, Error> {
-        let mut kept = self.docker_socket.lock();
-        let socket = match &*kept {
-            Some(socket) => socket,
-            None => {
-                let opened = self.in_turn(|| DockerSocket::open(&self.shell, &self.watch));
-                kept.insert(opened.map_err(|cause| self.error("reach its Docker", &cause))?)
-            }
-        };
         for variable in ["DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH"] {
             command.env_remove(variable);
         }
-        Ok(command.env("DOCKER_HOST", format!("unix://{}", socket.path.display())))
+        Ok(command.env("DOCKER_HOST", format!("unix://{}", self.docker_socket()?.display())))
+    }
+
+    /// Asks for a path of Docker's API. Returns `None` only if Docker says that there is no such thing.
+    pub(crate) fn docker_get<T: DeserializeOwned>(
+        &self,
+        doing: &str,
+        path: &str,
+    ) -> Result<Option<T>, Error> {
+        let socket = self.docker_socket()?;
+        let job = self.watch.begin(Some(LIMITS.question)).map_err(|cause| self.error(doing, &cause))?;
+        let json = docker::get(&socket, path, &job).map_err(|cause| self.error(doing, &cause))?;
+        json.map(|json| self.parse(&json)).transpose()
+    }
+
+    fn docker_socket(&self) -> Result<PathBuf, Error> {
+        let mut kept = self.docker_socket.lock();
+        if let Some(socket) = &*kept {
+            return Ok(socket.path.clone());
+        }
+        let opened = self.in_turn(|| DockerSocket::open(&self.shell, &self.watch));
+        Ok(kept.insert(opened.map_err(|cause| self.error("reach its Docker", &cause))?).path.clone())
     }
 
     fn in_turn<T>(&self, work: impl FnOnce() -> T) -> T {

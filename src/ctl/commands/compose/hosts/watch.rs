@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::shell::{Job, Program, Shell};
+use crate::shell::{Job, Program, RunError, Shell};
 use crate::steps;
 
 #[derive(Clone, Copy)]
@@ -96,11 +96,11 @@ impl Watch {
     }
 
     /// Watches a job for as long as the result is kept. Fails if the host is silent.
-    pub(super) fn begin(&self, limit: Option<Duration>) -> Result<Arc<Job>, String> {
+    pub(super) fn begin(&self, limit: Option<Duration>) -> Result<Arc<Job>, RunError> {
         let job = Arc::new(Job::default());
         let mut state = self.state.lock();
         if let Some((_, cause)) = &state.silence {
-            return Err(cause.clone());
+            return Err(RunError::TimedOut(cause.clone()));
         }
         let start = state.now;
         let _awaited = steps::awaiting(&self.host);
@@ -157,7 +157,7 @@ impl Watch {
         let job = Job::default();
         let (ours, theirs) = UnixStream::pair().ok()?;
         job.own(&ours).ok()?;
-        let program = self.shell.start(&job, self.probe, theirs).ok()?;
+        let program = self.shell.start(&job, self.probe, theirs, || ()).ok()?;
         Some(Probe { job, program, start, running_since: None })
     }
 
@@ -222,7 +222,7 @@ mod tests {
         Watch::start("n1", Shell::of(None), probe, limits)
     }
 
-    fn run(watch: &Watch, limit: Option<Duration>, script: &str) -> Result<String, String> {
+    fn run(watch: &Watch, limit: Option<Duration>, script: &str) -> Result<String, RunError> {
         let mut endless_input = |input: &mut dyn io::Write| io::copy(&mut io::repeat(b'y'), input).map(drop);
         watch.shell.capture(&*watch.begin(limit)?, &["sh", "-c", script], &mut endless_input)
     }
@@ -231,8 +231,8 @@ mod tests {
     fn quiet_work_goes_on_while_the_probes_are_answered_but_a_question_does_not() {
         let watch = watch(&["true"], NEVER);
         assert_eq!(run(&watch, None, "sleep 0.3; echo done").unwrap(), "done\n");
-        assert!(run(&watch, Some(SOON), "sleep 3600").unwrap_err().contains("has not answered"));
-        assert_eq!(run(&watch, None, "echo oops >&2; exit 3").unwrap_err(), "oops");
+        assert!(run(&watch, Some(SOON), "sleep 3600").unwrap_err().to_string().contains("has not answered"));
+        assert_eq!(run(&watch, None, "echo oops >&2; exit 3").unwrap_err().to_string(), "oops");
         watch.close();
     }
 
@@ -244,7 +244,7 @@ mod tests {
         let result = watch.shell.converse(&job, &["sh", "-c", "sleep 3600 & echo $!; wait"], |mut socket| {
             io::Read::read_to_string(&mut socket, &mut grandchild)
         });
-        assert!(result.unwrap_err().contains("its Docker has not answered"));
+        assert!(result.unwrap_err().to_string().contains("its Docker has not answered"));
         assert!(watch.begin(None).is_err());
         // On a slow machine, the host may be given up before the program has printed anything.
         let stat = format!("/proc/{}/stat", grandchild.trim());

@@ -49,7 +49,10 @@ pub(super) fn start(
     let result = capture(&mut command, &mut |input| input.write_all(file.as_bytes()));
     let made = list(host, project, service)?.into_iter().find(|it| it.name() == name);
     made.map(|it| it.id).ok_or_else(|| {
-        host.error(&doing, &result.err().unwrap_or_else(|| "its container is gone".to_owned()))
+        host.error(
+            &doing,
+            &result.map_or_else(|error| error.to_string(), |_| "its container is gone".to_owned()),
+        )
     })
 }
 

@@ -9,8 +9,8 @@ use overlay_deploy::compose::{ComposeService, Engine, Image, ImageTags, Project}
 use crate::commands::compose::hosts::{DOCKER, Host};
 use crate::commands::compose::source::Source;
 use crate::error::{Error, failure};
-use crate::shell::process::capture;
-use crate::subprocess;
+use crate::shell::RunError;
+use crate::shell::process::{ask, capture};
 
 /// This machine's Docker. If it has only Docker's command line, the first host builds.
 pub(in crate::commands::compose) struct Workshop {
@@ -20,8 +20,7 @@ pub(in crate::commands::compose) struct Workshop {
 
 impl Workshop {
     pub(super) fn find(first_host: Arc<Host>) -> Self {
-        let (_, error) = subprocess::run(Command::new(DOCKER).arg("version"));
-        Self { first_host, is_local: error.is_none() }
+        Self { first_host, is_local: ask(Command::new(DOCKER).arg("version")).is_ok() }
     }
 
     /// Builds for the first host's architecture, unless the file or the user names a platform. `options` are Compose's.
@@ -85,7 +84,7 @@ impl Workshop {
     }
 
     /// Returns what a command of Docker prints, or why it has failed.
-    fn docker(&self, words: &[&str]) -> Result<Result<String, String>, Error> {
+    fn docker(&self, words: &[&str]) -> Result<Result<String, RunError>, Error> {
         let mut command = Command::new(DOCKER);
         self.lend(command.args(words))?;
         Ok(capture(&mut command, &mut |_| Ok(())))
