@@ -1,4 +1,4 @@
-//! Measures, empties, copies and compares the data. Each script gets the numbers of the mounts that it works on.
+//! Measures, empties, copies and compares the data. Each function of `data.sh` gets the numbers of the mounts that it works on.
 
 use std::time::{Duration, Instant};
 
@@ -13,49 +13,10 @@ use crate::steps::{self, Reporter};
 /// The time between two reports of the copy.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A new file system has `lost+found`, and a run that was killed may have left its probe.
-const MEASURE: &str = r#"
-    if ! tar --version 2>&1 | grep -q GNU || ! find --version 2>&1 | grep -q GNU || ! command -v sha256sum >/dev/null; then
-        echo 'it needs GNU tar, GNU find and sha256sum' >&2; exit 1
-    fi
-    for n; do
-        kind=other content=
-        if [ -d "$n" ]; then
-            kind=folder content=$(find "$n" -mindepth 1 -maxdepth 1 ! -name lost+found ! -name .overlay-move -printf 1 -quit)
-        elif [ -f "$n" ]; then
-            kind=file content=$(find "$n" -size +0 -printf 1)
-        fi
-        bytes=$(du -s -B1 "$n" 2>/dev/null | cut -f1) is_empty=true
-        [ -z "$content" ] || is_empty=false
-        printf '{"kind": "%s", "bytes": %s, "is_empty": %s}\n' "$kind" "${bytes:-0}" "$is_empty"
-    done"#;
-
-const EMPTY: &str = r#"for n; do
-    if [ -d "$n" ]; then find "$n" -xdev -mindepth 1 ! -path "$n/lost+found" -delete; else : >"$n"; fi; done"#;
-
-/// Each mount has an archive of its own, because no hard link can lead from one to another. Sockets are left out.
-const SEND: &str = r#"for n; do
-    tar --create --file - --format=posix --numeric-owner --sparse --xattrs --xattrs-include='*' \
-        --warning=no-file-ignored "$n"; done"#;
-
-/// A mounted file can only be overwritten. SELinux labels belong to their host.
-const RECEIVE: &str = r#"
-    if said=$(tar --extract --file - --ignore-zeros --overwrite --numeric-owner --same-owner --same-permissions \
-        --xattrs --xattrs-include='*' --xattrs-exclude=security.selinux --delay-directory-restore --warning=no-timestamp 2>&1)
-    then printf '%s\n' "$said" | head -n 3; else printf '%s\n' "$said" | head -n 3 >&2; exit 1; fi"#;
-
-/// Prints a digest of the names, types, modes, owners, times, links and contents. A pipeline hides the failure of its first
-/// commands, so whatever they say counts as one.
-const DIGEST: &str = r#"for n; do
-    said=$({ {
-        find "$n" -path "$n/lost+found" -prune -o ! -type s -printf '%p %y %m %U %G %Ts %l\0' | sort -z
-        find "$n" -path "$n/lost+found" -prune -o -type f -print0 | sort -z | xargs -0 -r sha256sum
-    } | sha256sum >&3; } 2>&1)
-    if [ -n "$said" ]; then printf '%s\n' "$said" | head -n 3 >&2; exit 1; fi
-done 3>&1"#;
+const SCRIPT: &str = include_str!("data.sh");
 
 pub(super) fn measure(helper: &Helper, mounts: &[usize]) -> Result<Vec<CopyContent>, Error> {
-    let output = helper.script("look at the data", MEASURE, &words(mounts))?;
+    let output = helper.script("look at the data", SCRIPT, &call("measure", mounts))?;
     let contents: Vec<CopyContent> =
         output.lines().map(|line| helper.host.parse(line)).collect::<Result<_, _>>()?;
     match contents.len() == mounts.len() {
@@ -68,10 +29,9 @@ pub(super) fn measure(helper: &Helper, mounts: &[usize]) -> Result<Vec<CopyConte
 pub(super) fn check_apart(from: &Helper, to: &Helper, copies: &[DataCopy]) -> Result<(), Error> {
     let all = numbers(copies);
     let doing = "check that the copy has a place of its own";
-    to.script(doing, r#"for n; do if [ -d "$n" ]; then : >"$n/.overlay-move"; fi; done"#, &all)?;
-    let seen =
-        from.script(doing, r#"for n; do ls -a "$n" | grep -qx .overlay-move && echo "$n"; done; true"#, &all);
-    to.script(doing, r#"for n; do if [ -d "$n" ]; then rm -f "$n/.overlay-move"; fi; done"#, &all)?;
+    to.script(doing, SCRIPT, &call("put_probe", &all))?;
+    let seen = from.script(doing, SCRIPT, &call("find_probe", &all));
+    to.script(doing, SCRIPT, &call("remove_probe", &all))?;
     seen?.lines().find_map(|line| copies.get(line.parse::<usize>().ok()?)).map_or(Ok(()), |copy| {
         let cause =
             format!("{} is the same folder on {} and on {}", copy.title, from.host.name, to.host.name);
@@ -83,7 +43,7 @@ pub(super) fn check_apart(from: &Helper, to: &Helper, copies: &[DataCopy]) -> Re
 }
 
 pub(super) fn empty(helper: &Helper, mounts: &[usize]) -> Result<(), Error> {
-    helper.script("empty the copy", EMPTY, &words(mounts)).map(drop)
+    helper.script("empty the copy", SCRIPT, &call("empty", mounts)).map(drop)
 }
 
 /// `expected` is about how many bytes it has.
@@ -97,12 +57,13 @@ pub(super) fn copy(
     let host = &to.host.name;
     let mut told = Instant::now();
     reporter.say(host, format!("copying {} from {}", size(expected), from.host.name));
-    let said = from.pipe(to, [SEND, RECEIVE], &numbers(copies), &mut |bytes| {
-        if told.elapsed() >= REPORT_INTERVAL {
-            reporter.say(host, format!("copied {} of {}", size(bytes), size(expected.max(bytes))));
-            told = Instant::now();
-        }
-    })?;
+    let said =
+        from.pipe(to, SCRIPT, [&call("send", &numbers(copies)), &call("receive", &[])], &mut |bytes| {
+            if told.elapsed() >= REPORT_INTERVAL {
+                reporter.say(host, format!("copied {} of {}", size(bytes), size(expected.max(bytes))));
+                told = Instant::now();
+            }
+        })?;
     said.lines().filter(|line| !line.is_empty()).for_each(|line| reporter.warn(format!("{host}: {line}")));
     Ok(())
 }
@@ -117,9 +78,10 @@ pub(super) fn verify(
     let source = &from.host.name;
     let target = &to.host.name;
     reporter.say(target, format!("verifying the copy against {source}"));
-    let jobs = [(from, DIGEST), (to, DIGEST), (to, r#"sync --file-system "$@""#)];
-    let digests =
-        steps::try_map(&jobs, |(helper, script)| helper.script("verify the data", script, &numbers(copies)))?;
+    let jobs = [(from, "digest"), (to, "digest"), (to, "flush")];
+    let digests = steps::try_map(&jobs, |(helper, function)| {
+        helper.script("verify the data", SCRIPT, &call(function, &numbers(copies)))
+    })?;
     let is_same =
         |n: usize| digests[0].lines().nth(n).is_some_and(|it| digests[1].lines().nth(n) == Some(it));
     let different =
@@ -131,10 +93,95 @@ pub(super) fn verify(
     Err(failure(cause, format!("stop the program that writes to it on {source}, and run this again")))
 }
 
-fn numbers(copies: &[DataCopy]) -> Vec<String> {
-    (0..copies.len()).map(|number| number.to_string()).collect()
+fn numbers(copies: &[DataCopy]) -> Vec<usize> {
+    (0..copies.len()).collect()
 }
 
-fn words(mounts: &[usize]) -> Vec<String> {
-    mounts.iter().map(ToString::to_string).collect()
+/// The arguments of the script.
+fn call(function: &str, mounts: &[usize]) -> Vec<String> {
+    [function.to_owned()].into_iter().chain(mounts.iter().map(ToString::to_string)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::shell::run_script_in;
+
+    const FILLED: &str = r#"mkdir -p 0/sub 0/lost+found; echo file >1; cd 0; echo row >row; ln row sub/hard
+        ln -s ../../outside sub/soft; mkfifo pipe; echo odd >"-it's
+        a \\ *"; touch -d 2001-02-03 row . sub"#;
+    const EMPTY: &str = "mkdir -p 0/lost+found; : >1";
+
+    fn directory(setup: &str) -> TempDir {
+        let directory = TempDir::new().unwrap();
+        sh(&directory, setup);
+        directory
+    }
+
+    fn sh(directory: &TempDir, line: &str) -> String {
+        run_script_in(directory.path(), line, &[], b"").unwrap()
+    }
+
+    fn run(directory: &TempDir, function: &str) -> String {
+        run_script_in(directory.path(), SCRIPT, &[function, "0", "1"], b"").unwrap()
+    }
+
+    fn are_empty(directory: &TempDir) -> Vec<bool> {
+        let read = |line| serde_json::from_str::<CopyContent>(line).unwrap().is_empty;
+        run(directory, "measure").lines().map(read).collect()
+    }
+
+    #[test]
+    fn a_copy_has_the_same_digest_until_anything_changes() {
+        let from = directory(FILLED);
+        let archive = run(&from, "send");
+        let same_size_and_time = "echo wor >0/row; touch -d 2001-02-03 0/row";
+        for change in [same_size_and_time, "chmod +x 0/row", "touch 0/row", "rm 0/pipe", "echo >>1"] {
+            let to = directory(EMPTY);
+            run_script_in(to.path(), SCRIPT, &["receive"], archive.as_bytes()).unwrap();
+            assert_eq!(run(&to, "digest"), run(&from, "digest"));
+            sh(&to, change);
+            assert_ne!(run(&to, "digest"), run(&from, "digest"), "{change}");
+        }
+    }
+
+    #[test]
+    fn a_list_that_sort_cannot_keep_in_memory_needs_no_temporary_directory() {
+        let many = directory("mkdir 0 1; cd 0; seq 1000 | xargs touch");
+        let with_little_memory = SCRIPT.replace("-S 64M", "-S 8K");
+        assert_ne!(with_little_memory, SCRIPT);
+        let digest = run_script_in(many.path(), &with_little_memory, &["digest", "0", "1"], b"");
+        assert_eq!(digest.unwrap(), run(&many, "digest"));
+    }
+
+    #[test]
+    fn emptying_follows_no_link() {
+        let data = directory(FILLED);
+        sh(&data, "mkdir outside; echo kept >outside/row");
+        assert_eq!(are_empty(&data), [false, false]);
+        run(&data, "empty");
+        assert_eq!(are_empty(&data), [true, true]);
+        assert_eq!(sh(&data, "ls -A 0; cat outside/row"), "lost+found\nkept\n");
+    }
+
+    #[test]
+    fn the_probe_is_found_and_is_no_data() {
+        let data = directory(EMPTY);
+        run(&data, "put_probe");
+        assert_eq!(run(&data, "find_probe"), "0\n");
+        assert_eq!(are_empty(&data), [true, true]);
+        run(&data, "remove_probe");
+        assert_eq!(run(&data, "find_probe"), "");
+    }
+
+    #[test]
+    fn what_cannot_be_read_gives_no_answer() {
+        let data = directory(EMPTY);
+        for function in ["measure", "find_probe", "send", "digest", "receive"] {
+            let answer = run_script_in(data.path(), SCRIPT, &[function, "7", "0"], &[b'x'; 2048]);
+            assert!(answer.is_err(), "{function}");
+        }
+    }
 }

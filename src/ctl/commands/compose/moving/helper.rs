@@ -11,18 +11,9 @@ use overlay_deploy::compose::MovePlan;
 
 use crate::commands::compose::hosts::Host;
 use crate::error::Error;
+use crate::shell::script_words;
 
-/// Runs the container `$1` with the label `$2` and further options. Its image is empty, and it borrows the host's programs.
-/// Only `SYS_ADMIN` lets `tar` see and set the extended attributes `trusted.*`.
-const RUN: &str = r#"name=$1 label=$2; shift 2
-    for path in /bin /lib /lib64 /usr /etc/ld.so.cache; do
-        if [ -e "$path" ]; then set -- "--volume=$path:$path:ro" "$@"; fi
-    done
-    image=$(head -c 1024 /dev/zero | docker import --message "$name" -)
-    trap 'docker rmi "$image" >/dev/null 2>&1 || true' EXIT
-    docker run --rm --interactive --name "$name" --label "$label" --network none --log-driver none --init=false \
-        --userns host --security-opt label=disable --cap-add SYS_ADMIN --env LC_ALL=C --workdir /data \
-        "$@" "$image" sh -c 'cat >/dev/null'"#;
+const SCRIPT: &str = include_str!("helper.sh");
 
 /// The time between two looks at whether the container runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -41,14 +32,12 @@ impl Helper {
         const DOING: &str = "start a container that reaches the data";
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let name = format!("overlay-move-{project}-{:x}", now.as_nanos());
-        let mut words = Vec::from(["sh", "-ec", RUN, "sh", &name].map(str::to_owned));
-        words.push(format!("{}={project}", MovePlan::HELPER_LABEL));
-        words.extend(options);
+        let words = [vec!["run".to_owned(), name.clone(), label(project)], options].concat();
         let (running, stop) = mpsc::channel();
         let its_host = Arc::clone(host);
         let waiter = thread::spawn(move || {
             its_host
-                .feed(DOING, &Vec::from_iter(words.iter().map(String::as_str)), &mut |input| {
+                .feed_script(DOING, SCRIPT, &Vec::from_iter(words.iter().map(String::as_str)), &mut |input| {
                     // A write fails once the container has ended by itself.
                     while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                         input.write_all(b"\n")?;
@@ -69,9 +58,7 @@ impl Helper {
 
     /// Ends the containers of earlier runs, whose logins the host may not know to be dead.
     pub(super) fn end_others(host: &Host, project: &str) -> Result<(), Error> {
-        let script = r#"ids=$(docker ps -aq -f "label=$1=$2"); [ -z "$ids" ] || docker rm --force $ids ||
-            [ -z "$(docker ps -q -f "label=$1=$2")" ]"#;
-        host.script("end an earlier copy", script, &[MovePlan::HELPER_LABEL, project]).map(drop)
+        host.script("end an earlier copy", SCRIPT, &["end_all", &label(project)]).map(drop)
     }
 
     /// The option that mounts a volume, or a path that exists.
@@ -82,22 +69,27 @@ impl Helper {
         format!("--mount=type={kind},\"source={source}\",target=/data/{number},readonly={}", !is_writable)
     }
 
-    pub(super) fn script(&self, doing: &str, script: &str, arguments: &[String]) -> Result<String, Error> {
+    pub(super) fn script(
+        &self,
+        doing: &str,
+        script: &str,
+        arguments: &[impl AsRef<str>],
+    ) -> Result<String, Error> {
         self.host.run(doing, &self.words(script, arguments))
     }
 
-    /// Runs a script, whose output becomes the input of a script of another helper. Returns what that one prints. `progress`
+    /// Runs a script here and in another helper, which gets the output as its input. Returns what that one prints. `progress`
     /// gets the number of bytes so far.
     pub(super) fn pipe(
         &self,
         other: &Self,
-        [send, receive]: [&str; 2],
-        arguments: &[String],
+        script: &str,
+        [send, receive]: [&[String]; 2],
         progress: &mut dyn FnMut(u64),
     ) -> Result<String, Error> {
         let mut received = Ok(String::new());
-        let sent = self.host.stream("read the data", &self.words(send, arguments), &mut |output| {
-            received = other.host.feed("write the data", &other.words(receive, arguments), &mut |input| {
+        let sent = self.host.stream("read the data", &self.words(script, send), &mut |output| {
+            received = other.host.feed("write the data", &other.words(script, receive), &mut |input| {
                 relay(output, input, progress)
             });
             Ok(())
@@ -109,9 +101,9 @@ impl Helper {
         }
     }
 
-    fn words<'a>(&'a self, script: &'a str, arguments: &'a [String]) -> Vec<&'a str> {
-        let command = ["docker", "exec", "--interactive", &self.name, "sh", "-ec", script, "sh"];
-        command.into_iter().chain(arguments.iter().map(String::as_str)).collect()
+    fn words<'a>(&'a self, script: &'a str, arguments: &'a [impl AsRef<str>]) -> Vec<&'a str> {
+        let arguments = Vec::from_iter(arguments.iter().map(AsRef::as_ref));
+        [vec!["docker", "exec", "--interactive", &self.name], script_words(script, &arguments)].concat()
     }
 }
 
@@ -122,6 +114,10 @@ impl Drop for Helper {
             waiter.join().ok();
         }
     }
+}
+
+fn label(project: &str) -> String {
+    format!("{}={project}", MovePlan::HELPER_LABEL)
 }
 
 fn relay(from: &mut dyn Read, to: &mut dyn Write, progress: &mut dyn FnMut(u64)) -> io::Result<()> {
