@@ -43,14 +43,17 @@ pub(crate) fn tell_of_wait(host: &str, for_what: &str) {
 }
 
 /// Lets any thread tell the user what happens.
-pub(crate) struct Reporter(Sender<String>);
+pub(crate) struct Reporter {
+    lines: Sender<String>,
+    warnings: Mutex<BTreeSet<String>>,
+}
 
 impl Reporter {
     /// Does the work, and writes its reports meanwhile. A reader that has gone must not end a deployment halfway.
     pub(crate) fn show<T: Send>(progress: &mut dyn Write, work: impl FnOnce(&Self) -> T + Send) -> T {
         let (sender, lines) = mpsc::channel();
         thread::scope(|scope| {
-            let worker = scope.spawn(move || work(&Self(sender)));
+            let worker = scope.spawn(move || work(&Self { lines: sender, warnings: Mutex::default() }));
             let mut latest: Option<(String, Instant)> = None;
             loop {
                 let line = match (lines.recv_timeout(SILENCE), &latest) {
@@ -70,11 +73,14 @@ impl Reporter {
 
     /// Reports a step on a host.
     pub(crate) fn say(&self, host: &str, text: impl AsRef<str>) {
-        self.0.send(format!("{host}: {}", text.as_ref())).ok();
+        self.lines.send(format!("{host}: {}", text.as_ref())).ok();
     }
 
+    /// Gives each warning once.
     pub(crate) fn warn(&self, text: impl AsRef<str>) {
-        self.say("warning", text);
+        if self.warnings.lock().insert(text.as_ref().to_owned()) {
+            self.say("warning", text);
+        }
     }
 }
 

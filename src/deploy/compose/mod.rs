@@ -66,7 +66,8 @@ pub use self::outdated::{
 pub use self::outline::Outline;
 pub use self::plan::{
     Change, ClusterSurvey, Copied, DataFolder, FileSums, FolderEdit, Front, Holder, HostPlan, ImageSource,
-    PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions, path_in, plan,
+    PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions, VolumeDriver, path_in,
+    plan,
 };
 pub use self::project::{
     ComposeService, Condition, Dependencies, HOOK_LABEL, Hook, PreStart, Project, Store, is_classified,

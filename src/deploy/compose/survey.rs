@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::json::{items, tcp_ports, unix_millis};
-use super::{Copied, Footprint, IMAGE_LABEL, Image, REVISION_LABEL, SERVICE_LABEL};
+use super::{Copied, Footprint, IMAGE_LABEL, Image, REVISION_LABEL, SERVICE_LABEL, VolumeDriver};
 
 /// The label in which Compose names the project's folder.
 pub const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
@@ -59,6 +59,8 @@ pub struct HostSurvey {
     pub volumes: BTreeSet<String>,
     /// Those of them that are known to have no files.
     pub empty_volumes: BTreeSet<String>,
+    /// The drivers of those that the file defines.
+    pub volume_drivers: BTreeMap<String, VolumeDriver>,
     /// The names of the networks that only this host has.
     pub networks: BTreeSet<String>,
     /// The project's images by their names.

@@ -313,7 +313,7 @@ fn outline(config: &str) -> Result<Outline, Error> {
 }
 
 /// The text in a line of Compose's log, as in `time="…" level=warning msg="…"`.
-fn message(line: &str) -> String {
+pub(super) fn message(line: &str) -> String {
     let text = line.split_once(" msg=").and_then(|(_, text)| serde_json::from_str(text).ok());
     text.unwrap_or_else(|| line.to_owned())
 }

@@ -14,6 +14,7 @@
 //! | `images` | which image a name stands for, and where a host gets it |
 //! | `changes` | what happens to the containers of a service on a host |
 //! | `spares` | which hosts have a spare of a service |
+//! | `volumes` | whether a volume that exists is the one which the file describes |
 
 mod changes;
 mod cluster;
@@ -26,6 +27,7 @@ mod placement;
 mod policies;
 mod presence;
 mod spares;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -39,6 +41,7 @@ pub use self::edits::{Copied, FileSums, FolderEdit, PLACEHOLDERS, Seed, path_in}
 pub use self::images::{Holder, ImageSource};
 pub use self::policies::PolicyPlan;
 pub use self::spares::SparePlan;
+pub use self::volumes::VolumeDriver;
 use super::outline::Declarations;
 use super::project::{Scale, Store};
 use super::{Access, ComposeError, ComposeService, Footprint, Image, Project, SurveyedHost, render};
@@ -298,6 +301,7 @@ impl<'a> Planner<'a> {
                 plan.hosts.insert(index, on_host);
             }
         }
+        self.check_volumes(&mut plan)?;
         self.add_ports(&mut plan, earlier)?;
         self.add_spares(&mut plan);
         Ok(plan)

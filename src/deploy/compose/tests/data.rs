@@ -108,6 +108,29 @@ fn data_on_each_host_takes_the_files_word_and_a_lost_host_is_not_replaced() {
 }
 
 #[test]
+fn no_container_starts_on_a_volume_with_other_settings_than_the_files() {
+    let mut stage = Stage::new(json!({"db": {"volumes": [volume("data")]}}));
+    let made_by = |stage: &mut Stage, project: &str| {
+        let volume =
+            json!({"Driver": "local", "Options": {"device": "/dev/a"}, "Labels": {PROJECT_LABEL: project}});
+        stage.host(1).volume_drivers.insert("shop_data".into(), serde_json::from_value(volume).unwrap());
+    };
+    stage.up();
+    made_by(&mut stage, "other");
+    assert_eq!(stage.notes(), "");
+    made_by(&mut stage, "shop");
+    assert!(stage.notes().contains("differs from the file in driver_opts.device"));
+    stage.document["volumes"]["data"]["driver_opts"] = json!({"device": "/dev/b"});
+    assert!(stage.refusal().starts_with("volumes.data: shop_data on host-1 differs"));
+    stage.document["volumes"]["data"]["driver_opts"] = json!({"device": "/dev/a"});
+    assert_eq!(stage.up(), "db!@1");
+    stage.document["volumes"]["data"]["driver"] = json!("cloud");
+    assert!(stage.refusal().contains("in driver,"));
+    stage.document["volumes"]["data"]["name"] = json!("shop_new");
+    assert_eq!(stage.up(), "db!@1");
+}
+
+#[test]
 fn a_volume_on_a_file_server_ties_nobody() {
     let mut stage = Stage::new(json!({"web": {"volumes": [volume("data")], "deploy": {"replicas": 2}}}));
     stage.document["volumes"]["data"]["driver_opts"] = json!({"type": "nfs"});

@@ -132,6 +132,10 @@ fn survey(
         let names = if kind == "volume" { &mut survey.volumes } else { &mut survey.networks };
         names.insert(name.to_owned());
     }
+    for (_, name) in project.defined_volumes().filter(|(_, name)| survey.volumes.contains(*name)) {
+        let driver = host.docker_get("inspect a volume", &format!("/volumes/{name}"))?;
+        survey.volume_drivers.extend(driver.map(|driver| (name.to_owned(), driver)));
+    }
     for name in project.images() {
         survey.images.extend(host.image(name)?.map(|image| (name.to_owned(), image)));
     }

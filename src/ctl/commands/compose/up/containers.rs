@@ -16,9 +16,9 @@ use super::{front, hooks};
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Host;
-use crate::commands::compose::{count, lifecycle};
+use crate::commands::compose::{count, lifecycle, source};
 use crate::error::Error;
-use crate::shell::process::capture;
+use crate::shell::process::capture_both;
 
 /// Says whether the container `$1` has a TCP connection whose other end is not on loopback. It fails if it cannot tell.
 const HAS_CONNECTION: &str = r#"net=/proc/$(docker container inspect -f '{{.State.Pid}}' "$1")/net
@@ -202,6 +202,12 @@ pub(super) fn compose_up(
     let mut command = deployment.source.for_rendered(&deployment.project.name)?;
     host.lend_docker(&mut command)?.args(["--progress=quiet", "up", "--no-build", "--pull=never"]);
     command.args(options).arg(format!("--scale={name}={scale}"));
-    let output = capture(&mut command, &mut |input| input.write_all(file.as_bytes()));
-    output.map(drop).map_err(|cause| host.error(&format!("start {name}"), &cause))
+    let output = capture_both(&mut command, &mut |input| input.write_all(file.as_bytes()));
+    let output = output.map_err(|cause| host.error(&format!("start {name}"), &cause))?;
+    for line in output.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty()) {
+        // Compose gets no answer to this question, and so keeps the volume.
+        let line = line.replace("Recreate (data will be lost)?", "It stays as it is.");
+        deployment.clients.reporter.warn(format!("{}: {}", host.name, source::message(&line)));
+    }
+    Ok(())
 }
