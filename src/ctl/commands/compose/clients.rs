@@ -76,12 +76,12 @@ impl Clients<'_> {
 
     /// Says why a container does not serve, with its last lines and without a hint.
     pub(super) fn cause_of_failure(host: &Host, container: &ComposeContainer, why: &str) -> String {
-        let lines: String =
-            last_lines(host, container).iter().map(|(_, line)| format!("\n  {line}")).collect();
-        let output = if lines.is_empty() {
-            "It has printed nothing.".to_owned()
-        } else {
-            format!("Its last lines:{lines}")
+        let output = match last_lines(host, container) {
+            Ok(lines) if lines.is_empty() => "It has printed nothing.".to_owned(),
+            Ok(lines) => {
+                lines.iter().fold("Its last lines:".to_owned(), |text, (_, line)| text + "\n  " + line)
+            }
+            Err(error) => error.to_string(),
         };
         let lack =
             if container.label(HOOK_LABEL).is_empty() { "does not serve" } else { "has not succeeded" };
@@ -218,7 +218,8 @@ impl Output {
         if Instant::now() < self.due {
             return;
         }
-        for (time, line) in last_lines(host, container) {
+        // If the container fails, its error says why the log cannot be read.
+        for (time, line) in last_lines(host, container).unwrap_or_default() {
             if time > self.latest {
                 reporter.say(&host.name, format!("{} | {line}", container.name()));
                 self.latest = time;
@@ -229,11 +230,10 @@ impl Output {
 }
 
 /// A container's last lines, each with its time. Docker's own warnings have none, and not every log driver can be read.
-fn last_lines(host: &Host, container: &ComposeContainer) -> Vec<(String, String)> {
-    let script = r#"docker logs --timestamps --tail "$1" "$2" 2>&1"#;
-    let log = host.script("read a log", script, &[LAST_LINES, &container.id]).unwrap_or_default();
+fn last_lines(host: &Host, container: &ComposeContainer) -> Result<Vec<(String, String)>, Error> {
+    let log = host.log(&container.id, LAST_LINES)?;
     let timed = log.lines().filter(|line| line.starts_with(|it: char| it.is_ascii_digit()));
     let mut lines = Vec::from_iter(timed.filter_map(|line| line.split_once(' ')));
     lines.sort_by_key(|(time, _)| *time);
-    lines.into_iter().map(|(time, line)| (time.to_owned(), line.to_owned())).collect()
+    Ok(lines.into_iter().map(|(time, line)| (time.to_owned(), line.to_owned())).collect())
 }

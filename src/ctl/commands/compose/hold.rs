@@ -143,16 +143,18 @@ impl Hold {
     pub(super) fn release(mut self, clients: Clients<'_>) -> Result<(), Error> {
         let Some(lease) = self.lease.take() else { return Ok(()) };
         let host = Arc::clone(&lease.host);
+        // A hold that has ended never comes back, so one that still exists has had no gap.
+        let state = change(&impatient(&host), &lease.name, HoldAction::Renew);
         drop(lease);
-        match self.began.elapsed() {
-            pause if pause >= HOLD_TIME.duration() => self.warn_of_end(clients),
-            pause => {
-                let text = format!(
-                    "new connections to {} have waited for {:.1} s",
-                    self.containers,
-                    pause.as_secs_f32()
-                );
+        match state {
+            Ok(state) if state.is_active => {
+                let pause = self.age().as_secs_f32();
+                let text = format!("new connections to {} have waited for {pause:.1} s", self.containers);
                 clients.reporter.say(&host.name, text);
+            }
+            Ok(_) => self.warn_of_end(clients),
+            Err(error) => {
+                self.warn_of_gap(clients, &format!("it is not known whether they have waited: {error}"))
             }
         }
         Ok(())
@@ -172,7 +174,7 @@ impl Hold {
         let name = request.name.clone();
         thread::spawn(move || {
             while stop.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                // The next attempt may still be in time.
+                // The next attempt may still be in time. If not, `release` finds that the hold has ended.
                 change(&agent, &name, HoldAction::Renew).ok();
             }
         });
@@ -184,9 +186,19 @@ impl Hold {
     }
 
     fn warn_of_end(&self, clients: Clients<'_>) {
-        let text =
-            format!("connections to {} may have failed: they wait for at most {HOLD_TIME}", self.containers);
-        clients.reporter.warn(text);
+        let cause = if self.age() >= HOLD_TIME.duration() {
+            format!("they wait for at most {HOLD_TIME}")
+        } else {
+            format!(
+                "they stopped waiting, because the agent has restarted, or has not heard from this command for {}",
+                HoldRequest::LEASE
+            )
+        };
+        self.warn_of_gap(clients, &cause);
+    }
+
+    fn warn_of_gap(&self, clients: Clients<'_>, cause: &str) {
+        clients.reporter.warn(format!("connections to {} may have failed: {cause}", self.containers));
     }
 }
 

@@ -35,13 +35,10 @@ pub(super) fn post_start(
 }
 
 fn run(clients: Clients<'_>, host: &Host, container: &ComposeContainer, key: &str) -> Result<(), Error> {
-    let hooks = match Hook::is_in(container) {
-        Some(false) => return Ok(()),
-        Some(true) => read(clients, host, container, key)?,
-        // Version 0.2.0 has kept the file only for a service that stops before its successor starts.
-        None => read(clients, host, container, key).unwrap_or_default(),
-    };
-    for hook in &hooks {
+    if Hook::is_in(container) == Some(false) {
+        return Ok(());
+    }
+    for hook in &read(clients, host, container, key)? {
         clients.reporter.say(&host.name, format!("running {key} in {}", container.name()));
         exec(host, container, hook, key)?;
     }
@@ -57,9 +54,15 @@ fn read(
     let doing = format!("read the {key} of {}", container.name());
     let node = clients.manager.call(routes::INSPECT_NODE.request(host.name.as_str()))?;
     let folder = Footprint::of(container.label(PROJECT_LABEL), &node.labels).folder;
-    let folder = folder.ok_or_else(|| host.error(&doing, "the project's folder is not recorded"))?;
+    // Version 0.2.0 has kept the file only for a service that stops before its successor starts.
+    let missing =
+        |cause: &str| Hook::is_in(container).map_or(Ok(Vec::new()), |_| Err(host.error(&doing, cause)));
+    let Some(folder) = folder else { return missing("the project's folder is not recorded") };
     let path = Path::new(&folder).join(Placing::REVISIONS).join(container.revision());
-    let file = host.run(&doing, &["cat", "--", &path.to_string_lossy()])?;
+    let file = host.script(&doing, r#"[ ! -f "$1" ] || cat -- "$1""#, &[&path.to_string_lossy()])?;
+    if file.is_empty() {
+        return missing(&format!("this login does not find {}", path.display()));
+    }
     Hook::of_rendered(&file, container.service(), key)
         .ok_or_else(|| host.error(&doing, &format!("{} is damaged", path.display())))
 }
@@ -99,7 +102,10 @@ impl Clients<'_> {
         self.reporter.say(&host.name, format!("removing {names}"));
         pre_stop(self, host, containers);
         // Whether the containers are gone is for the second command to say.
-        host.script("stop containers", r#"docker stop "$@" || true"#, &ids)?;
+        let said = host.script("stop containers", r#"docker stop "$@" 2>&1 >/dev/null || true"#, &ids)?;
+        for line in said.lines().filter(|line| !line.contains("No such container")) {
+            self.reporter.warn(format!("{}: {line}", host.name));
+        }
         host.run(&format!("remove {names}"), &[&["docker", "rm", "--force"][..], &ids].concat()).map(drop)
     }
 }

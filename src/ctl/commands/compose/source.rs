@@ -12,6 +12,7 @@ use clap::Args;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, POLICIES_KEY, Project};
 use overlay_deploy::policy_files::{self, Surroundings};
+use serde::de::IgnoredAny;
 
 use super::hosts::DOCKER;
 use crate::error::{Error, failure};
@@ -279,7 +280,15 @@ impl<'a> Source<'a> {
     }
 
     fn config(&self, options: &[&str], services: &[String]) -> Result<[String; 2], Error> {
-        self.run(self.compose()?.args(["config", "--format=json"]).args(options).arg("--").args(services))
+        let output = self
+            .run(self.compose()?.args(["config", "--format=json"]).args(options).arg("--").args(services))?;
+        match serde_json::from_str::<IgnoredAny>(&output[0]) {
+            Ok(_) => Ok(output),
+            Err(error) => Err(failure(
+                format!("Compose has printed no JSON: {error}"),
+                "check what `docker compose config --format json` prints",
+            )),
+        }
     }
 
     fn run(&self, command: &mut Command) -> Result<[String; 2], Error> {

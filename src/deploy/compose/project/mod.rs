@@ -85,9 +85,20 @@ impl Project {
     ) -> Result<Self, ComposeError> {
         let outputs = [config, unresolved].map(str::to_owned);
         // Compose prints a file that it could read again.
-        let parse = |text: &str| serde_json::from_str::<Value>(&text.replace("$$", "$")).unwrap_or_default();
-        let mut document = parse(config);
-        let unresolved = parse(unresolved);
+        let parse = |text: &str| {
+            serde_json::from_str::<Value>(&text.replace("$$", "$")).map_err(|error| {
+                let cause = format!("Compose has printed no JSON: {error}");
+                ComposeError::new(
+                    "services",
+                    "",
+                    "",
+                    cause,
+                    "check what `docker compose config --format json` prints",
+                )
+            })
+        };
+        let mut document = parse(config)?;
+        let unresolved = if unresolved.is_empty() { Value::Null } else { parse(unresolved)? };
         let name = text(&document["name"]).to_owned();
         if name.is_empty() || entries(&document["services"]).next().is_none() {
             return Err(ComposeError::new(

@@ -277,3 +277,12 @@ fn start_brings_back_nothing_that_was_left_behind() {
     moved.host(3).containers.clear();
     assert!(start(&moved).contains("only the old copy"));
 }
+
+#[test]
+fn output_that_is_no_json_is_not_taken_for_an_empty_file() {
+    let config = r#"{"name": "shop", "services": {"web": {"image": "app"}}}"#;
+    for (config, unresolved) in [("name: shop", ""), (config, "name: shop")] {
+        let error = Project::read(config, unresolved, Path::new("/")).unwrap_err();
+        assert!(error.to_string().contains("Compose has printed no JSON"), "{error}");
+    }
+}

@@ -6,6 +6,7 @@ use std::net::Shutdown;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use overlay_api::http::{Call, Json};
@@ -20,13 +21,19 @@ use super::docker::{self, DOCKER, DockerSocket};
 use super::watch::{LIMITS, Watch};
 use crate::client::Client;
 use crate::error::{Error, failure};
+use crate::list::unless_gone;
 use crate::shell::process::Feed;
 use crate::shell::{Shell, script_words};
 use crate::steps;
 
+const SCRIPT: &str = include_str!("host.sh");
+
 /// How many commands run on a host at once. sshd allows ten sessions for a login. The login itself, the probe of Docker, the
 /// project's lock and Compose need the others.
 const MAX_COMMANDS: usize = 5;
+
+/// How long the agent may keep the endpoint of a container that has exited. It cannot read the sockets meanwhile.
+const DETACH_TIME: Duration = Duration::from_secs(5);
 
 /// A command that needs both Docker's daemon and containerd.
 const PROBE: &[&str] = &[DOCKER, "version", "--format={{.Server.Version}}"];
@@ -210,13 +217,11 @@ impl Host {
     }
 
     fn list(&self, project: &str, one_off: &str) -> Result<Vec<ComposeContainer>, Error> {
-        // A container may go between the two commands.
-        const SCRIPT: &str = r#"
-            list() { ids=$(docker ps -aq --no-trunc -f "label=$1" -f "label=com.docker.compose.oneoff=$2") || exit
-                if [ -z "$ids" ]; then json=[]; else json=$(docker container inspect $ids); fi; }
-            list "$@" 2>/dev/null || list "$@"; printf %s "$json""#;
-        let json =
-            self.ask("list the containers", SCRIPT, &[&format!("{PROJECT_LABEL}={project}"), one_off])?;
+        let json = self.ask(
+            "list the containers",
+            SCRIPT,
+            &["containers", &format!("{PROJECT_LABEL}={project}"), one_off],
+        )?;
         let mut containers: Vec<ComposeContainer> = self.parse(&json)?;
         containers.sort_by_key(|it| (it.service().to_owned(), it.name().len(), it.name().to_owned()));
         Ok(containers)
@@ -224,17 +229,20 @@ impl Host {
 
     /// A container, and how long ago it has started by the host's own clock.
     pub(crate) fn inspect(&self, id: &str) -> Result<(ComposeContainer, Duration), Error> {
-        let script = r#"docker container inspect -f '{{json .}}' "$1"; date +%s"#;
-        let output = self.ask("inspect a container", script, &[id])?;
+        let output = self.ask("inspect a container", SCRIPT, &["container", id])?;
         let (json, now) = output.trim().rsplit_once('\n').unwrap_or_default();
         let container: ComposeContainer = self.parse(json)?;
         let age = now.parse::<i64>().ok().zip(container.started()).map(|(now, started)| now * 1000 - started);
         Ok((container, Duration::from_millis(age.and_then(|age| age.try_into().ok()).unwrap_or_default())))
     }
 
+    /// The last lines that a container has printed, each after its time.
+    pub(crate) fn log(&self, id: &str, lines: &str) -> Result<String, Error> {
+        self.ask("read the container's log", SCRIPT, &["log", id, lines])
+    }
+
     pub(crate) fn image(&self, name: &str) -> Result<Option<Image>, Error> {
-        let script = r#"docker image inspect -f '{{json .}}' -- "$1" 2>/dev/null || { docker version >/dev/null; echo null; }"#;
-        self.parse(&self.ask("inspect an image", script, &[name])?)
+        self.parse(&self.ask("inspect an image", SCRIPT, &["image", name])?)
     }
 
     /// The endpoints of a container that runs.
@@ -247,9 +255,14 @@ impl Host {
 
     /// The sockets of the container with these endpoints. A container that has just ended has none.
     pub(crate) fn sockets(&self, endpoints: &[Endpoint]) -> Result<EndpointSockets, Error> {
-        match endpoints.first().map(|it| self.call(routes::ENDPOINT_SOCKETS.request(&it.id.to_string()))) {
-            None | Some(Err(Error::Api(_))) => Ok(EndpointSockets::default()),
-            Some(sockets) => sockets,
+        let Some(endpoint) = endpoints.first() else { return Ok(EndpointSockets::default()) };
+        let ask = || unless_gone(self.call(routes::ENDPOINT_SOCKETS.request(&endpoint.id.to_string())));
+        let deadline = Instant::now() + DETACH_TIME;
+        loop {
+            match ask() {
+                Err(Error::Api(_)) if Instant::now() < deadline => thread::sleep(DETACH_TIME / 25),
+                sockets => return sockets.map(Option::unwrap_or_default),
+            }
         }
     }
 
