@@ -8,6 +8,7 @@ use std::net::{IpAddr, ToSocketAddrs as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub(crate) struct Session {
     own_control: Option<PathBuf>,
     /// Each local socket that leads to the host, and the socket there.
     forwards: Mutex<Vec<(PathBuf, PathBuf)>>,
+    /// The login that has taken the place of this one.
+    successor: OnceLock<Box<Self>>,
 }
 
 impl Session {
@@ -63,6 +66,19 @@ impl Session {
     /// Logs in on the same host once more, because sshd limits the commands of one login (`MaxSessions`).
     pub(crate) fn another(&self) -> Result<Self, Failure> {
         Self::log_in(&self.destination, &self.extra_options, false)
+    }
+
+    /// Logs in again if the login has ended, as it does at Ctrl-C. Later commands share the new one.
+    pub(crate) fn reconnect(&self) -> Result<(), Error> {
+        if self.has_ended() {
+            let successor = self.another().map_err(|failure| failure.at(&self.destination))?;
+            self.latest().successor.get_or_init(|| Box::new(successor));
+        }
+        Ok(())
+    }
+
+    fn latest(&self) -> &Self {
+        self.successor.get().map_or(self, |successor| successor.latest())
     }
 
     fn log_in(destination: &Destination, extra_options: &[String], may_share: bool) -> Result<Self, Failure> {
@@ -95,8 +111,16 @@ impl Session {
         let destination = destination.clone();
         let extra_options = extra_options.to_vec();
         let forwards = Mutex::default();
-        let mut session =
-            Self { destination, extra_options, options, holder, messages, own_control, forwards };
+        let mut session = Self {
+            destination,
+            extra_options,
+            options,
+            holder,
+            messages,
+            own_control,
+            forwards,
+            successor: OnceLock::new(),
+        };
         session.await_greeting(&greeting).map(|()| session)
     }
 
@@ -146,31 +170,38 @@ impl Session {
     /// its standard input whether or not the words do.
     pub(crate) fn command(&self, words: &[&str]) -> Command {
         let flags = ["-T", "-oControlMaster=no", "-oLogLevel=ERROR"];
-        let mut command = ssh(&flags, &self.options, &self.destination);
+        let mut command = ssh(&flags, &self.latest().options, &self.destination);
         command.arg(Vec::from_iter(words.iter().map(|word| quote(word))).join(" "));
         command
     }
 
     /// Whether the login has ended. Each command then logs in by itself.
     pub(crate) fn has_ended(&self) -> bool {
-        self.messages.are_complete()
+        self.latest().messages.are_complete()
     }
 
     /// The error to report if the login has ended. It takes half a second to find that it has not.
     pub(crate) fn loss(&self) -> Option<Error> {
-        self.messages.have_ended().then(|| Failure::Lost(self.messages.last_words()).at(&self.destination))
+        let messages = &self.latest().messages;
+        messages.have_ended().then(|| Failure::Lost(messages.last_words()).at(&self.destination))
     }
 
     /// The local socket that [`Session::forward`] has made for a socket of the host.
     pub(crate) fn forwarded(&self, remote: &Path) -> Option<PathBuf> {
-        self.forwards.lock().iter().find(|(_, other)| other == remote).map(|(local, _)| local.clone())
+        self.latest()
+            .forwards
+            .lock()
+            .iter()
+            .find(|(_, other)| other == remote)
+            .map(|(local, _)| local.clone())
     }
 
     /// Makes a local socket whose connections sshd passes on to a socket of the host, if its settings allow that.
     pub(crate) fn forward(&self, remote: &Path) -> Option<PathBuf> {
         let local = private_socket().ok()?;
-        self.control("forward", &local, remote).then(|| {
-            self.forwards.lock().push((local.clone(), remote.to_owned()));
+        let login = self.latest();
+        login.control("forward", &local, remote).then(|| {
+            login.forwards.lock().push((local.clone(), remote.to_owned()));
             local
         })
     }

@@ -8,6 +8,7 @@
 //! | `lock` | keeps a second run away |
 //! | `clients` | waits until a container gets clients, or has none left |
 //! | `hold` | lets new connections wait while a service has no container |
+//! | `interrupt` | handles Ctrl-C while a service is stopped |
 //! | `outdated` | tells the cluster which containers are of the current release |
 //! | `spares` | tells the nodes what their spares are for |
 //! | `history` | keeps the releases, for `rollback` |
@@ -25,6 +26,7 @@ mod exec;
 mod history;
 mod hold;
 mod hosts;
+mod interrupt;
 mod lifecycle;
 mod lock;
 mod logs;
@@ -179,10 +181,14 @@ pub(crate) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     match command {
-        ComposeCommand::Up(args) => up::run(client, &Source::find(source)?, args, out, progress),
+        ComposeCommand::Up(args) => {
+            interrupt::guard(|| up::run(client, &Source::find(source)?, args, out, progress))
+        }
         ComposeCommand::Down(args) => down::run(client, source, args, out, progress),
-        ComposeCommand::Rollback(args) => rollback::run(client, source, args, out, progress),
-        ComposeCommand::Move(args) => moving::run(client, source, args, out, progress),
+        ComposeCommand::Rollback(args) => {
+            interrupt::guard(|| rollback::run(client, source, args, out, progress))
+        }
+        ComposeCommand::Move(args) => interrupt::guard(|| moving::run(client, source, args, out, progress)),
         ComposeCommand::Ps(args) => ps::run(client, &source.project_name()?, args, out, progress),
         ComposeCommand::Logs(args) => logs::run(client, &source.project_name()?, args, out, progress),
         ComposeCommand::Exec(args) => exec::run(client, &source.project_name()?, args, progress),

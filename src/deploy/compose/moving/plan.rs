@@ -14,8 +14,8 @@ use crate::compose::json::text;
 use crate::compose::plan::group_of;
 use crate::compose::project::HostConstraint;
 use crate::compose::{
-    Access, ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Project, SurveyedHost, UpOptions,
-    plan,
+    Access, ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Footprint, Project, SurveyedHost,
+    UpOptions, plan,
 };
 
 /// What the user asks of `move`.
@@ -56,7 +56,9 @@ pub struct MovePlan {
     pub notes: Vec<String>,
     /// The service that the user has named.
     service: String,
-    /// The target's entries of [`Footprint::data`](crate::compose::Footprint::data).
+    /// The footprints of the source and of the target before this run.
+    pub(super) before: [Footprint; 2],
+    /// The target's entries of [`Footprint::data`].
     pub(super) data: BTreeMap<String, BTreeSet<String>>,
     /// The copied volumes that the source has recorded as the project's own.
     pub(super) own_volumes: BTreeSet<String>,
@@ -160,6 +162,7 @@ pub fn plan_move(
         after: cluster.clone(),
         notes: notes(project, &group, [&hosts[source], &hosts[target]]),
         service: service.to_owned(),
+        before: [source, target].map(|host| hosts[host].footprint.clone()),
     };
     moving.foresee();
     let arrival = plan(&moving.project, &moving.after, &options)?;
@@ -284,6 +287,18 @@ impl MovePlan {
             (name, Some(count @ 1..)) => format!("{name}:{count}"),
             (name, _) => name.to_owned(),
         }
+    }
+
+    /// Why a failed start cannot be taken back, even if both copies are the same. `new` has the target's containers of the moving
+    /// services, with those of their hooks.
+    pub fn forbids_return(&self, new: &[ComposeContainer]) -> Option<String> {
+        if self.first != Some(MoveStep::Reserve) {
+            return Some("an earlier run has copied the data".to_owned());
+        }
+        let all_run =
+            self.started.iter().all(|service| new.iter().any(|it| it.service() == service && it.runs()));
+        let at_work = new.iter().find(|it| it.runs() && (all_run || it.writes_to_mount()));
+        at_work.map(|it| format!("{} runs on {}", it.name(), self.names()[1]))
     }
 
     /// Notes which containers of the moving services the target has.

@@ -10,10 +10,12 @@ impl MovePlan {
     /// The host whose footprint a step changes, if it changes one.
     pub const fn recorded_by(&self, step: MoveStep) -> Option<usize> {
         match step {
-            MoveStep::Reserve | MoveStep::Claim | MoveStep::MarkCurrent | MoveStep::Discard => {
-                Some(self.target)
-            }
-            MoveStep::MarkOld | MoveStep::Close => Some(self.source),
+            MoveStep::Reserve
+            | MoveStep::Claim
+            | MoveStep::MarkCurrent
+            | MoveStep::UnmarkCurrent
+            | MoveStep::Discard => Some(self.target),
+            MoveStep::MarkOld | MoveStep::UnmarkOld | MoveStep::Close => Some(self.source),
             _ => None,
         }
     }
@@ -70,6 +72,12 @@ impl MovePlan {
                 mark.running.retain(|_| !is_closed);
                 !is_closed || !mark.stores.is_empty()
             }),
+            MoveStep::UnmarkCurrent => {
+                footprint.clone_from(&self.before[1]);
+                self.record(MoveStep::Reserve, footprint);
+                self.record(MoveStep::Claim, footprint);
+            }
+            MoveStep::UnmarkOld => footprint.clone_from(&self.before[0]),
             _ => {}
         }
     }

@@ -1,8 +1,8 @@
 //! The order of the steps of a move, and what follows each failure. The command may be killed after any step, so each one leaves
 //! the hosts in a state from which `up` and another `move` can go on.
 
-/// How often a write of the switch is tried. Until both have succeeded, the services can run nowhere.
-const SWITCH_ATTEMPTS: u8 = 3;
+/// How often a step is tried that may be repeated. Until both writes of the switch have succeeded, the services can run nowhere.
+const ATTEMPTS: u8 = 3;
 
 /// One operation of a move. An operation that fails may have had its effect, or a part of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +33,12 @@ pub enum MoveStep {
     RemoveOld,
     /// Records that nothing is left to start.
     Close,
+    /// After a failed start, removes the new containers. It succeeds only if both copies are still the same then.
+    Withdraw,
+    /// Takes back [`Self::MarkCurrent`].
+    UnmarkCurrent,
+    /// Takes back [`Self::MarkOld`].
+    UnmarkOld,
     /// After a failure, starts the old containers again, and lets the connections go on.
     Restart,
     /// After a failure, empties the target's copy.
@@ -44,6 +50,11 @@ impl MoveStep {
     pub const fn is_preparation(self) -> bool {
         matches!(self, Self::Reserve | Self::Create | Self::Claim)
     }
+
+    /// Whether the step is part of the pause, and comes before the switch.
+    pub const fn can_be_cancelled(self) -> bool {
+        matches!(self, Self::Hold | Self::Stop | Self::Copy | Self::Verify | Self::Seal)
+    }
 }
 
 /// How a step has ended.
@@ -53,6 +64,8 @@ pub enum MoveEvent {
     Done,
     /// It has failed.
     Failed,
+    /// A signal or a lost connection has cut it short, and the source answers again.
+    Cut,
     /// Another command has changed the project meanwhile, so nothing that this one knows still holds.
     LockLost,
 }
@@ -85,14 +98,22 @@ impl MoveState {
 
     /// The state after the step that was due.
     pub const fn after(self, event: MoveEvent) -> Self {
-        use MoveEvent::{Done, Failed, LockLost};
+        use MoveEvent::{Cut, Done, Failed, LockLost};
         use MoveStep::{
             Claim, Close, Copy, Create, Discard, Hold, MarkCurrent, MarkOld, RemoveOld, Reserve, Restart,
-            Seal, Start, Stop, Verify,
+            Seal, Start, Stop, UnmarkCurrent, UnmarkOld, Verify, Withdraw,
         };
         let Self::At(step, failures) = self else { return self };
         Self::at(match (step, event) {
             (_, LockLost) => return Self::Ended(MoveOutcome::Unknown),
+            // Docker goes on with a stop, and would end a container that `Restart` has found running.
+            (Stop | Withdraw | Restart | Discard | RemoveOld | Close, Cut)
+            | (MarkOld | MarkCurrent | UnmarkCurrent | UnmarkOld, Failed | Cut)
+                if failures + 1 < ATTEMPTS =>
+            {
+                return Self::At(step, failures + 1);
+            }
+            (_, Cut) => return self.after(Failed),
             (Reserve, Done) => Create,
             (Create, Done) => Claim,
             (Claim, Done) => Hold,
@@ -103,18 +124,20 @@ impl MoveState {
             (Seal, Done) => MarkOld,
             (MarkOld, Done) => MarkCurrent,
             (MarkCurrent, Done) => Start,
-            // A new container that has failed may have written, so the old ones go in either case.
-            (Start, _) => RemoveOld,
+            (Start, Failed) => Withdraw,
+            (Withdraw, Done) => UnmarkCurrent,
+            (UnmarkCurrent, Done) => UnmarkOld,
+            // If a new container may have written, the old ones must never start again.
+            (Start, Done) | (Withdraw, Failed) => RemoveOld,
             (RemoveOld, Done) => Close,
             (RemoveOld, Failed) | (Close, _) => return Self::Ended(MoveOutcome::Moved),
-            (Hold | Stop | Copy | Verify | Seal, Failed) => Restart,
+            (Hold | Stop | Copy | Verify | Seal, Failed) | (UnmarkOld, Done) => Restart,
             (Restart, _) => Discard,
             (Reserve | Create | Claim, Failed) | (Discard, _) => return Self::Ended(MoveOutcome::Stayed),
-            (MarkOld | MarkCurrent, Failed) if failures + 1 < SWITCH_ATTEMPTS => {
-                return Self::At(step, failures + 1);
-            }
             // The write may have arrived without an answer, so neither copy may be started or emptied.
-            (MarkOld | MarkCurrent, Failed) => return Self::Ended(MoveOutcome::Unknown),
+            (MarkOld | MarkCurrent | UnmarkCurrent | UnmarkOld, Failed) => {
+                return Self::Ended(MoveOutcome::Unknown);
+            }
         })
     }
 }

@@ -6,6 +6,8 @@ mod data;
 #[cfg(feature = "runtimes")]
 mod down;
 #[cfg(feature = "runtimes")]
+mod failures;
+#[cfg(feature = "runtimes")]
 mod former_release;
 #[cfg(feature = "runtimes")]
 mod hold;

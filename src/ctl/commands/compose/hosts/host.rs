@@ -169,6 +169,19 @@ impl Host {
         self.watch.silence().map(|cause| failure(format!("{}: {cause}", self.name), self.silence_hint()))
     }
 
+    /// Whether the login has ended, or the host was given up.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.watch.silence().is_some() || self.agent.session().is_some_and(|session| session.has_ended())
+    }
+
+    /// Logs in again if need be, and checks that Docker answers.
+    pub(crate) fn reconnect(&self) -> Result<(), Error> {
+        self.agent.session().map_or(Ok(()), |session| session.reconnect())?;
+        self.run("reach its Docker", PROBE)?;
+        self.agent_silence.lock().take();
+        Ok(())
+    }
+
     fn silence_hint(&self) -> String {
         let login = self.agent.session().map(|it| format!("{} ", it.destination().login_command()));
         format!(

@@ -1,5 +1,6 @@
 //! A container through which a host's own `tar` and `find` reach the data. It works the same for each login that may use Docker,
 //! for each kind of volume, and for images without a shell. It ends with its standard input, so also if this command is killed.
+//! It also ends at a deferred signal, which so cuts a copy short.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use overlay_deploy::compose::MovePlan;
 
 use crate::commands::compose::hosts::Host;
+use crate::commands::compose::interrupt;
 use crate::error::Error;
 use crate::shell::script_words;
 
@@ -22,6 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Helper {
     pub(super) host: Arc<Host>,
     name: String,
+    options: Vec<String>,
     /// What keeps its standard input open, and the thread that waits for its end.
     life: Option<(Sender<()>, JoinHandle<Option<Error>>)>,
 }
@@ -32,14 +35,17 @@ impl Helper {
         const DOING: &str = "start a container that reaches the data";
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let name = format!("overlay-move-{project}-{:x}", now.as_nanos());
-        let words = [vec!["run".to_owned(), name.clone(), label(project)], options].concat();
+        let words = [vec!["run".to_owned(), name.clone(), label(project)], options.clone()].concat();
+        let earlier_signal = interrupt::signal();
         let (running, stop) = mpsc::channel();
         let its_host = Arc::clone(host);
         let waiter = thread::spawn(move || {
             its_host
                 .feed_script(DOING, SCRIPT, &Vec::from_iter(words.iter().map(String::as_str)), &mut |input| {
                     // A write fails once the container has ended by itself.
-                    while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
+                        && interrupt::signal() == earlier_signal
+                    {
                         input.write_all(b"\n")?;
                     }
                     Ok(())
@@ -53,7 +59,17 @@ impl Helper {
             }
             thread::sleep(POLL_INTERVAL);
         }
-        Ok(Self { host: Arc::clone(host), name, life: Some((running, waiter)) })
+        Ok(Self { host: Arc::clone(host), name, options, life: Some((running, waiter)) })
+    }
+
+    /// Starts another container with the same mounts, if this one has ended.
+    pub(super) fn revive(&mut self, project: &str) -> Result<(), Error> {
+        if interrupt::signal().is_some() || self.life.as_ref().is_none_or(|(_, waiter)| waiter.is_finished())
+        {
+            Self::end_others(&self.host, project)?;
+            *self = Self::start(&self.host, project, self.options.clone())?;
+        }
+        Ok(())
     }
 
     /// Ends the containers of earlier runs, whose logins the host may not know to be dead.

@@ -1,12 +1,14 @@
 //! Carries out the steps of a move, in the order that [`MoveState`] gives.
 
 use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use overlay_api::routes;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
-    ClusterSurvey, ComposeContainer, Footprint, MoveEvent, MoveOutcome, MovePlan, MoveState, MoveStep,
-    PolicyPlan, ProjectPlan, UpOptions, placeholder, plan,
+    ClusterSurvey, ComposeContainer, Footprint, HOOK_LABEL, MoveEvent, MoveOutcome, MovePlan, MoveState,
+    MoveStep, PolicyPlan, ProjectPlan, UpOptions, placeholder, plan,
 };
 
 use super::data;
@@ -15,10 +17,15 @@ use super::old::OldContainers;
 use super::places::Origin;
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hosts::{Host, Logins, record};
+use crate::commands::compose::interrupt::{self, OnSignal, Pause};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
 use crate::commands::compose::up::Deployment;
 use crate::error::{Error, failure};
+
+/// How long a source that is cut off is awaited, and the time between two attempts to reach it.
+const RECONNECT_TIME: Duration = Duration::from_secs(60);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A move that is under way.
 pub(super) struct Transfer<'a> {
@@ -72,7 +79,7 @@ impl<'a> Transfer<'a> {
                 MoveStep::Create => self.create(moving),
                 _ => self.record(moving, step),
             };
-            self.advance(result);
+            self.advance(result, false);
         }
         self.errors.pop().map_or(Ok(()), Err)
     }
@@ -84,38 +91,61 @@ impl<'a> Transfer<'a> {
         if started.networks.is_empty() {
             deployment.prepare(moving.target, &started)?;
         }
+        let mut pause = Some(Pause::begin(&list(&moving.services, 10), OnSignal::Defer));
         let outcome = loop {
-            let result = match self.state {
-                MoveState::At(MoveStep::Start, _) => self.start(moving, deployment, &started),
-                MoveState::At(step, _) => self.perform(moving, step),
+            let (step, failures) = match self.state {
+                MoveState::At(step, failures) => (step, failures),
                 MoveState::Ended(outcome) => break outcome,
             };
-            self.advance(result);
+            let signal = interrupt::signal();
+            let result = match step {
+                _ if signal.is_some() && step.can_be_cancelled() && failures == 0 => Err(interrupted()),
+                MoveStep::Start => self.start(moving, deployment, &started),
+                MoveStep::Withdraw => self.withdraw(moving),
+                _ => self.perform(moving, step),
+            };
+            let is_signalled = interrupt::signal() != signal;
+            let is_cut = (result.is_err() || is_signalled) && (self.reconnect(moving, step) || is_signalled);
+            if result.is_ok() && matches!(step, MoveStep::Start | MoveStep::Restart) {
+                pause = None;
+            }
+            let is_cancelled = is_signalled && step.can_be_cancelled();
+            self.advance(result.map_err(|error| if is_cancelled { interrupted() } else { error }), is_cut);
         };
         if self.errors.is_empty() {
             return Ok(());
         }
-        let [source, target] = moving.names();
-        let services = list(&moving.services, 10);
-        let again = "run this command again".to_owned();
-        let (cause, hint) = match outcome {
-            MoveOutcome::Stayed => {
-                (format!("nothing has moved: the data of {services} is still on {source}"), again)
-            }
-            MoveOutcome::Unknown => (format!("the move of {services} has not ended"), again),
-            MoveOutcome::Moved => (
-                format!("the data of {services} is on {target} now, and the copy on {source} is old"),
-                "`overlayctl compose up` does the rest".to_owned(),
-            ),
-        };
-        self.errors.push(failure(cause, hint));
+        self.errors.push(aftermath(moving, outcome, pause.is_some() && !moving.started.is_empty()));
         Err(Error::Several(self.errors))
     }
 
-    fn advance(&mut self, result: Result<(), Error>) {
+    /// Logs in again where that is needed, because Ctrl-C also ends `ssh`. Returns whether the source was cut off, and answers
+    /// again. It is awaited only while the services depend on it, and the target must not delay their restart.
+    fn reconnect(&self, moving: &MovePlan, step: MoveStep) -> bool {
+        let Ok(source) = self.logins.host(moving.source) else { return false };
+        let was_cut_off = source.is_cut_off();
+        let deadline = Instant::now() + RECONNECT_TIME;
+        while was_cut_off && source.reconnect().is_err() {
+            if !step.can_be_cancelled() || Instant::now() > deadline {
+                return false;
+            }
+            self.clients
+                .reporter
+                .say(&source.name, "does not answer; trying again, to start the old containers");
+            thread::sleep(RECONNECT_INTERVAL);
+        }
+        // The steps that need the manager report its failure.
+        if self.clients.manager.is_cut_off() {
+            self.clients.manager.reconnect().ok();
+        }
+        was_cut_off
+    }
+
+    fn advance(&mut self, result: Result<(), Error>, is_cut: bool) {
         let event = match &result {
             Ok(()) => MoveEvent::Done,
             Err(_) if self.lock.is_lost() => MoveEvent::LockLost,
+            Err(_) if is_cut => MoveEvent::Cut,
             Err(_) => MoveEvent::Failed,
         };
         let before = self.state;
@@ -154,9 +184,12 @@ impl<'a> Transfer<'a> {
                     .remove(&*source()?, &Vec::from_iter(moving.old.iter().map(|old| self.old.latest(old))))
             }
             (MoveStep::Restart, _) => self.old.restart(clients, &*source()?, moving),
-            (MoveStep::Discard, sides) => {
+            (MoveStep::Discard, _) => {
                 self.lock.check()?;
-                if let Some((_, to)) = sides {
+                logins.host(moving.target)?.reconnect()?;
+                if let Some(to) = &mut self.receiver {
+                    clients.reporter.say(&to.host.name, "deleting the unused copy");
+                    to.revive(&moving.project.name)?;
                     data::empty(to, &Vec::from_iter(0..moving.copies.len()))?;
                 }
                 self.remove_placeholders(moving, &*logins.host(moving.target)?)?;
@@ -232,6 +265,70 @@ impl<'a> Transfer<'a> {
         }
         if started.services.is_empty() { Ok(()) } else { deployment.run(started, &[].into()) }
     }
+
+    /// Removes the new containers, if they have changed nothing.
+    fn withdraw(&mut self, moving: &MovePlan) -> Result<(), Error> {
+        let project = &moving.project.name;
+        let to = self.logins.host(moving.target)?;
+        to.reconnect()?;
+        let mut new = to.containers(project, None)?;
+        new.extend(to.one_offs(project)?.into_iter().filter(|it| !it.label(HOOK_LABEL).is_empty()));
+        new.retain(|it| moving.services.iter().any(|service| service == it.service()));
+        if let Some(cause) = moving.forbids_return(&new) {
+            return Err(no_return(&cause));
+        }
+        self.clients.reporter.say(&to.name, "the start has failed; going back if nothing was written");
+        self.check_unwritten(moving)?;
+        if new.is_empty() {
+            return Ok(());
+        }
+        self.lock.check()?;
+        self.clients.remove(&to, &Vec::from_iter(&new))?;
+        // Docker may have started one of them during the first comparison.
+        self.check_unwritten(moving)
+    }
+
+    fn check_unwritten(&mut self, moving: &MovePlan) -> Result<(), Error> {
+        let Some((origin, to)) = self.origin.as_mut().zip(self.receiver.as_mut()) else { return Ok(()) };
+        origin.helper.revive(&moving.project.name)?;
+        to.revive(&moving.project.name)?;
+        data::verify(&origin.helper, to, &moving.copies, self.clients.reporter)
+            .map_err(|error| no_return(&error.to_string()))
+    }
+}
+
+fn interrupted() -> Error {
+    failure("the move was interrupted", "`overlayctl compose ps` shows what runs")
+}
+
+fn no_return(cause: &str) -> Error {
+    failure(format!("the move is not taken back: {cause}"), "`overlayctl compose ps` shows what runs")
+}
+
+/// Says where the data is after a failure. With `is_paused`, the services are not known to run.
+fn aftermath(moving: &MovePlan, outcome: MoveOutcome, is_paused: bool) -> Error {
+    let [source, target] = moving.names();
+    let services = list(&moving.services, 10);
+    let started = Vec::from_iter(moving.started.iter().map(String::as_str));
+    let cause = match outcome {
+        MoveOutcome::Stayed => format!("nothing has moved: the data of {services} is still on {source}"),
+        MoveOutcome::Unknown => format!("the move of {services} has not ended"),
+        MoveOutcome::Moved => {
+            format!("the data of {services} is on {target} now, and the copy on {source} is old")
+        }
+    };
+    let hint = match outcome {
+        MoveOutcome::Stayed if is_paused => {
+            format!("run `overlayctl compose start {}`, or this command again", started.join(" "))
+        }
+        MoveOutcome::Stayed | MoveOutcome::Unknown => "run this command again".to_owned(),
+        MoveOutcome::Moved if is_paused => format!(
+            "`overlayctl compose up` does the rest; `overlayctl compose move {} {source} --replace-old-copy` brings the data back",
+            started[0]
+        ),
+        MoveOutcome::Moved => "`overlayctl compose up` does the rest".to_owned(),
+    };
+    failure(if is_paused { format!("{cause}; {} may be stopped", list(&started, 10)) } else { cause }, hint)
 }
 
 /// The plan by which services start on the target. The project's policies stay as they are.

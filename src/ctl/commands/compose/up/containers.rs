@@ -16,6 +16,7 @@ use super::{front, hooks};
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Host;
+use crate::commands::compose::interrupt::{OnSignal, Pause};
 use crate::commands::compose::{count, lifecycle, source};
 use crate::error::Error;
 use crate::shell::process::capture_both;
@@ -120,6 +121,7 @@ impl<'a> Site<'a> {
                 self.compose(file, [start, "--no-recreate"], self.containers()?.len() + number)
             }
             Creation::Recreate(number) => {
+                let _pause = Pause::begin(self.name, OnSignal::Warn);
                 self.say(format!("stopping and replacing {name}"));
                 let old = Vec::from_iter(self.deployment.cluster.hosts[self.index].containers_of(name));
                 lifecycle::pre_stop(self.clients, &self.host, &old);
@@ -134,6 +136,7 @@ impl<'a> Site<'a> {
             self.host
                 .error(&format!("go back to the former {}", self.name), "the host does not have its settings")
         })?;
+        let _pause = Pause::begin(self.name, OnSignal::Warn);
         self.say(format!("going back to the former {}", self.name));
         front::ensure(self.clients.manager, &self.deployment.project.name, self.plan, Some(awaited))?;
         self.compose(&file, ["--detach", "--force-recreate"], count)

@@ -25,6 +25,7 @@ enum Mutation {
 #[derive(Debug, Clone, Default)]
 struct ModelHost {
     is_off: bool,
+    cannot_start: bool,
     /// The rows in its volume, if it has one.
     rows: Option<Vec<usize>>,
     container: Option<Container>,
@@ -165,6 +166,7 @@ impl World {
                 (MoveStep::Start, false) if self.mutation == Some(Mutation::GoBackLate) => {
                     MoveState::at(MoveStep::Restart)
                 }
+                (_, false) if self.happens(0.3) => state.after(MoveEvent::Cut),
                 (_, false) => state.after(MoveEvent::Failed),
             };
         }
@@ -178,10 +180,13 @@ impl World {
         step: MoveStep,
         stopped: &mut Option<Container>,
     ) -> Result<bool, &'static str> {
-        use MoveStep::{Copy, Create, Discard, Hold, RemoveOld, Restart, Seal, Start, Stop, Verify};
+        use MoveStep::{
+            Copy, Create, Discard, Hold, RemoveOld, Restart, Seal, Start, Stop, Verify, Withdraw,
+        };
         let (source, target, runs) = (moving.source, moving.target, !moving.started.is_empty());
-        let needs_source = matches!(step, Create | Hold | Stop | Copy | Verify | Seal | Restart | RemoveOld);
-        let needs_target = matches!(step, Create | Copy | Verify | Start | Discard);
+        let needs_source =
+            matches!(step, Create | Hold | Stop | Copy | Verify | Seal | Restart | RemoveOld | Withdraw);
+        let needs_target = matches!(step, Create | Copy | Verify | Start | Discard | Withdraw);
         if needs_source && self.hosts[source].is_off || needs_target && self.hosts[target].is_off {
             return Ok(false);
         }
@@ -214,7 +219,16 @@ impl World {
                 self.hosts[source].container.iter_mut().for_each(|it| it.restarts_always = true);
                 self.start(source)?;
             }
+            Start if self.hosts[target].cannot_start => return Ok(false),
             Start if runs => self.start(target)?,
+            Withdraw => {
+                let new = Vec::from_iter(self.hosts[target].container.map(|it| self.inspect(target, it)));
+                if moving.forbids_return(&new).is_some() || self.hosts[source].rows != self.hosts[target].rows
+                {
+                    return Ok(false);
+                }
+                self.hosts[target].container = None;
+            }
             RemoveOld => self.hosts[source].container = None,
             _ => {}
         }
@@ -227,6 +241,11 @@ impl World {
     fn history(&mut self) -> Verdict {
         self.up()?;
         self.pass()?;
+        self.hosts[2].cannot_start = self.rng.random_bool(0.3);
+        if self.hosts[2].cannot_start {
+            self.move_to(2)?;
+            self.hosts[0].container.filter(|it| it.runs).ok_or("no way back")?;
+        }
         self.is_stormy = true;
         let mut target = 1;
         for _ in 0..COMMANDS {
@@ -245,6 +264,7 @@ impl World {
             }
         }
         self.is_stormy = false;
+        self.hosts[2].cannot_start = false;
         self.pass()?;
         // Between the two writes of a switch, the hint of `up` names the move that must end first.
         if !self.up()? {
@@ -283,8 +303,9 @@ fn no_history_loses_a_row_or_has_two_writers() {
 
 #[test]
 fn each_safeguard_is_needed() {
-    use MoveStep::{Claim, MarkOld, Seal, Stop, Verify};
-    let omissions = [Claim, Stop, Verify, Seal, MarkOld].map(Mutation::Without);
+    use MoveStep::{Claim, MarkOld, Seal, Stop, UnmarkCurrent, UnmarkOld, Verify, Withdraw};
+    let omissions =
+        [Claim, Stop, Verify, Seal, MarkOld, Withdraw, UnmarkCurrent, UnmarkOld].map(Mutation::Without);
     for mutation in omissions.into_iter().chain([Mutation::GoBackLate]) {
         assert!(first_breach(Some(mutation)).is_some(), "{mutation:?}");
     }
