@@ -166,6 +166,9 @@ enum Command {
 /// # Errors
 /// The command fails, completely or for some of its arguments.
 pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
+    if let Command::Compose(args) = &cli.command {
+        args.before_login();
+    }
     let client = match &cli.command {
         // These need no agent, or have something to say without one.
         Command::Cluster(cluster::ClusterCommand::Create(_))

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use overlay_api::model::Labels;
 use overlay_core::cluster::typed::release::{Mark, Release, Renewal};
 
-use super::{ClusterSurvey, ComposeContainer, Footprint, HostPlan, HostSurvey, ServicePlan, SurveyedHost};
+use super::{
+    AttemptLabel, ClusterSurvey, ComposeContainer, Footprint, HostPlan, HostSurvey, ServicePlan, SurveyedHost,
+};
 
 /// A change of a node's label.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,11 +71,14 @@ pub fn marks_after(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'_
     cluster.hosts.iter().enumerate().filter_map(of_host).collect()
 }
 
-/// The keys of the marks on a node whose services have no containers there any more.
+/// The keys of the marks on a node whose services have no containers there any more, and of the [`AttemptLabel`] once the
+/// project has left the node.
 pub fn obsolete_marks(project: &str, node_labels: &Labels, footprint: &Footprint) -> Vec<String> {
     let marked = Mark::services(node_labels).filter(|(owner, _)| *owner == project);
     let gone = marked.filter(|(_, service)| !footprint.services.contains(*service));
-    gone.map(|(_, service)| Mark::key(project, service)).collect()
+    let attempt = footprint.is_empty().then(|| AttemptLabel::of(project).key);
+    let attempt = attempt.filter(|key| node_labels.contains_key(key));
+    gone.map(|(_, service)| Mark::key(project, service)).chain(attempt).collect()
 }
 
 /// Whether a node has a mark for the service of a container. If not, the container is current.

@@ -139,6 +139,15 @@ enum ComposeCommand {
     Build(build::BuildArgs),
 }
 
+impl ComposeArgs {
+    /// Does what must be done even if the login fails.
+    pub(crate) fn before_login(&self) {
+        if matches!(&self.0.command, ComposeCommand::Up(args) if !args.dry_run) {
+            history::attempt::note(self.0.source.project_name.as_deref());
+        }
+    }
+}
+
 impl Args for ComposeArgs {
     fn augment_args(command: Command) -> Command {
         Words::augment_args(command).mut_subcommands(with_source_args)
@@ -181,9 +190,7 @@ pub(crate) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     match command {
-        ComposeCommand::Up(args) => {
-            interrupt::guard(|| up::run(client, &Source::find(source)?, args, out, progress))
-        }
+        ComposeCommand::Up(args) => interrupt::guard(|| up::run(client, source, args, out, progress)),
         ComposeCommand::Down(args) => down::run(client, source, args, out, progress),
         ComposeCommand::Rollback(args) => {
             interrupt::guard(|| rollback::run(client, source, args, out, progress))

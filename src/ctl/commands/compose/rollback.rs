@@ -13,7 +13,7 @@ use overlay_deploy::compose::{
 };
 
 use super::clients::Clients;
-use super::history::{Archive, Renames};
+use super::history::{Archive, Renames, attempt};
 use super::lock::ProjectLock;
 use super::policies;
 use super::source::{Source, SourceArgs};
@@ -63,7 +63,11 @@ pub(super) fn run(
     deployer.logins.warn_if_unknown(name, &hosts, progress)?;
     let archive = &Reporter::show(progress, |_| Archive::read(&deployer.logins, name, &hosts));
     archive.check_complete(&hosts)?;
-    let target = archive.history.target(&hosts).ok_or_else(|| no_release(name, archive))?;
+    let history = match attempt::has_failed(&deployer.manager, name)? {
+        true => &archive.history.after_failed_up(),
+        false => &archive.history,
+    };
+    let target = history.target(&hosts).ok_or_else(|| no_release(name, archive))?;
     let [removed, staying] = target.release.later_services(&hosts);
 
     let mut replays = Vec::new();
@@ -98,7 +102,7 @@ pub(super) fn run(
     policies::preview(&deployer.manager, plans.iter().map(|plan| &plan.policies), args.dry_run, progress)?;
     let Some(lock) = &deployer.lock else { return Ok(()) };
 
-    let entry = archive.entry(archive.history.around_rollback(target), &hosts, &Vec::from_iter(&plans));
+    let entry = archive.entry(history.around_rollback(target), &hosts, &Vec::from_iter(&plans));
     drop(plans);
     Reporter::show(progress, |reporter| {
         entry.begin(&deployer.manager, lock, &mut hosts, reporter)?;
@@ -108,8 +112,9 @@ pub(super) fn run(
             }
             hosts = replay.deploy(&hosts, lock, args.wait_timeout, reporter)?;
         }
-        entry.finish(lock, &hosts, reporter)
+        entry.finish(&deployer.manager, lock, &hosts, reporter)
     })?;
+    attempt::remove_notes(name);
     let state = if has_changes { "is rolled back to" } else { "already runs" };
     let next = if target.is_current { "goes to the release before" } else { "undoes this one" };
     Ok(writeln!(out, "{name} {state} the release of {}. Another rollback {next}.", time(target))?)

@@ -33,7 +33,7 @@ pub(super) struct SourceArgs {
     files: Vec<PathBuf>,
     /// Name of the project; with it, only "up", "run", "pull", "build" and "move" need a file
     #[arg(short, long, value_name = "NAME", value_parser = project_name)]
-    project_name: Option<String>,
+    pub(super) project_name: Option<String>,
     /// Folder from which relative paths start [default: that of the first file]
     #[arg(long, value_name = "FOLDER")]
     project_directory: Option<PathBuf>,

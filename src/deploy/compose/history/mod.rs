@@ -3,6 +3,7 @@
 //! A command writes the history twice, each time with the next serial number: before it changes anything, and when it has
 //! succeeded. The footprints get the first number. So a host that does not answer is known to have a newer history than the others.
 
+mod attempt;
 mod data;
 mod release;
 
@@ -10,6 +11,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::attempt::AttemptLabel;
 pub use self::data::{check_data, follow_data};
 pub use self::release::{KeptImage, Release, ReleasePart};
 use super::{ProjectPlan, SurveyedHost};
@@ -74,10 +76,7 @@ impl History {
         removed: &BTreeSet<String>,
         part: ReleasePart,
     ) -> [Self; 2] {
-        let mut begun = self.next();
-        if std::mem::take(&mut begun.is_going_back) {
-            begun.unfinished.extend(self.releases().flat_map(Release::services).cloned());
-        }
+        let mut begun = if self.is_going_back { self.after_failed_up().next() } else { self.next() };
         let changed = plan.services.iter().filter(|it| it.has_changes() || plan.policies.has_changes());
         let changed = BTreeSet::from_iter(changed.map(|it| &it.service.name).chain(removed).cloned());
         begun.unfinished.extend(changed);
@@ -94,6 +93,14 @@ impl History {
             _ => done.current = Some(release),
         }
         [begun, done]
+    }
+
+    /// The history after an `up` of which nothing more is known than that it has not succeeded.
+    #[must_use]
+    pub fn after_failed_up(&self) -> Self {
+        let mut history = Self { is_going_back: false, ..self.clone() };
+        history.unfinished.extend(self.releases().flat_map(Release::services).cloned());
+        history
     }
 
     /// The release that `rollback` deploys, if there is one.

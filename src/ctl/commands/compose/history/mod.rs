@@ -2,9 +2,11 @@
 //!
 //! | module | does |
 //! |---|---|
+//! | `attempt` | remembers that an `up` has not succeeded |
 //! | `shelf` | reads and writes what one host keeps |
 //! | `restore` | puts the files and images of a release back in their places |
 
+pub(super) mod attempt;
 mod restore;
 mod shelf;
 
@@ -120,17 +122,21 @@ impl Entry<'_> {
     /// Tells the hosts that the change has succeeded. They keep what its releases need, and drop the rest.
     pub(super) fn finish(
         &self,
+        manager: &Host,
         lock: &ProjectLock,
         hosts: &[SurveyedHost],
         reporter: &Reporter,
     ) -> Result<(), Error> {
         let project = self.archive.project;
-        let finished = self.on_keepers(lock, reporter, |index, host, shelf| {
+        self.on_keepers(lock, reporter, |index, host, shelf| {
             let named = hosts[index].survey().into_iter().flat_map(|survey| survey.images.values());
             shelf.write(host, &self.done)?;
             shelf.stock(host, project, &self.done, &Vec::from_iter(named))
-        });
-        finished.map(drop)
+        })?;
+        if let Err(error) = attempt::clear(manager, project) {
+            reporter.warn(format!("{error}; the next rollback may stay at this release"));
+        }
+        Ok(())
     }
 
     /// Returns the hosts on which the work has succeeded. A full disk must not stop the deployment that mends it.

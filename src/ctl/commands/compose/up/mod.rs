@@ -42,9 +42,9 @@ use overlay_deploy::compose::{ClusterSurvey, ComposeError, ImageRequest, Project
 pub(super) use self::deployer::Deployer;
 pub(super) use self::deployment::Deployment;
 use super::clients::Clients;
-use super::history::{self, Archive};
+use super::history::{self, Archive, attempt};
 use super::policies;
-use super::source::Source;
+use super::source::{Source, SourceArgs};
 use crate::client::Client;
 use crate::error::Error;
 use crate::parse;
@@ -57,7 +57,7 @@ pub(super) struct UpArgs {
     services: Vec<String>,
     /// Print the plan, and change nothing
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
     /// Build images also if this machine has them
     #[arg(long)]
     build: bool,
@@ -96,28 +96,70 @@ fn scale(text: &str) -> Result<(String, usize), String> {
     parsed.ok_or_else(|| parse::with_hint("it is not a service with a number", "write it as in web=3"))
 }
 
+/// What `up` reads on this machine.
+struct Input<'a> {
+    source: Source<'a>,
+    project: Project,
+    options: UpOptions,
+    /// It has only the user's files so far.
+    cluster: ClusterSurvey,
+}
+
 pub(super) fn run(
     client: &Client,
-    source: &Source<'_>,
+    source: &SourceArgs,
     args: &UpArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
+    let input = read(source, args, progress).inspect_err(|_| {
+        // A rollback may follow on another machine. The user needs the file's error, and not one of this.
+        if !args.dry_run
+            && let Ok(project) = source.project_name()
+        {
+            begin(client, &project, progress).ok();
+        }
+    })?;
+    let deployer = match args.dry_run {
+        true => Deployer::open(client, &input.project.name, false, progress)?,
+        false => begin(client, &input.project.name, progress)?,
+    };
+    deploy(&deployer, input, args, out, progress)
+}
+
+fn read<'a>(source: &'a SourceArgs, args: &UpArgs, progress: &mut dyn Write) -> Result<Input<'a>, Error> {
+    let source = Source::find(source)?;
     let blame = |error: ComposeError| source.blame(&error);
     let mut project = source.read_for(&args.services, progress)?;
     args.scale.iter().try_for_each(|(service, count)| project.scale(service, *count)).map_err(blame)?;
-    let project = &project;
-    let mut options = UpOptions {
+    let options = UpOptions {
         services: project.select(&args.services, !args.no_deps).map_err(blame)?,
         force_recreate: args.force_recreate,
         start_empty: project.named_or_all(&args.start_empty).map_err(blame)?,
         ..UpOptions::default()
     };
-    let copies = copies::fingerprints(project, &options.services).map_err(blame)?;
+    let copies = copies::fingerprints(&project, &options.services).map_err(blame)?;
+    Ok(Input { source, project, options, cluster: ClusterSurvey { copies, ..ClusterSurvey::default() } })
+}
 
-    let deployer = Deployer::open(client, &project.name, !args.dry_run, progress)?;
+/// Takes the project's lock, and records the attempt before anything else can fail.
+fn begin<'a>(client: &'a Client, project: &str, progress: &mut dyn Write) -> Result<Deployer<'a>, Error> {
+    Deployer::open(client, project, true, progress)
+        .and_then(|deployer| attempt::record(&deployer.manager, project).map(|()| deployer))
+        .inspect(|_| attempt::remove_notes(project))
+        .inspect_err(|_| attempt::note(Some(project)))
+}
+
+fn deploy(
+    deployer: &Deployer<'_>,
+    input: Input<'_>,
+    args: &UpArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let Input { ref source, ref project, mut options, mut cluster } = input;
+    let blame = |error: ComposeError| source.blame(&error);
     let logins = &deployer.logins;
-    let mut cluster = ClusterSurvey { copies, ..ClusterSurvey::default() };
     deployer.look(project, &options, &mut cluster, progress)?;
     let request = ImageRequest { build: args.build, pull: args.pull == "always", is_dry_run: args.dry_run };
     deployer.renew(source, project, &mut options, &mut cluster, request, progress)?;
@@ -140,13 +182,15 @@ pub(super) fn run(
         let histories = archive.history.around_up(&cluster.hosts, &planned, &options.removed, part);
         let entry = archive.entry(histories, &cluster.hosts, &[&planned]);
         entry.begin(&deployer.manager, lock, &mut cluster.hosts, reporter)?;
+        attempt::record(&deployer.manager, &project.name)?;
 
         let plan = plan(project, &cluster, &options).map_err(blame)?;
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
         let clients = Clients { manager: &deployer.manager, reporter };
         let deployment = Deployment::new(source, project, &cluster, logins, clients, lock, args.wait_timeout);
         deployment.run(&plan, &options.removed)?;
-        entry.finish(lock, &cluster.hosts, reporter).map(|()| text::summary(project, &cluster, &plan))
+        entry.finish(&deployer.manager, lock, &cluster.hosts, reporter)?;
+        Ok::<_, Error>(text::summary(project, &cluster, &plan))
     })?;
     Ok(out.write_all(summary.as_bytes())?)
 }

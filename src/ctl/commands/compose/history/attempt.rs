@@ -1,0 +1,73 @@
+//! Remembers that an `up` has not succeeded, so that the `rollback` after it does not take a good release back.
+//!
+//! The cluster has a label for that. Until the command has set it, an empty file on this machine stands in: the login may fail,
+//! another command may have the lock, and a broken Compose file does not tell the project's name.
+
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use overlay_api::routes;
+use overlay_deploy::compose::{AttemptLabel, Fingerprint, SurveyedHost};
+
+use crate::commands::compose::hosts::Host;
+use crate::error::Error;
+use crate::ssh;
+
+/// The file does not learn of deployments from other machines, so it counts only for this long.
+const NOTE_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// Notes an `up` on this machine: for its project, or else for the working directory.
+pub(in crate::commands::compose) fn note(project: Option<&str>) {
+    // Without that private directory, the login fails and says why.
+    note_path(project).and_then(|path| fs::write(path, "").ok());
+}
+
+/// Whether the last `up` has not succeeded.
+pub(in crate::commands::compose) fn has_failed(manager: &Host, project: &str) -> Result<bool, Error> {
+    let is_recent = |path: PathBuf| {
+        let written = path.metadata().and_then(|metadata| metadata.modified());
+        written.is_ok_and(|time| time.elapsed().unwrap_or_default() < NOTE_LIFETIME)
+    };
+    Ok(AttemptLabel::of(project).is_set(&nodes(manager, project)?) || note_paths(project).any(is_recent))
+}
+
+/// Tells the cluster that an `up` has begun. That must be repeated when the history gets a new number.
+pub(in crate::commands::compose) fn record(manager: &Host, project: &str) -> Result<(), Error> {
+    set_label(manager, project, true)
+}
+
+/// Tells the cluster that the project runs its current release.
+pub(in crate::commands::compose) fn clear(manager: &Host, project: &str) -> Result<(), Error> {
+    set_label(manager, project, false)
+}
+
+/// Removes this machine's notes, once the cluster knows as much.
+pub(in crate::commands::compose) fn remove_notes(project: &str) {
+    note_paths(project).for_each(|path| drop(fs::remove_file(path)));
+}
+
+fn set_label(manager: &Host, project: &str, is_wanted: bool) -> Result<(), Error> {
+    let hosts = nodes(manager, project)?;
+    AttemptLabel::of(project).changes(&hosts, is_wanted).iter().try_for_each(|(host, change)| {
+        manager.call(routes::UPDATE_NODE.request(&hosts[*host].node.id.to_string(), change)).map(drop)
+    })
+}
+
+/// The label is compared only with what the managers know. After a restore, the hosts have other numbers.
+fn nodes(manager: &Host, project: &str) -> Result<Vec<SurveyedHost>, Error> {
+    let nodes = manager.call(routes::LIST_NODE_DETAILS.request())?;
+    Ok(nodes.into_iter().map(|node| SurveyedHost::new(project, node)).collect())
+}
+
+fn note_paths(project: &str) -> impl Iterator<Item = PathBuf> {
+    [Some(project), None].into_iter().filter_map(note_path)
+}
+
+fn note_path(project: Option<&str>) -> Option<PathBuf> {
+    let subject = project.map(PathBuf::from).or_else(|| std::env::current_dir().ok())?;
+    let mut sum = Fingerprint::default();
+    sum.add(subject.as_os_str().as_bytes());
+    Some(ssh::private_socket().ok()?.with_file_name(format!("up-{}", sum.finish())))
+}
