@@ -51,7 +51,8 @@ use siphasher::sip128::{Hasher128 as _, SipHasher};
 pub use self::error::ComposeError;
 pub use self::footprint::{Footprint, Starting};
 pub use self::history::{
-    AttemptLabel, History, KeptImage, Release, ReleasePart, RollbackTarget, check_data, follow_data,
+    AttemptLabel, EditedFiles, History, KeptImage, Release, ReleasePart, RollbackTarget, check_data,
+    follow_data,
 };
 pub use self::image::{
     Delivery, Image, ImageRequest, ImageTags, ImageUse, Pull, PullGroup, PullPolicy, Renewal, deliveries,

@@ -8,8 +8,8 @@ use clap::Args;
 use overlay_api::routes;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
-    ClusterSurvey, ComposeError, Project, ProjectPlan, ReleasePart, RollbackTarget, SurveyedHost, UpOptions,
-    check_data, follow_data, plan,
+    ClusterSurvey, ComposeError, EditedFiles, Project, ProjectPlan, ReleasePart, RollbackTarget,
+    SurveyedHost, UpOptions, check_data, follow_data, plan,
 };
 
 use super::clients::Clients;
@@ -17,7 +17,7 @@ use super::history::{Archive, Renames, attempt};
 use super::lock::ProjectLock;
 use super::policies;
 use super::source::{Source, SourceArgs};
-use super::up::{Deployer, Deployment, text};
+use super::up::{Deployer, Deployment, edits, text};
 use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::output::printable;
@@ -39,6 +39,7 @@ struct Replay<'a> {
     deployer: &'a Deployer<'a>,
     archive: &'a Archive<'a>,
     part: &'a ReleasePart,
+    edited: &'a EditedFiles,
     source: Source<'a>,
     project: Project,
     options: UpOptions,
@@ -75,12 +76,17 @@ pub(super) fn run(
         let source = Source::of_release(source, part.variables.clone());
         let mut project = part.project().map_err(|error| refusal(&error))?;
         let notes = follow_data(&mut project, &hosts);
-        let options =
-            UpOptions { services: part.services(), removed: removed.clone(), ..UpOptions::default() };
+        let options = UpOptions {
+            services: part.services(),
+            removed: removed.clone(),
+            recreated: history.recreated(target),
+            ..UpOptions::default()
+        };
         let mut replay = Replay {
             deployer,
             archive,
             part,
+            edited: &target.release.edited,
             source,
             project,
             options,
@@ -93,6 +99,7 @@ pub(super) fn run(
     }
     let plans = replays.iter().map(Replay::plan).collect::<Result<Vec<_>, Error>>()?;
     let has_changes = !removed.is_empty() || plans.iter().any(ProjectPlan::has_changes);
+    let is_partial = plans.iter().any(|plan| plan.withholds_edits);
     out.write_all(heading(name, target).as_bytes())?;
     for (replay, plan) in replays.iter().zip(&plans) {
         out.write_all(text::plan(&replay.project, &replay.cluster, plan, &[], false).as_bytes())?;
@@ -117,13 +124,16 @@ pub(super) fn run(
     attempt::remove_notes(name);
     let state = if has_changes { "is rolled back to" } else { "already runs" };
     let next = if target.is_current { "goes to the release before" } else { "undoes this one" };
-    Ok(writeln!(out, "{name} {state} the release of {}. Another rollback {next}.", time(target))?)
+    let rest = if is_partial { ", except for the edits that are NOT taken back" } else { "" };
+    Ok(writeln!(out, "{name} {state} the release of {}{rest}. Another rollback {next}.", time(target))?)
 }
 
 impl Replay<'_> {
     fn survey(&mut self, reporter: &Reporter) -> Result<(), Error> {
         self.cluster = ClusterSurvey { copies: self.part.copies.clone(), ..ClusterSurvey::default() };
         self.deployer.ask(&self.project, &self.options, &mut self.cluster)?;
+        self.cluster.seeds = self.edited.seeds(&self.project);
+        edits::ask_hosts(&self.deployer.logins, &self.project, &mut self.cluster)?;
         let is_dry_run = self.deployer.lock.is_none();
         self.renames = self.archive.find_images(
             self.part,
@@ -223,5 +233,5 @@ fn consequences(removed: &BTreeSet<String>, staying: &BTreeSet<String>) -> Strin
             names(staying)
         );
     }
-    text + "Data does not go back: volumes and writable mounts stay as they are, also after a migration.\n\n"
+    text + "Data does not go back: what containers have written stays as it is, also after a migration.\n\n"
 }

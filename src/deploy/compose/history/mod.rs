@@ -5,6 +5,7 @@
 
 mod attempt;
 mod data;
+mod edits;
 mod release;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::attempt::AttemptLabel;
 pub use self::data::{check_data, follow_data};
+pub use self::edits::EditedFiles;
 pub use self::release::{KeptImage, Release, ReleasePart};
 use super::{ProjectPlan, SurveyedHost};
 
@@ -26,6 +28,8 @@ pub struct History {
     previous: Option<Release>,
     /// The services that a command has begun to change since the current release, without success.
     unfinished: BTreeSet<String>,
+    /// The services whose containers may have got other secrets or mounted images since then. Their labels do not tell.
+    with_other_inputs: BTreeSet<String>,
     /// Whether a rollback to the previous release has begun.
     is_going_back: bool,
 }
@@ -74,17 +78,28 @@ impl History {
         hosts: &[SurveyedHost],
         plan: &ProjectPlan<'_>,
         removed: &BTreeSet<String>,
-        part: ReleasePart,
+        mut part: ReleasePart,
     ) -> [Self; 2] {
         let mut begun = if self.is_going_back { self.after_failed_up().next() } else { self.next() };
         let changed = plan.services.iter().filter(|it| it.has_changes() || plan.policies.has_changes());
         let changed = BTreeSet::from_iter(changed.map(|it| &it.service.name).chain(removed).cloned());
         begun.unfinished.extend(changed);
+        begun.current.iter_mut().chain(&mut begun.previous).for_each(|it| it.edited.note_replaced(plan));
+        let renewed =
+            plan.services.iter().filter(|it| it.hosts.values().any(|host| host.kept.len() < host.count));
+        if let Some(current) = &self.current {
+            let renewed = renewed.map(|it| &it.service.name).chain(&self.with_other_inputs);
+            part.keep_inputs(current, &renewed.cloned().collect());
+        }
 
         let mut done = begun.next();
+        for service in plan.services.iter().filter(|it| it.hosts.values().all(|host| host.kept.is_empty())) {
+            done.with_other_inputs.remove(&service.service.name);
+        }
         done.unfinished.retain(|name| !part.is_whole && !part.has(name) && !removed.contains(name));
-        let release = Release::after(self.current.as_ref(), part, hosts, removed);
-        match &self.current {
+        let release = Release::after(begun.current.as_ref(), part, plan, hosts, removed);
+        begun.with_other_inputs.extend(self.current.iter().flat_map(|it| release.with_other_inputs(it)));
+        match &begun.current {
             Some(current) if release.differs_from(current, &begun.unfinished) => {
                 done.previous = done.current.replace(release);
             }
@@ -114,10 +129,22 @@ impl History {
         })
     }
 
+    /// The services whose containers a rollback replaces although their labels may be right.
+    pub fn recreated(&self, target: RollbackTarget<'_>) -> BTreeSet<String> {
+        let differing = self.current.as_ref().map(|current| target.release.with_other_inputs(current));
+        &differing.unwrap_or_default() | &self.with_other_inputs
+    }
+
     /// The history while `rollback` works, and once it has succeeded.
     pub fn around_rollback(&self, target: RollbackTarget<'_>) -> [Self; 2] {
         let mut begun = self.next();
-        let mut done = Self { unfinished: BTreeSet::new(), is_going_back: false, ..begun.next() };
+        let mut done = Self {
+            unfinished: BTreeSet::new(),
+            with_other_inputs: BTreeSet::new(),
+            is_going_back: false,
+            ..begun.next()
+        };
+        begun.with_other_inputs = self.recreated(target);
         if target.is_current {
             begun.unfinished.extend(target.release.services().into_iter().cloned());
         } else {

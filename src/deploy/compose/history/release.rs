@@ -7,7 +7,8 @@ use overlay_core::services::manifest::Strictness;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::compose::json::entries;
+use super::EditedFiles;
+use crate::compose::json::{entries, items, text};
 use crate::compose::project::Scale;
 use crate::compose::{
     ClusterSurvey, ComposeContainer, ComposeError, Fingerprint, POLICIES_KEY, Project, ProjectPlan,
@@ -22,6 +23,8 @@ pub struct Release {
     pub parts: Vec<ReleasePart>,
     /// The services that ran too, and of which nothing is recorded.
     unrecorded: BTreeSet<String>,
+    /// Its files in writable mounts.
+    pub edited: EditedFiles,
 }
 
 /// What one run of `up` has deployed.
@@ -56,6 +59,8 @@ struct DeployedService {
     images: BTreeSet<KeptImage>,
     /// The images of its hooks and mounts.
     other_images: BTreeSet<KeptImage>,
+    /// The names of the variables of its secrets and configs.
+    variables: BTreeSet<String>,
 }
 
 /// The image that a name has stood for on the hosts of one architecture.
@@ -79,6 +84,7 @@ impl Release {
     pub(super) fn after(
         before: Option<&Self>,
         part: ReleasePart,
+        plan: &ProjectPlan<'_>,
         hosts: &[SurveyedHost],
         removed: &BTreeSet<String>,
     ) -> Self {
@@ -93,7 +99,8 @@ impl Release {
         let is_unrecorded =
             |name: &&str| !removed.contains(*name) && !parts.iter().any(|part| part.has(name));
         let unrecorded = running(hosts).into_iter().filter(is_unrecorded).map(str::to_owned).collect();
-        Self { parts, unrecorded }
+        let edited = before.map(|release| release.edited.after(plan)).unwrap_or_default();
+        Self { parts, unrecorded, edited }
     }
 
     /// The names of its services.
@@ -121,9 +128,29 @@ impl Release {
             }
             _ => changed.contains(*name),
         };
+        let policies = |release: &Self| release.parts.last().map(|part| part.policies.clone());
         self.services().union(&before.services()).any(differs)
-            || self.parts.last().map(|part| &part.policies) != before.parts.last().map(|part| &part.policies)
-                && !changed.is_empty()
+            || !self.with_other_inputs(before).is_disjoint(changed)
+            || !changed.is_empty() && (policies(self) != policies(before) || self.edited != before.edited)
+    }
+
+    /// The services that have other inputs than in another release. Inputs are what a container gets although its labels do not show
+    /// it: the variables of its secrets and configs, and the images of its hooks and mounts.
+    pub(super) fn with_other_inputs(&self, other: &Self) -> BTreeSet<String> {
+        let differs = |name: &String| {
+            let [ours, theirs] = [self.part_with(name)?, other.part_with(name)?];
+            let [now, then] = [ours, theirs].map(|part| &part.services[name]);
+            let mut variables = now.variables.union(&then.variables);
+            Some(
+                variables.any(|variable| ours.variables.get(variable) != theirs.variables.get(variable))
+                    || has_other_image(&now.other_images, &then.other_images),
+            )
+        };
+        self.services().into_iter().filter(|name| differs(name) == Some(true)).cloned().collect()
+    }
+
+    fn part_with(&self, service: &str) -> Option<&ReleasePart> {
+        self.parts.iter().find(|part| part.has(service))
     }
 
     /// Its services, each with where and how often it runs.
@@ -200,6 +227,20 @@ impl ReleasePart {
             .collect()
     }
 
+    /// New inputs reach only the services that have `changed`. The others still have those of the release `before`.
+    pub(super) fn keep_inputs(&mut self, before: &Release, changed: &BTreeSet<String>) {
+        let renewed = self.services.iter().filter(|(name, _)| changed.contains(*name));
+        let arrived = BTreeSet::from_iter(renewed.flat_map(|(_, service)| service.variables.clone()));
+        for (name, service) in self.services.iter_mut().filter(|(name, _)| !changed.contains(*name)) {
+            let part = before.part_with(name).filter(|part| part.services[name].revision == service.revision);
+            let Some(part) = part else { continue };
+            service.other_images.clone_from(&part.services[name].other_images);
+            for variable in service.variables.difference(&arrived) {
+                self.variables.extend(part.variables.get(variable).map(|it| (variable.clone(), it.clone())));
+            }
+        }
+    }
+
     pub(super) fn has(&self, service: &str) -> bool {
         self.services.contains_key(service)
     }
@@ -231,6 +272,9 @@ impl DeployedService {
         }
         let (images, other_images) = images.into_values().partition(|image| image.name == service.image);
         let deploy = &project.document["services"][&service.name]["deploy"];
+        let definitions = ["configs", "secrets"].into_iter().flat_map(|kind| {
+            items(service.setting(kind)).iter().map(move |it| &project.document[kind][text(&it["source"])])
+        });
         Self {
             revision: plan.revision.clone(),
             placement: Fingerprint::of(json!(BTreeMap::from_iter(entries(&deploy["placement"])))),
@@ -240,17 +284,12 @@ impl DeployedService {
             },
             images,
             other_images,
+            variables: definitions.filter_map(|it| it["environment"].as_str().map(str::to_owned)).collect(),
         }
     }
 
     fn differs_from(&self, other: &Self) -> bool {
-        let has_other_image = |now: &KeptImage| {
-            other
-                .images
-                .iter()
-                .any(|then| then.architecture == now.architecture && then.fingerprint != now.fingerprint)
-        };
-        self.revision != other.revision || self.images.iter().any(has_other_image)
+        self.revision != other.revision || has_other_image(&self.images, &other.images)
     }
 
     fn layout(&self) -> (&str, Option<usize>) {
@@ -261,6 +300,16 @@ impl DeployedService {
         let has_image = self.images.iter().any(|image| image.fingerprint == container.image_fingerprint());
         container.revision() == self.revision && (has_image || self.images.is_empty())
     }
+}
+
+/// Whether a name stands for another image on the hosts of an architecture.
+fn has_other_image(now: &BTreeSet<KeptImage>, then: &BTreeSet<KeptImage>) -> bool {
+    let differ = |one: &KeptImage, other: &KeptImage| {
+        one.name == other.name
+            && one.architecture == other.architecture
+            && one.fingerprint != other.fingerprint
+    };
+    now.iter().any(|one| then.iter().any(|other| differ(one, other)))
 }
 
 impl Project {

@@ -90,7 +90,10 @@ impl<'a> Planner<'a> {
                 _ if self.options.force_recreate => "--force-recreate".to_owned(),
                 _ if container.status() == "created" => "it has never started".to_owned(),
                 _ if container.revision() != plan.revision => "its settings or files have changed".to_owned(),
-                _ if !edits.is_empty() => format!("you have edited {}", self.edited_files(&edits)),
+                _ if !edits.is_empty() => self.describe_edits(&edits),
+                _ if self.options.recreated.contains(&service.name) => {
+                    "its secrets, configs or mounted images have changed".to_owned()
+                }
                 _ if is_stale(&container.id) => "it has started before its files were edited".to_owned(),
                 _ if has_lost_restart_policy(service, container) => {
                     "its restart policy has changed".to_owned()

@@ -1,11 +1,13 @@
 //! Decides whether the user's edits reach a file or folder that containers can write to. They do only while the host has exactly
-//! what it has recorded of our copy, so nothing that a container has written is ever overwritten. No file is ever deleted.
+//! what it has recorded of our copy, so nothing that a container has written is ever overwritten. Only a rollback removes
+//! files: those that an edit has added.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use overlay_api::text::list;
+use serde::{Deserialize, Serialize};
 
 use super::{DataFolder, Planner, ServicePlan};
 use crate::compose::project::{Source, data_path};
@@ -17,9 +19,12 @@ pub const PLACEHOLDERS: [&str; 5] = [".gitignore", ".gitkeep", ".keep", "README"
 /// The SHA-256 of no bytes.
 const EMPTY_SUM: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
+/// Stands in place of the sum of a file that a release did not have.
+const ABSENT: &str = "absent";
+
 /// The sums of the files in a folder, by their paths in it. A single file has the empty path. What is no regular file has a word in
 /// place of its sum. `Display` prints them as `sha256sum` does.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSums(BTreeMap<PathBuf, String>);
 
 /// What the user has at a path that containers can write to.
@@ -29,6 +34,8 @@ pub struct Seed {
     pub sums: Option<FileSums>,
     /// Those of them that are not text.
     pub binary: BTreeSet<PathBuf>,
+    /// Whether it stands for an earlier release. It then has only the files that were ever edited, and the hosts have their content.
+    pub is_of_release: bool,
 }
 
 /// What a host has in its copy of a [`Seed`].
@@ -47,18 +54,33 @@ pub struct Copied {
 /// The user's files that replace those in a host's copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FolderEdit {
-    /// Their paths in the folder.
-    pub files: Vec<PathBuf>,
+    /// The files that change, with their new sums.
+    pub files: FileSums,
+    /// The same files with their sums so far.
+    pub replaced: FileSums,
+    /// As [`Seed::is_of_release`].
+    pub is_of_release: bool,
     /// The record afterwards.
     pub record: FileSums,
     /// The ids of the containers that mount one of them. The host keeps these, so that a later run still replaces them.
     pub containers: Vec<String>,
 }
 
+/// A host's copy that has the user's files once a plan is carried out.
+#[derive(Debug, Clone)]
+pub(in crate::compose) struct FolderState {
+    /// The folder's name, which is the same for all users.
+    pub(in crate::compose) name: String,
+    /// What the plan replaces there.
+    pub(in crate::compose) replaced: FileSums,
+    /// The record afterwards.
+    pub(in crate::compose) record: FileSums,
+}
+
 impl Seed {
     /// Whether it has more than empty files and placeholders.
     pub fn has_content(&self) -> bool {
-        self.sums.as_ref().is_none_or(FileSums::has_content)
+        !self.is_of_release && self.sums.as_ref().is_none_or(FileSums::has_content)
     }
 }
 
@@ -76,6 +98,27 @@ impl FileSums {
     /// The paths of the files.
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
         self.0.keys().map(PathBuf::as_path)
+    }
+
+    /// The sums of the files that exist. A host keeps the content that an edit replaces under its sum.
+    pub fn contents(&self) -> impl Iterator<Item = (&Path, &str)> {
+        self.0.iter().filter(|(_, sum)| *sum != ABSENT).map(|(path, sum)| (path.as_path(), sum.as_str()))
+    }
+
+    /// Adds the files of `other` of which it says nothing yet.
+    pub(in crate::compose) fn fill_from(&mut self, other: &Self) {
+        for (path, sum) in &other.0 {
+            self.0.entry(path.clone()).or_insert_with(|| sum.clone());
+        }
+    }
+
+    /// What it has at these paths, also if that is nothing.
+    pub(in crate::compose) fn at<'p>(&self, paths: impl Iterator<Item = &'p Path>) -> Self {
+        Self(paths.map(|path| (path.to_owned(), self.sum(path).to_owned())).collect())
+    }
+
+    fn sum(&self, path: &Path) -> &str {
+        self.0.get(path).map_or(ABSENT, String::as_str)
     }
 
     /// Whether any file is more than empty or a placeholder.
@@ -108,9 +151,9 @@ impl Copied {
 
     /// The user's files that are neither as the host has them nor as they were copied.
     fn changed<'s>(&self, own: &'s FileSums) -> Vec<&'s PathBuf> {
-        let has = |sums: &FileSums, path, sum| sums.0.get(path) == Some(sum);
+        let has = |sums: &FileSums, path: &Path, sum: &str| sums.sum(path) == sum;
         let differs = |(path, sum): &(&'s PathBuf, &'s String)| {
-            !has(&self.found, *path, *sum) && !self.record.as_ref().is_some_and(|it| has(it, *path, *sum))
+            !has(&self.found, path, sum) && !self.record.as_ref().is_some_and(|it| has(it, path, sum))
         };
         own.0.iter().filter(differs).map(|(path, _)| path).collect()
     }
@@ -129,12 +172,12 @@ impl Copied {
             Some(sum) => sum == EMPTY_SUM && seed.binary.contains(*path),
             None => !record.has_content() || seed.binary.contains(*path),
         };
-        let is_regular = |sum: &String| sum.len() == EMPTY_SUM.len();
+        let is_regular = |sum: &String| sum.len() == EMPTY_SUM.len() || sum == ABSENT;
         let changes_kind = |path: &&PathBuf| {
             ![own, record].iter().filter_map(|sums| sums.0.get(*path)).all(is_regular)
                 || record.paths().any(|it| it != *path && (it.starts_with(path) || path.starts_with(it)))
         };
-        if changed.iter().any(may_be_data) {
+        if !seed.is_of_release && changed.iter().any(may_be_data) {
             Some("your new files may be data")
         } else if changed.iter().any(changes_kind) {
             Some("only regular files take edits")
@@ -176,24 +219,60 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let mut record = copied.record.clone().unwrap_or_default();
-            record.0.extend(changed.iter().map(|path| ((*path).clone(), own.0[*path].clone())));
+            let files = own.at(changed.iter().map(|path| path.as_path()));
+            let replaced = record.at(files.paths());
+            record.0.extend(files.0.clone());
+            record.0.retain(|_, sum| sum != ABSENT);
             let users = survey
                 .containers
                 .iter()
                 .filter(|it| self.project.services.get(it.service()).is_some_and(sees));
             let containers = users.map(|container| container.id.clone()).collect();
-            let edit = FolderEdit { files: changed.into_iter().cloned().collect(), record, containers };
+            let edit = FolderEdit { files, replaced, is_of_release: seed.is_of_release, record, containers };
             folders.push(DataFolder { edit: Some(edit), ..self.data_folder(&survey.folder, origin) });
         }
         folders
     }
 
-    /// Names the files of these edits.
-    pub(super) fn edited_files(self, folders: &[DataFolder]) -> String {
+    /// Says which files these edits change.
+    pub(super) fn describe_edits(self, folders: &[DataFolder]) -> String {
         let files = folders.iter().flat_map(|folder| {
-            folder.edit.iter().flat_map(|it| &it.files).map(move |it| self.describe_file(&folder.origin, it))
+            folder
+                .edit
+                .iter()
+                .flat_map(|it| it.files.paths())
+                .map(move |it| self.describe_file(&folder.origin, it))
         });
-        list(&Vec::from_iter(files), 3)
+        let files = list(&Vec::from_iter(files), 3);
+        match folders.iter().flat_map(|folder| &folder.edit).any(|edit| edit.is_of_release) {
+            true => format!("it gets {files} as in that release"),
+            false => format!("you have edited {files}"),
+        }
+    }
+
+    /// The copies that have the user's files after these plans.
+    pub(super) fn folder_states(self, plans: &[ServicePlan<'a>]) -> Vec<FolderState> {
+        let mut states = Vec::new();
+        for plan in plans {
+            for (host, on_host) in plan.hosts.iter().filter(|(_, on_host)| on_host.count > 0) {
+                for (origin, _, own, copied) in self.comparisons(plan.service, &self.cluster.hosts[*host]) {
+                    let folder = on_host.folders.iter().find(|folder| folder.origin == origin);
+                    let (replaced, record) = match (folder.and_then(|it| it.edit.as_ref()), &copied.record) {
+                        (Some(edit), _) => (edit.replaced.clone(), edit.record.clone()),
+                        (None, Some(record)) if copied.changed(own).is_empty() => {
+                            (FileSums::default(), record.clone())
+                        }
+                        (None, _) => continue,
+                    };
+                    states.push(FolderState {
+                        name: self.describe_file(origin, Path::new("")),
+                        replaced,
+                        record,
+                    });
+                }
+            }
+        }
+        states
     }
 
     /// Names the user's changes that do not reach the hosts.
@@ -215,7 +294,12 @@ impl<'a> Planner<'a> {
                         recorded.filter(|it| !own.0.contains_key(*it) && copied.found.0.contains_key(*it)),
                     );
                     let obstacle = copied.obstacle(seed, own);
-                    if let Some(why) = obstacle.filter(|_| !changed.is_empty()) {
+                    let withheld = obstacle.filter(|_| !changed.is_empty());
+                    if seed.is_of_release {
+                        notes.extend(withheld.map(|why| {
+                            format!("the edit of {} is NOT taken back in {path} on {name}, because {why}. Change it there", names(changed))
+                        }));
+                    } else if let Some(why) = withheld {
                         let verb = if changed.len() == 1 { "differs" } else { "differ" };
                         notes.insert(format!(
                             "your {} {verb} from what {name} has in {path}. That is not changed, because {why}. \

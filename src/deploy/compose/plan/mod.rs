@@ -74,6 +74,8 @@ pub struct UpOptions {
     pub removed: BTreeSet<String>,
     /// Whether containers that are up to date are replaced too.
     pub force_recreate: bool,
+    /// The services whose containers differ from a release in what their labels do not show.
+    pub recreated: BTreeSet<String>,
     /// The services that may start although their data may be elsewhere.
     pub start_empty: BTreeSet<String>,
     /// The images that a dry run has not built or pulled, although it would have.
@@ -93,6 +95,9 @@ pub struct ProjectPlan<'a> {
     pub unasked: BTreeSet<usize>,
     /// What the user should know about the whole.
     pub notes: Vec<String>,
+    /// Whether the notes name edits that do not arrive.
+    pub withholds_edits: bool,
+    pub(super) folders: Vec<edits::FolderState>,
     volumes: Declarations,
 }
 
@@ -187,14 +192,17 @@ pub fn plan<'a>(
         services.push(planned);
     }
     unasked.extend(planner.check_data(&mut services)?);
-    notes.extend(planner.withheld_edits(&services));
+    let withheld = planner.withheld_edits(&services);
+    let withholds_edits = !withheld.is_empty();
+    notes.extend(withheld);
+    let folders = planner.folder_states(&services);
     for (_, host) in planner.hosts() {
         if let Access::Absent { cause, .. } = &host.access {
             notes.push(format!("{} is left out: {cause}", host.name()));
         }
     }
     let volumes = Declarations::read(&project.document["volumes"]);
-    Ok(ProjectPlan { networks, policies, services, unasked, notes, volumes })
+    Ok(ProjectPlan { networks, policies, services, unasked, notes, withholds_edits, folders, volumes })
 }
 
 /// The services that stay together with this one, and itself.

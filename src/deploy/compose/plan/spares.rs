@@ -141,6 +141,7 @@ impl<'a> Planner<'a> {
         let (image, source) = self.image(service, index).ok()?;
         let is_current = |container: &ComposeContainer| {
             !self.options.force_recreate
+                && !self.options.recreated.contains(&service.name)
                 && container.is_complete_spare()
                 && container.revision() == plan.revision
                 && image.is_some_and(|image| image.fingerprint() == container.image_fingerprint())

@@ -143,10 +143,10 @@ fn a_port_moves_to_another_service_once_its_old_containers_can_go() {
     assert_eq!(order(&stage), r#"edge{"web"}"#);
 }
 
-const CONF: &str = "/home/ann/shop/conf";
+pub(super) const CONF: &str = "/home/ann/shop/conf";
 
 /// The sums of files such as `a=1`, in which a digit stands for the content. The name `.` is that of a single file.
-fn sums(files: &str) -> FileSums {
+pub(super) fn sums(files: &str) -> FileSums {
     let line = |(name, content): (&str, &str)| {
         format!("{}  {}{name}\n", content.repeat(64), if name == "." { "" } else { "./" })
     };
@@ -163,7 +163,7 @@ fn with_copy(record: Option<&str>, on_host: &str, own: &str) -> Stage {
     let (found, binary) = (sums(on_host), ["db".into()].into());
     let copied = Copied { record: record.map(sums), count: found.paths().count(), found, is_locked: false };
     stage.host(1).copied.insert(CONF.into(), copied);
-    stage.cluster.seeds.insert(CONF.into(), Seed { sums: Some(sums(own)), binary });
+    stage.cluster.seeds.insert(CONF.into(), Seed { sums: Some(sums(own)), binary, ..Seed::default() });
     stage
 }
 

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 pub(super) use self::restore::Renames;
 use self::shelf::Shelf;
-pub(super) use self::shelf::forget;
+pub(super) use self::shelf::{KEPT_FILES, forget};
 use super::hosts::{Host, Logins, record};
 use super::lock::ProjectLock;
 use super::source::Source;

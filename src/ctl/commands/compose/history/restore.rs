@@ -1,9 +1,10 @@
 //! Puts the files and images of a release back in their places, so that the ordinary rollout finds them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use overlay_deploy::compose::{
-    ClusterSurvey, Holder, Image, ImageTags, KeptImage, ProjectPlan, ReleasePart, UpOptions,
+    ClusterSurvey, Holder, Image, ImageTags, KeptImage, ProjectPlan, ReleasePart, UpOptions, path_in,
 };
 
 use super::Archive;
@@ -69,16 +70,13 @@ impl Archive<'_> {
 
     /// Checks that the hosts have the copies of the services that start.
     pub(crate) fn check_files(&self, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> Result<(), Error> {
-        for service in plan.services.iter().filter(|it| it.recipients().next().is_some()) {
-            let copy = |path| cluster.copies.get(path).map_or("", String::as_str);
-            if let Some((path, _)) =
-                service.service.copies().find(|(path, _)| self.holder(copy(*path)).is_none())
-            {
-                let cause = format!("no host that answers has {} as it was then", path.display());
-                return Err(failure(cause, HINT));
-            }
-        }
-        Ok(())
+        let starting = plan.services.iter().filter(|it| it.recipients().next().is_some());
+        let copy = |path: &Path| (path.to_owned(), cluster.copies.get(path).map_or("", String::as_str));
+        let copies = starting.flat_map(|it| it.service.copies()).map(|(path, _)| copy(path));
+        let mut needed = copies.chain(edited(plan).into_iter().map(|((_, sum), path)| (path, sum)));
+        needed.find(|(_, name)| self.holder(name).is_none()).map_or(Ok(()), |(path, _)| {
+            Err(failure(format!("no host that answers has {} as it was then", path.display()), HINT))
+        })
     }
 
     /// Gives the images their names back.
@@ -110,18 +108,40 @@ impl Archive<'_> {
             let host = self.logins.host(index)?;
             let shelf = self.shelf(index)?;
             if !shelf.unpack(&host, copy)? {
-                let from =
-                    self.holder(copy).ok_or_else(|| failure("no host has the release's files", HINT))?;
-                let holder = self.logins.host(from)?;
-                reporter.say(&host.name, format!("copying the release's files from {}", holder.name));
-                shelf.fetch(&host, copy, self.shelf(from)?, &holder)?;
+                self.fetch(index, copy, reporter)?;
                 shelf.unpack(&host, copy)?;
+            }
+        }
+        // The service may have moved since the edit.
+        for (index, sum) in edited(plan).into_keys() {
+            if !self.shelf(index)?.copies.contains(sum) {
+                self.fetch(index, sum, reporter)?;
             }
         }
         Ok(())
     }
 
+    fn fetch(&self, index: usize, copy: &str, reporter: &Reporter) -> Result<(), Error> {
+        let from = self.holder(copy).ok_or_else(|| failure("no host has the release's files", HINT))?;
+        let host = self.logins.host(index)?;
+        let holder = self.logins.host(from)?;
+        reporter.say(&host.name, format!("copying the release's files from {}", holder.name));
+        self.shelf(index)?.fetch(&host, copy, self.shelf(from)?, &holder)
+    }
+
     fn holder(&self, copy: &str) -> Option<usize> {
         self.shelves.iter().position(|shelf| shelf.as_ref().is_ok_and(|shelf| shelf.copies.contains(copy)))
     }
+}
+
+/// The files that a plan writes into writable mounts, by their hosts and sums.
+fn edited<'p>(plan: &'p ProjectPlan<'_>) -> BTreeMap<(usize, &'p str), PathBuf> {
+    let mut files = BTreeMap::new();
+    for (host, on_host) in plan.services.iter().flat_map(|service| &service.hosts) {
+        for folder in &on_host.folders {
+            let contents = folder.edit.iter().flat_map(|edit| edit.files.contents());
+            files.extend(contents.map(|(path, sum)| ((*host, sum), path_in(&folder.origin, path))));
+        }
+    }
+    files
 }

@@ -9,16 +9,12 @@ use overlay_deploy::compose::{Footprint, History, Image, ImageTags, Placing};
 use crate::commands::compose::hosts::Host;
 use crate::commands::compose::up::images::ImageStore;
 use crate::error::Error;
+use crate::shell::script_words;
 
-/// Finds the folder of the project `$1`, which is `$2` unless that is empty.
-const FIND_FOLDER: &str = r#"if [ "$(id -u)" = 0 ]; then base=/var/lib; else base=$HOME/.local/state; fi
-    folder=${2:-$base/overlay-compose/$1}"#;
+const SCRIPT: &str = include_str!("shelf.sh");
 
-/// Enters the project's folder `$1`, which other users of the host cannot. `discard` also removes folders that nobody may write
-/// to, and `duplicate` makes a copy that is whole or missing.
-const ENTER: &str = r#"umask 022; mkdir -p "$1"; chmod 700 "$1"; cd "$1"; mkdir -p releases/files
-    discard() { chmod -Rf u+w "$1" || true; rm -rf "$1"; }
-    duplicate() { [ -e "$2" ] || { discard "$2.part"; cp -a "$1" "$2.part"; mv "$2.part" "$2"; }; }"#;
+/// Where the project's folder has the copies of its releases, and the files that edits have replaced.
+pub(in crate::commands::compose) const KEPT_FILES: &str = "releases/files";
 
 pub(super) struct Shelf {
     folder: String,
@@ -30,11 +26,8 @@ pub(super) struct Shelf {
 
 impl Shelf {
     pub(super) fn read(host: &Host, project: &str, footprint: &Footprint) -> Result<Self, Error> {
-        // A history that this user cannot see must not pass for none.
-        let script = r#"echo "$folder"; [ -e "$folder" ] || exit 0; cd "$folder"; [ -e releases/history.json ] || exit 0
-            echo $(ls releases/files); cat releases/history.json"#;
-        let arguments = [project, footprint.folder.as_deref().unwrap_or_default()];
-        let output = host.script("read the releases", &format!("{FIND_FOLDER}\n{script}"), &arguments)?;
+        let arguments = ["show", project, footprint.folder.as_deref().unwrap_or_default()];
+        let output = host.script("read the releases", SCRIPT, &arguments)?;
         let mut lines = output.lines();
         let folder = lines.next().unwrap_or_default().to_owned();
         let copies = lines.next().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
@@ -46,10 +39,8 @@ impl Shelf {
     pub(super) fn write(&self, host: &Host, history: &History) -> Result<(), Error> {
         let doing = "record the release";
         let json = serde_json::to_string(history).map_err(|error| host.error(doing, &error.to_string()))?;
-        let script = r#"umask 077; cd releases; cat >history.part; [ "$(wc -c <history.part)" = "$2" ]
-            sync history.part || true; mv history.part history.json"#;
-        let words = ["sh", "-ec", &format!("{ENTER}\n{script}"), "sh", &self.folder, &json.len().to_string()];
-        host.feed(doing, &words, &mut |input| input.write_all(json.as_bytes())).map(drop)
+        let words = ["record", &self.folder, &json.len().to_string()];
+        host.feed_script(doing, SCRIPT, &words, &mut |input| input.write_all(json.as_bytes())).map(drop)
     }
 
     /// Keeps the copies and images that the host has of a history's releases, and drops those of earlier ones. `named` has the
@@ -76,47 +67,34 @@ impl Shelf {
         needed.extend(named.iter().map(|image| image.fingerprint()));
         untag(host, &ImageTags::of(project).unneeded(&tags(host)?, &needed))?;
 
-        let copies = BTreeSet::from_iter(parts().flat_map(|part| part.copies.values()).map(String::as_str));
-        let script = r#"copies=$2; shift 2
-            for path in releases/files/*; do case " $* " in *" ${path##*/} "*) ;; *) discard "$path" ;; esac; done
-            for name; do if [ -e "$copies/$name" ]; then duplicate "$copies/$name" "releases/files/$name"; fi; done"#;
-        self.run(
-            host,
-            "keep the release's files",
-            script,
-            &[vec![Placing::COPIES], Vec::from_iter(copies)].concat(),
-        )
+        let copies = parts().flat_map(|part| part.copies.values()).map(String::as_str);
+        let edited = history.releases().flat_map(|release| release.edited.contents());
+        let names: String = copies.chain(edited).chain(["end"]).flat_map(|name| [name, "\n"]).collect();
+        let words = ["stock", &self.folder, Placing::COPIES];
+        host.feed_script("keep the release's files", SCRIPT, &words, &mut |input| {
+            input.write_all(names.as_bytes())
+        })
         .map(drop)
     }
 
     /// Puts a copy where containers mount it. Returns whether the host has it.
     pub(super) fn unpack(&self, host: &Host, copy: &str) -> Result<bool, Error> {
-        let script = r#"mkdir -p "$2"; if [ -e "releases/files/$3" ]; then duplicate "releases/files/$3" "$2/$3"; fi
-            if [ -e "$2/$3" ]; then echo yes; fi"#;
-        Ok(!self.run(host, "restore the release's files", script, &[Placing::COPIES, copy])?.is_empty())
+        let words = ["unpack", &self.folder, Placing::COPIES, copy];
+        Ok(!host.script("restore the release's files", SCRIPT, &words)?.is_empty())
     }
 
     /// Gets a copy from the shelf of another host.
     pub(super) fn fetch(&self, host: &Host, copy: &str, from: &Self, holder: &Host) -> Result<(), Error> {
         let doing = format!("get the release's files from {}", holder.name);
-        let script = format!(
-            "{ENTER}\ndiscard releases/part; mkdir releases/part; tar -x -p --numeric-owner -C releases/part -f -"
-        );
-        let files = format!("{}/releases/files", from.folder);
         let mut fed = Ok(String::new());
-        let pack = ["tar", "-c", "--numeric-owner", "-C", &files, "-f", "-", "--", copy];
-        let packed = holder.stream("read the release's files", &pack, &mut |archive| {
-            let words = ["sh", "-ec", &script, "sh", &self.folder];
-            fed = host.feed(&doing, &words, &mut |input| io::copy(archive, input).map(drop));
+        let send = ["send", &from.folder, copy];
+        let sent = holder.stream("read the release's files", &script_words(SCRIPT, &send), &mut |archive| {
+            let words = ["receive", &self.folder];
+            fed = host.feed_script(&doing, SCRIPT, &words, &mut |input| io::copy(archive, input).map(drop));
             Ok(())
         });
-        fed.and(packed)?;
-        self.run(host, &doing, r#"mv "releases/part/$2" releases/files; rmdir releases/part"#, &[copy])
-            .map(drop)
-    }
-
-    fn run(&self, host: &Host, doing: &str, script: &str, arguments: &[&str]) -> Result<String, Error> {
-        host.script(doing, &format!("{ENTER}\n{script}"), &[&[self.folder.as_str()], arguments].concat())
+        fed.and(sent)?;
+        host.script(&doing, SCRIPT, &["accept", &self.folder, copy]).map(drop)
     }
 }
 
@@ -126,10 +104,8 @@ pub(in crate::commands::compose) fn forget(
     project: &str,
     footprint: &Footprint,
 ) -> Result<(), Error> {
-    let script = r#"[ -d "$folder/releases" ] || exit 0
-        chmod -Rf u+w "$folder/releases" || true; rm -rf "$folder/releases"; rmdir "$folder" 2>/dev/null || true"#;
-    let arguments = [project, footprint.folder.as_deref().unwrap_or_default()];
-    host.script("remove the project's releases", &format!("{FIND_FOLDER}\n{script}"), &arguments)?;
+    let arguments = ["forget", project, footprint.folder.as_deref().unwrap_or_default()];
+    host.script("remove the project's releases", SCRIPT, &arguments)?;
     untag(host, &ImageTags::of(project).own(&tags(host)?))
 }
 
@@ -145,4 +121,74 @@ fn untag(host: &Host, tags: &[&str]) -> Result<(), Error> {
         return Ok(());
     }
     host.script("remove old images", r#"docker rmi -- "$@" >/dev/null 2>&1 || true"#, tags).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::MetadataExt as _;
+
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::shell::{RunError, run_script_in};
+
+    const FOLDER: &str = "my shop";
+
+    fn run(dir: &TempDir, words: &[&str], input: &str) -> Result<String, RunError> {
+        run_script_in(dir.path(), SCRIPT, words, input.as_bytes())
+    }
+
+    /// A project with data, a history, and the kept copies `one` and `two`.
+    fn stocked() -> TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["files/one", "files/two", "data"] {
+            let path = dir.path().join(FOLDER).join(name);
+            fs::create_dir_all(&path).unwrap();
+            fs::write(path.join("file"), name).unwrap();
+        }
+        run(&dir, &["record", FOLDER, "2"], "{}").unwrap();
+        run(&dir, &["stock", FOLDER, "files"], "one\ntwo\nelsewhere\nend\n").unwrap();
+        dir
+    }
+
+    #[test]
+    fn input_that_was_cut_short_changes_nothing() {
+        let dir = stocked();
+        run(&dir, &["record", FOLDER, "9"], "{\"se").unwrap_err();
+        run(&dir, &["stock", FOLDER, "files"], "one\n").unwrap_err();
+        assert_eq!(run(&dir, &["show", "shop", FOLDER], "").unwrap(), "my shop\none two\n{}");
+        assert_eq!(dir.path().join("my shop/releases/history.json").metadata().unwrap().mode() & 0o077, 0);
+    }
+
+    #[test]
+    fn a_needed_copy_comes_back_also_on_another_host() {
+        let dir = stocked();
+        fs::remove_dir_all(dir.path().join("my shop/files")).unwrap();
+        run(&dir, &["stock", FOLDER, "files"], "two\nend\n").unwrap();
+        assert_eq!(run(&dir, &["unpack", FOLDER, "files", "one"], "").unwrap(), "");
+        run(&dir, &["receive", "other"], &run(&dir, &["send", FOLDER, "two"], "").unwrap()).unwrap();
+        assert_eq!(run(&dir, &["unpack", "other", "files", "two"], "").unwrap(), "");
+        run(&dir, &["accept", "other", "two"], "").unwrap();
+        for folder in [FOLDER, "other"] {
+            assert!(dir.path().join(folder).join(KEPT_FILES).join("two").exists());
+            assert_eq!(run(&dir, &["unpack", folder, "files", "two"], "").unwrap(), "yes\n");
+            assert_eq!(fs::read(dir.path().join(folder).join("files/two/file")).unwrap(), b"files/two");
+        }
+    }
+
+    #[test]
+    fn forgetting_leaves_the_data() {
+        let dir = stocked();
+        run(&dir, &["forget", "shop", FOLDER], "").unwrap();
+        assert_eq!(run(&dir, &["show", "shop", FOLDER], "").unwrap(), "my shop\n");
+        assert!(dir.path().join("my shop/data/file").exists());
+    }
+
+    #[test]
+    fn a_directory_that_cannot_be_entered_is_not_taken_for_an_empty_one() {
+        let dir = stocked();
+        assert_eq!(run(&dir, &["show", "shop", "not/there"], "").unwrap(), "not/there\n");
+        run(&dir, &["show", "shop", "my shop/data/file/below"], "").unwrap_err();
+    }
 }

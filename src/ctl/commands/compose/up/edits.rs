@@ -11,7 +11,8 @@ use overlay_deploy::compose::{
     Access, ClusterSurvey, Copied, DataFolder, FileSums, FolderEdit, HostSurvey, Project, Seed, path_in,
 };
 
-use super::listing::{SUMS, walk};
+use super::listing::walk;
+use crate::commands::compose::history::KEPT_FILES;
 use crate::commands::compose::hosts::{Host, Logins};
 use crate::error::Error;
 use crate::shell::process::capture;
@@ -25,37 +26,7 @@ const MAX_FILES: usize = 10_000;
 /// A file is text if there is no zero among so many of its first bytes.
 const TEXT_BYTES: u64 = 8 << 10;
 
-/// Tells of the copy `$1` with the record `$2`. It prints the number of files, whether one is another user's, the record, an empty
-/// line, and the sums of the recorded files and of those on its input. So it never reads all of a database. `$3` and `$4` limit the
-/// number of files and the size of one.
-const COMPARE: &str = r#"
-    find -H "$1" ! -type d 2>&1 | head -n "$3" | wc -l
-    if [ "$(id -u)" != 0 ] && [ -n "$(find -H "$1" ! -user "$(id -u)" -print -quit 2>&1)" ]; then echo locked; else echo open; fi
-    if [ -f "$2" ]; then echo recorded; cat "$2"; else echo unrecorded; fi; echo
-    if [ -d "$1" ]; then
-        cd "$1" || exit 0
-        { cat; sed -n 's/^[^ ]*  \.\//.\//p' "$2" | tr '\n' '\0'; } | sort -zu | xargs -0r sh -c \
-            'find "$@" -prune \( -type f -size "-$0" -exec sha256sum {} + -o ! -type d ! -type f -exec printf "other  %s\n" {} + \)' "$4" || true
-    elif [ -n "$(find -H "$1" -type f -size "-$4")" ]; then sums "$1" || true; fi"#;
-
-/// Edits the copy `$1` with the record `$2`, and adds to the list of stale containers `$3`. An archive that was cut short lacks its
-/// last entry. A container may have written since the plan, so the copy is checked again. A file keeps its inode, which is what a
-/// container has mounted. Once the first file is written, the end of the login does not end the script.
-const EDIT: &str = r#"
-    new=$2.part; chmod -Rf u+w "$new" || true; rm -rf "$new"; mkdir "$new"; tar -x -p --numeric-owner -C "$new" -f -
-    [ -f "$new/record" ]; trap 'rm -rf "$new"' EXIT
-    if [ "$(cat "$new/record")" = "$(cat "$2")" ]; then exit 0; fi
-    if [ "$(sums "$1" | LC_ALL=C sort)" != "$(LC_ALL=C sort "$2")" ]; then
-        echo 'it has been written to since the plan was made, and stays as it is' >&2; exit 1
-    fi
-    trap '' HUP PIPE; cat "$new/stale" >>"$3"; umask 022
-    find "$new/content" -type f -exec sh -ec 'copy=$1; start=$2; shift 2; for file; do
-        path=$copy${file#"$start"}
-        if [ -w "$path" ] && [ -f "$path" ]; then cat "$file" >"$path"
-        elif [ -f "$path" ]; then chmod u+w "$path"; cat "$file" >"$path"; chmod u-w "$path"
-        else mkdir -p "${path%/*}"; if [ -d "$path" ]; then rmdir "$path"; fi; mv "$file" "$path"; fi
-    done' sh "$1" "$new/content" {} +
-    mv "$new/record" "$2""#;
+const SCRIPT: &str = concat!(include_str!("sums.sh"), include_str!("edits.sh"));
 
 /// Finds out what the user has at the paths that containers write to, and what the hosts have there.
 pub(super) fn compare(
@@ -63,8 +34,18 @@ pub(super) fn compare(
     project: &Project,
     cluster: &mut ClusterSurvey,
 ) -> Result<(), Error> {
+    cluster.seeds =
+        project.data_folders().into_keys().map(|origin| (origin.to_owned(), seed(origin))).collect();
+    ask_hosts(logins, project, cluster)
+}
+
+/// Finds out what the hosts have in their copies of the cluster's seeds.
+pub(in crate::commands::compose) fn ask_hosts(
+    logins: &Logins<'_>,
+    project: &Project,
+    cluster: &mut ClusterSurvey,
+) -> Result<(), Error> {
     let folders = project.data_folders();
-    cluster.seeds = folders.keys().map(|origin| ((*origin).to_owned(), seed(origin))).collect();
     let has_copy =
         |survey: &HostSurvey, origin: &Path| survey.paths.contains(&project.data_folder_on(survey, origin));
     let asked = cluster.hosts.iter().enumerate().filter_map(|(index, host)| Some((index, host.survey()?)));
@@ -74,15 +55,15 @@ pub(super) fn compare(
         let host = logins.host(*index)?;
         let mut copied = Vec::new();
         for (origin, name) in folders.iter().filter(|(origin, _)| has_copy(survey, origin)) {
-            let sums = cluster.seeds[*origin].sums.as_ref().filter(|sums| sums.paths().next().is_some());
-            if let Some(sums) = sums {
+            let sums = cluster.seeds.get(*origin).and_then(|seed| seed.sums.as_ref());
+            if let Some(sums) = sums.filter(|sums| sums.paths().next().is_some()) {
                 let path = project.data_folder_on(survey, origin);
                 let record = Copied::record_path(&survey.folder, name);
                 copied.push(((*origin).to_owned(), ask(&host, &path, &record, sums)?));
             }
         }
         let list = survey.folder.join(Copied::RECORDS).join(Copied::STALE);
-        let stale = host.script("read a file", r#"[ ! -e "$1" ] || cat "$1""#, &[&list.to_string_lossy()])?;
+        let stale = host.script("read a file", SCRIPT, &["stale", &list.to_string_lossy()])?;
         Ok((*index, copied, BTreeSet::from_iter(stale.lines().map(str::to_owned))))
     })?;
     for (index, copied, stale) in answers {
@@ -103,13 +84,12 @@ fn seed(origin: &Path) -> Seed {
     if entries.len() > MAX_FILES || entries.iter().map(|(_, it)| it.len()).sum::<u64>() > MAX_BYTES {
         return Seed::default();
     }
-    let function = SUMS.replace("sha256sum", system::SHA256SUM);
     let mut command = Command::new("sh");
-    command.args(["-ec", &format!("{function}\nsums \"$1\""), "sh"]).arg(origin);
+    command.args(["-ec", SCRIPT, "sh", "sums"]).arg(origin).env("SHA256SUM", system::SHA256SUM);
     let sums = capture(&mut command, &mut |_| Ok(())).ok().map(|text| FileSums::read(&text));
     let paths = sums.iter().flat_map(FileSums::paths);
     let binary = paths.filter(|path| !is_text(&path_in(origin, path))).map(Path::to_owned).collect();
-    Seed { sums, binary }
+    Seed { sums, binary, is_of_release: false }
 }
 
 fn is_text(path: &Path) -> bool {
@@ -121,11 +101,10 @@ fn is_text(path: &Path) -> bool {
 }
 
 fn ask(host: &Host, path: &Path, record: &Path, own: &FileSums) -> Result<Copied, Error> {
-    let script = format!("{SUMS}\n{COMPARE}");
     let path = path.to_string_lossy();
     let limits = [(MAX_FILES + 1).to_string(), format!("{}c", MAX_BYTES + 1)];
-    let words = ["sh", "-c", &script, "sh", &path, &record.to_string_lossy(), &limits[0], &limits[1]];
-    let output = host.feed(&format!("compare {path}"), &words, &mut |input| {
+    let words = ["compare", &path, &record.to_string_lossy(), &limits[0], &limits[1]];
+    let output = host.feed_script(&format!("compare {path}"), SCRIPT, &words, &mut |input| {
         let names = own.paths().flat_map(|name| [&b"./"[..], name.as_os_str().as_bytes(), b"\0"]);
         input.write_all(&Vec::from_iter(names).concat())
     })?;
@@ -137,28 +116,128 @@ fn ask(host: &Host, path: &Path, record: &Path, own: &FileSums) -> Result<Copied
     Ok(Copied { record, found: FileSums::read(found), count, is_locked })
 }
 
-/// Writes the user's files into a host's copy. Several services may ask for the same edit.
+/// Writes an edit into a host's copy. Several services may ask for the same edit.
 pub(super) fn write(host: &Host, folder: &DataFolder, edit: &FolderEdit) -> Result<(), Error> {
-    let script = format!("{SUMS}\n{EDIT}");
     let stale = folder.record.with_file_name(Copied::STALE);
-    let [path, record, stale] = [&folder.path, &folder.record, &stale].map(|path| path.to_string_lossy());
-    let words = ["sh", "-ec", &script, "sh", &path, &record, &stale];
-    let feed = &mut |input: &mut dyn Write| {
-        let mut archive = tar::Builder::new(io::BufWriter::new(input));
-        archive.sparse(false);
-        for file in &edit.files {
-            archive
-                .append_path_with_name(path_in(&folder.origin, file), path_in(Path::new("content"), file))?;
+    let kept = folder.record.with_file_name("..").join(KEPT_FILES);
+    let [path, record, stale, kept] =
+        [&folder.path, &folder.record, &stale, &kept].map(|path| path.to_string_lossy());
+    let words = ["edit", &path, &record, &stale, &kept];
+    host.feed_script(&format!("edit {path}"), SCRIPT, &words, &mut |input| pack(&folder.origin, edit, input))
+        .map(drop)
+}
+
+fn pack(origin: &Path, edit: &FolderEdit, output: &mut dyn Write) -> io::Result<()> {
+    let mut archive = tar::Builder::new(io::BufWriter::new(output));
+    archive.sparse(false);
+    for file in edit.files.paths().filter(|_| !edit.is_of_release) {
+        archive.append_path_with_name(path_in(origin, file), path_in(Path::new("content"), file))?;
+    }
+    let lists = [
+        ("stale", edit.containers.iter().flat_map(|id| [id, "\n"]).collect()),
+        ("files", edit.files.to_string()),
+        ("replaced", edit.replaced.to_string()),
+        ("record", edit.record.to_string()),
+    ];
+    for (name, text) in lists {
+        let mut header = tar::Header::new_gnu();
+        header.set_mode(0o644);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(text.len() as u64);
+        archive.append_data(&mut header, name, text.as_bytes())?;
+    }
+    archive.into_inner()?.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::shell::{RunError, run_script_in};
+
+    const ADDED: &str = "sub/-it's  .new $x ";
+
+    /// The user has changed `a` and added a file. Returns the edit for the host's copy, and the one that takes it back.
+    fn edited() -> (TempDir, FolderEdit, FolderEdit) {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in [("copy/a", "one"), ("own/a", "two"), (&format!("own/{ADDED}"), "new")] {
+            let path = dir.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
         }
-        let containers: String = edit.containers.iter().flat_map(|id| [id, "\n"]).collect();
-        for (name, text) in [("stale", containers), ("record", edit.record.to_string())] {
-            let mut header = tar::Header::new_gnu();
-            header.set_metadata_in_mode(&fs::metadata(&folder.origin)?, tar::HeaderMode::Deterministic);
-            header.set_entry_type(tar::EntryType::Regular);
-            header.set_size(text.len() as u64);
-            archive.append_data(&mut header, name, text.as_bytes())?;
+        let [before, after] = ["copy", "own"].map(|name| sums(&dir, name));
+        fs::write(dir.path().join("record"), before.to_string()).unwrap();
+        let replaced = FileSums::read(&format!("{before}absent  ./{ADDED}\n"));
+        let edit = |files: &FileSums, replaced: &FileSums, record: &FileSums, is_of_release| FolderEdit {
+            files: files.clone(),
+            replaced: replaced.clone(),
+            record: record.clone(),
+            is_of_release,
+            containers: vec!["id".to_owned()],
+        };
+        (dir, edit(&after, &replaced, &after, false), edit(&replaced, &after, &before, true))
+    }
+
+    fn sums(dir: &TempDir, name: &str) -> FileSums {
+        seed(&dir.path().join(name)).sums.unwrap()
+    }
+
+    fn apply(dir: &TempDir, edit: &FolderEdit, length: usize) -> Result<String, RunError> {
+        let mut archive = Vec::new();
+        pack(&dir.path().join("own"), edit, &mut archive).unwrap();
+        archive.truncate(length);
+        run_script_in(dir.path(), SCRIPT, &["edit", "copy", "record", "stale", "kept"], &archive)
+    }
+
+    #[test]
+    fn an_edit_goes_back_and_forth_without_the_users_files() {
+        let (dir, forth, back) = edited();
+        let inode = || dir.path().join("copy/a").metadata().unwrap().ino();
+        let mounted = inode();
+        apply(&dir, &forth, usize::MAX).unwrap();
+        assert_eq!(sums(&dir, "copy"), forth.record);
+        fs::remove_dir_all(dir.path().join("own")).unwrap();
+        for edit in [&back, &back, &FolderEdit { is_of_release: true, ..forth }] {
+            apply(&dir, edit, usize::MAX).unwrap();
+            assert_eq!((&sums(&dir, "copy"), inode()), (&edit.record, mounted));
         }
-        archive.into_inner()?.flush()
-    };
-    host.feed(&format!("edit {path}"), &words, feed).map(drop)
+        assert_eq!(run_script_in(dir.path(), SCRIPT, &["stale", "stale"], b"").unwrap(), "id\n".repeat(3));
+    }
+
+    #[test]
+    fn what_a_container_has_written_is_neither_replaced_nor_removed() {
+        for written in ["a", ADDED, "other"] {
+            let (dir, forth, back) = edited();
+            apply(&dir, &forth, usize::MAX).unwrap();
+            fs::write(dir.path().join("copy").join(written), "row").unwrap();
+            let before = [sums(&dir, "copy"), sums(&dir, "kept")];
+            assert!(apply(&dir, &back, usize::MAX).unwrap_err().to_string().contains("has been written to"));
+            assert_eq!([sums(&dir, "copy"), sums(&dir, "kept")], before);
+        }
+    }
+
+    #[test]
+    fn nothing_changes_without_all_of_the_content() {
+        let (dir, forth, back) = edited();
+        for length in (0..12).map(|blocks| blocks * 512) {
+            apply(&dir, &forth, length).unwrap_err();
+        }
+        apply(&dir, &FolderEdit { is_of_release: true, ..forth }, usize::MAX).unwrap_err();
+        assert_eq!(sums(&dir, "copy"), back.record);
+    }
+
+    #[test]
+    fn a_comparison_counts_all_files_and_reads_only_the_known_ones() {
+        let (dir, _, FolderEdit { record, .. }) = edited();
+        fs::write(dir.path().join("copy/database"), "rows").unwrap();
+        let compare = |record, names| {
+            run_script_in(dir.path(), SCRIPT, &["compare", "copy", record, "9", "9c"], names).unwrap()
+        };
+        assert_eq!(compare("record", b"./b\0"), format!("2\nopen\nrecorded\n{record}\n{record}"));
+        assert_eq!(compare("missing", b"./a\0"), format!("2\nopen\nunrecorded\n\n{record}"));
+    }
 }

@@ -21,7 +21,7 @@ mod containers;
 mod copies;
 mod deployer;
 mod deployment;
-mod edits;
+pub(super) mod edits;
 mod front;
 pub(super) mod hooks;
 pub(super) mod images;

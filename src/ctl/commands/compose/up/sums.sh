@@ -1,0 +1,13 @@
+#!/bin/sh
+# The start of the scripts that record or compare copies of the user's files.
+
+# sums PATH: prints the SHA-256 of a file, or of each file in a directory, as FileSums reads them.
+# SHA256SUM may name another command for that.
+# shellcheck disable=SC2086  # that command may have options
+sums() (
+    if [ -d "$1" ]; then
+        cd "$1" && find . -type f -exec ${SHA256SUM:-sha256sum} {} + -o ! -type d -exec printf 'other  %s\n' {} +
+    else
+        sum=$(${SHA256SUM:-sha256sum} <"$1") && echo "${sum%% *}  ."
+    fi
+)
