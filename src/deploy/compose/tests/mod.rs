@@ -8,6 +8,7 @@ mod outdated;
 mod placement;
 mod policies;
 mod releases;
+mod rollback;
 mod rollout;
 mod serving;
 mod settings;
