@@ -103,6 +103,62 @@ fn a_rollback_brings_back_images_files_and_secrets_without_the_sources() {
     });
 }
 
+/// `web` does not start if one of its files says "bad".
+const EDITED: &str = r#"
+services:
+  web:
+    image: ${IMAGE-busybox}
+    init: true
+    command: sh -c 'cat /conf/* /run/secrets/token >/seen; ! grep bad /seen && exec httpd -f'
+    volumes: ["./conf:/conf"]
+    secrets: [token]
+    deploy: {placement: {constraints: ["${WHERE:-node.platform.os==linux}"]}}
+secrets: {token: {environment: TOKEN}}
+"#;
+
+#[test]
+fn a_rollback_gives_what_last_worked_wherever_an_up_has_failed() {
+    Stage::run(|stage| {
+        let expect_seen = |text: &str| {
+            stage.expect("echo \"<$(compose exec web cat /seen | xargs)>\"", &[&format!("<{text}>")])
+        };
+        stage.write("compose.yaml", EDITED)?;
+        stage.sh(
+            "echo TOKEN=old >.env; mkdir conf; echo one >conf/a; compose up; echo two >conf/a; compose up",
+        )?;
+        let serving = stage.containers("web")?;
+        // Only the laptop can know of the last two failures.
+        let elsewhere = "ssh n1 overlayctl compose -p shop rollback";
+        for (up, rollback) in [
+            ("IMAGE=localhost:1/missing compose up --pull always", elsewhere),
+            ("WHERE=node.hostname==n9 compose up", elsewhere),
+            ("compose up misspelt", elsewhere),
+            ("IMAGE= compose up", "compose -p shop rollback"),
+            ("compose -H ssh://nobody@n1 up", "compose rollback"),
+        ] {
+            stage.expect(&format!("{up} || {rollback}"), &["error: ", "shop already runs"])?;
+        }
+        ensure!(stage.containers("web")? == serving);
+
+        stage.expect(
+            "echo bad | tee conf/a conf/added; compose up || compose rollback",
+            &["is rolled back"],
+        )?;
+        expect_seen("two old")?;
+        stage.sh("echo two >conf/a; rm conf/added; compose move web n2")?;
+        stage.expect("compose rollback", &["n2: copying the release's files from n1"])?;
+        expect_seen("one old")?;
+        stage.expect("compose rollback; TOKEN=new compose up --force-recreate; compose rollback", &[])?;
+        expect_seen("two old")?;
+
+        stage.sh("echo three >conf/a; compose up; compose exec web sh -c 'echo row >>/conf/a'")?;
+        stage.expect(
+            "compose rollback; compose exec web cat /conf/a",
+            &["./conf/a is NOT taken back", "three\nrow\n"],
+        )
+    });
+}
+
 /// The registry is on n2's loopback, so n1 depends on copies. It never has the image of `local`.
 const PULLED: &str = r#"
 services:
