@@ -205,7 +205,7 @@ fn join(settings: &mut Map<String, Value>, joined: &BTreeMap<String, String>) {
 }
 
 /// Keeps Compose from replacing variables a second time. It replaces none in keys.
-fn escape(value: &mut Value) {
+pub(super) fn escape(value: &mut Value) {
     match value {
         Value::String(text) => *text = text.replace('$', "$$"),
         Value::Array(list) => list.iter_mut().for_each(escape),

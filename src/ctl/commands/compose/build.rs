@@ -1,16 +1,16 @@
 //! `compose build`: builds images where `up` would. No container changes.
 
 use std::collections::BTreeSet;
-use std::io::Write;
+use std::io::{self, Write};
 
 use clap::Args;
-use overlay_deploy::compose::{ClusterSurvey, UpOptions};
+use overlay_deploy::compose::{ClusterSurvey, ImageRequest, Renewal, UpOptions};
 
 use super::count;
 use super::source::{Source, SourceArgs};
 use super::up::{Deployer, images};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::steps::Reporter;
 
@@ -76,12 +76,22 @@ pub(super) fn run(
         return warn(&["none of the services has the setting build".to_owned()], progress);
     }
     let deployer = Deployer::open(client, &project.name, false, progress)?;
+    // Other services may use the same images.
+    let all = UpOptions { services: project.services.keys().cloned().collect(), ..UpOptions::default() };
+    let mut cluster = ClusterSurvey::default();
     Reporter::show(progress, |_| {
-        let mut cluster = ClusterSurvey::default();
-        deployer.ask(project, &UpOptions::default(), &mut cluster)?;
+        deployer.ask(project, &all, &mut cluster)?;
         images::keep_all(&deployer.logins, &project.name, &cluster, &built)
     })?;
-    deployer.workshop.build(&source, &built, &args.for_compose())?;
+    let request = ImageRequest { build: true, ..ImageRequest::default() };
+    let mut builds = Renewal::new(project, &cluster, &all).builds(&cluster, request);
+    builds.iter_mut().for_each(|build| build.services.retain(|it| services.contains(&it.name)));
+    builds.retain(|build| !build.services.is_empty());
+    if builds.is_empty() {
+        return Err(failure("no host tells its architecture", "`overlayctl compose ps` shows why"));
+    }
+    let progress = if args.quiet { &mut io::sink() } else { progress };
+    deployer.workshop.build(&source, project, &builds, &args.for_compose(), progress)?;
     let names = BTreeSet::from_iter(built.iter().map(|service| &service.image));
     for name in &names {
         deployer.workshop.mark_built(&project.name, name, !args.build_arg.is_empty())?;

@@ -215,16 +215,19 @@ impl<'a> Source<'a> {
         self.run(self.compose()?.args(["--profile=*", "config", "--services"])).map(|[names, _]| names)
     }
 
-    /// Builds images with the Docker that `at` gives to a command. Compose shows its own progress.
+    /// Builds images with the Docker that `at` gives to a command. `file` is one of ours in place of the user's. Compose shows
+    /// its own progress.
     pub(super) fn build(
         &self,
+        project: &str,
+        file: Option<&str>,
         services: &[&str],
         options: &[String],
         at: impl FnOnce(&mut Command) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut command = self.compose()?;
+        let mut command = if file.is_some() { self.for_rendered(project)? } else { self.compose()? };
         at(command.arg("build").args(options).arg("--").args(services))?;
-        let mut feed = |input: &mut dyn Write| input.write_all(&self.input);
+        let mut feed = |input: &mut dyn Write| input.write_all(file.map_or(&self.input, str::as_bytes));
         pass_through(&mut command, &mut feed).map_err(|cause| {
             failure(
                 format!("the build has failed: {cause}"),

@@ -16,6 +16,8 @@ pub struct Delivery<'a> {
     pub platform: Option<&'a str>,
     /// How the host gets it.
     pub source: ImageSource,
+    /// The name under which the holder of a copy has it.
+    pub reference: String,
     /// Whether it has come from a registry. A copy does not tell that.
     pub is_pulled: bool,
 }
@@ -64,7 +66,7 @@ impl ClusterSurvey {
                 Access::Unasked | Access::Absent { .. } => return,
             },
         };
-        images.insert(name.to_owned(), Image { is_chosen: true, ..image.clone() });
+        images.insert(name.to_owned(), image.chosen());
     }
 
     /// Lets each name stand for the image that the project's containers run, where their host still has it under that name.
@@ -84,13 +86,6 @@ impl ClusterSurvey {
     /// The architecture of a host that has answered.
     pub fn architecture(&self, host: usize) -> Option<&str> {
         self.hosts[host].survey().map(|survey| survey.engine.image_architecture())
-    }
-
-    /// The images that the hosts of one architecture have under a name.
-    fn peers<'a>(&'a self, name: &str, host: usize) -> Vec<(usize, &'a Image)> {
-        let peers =
-            (0..self.hosts.len()).filter(|other| self.architecture(*other) == self.architecture(host));
-        peers.filter_map(|other| Some((other, self.hosts[other].survey()?.images.get(name)?))).collect()
     }
 }
 
@@ -114,7 +109,9 @@ impl ImageUse<'_> {
         };
         match (self.counting(cluster, host), cluster.images.get(name)) {
             (Some((_, image)), _)
-                if survey.images.get(name).is_some_and(|it| it.fingerprint() == image.fingerprint()) =>
+                if survey.images.get(name).is_some_and(|it| {
+                    it.fingerprint() == image.fingerprint() && it.architecture == image.architecture
+                }) =>
             {
                 Ok((Some(image), ImageSource::Present))
             }
@@ -150,7 +147,7 @@ impl ImageUse<'_> {
             Some(image) if self.standing(cluster, host) != Some(Standing::Older) => {
                 Some((Holder::User, image))
             }
-            _ => newest(cluster.peers(self.name, host)).map(|(holder, image)| (Holder::Host(holder), image)),
+            _ => newest(self.peers(cluster, host)).map(|(holder, image)| (Holder::Host(holder), image)),
         }
     }
 
@@ -162,17 +159,33 @@ impl ImageUse<'_> {
             let mut containers = cluster.hosts[*holder].containers().iter();
             image.is_chosen || image.tags().any(tags::is_ours) || containers.any(|it| it.image == image.id)
         };
-        let mut rivals = cluster.peers(self.name, host);
+        let mut rivals = self.peers(cluster, host);
         rivals.retain(|rival| !self.is_own(users) || is_deployed(rival));
         Some(Standing::of(users, newest(rivals)?.1))
     }
 
-    fn users<'c>(&self, cluster: &'c ClusterSurvey, host: usize) -> Option<&'c Image> {
-        cluster.images.get(self.name).filter(|image| image.architecture == self.architecture(cluster, host))
+    /// The user's image for a host.
+    pub(super) fn users<'c>(&self, cluster: &'c ClusterSurvey, host: usize) -> Option<&'c Image> {
+        let named = cluster.images.get(self.name)?;
+        [named]
+            .into_iter()
+            .chain(&named.siblings)
+            .find(|image| image.architecture == self.architecture(cluster, host))
     }
 
-    fn architecture<'s>(&'s self, cluster: &'s ClusterSurvey, host: usize) -> &'s str {
-        let of_file = self.platform.and_then(|platform| platform.split('/').nth(1));
+    /// The images that the hosts of one architecture have under the name. One of them may have built it for other hosts.
+    fn peers<'c>(&self, cluster: &'c ClusterSurvey, host: usize) -> Vec<(usize, &'c Image)> {
+        (0..cluster.hosts.len())
+            .filter(|other| cluster.architecture(*other) == cluster.architecture(host))
+            .filter_map(|other| Some((other, cluster.hosts[other].survey()?.images.get(self.name)?)))
+            .filter(|(_, it)| {
+                !(self.is_built && self.is_own(it)) || it.architecture == self.architecture(cluster, host)
+            })
+            .collect()
+    }
+
+    pub(super) fn architecture<'s>(&'s self, cluster: &'s ClusterSurvey, host: usize) -> &'s str {
+        let of_file = self.platform.and_then(super::architecture_of);
         of_file.or(cluster.architecture(host)).unwrap_or_default()
     }
 
@@ -205,10 +218,18 @@ pub fn deliveries<'a>(
                     false => image.on_host(cluster, host, false).ok().map(|(_, source)| source),
                 };
                 if let Some(source) = source.filter(|source| *source != ImageSource::Present) {
-                    let is_pulled =
-                        image.counting(cluster, host).is_some_and(|(_, it)| it.origin() == Origin::Pulled);
-                    let delivery =
-                        Delivery { host, name: image.name, platform: image.platform, source, is_pulled };
+                    let counting = image.counting(cluster, host).map(|(_, it)| it);
+                    let is_pulled = counting.is_some_and(|it| it.origin() == Origin::Pulled);
+                    let sibling = counting.and_then(|it| it.sibling_tag(&project.name, image.name));
+                    let reference = sibling.unwrap_or_else(|| image.name.to_owned());
+                    let delivery = Delivery {
+                        host,
+                        name: image.name,
+                        platform: image.platform,
+                        source,
+                        reference,
+                        is_pulled,
+                    };
                     deliveries.entry((host, image.name)).or_insert(delivery);
                 }
             }

@@ -5,8 +5,10 @@
 //! | `uses` | which images a service needs, and when its file wants them pulled |
 //! | `choice` | which image a name stands for, and where a host gets it |
 //! | `renewal` | what is pulled and built before a plan |
+//! | `build` | what Compose is told to build for one architecture |
 //! | `tags` | the tags by which a machine keeps an image, and remembers where it came from |
 
+mod build;
 mod choice;
 mod renewal;
 mod tags;
@@ -17,6 +19,7 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+pub use self::build::Build;
 pub use self::choice::{Delivery, deliveries, passed_over};
 pub use self::renewal::{ImageRequest, Pull, PullGroup, Renewal};
 pub use self::tags::ImageTags;
@@ -45,6 +48,9 @@ pub struct Image {
     /// Whether this command has built, pulled or picked it, so that it counts whatever the clocks say.
     #[serde(skip)]
     is_chosen: bool,
+    /// The images that the user has built together with it for other architectures.
+    #[serde(skip)]
+    pub siblings: Vec<Self>,
 }
 
 /// How an image has come to a machine.
@@ -86,6 +92,15 @@ impl Image {
     /// The architecture that it is for, such as `amd64`.
     pub fn architecture(&self) -> &str {
         &self.architecture
+    }
+
+    /// Its [tag](ImageTags::sibling) as one of several builds under this name.
+    pub fn sibling_tag(&self, project: &str, name: &str) -> Option<String> {
+        Some(ImageTags::of(project).sibling(name, &self.architecture)).filter(|tag| self.has_tag(tag))
+    }
+
+    fn chosen(&self) -> Self {
+        Self { is_chosen: true, siblings: self.siblings.iter().map(Self::chosen).collect(), ..self.clone() }
     }
 
     fn tags(&self) -> impl Iterator<Item = &str> {
@@ -136,4 +151,9 @@ impl Image {
     pub fn exposed(&self) -> BTreeSet<u16> {
         tcp_ports(&self.config["ExposedPorts"])
     }
+}
+
+/// The architecture in a platform such as `linux/arm64/v8`. Docker also takes `linux/x86_64`.
+fn architecture_of(platform: &str) -> Option<&str> {
+    platform.split('/').nth(1).map(super::survey::image_architecture)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::Standing;
-use super::{Image, ImageUse, Origin, PullPolicy};
+use super::{Build, Image, ImageUse, Origin, PullPolicy};
 use crate::compose::{ClusterSurvey, ComposeService, Project, UpOptions, plan};
 
 /// What the user asks of the images.
@@ -49,7 +49,12 @@ impl<'a> Renewal<'a> {
         let unbuilt =
             project.services.values().filter(|it| it.is_built && !cluster.images.contains_key(&it.image));
         options.unknown_images.extend(unbuilt.map(|service| service.image.clone()));
-        let plan = plan(project, cluster, &options).ok();
+        // The user's image may be for another architecture.
+        let mut rebuilding = options.clone();
+        rebuilding
+            .unknown_images
+            .extend(project.services.values().filter(|it| it.is_built).map(|it| it.image.clone()));
+        let plan = plan(project, cluster, &options).or_else(|_| plan(project, cluster, &rebuilding)).ok();
         let answered = || (0..cluster.hosts.len()).filter(|host| cluster.hosts[*host].survey().is_some());
         let hosts = |service: &ComposeService| {
             let planned =
@@ -97,22 +102,45 @@ impl<'a> Renewal<'a> {
         })
     }
 
-    /// The services that `up` builds, once `cluster` has what was pulled.
-    pub fn builds(&self, cluster: &ClusterSurvey, request: ImageRequest) -> Vec<&'a ComposeService> {
-        let is_due = |service: &ComposeService, hosts: &[usize]| {
-            let image = self.project.image_of(service);
+    /// What `up` builds, once `cluster` has what was pulled. An image is built for all its hosts or for none, so that all run the
+    /// same sources.
+    pub fn builds(&self, cluster: &ClusterSurvey, request: ImageRequest) -> Vec<Build<'a>> {
+        let is_lacking = |(image, host): &(ImageUse<'_>, usize)| {
+            let is_pulled = |it: &Image| it.origin() == Origin::Pulled;
             // What a colleague has built may not be what these sources make.
-            let is_of_registry = |host: &usize| {
-                image.is_pullable
-                    && image.counting(cluster, *host).is_some_and(|(_, it)| it.origin() == Origin::Pulled)
-            };
-            request.build
-                || service.pull_policy == PullPolicy::Build
-                || !cluster.images.contains_key(image.name) && !hosts.iter().all(is_of_registry)
-                || hosts.iter().any(|host| image.standing(cluster, *host) == Some(Standing::Disputed))
+            let is_of_registry = image.is_pullable
+                && match cluster.images.get(image.name) {
+                    Some(users) => is_pulled(users),
+                    None => image.counting(cluster, *host).is_some_and(|(_, it)| is_pulled(it)),
+                };
+            image.users(cluster, *host).is_none() && !is_of_registry
+                || image.standing(cluster, *host) == Some(Standing::Disputed)
         };
-        let due = self.places.iter().filter(|(service, hosts)| service.is_built && is_due(service, hosts));
-        due.map(|(service, _)| *service).collect()
+        let mut builds: BTreeMap<String, Vec<&ComposeService>> = BTreeMap::new();
+        for (service, _) in self.places.iter().filter(|(service, _)| service.is_built) {
+            let uses = self.uses(service);
+            if request.build || service.pull_policy == PullPolicy::Build || uses.iter().any(is_lacking) {
+                for architecture in
+                    BTreeSet::from_iter(uses.iter().map(|(image, host)| image.architecture(cluster, *host)))
+                {
+                    builds.entry(architecture.to_owned()).or_default().push(service);
+                }
+            }
+        }
+        builds.into_iter().map(|(architecture, services)| Build { architecture, services }).collect()
+    }
+
+    /// The hosts that need the image of a service, also for other services. One with a `platform` builds only for that.
+    fn uses(&self, builder: &ComposeService) -> Vec<(ImageUse<'a>, usize)> {
+        let mut uses = Vec::new();
+        for (service, hosts) in
+            self.places.iter().filter(|(it, _)| builder.platform.is_none() || it.name == builder.name)
+        {
+            for image in self.project.images_of(service).into_iter().filter(|it| it.name == builder.image) {
+                uses.extend(hosts.iter().map(|host| (image, *host)));
+            }
+        }
+        uses
     }
 
     /// `is_due` gets the image that the name stands for so far.

@@ -48,6 +48,11 @@ impl ImageTags {
         self.kept(&sum(name)) + if has_arguments { BUILT_WITH_ARGUMENTS } else { BUILT }
     }
 
+    /// The tag of an image that is built for several architectures. Its name can stand for only one of them.
+    pub fn sibling(&self, name: &str, architecture: &str) -> String {
+        format!("{}{BUILT}-for-{architecture}", self.kept(&sum(name)))
+    }
+
     /// Those of a machine's tags that are the project's.
     pub fn own<'a>(&self, tags: &'a str) -> Vec<&'a str> {
         tags.lines().filter(|tag| tag.starts_with(&self.prefix)).collect()

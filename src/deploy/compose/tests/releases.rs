@@ -147,6 +147,71 @@ fn an_image_that_can_be_built_is_pulled_first() {
     assert_eq!(PullPolicy::read("every_99999999999w"), PullPolicy::Missing);
 }
 
+/// What `up` builds, as in `amd64:web`.
+fn planned_builds(stage: &Stage) -> String {
+    let project = stage.project().unwrap();
+    let builds = Renewal::new(&project, &stage.cluster, &all_of(&project))
+        .builds(&stage.cluster, ImageRequest::default());
+    let words = builds
+        .iter()
+        .flat_map(|build| build.services.iter().map(|it| format!("{}:{}", build.architecture, it.name)));
+    Vec::from_iter(words).join(" ")
+}
+
+#[test]
+fn an_image_is_built_for_the_hosts_that_run_it() {
+    let mut stage = built(&json!({"deploy": on(2)}));
+    make_arm(&mut stage, 2);
+    assert_eq!(planned_builds(&stage), "arm64:web");
+    stage.cluster.images.insert("app".into(), dated("of plain Compose", 4, 4, json!({})));
+    assert_eq!(planned_builds(&stage), "arm64:web");
+    stage.host(2).images.insert("app".into(), dated("deployed", 2, 2, json!({"Architecture": "arm64"})));
+    assert_eq!(planned_builds(&stage), "arm64:web", "the user's build is not ignored");
+
+    stage.document["services"]["tool"] =
+        json!({"image": "tool", "build": {}, "platform": "linux/x86_64", "deploy": on(2)});
+    assert_eq!(planned_builds(&stage), "amd64:tool arm64:web");
+    stage.document["services"]["worker"] = json!({"deploy": on(3)});
+    assert_eq!(planned_builds(&stage), "amd64:tool amd64:web arm64:web");
+}
+
+#[test]
+fn each_architecture_gets_its_own_build() {
+    let mut stage = built(&json!({"deploy": {"mode": "global"}}));
+    make_arm(&mut stage, 2);
+    let tag = |architecture| ImageTags::of("shop").sibling("app", architecture);
+    let [amd, mut arm] =
+        ["amd64", "arm64"].map(|it| dated(it, 2, 2, json!({"Architecture": it, "RepoTags": [tag(it)]})));
+    arm.siblings.push(amd);
+    stage.cluster.images.insert("app".into(), arm);
+    // The host that has built both has the later one under the name.
+    stage.host(1).images.insert(
+        "app".into(),
+        dated("arm64", 3, 3, json!({"Architecture": "arm64", "RepoTags": [tag("arm64")]})),
+    );
+    assert_eq!(planned_builds(&stage), "");
+    let sent = stage.with_plan(|project, plan| {
+        Vec::from_iter(deliveries(project, &stage.cluster, plan).into_iter().map(|it| it.reference))
+    });
+    assert_eq!(sent.unwrap(), ["amd64", "arm64", "amd64"].map(tag));
+}
+
+#[test]
+fn compose_builds_only_one_of_the_files_platforms() {
+    let file = |platforms: &[&str], architecture: &str| {
+        let build = json!({"platforms": platforms, "args": {"A": "$b"}});
+        let project = Stage::new(json!({"web": {"build": build}})).project().unwrap();
+        let build =
+            Build { architecture: architecture.to_owned(), services: project.services.values().collect() };
+        build.file(&project).map(|file| file.map(|it| serde_json::from_str::<Value>(&it).unwrap()))
+    };
+    let both = ["linux/amd64", "linux/arm64/v8"];
+    let narrowed = file(&both, "arm64").unwrap().unwrap();
+    assert_eq!(narrowed["services"]["web"]["build"], json!({"platforms": [both[1]], "args": {"A": "$$b"}}));
+    assert!(file(&both, "riscv64").unwrap_err().to_string().contains("lack linux/riscv64"));
+    assert_eq!(file(&[], "arm64"), Ok(None));
+}
+
 #[test]
 fn the_command_pull_leaves_out_what_compose_does() {
     let pulls = |name: &str, policy: &str| {

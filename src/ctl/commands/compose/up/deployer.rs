@@ -1,5 +1,6 @@
 //! The steps before a rollout, which all commands share that start containers.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -43,7 +44,7 @@ impl<'a> Deployer<'a> {
         let lock = takes_lock.then(|| ProjectLock::take(&manager, project, progress)).transpose()?;
         // The command that had the lock may have changed the footprints.
         logins.refresh()?;
-        Ok(Self { lock, manager, workshop: Workshop::find(logins.host(0)?), logins })
+        Ok(Self { lock, manager, workshop: Workshop::new(logins.host(0)?), logins })
     }
 
     /// Finds out all that a plan needs, also of the user's files.
@@ -68,8 +69,8 @@ impl<'a> Deployer<'a> {
         cluster: &mut ClusterSurvey,
         progress: &mut dyn Write,
     ) -> Result<(), Error> {
-        Reporter::show(progress, |_| {
-            cluster.images = self.workshop.images(project)?;
+        Reporter::show(progress, |reporter| {
+            cluster.images = self.workshop.images(project, reporter)?;
             self.ask(project, options, cluster)
         })
     }
@@ -119,7 +120,8 @@ impl<'a> Deployer<'a> {
         let renewal = Renewal::new(project, cluster, options);
         let pulls = renewal.pulls_of_up(cluster, request, now.try_into().unwrap_or_default());
         if request.is_dry_run {
-            let built = renewal.builds(cluster, request).into_iter().map(|service| service.image.as_str());
+            let built = renewal.builds(cluster, request).into_iter().flat_map(|build| build.services);
+            let built = built.map(|service| service.image.as_str());
             let pulled = pulls.iter().map(|pull| pull.image.name);
             options.unknown_images.extend(built.chain(pulled).map(str::to_owned));
             return Ok(());
@@ -140,22 +142,22 @@ impl<'a> Deployer<'a> {
         })?;
         renewed.iter().for_each(|(holder, name, image)| cluster.choose(*holder, name, image));
 
-        let built = renewal.builds(cluster, request);
-        for service in built.iter().filter(|it| !request.build && it.pull_policy != PullPolicy::Build) {
-            if cluster.images.contains_key(&service.image) {
-                let name = printable(&service.image);
-                writeln!(
-                    progress,
-                    "building {name}, because this machine's may be older than the deployed one"
-                )?;
-            }
+        let builds = renewal.builds(cluster, request);
+        let built = Vec::from_iter(builds.iter().flat_map(|build| build.services.iter().copied()));
+        let unasked = built.iter().filter(|it| !request.build && it.pull_policy != PullPolicy::Build);
+        for name in
+            BTreeSet::from_iter(unasked.map(|it| &it.image).filter(|it| cluster.images.contains_key(*it)))
+        {
+            let why = "may be older than the deployed one, or is not for the architecture of all its hosts";
+            writeln!(progress, "this machine's {} {why}", printable(name))?;
         }
         if !built.is_empty() {
             images::keep_all(&self.logins, &project.name, cluster, &built)?;
-            self.workshop.build(source, &built, &[])?;
+            self.workshop.build(source, project, &builds, &[], progress)?;
         }
         for name in built.iter().map(|service| service.image.as_str()) {
-            renewed.extend(self.workshop.image(name)?.map(|image| (Holder::User, name, image)));
+            renewed
+                .extend(self.workshop.image(&project.name, name)?.map(|image| (Holder::User, name, image)));
         }
         if !renewed.is_empty() {
             // That may have taken long, and this machine may be one of the hosts.

@@ -166,7 +166,7 @@ pub(super) fn deliver(
     deliveries: &[Delivery<'_>],
     reporter: &Reporter,
 ) -> Result<ClusterSurvey, Error> {
-    let bring = |Delivery { host, name, platform, source, is_pulled }: &Delivery<'_>| {
+    let bring = |Delivery { host, name, platform, source, reference, is_pulled }: &Delivery<'_>| {
         let host = logins.host(*host)?;
         let store = ImageStore { host: &host, project };
         store.keep_named(name)?;
@@ -183,9 +183,9 @@ pub(super) fn deliver(
                     Holder::User => workshop.lend(&mut save)?,
                     Holder::Host(from) => _ = logins.host(*from)?.lend_docker(&mut save)?,
                 }
-                copy(save, &host, name, reporter)?;
+                copy(save, &host, reference, reporter)?;
                 // The classic store does not note when it has loaded an image, but when it has tagged one.
-                store.tag(name, name)?;
+                store.tag(reference, name)?;
                 let image = store.arrived(name)?;
                 if *is_pulled {
                     store.mark_pulled(&image)?;
