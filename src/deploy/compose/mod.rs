@@ -55,8 +55,8 @@ pub use self::history::{
     follow_data,
 };
 pub use self::image::{
-    Build, Delivery, Image, ImageRequest, ImageTags, ImageUse, Pull, PullGroup, PullPolicy, Renewal,
-    deliveries, passed_over,
+    ArchiveManifest, Build, Delivery, Image, ImageRequest, ImageTags, ImageUse, Pull, PullGroup, PullPolicy,
+    Renewal, deliveries, passed_over,
 };
 pub use self::moving::{
     CopyContent, CopyKind, CopyState, DataCopy, FreeSpace, MoveEvent, MoveMark, MoveOutcome, MovePlan,

@@ -178,6 +178,8 @@ impl ImageUse<'_> {
         (0..cluster.hosts.len())
             .filter(|other| cluster.architecture(*other) == cluster.architecture(host))
             .filter_map(|other| Some((other, cluster.hosts[other].survey()?.images.get(self.name)?)))
+            // A copy may have been interrupted.
+            .filter(|(_, it)| it.is_complete() || it.origin() == Origin::Pulled)
             .filter(|(_, it)| {
                 !(self.is_built && self.is_own(it)) || it.architecture == self.architecture(cluster, host)
             })

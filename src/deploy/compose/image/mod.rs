@@ -6,10 +6,12 @@
 //! | `choice` | which image a name stands for, and where a host gets it |
 //! | `renewal` | what is pulled and built before a plan |
 //! | `build` | what Compose is told to build for one architecture |
+//! | `layers` | which layers a copy leaves out |
 //! | `tags` | the tags by which a machine keeps an image, and remembers where it came from |
 
 mod build;
 mod choice;
+mod layers;
 mod renewal;
 mod tags;
 mod uses;
@@ -21,6 +23,7 @@ use serde_json::{Value, json};
 
 pub use self::build::Build;
 pub use self::choice::{Delivery, deliveries, passed_over};
+pub use self::layers::ArchiveManifest;
 pub use self::renewal::{ImageRequest, Pull, PullGroup, Renewal};
 pub use self::tags::ImageTags;
 pub use self::uses::{ImageUse, PullPolicy};
@@ -45,6 +48,8 @@ pub struct Image {
     descriptor: Value,
     /// The containerd store prints this from version 1.53 of Docker's API on.
     identity: Value,
+    /// The containerd store prints this if it is asked to, from version 1.48 on.
+    manifests: Value,
     /// Whether this command has built, pulled or picked it, so that it counts whatever the clocks say.
     #[serde(skip)]
     is_chosen: bool,
@@ -82,6 +87,14 @@ impl Image {
         let is_set = |value: &&Value| ![json!(null), json!(""), json!([]), json!({})].contains(value);
         let settings = KEYS.map(|key| self.config.get(key).filter(is_set));
         Fingerprint::of(json!([self.root_fs["Layers"], settings]))
+    }
+
+    /// Whether its machine has all of it. If a layer is missing, the containerd store tells nothing of the image's content.
+    pub fn is_complete(&self) -> bool {
+        let manifests = items(&self.manifests);
+        !self.architecture.is_empty()
+            && (manifests.is_empty()
+                || manifests.iter().any(|it| it["Kind"] == "image" && it["Available"] == true))
     }
 
     /// Whether it has this name, among others.

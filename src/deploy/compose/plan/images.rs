@@ -20,7 +20,7 @@ pub enum ImageSource {
 }
 
 /// A machine that has an image.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     /// The user's machine.
     User,

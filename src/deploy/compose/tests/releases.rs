@@ -241,6 +241,23 @@ fn the_images_of_hooks_and_mounts_reach_the_host() {
 }
 
 #[test]
+fn a_copy_leaves_out_the_lowest_layers_that_one_image_of_the_host_has() {
+    let ids = |layers: &str| Vec::from_iter(layers.chars().map(String::from));
+    for (layers, on_host, known) in [
+        ("abc", "a abx xbc", "ab"),
+        ("abc", "axc", "a"),
+        ("abca", "ab", "b"),
+        ("ab", "abc", "ab"),
+        ("ab", "", ""),
+    ] {
+        let manifest: ArchiveManifest =
+            serde_json::from_value(json!({"Config": "", "Layers": ids(layers)})).unwrap();
+        let files = manifest.known_files(&ids(layers), &Vec::from_iter(on_host.split(' ').map(ids)));
+        assert_eq!(String::from_iter(files), known, "{layers} to {on_host}");
+    }
+}
+
+#[test]
 fn only_the_projects_unneeded_tags_go() {
     let (shop, other) = (ImageTags::of("shop"), ImageTags::of("shop2"));
     let all = [

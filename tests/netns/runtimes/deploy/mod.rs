@@ -14,6 +14,8 @@ mod hold;
 #[cfg(feature = "runtimes")]
 mod hosts;
 #[cfg(feature = "runtimes")]
+mod images;
+#[cfg(feature = "runtimes")]
 mod moving;
 #[cfg(feature = "runtimes")]
 mod multicast;

@@ -27,6 +27,7 @@ use overlay_deploy::compose::{
 
 use self::helper::Helper;
 use self::places::Origin;
+pub(super) use self::text::size;
 use self::transfer::{Transfer, arrival};
 use super::clients::Clients;
 use super::hosts::record;

@@ -99,7 +99,7 @@ pub(super) fn revival(service: &str, node: &str, is_dry_run: bool) -> String {
     printable(&line) + "\n"
 }
 
-pub(super) fn size(bytes: u64) -> String {
+pub(in crate::commands::compose) fn size(bytes: u64) -> String {
     match bytes {
         ..1_000_000 => format!("{} kB", bytes.div_ceil(1000)),
         _ => format!("{} MB", bytes / 1_000_000),

@@ -1,22 +1,21 @@
 //! Pulls images, and brings them to the hosts that lack them. Before a name moves, its image gets a tag of ours: the containerd
 //! store may drop an image without a name, also while a container runs it.
 
-use std::io::Read as _;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::sync::{Arc, Weak};
 
 use overlay_deploy::compose::{
     Access, ClusterSurvey, ComposeService, Delivery, Holder, Image, ImageSource, ImageTags, Pull, PullGroup,
 };
+use parking_lot::Mutex;
 
+use super::saved::SavedImage;
 use super::workshop::Workshop;
 use crate::commands::compose::hosts::{DOCKER, Host, Logins};
 use crate::error::{Error, failure};
 use crate::shell::process::capture;
 use crate::steps::{self, Reporter};
-
-/// The time between two reports of a copy.
-const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The hosts that have pulled an image, with what they have got, and why an architecture has not got it.
 pub(in crate::commands::compose) type PullOutcome = (Vec<(usize, Image)>, Option<Error>);
@@ -166,6 +165,21 @@ pub(super) fn deliver(
     deliveries: &[Delivery<'_>],
     reporter: &Reporter,
 ) -> Result<ClusterSurvey, Error> {
+    // The hosts that copy an image at the same time share its file.
+    let files = Mutex::new(BTreeMap::<_, Weak<SavedImage>>::new());
+    let save = |from: Holder, reference: &String| -> Result<_, Error> {
+        let mut files = files.lock();
+        let shared = files.entry((from, reference.clone())).or_default();
+        if let Some(saved) = shared.upgrade() {
+            return Ok(saved);
+        }
+        let mut docker = Command::new(DOCKER);
+        match from {
+            Holder::User => workshop.lend(&mut docker)?,
+            Holder::Host(from) => _ = logins.host(from)?.lend_docker(&mut docker)?,
+        }
+        SavedImage::new(docker, reference).map(Arc::new).inspect(|saved| *shared = Arc::downgrade(saved))
+    };
     let bring = |Delivery { host, name, platform, source, reference, is_pulled }: &Delivery<'_>| {
         let host = logins.host(*host)?;
         let store = ImageStore { host: &host, project };
@@ -178,12 +192,8 @@ pub(super) fn deliver(
                 {
                     return Ok(image);
                 }
-                let mut save = Command::new(DOCKER);
-                match from {
-                    Holder::User => workshop.lend(&mut save)?,
-                    Holder::Host(from) => _ = logins.host(*from)?.lend_docker(&mut save)?,
-                }
-                copy(save, &host, reference, reporter)?;
+                reporter.say(&host.name, format!("preparing a copy of {name}"));
+                save(*from, reference)?.send(&host, name, reporter)?;
                 // The classic store does not note when it has loaded an image, but when it has tagged one.
                 store.tag(reference, name)?;
                 let image = store.arrived(name)?;
@@ -206,30 +216,4 @@ pub(super) fn deliver(
         }
     }
     Ok(cluster)
-}
-
-fn copy(mut save: Command, host: &Host, name: &str, reporter: &Reporter) -> Result<(), Error> {
-    reporter.say(&host.name, format!("copying {name}"));
-    // Without a tag, Docker saves all images of the repository.
-    let tag = if name.rsplit('/').next().is_some_and(|last| last.contains(':')) { "" } else { ":latest" };
-    save.args(["save", "--", &format!("{name}{tag}")]).stdin(Stdio::null()).stdout(Stdio::piped());
-    let mut child = save.spawn().map_err(|error| host.error(&format!("get {name}"), &error.to_string()))?;
-    let loaded = host.feed(&format!("load {name}"), &["docker", "load", "--quiet"], &mut |input| {
-        let mut archive = child.stdout.take();
-        let mut bytes = 0;
-        let mut told = Instant::now();
-        while let Some(archive) = &mut archive {
-            match std::io::copy(&mut archive.take(1 << 20), input)? {
-                0 => break,
-                length => bytes += length,
-            }
-            if told.elapsed() > REPORT_INTERVAL {
-                reporter.say(&host.name, format!("copying {name}: {} MB so far", bytes / 1_000_000));
-                told = Instant::now();
-            }
-        }
-        Ok(())
-    });
-    child.wait()?;
-    loaded.map(drop)
 }

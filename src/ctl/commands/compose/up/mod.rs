@@ -6,6 +6,7 @@
 //! | `text` | prints the plan |
 //! | `workshop` | builds images |
 //! | `images` | pulls images, brings them to the hosts, and keeps those that lose their names |
+//! | `saved` | copies an image to hosts, without the layers that they have |
 //! | `copies` | brings the project's files to the hosts |
 //! | `edits` | brings the user's edits to the files that containers can write to |
 //! | `listing` | lists the files at a path that a container mounts |
@@ -28,6 +29,7 @@ pub(super) mod images;
 mod listing;
 mod project;
 mod rollout;
+mod saved;
 mod spares;
 pub(super) mod text;
 mod workshop;
