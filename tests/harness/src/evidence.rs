@@ -43,6 +43,11 @@ fn collect(lab: &Lab) -> anyhow::Result<PathBuf> {
         std::fs::write(folder.join(format!("{}.bpf", node.name())), bpf_objects(node))?;
         // Only some tests have machines.
         let _ = std::fs::copy(machine::log(node), folder.join(format!("{}.machine", node.name())));
+        if let Some(versions) = machine::versions(node) {
+            // CI may keep only the test's output.
+            eprintln!("{} has {}", node.name(), versions.trim().replace('\n', "; "));
+            std::fs::write(folder.join(format!("{}.versions", node.name())), versions)?;
+        }
     }
     for netns in lab.all_netns() {
         std::fs::write(folder.join(format!("{}.netns", lab.short_name(&netns))), netns_state(&netns))?;

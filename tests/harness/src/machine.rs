@@ -30,6 +30,9 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// What the first process prints, and in the end what all services have logged.
 const LOG: &str = "log";
 
+/// What [`SHOW_VERSIONS`] has printed.
+const VERSIONS: &str = "versions";
+
 /// Starts the first process; see there.
 const BOOT: &str = include_str!("machine/boot.sh");
 
@@ -46,6 +49,12 @@ const PREPARE_RUNTIMES: &str = r#"
     for runtime in $(type -P docker podman); do
         $runtime import /tmp/image.tar busybox
         $runtime import --change 'CMD ["/bin/httpd", "-f", "-h", "/www"]' /tmp/image.tar nginx
+    done"#;
+
+/// Prints the versions of the runtimes, which change with Debian sid. It asks no daemon, since that may be what has failed.
+const SHOW_VERSIONS: &str = r#"
+    for command in "dockerd --version" "docker compose version" "containerd --version" "podman --version"; do
+        PATH=/usr/local/libexec:$PATH $command 2>/dev/null || true
     done"#;
 
 /// Prints what explains a failure.
@@ -168,6 +177,7 @@ impl Machine {
         disk.replace_compose()?;
         prepare(&disk)?;
         machine.switch_on()?;
+        machine.save_versions()?;
         machine.run(PREPARE_RUNTIMES)?;
         Ok(machine)
     }
@@ -408,6 +418,11 @@ impl Machine {
         Ok(sweep::cgroups()?.join(self.netns.name()))
     }
 
+    /// A test may install other versions, or end while the machine is off. So this runs at the start and at the end.
+    fn save_versions(&self) -> Result<()> {
+        Ok(std::fs::write(self.folder.join(VERSIONS), self.run(SHOW_VERSIONS)?)?)
+    }
+
     /// Saves the logs and the state of all services for the lab's evidence.
     fn save_log(&self) -> Result<()> {
         let log = self.run(SHOW_STATE)?;
@@ -429,9 +444,15 @@ pub(crate) fn log(node: &Node) -> PathBuf {
     folder(node).join(LOG)
 }
 
+/// The versions of the runtimes of the machine that a node is, one a line.
+pub(crate) fn versions(node: &Node) -> Option<String> {
+    std::fs::read_to_string(folder(node).join(VERSIONS)).ok()
+}
+
 impl Drop for Machine {
     fn drop(&mut self) {
-        // Without it, the evidence still has the rest.
+        // Without these, the evidence still has the rest.
+        drop(self.save_versions());
         drop(self.save_log());
         self.switch_off();
         if let Ok(cgroup) = self.cgroup() {
