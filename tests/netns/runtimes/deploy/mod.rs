@@ -1,4 +1,4 @@
-//! `overlayctl compose` from a laptop, over the real sshd, on a manager and a worker. `make test-labs` runs `core`.
+//! `overlayctl compose` from a laptop, over the real sshd, on a manager and its workers. `make test-labs` runs `core`.
 
 mod core;
 #[cfg(feature = "runtimes")]
@@ -53,12 +53,24 @@ struct Stage<const HOSTS: usize = 2> {
     external: ExternalNetwork,
 }
 
+#[cfg(feature = "runtimes")]
 impl Stage {
     fn run(test: impl FnOnce(&mut Self) -> Result<()>) {
         Lab::run(Topology::of(3).without_capture(), |lab| {
             let external = ExternalNetwork::of(lab)?;
             let [manager, worker, laptop] = Machine::boot_all(lab, System::Sid)?;
             test(&mut Self::set_up(laptop, [manager, worker], external)?)
+        });
+    }
+}
+
+impl Stage<3> {
+    /// Spares need three hosts.
+    fn run_on_three(test: impl FnOnce(&Lab, &mut Self) -> Result<()>) {
+        Lab::run(Topology::of(4).without_capture(), |lab| {
+            let external = ExternalNetwork::of(lab)?;
+            let [n1, n2, n3, laptop] = Machine::boot_all(lab, System::Sid)?;
+            test(lab, &mut Self::set_up(laptop, [n1, n2, n3], external)?)
         });
     }
 }

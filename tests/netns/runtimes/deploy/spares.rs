@@ -41,17 +41,14 @@ configs:
 const SPARE: &str = "shop-web-spare-n2";
 
 fn run(test: impl FnOnce(&Lab, &mut Stage) -> Result<()>) {
-    Lab::run(Topology::of(4).without_capture(), |lab| {
-        let external = ExternalNetwork::of(lab)?;
-        let [n1, n2, n3, laptop] = Machine::boot_all(lab, System::Sid)?;
-        let mut stage = Stage::set_up(laptop, [n1, n2, n3], external)?;
+    Stage::run_on_three(|lab, stage| {
         stage.write("compose.yaml", FILE)?;
-        set_release(&stage, "one")?;
+        set_release(stage, "one")?;
         stage.expect(
             "compose up",
             &["create a spare", "shop is deployed: 1 container on 1 host, and 1 spare"],
         )?;
-        test(lab, &mut stage)
+        test(lab, stage)
     });
 }
 
