@@ -55,7 +55,7 @@ impl<'a> Archive<'a> {
             let shelf = logins.host(*index).and_then(|login| Shelf::read(&login, project, &host.footprint));
             shelf.map_err(|error| error.to_string())
         });
-        let found = Vec::from_iter(shelves.iter().map(|shelf| shelf.as_ref().ok().map(|it| &it.history)));
+        let found = Vec::from_iter(shelves.iter().map(|shelf| shelf.as_ref().ok()?.history.as_ref()));
         let (history, ahead) = History::newest(hosts, &found);
         Self { logins, project, shelves, history, ahead }
     }
@@ -64,12 +64,12 @@ impl<'a> Archive<'a> {
     pub(super) fn check_complete(&self, hosts: &[SurveyedHost]) -> Result<(), Error> {
         let Some(index) = self.ahead else { return Ok(()) };
         let name = hosts[index].name();
-        let cause = self.shelves[index].as_ref().err().map_or("", String::as_str);
+        let cause = self.shelves[index].as_ref().err().map_or("its record is damaged", String::as_str);
+        let cure =
+            if self.shelves[index].is_err() { format!("bring {name} back, or ") } else { String::new() };
         Err(failure(
             format!("only {name} knows the last release of {}: {cause}", self.project),
-            format!(
-                "bring {name} back, or run `overlayctl compose up` with the file of the release that you want"
-            ),
+            format!("{cure}run `overlayctl compose up` with the file of the release that you want"),
         ))
     }
 
@@ -82,7 +82,7 @@ impl<'a> Archive<'a> {
     ) -> Entry<'a> {
         let planned = plans.iter().flat_map(|plan| &plan.services).flat_map(|service| service.hosts.keys());
         let planned = BTreeSet::from_iter(planned);
-        let stored = |host: &usize| self.shelves[*host].as_ref().ok().map(|shelf| &shelf.history);
+        let stored = |host: &usize| self.shelves[*host].as_ref().ok()?.history.as_ref();
         let is_keeper = |host: &usize| {
             let is_used = planned.contains(host) || !hosts[*host].footprint.is_empty();
             hosts[*host].survey().is_some() && (is_used || stored(host).is_some_and(|it| it.serial > 0))
@@ -199,7 +199,12 @@ pub(super) fn variables(source: &Source<'_>, project: &Project) -> Result<BTreeM
                 )
             })?;
     // Compose prints a file that it could read again.
-    let document: Value = serde_json::from_str(&output.replace("$$", "$")).unwrap_or_default();
+    let document: Value = serde_json::from_str(&output.replace("$$", "$")).map_err(|error| {
+        failure(
+            format!("Compose has printed no JSON for the variables of the secrets: {error}"),
+            "check that `docker compose config --format json` works",
+        )
+    })?;
     let value =
         |name: &str| document["services"]["all"]["labels"][name].as_str().unwrap_or_default().to_owned();
     Ok(names.into_iter().map(|name| (name.to_owned(), value(name))).collect())

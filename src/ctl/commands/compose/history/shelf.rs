@@ -18,8 +18,8 @@ pub(in crate::commands::compose) const KEPT_FILES: &str = "releases/files";
 
 pub(super) struct Shelf {
     folder: String,
-    /// An empty one if the host has none.
-    pub(super) history: History,
+    /// An empty one if the host has none, and `None` if it is damaged. The next `up` replaces that.
+    pub(super) history: Option<History>,
     /// The fingerprints of the copies that the host keeps for releases.
     pub(super) copies: BTreeSet<String>,
 }
@@ -31,8 +31,10 @@ impl Shelf {
         let mut lines = output.lines();
         let folder = lines.next().unwrap_or_default().to_owned();
         let copies = lines.next().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
-        // The next history replaces one that is damaged.
-        let history = lines.next().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
+        let history = match output.splitn(3, '\n').nth(2) {
+            Some(json) => serde_json::from_str(json).ok(),
+            None => Some(History::default()),
+        };
         Ok(Self { folder, history, copies })
     }
 
