@@ -39,7 +39,13 @@ fn main() -> ExitCode {
     if let Some(code) = overlay_man::write_if_asked(Cli::command, "1") {
         return code;
     }
-    let cli = Cli::from_words(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit());
+    let words = Vec::from_iter(std::env::args_os());
+    let cli = Cli::from_words(&words).unwrap_or_else(|error| {
+        if error.use_stderr() {
+            commands::compose::after_usage_error(&words);
+        }
+        error.exit()
+    });
     output::terminal::detect();
     let mut stdout = io::stdout().lock();
     let result = cli::run(&cli, &mut stdout, &mut io::stderr()).and_then(|()| Ok(stdout.flush()?));

@@ -45,6 +45,7 @@ mod stop;
 mod switch;
 mod up;
 
+use std::ffi::OsString;
 use std::io::Write;
 
 use clap::builder::Resettable;
@@ -145,6 +146,14 @@ impl ComposeArgs {
         if matches!(&self.0.command, ComposeCommand::Up(args) if !args.dry_run) {
             history::attempt::note(self.0.source.project_name.as_deref());
         }
+    }
+}
+
+/// An `up` with a wrong option has failed too, as far as a `rollback` after it is concerned.
+pub(crate) fn after_usage_error(words: &[OsString]) {
+    let has = |word: &str| words.iter().any(|it| it == word);
+    if has("compose") && has("up") && !has("--dry-run") {
+        history::attempt::note(None);
     }
 }
 
