@@ -9,6 +9,7 @@
 //! | [`stack`] | the conversion of Swarm's stack files into Compose files |
 //! | [`policy_files`] | the policies that would get lost or wider when such files are merged |
 //! | `variables` | the variables in such files |
+//! | `words` | the quoting of commands in hints |
 #![forbid(unsafe_code)]
 
 pub mod compose;
@@ -16,3 +17,4 @@ pub mod policy_files;
 pub mod servers;
 pub mod stack;
 mod variables;
+mod words;

@@ -6,6 +6,7 @@ use indexmap::IndexSet;
 
 use super::error::StackError;
 use super::variables::{self, Part, Variable};
+use crate::words::quoted;
 use overlay_core::services::yaml::Value;
 
 /// The environment variables with which the stack was deployed.
@@ -138,13 +139,4 @@ impl<'a> Conversion<'a> {
         }
         Ok(replaced)
     }
-}
-
-/// Writes a word of a command so that a shell does not change it.
-fn quoted(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
