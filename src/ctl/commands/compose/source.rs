@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use clap::Args;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
-use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, POLICIES_KEY, Project};
+use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, Project};
 use overlay_deploy::policy_files::{self, Surroundings};
 use serde::de::IgnoredAny;
 
@@ -174,10 +174,19 @@ impl<'a> Source<'a> {
         warn(&self.check_policies()?, progress)?;
         let ([config, log], services) = self.config_for(named)?;
         warn(&Vec::from_iter(BTreeSet::from_iter(log.lines().map(message))), progress)?;
-        let of_all_profiles = config.contains(POLICIES_KEY).then(|| self.unresolved_of_all_profiles().ok());
-        // Without it, only the paths in the project's folder count as the project's.
-        let unresolved = of_all_profiles.flatten().or_else(|| self.config(&[UNRESOLVED], &services).ok());
-        let [unresolved, _] = unresolved.unwrap_or_default();
+        let [unresolved, _] = match self.unresolved_of_all_profiles() {
+            Ok(output) => output,
+            Err(error) => {
+                warn(
+                    &[format!(
+                        "what inactive profiles write to is unknown, and does not count as data: {error}"
+                    )],
+                    progress,
+                )?;
+                // Without it, only the paths in the project's folder count as the project's.
+                self.config(&[UNRESOLVED], &services).unwrap_or_default()
+            }
+        };
         let project =
             Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))?;
         warn(&project.warnings, progress)?;
@@ -201,7 +210,7 @@ impl<'a> Source<'a> {
         Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    /// Policies may name services and networks that only an inactive profile has.
+    /// Policies may name services and networks that only an inactive profile has, and those services may write data.
     fn unresolved_of_all_profiles(&self) -> Result<[String; 2], Error> {
         self.run(self.compose()?.args(["--profile=*", "config", "--format=json", UNRESOLVED]))
     }

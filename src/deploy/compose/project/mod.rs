@@ -10,6 +10,7 @@
 //! | `deploy` | how many containers it has, where, and how they are replaced |
 //! | `ports` | which ports are open on all hosts |
 //! | `mounts` | which files are copied, and which are data |
+//! | `profiles` | what the services of inactive profiles write to |
 //! | `networks` | which networks become the cluster's |
 //! | `policies` | the policies, with the names that they have in the cluster |
 
@@ -22,6 +23,7 @@ mod mounts;
 mod networks;
 mod policies;
 mod ports;
+mod profiles;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +58,8 @@ pub struct Project {
     pub services: BTreeMap<String, ComposeService>,
     /// The spellings in its policies that may allow more than their author has meant.
     pub warnings: Vec<String>,
+    /// The services of inactive profiles, each with what it writes to.
+    pub(super) inactive: BTreeMap<String, BTreeSet<Store>>,
     /// The networks by their keys.
     pub(super) networks: BTreeMap<String, ProjectNetwork>,
     /// The policies by the keys that lead to them in the file.
@@ -69,7 +73,7 @@ pub struct Project {
 
 impl Project {
     /// Reads what `docker compose config --format json` prints. `unresolved` is the same with `--no-path-resolution`. It may
-    /// also have the services of inactive profiles, whose names policies may use.
+    /// also have the services of inactive profiles, whose names policies may use, and whose data others may read.
     ///
     /// # Errors
     /// The text is not Compose's, or a setting cannot work on several hosts.
@@ -121,6 +125,7 @@ impl Project {
             folder: folder.to_owned(),
             services: BTreeMap::new(),
             warnings: Vec::new(),
+            inactive: BTreeMap::new(),
             networks,
             policies: Default::default(),
             document,
@@ -132,7 +137,9 @@ impl Project {
             let unresolved = &unresolved["services"][name];
             services.insert(name.clone(), ComposeService::read(&project, name, settings, unresolved)?);
         }
-        mounts::find_data(&mut services);
+        project.inactive = profiles::read(&project, &unresolved);
+        let of_inactive = profiles::read_by_active(&project, &services);
+        mounts::find_data(&mut services, of_inactive);
         ports::check_unique(&services)?;
         project.services = services;
         let mut warnings = Vec::new();

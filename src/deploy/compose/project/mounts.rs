@@ -51,6 +51,15 @@ pub(crate) enum Source {
 }
 
 impl Store {
+    /// Whether it is the other store, or a path above it.
+    pub(super) fn contains(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Folder(root), Self::Folder(path)) => path.starts_with(root),
+            (Self::HostPath(root), Self::HostPath(path)) => path.starts_with(root) && !is_of_system(path),
+            _ => self == other,
+        }
+    }
+
     /// Whether it is a folder of the system, whose files do not show that a service has run on a host.
     pub(crate) fn is_on_every_host(&self) -> bool {
         matches!(self, Self::HostPath(path) if ON_EVERY_HOST.iter().any(|it| path == Path::new(it)))
@@ -107,15 +116,12 @@ impl Project {
 
     /// What a path of the user's machine would be if the project were in another folder.
     pub(crate) fn path_from(&self, folder: &Path, path: &Path) -> PathBuf {
-        let mut found = folder.to_owned();
-        for part in relative(&self.folder, path).components() {
-            match part {
-                Component::ParentDir => _ = found.pop(),
-                Component::CurDir => {}
-                name => found.push(name),
-            }
-        }
-        found
+        resolve(folder, &relative(&self.folder, path))
+    }
+
+    /// Whether an absolute path of the user's machine is in the project's folder.
+    pub(super) fn contains(&self, path: &Path) -> bool {
+        self.folder.parent().is_some() && path.starts_with(&self.folder)
     }
 
     /// Whether a store is a volume on a file server, which is the same on all hosts. Other drivers may well keep theirs on the host.
@@ -163,7 +169,7 @@ pub(super) fn read(project: &Project, service: &mut ComposeService, settings: &V
                 let written = items(&unresolved["volumes"]).iter().find(|it| it["target"] == target);
                 let is_relative = written.is_some_and(|it| !text(&it["source"]).starts_with(['/', '~']));
                 let path = PathBuf::from(source);
-                if is_relative || project.folder.parent().is_some() && path.starts_with(&project.folder) {
+                if is_relative || project.contains(&path) {
                     service.binds.insert(target.to_owned(), Source::Copy(path.clone()));
                     Store::Folder(path)
                 } else {
@@ -187,19 +193,12 @@ pub(super) fn read(project: &Project, service: &mut ComposeService, settings: &V
 }
 
 /// Makes one store of each path that a service writes to and all paths below it. A path of the project that nobody writes to is
-/// no store, because each host can have a copy.
-pub(super) fn find_data(services: &mut BTreeMap<String, ComposeService>) {
+/// no store, because each host can have a copy. `written` has the stores that other services than these write to.
+pub(super) fn find_data(services: &mut BTreeMap<String, ComposeService>, mut written: BTreeSet<Store>) {
     let stores = services.values().flat_map(|service| &service.stores);
-    let written: BTreeSet<Store> =
-        stores.filter(|(_, writes)| **writes).map(|(store, _)| store.clone()).collect();
+    written.extend(stores.filter(|(_, writes)| **writes).map(|(store, _)| store.clone()));
     // The order has each path before those below it.
-    let root_of = |store: &Store| {
-        written.iter().find(|root| match (root, store) {
-            (Store::Folder(root), Store::Folder(path)) => path.starts_with(root),
-            (Store::HostPath(root), Store::HostPath(path)) => path.starts_with(root) && !is_of_system(path),
-            _ => *root == store,
-        })
-    };
+    let root_of = |store: &Store| written.iter().find(|root| root.contains(store));
     for service in services.values_mut() {
         for (store, writes) in std::mem::take(&mut service.stores) {
             match root_of(&store) {
@@ -226,6 +225,19 @@ pub(super) fn find_data(services: &mut BTreeMap<String, ComposeService>) {
         }
         service.data = service.stores.keys().filter(|store| written.contains(store)).cloned().collect();
     }
+}
+
+/// Follows a path from a folder as Compose does, without a look at links.
+pub(super) fn resolve(folder: &Path, path: &Path) -> PathBuf {
+    let mut found = folder.to_owned();
+    for part in path.components() {
+        match part {
+            Component::ParentDir => _ = found.pop(),
+            Component::CurDir => {}
+            name => found.push(name),
+        }
+    }
+    found
 }
 
 /// The way from the project's folder to a path, such as `./data` or `../data`.
