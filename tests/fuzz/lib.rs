@@ -159,11 +159,17 @@ pub fn compose(bytes: &[u8]) {
     drop(compose::Outline::read(&String::from_utf8_lossy(bytes)));
     drop(compose::Dependencies::read(&String::from_utf8_lossy(bytes)));
     drop(compose::FileSums::read(&String::from_utf8_lossy(bytes)).to_string());
-    let Ok(project) = compose::Project::read(&String::from_utf8_lossy(bytes), "", Path::new("/p")) else {
-        return;
-    };
+    let text = String::from_utf8_lossy(bytes);
     let access = compose::Access::Answered(Box::default());
-    let hosts = vec![compose::SurveyedHost { node: node(), footprint: Default::default(), access }];
+    let host = compose::SurveyedHost {
+        node: node(),
+        footprint: Default::default(),
+        record: Default::default(),
+        access,
+    };
+    host.clone().read_records("p", &format!("/h/p.json\t{text}"));
+    let Ok(project) = compose::Project::read(&text, "", Path::new("/p")) else { return };
+    let hosts = vec![host];
     let cluster = compose::ClusterSurvey { hosts, ..Default::default() };
     let options =
         compose::UpOptions { services: project.select(&[], true).unwrap_or_default(), ..Default::default() };

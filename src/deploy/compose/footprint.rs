@@ -1,12 +1,12 @@
-//! What a project has on a host. A label of the node keeps it, so it is known while the host does not answer, and it goes with
-//! the node.
+//! What a project has on a host. A label of the node keeps it, so it is known while the host does not answer. The host has a
+//! [copy](super::HostRecord).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::Labels;
 use serde::{Deserialize, Serialize};
 
-use super::MoveMark;
+use super::{AnonymousVolume, MoveMark};
 
 /// The start of the label's key. The project's name follows.
 const PREFIX: &str = "overlay.compose.";
@@ -46,6 +46,12 @@ pub struct Footprint {
     /// The copies of data on the host that are old or incomplete.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub moves: Vec<MoveMark>,
+    /// For each old copy, when its containers had stopped: in seconds since the Unix epoch, by the host's own clock.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub stopped_at: BTreeMap<String, String>,
+    /// The anonymous volumes of the services.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub anonymous: BTreeSet<AnonymousVolume>,
     /// The serial number of the project's history of releases on the host.
     #[serde(skip_serializing_if = "is_zero")]
     pub history: u64,
@@ -77,8 +83,16 @@ impl Footprint {
     }
 
     /// Reads the footprint from the labels of a node.
+    ///
+    /// # Errors
+    /// The label is damaged, or of a later version.
+    pub fn read(project: &str, labels: &Labels) -> Result<Self, serde_json::Error> {
+        labels.get(&Self::key(project)).map_or_else(|| Ok(Self::default()), |text| serde_json::from_str(text))
+    }
+
+    /// The same for a caller that never writes the footprint back. A label that cannot be read tells it nothing.
     pub fn of(project: &str, labels: &Labels) -> Self {
-        labels.get(&Self::key(project)).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+        Self::read(project, labels).unwrap_or_default()
     }
 
     /// The value of the label, unless there is nothing to remember of the host.
@@ -93,6 +107,7 @@ impl Footprint {
             && self.data.is_empty()
             && self.volumes.is_empty()
             && self.moves.is_empty()
+            && self.anonymous.is_empty()
     }
 
     /// Whether a service of the project has used a volume on the host.
@@ -100,18 +115,21 @@ impl Footprint {
         self.volumes.contains(volume) || self.data.values().any(|stores| stores.contains(volume))
     }
 
-    /// The containers of a service are gone. Nothing leads to their anonymous volumes any more.
+    /// The containers of a service are gone.
     pub fn remove_containers(&mut self, service: &str) {
         self.services.remove(service);
         self.completed.remove(service);
         self.starting.remove(service);
-        self.data.retain(|name, stores| name != service || !stores.is_empty());
+        if !self.has_anonymous(service) {
+            self.data.retain(|name, stores| name != service || !stores.is_empty());
+        }
     }
 
     /// A volume is gone.
     pub fn remove_volume(&mut self, volume: &str) {
         self.volumes.remove(volume);
         self.pending.remove(volume);
+        self.stopped_at.remove(volume);
         self.unmark_store(volume);
         self.data.retain(|_, stores| !(stores.remove(volume) && stores.is_empty()));
     }

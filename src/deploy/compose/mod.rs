@@ -8,6 +8,7 @@
 //! | `survey` | what the hosts have |
 //! | `image` | which image a name stands for, and what is pulled and built |
 //! | `footprint` | what the cluster remembers of a host, for the time when the host does not answer |
+//! | `places` | the volumes and paths of a host, and what the host itself remembers of them |
 //! | `plan` | where each service runs, and the changes that lead there |
 //! | `render` | the file that Compose gets for one service on one host |
 //! | `spare` | what makes a container a spare |
@@ -29,6 +30,7 @@ mod moving;
 mod one_off;
 mod outdated;
 mod outline;
+mod places;
 mod plan;
 mod project;
 mod render;
@@ -67,6 +69,7 @@ pub use self::outdated::{
     MarkChange, is_deployed_elsewhere, is_marked, is_outdated, marks_after, marks_before, obsolete_marks,
 };
 pub use self::outline::Outline;
+pub use self::places::{AnonymousVolume, HostRecord, RecordState, with_volumes};
 pub use self::plan::{
     Change, ClusterSurvey, Copied, DataFolder, FileSums, FolderEdit, Front, Holder, HostPlan, ImageSource,
     PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions, VolumeDriver, path_in,

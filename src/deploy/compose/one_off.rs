@@ -83,7 +83,7 @@ impl<'a> OneOff<'a> {
     /// The service cannot run, or not on the chosen node.
     pub fn input(self, project: &Project, cluster: &ClusterSurvey) -> Result<OneOffInput<'a>, ComposeError> {
         let services = [self.service.to_owned()].into();
-        let options = UpOptions { services, force_recreate: true, ..UpOptions::default() };
+        let options = UpOptions { services, force_recreate: true, is_one_off: true, ..UpOptions::default() };
         let mut input =
             OneOffInput { one_off: self, project: project.clone(), cluster: cluster.clone(), options };
         for host in &mut input.cluster.hosts {
@@ -209,6 +209,12 @@ impl OneOffInput<'_> {
     pub fn mount<'m>(&self, mount: &'m str, index: usize) -> Result<(String, Option<&'m str>), Hinted> {
         let host = &self.cluster.hosts[index];
         let Some((source, rest)) = mount.split_once(':') else { return Ok((mount.to_owned(), None)) };
+        let name = self.project.document["volumes"][source]["name"].as_str().unwrap_or(source);
+        let mut marks = host.record.other_moves.values().flatten().chain(&host.footprint.moves);
+        if let Some(mark) = marks.find(|it| it.stores.contains(name)) {
+            let hint = format!("add --node {}", mark.peer);
+            return Err(Hinted::new(format!("{name}: {}", mark.cause(host.name())), hint));
+        }
         if source.starts_with('/') {
             return Ok((mount.to_owned(), Some(source)));
         }
@@ -218,7 +224,6 @@ impl OneOffInput<'_> {
                 "pass files through the standard input and output, or with `overlayctl compose cp --all`",
             ));
         }
-        let name = self.project.document["volumes"][source]["name"].as_str().unwrap_or(source);
         let is_recorded =
             |host: &SurveyedHost| host.footprint.data.values().any(|stores| stores.contains(name));
         let is_elsewhere = !is_recorded(host) && self.cluster.hosts.iter().any(is_recorded);

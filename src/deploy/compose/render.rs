@@ -64,7 +64,7 @@ pub fn render(project: &Project, plan: &ServicePlan<'_>, placing: &Placing<'_>) 
         }
     }
     if plan.has_data_per_host {
-        label("overlay.volumes", "per-host");
+        labels.insert("overlay.volumes".to_owned(), "per-host".into());
     }
     let mut document = Value::Object(document);
     escape(&mut document);

@@ -10,7 +10,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::json::{items, tcp_ports, unix_millis};
-use super::{Copied, Footprint, IMAGE_LABEL, Image, REVISION_LABEL, SERVICE_LABEL, VolumeDriver};
+use super::{
+    Copied, Footprint, IMAGE_LABEL, Image, REVISION_LABEL, RecordState, SERVICE_LABEL, VolumeDriver,
+};
 
 /// The label in which Compose names the project's folder.
 pub const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
@@ -22,6 +24,8 @@ pub struct SurveyedHost {
     pub node: Node,
     /// What the cluster remembers of the project on this host.
     pub footprint: Footprint,
+    /// How that is stored.
+    pub record: RecordState,
     /// Whether the host was asked, and what it has said.
     pub access: Access,
 }
@@ -55,6 +59,8 @@ pub struct HostSurvey {
     pub spares: Vec<ComposeContainer>,
     /// The containers that have the project's name in their label, but may be another application's.
     pub foreign: Vec<ComposeContainer>,
+    /// All containers other than the project's and its spares, if the host has any of the project's data.
+    pub others: Vec<ComposeContainer>,
     /// The names of all volumes.
     pub volumes: BTreeSet<String>,
     /// Those of them that are known to have no files.
@@ -73,6 +79,10 @@ pub struct HostSurvey {
     pub empty_paths: BTreeSet<PathBuf>,
     /// The paths that may exist, but lie in a folder that this user cannot enter.
     pub hidden_paths: BTreeSet<PathBuf>,
+    /// Where those paths lead without symbolic links, and the mounts in the directories of all projects.
+    pub real_paths: BTreeMap<PathBuf, PathBuf>,
+    /// Those of them that are links to nothing.
+    pub broken_links: BTreeSet<PathBuf>,
     /// The folders in which plain Compose has run the project, or may have.
     pub former_folders: BTreeSet<PathBuf>,
     /// Whether the host is the user's machine.
@@ -125,7 +135,6 @@ impl HostSurvey {
 impl SurveyedHost {
     /// A node whose host has not been asked.
     pub fn new(project: &str, NodeDetail { row, labels, underlay, tunnel, .. }: NodeDetail) -> Self {
-        let footprint = Footprint::of(project, &labels);
         let node = Node {
             id: row.id,
             hostname: row.hostname,
@@ -144,7 +153,14 @@ impl SurveyedHost {
             ca_generation: 0,
             key: String::new(),
         };
-        Self { node, footprint, access: Access::Unasked }
+        let mut host = Self {
+            node,
+            footprint: Footprint::default(),
+            record: RecordState::default(),
+            access: Access::Unasked,
+        };
+        host.read_records(project, "");
+        host
     }
 
     /// The node's host name.
@@ -283,6 +299,7 @@ pub(super) struct HostSettings {
     ipc_mode: String,
     port_bindings: Option<BTreeMap<String, Value>>,
     pub(super) restart_policy: Value,
+    pub(super) volumes_from: Value,
     binds: Option<Vec<String>>,
     mounts: Value,
 }

@@ -222,6 +222,9 @@ impl<'a> Switch<'a> {
                 hint,
             ))
         };
+        if let Some(damage) = &host.record.damage {
+            return refuse(&damage.cause, &damage.hint);
+        }
         if let Some(mark) = host.footprint.mark_of_service(service) {
             return refuse(&mark.cause(host.name()), &mark.hint(service, host.name()));
         }

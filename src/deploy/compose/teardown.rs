@@ -87,7 +87,7 @@ pub struct HostTeardown<'a> {
     pub foreign: Vec<&'a ComposeContainer>,
     /// The volumes with a name that may be the project's.
     pub volumes: BTreeMap<&'a str, Fate>,
-    /// The anonymous volumes of the containers that go.
+    /// The anonymous volumes of the containers that go, and of earlier ones.
     pub anonymous_volumes: BTreeMap<&'a str, Fate>,
     /// The networks of this host alone.
     pub networks: BTreeMap<&'a str, Fate>,
@@ -161,8 +161,11 @@ impl Teardown<'_> {
         for (name, project) in &inventory.volumes {
             let users = Vec::from_iter(survey.containers.iter().filter(|it| it.mounts_volume(name)));
             let is_used = !users.is_empty() || footprint.has_volume(name);
-            let (fates, fate) = if !users.is_empty() && is_anonymous(name) {
-                (&mut plan.anonymous_volumes, self.of_anonymous_volume(name, &users))
+            let recorded =
+                footprint.anonymous.iter().filter(|it| it.name == *name).map(|it| it.service.as_str());
+            let services = Vec::from_iter(users.iter().map(|it| it.service()).chain(recorded));
+            let (fates, fate) = if !services.is_empty() && is_anonymous(name) {
+                (&mut plan.anonymous_volumes, self.of_anonymous_volume(name, &services, &users))
             } else if is_used || project == self.project {
                 (&mut plan.volumes, self.of_volume(name, project, is_used, footprint))
             } else {
@@ -199,14 +202,14 @@ impl Teardown<'_> {
         owners.peek().is_some() && owners.all(|(service, _)| !outline.services.contains(service))
     }
 
-    fn of_anonymous_volume(&self, name: &str, users: &[&ComposeContainer]) -> Fate {
+    fn of_anonymous_volume(&self, name: &str, services: &[&str], users: &[&ComposeContainer]) -> Fate {
         match self.file {
             KnownFile::Unreadable => Fate::NeedsFile,
             KnownFile::Read(outline) if outline.volumes.is_external(name) => Fate::External,
-            KnownFile::Read(outline) if users.iter().any(|it| !outline.services.contains(it.service())) => {
+            KnownFile::Read(outline) if services.iter().any(|it| !outline.services.contains(*it)) => {
                 Fate::NotInFile
             }
-            _ if users.iter().any(|it| it.asks_for_volume(name)) => Fate::Inherited,
+            _ if users.is_empty() || users.iter().any(|it| it.asks_for_volume(name)) => Fate::Inherited,
             _ => Fate::Goes,
         }
     }
@@ -240,6 +243,17 @@ impl Teardown<'_> {
     /// The footprint of a host on which its plan has been carried out.
     pub(super) fn footprint_after(&self, before: &Footprint, plan: &HostTeardown<'_>) -> Footprint {
         let mut after = before.clone();
+        after.note_anonymous(plan.containers.iter().copied());
+        if self.volumes {
+            // The user asks for a fresh start, also where Compose would not delete the volume.
+            let is_spared = |name: &str| {
+                matches!(plan.anonymous_volumes.get(name), Some(Fate::NeedsFile | Fate::NotInFile))
+            };
+            let is_in_file =
+                |service: &str| matches!(self.file, KnownFile::Read(it) if it.services.contains(service));
+            after.anonymous.retain(|it| is_spared(&it.name) && !is_in_file(&it.service));
+            before.data.keys().for_each(|service| after.remove_containers(service));
+        }
         for service in before.services.iter().filter(|name| self.includes(name)) {
             after.remove_containers(service);
             after.former.insert(service.clone());

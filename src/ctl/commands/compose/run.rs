@@ -20,7 +20,7 @@ use signal_hook::iterator::Signals;
 
 use super::clients::Clients;
 use super::exec::exit_as;
-use super::hosts::{DOCKER, Host, record};
+use super::hosts::{DOCKER, Host};
 use super::lock::ProjectLock;
 use super::policies;
 use super::source::Source;
@@ -282,7 +282,7 @@ fn prepare(
     }
     let footprint = input.footprint(&plan, index);
     if footprint != surveyed.footprint {
-        record(manager, &project.name, surveyed, &footprint)?;
+        deployer.logins.record(manager, &project.name, surveyed, &footprint, reporter)?;
     }
     for network in &plan.networks {
         reporter.say("cluster", format!("creating the network {}", network.name));

@@ -54,6 +54,27 @@ pub(super) fn check_target(
     Ok(())
 }
 
+/// Checks that the move does not split the data of a service whose profile is not active.
+pub(super) fn check_inactive(
+    project: &Project,
+    group: &[&ComposeService],
+    named: &str,
+    source: &SurveyedHost,
+) -> Result<(), ComposeError> {
+    let moving = BTreeSet::from_iter(group.iter().flat_map(|it| &it.data).map(|it| project.describe(it)));
+    for (tool, stores) in source.footprint.data.iter().filter(|(it, _)| project.inactive.contains_key(*it)) {
+        if let Some((shared, other)) =
+            stores.intersection(&moving).next().zip(stores.difference(&moving).next())
+        {
+            let cause =
+                format!("it shares {shared} with {tool}, whose {other} would stay on {}", source.name());
+            let hint = format!("add --profile with the profile of {tool}, so that they move together");
+            return Err(ComposeError::of_service(named, "volumes", cause, hint));
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn notes(
     project: &Project,
     group: &[&ComposeService],
@@ -134,6 +155,10 @@ impl MovePlan {
             return Ok(());
         }
         let cause = format!("{name} still has the old copy of {} from an earlier move", list(&old, 5));
-        Err(self.refusal("volumes", cause, "add --replace-old-copy, which deletes that copy first"))
+        Err(self.refusal(
+            "volumes",
+            cause,
+            "add --replace-old-copy, which deletes that copy first, unless it has newer files",
+        ))
     }
 }

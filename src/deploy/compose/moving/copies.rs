@@ -3,12 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use overlay_api::text::list;
 use serde::Deserialize;
 
 use super::placeholder::anonymous_volumes;
 use super::{CopyState, MovePlan};
 use crate::compose::project::data_path;
-use crate::compose::{ComposeContainer, ComposeError, ComposeService, Project, Store, SurveyedHost};
+use crate::compose::survey::MountPoint;
+use crate::compose::{
+    AnonymousVolume, ComposeContainer, ComposeError, ComposeService, PROJECT_LABEL, Project, Store,
+    SurveyedHost,
+};
+use crate::words::quoted;
 
 /// A volume, folder or file that is copied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +31,8 @@ pub struct DataCopy {
     pub is_on_target: bool,
     /// What an earlier move has left there, and this one deletes.
     pub leftover: Option<CopyState>,
+    /// If that is an old copy or a rest of one, its entry of [`Footprint::stopped_at`](crate::compose::Footprint::stopped_at).
+    pub old_since: Option<String>,
     /// Whether a service writes to it. Otherwise both copies stay valid.
     pub(super) is_data: bool,
 }
@@ -75,7 +83,8 @@ impl DataCopy {
                 CopyState::Incomplete => true,
                 CopyState::Old => is_on_target,
             });
-        Self { title: name.clone(), name, from, to, is_on_target, leftover, is_data: true }
+        let old_since = leftover.and(target.footprint.stopped_at.get(&name).cloned());
+        Self { title: name.clone(), name, from, to, is_on_target, leftover, old_since, is_data: true }
     }
 }
 
@@ -84,6 +93,7 @@ pub(super) fn find(
     project: &Project,
     group: &[&ComposeService],
     old: &[ComposeContainer],
+    anonymous: &BTreeSet<AnonymousVolume>,
     [source, target]: [&SurveyedHost; 2],
 ) -> Vec<DataCopy> {
     let Some(here) = source.survey() else { return Vec::new() };
@@ -127,16 +137,14 @@ pub(super) fn find(
             copies.push(DataCopy { is_data, ..DataCopy::new(name, places, is_on_target, target) });
         }
     }
-    for container in old {
-        for (volume, path) in anonymous_volumes(container) {
-            if copies.iter().all(|copy| copy.name != volume) {
-                let places = [volume.to_owned(), volume.to_owned()];
-                let copy = DataCopy::new(volume.to_owned(), places, there.volumes.contains(volume), target);
-                copies.push(DataCopy {
-                    title: format!("the volume of {} at {path}", container.name()),
-                    ..copy
-                });
-            }
+    let mounted =
+        old.iter().flat_map(|it| anonymous_volumes(it).map(|(volume, path)| (it.name(), volume, path)));
+    let recorded = anonymous.iter().filter(|it| here.volumes.contains(&it.name));
+    for (owner, volume, path) in mounted.chain(recorded.map(|it| (&*it.service, &*it.name, &*it.path))) {
+        if copies.iter().all(|copy| copy.name != volume) {
+            let places = [volume.to_owned(), volume.to_owned()];
+            let copy = DataCopy::new(volume.to_owned(), places, there.volumes.contains(volume), target);
+            copies.push(DataCopy { title: format!("the volume of {owner} at {path}"), ..copy });
         }
     }
     copies
@@ -186,6 +194,33 @@ impl MovePlan {
         )
     }
 
+    /// Checks that deleting a leftover with content loses nothing. `newer` names its files that were written after
+    /// [`DataCopy::old_since`], which no other copy has.
+    ///
+    /// # Errors
+    /// It has such files, or that is unknown.
+    pub fn check_old_copy(&self, copy: &DataCopy, newer: &[&str]) -> Result<(), ComposeError> {
+        let [_, target] = self.names();
+        let fault = match copy.old_since {
+            None if copy.leftover == Some(CopyState::Old) => {
+                "may have been written to, since version 0.3.0 has not recorded when it moved".to_owned()
+            }
+            _ if newer.is_empty() => return Ok(()),
+            _ => format!("has files that were written after it moved, such as {}", list(newer, usize::MAX)),
+        };
+        let place = quoted(&copy.to);
+        let hint = match copy.is_volume() {
+            true => format!(
+                "on {target}, copy what you need out of the volume, and then run `docker volume rm {place}`"
+            ),
+            false => format!(
+                "set it aside with `mv -T {place} {place}.old` on {target}, and take from there what you need"
+            ),
+        };
+        let cause = format!("the old copy of {} on {target} {fault}", copy.title);
+        Err(self.refusal("volumes", cause, format!("{hint}; then run this again")))
+    }
+
     /// The error for a place of the target that has content which no move has put there.
     pub fn occupied(&self, copy: &DataCopy) -> ComposeError {
         let [_, target] = self.names();
@@ -201,42 +236,52 @@ impl MovePlan {
         )
     }
 
-    /// Checks that no other container writes to the data on the source, or uses its place on the target. `running` are all
-    /// containers that run on `host`. `real_paths` has the path of each copy there, without links.
+    /// Checks that no other container would stay on the source's copy, or uses its place on the target. `containers` are all
+    /// that `host` has. `real_paths` has the path of each copy there, without links.
     ///
     /// # Errors
     /// There is such a container.
     pub fn check_users(
         &self,
         host: usize,
-        running: &[ComposeContainer],
+        containers: &[ComposeContainer],
         real_paths: &[String],
     ) -> Result<(), ComposeError> {
         let is_source = host == self.source;
         let is_other = |container: &&ComposeContainer| {
-            container.runs()
+            (container.is_up() || is_source && container.may_run())
                 && container.label(Self::HELPER_LABEL).is_empty()
                 && self.old.iter().all(|old| old.id != container.id)
         };
         for (copy, real) in self.copies.iter().zip(real_paths).filter(|(copy, _)| copy.is_data || !is_source)
         {
             let place = if is_source { &copy.from } else { &copy.to };
-            let uses = |container: &&ComposeContainer| {
-                let mut mounts = container.mounts.iter().filter(|mount| mount.is_writable || !is_source);
-                mounts.any(|mount| {
-                    mount.name == *place
-                        || [place, real].iter().any(|it| it.starts_with('/') && mount.source.starts_with(it))
-                })
+            let real_paths = self.after.hosts[host].survey().map(|it| &it.real_paths);
+            let is_in_place = |mount: &&MountPoint| {
+                let path = real_paths.and_then(|it| it.get(&mount.source)).unwrap_or(&mount.source);
+                mount.name == *place
+                    || [place, real].iter().any(|it| it.starts_with('/') && path.starts_with(it))
             };
-            if let Some(user) = running.iter().filter(is_other).find(uses) {
-                let user = user.name();
+            for user in containers.iter().filter(is_other) {
+                // A service of the file that reads the path on every host finds it on the target, too.
+                let follows = user.label(PROJECT_LABEL) == self.project.name
+                    && self.project.services.get(user.service()).is_some_and(|it| it.deploy.is_spread());
+                let verb = match user.mounts.iter().filter(is_in_place).map(|it| it.is_writable).max() {
+                    Some(true) if is_source => "can write to",
+                    Some(_) if !(is_source && follows) => "uses",
+                    _ => continue,
+                };
                 let host = self.after.hosts[host].name();
-                let verb = if is_source { "can write to" } else { "uses" };
                 let cause = format!(
-                    "the container {user} on {host} {verb} {}, and is no part of the move",
+                    "the container {} on {host} {verb} {}, and is no part of the move",
+                    user.name(),
                     copy.title
                 );
-                let hint = format!("wait until it has ended, or run `docker stop {user}` on {host}");
+                let hint = format!(
+                    "run {} first; if it needs the data, start it on {} afterwards",
+                    user.removal_command(host),
+                    self.names()[1]
+                );
                 return Err(self.refusal("volumes", cause, hint));
             }
         }

@@ -7,15 +7,15 @@ use std::path::Path;
 
 use overlay_api::model::{Availability, Protocol};
 
-use super::checks::{check_target, notes};
+use super::checks::{check_inactive, check_target, notes};
 use super::placeholder::anonymous_volumes;
 use super::{CopyState, DataCopy, MoveMark, MoveStep, copies};
 use crate::compose::json::text;
 use crate::compose::plan::group_of;
 use crate::compose::project::HostConstraint;
 use crate::compose::{
-    Access, ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Footprint, Project, SurveyedHost,
-    UpOptions, plan,
+    Access, AnonymousVolume, ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Footprint,
+    Project, SurveyedHost, UpOptions, plan,
 };
 
 /// What the user asks of `move`.
@@ -60,6 +60,8 @@ pub struct MovePlan {
     pub(super) before: [Footprint; 2],
     /// The target's entries of [`Footprint::data`].
     pub(super) data: BTreeMap<String, BTreeSet<String>>,
+    /// The anonymous volumes of the services.
+    pub(super) anonymous: BTreeSet<AnonymousVolume>,
     /// The copied volumes that the source has recorded as the project's own.
     pub(super) own_volumes: BTreeSet<String>,
 }
@@ -110,8 +112,14 @@ pub fn plan_move(
     check_target(&group, service, [&hosts[source], &hosts[target]])?;
     let old = containers(source);
     let is_new = first == MoveStep::Reserve;
+    let mut anonymous = hosts[source].anonymous_volumes();
+    anonymous.retain(|it| {
+        options.services.contains(&it.service)
+            && !(is_new && hosts[source].footprint.mark_of_store(&it.name).is_some())
+    });
     let copies = if is_new {
-        copies::find(project, &group, &old, [&hosts[source], &hosts[target]])
+        check_inactive(project, &group, service, &hosts[source])?;
+        copies::find(project, &group, &old, &anonymous, [&hosts[source], &hosts[target]])
     } else {
         Vec::new()
     };
@@ -132,8 +140,10 @@ pub fn plan_move(
     {
         started.insert(joined.clone());
     }
-    let has_anonymous =
-        |name: &str| old.iter().any(|it| it.service() == name && anonymous_volumes(it).next().is_some());
+    let has_anonymous = |name: &str| {
+        anonymous.iter().any(|it| it.service == name && !it.is_left)
+            || old.iter().any(|it| it.service() == name && anonymous_volumes(it).next().is_some())
+    };
     let with_data = group.iter().filter(|it| !it.data.is_empty() || has_anonymous(&it.name));
     // A store that the source has never had must not pass for one that the target has lost.
     let arriving = |service: &ComposeService| {
@@ -155,6 +165,7 @@ pub fn plan_move(
             .map(|it| it.name.clone())
             .filter(|it| hosts[source].footprint.volumes.contains(it))
             .collect(),
+        anonymous,
         old,
         copies,
         first: Some(first),
@@ -206,8 +217,10 @@ fn interrupted<'a>(
         let has_containers = left.services.iter().any(|it| source.containers_of(it).next().is_some());
         let is_on_target =
             target.footprint.data.contains_key(service) || target.footprint.services.contains(service);
+        // Restored managers may have the mark of a move that has long ended, and only the source knows better.
+        let is_certain = source.survey().is_some() || !left.running.is_empty();
         let step = match target.footprint.mark_of_service(service) {
-            Some(it) if it.state == CopyState::Incomplete && it.peer == source.name() => {
+            Some(it) if is_certain && it.state == CopyState::Incomplete && it.peer == source.name() => {
                 MoveStep::MarkCurrent
             }
             None if is_on_target && (has_containers || !left.running.is_empty()) => MoveStep::Start,
@@ -323,6 +336,8 @@ impl MovePlan {
                 self.after.hosts[host].footprint = footprint;
             }
         }
+        // The copies go only to empty places, so the marks of other projects are about copies that are gone.
+        self.after.hosts[self.target].record.other_moves.clear();
         if let Access::Answered(survey) = &mut self.after.hosts[self.source].access {
             survey.containers.retain(|it| self.old.iter().all(|old| old.id != it.id));
         }
@@ -337,6 +352,7 @@ impl MovePlan {
                 survey.empty_volumes.remove(&copy.to);
                 survey.empty_paths.remove(path);
                 survey.hidden_paths.remove(path);
+                survey.broken_links.remove(path);
             }
         }
         if self.first == Some(MoveStep::Reserve) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{CopyState, DataCopy, MoveMark, MovePlan, MoveStep};
 use crate::compose::survey::is_anonymous;
-use crate::compose::{ClusterSurvey, ComposeError, Footprint};
+use crate::compose::{ClusterSurvey, ComposeError, Footprint, Project, SurveyedHost};
 
 impl MovePlan {
     /// The host whose footprint a step changes, if it changes one.
@@ -48,11 +48,17 @@ impl MovePlan {
                 self.unmark(footprint);
                 let state = if step == MoveStep::Claim { CopyState::Incomplete } else { CopyState::Reserved };
                 footprint.moves.push(mark(state, source, stores(|_| true)));
+                footprint.stopped_at.retain(|store, _| self.copies.iter().all(|it| it.name != *store));
                 footprint.volumes.extend(self.own_volumes.iter().cloned());
             }
             MoveStep::MarkOld => {
                 self.unmark(footprint);
                 footprint.moves.push(mark(CopyState::Old, target, stores(|it| it.is_data)));
+                footprint.note_anonymous(&self.old);
+                // A tool, or a service under its former name, has had the same places.
+                for store in stores(|it| it.is_data) {
+                    footprint.data.retain(|_, stores| !(stores.remove(&store) && stores.is_empty()));
+                }
                 for service in &self.services {
                     footprint.remove_containers(service);
                     footprint.data.remove(service);
@@ -62,6 +68,8 @@ impl MovePlan {
             MoveStep::MarkCurrent => {
                 footprint.moves.retain(|mark| mark.state != CopyState::Incomplete || !is_ours(mark));
                 footprint.data.extend(self.data.clone());
+                footprint.anonymous.retain(|it| !self.services.contains(&it.service));
+                footprint.anonymous.extend(self.anonymous.iter().cloned());
                 footprint.services.extend(self.started.iter().chain(&self.stopped).cloned());
                 footprint
                     .former
@@ -82,6 +90,12 @@ impl MovePlan {
         }
     }
 
+    /// Notes in the source's footprint when the old containers had stopped. What is written there later is in no other copy.
+    pub fn record_stop(&self, time: &str, footprint: &mut Footprint) {
+        let data = self.copies.iter().filter(|it| it.is_data);
+        footprint.stopped_at.extend(data.map(|it| (it.name.clone(), time.to_owned())));
+    }
+
     fn unmark(&self, footprint: &mut Footprint) {
         self.services.iter().for_each(|service| footprint.unmark_service(service));
         self.copies.iter().for_each(|copy| footprint.unmark_store(&copy.name));
@@ -93,6 +107,7 @@ impl MovePlan {
 /// # Errors
 /// The host has no old copy, or another host still has the data that came after it.
 pub fn revive_old_copy(
+    project: &Project,
     cluster: &ClusterSurvey,
     service: &str,
     host: usize,
@@ -100,13 +115,22 @@ pub fn revive_old_copy(
     let mut footprint = cluster.hosts[host].footprint.clone();
     let name = cluster.hosts[host].name();
     let refuse = |cause: String, hint: String| Err(ComposeError::of_service(service, "volumes", cause, hint));
-    let is_old = |mark: &MoveMark| mark.state == CopyState::Old && mark.services.contains(service);
+    let by_place = project.mark_on(&cluster.hosts[host], project.service(service)?);
+    let is_old = |mark: &MoveMark| {
+        mark.state == CopyState::Old && by_place.map_or(mark.services.contains(service), |it| it == mark)
+    };
     let Some(place) = footprint.moves.iter().position(is_old) else {
         return refuse(format!("{name} has no old copy of its data"), "leave out --use-old-copy".to_owned());
     };
     let mark = footprint.moves.remove(place);
-    let mut holders =
-        cluster.hosts.iter().filter(|it| mark.services.iter().any(|one| it.footprint.data.contains_key(one)));
+    let may_hold = |it: &&SurveyedHost| {
+        let mut data = it.footprint.data.iter();
+        // Restored managers may not know what a host has got since their backup.
+        it.name() == mark.peer && it.survey().is_none()
+            || data
+                .any(|(service, stores)| mark.services.contains(service) || !stores.is_disjoint(&mark.stores))
+    };
+    let mut holders = cluster.hosts.iter().filter(|it| it.name() != name).filter(may_hold);
     // Volumes that were deleted by hand are still recorded.
     let is_a_volume = |store: &String| !store.starts_with(['.', '/']);
     if let Some(holder) = holders.find(|holder| {

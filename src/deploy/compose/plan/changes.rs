@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use super::{FolderEdit, ImageSource, Planner, ServicePlan};
 use crate::compose::json::{items, text};
 use crate::compose::project::Source;
-use crate::compose::survey::Presence;
-use crate::compose::{ComposeContainer, ComposeError, ComposeService, Store, SurveyedHost};
+use crate::compose::survey::{Presence, is_anonymous};
+use crate::compose::{AnonymousVolume, ComposeContainer, ComposeError, ComposeService, Store, SurveyedHost};
 
 /// One service on one host.
 #[derive(Debug, Clone)]
@@ -28,6 +28,8 @@ pub struct HostPlan<'a> {
     pub new_data: Vec<&'a Store>,
     /// The folders that the host gets for data, and those that get edits.
     pub folders: Vec<DataFolder>,
+    /// The anonymous volumes that the new container gets.
+    pub anonymous: Vec<AnonymousVolume>,
 }
 
 /// A change of containers.
@@ -160,6 +162,7 @@ impl<'a> Planner<'a> {
             image: ImageSource::Present,
             new_data: Vec::new(),
             folders: Vec::new(),
+            anonymous: Vec::new(),
         };
         if on_host.starts() {
             if !host.takes_containers() {
@@ -217,7 +220,8 @@ impl<'a> Planner<'a> {
             _ => false,
         };
         let mounts = host.containers_of(&service.name).flat_map(|container| &container.mounts);
-        let notes = mounts.filter(|mount| mount.is_writable).filter_map(|mount| {
+        let named = mounts.filter(|mount| mount.is_writable && !is_anonymous(&mount.name));
+        let notes = named.filter_map(|mount| {
             let store = new.iter().find(|store| is_at(store, &mount.destination))?;
             let former = if mount.kind == "volume" { mount.name.clone() } else { mount.source.display().to_string() };
             let store = self.project.describe(store);

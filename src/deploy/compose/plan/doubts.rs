@@ -11,6 +11,7 @@ use super::{Planner, ServicePlan};
 use crate::compose::project::{Scale, Source};
 use crate::compose::survey::Presence;
 use crate::compose::{Access, ComposeError, ComposeService, Store, SurveyedHost};
+use crate::words::quoted;
 
 /// A reason to think that the data of a service is not where the service is to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,8 +36,9 @@ impl<'a> Planner<'a> {
             let mut causes = Vec::new();
             let mut cures = Vec::new();
             let mut starts = BTreeSet::new();
-            for index in plan.hosts.iter().filter(|(_, it)| it.starts()).map(|(index, _)| *index) {
-                for doubt in self.doubts(plan, index) {
+            let starting = plan.hosts.iter().filter(|(_, it)| it.starts()).map(|(index, _)| *index);
+            for index in Vec::from_iter(starting) {
+                for doubt in [self.doubts(plan, index), self.pass_on_volumes(plan, index)].concat() {
                     match doubt {
                         Doubt::Unasked(host) => _ = unasked.insert(host),
                         Doubt::Elsewhere { cause, cure } => {
@@ -77,6 +79,18 @@ impl<'a> Planner<'a> {
         let stores = Vec::from_iter(self.local_data(service).filter(|store| !store.is_on_every_host()));
         for store in &stores {
             self.doubt_store(plan, index, store, &mut doubts);
+        }
+        for store in
+            service.stores.keys().filter(|it| !service.deploy.is_spread() && !self.is_in_use(host, it))
+        {
+            doubts.extend(self.moved_away(host, store).map(|(project, mark)| Doubt::Elsewhere {
+                cause: format!(
+                    "a move of {project} has left the current {} on {}",
+                    self.project.describe(store),
+                    mark.peer
+                ),
+                cure: format!("give {} the constraint node.hostname=={}", service.name, mark.peer),
+            }));
         }
         if self.anonymous_volume(service).is_some() && host.containers_of(&service.name).next().is_none() {
             // The other stores of a service are on the host of its anonymous volumes.
@@ -157,7 +171,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether the cluster knows on which hosts a service has run.
-    fn is_known(self, service: &ComposeService) -> bool {
+    pub(super) fn is_known(self, service: &ComposeService) -> bool {
         self.hosts().any(|(_, host)| {
             host.footprint.data.contains_key(&service.name)
                 || host.footprint.former.contains(&service.name)
@@ -166,7 +180,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether the service gives up a host while it begins on another one. A global service also begins on each new host.
-    fn leaves_behind(self, plan: &ServicePlan<'a>, other: usize) -> bool {
+    pub(super) fn leaves_behind(self, plan: &ServicePlan<'a>, other: usize) -> bool {
         let service = plan.service;
         let hosts = &self.cluster.hosts;
         !plan.runs_on(other)
@@ -175,7 +189,7 @@ impl<'a> Planner<'a> {
                 || !self.hosts().any(|(index, host)| plan.runs_on(index) && self.holds(host, service)))
     }
 
-    fn found_on(self, service: &ComposeService, host: &SurveyedHost, what: &str) -> Doubt {
+    pub(super) fn found_on(self, service: &ComposeService, host: &SurveyedHost, what: &str) -> Doubt {
         let name = &service.name;
         let host = host.name();
         let cure = match service.deploy.is_spread() {
@@ -185,13 +199,59 @@ impl<'a> Planner<'a> {
         Doubt::Elsewhere { cause: format!("{host} has {what}"), cure }
     }
 
-    fn lost_on(self, host: &SurveyedHost, store: &Store) -> Doubt {
+    pub(super) fn lost_on(self, host: &SurveyedHost, store: &Store) -> Doubt {
+        if let Some([cause, cure]) = self.broken_link(host, store) {
+            return Doubt::Elsewhere { cause, cure };
+        }
         let host = host.name();
         let store = self.project.describe(store);
         Doubt::Elsewhere {
             cause: format!("{host} has had {store}, and no longer has it"),
             cure: format!("restore {store} on {host}, or mount the disk that has it"),
         }
+    }
+
+    /// The cause and the cure, if a host has used a directory where it was, and that is gone. Only the user knows whether the files
+    /// at the project's new path are that data, or a checkout beside a disk that is not mounted.
+    fn broken_link(self, host: &SurveyedHost, store: &Store) -> Option<[String; 2]> {
+        let (survey, Store::Folder(origin)) = (host.survey()?, store) else { return None };
+        let link = self.project.data_folder_on(survey, origin);
+        let former = survey.real_paths.get(survey.broken_links.get(&link)?)?.display();
+        let new = if survey.presence(origin) == Presence::Content { origin } else { Path::new("NEW_PATH") };
+        let [new, link] = [new, &link].map(|path| quoted(&path.to_string_lossy()));
+        let host = host.name();
+        Some([
+            format!("{host} has had {} in {former}, which is gone", self.project.describe(store)),
+            format!(
+                "if you have moved it to {new}, run `ln -sfn {new} {link}` on {host}; otherwise mount the disk that has it"
+            ),
+        ])
+    }
+
+    /// Names the data that containers will not find at their next start, or that they only seem to read.
+    pub(super) fn detached_data(self) -> BTreeSet<String> {
+        let mut notes = BTreeSet::new();
+        for (service, (_, host)) in self.selected().flat_map(|it| self.hosts().map(move |host| (it, host))) {
+            let stores = service.data.iter().filter(|_| self.project.mark_on(host, service).is_none());
+            let broken =
+                stores.filter(|it| self.is_recorded(host, it)).filter_map(|it| self.broken_link(host, it));
+            notes.extend(broken.map(|texts| texts.join(": ")));
+            for (path, _) in service.copies() {
+                let copy = self.project.describe(&Store::Folder(path.to_owned()));
+                let mut others =
+                    host.footprint.data.iter().filter(|(it, _)| !self.project.services.contains_key(*it));
+                if let Some((writer, _)) =
+                    others.find(|(_, stores)| stores.iter().any(|it| Path::new(&copy).starts_with(it)))
+                {
+                    notes.insert(format!(
+                        "{} gets your {copy}, without what {writer} has written to it on {}",
+                        service.name,
+                        host.name()
+                    ));
+                }
+            }
+        }
+        notes
     }
 
     /// A container of plain Compose that has another path of its host where the file has this one, as with `~/data`.

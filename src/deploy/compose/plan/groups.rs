@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::Planner;
-use crate::compose::json::{items, text};
 use crate::compose::project::Scale;
 use crate::compose::{ComposeError, ComposeService, Store};
 
@@ -67,9 +66,7 @@ impl<'a> Planner<'a> {
 
     /// A path at which the service has a volume without a name, by its file, its image or its containers.
     pub(super) fn anonymous_volume(self, service: &'a ComposeService) -> Option<&'a str> {
-        let mounts = items(service.setting("volumes")).iter().map(|mount| text(&mount["target"]));
-        let tmpfs = items(service.setting("tmpfs")).iter().filter_map(|it| text(it).split(':').next());
-        let covered: Vec<&str> = mounts.chain(tmpfs).map(|path| path.trim_end_matches('/')).collect();
+        let covered = service.mount_targets();
         let of_hosts = self.hosts().filter_map(|(_, host)| host.survey()?.images.get(&service.image));
         let images = of_hosts.chain(self.cluster.images.get(&service.image));
         let containers = self.hosts().flat_map(|(_, host)| host.containers_of(&service.name));

@@ -63,6 +63,7 @@ impl<'a> Planner<'a> {
         let mut homes: Vec<usize> = holders.iter().copied().filter(|host| allowed.contains(host)).collect();
         narrow(&mut homes, has_containers);
         narrow(&mut homes, |host| group.iter().any(|it| hosts[host].footprint.data.contains_key(&it.name)));
+        narrow(&mut homes, |host| stores.iter().all(|store| self.moved_away(&hosts[host], store).is_none()));
         narrow(&mut homes, |host| stores.iter().any(|store| self.has_content(&hosts[host], store)));
         narrow(&mut homes, is_sure);
         let home = match homes[..] {
@@ -158,6 +159,7 @@ impl<'a> Planner<'a> {
             Store::Volume(_) | Store::Network(_) => self.has(host, store),
         };
         self.local_data(service).any(is_there)
+            || self.anonymous_volume(service).is_some() && host.footprint.has_anonymous(&service.name)
             || host.containers_of(&service.name).any(|container| {
                 container.anonymous_volume().is_some() && has_data
                     || self.is_tied(service) && container.writes_to_mount()

@@ -10,12 +10,15 @@
 //! | `presence` | what one host has of a volume or folder |
 //! | `home` | which host has the data of a group |
 //! | `doubts` | whether a service may start although its data may be elsewhere |
+//! | `anonymous` | which anonymous volumes a new container gets |
+//! | `writers` | whether a service may start beside the other containers that write to its data |
 //! | `edits` | whether the user's edits reach files that containers can write to |
 //! | `images` | which image a name stands for, and where a host gets it |
 //! | `changes` | what happens to the containers of a service on a host |
 //! | `spares` | which hosts have a spare of a service |
 //! | `volumes` | whether a volume that exists is the one which the file describes |
 
+mod anonymous;
 mod changes;
 mod cluster;
 mod doubts;
@@ -28,6 +31,7 @@ mod policies;
 mod presence;
 mod spares;
 mod volumes;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -78,6 +82,8 @@ pub struct UpOptions {
     pub recreated: BTreeSet<String>,
     /// The services that may start although their data may be elsewhere.
     pub start_empty: BTreeSet<String>,
+    /// Whether the plan is for the container of `run`, which the user starts beside all others.
+    pub is_one_off: bool,
     /// The images that a dry run has not built or pulled, although it would have.
     pub unknown_images: BTreeSet<String>,
 }
@@ -122,6 +128,8 @@ pub struct ServicePlan<'a> {
     pub new_ports: Vec<Publish>,
     /// The services whose old containers must be gone before it can have their ports.
     pub takes_ports_of: BTreeSet<&'a str>,
+    /// The services whose old containers must be gone before it can write to their data.
+    pub takes_data_of: BTreeSet<&'a str>,
     /// Whether another service waits for its end.
     pub is_job: bool,
     /// How many containers are replaced at once.
@@ -192,6 +200,8 @@ pub fn plan<'a>(
         services.push(planned);
     }
     unasked.extend(planner.check_data(&mut services)?);
+    planner.check_writers(&mut services)?;
+    notes.extend(planner.detached_data());
     let withheld = planner.withheld_edits(&services);
     let withholds_edits = !withheld.is_empty();
     notes.extend(withheld);
@@ -248,8 +258,10 @@ impl<'a> Planner<'a> {
                     "remove a dependency",
                 )
             };
-            let has_ports = |it: &&ComposeService| open.iter().all(|other| !self.wants_port_of(it, other));
-            let best = open.iter().position(|it| is_free(it) && has_ports(it));
+            let takes_over = |it: &&ComposeService| {
+                open.iter().any(|other| self.wants_port_of(it, other) || self.wants_data_of(it, other))
+            };
+            let best = open.iter().position(|it| is_free(it) && !takes_over(it));
             let next = best.or_else(|| open.iter().position(is_free)).ok_or_else(circle)?;
             ordered.push(open.remove(next));
         }
@@ -288,6 +300,7 @@ impl<'a> Planner<'a> {
                     .then(|| Front { name: service.cluster_service.clone(), publish, has_aliases }),
                 new_ports: Vec::new(),
                 takes_ports_of: BTreeSet::new(),
+                takes_data_of: BTreeSet::new(),
                 is_job,
                 parallelism: service.deploy.parallelism,
                 delay: service.deploy.delay,
@@ -361,6 +374,11 @@ impl ServicePlan<'_> {
         self.hosts.values().any(|host| !host.changes.is_empty())
     }
 
+    /// The services whose old containers must be gone before it starts.
+    pub(super) fn predecessors(&self) -> impl Iterator<Item = &str> {
+        self.takes_ports_of.union(&self.takes_data_of).copied()
+    }
+
     /// The ports that are open only on the hosts of its containers.
     pub fn own_host_ports(&self) -> Vec<String> {
         self.service.ports.own_host_texts()
@@ -412,6 +430,9 @@ impl ServicePlan<'_> {
         if self.runs_on(host) {
             footprint.pending.retain(|store| !self.data.as_ref().is_some_and(|it| it.contains(store)));
         } else {
+            if runs_anywhere {
+                footprint.forget_anonymous(name);
+            }
             footprint.remove_containers(name);
         }
         if !self.has_spare_on(host) {

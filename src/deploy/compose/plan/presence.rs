@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::Planner;
 use crate::compose::project::{Source, data_path};
 use crate::compose::survey::{MountPoint, Presence};
-use crate::compose::{ComposeContainer, ComposeService, Store, SurveyedHost};
+use crate::compose::{ComposeContainer, ComposeService, CopyState, MoveMark, Store, SurveyedHost};
 
 impl<'a> Planner<'a> {
     /// The stores with data of a service of which each host has its own.
@@ -61,6 +61,19 @@ impl<'a> Planner<'a> {
             && !self.has(host, store)
             && !host.footprint.pending.contains(&name)
             && host.footprint.data.values().any(|stores| stores.contains(&name))
+    }
+
+    /// The mark of a move that has left a host's copy of a store old or incomplete, with the name of its project. That may be
+    /// another project, or it may have had a path above or below this one.
+    pub(super) fn moved_away(self, host: &'a SurveyedHost, store: &Store) -> Option<(&'a str, &'a MoveMark)> {
+        let name = self.project.describe(store);
+        let overlaps = |it: &String| Path::new(it).starts_with(&name) || Path::new(&name).starts_with(it);
+        let others = host.record.other_moves.iter().filter(|_| !matches!(store, Store::Folder(_)));
+        let projects = others.chain([(&self.project.name, &host.footprint.moves)]);
+        let mut marks = projects.flat_map(|(project, marks)| marks.iter().map(|it| (project.as_str(), it)));
+        marks
+            .find(|(_, mark)| mark.state != CopyState::Reserved && mark.stores.iter().any(overlaps))
+            .filter(|_| !store.is_on_every_host() && self.has(host, store))
     }
 
     /// Whether a container of the project mounts a store on a host.

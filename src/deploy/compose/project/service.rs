@@ -269,6 +269,13 @@ impl ComposeService {
         self.settings.get(key).unwrap_or(&Value::Null)
     }
 
+    /// The paths at which the file mounts anything. A `VOLUME` of the image has no effect there.
+    pub(crate) fn mount_targets(&self) -> Vec<&str> {
+        let mounts = items(self.setting("volumes")).iter().map(|mount| text(&mount["target"]));
+        let tmpfs = items(self.setting("tmpfs")).iter().filter_map(|it| text(it).split(':').next());
+        mounts.chain(tmpfs).map(|path| path.trim_end_matches('/')).collect()
+    }
+
     /// Whether it has hooks that run in its containers. They are read from the file of the revision, so the host must keep that.
     pub fn has_exec_hooks(&self) -> bool {
         ["post_start", "pre_stop"].iter().any(|key| !items(self.setting(key)).is_empty())

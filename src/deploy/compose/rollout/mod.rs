@@ -42,6 +42,10 @@ pub struct Rollout<'a> {
     listened: Vec<BTreeSet<u16>>,
     /// What is recorded for each host that has answered.
     footprints: BTreeMap<usize, Footprint>,
+    /// The hosts whose label and file differ.
+    behind: BTreeSet<usize>,
+    /// The containers that Compose has made last, by their host and their service.
+    created: BTreeMap<(usize, usize), Vec<ComposeContainer>>,
     /// The orphans whose containers are gone.
     removed: BTreeSet<String>,
     services: Vec<ServiceRollout<'a>>,
@@ -55,8 +59,8 @@ enum Phase {
     RecordStart,
     Cluster(ClusterAction),
     Prepare,
-    /// Removes the orphans whose ports other services need.
-    FreePorts,
+    /// Removes the orphans whose ports or data other services need.
+    MakeWay,
     /// Runs all services at once, each as soon as its dependencies allow.
     Services,
     /// Until then, the spares of the release before can stand in. They stay for a service that has failed.
@@ -115,7 +119,7 @@ impl<'a> Rollout<'a> {
             Phase::Cluster(ClusterAction::CreateNetworks),
             Phase::Cluster(ClusterAction::BeginPolicies),
             Phase::Prepare,
-            Phase::FreePorts,
+            Phase::MakeWay,
             Phase::Services,
             Phase::Spares,
             Phase::RemoveOrphans,
@@ -133,6 +137,8 @@ impl<'a> Rollout<'a> {
             queue: VecDeque::new(),
             busy: 0,
             listened: vec![BTreeSet::new(); plan.services.len()],
+            behind: answered.clone().filter(|(_, host)| host.record.is_behind).map(|it| it.0).collect(),
+            created: BTreeMap::new(),
             footprints: answered.map(|(index, host)| (index, host.footprint.clone())).collect(),
             removed: BTreeSet::new(),
             services: Vec::new(),
@@ -175,6 +181,13 @@ impl<'a> Rollout<'a> {
                 // The clients must not wait for the work of other services.
                 if !matches!((&action, &answer), (ContainerAction::Hold(_), Answer::Done)) {
                     self.turns.give_back(host, service);
+                }
+                if let (
+                    ContainerAction::Create { .. } | ContainerAction::Restore { .. },
+                    Answer::Containers(all),
+                ) = (&action, &answer)
+                {
+                    self.created.insert((host, service), all.clone());
                 }
                 self.services[service].hear_from(host, action, answer);
             }
@@ -242,7 +255,7 @@ impl<'a> Rollout<'a> {
             };
             (!is_enough).then_some((name.as_str(), stage))
         });
-        let mut holders = plan.takes_ports_of.iter().filter_map(|name| Some((*name, stage_of(name)?)));
+        let mut holders = plan.predecessors().filter_map(|name| Some((name, stage_of(name)?)));
         let holder = holders.find(|(_, stage)| !stage.has_succeeded());
         dependencies.next().or(holder).filter(|_| plan.has_changes())
     }
@@ -265,10 +278,10 @@ impl<'a> Rollout<'a> {
             Phase::Prepare => self.on_hosts(&HostAction::Prepare, |host| {
                 self.plan.services.iter().any(|it| it.hosts.get(&host).is_some_and(|it| it.starts()))
             }),
-            Phase::FreePorts => {
+            Phase::MakeWay => {
                 let plan = self.plan;
                 self.remove_orphans(|orphan| {
-                    plan.services.iter().any(|it| it.takes_ports_of.contains(orphan))
+                    plan.services.iter().any(|it| it.predecessors().any(|name| name == orphan))
                 })
             }
             Phase::Services => {
@@ -345,7 +358,7 @@ impl<'a> Rollout<'a> {
         let mut operations = Vec::new();
         for host in Vec::from_iter(self.footprints.keys().copied()) {
             let footprint = footprint_of(self, host);
-            if footprint.label() != self.footprints[&host].label() {
+            if self.behind.remove(&host) || footprint.label() != self.footprints[&host].label() {
                 operations.push(Operation::Host(host, HostAction::Record(footprint.clone().into())));
             }
             self.footprints.insert(host, footprint);
@@ -355,6 +368,7 @@ impl<'a> Rollout<'a> {
 
     fn footprint_at_start(&self, host: usize) -> Footprint {
         let mut footprint = self.footprints[&host].clone();
+        footprint.note_anonymous(self.cluster.hosts[host].containers());
         self.plan.record_start(host, &mut footprint);
         for (plan, listened) in self.plan.services.iter().zip(&self.listened) {
             if plan.hosts.get(&host).is_some_and(|it| it.starts()) {
@@ -370,9 +384,10 @@ impl<'a> Rollout<'a> {
 
     fn footprint_at_end(&self, host: usize) -> Footprint {
         let mut footprint = self.footprints[&host].clone();
+        footprint.note_anonymous(self.created.iter().filter(|((on, _), _)| *on == host).flat_map(|it| it.1));
         self.removed.iter().for_each(|service| footprint.remove_containers(service));
         footprint.spares.retain(|service| self.has_failed || !self.orphans.contains(service));
-        for (plan, rollout) in self.plan.services.iter().zip(&self.services) {
+        for (index, (plan, rollout)) in self.plan.services.iter().zip(&self.services).enumerate() {
             let name = &plan.service.name;
             match rollout.stage {
                 Stage::Completed => _ = footprint.completed.insert(name.clone()),
@@ -380,6 +395,9 @@ impl<'a> Rollout<'a> {
                 _ => {}
             }
             if rollout.stage.has_succeeded() {
+                if let Some(containers) = self.created.get(&(host, index)) {
+                    footprint.leave_anonymous(name, containers);
+                }
                 plan.record_end(host, &mut footprint);
             }
             if rollout.stage.has_succeeded() || rollout.aftermath(host) == Some(Aftermath::Restored) {

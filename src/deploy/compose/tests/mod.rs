@@ -40,6 +40,7 @@ impl Stage {
         let host = |n| SurveyedHost {
             node: node(n),
             footprint: Footprint::default(),
+            record: RecordState::default(),
             access: Access::Answered(survey.clone().into()),
         };
         let document = json!({
@@ -78,7 +79,9 @@ impl Stage {
                 settings.as_object_mut().unwrap().entry(key).or_insert(value);
             }
         }
-        Project::read(&document.to_string().replace('$', "$$"), "", Path::new("/home/ann/shop"))
+        let all = document.to_string().replace('$', "$$");
+        document["services"].as_object_mut().unwrap().retain(|_, it| it.get("profiles").is_none());
+        Project::read(&document.to_string().replace('$', "$$"), &all, Path::new("/home/ann/shop"))
     }
 
     fn with_plan<T>(&self, look: impl FnOnce(&Project, &ProjectPlan<'_>) -> T) -> Result<T, ComposeError> {

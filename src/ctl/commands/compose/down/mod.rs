@@ -14,16 +14,15 @@ use std::io::{self, Write};
 use clap::Args;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
-    Access, ComposeContainer, Fate, HostTeardown, Inventory, KnownFile, Placing, PolicyPlan, SurveyedHost,
-    Teardown,
+    Access, ComposeContainer, Fate, HostTeardown, Inventory, KnownFile, PolicyPlan, SurveyedHost, Teardown,
 };
 
 use self::cluster::ClusterTeardown;
 use super::clients::Clients;
-use super::hosts::{Host, Logins, containers, inventory, record};
+use super::hosts::{Host, Logins, containers, inventory};
 use super::lock::ProjectLock;
 use super::source::SourceArgs;
-use super::up::hooks;
+use super::up::{Folder, hooks};
 use super::{history, policies, spares};
 use crate::client::Client;
 use crate::error::{Error, failure};
@@ -112,6 +111,16 @@ pub(super) fn run(
         spares::reassign(&manager, &project, &hosts, |service, kept| {
             (!teardown.includes(service)).then_some(kept)
         })?;
+        // Only the containers lead to the anonymous volumes that no earlier command has recorded.
+        steps::try_map(&sites, |site| {
+            let mut footprint = site.surveyed.footprint.clone();
+            footprint.note_anonymous(site.plan.containers.iter().copied());
+            if footprint == site.surveyed.footprint {
+                return Ok(());
+            }
+            lock.check()?;
+            logins.record(&manager, &project, site.surveyed, &footprint, reporter)
+        })?;
         // Databases stop after their clients.
         for has_data in [false, true] {
             lock.check()?;
@@ -131,10 +140,13 @@ pub(super) fn run(
                 clean(&host, site, reporter)?;
             }
             let footprint = &footprints[site.index];
-            if *footprint == site.surveyed.footprint {
+            if *footprint == site.surveyed.footprint
+                && !site.surveyed.record.is_behind
+                && site.plan.containers.is_empty()
+            {
                 return Ok(());
             }
-            record(&manager, &project, site.surveyed, footprint)
+            logins.record(&manager, &project, site.surveyed, footprint, reporter)
         })?;
         // The containers of a host that does not answer still need their policies and networks.
         if let Some(absence) = absences.into_iter().next() {
@@ -203,12 +215,10 @@ fn clean(host: &Host, site: &Site<'_>, reporter: &Reporter) -> Result<(), Error>
             Err(error) => reporter.warn(error.to_string()),
         }
     }
-    if let Some(folder) = site.surveyed.footprint.folder.as_ref().filter(|_| !site.keeps_copies) {
-        let script = r#"[ -d "$1" ] || exit 0; cd "$1"; chmod -Rf u+w "$2" || true; rm -rf "$2" "$3" || true; cd /; rmdir "$1" 2>/dev/null || echo kept"#;
-        let arguments = [folder, Placing::COPIES, Placing::REVISIONS];
-        if !host.script("remove the project's files", script, &arguments)?.is_empty() {
-            reporter.say(&host.name, format!("the data in {folder} stays"));
-        }
+    if let Some(folder) = site.surveyed.footprint.folder.as_ref().filter(|_| !site.keeps_copies)
+        && (Folder { host, path: folder.as_ref() }).remove_copies()?
+    {
+        reporter.say(&host.name, format!("the data in {folder} stays"));
     }
     for volume in site.plan.going_volumes() {
         host.run(&format!("delete the volume {volume}"), &["docker", "volume", "rm", "--", volume])?;

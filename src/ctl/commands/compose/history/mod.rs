@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 pub(super) use self::restore::Renames;
 use self::shelf::Shelf;
 pub(super) use self::shelf::{KEPT_FILES, forget};
-use super::hosts::{Host, Logins, record};
+use super::hosts::{Host, Logins};
 use super::lock::ProjectLock;
 use super::source::Source;
 use crate::error::{Error, failure};
@@ -115,7 +115,8 @@ impl Entry<'_> {
         // The rollout writes the label of a host that has none yet.
         let labelled =
             Vec::from_iter(written.iter().map(|it| &hosts[*it]).filter(|it| !it.footprint.is_empty()));
-        steps::try_map(&labelled, |host| record(manager, self.archive.project, host, &host.footprint))
+        let Archive { logins, project, .. } = self.archive;
+        steps::try_map(&labelled, |host| logins.record(manager, project, host, &host.footprint, reporter))
             .map(drop)
     }
 

@@ -7,16 +7,19 @@
 //! | `watch` | ends the work on a host whose Docker shows no life |
 //! | `docker` | lets this machine's Docker and Compose work on a host |
 //! | `places` | asks a host what it has where a project's data may be |
-//! | `survey` | asks the hosts, and keeps the cluster's record of them |
+//! | `survey` | asks the hosts |
+//! | `record` | stores what a project has on a host |
 
 mod docker;
 mod host;
 mod logins;
 mod places;
+mod record;
 mod survey;
 mod watch;
 
 pub(super) use self::docker::DOCKER;
 pub(super) use self::host::Host;
 pub(super) use self::logins::{Logins, with_recovery};
-pub(super) use self::survey::{Placed, containers, foreign_note, inventory, record};
+pub(super) use self::places::all_containers;
+pub(super) use self::survey::{Placed, containers, foreign_note, inventory};

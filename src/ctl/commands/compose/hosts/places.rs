@@ -1,72 +1,43 @@
 //! Asks a host what it has at the places where a project's data may be. It changes nothing there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use overlay_deploy::compose::{
-    ComposeContainer, FOLDER_LABEL, HostSurvey, PLACEHOLDERS, PROJECT_LABEL, Project,
+    ComposeContainer, FOLDER_LABEL, Footprint, HostSurvey, PLACEHOLDERS, PROJECT_LABEL, Project,
 };
 
 use super::Host;
 use crate::error::{Error, failure};
 
-/// Prints the folders in which plain Compose may have run the project `$1`. Docker remembers the labels of removed containers for
-/// its last 256 events. Otherwise only the name tells, since Compose names a project after its folder.
-const FORMER_FOLDERS: &str = r#"
-    labels='index .Actor.Attributes'
-    docker events --since 1 --until 0s -f type=container -f "label=$2=$1" -f label=com.docker.compose.oneoff=False \
-        --format "{{if not ($labels \"overlay.compose.revision\")}}{{$labels \"$3\"}}{{end}}" </dev/null || true
-    for above in "$HOME" /root /root/* /home/* /opt /opt/* /srv /srv/* /var/www; do
-        for file in "$above/$1"/compose.y*ml "$above/$1"/docker-compose.y*ml; do
-            if [ -f "$file" ]; then echo "$above/$1"; fi
-        done
-    done"#;
+const SCRIPT: &str = include_str!("places.sh");
 
-/// Prints the name and the path of each volume that is a plain folder of Docker's.
-const VOLUME_PATHS: &str = r#"docker volume inspect \
-    -f '{{if and (eq .Driver "local") (not .Options)}}{{.Name}} {{.Mountpoint}}{{end}}' -- "$@" || true"#;
-
-/// Prints the owner of the project's folder `$1` if this user cannot enter it. Otherwise it prints an empty line, and a word for
-/// each path. `$2` has the tests by which `find` skips placeholders. An error of `find` counts as content.
-///
-/// Of a path that this user cannot see, Docker tells whether it could mount it: it checks that before it looks for the image,
-/// which does not exist.
-const LOOK: &str = r#"
-    if [ -e "$1" ] && [ ! -x "$1" ]; then stat -c %U "$1"; exit; fi
-    echo; skipped=$2; shift 2
-    for path; do
-        if [ -d "$path" ]; then
-            file=$(find "$path/" -name lost+found -prune -o ! -type d $skipped -print -quit 2>&1) || file=unknown
-            if [ -z "$file" ]; then echo empty; else echo content; fi
-        elif [ -f "$path" ] && [ ! -s "$path" ]; then echo empty
-        elif [ -e "$path" ]; then echo content
-        else case $(LC_ALL=C stat -L "$path" 2>&1) in
-            *'No such file'* | *'Not a directory'*) echo missing ;;
-            *) mount="type=bind,\"src=$(printf %s "$path" | sed 's/"/""/g')\",dst=/path"
-               case $(docker create --pull=never --mount "$mount" "sha256:$(printf %064d 0)" 2>&1) in
-                   *'source path does not exist'*) echo missing ;;
-                   *) echo hidden ;;
-               esac ;;
-        esac; fi
-    done"#;
+/// All containers of a host, of any project or of none.
+pub(in crate::commands::compose) fn all_containers(host: &Host) -> Result<Vec<ComposeContainer>, Error> {
+    host.parse(&host.ask("list the containers", SCRIPT, &["containers"])?)
+}
 
 /// Completes a survey that has the host's containers, volumes and folder. Only root can look into volumes.
 pub(super) fn look(
     host: &Host,
     project: &Project,
+    footprint: &Footprint,
     is_root: bool,
     survey: &mut HostSurvey,
 ) -> Result<(), Error> {
     let folders =
-        host.ask("ask its Docker", FORMER_FOLDERS, &[&project.name, PROJECT_LABEL, FOLDER_LABEL])?;
+        host.ask("ask its Docker", SCRIPT, &["former_folders", &project.name, PROJECT_LABEL, FOLDER_LABEL])?;
     let of_containers =
         survey.containers.iter().filter_map(ComposeContainer::plain_folder).map(PathBuf::from);
     survey.former_folders =
         folders.lines().filter(|it| it.starts_with('/')).map(PathBuf::from).chain(of_containers).collect();
 
-    let names = Vec::from_iter(project.data_volumes().into_iter().filter(|it| survey.volumes.contains(*it)));
+    let mounted = Vec::from_iter(survey.containers.iter().flat_map(ComposeContainer::anonymous_volumes));
+    let mut names = project.data_volumes();
+    names.extend(mounted.iter().chain(&footprint.anonymous).map(|it| it.name.as_str()));
+    let names = Vec::from_iter(names.into_iter().filter(|it| survey.volumes.contains(*it)));
     let listing = if is_root && !names.is_empty() {
-        host.ask("inspect volumes", VOLUME_PATHS, &names)?
+        host.ask("inspect volumes", SCRIPT, &[&["volume_paths"], &names[..]].concat())?
     } else {
         String::new()
     };
@@ -77,8 +48,8 @@ pub(super) fn look(
     let paths = Vec::from_iter(paths.iter().filter_map(|path| path.to_str()));
     let skipped = PLACEHOLDERS.map(|name| format!("! -name {name}")).join(" ");
     let arguments =
-        [&*folder, &skipped].into_iter().chain(paths.iter().copied()).chain(volumes.values().copied());
-    let found = host.ask("look for the project's files", LOOK, &Vec::from_iter(arguments))?;
+        ["look", &folder, &skipped].into_iter().chain(paths.iter().copied()).chain(volumes.values().copied());
+    let found = host.ask("look for the project's files", SCRIPT, &Vec::from_iter(arguments))?;
     let mut answers = found.lines();
     // Data that this user cannot see must not pass for none.
     if let Some(owner) = answers.next().filter(|owner| !owner.is_empty()) {
@@ -98,5 +69,61 @@ pub(super) fn look(
     }
     let empty = volumes.keys().zip(answers).filter(|(_, answer)| *answer == "empty");
     survey.empty_volumes = empty.map(|(name, _)| (*name).to_owned()).collect();
+
+    if !(names.is_empty() && survey.paths.is_empty() && survey.hidden_paths.is_empty()) {
+        let is_own = |id: &str| survey.containers.iter().chain(&survey.spares).any(|it| it.id == id);
+        survey.others = all_containers(host)?.into_iter().filter(|it| !is_own(&it.id)).collect();
+    }
+    follow_links(host, project, survey)
+}
+
+/// Two paths may be one place. Of the containers' mounts, only those in the directories of projects are followed, because any
+/// other may be on a file server that hangs.
+fn follow_links(host: &Host, project: &Project, survey: &mut HostSurvey) -> Result<(), Error> {
+    let own = project.paths_to_check(survey);
+    if own.is_empty() {
+        return Ok(());
+    }
+    let is_ours = |path: &&PathBuf| path.iter().any(|name| name == "overlay-compose");
+    let mounted = survey.containers.iter().chain(&survey.others).flat_map(ComposeContainer::mounted_paths);
+    let paths = BTreeSet::from_iter(own.iter().chain(mounted.filter(is_ours)).filter_map(|it| it.to_str()));
+    let arguments = Vec::from_iter(["follow_links"].into_iter().chain(paths.iter().copied()));
+    let answers = host.ask("follow links", SCRIPT, &arguments)?;
+    for (path, (state, real)) in
+        paths.into_iter().zip(answers.split('\0').filter_map(|it| it.split_once(' ')))
+    {
+        survey.real_paths.insert(path.into(), real.into());
+        if state == "broken" {
+            survey.broken_links.insert(path.into());
+        }
+    }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+    use crate::shell::run_script_in;
+
+    #[test]
+    fn only_files_are_content_and_links_are_followed() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().canonicalize().unwrap();
+        for file in ["a b/deep/row", "kept/.gitkeep", "disk/lost+found/1"] {
+            fs::create_dir_all(dir.join(file).parent().unwrap()).unwrap();
+            fs::write(dir.join(file), "x").unwrap();
+        }
+        symlink("a b", dir.join("link")).unwrap();
+        symlink("moved/data", dir.join("broken")).unwrap();
+        let run = |words: &[&str]| run_script_in(&dir, SCRIPT, words, b"").unwrap();
+        let found =
+            run(&["look", "shop", "! -name .gitkeep", "a b", "link", "kept", "disk", "broken", "none"]);
+        assert_eq!(found, "\ncontent\ncontent\nempty\nempty\nmissing\nmissing\n");
+        let followed =
+            run(&["follow_links", "link/deep", "broken", "none"]).replace(dir.to_str().unwrap(), "");
+        assert_eq!(followed, "whole /a b/deep\0broken /moved/data\0whole /none\0");
+    }
 }

@@ -1,16 +1,17 @@
-//! Asks the hosts what they have of a project, and keeps the cluster's record of that.
+//! Asks the hosts what they have of a project.
 
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::Arc;
 
 use overlay_api::text::list;
-use overlay_api::{NodeStatus, NodeUpdate, routes};
+use overlay_api::{NodeStatus, routes};
 use overlay_deploy::compose::{
     Access, ComposeContainer, Footprint, HOOK_LABEL, HostSurvey, Inventory, PROJECT_LABEL, Project,
-    SERVICE_LABEL, SurveyedHost, obsolete_marks,
+    SERVICE_LABEL, SurveyedHost,
 };
 
+use super::record::{self, ROOT_BASE};
 use super::{Host, Logins, places};
 use crate::error::{Error, failure};
 use crate::output::warn;
@@ -22,15 +23,18 @@ const ALWAYS_ASKED: usize = 32;
 /// The name of Overlay's driver in Docker.
 const DRIVER: &str = "overlayd";
 
-/// The folder below which root keeps the files of projects.
-const ROOT_BASE: &str = "/var/lib";
-
 /// A container and its host.
 pub(in crate::commands::compose) type Placed = (Arc<Host>, ComposeContainer);
 
 impl Logins<'_> {
-    /// Asks the hosts that matter. With `project`, it also asks for all that a plan needs.
+    /// Asks the hosts that matter. With `project`, it also asks for all that a plan needs. It fails if a record cannot be read.
     pub(crate) fn survey(&self, name: &str, project: Option<&Project>) -> Result<Vec<SurveyedHost>, Error> {
+        let hosts = self.ask_relevant(name, project)?;
+        let damage = hosts.iter().find_map(|host| host.record.damage.clone());
+        damage.map_or(Ok(hosts), |damage| Err(Error::Step(damage)))
+    }
+
+    fn ask_relevant(&self, name: &str, project: Option<&Project>) -> Result<Vec<SurveyedHost>, Error> {
         let mut hosts: Vec<_> = self.nodes.iter().map(|node| SurveyedHost::new(name, node.clone())).collect();
         let endpoints = self.host(0)?.call(routes::LIST_ENDPOINTS.request())?;
         let with_containers: BTreeSet<_> = (endpoints.iter())
@@ -42,6 +46,7 @@ impl Logins<'_> {
             let host = &hosts[*index];
             *index < ALWAYS_ASKED
                 || !host.footprint.is_empty()
+                || host.record.damage.is_some()
                 || with_containers.iter().any(|(node, _)| *node == host.node.id)
         };
         let chosen = Vec::from_iter((0..hosts.len()).filter(matters));
@@ -57,7 +62,7 @@ impl Logins<'_> {
     /// Asks the hosts for the containers that a project's name stands for. If `up` has deployed none of that name, they are those
     /// of plain Compose.
     pub(crate) fn find(&self, name: &str) -> Result<Vec<SurveyedHost>, Error> {
-        let mut hosts = self.survey(name, None)?;
+        let mut hosts = self.ask_relevant(name, None)?;
         let is_recorded = self.nodes.iter().any(|node| !Footprint::of(name, &node.labels).is_empty());
         if !is_recorded && hosts.iter().all(|host| host.containers().is_empty()) {
             hosts.iter_mut().for_each(SurveyedHost::adopt_foreign);
@@ -90,20 +95,24 @@ impl Logins<'_> {
     ) {
         let answers = steps::map(chosen, |index| {
             let survey =
-                self.host(*index).and_then(|host| survey(&host, name, project, &hosts[*index].footprint));
-            if *index >= ALWAYS_ASKED && survey.as_ref().is_ok_and(|survey| survey.containers.is_empty()) {
+                self.host(*index).and_then(|host| survey(&host, name, project, hosts[*index].clone()));
+            if *index >= ALWAYS_ASKED && survey.as_ref().is_ok_and(|survey| survey.containers().is_empty()) {
                 self.log_out(*index);
             }
             survey
         });
         for (index, answer) in chosen.iter().zip(answers) {
             let row = &self.nodes[*index].row;
-            hosts[*index].access =
-                answer.map(|survey| Access::Answered(survey.into())).unwrap_or_else(|error| Access::Absent {
-                    cause: error.to_string(),
-                    hint: error.hint().unwrap_or_default(),
-                    serves: row.status != NodeStatus::Down || row.answers == Some(true),
-                });
+            match answer {
+                Ok(answered) => hosts[*index] = answered,
+                Err(error) => {
+                    hosts[*index].access = Access::Absent {
+                        cause: error.to_string(),
+                        hint: error.hint().unwrap_or_default(),
+                        serves: row.status != NodeStatus::Down || row.answers == Some(true),
+                    }
+                }
+            }
         }
     }
 }
@@ -112,11 +121,26 @@ fn survey(
     host: &Host,
     name: &str,
     project: Option<&Project>,
-    footprint: &Footprint,
-) -> Result<HostSurvey, Error> {
+    mut surveyed: SurveyedHost,
+) -> Result<SurveyedHost, Error> {
     let deployed = Vec::from_iter(project.iter().flat_map(|it| it.services.keys()).map(String::as_str));
-    let mut survey = HostSurvey::new(host.containers(name, None)?, footprint, &deployed);
-    let Some(project) = project else { return Ok(survey) };
+    let containers = host.containers(name, None)?;
+    surveyed.read_records(name, &record::read_all(host, &surveyed.footprint)?);
+    let mut survey = HostSurvey::new(containers, &surveyed.footprint, &deployed);
+    if let Some(project) = project {
+        survey = for_plan(host, project, &surveyed.footprint, survey)?;
+    }
+    Ok(SurveyedHost { access: Access::Answered(survey.into()), ..surveyed })
+}
+
+/// Adds what a plan needs to a survey that has the containers.
+fn for_plan(
+    host: &Host,
+    project: &Project,
+    footprint: &Footprint,
+    mut survey: HostSurvey,
+) -> Result<HostSurvey, Error> {
+    let name = &project.name;
     let script = r#"
         docker info -f '{"Architecture": {{json .Architecture}}, "Labels": {{json .Labels}}, "ServerVersion": {{json .ServerVersion}}}'
         if [ "$(id -u)" = 0 ]; then echo "$1"; else echo "$HOME/.local/state"; fi
@@ -140,7 +164,7 @@ fn survey(
         survey.images.extend(host.image(name)?.map(|image| (name.to_owned(), image)));
     }
     survey.is_local = host.is_local();
-    places::look(host, project, base == ROOT_BASE, &mut survey)?;
+    places::look(host, project, footprint, base == ROOT_BASE, &mut survey)?;
     Ok(survey)
 }
 
@@ -223,21 +247,4 @@ pub(in crate::commands::compose) fn inventory(host: &Host, project: &str) -> Res
         }
     }
     Ok(inventory)
-}
-
-/// Stores what a project has on a host, in the label of its node.
-pub(in crate::commands::compose) fn record(
-    manager: &Host,
-    project: &str,
-    host: &SurveyedHost,
-    footprint: &Footprint,
-) -> Result<(), Error> {
-    let key = Footprint::key(project);
-    let mut change = NodeUpdate::default();
-    match footprint.label() {
-        Some(label) => drop(change.labels_add.insert(key, label)),
-        None => change.labels_rm.push(key),
-    }
-    change.labels_rm.extend(obsolete_marks(project, &host.node.labels, footprint));
-    manager.call(routes::UPDATE_NODE.request(&host.node.id.to_string(), &change)).map(drop)
 }

@@ -30,7 +30,6 @@ use self::places::Origin;
 pub(super) use self::text::size;
 use self::transfer::{Transfer, arrival};
 use super::clients::Clients;
-use super::hosts::record;
 use super::source::{Source, SourceArgs};
 use super::up::{Deployer, Deployment};
 use crate::client::Client;
@@ -82,9 +81,12 @@ pub(super) fn run(
     cluster.keep_running_images(project);
     let node = cluster.hosts[target].name();
     if args.use_old_copy {
-        let footprint = revive_old_copy(&cluster, service, target).map_err(blame)?;
+        let footprint = revive_old_copy(project, &cluster, service, target).map_err(blame)?;
         if !args.dry_run {
-            record(&deployer.manager, &project.name, &cluster.hosts[target], &footprint)?;
+            let host = &cluster.hosts[target];
+            Reporter::show(progress, |reporter| {
+                deployer.logins.record(&deployer.manager, &project.name, host, &footprint, reporter)
+            })?;
         }
         return Ok(out.write_all(text::revival(service, node, args.dry_run).as_bytes())?);
     }

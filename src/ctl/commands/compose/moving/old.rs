@@ -8,10 +8,9 @@ use overlay_api::text::list;
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{ComposeContainer, MovePlan, Patience, Progress};
 
-use super::places::RUNNING;
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
-use crate::commands::compose::hosts::Host;
+use crate::commands::compose::hosts::{DOCKER, Host, all_containers};
 use crate::commands::compose::lifecycle;
 use crate::error::{Error, failure};
 use crate::steps;
@@ -25,6 +24,8 @@ pub(super) struct OldContainers {
     listened: BTreeMap<String, BTreeSet<u16>>,
     /// What Docker has said when all had stopped.
     stopped: Vec<ComposeContainer>,
+    /// When that was, by the clock that dates the host's files.
+    pub(super) stopped_at: Option<String>,
 }
 
 impl OldContainers {
@@ -54,7 +55,7 @@ impl OldContainers {
     pub(super) fn stop(&mut self, clients: Clients<'_>, host: &Host, plan: &MovePlan) -> Result<(), Error> {
         let all = Vec::from_iter(plan.services.iter().rev().flat_map(|service| containers_of(plan, service)));
         if all.is_empty() {
-            return Ok(());
+            return self.note_time(host);
         }
         clients.reporter.say(&host.name, format!("stopping {}", names(&all)));
         lifecycle::pre_stop(clients, host, &all);
@@ -64,17 +65,25 @@ impl OldContainers {
         let script = "for ids; do docker stop $ids >/dev/null; done; docker container inspect $*";
         let ids = Vec::from_iter(ids.iter().map(String::as_str));
         self.stopped = host.parse(&host.script(&format!("stop {}", names(&all)), script, &ids)?)?;
+        self.note_time(host)
+    }
+
+    fn note_time(&mut self, host: &Host) -> Result<(), Error> {
+        self.stopped_at = Some(host.run("read its clock", &["date", "+%s.%N"])?.trim().to_owned());
         Ok(())
     }
 
     /// Docker starts a stopped container with `restart: always` again after a reboot, so that policy goes. Returns the containers
-    /// that the host runs.
+    /// that the host has.
     pub(super) fn seal(&self, host: &Host) -> Result<Vec<ComposeContainer>, Error> {
-        let script =
-            format!(r#"{RUNNING}; [ $# = 0 ] || docker update --restart=no "$@" >/dev/null; running "$@""#);
         let ids = Vec::from_iter(self.stopped.iter().map(|it| it.id.as_str()));
-        let now: Vec<ComposeContainer> =
-            host.parse(&host.script("keep the old containers stopped", &script, &ids)?)?;
+        if !ids.is_empty() {
+            host.run(
+                "keep the old containers stopped",
+                &[&[DOCKER, "update", "--restart=no"], &ids[..]].concat(),
+            )?;
+        }
+        let now = all_containers(host)?;
         let is_still = |old: &&ComposeContainer| {
             now.iter().any(|it| it.id == old.id && !it.runs() && it.started() == old.started())
         };

@@ -5,25 +5,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use overlay_api::text::list;
-use overlay_deploy::compose::{
-    ComposeContainer, Copied, CopyContent, CopyKind, DataCopy, FreeSpace, MovePlan,
-};
+use overlay_deploy::compose::{Copied, CopyContent, CopyKind, DataCopy, FreeSpace, MovePlan};
 use serde::Deserialize;
 
 use super::data;
 use super::helper::Helper;
-use crate::commands::compose::hosts::Host;
+use crate::commands::compose::hosts::{Host, all_containers};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
 use crate::error::{Error, failure};
 use crate::steps;
 use crate::steps::Reporter;
 
-/// Defines `running`, which prints the containers that run, and those in its arguments. One may go between the two commands.
-pub(super) const RUNNING: &str = r#"
-    list() { ids=$(docker ps -q) || return; set -- "$@" $ids
-        if [ $# = 0 ]; then json=[]; else json=$(docker container inspect "$@"); fi; }
-    running() { list "$@" 2>/dev/null || list "$@"; printf %s "$json"; }"#;
+const SCRIPT: &str = include_str!("places.sh");
 
 /// The output of `docker volume inspect`.
 #[derive(Debug, Deserialize)]
@@ -70,12 +64,10 @@ impl Origin {
             let is_source = *index == plan.source;
             let places =
                 Vec::from_iter(copies.iter().map(|it| if is_source { it.from.as_str() } else { &it.to }));
-            let script = r#"for place; do case $place in /*) readlink -f "$place" || echo "$place" ;; *) echo ;; esac; done"#;
-            let real_paths =
-                Vec::from_iter(host.script("follow links", script, &places)?.lines().map(str::to_owned));
-            let running: Vec<ComposeContainer> =
-                host.parse(&host.script("list the containers", &format!("{RUNNING}; running"), &[])?)?;
-            plan.check_users(*index, &running, &real_paths).map_err(|error| source.blame(&error))?;
+            let real_paths = host.script("follow links", SCRIPT, &[&["real_paths"], &places[..]].concat())?;
+            let real_paths = Vec::from_iter(real_paths.lines().map(str::to_owned));
+            plan.check_users(*index, &all_containers(host)?, &real_paths)
+                .map_err(|error| source.blame(&error))?;
             let present = Vec::from_iter((0..copies.len()).filter(|n| is_source || copies[*n].is_on_target));
             let helper = Helper::start(
                 host,
@@ -86,7 +78,9 @@ impl Origin {
                 BTreeMap::from_iter(present.iter().copied().zip(data::measure(&helper, &present)?));
             Ok((helper, contents, real_paths))
         })?;
-        let (_, theirs, _) = sides.remove(1);
+        let (reader, theirs, _) = sides.remove(1);
+        let filled = Vec::from_iter(theirs.iter().filter(|(_, it)| !it.is_empty).map(|(n, _)| *n));
+        check_old_copies(source, plan, &reader, &filled)?;
         let (helper, ours, real_paths) = sides.remove(0);
         let origin = Self { helper, contents: ours.into_values().collect(), real_paths, volumes };
         let theirs = Vec::from_iter((0..copies.len()).map(|n| theirs.get(&n).copied()));
@@ -117,6 +111,8 @@ impl Origin {
         if let Some(foreign) = filled.iter().map(|n| &copies[*n]).find(|copy| copy.leftover.is_none()) {
             return Err(source.blame(&plan.occupied(foreign)));
         }
+        // The images may have taken long since the first check.
+        check_old_copies(source, plan, &helper, &filled)?;
         data::check_apart(&self.helper, &helper, copies)?;
         if !filled.is_empty() {
             let titles = list(&Vec::from_iter(filled.iter().map(|n| &copies[*n].title)), 5);
@@ -158,10 +154,8 @@ impl Origin {
             let [old, new] =
                 [plan.source, plan.target].map(|host| Copied::record_path(folder(plan, host), &copy.name));
             let doing = format!("copy the record of {}", copy.name);
-            let record =
-                self.helper.host.script(&doing, r#"[ ! -e "$1" ] || cat "$1""#, &[&old.to_string_lossy()])?;
-            let script = r#"mkdir -p "${1%/*}"; cat >"$1.part"; if [ -s "$1.part" ]; then mv "$1.part" "$1"; else rm -f "$1.part" "$1"; fi"#;
-            to.feed(&doing, &["sh", "-ec", script, "sh", &new.to_string_lossy()], &mut |input| {
+            let record = self.helper.host.script(&doing, SCRIPT, &["read_record", &old.to_string_lossy()])?;
+            to.feed_script(&doing, SCRIPT, &["write_record", &new.to_string_lossy()], &mut |input| {
                 input.write_all(record.as_bytes())
             })?;
         }
@@ -178,17 +172,33 @@ impl Origin {
     }
 
     fn free_space(&self, to: &Host, copies: &[DataCopy]) -> Result<Vec<FreeSpace>, Error> {
-        let script = r#"root=$(docker info -f '{{.DockerRootDir}}')
-            for path; do
-                path=${path:-$root}; until [ -e "$path" ]; do path=$(dirname "$path"); done
-                printf '{"device": %s, "bytes": %s}\n' "$(stat -L -c %d "$path")" "$(($(stat -f -c '%a * %S' "$path")))"
-            done"#;
         let paths = Vec::from_iter(copies.iter().map(|copy| self.path_of(copy).unwrap_or_default()));
-        to.script("find out how much room it has", script, &paths)?
+        to.script("find out how much room it has", SCRIPT, &[&["free_space"], &paths[..]].concat())?
             .lines()
             .map(|line| to.parse(line))
             .collect()
     }
+}
+
+/// Checks that nothing was written to the old copies among these mounts of a helper on the target.
+fn check_old_copies(
+    source: &Source<'_>,
+    plan: &MovePlan,
+    helper: &Helper,
+    mounts: &[usize],
+) -> Result<(), Error> {
+    for number in mounts {
+        let copy = &plan.copies[*number];
+        let newer = match &copy.old_since {
+            Some(time) => {
+                let arguments = ["newer_files", &number.to_string(), time];
+                helper.script("look for newer files in the old copy", SCRIPT, &arguments)?
+            }
+            None => String::new(),
+        };
+        plan.check_old_copy(copy, &Vec::from_iter(newer.lines())).map_err(|error| source.blame(&error))?;
+    }
+    Ok(())
 }
 
 /// The project's folder on a host.
@@ -204,20 +214,20 @@ fn make_path(
     path: &Path,
     kind: CopyKind,
 ) -> Result<(), Error> {
-    const MAKE: &str = r#"if [ ! -e "$1" ]; then
-        mkdir -p "$(dirname "$1")"; if [ "$2" = file ]; then : >>"$1"; else mkdir "$1"; fi; fi"#;
-    // Other users of the host must not enter the project's folder. A link in it may lead to a former path that is gone.
-    const IN_FOLDER: &str = r#"umask 022; case $1 in "$3"/*)
-        mkdir -p "$3"; chmod 700 "$3"; if [ -L "$1" ] && [ ! -e "$1" ]; then rm "$1"; fi ;; esac"#;
     let doing = format!("create {}", path.display());
     let kind = if kind == CopyKind::File { "file" } else { "folder" };
-    let script = format!("{IN_FOLDER}\n{MAKE}");
-    let made = host.script(&doing, &script, &[&path.to_string_lossy(), kind, &folder.to_string_lossy()]);
+    let made = host.script(
+        &doing,
+        SCRIPT,
+        &["make_on_host", &path.to_string_lossy(), kind, &folder.to_string_lossy()],
+    );
     match (made, path.parent().zip(path.file_name())) {
         (Err(_), Some((parent, name))) => {
             let helper =
                 Helper::start(host, project, vec![format!("--volume={}:/data/0", parent.display())])?;
-            helper.script(&doing, MAKE, &[format!("0/{}", name.to_string_lossy()), kind.to_owned()]).map(drop)
+            helper
+                .script(&doing, SCRIPT, &["make_path", &format!("0/{}", name.to_string_lossy()), kind])
+                .map(drop)
         }
         (made, _) => made.map(drop),
     }
@@ -237,4 +247,45 @@ pub(super) fn check_host_ports(plan: &MovePlan, to: &Host) -> Result<(), Error> 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shell::run_script_in;
+
+    /// Makes an old copy, prints a time after that, and returns when new files get a later one.
+    const OLD_COPY: &str = r#"mkdir -p 0/sub outside; echo a >0/sub/row; echo b >outside/dump; touch stop
+        until touch now; [ -n "$(find now -newer stop)" ]; do :; done; date -r stop +%s.%N"#;
+
+    #[test]
+    fn all_that_an_old_copy_has_gained_is_found() {
+        for (change, expected) in [
+            ("cat 0/sub/row; touch 0/.overlay-move", ""),
+            ("rm 0/sub/row", ""),
+            ("echo b >>0/sub/row", "./sub/row"),
+            ("cp -p outside/dump '0/a b'", "./a b"),
+            ("mv outside/dump 0/sub", "./sub/dump"),
+            ("mv outside 0", "./outside"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let run = |script, words: &[&str]| run_script_in(dir.path(), script, words, b"");
+            let time = run(OLD_COPY, &[]).unwrap();
+            run(change, &[]).unwrap();
+            assert_eq!(run(SCRIPT, &["newer_files", "0", time.trim()]).unwrap().trim(), expected, "{change}");
+            run(SCRIPT, &["newer_files", "unreadable", time.trim()]).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn making_a_place_keeps_what_is_there() {
+        let dir = tempfile::tempdir().unwrap();
+        let run = |words: &[&str], input: &[u8]| run_script_in(dir.path(), SCRIPT, words, input).unwrap();
+        run(&["write_record", "shop/a b"], b"kept");
+        run(&["make_on_host", "shop/a b", "file", "shop"], b"");
+        assert_eq!(run(&["read_record", "shop/a b"], b""), "kept");
+        std::os::unix::fs::symlink("gone", dir.path().join("shop/data")).unwrap();
+        run(&["make_on_host", "shop/data", "folder", "shop"], b"");
+        assert!(dir.path().join("shop/data").is_dir());
+    }
 }

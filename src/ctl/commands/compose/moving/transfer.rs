@@ -16,7 +16,7 @@ use super::helper::Helper;
 use super::old::OldContainers;
 use super::places::Origin;
 use crate::commands::compose::clients::Clients;
-use crate::commands::compose::hosts::{Host, Logins, record};
+use crate::commands::compose::hosts::{Host, Logins};
 use crate::commands::compose::interrupt::{self, OnSignal, Pause};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
@@ -199,11 +199,12 @@ impl<'a> Transfer<'a> {
                 // The deployment may have changed the footprint.
                 let nodes = clients.manager.call(routes::LIST_NODE_DETAILS.request())?;
                 let id = self.before.hosts[moving.source].node.id;
-                let latest = nodes
-                    .iter()
-                    .filter(|node| node.row.id == id)
-                    .map(|node| Footprint::of(&moving.project.name, &node.labels));
-                self.footprints.extend(latest.map(|footprint| (moving.source, footprint)));
+                if let Some(node) = nodes.iter().find(|node| node.row.id == id) {
+                    let latest = Footprint::read(&moving.project.name, &node.labels).map_err(|error| {
+                        clients.manager.error("read the project's record", &error.to_string())
+                    })?;
+                    self.footprints.insert(moving.source, latest);
+                }
                 self.record(moving, step)
             }
             _ => self.record(moving, step),
@@ -216,8 +217,11 @@ impl<'a> Transfer<'a> {
         let host = &self.before.hosts[index];
         let footprint = self.footprints.entry(index).or_insert_with(|| host.footprint.clone());
         moving.record(step, footprint);
+        if let (MoveStep::MarkOld, Some(time)) = (step, &self.old.stopped_at) {
+            moving.record_stop(time, footprint);
+        }
         self.lock.check()?;
-        record(self.clients.manager, &moving.project.name, host, footprint)
+        self.logins.record(self.clients.manager, &moving.project.name, host, footprint, self.clients.reporter)
     }
 
     fn create(&mut self, moving: &mut MovePlan) -> Result<(), Error> {

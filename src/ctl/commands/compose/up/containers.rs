@@ -7,7 +7,7 @@ use std::{panic, thread};
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
     Answer, ComposeContainer, ContainerAction, Creation, Patience, Progress, ServicePlan, retry_time,
-    with_image,
+    with_image, with_volumes,
 };
 
 use super::copies::Folder;
@@ -99,11 +99,13 @@ impl<'a> Site<'a> {
     /// needs the hooks in it. Clients may be waiting, so Compose does not wait for that.
     fn create(&self, creation: Creation, starts: bool) -> Result<(), Error> {
         let file = self.deployment.file(self.plan, self.index)?;
+        let with_data = with_volumes(&file, &self.plan.hosts[&self.index].anonymous)
+            .ok_or_else(|| self.host.error(&format!("start {}", self.name), "its settings are invalid"))?;
         let is_kept = self.plan.stops_first.is_some() || self.plan.service.has_exec_hooks();
         thread::scope(|scope| {
             let keeper =
                 is_kept.then(|| scope.spawn(|| self.folder()?.keep_revision(&self.plan.revision, &file)));
-            self.create_from(&file, creation, if starts { "--detach" } else { "--no-start" })?;
+            self.create_from(&with_data, creation, if starts { "--detach" } else { "--no-start" })?;
             keeper.map_or(Ok(()), |keeper| keeper.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
         })
     }
@@ -131,8 +133,10 @@ impl<'a> Site<'a> {
     }
 
     fn restore(&self, former: &ComposeContainer, count: usize, awaited: &Awaited) -> Result<(), Error> {
-        let file = self.folder()?.revision(former.revision()).and_then(|file| with_image(&file, former));
-        let file = file.ok_or_else(|| {
+        let file = with_image(&self.folder()?.revision(former.revision())?, former);
+        // Compose passes on only the volumes that the failed container has had.
+        let volumes = if count == 1 { former.anonymous_volumes() } else { Vec::new() };
+        let file = file.and_then(|file| with_volumes(&file, &volumes)).ok_or_else(|| {
             self.host
                 .error(&format!("go back to the former {}", self.name), "the host does not have its settings")
         })?;

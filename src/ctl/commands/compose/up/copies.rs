@@ -1,7 +1,7 @@
 //! Brings the project's files to the hosts, with their modes and owners. Nothing that a host has is overwritten, but by `edits`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Read as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -10,22 +10,11 @@ use std::path::{Path, PathBuf};
 use overlay_deploy::compose::{ComposeError, DataFolder, Fingerprint, Placing, Project};
 
 use super::edits;
-use super::listing::{SUMS, walk};
+use super::listing::walk;
 use crate::commands::compose::hosts::Host;
 use crate::error::Error;
 
-/// Makes the project's folder `$1`, which other users of the host cannot enter, and the folder of `$2` in it.
-const MAKE_FOLDERS: &str = r#"umask 022; mkdir -p "$1"; chmod 700 "$1"; mkdir -p "${2%/*}"
-    if [ -e "$2" ] || [ -L "$2" ]; then exit 0; fi"#;
-
-/// Unpacks an archive to `$2`, and records its files in `$3`, if that is given. An archive that was cut short lacks its last entry.
-const UNPACK: &str = r#"rm -rf "$2.part"; mkdir "$2.part"; tar -x -p --numeric-owner -C "$2.part" -f -
-    rm "$2.part/end"
-    if [ -n "$3" ]; then mkdir -p "${3%/*}"; sums "$2.part/content" >"$3" || rm "$3"; fi
-    mv "$2.part/content" "$2"; rmdir "$2.part""#;
-
-/// Makes the empty folder `$2`, and records that in `$3`, if that is given.
-const MAKE_EMPTY: &str = r#"if [ -n "$3" ]; then mkdir -p "${3%/*}"; : >"$3"; fi; mkdir "$2""#;
+const SCRIPT: &str = concat!(include_str!("sums.sh"), include_str!("copies.sh"));
 
 /// Sums up each path that the hosts get a copy of. Owners and times differ between users, and do not count.
 pub(super) fn fingerprints(
@@ -81,18 +70,17 @@ fn fingerprint(root: &Path) -> io::Result<String> {
 }
 
 /// The project's folder on a host.
-pub(super) struct Folder<'a> {
-    pub(super) host: &'a Host,
-    pub(super) path: &'a Path,
+pub(in crate::commands::compose) struct Folder<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) path: &'a Path,
 }
 
 impl Folder<'_> {
     /// Gives the host a copy, unless it has this one. In that case, the origin need not exist.
     pub(super) fn copy(&self, origin: &Path, fingerprint: &str) -> Result<(), Error> {
         let target = self.path.join(Placing::COPIES).join(fingerprint);
-        let script = r#"if [ -e "$1" ]; then echo present; fi"#;
         let is_present =
-            !self.host.script("look for a file", script, &[&target.to_string_lossy()])?.is_empty();
+            !self.host.script("look for a file", SCRIPT, &["exists", &target.to_string_lossy()])?.is_empty();
         if is_present { Ok(()) } else { self.fill(origin, &target, "") }
     }
 
@@ -101,39 +89,40 @@ impl Folder<'_> {
         let DataFolder { path, origin, existing, record, edit } = folder;
         match (edit, existing) {
             (Some(edit), _) => edits::write(self.host, folder, edit),
-            (None, Some(existing)) => {
-                self.at(path, r#"ln -s "$3" "$2""#, &existing.to_string_lossy(), &mut |_| Ok(()))
-            }
+            (None, Some(existing)) => self.at(path, "adopt", &existing.to_string_lossy(), &mut |_| Ok(())),
             (None, None) => self.fill(origin, path, &record.to_string_lossy()),
         }
     }
 
     /// Keeps the file from which a container was made.
     pub(super) fn keep_revision(&self, revision: &str, file: &str) -> Result<(), Error> {
-        let script = r#"umask 077; cat >"$2.part"; [ "$(wc -c <"$2.part")" = "$3" ]; mv "$2.part" "$2""#;
         let path = self.path.join(Placing::REVISIONS).join(revision);
         let length = file.len().to_string();
-        self.at(&path, script, &length, &mut |input| input.write_all(file.as_bytes()))
+        self.at(&path, "keep", &length, &mut |input| input.write_all(file.as_bytes()))
     }
 
-    pub(super) fn revision(&self, revision: &str) -> Option<String> {
-        self.host
-            .run("read a file", &["cat", "--", self.path.join(Placing::REVISIONS).join(revision).to_str()?])
-            .ok()
+    /// The file of a revision, or an empty text if the host does not have it.
+    pub(super) fn revision(&self, revision: &str) -> Result<String, Error> {
+        let path = self.path.join(Placing::REVISIONS).join(revision);
+        self.host.script("read the former settings", SCRIPT, &["show", &path.to_string_lossy()])
     }
 
     /// Removes the copies and revisions that are not among these names.
     pub(super) fn tidy(&self, used: &BTreeSet<&str>) -> Result<(), Error> {
-        let script = r#"cd "$1" 2>/dev/null || exit 0; for path in "$2"/* "$3"/*; do
-            case " $4 " in *" ${path##*/} "*) ;; *) chmod -Rf u+w "$path" || true; rm -rf "$path" ;; esac; done"#;
         let used = Vec::from_iter(used.iter().copied()).join(" ");
         self.host
             .script(
                 &format!("remove old files from {}", self.path.display()),
-                script,
-                &[&self.path.to_string_lossy(), Placing::COPIES, Placing::REVISIONS, &used],
+                SCRIPT,
+                &["tidy", &self.path.to_string_lossy(), Placing::COPIES, Placing::REVISIONS, &used],
             )
             .map(drop)
+    }
+
+    /// Removes all copies and revisions. Returns whether the folder stays, because it has data.
+    pub(crate) fn remove_copies(&self) -> Result<bool, Error> {
+        let arguments = ["remove_copies", &self.path.to_string_lossy(), Placing::COPIES, Placing::REVISIONS];
+        Ok(!self.host.script("remove the project's files", SCRIPT, &arguments)?.is_empty())
     }
 
     /// `record` is the file in which the host records what it has got, or empty.
@@ -141,36 +130,113 @@ impl Folder<'_> {
         let entries = walk(origin)
             .map_err(|error| self.host.error(&format!("get {}", origin.display()), &error.to_string()))?;
         if entries.is_empty() {
-            return self.at(target, MAKE_EMPTY, record, &mut |_| Ok(()));
+            return self.at(target, "make_empty", record, &mut |_| Ok(()));
         }
-        self.at(target, &format!("{SUMS}\n{UNPACK}"), record, &mut |input| {
-            let mut archive = tar::Builder::new(io::BufWriter::new(input));
-            archive.sparse(false);
-            for (path, metadata) in &entries {
-                archive.follow_symlinks(!metadata.is_symlink());
-                let name = Path::new("content").iter().chain(path.strip_prefix(origin).unwrap_or(path));
-                archive.append_path_with_name(path, PathBuf::from_iter(name))?;
-            }
-            let mut end = tar::Header::new_gnu();
-            end.set_metadata_in_mode(&entries[0].1, tar::HeaderMode::Deterministic);
-            end.set_entry_type(tar::EntryType::Regular);
-            end.set_size(0);
-            archive.append_data(&mut end, "end", io::empty())?;
-            archive.into_inner()?.flush()
-        })
+        self.at(target, "unpack", record, &mut |input| pack(origin, &entries, input))
     }
 
-    /// Runs a script that makes `target`, unless that exists.
+    /// Runs a function of the script that makes `target`, unless that exists.
     fn at(
         &self,
         target: &Path,
-        script: &str,
+        function: &str,
         argument: &str,
         feed: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), Error> {
-        let script = format!("{MAKE_FOLDERS}\n{script}");
         let target = target.to_string_lossy();
-        let words = ["sh", "-ec", &script, "sh", &self.path.to_string_lossy(), &target, argument];
-        self.host.feed(&format!("write {target}"), &words, feed).map(drop)
+        let arguments = [function, &self.path.to_string_lossy(), &target, argument];
+        self.host.feed_script(&format!("write {target}"), SCRIPT, &arguments, feed).map(drop)
+    }
+}
+
+/// Writes the archive that the script's `unpack` reads. `entries` are those at `origin`, and not none.
+fn pack(origin: &Path, entries: &[(PathBuf, Metadata)], output: &mut dyn Write) -> io::Result<()> {
+    let mut archive = tar::Builder::new(io::BufWriter::new(output));
+    archive.sparse(false);
+    for (path, metadata) in entries {
+        archive.follow_symlinks(!metadata.is_symlink());
+        let name = Path::new("content").iter().chain(path.strip_prefix(origin).unwrap_or(path));
+        archive.append_path_with_name(path, PathBuf::from_iter(name))?;
+    }
+    let mut end = tar::Header::new_gnu();
+    end.set_metadata_in_mode(&entries[0].1, tar::HeaderMode::Deterministic);
+    end.set_entry_type(tar::EntryType::Regular);
+    end.set_size(0);
+    archive.append_data(&mut end, "end", io::empty())?;
+    archive.into_inner()?.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::shell::run_script_in;
+
+    fn with_files(files: &[&str]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        for file in files {
+            fs::create_dir_all(dir.path().join(file).parent().unwrap()).unwrap();
+            fs::write(dir.path().join(file), file).unwrap();
+        }
+        dir
+    }
+
+    fn files_in(dir: &Path) -> Vec<String> {
+        let files = walk(dir).unwrap().into_iter().filter(|(_, it)| !it.is_dir());
+        files.map(|(path, _)| path.strip_prefix(dir).unwrap().display().to_string()).collect()
+    }
+
+    #[test]
+    fn a_copy_is_whole_or_missing_and_replaces_no_data() {
+        let dir = with_files(&["mine/row", "shop/data/a b.part/row"]);
+        let [origin, shop] = ["mine", "shop"].map(|it| dir.path().join(it));
+        let mut archive = Vec::new();
+        pack(&origin, &walk(&origin).unwrap(), &mut archive).unwrap();
+        let run = |function, input: &[u8]| {
+            run_script_in(dir.path(), SCRIPT, &[function, "shop", "shop/data/a b", "shop/record"], input)
+        };
+        run("unpack", &archive[..3 * 512]).unwrap_err();
+        assert_eq!(files_in(&shop), ["data/a b.part/row"]);
+        run("unpack", &archive).unwrap();
+        fs::write(shop.join("data/a b/row"), "written").unwrap();
+        for function in ["unpack", "make_empty", "adopt", "keep"] {
+            run(function, b"").unwrap();
+        }
+        assert_eq!(files_in(&shop), ["data/a b/row", "data/a b.part/row", "record"]);
+        assert_eq!(fs::read_to_string(shop.join("data/a b/row")).unwrap(), "written");
+        assert!(fs::read_to_string(shop.join("record")).unwrap().ends_with("  ./row\n"));
+        assert_eq!(shop.metadata().unwrap().mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn only_a_link_to_nothing_is_replaced() {
+        let dir = with_files(&["first/row", "second/row"]);
+        for existing in ["../gone", "../first", "../second"] {
+            run_script_in(dir.path(), SCRIPT, &["adopt", "shop", "shop/data", existing], b"").unwrap();
+        }
+        assert_eq!(fs::read_to_string(dir.path().join("shop/data/row")).unwrap(), "first/row");
+    }
+
+    #[test]
+    fn tidying_leaves_the_data_and_what_containers_use() {
+        let dir = with_files(&[
+            "shop/data/row",
+            "shop/files/a/x",
+            "shop/files/ab",
+            "shop/revisions/c",
+            "shop/revisions/d",
+        ]);
+        let shop = dir.path().join("shop");
+        let run = |function| {
+            run_script_in(dir.path(), SCRIPT, &[function, "shop", "files", "revisions", "ab c"], b"").unwrap()
+        };
+        run("tidy");
+        assert_eq!(files_in(&shop), ["data/row", "files/ab", "revisions/c"]);
+        assert_eq!(run("remove_copies"), "kept\n");
+        assert_eq!(files_in(&shop), ["data/row"]);
+        fs::remove_dir_all(shop.join("data")).unwrap();
+        assert_eq!(run("remove_copies") + &run("tidy"), "");
+        assert!(!shop.exists());
     }
 }

@@ -41,6 +41,7 @@ use std::time::Duration;
 use clap::Args;
 use overlay_deploy::compose::{ClusterSurvey, ComposeError, ImageRequest, Project, UpOptions, plan};
 
+pub(super) use self::copies::Folder;
 pub(super) use self::deployer::Deployer;
 pub(super) use self::deployment::Deployment;
 use super::clients::Clients;

@@ -14,7 +14,6 @@ use super::copies::Folder;
 use super::deployment::Deployment;
 use super::{front, hooks};
 use crate::commands::compose::clients::Clients;
-use crate::commands::compose::hosts::record;
 use crate::commands::compose::{outdated, policies};
 use crate::error::Error;
 
@@ -44,7 +43,14 @@ impl Deployment<'_> {
     ) -> Result<(), Error> {
         match action {
             HostAction::Record(footprint) => {
-                record(self.clients.manager, &self.project.name, &self.cluster.hosts[index], footprint)
+                let Clients { manager, reporter } = self.clients;
+                self.logins.record(
+                    manager,
+                    &self.project.name,
+                    &self.cluster.hosts[index],
+                    footprint,
+                    reporter,
+                )
             }
             HostAction::Prepare => self.prepare(index, plan),
             HostAction::RemoveOrphans(orphans) => {

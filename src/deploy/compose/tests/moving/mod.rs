@@ -100,14 +100,14 @@ fn the_target_must_have_room_and_no_data_of_its_own() {
 }
 
 #[test]
-fn no_other_container_may_write_to_the_data() {
+fn no_other_container_may_stay_on_the_old_copy() {
     let moving = planned(&deployed(), TO_SECOND).unwrap().unwrap();
     let real_paths = ["", "/home/old/state", "/srv/wal"].map(str::to_owned);
     let check = |mount: Value| {
         let other = json!({"Id": "other", "Name": "/shop-db-run-1", "State": {"Status": "running"}, "Mounts": [mount]});
         moving.check_users(0, &[serde_json::from_value(other).unwrap()], &real_paths).is_ok()
     };
-    assert!(check(json!({"Type": "volume", "Name": "shop_data", "RW": false})));
+    assert!(!check(json!({"Type": "volume", "Name": "shop_data", "RW": false})));
     assert!(!check(json!({"Type": "volume", "Name": "shop_data", "RW": true})));
     assert!(!check(json!({"Type": "bind", "Source": "/home/old/state/part", "RW": true})));
     assert!(check(json!({"Type": "bind", "Source": "/srv/walnut", "RW": true})));
@@ -121,14 +121,22 @@ fn the_old_copy_is_used_or_deleted_only_on_request() {
     assert!(refused(&stage, back).contains("--replace-old-copy"));
     let moving = planned(&stage, MoveRequest { replaces_old_copy: true, ..back }).unwrap().unwrap();
     assert!(moving.copies.iter().all(|copy| copy.leftover == Some(CopyState::Old)));
+    let undated = moving.check_old_copy(&moving.copies[2], &[]).unwrap_err();
+    assert!(undated.hint().contains("`mv -T /srv/wal /srv/wal.old` on host-1"));
 
     stage.down();
     stage.lose(2, false);
     assert!(stage.refusal().contains("its data is on host-2"));
-    assert!(revive_old_copy(&stage.cluster, "db", 0).unwrap_err().hint().contains("node rm host-2"));
+    assert!(
+        revive_old_copy(&stage.project().unwrap(), &stage.cluster, "db", 0)
+            .unwrap_err()
+            .hint()
+            .contains("node rm host-2")
+    );
     stage.cluster.hosts.remove(1);
     assert!(stage.refusal().contains("host-1 has only the old copy"));
-    stage.cluster.hosts[0].footprint = revive_old_copy(&stage.cluster, "db", 0).unwrap();
+    stage.cluster.hosts[0].footprint =
+        revive_old_copy(&stage.project().unwrap(), &stage.cluster, "db", 0).unwrap();
     assert!(stage.up().contains("db+1@1"));
 }
 

@@ -1,0 +1,77 @@
+#!/bin/sh
+# Tells what a host has at the places where a project's data may be, and who uses them. It changes nothing.
+set -e
+
+# former_folders PROJECT PROJECT_LABEL FOLDER_LABEL: prints the directories in which plain Compose may have run the project.
+# Docker remembers the labels of removed containers for its last 256 events. Otherwise only the name tells, since Compose names
+# a project after its directory.
+former_folders() {
+    labels='index .Actor.Attributes'
+    docker events --since 1 --until 0s -f type=container -f "label=$2=$1" -f label=com.docker.compose.oneoff=False \
+        --format "{{if not ($labels \"overlay.compose.revision\")}}{{$labels \"$3\"}}{{end}}" </dev/null || true
+    for above in "$HOME" /root /root/* /home/* /opt /opt/* /srv /srv/* /var/www; do
+        for file in "$above/$1"/compose.y*ml "$above/$1"/docker-compose.y*ml; do
+            if [ -f "$file" ]; then echo "$above/$1"; fi
+        done
+    done
+}
+
+# volume_paths VOLUME...: prints the name and the path of each that is a plain directory of Docker's. The others count as full.
+volume_paths() {
+    docker volume inspect -f '{{if and (eq .Driver "local") (not .Options)}}{{.Name}} {{.Mountpoint}}{{end}}' -- "$@" || true
+}
+
+# look DIRECTORY TESTS PATH...: prints the owner of the project's DIRECTORY if this user cannot enter it. Otherwise it prints an
+# empty line, and a word for each path. By TESTS, find skips placeholders. An error of find counts as content.
+look() {
+    if [ -e "$1" ] && [ ! -x "$1" ]; then stat -c %U "$1"; return; fi
+    echo
+    skipped=$2
+    shift 2
+    for path; do
+        if [ -d "$path" ]; then
+            # shellcheck disable=SC2086  # the tests are several words
+            file=$(find "$path/" -name lost+found -prune -o ! -type d $skipped -print -quit 2>&1) || file=unknown
+            if [ -z "$file" ]; then echo empty; else echo content; fi
+        elif [ -f "$path" ] && [ ! -s "$path" ]; then echo empty
+        elif [ -e "$path" ]; then echo content
+        elif is_missing "$path" || is_missing_for_docker "$path"; then echo missing
+        else echo hidden
+        fi
+    done
+}
+
+# is_missing PATH: succeeds if the path is known not to exist.
+is_missing() {
+    case $(LC_ALL=C stat -L "$1" 2>&1) in *'No such file'* | *'Not a directory'*) ;; *) false ;; esac
+}
+
+# is_missing_for_docker PATH: the same for a path that this user cannot see. Docker checks a mount before it looks for the image,
+# which does not exist.
+is_missing_for_docker() {
+    mount="type=bind,\"src=$(printf %s "$1" | sed 's/"/""/g')\",dst=/path"
+    case $(docker create --pull=never --mount "$mount" "sha256:$(printf %064d 0)" 2>&1) in
+        *'source path does not exist'*) ;;
+        *) false ;;
+    esac
+}
+
+# follow_links PATH...: prints for each "broken" if it is a link to nothing, and otherwise "whole", and then where it leads.
+follow_links() {
+    for path; do
+        state=whole
+        if [ -L "$path" ] && is_missing "$path"; then state=broken; fi
+        printf '%s %s\0' "$state" "$(readlink -m "$path" || printf %s "$path")"
+    done
+}
+
+# containers: prints all containers as JSON. The only error that does not count is that one has gone meanwhile.
+containers() {
+    ids=$(docker ps -aq --no-trunc)
+    if [ -z "$ids" ]; then echo '[]'; return; fi
+    # shellcheck disable=SC2086  # each id is a word
+    if { said=$(docker container inspect $ids 2>&1 >&3); } 3>&1; then return; fi
+    if printf '%s\n' "$said" | grep -vi 'no such container' >&2; then exit 1; fi
+}
+
+"$@"

@@ -1,0 +1,131 @@
+//! Gives a new container the anonymous volumes that its service has had, and doubts a start that would leave their data behind.
+
+use std::collections::BTreeSet;
+
+use super::doubts::Doubt;
+use super::{Planner, ServicePlan};
+use crate::compose::json::{items, text};
+use crate::compose::{AnonymousVolume, ComposeService, Store, SurveyedHost};
+
+impl<'a> Planner<'a> {
+    /// Decides for the containers that start on a host. Several containers cannot be given one volume each, so they only get what
+    /// Compose passes on from their predecessors.
+    pub(super) fn pass_on_volumes(self, plan: &mut ServicePlan<'a>, index: usize) -> Vec<Doubt> {
+        let service = plan.service;
+        let host = &self.cluster.hosts[index];
+        let name = host.name();
+        let on_host = &plan.hosts[&index];
+        let (Some(survey), Some(paths), true) =
+            (host.survey(), self.anonymous_paths(service, index), on_host.kept.is_empty())
+        else {
+            return Vec::new();
+        };
+        let mut had = host.anonymous_volumes();
+        had.retain(|it| {
+            it.service == service.name
+                && host.footprint.mark_of_store(&it.name).is_none()
+                && !service.stores.contains_key(&Store::Volume(it.name.clone()))
+                && (!it.is_left || survey.volumes.contains(&it.name))
+        });
+        let new_paths = Vec::from_iter(paths.iter().filter(|path| had.iter().all(|it| it.path != **path)));
+        let mut doubts = Vec::from_iter(new_paths.iter().flat_map(|path| self.elsewhere(plan, index, path)));
+        let mut passed = Vec::new();
+        for volume in &had {
+            let AnonymousVolume { name: id, path, .. } = volume;
+            let is_mounted = host.containers_of(&service.name).any(|it| it.mounts_volume(id));
+            let is_single = on_host.count == 1 && had.iter().filter(|it| it.path == *path).count() == 1;
+            let has_content = self.has_content(host, &Store::Volume(id.clone()));
+            if paths.contains(path.as_str()) {
+                if !is_mounted && !survey.volumes.contains(id) {
+                    doubts.push(self.lost_on(host, &Store::Volume(id.clone())));
+                } else if is_single {
+                    passed.push(volume.clone());
+                    if !is_mounted {
+                        plan.notes.push(format!("it gets its anonymous volume at {path} on {name} again"));
+                    }
+                } else if has_content && !is_mounted {
+                    doubts.push(unused(host, volume, ", which only a single container can get again"));
+                }
+            } else if has_content && !volume.is_left {
+                match new_paths.first() {
+                    Some(new) => doubts.push(unused(host, volume, &format!(", but its volume is now at {new}"))),
+                    None if !is_single => doubts.push(unused(host, volume, ", where it now has none")),
+                    None => plan.notes.push(format!(
+                        "it starts WITHOUT its data at {path}: the anonymous volume {id} stays unused on {name}"
+                    )),
+                }
+            }
+        }
+        if self.is_known(service) {
+            plan.notes.extend(
+                new_paths.iter().map(|it| format!("it gets a new anonymous volume at {it} on {name}")),
+            );
+        }
+        plan.hosts.entry(index).and_modify(|it| it.anonymous = passed);
+        doubts
+    }
+
+    /// The paths at which a new container has anonymous volumes of its own, once its image is known. As with Compose, a one-off
+    /// container gets new ones.
+    fn anonymous_paths(self, service: &'a ComposeService, index: usize) -> Option<BTreeSet<&'a str>> {
+        if self.options.is_one_off
+            || self.options.unknown_images.contains(&service.image)
+            || service.settings.contains_key("volumes_from")
+        {
+            return None;
+        }
+        let covered = service.mount_targets();
+        let of_image = self.image(service, index).ok()?.0?.volumes().map(|it| it.trim_end_matches('/'));
+        let of_file = items(service.setting("volumes"))
+            .iter()
+            .filter(|it| it["type"] == "volume" && text(&it["source"]).is_empty() && it["read_only"] != true)
+            .map(|it| text(&it["target"]).trim_end_matches('/'));
+        Some(of_image.filter(|path| !covered.contains(path)).chain(of_file).collect())
+    }
+
+    /// The volumes that may have the data for a new volume at `path`: the service's own on another host, and those of a service that
+    /// the file no longer has, which may be this one under its former name.
+    fn elsewhere(self, plan: &ServicePlan<'a>, index: usize, path: &str) -> Vec<Doubt> {
+        let service = plan.service;
+        let mut doubts = Vec::new();
+        for (other, host) in self.hosts() {
+            let has_content = |it: &&AnonymousVolume| self.has_content(host, &Store::Volume(it.name.clone()));
+            for volume in host
+                .anonymous_volumes()
+                .iter()
+                .filter(|it| it.path == path && !it.is_left)
+                .filter(has_content)
+            {
+                let is_own = volume.service == service.name;
+                match host.footprint.mark_of_store(&volume.name) {
+                    Some(mark) if is_own && !plan.has_data_per_host => doubts.push(Doubt::Elsewhere {
+                        cause: mark.cause(host.name()),
+                        cure: mark.hint(&service.name, host.name()),
+                    }),
+                    None if is_own && other != index && self.leaves_behind(plan, other) => {
+                        doubts.push(self.found_on(service, host, "its anonymous volume"));
+                    }
+                    _ if !self.project.has_in_any_profile(&volume.service) && !self.is_known(service) => {
+                        doubts.push(unused(host, volume, ", a service that the file no longer has"));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        doubts
+    }
+}
+
+fn unused(
+    host: &SurveyedHost,
+    AnonymousVolume { service, path, name, .. }: &AnonymousVolume,
+    why: &str,
+) -> Doubt {
+    Doubt::Elsewhere {
+        cause: format!("{} has the anonymous volume at {path} of {service}{why}", host.name()),
+        cure: format!(
+            "to go on with that data, add `kept: {{external: true, name: {name}}}` to the file's volumes, and mount \
+             `kept` where the image expects its data"
+        ),
+    }
+}
