@@ -6,6 +6,7 @@ mod moving;
 mod one_off;
 mod outdated;
 mod placement;
+mod places;
 mod policies;
 mod releases;
 mod rollback;

@@ -1,0 +1,158 @@
+//! A model of three hosts that knows only places and containers. It makes containers from the files that Compose would get.
+
+use std::collections::BTreeSet;
+
+use overlay_api::model::Labels;
+
+use super::super::*;
+use crate::compose::json::{items, text};
+
+/// Each write has a number.
+pub(super) type Rows = BTreeSet<usize>;
+
+/// The images, each with its `VOLUME`.
+pub(super) const IMAGES: [(&str, Option<&str>); 4] =
+    [("db:17", Some("/old")), ("db:18", Some("/new")), ("db:broken", None), ("app", None)];
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Machine {
+    pub(super) is_off: bool,
+    /// The volumes by their names, and the directories by their paths.
+    pub(super) places: BTreeMap<String, Rows>,
+    pub(super) containers: Vec<ComposeContainer>,
+    /// Its copy of the footprint of each project.
+    pub(super) records: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct World {
+    pub(super) hosts: [Machine; 3],
+    /// What the managers keep of each node.
+    pub(super) labels: [Labels; 3],
+    clock: usize,
+}
+
+impl World {
+    /// A number above all earlier ones.
+    pub(super) fn tick(&mut self) -> usize {
+        self.clock += 1;
+        self.clock
+    }
+
+    pub(super) fn survey(&self, project: &str) -> ClusterSurvey {
+        let mut cluster = Stage::new(json!({})).cluster;
+        for ((host, machine), labels) in cluster.hosts.iter_mut().zip(&self.hosts).zip(&self.labels) {
+            host.node.labels = labels.clone();
+            let files = machine.records.iter().filter(|_| !machine.is_off);
+            host.read_records(
+                project,
+                &String::from_iter(files.map(|(name, json)| format!("/{name}.json\t{json}\n"))),
+            );
+            match &mut host.access {
+                Access::Answered(survey) if !machine.is_off => machine.describe(project, survey),
+                access => {
+                    *access =
+                        Access::Absent { cause: "it is off".into(), hint: "start it".into(), serves: false }
+                }
+            }
+        }
+        cluster
+    }
+
+    pub(super) fn record(&mut self, project: &str, host: usize, footprint: &Footprint) {
+        let serial = self.tick() as u64;
+        self.labels[host].insert(Footprint::key(project), footprint.label().unwrap_or("{}".into()));
+        self.labels[host].insert(HostRecord::serial_key(project), serial.to_string());
+        if !self.hosts[host].is_off {
+            let record = HostRecord { serial, footprint: footprint.clone() };
+            self.hosts[host].records.insert(project.to_owned(), json!(record).to_string());
+        }
+    }
+
+    /// Creates the container of a file. As with Compose, it gets those volumes of the `former` ones that its image has, too.
+    pub(super) fn create(
+        &mut self,
+        project: &str,
+        host: usize,
+        file: &str,
+        former: &[ComposeContainer],
+    ) -> ComposeContainer {
+        let document: Value = serde_json::from_str(file).unwrap();
+        let (service, settings) = document["services"].as_object().unwrap().iter().next().unwrap();
+        let mut mounts = BTreeMap::new();
+        for mount in items(&settings["volumes"]) {
+            let source = text(&mount["source"]);
+            let place = document["volumes"][source]["name"].as_str().unwrap_or(source).to_owned();
+            mounts.insert(text(&mount["target"]), (place, mount["read_only"] != true));
+        }
+        if let Some(path) = volume_of(text(&settings["image"])) {
+            let inherited = former.iter().find_map(|it| place_at(it, path));
+            mounts.entry(path).or_insert((inherited.unwrap_or(format!("{:064}", self.tick())), true));
+        }
+        let mounts = Vec::from_iter(mounts.into_iter().map(|(path, (place, writes))| {
+            self.hosts[host].places.entry(place.clone()).or_default();
+            let (kind, key) = if place.starts_with('/') { ("bind", "Source") } else { ("volume", "Name") };
+            json!({"Type": kind, key: place, "Destination": path, "RW": writes})
+        }));
+        let mut labels = settings["labels"].clone();
+        (labels[PROJECT_LABEL], labels[SERVICE_LABEL]) = (json!(project), json!(service));
+        let container = json!({
+            "Id": self.tick().to_string(),
+            "Name": format!("/{project}-{service}-1"),
+            "State": {"Status": "created"},
+            "Config": {"Labels": labels, "Image": settings["image"]},
+            "Mounts": mounts,
+        });
+        serde_json::from_value(container).unwrap()
+    }
+}
+
+impl Machine {
+    fn describe(&self, project: &str, survey: &mut HostSurvey) {
+        survey.folder.set_file_name(project);
+        (survey.containers, survey.others) =
+            self.containers.iter().cloned().partition(|it| it.label(PROJECT_LABEL) == project);
+        for (place, rows) in &self.places {
+            if place.starts_with('/') {
+                survey.paths.insert(place.into());
+                survey.empty_paths.extend(rows.is_empty().then(|| place.into()));
+            } else {
+                survey.volumes.insert(place.clone());
+                survey.empty_volumes.extend(rows.is_empty().then(|| place.clone()));
+            }
+        }
+        for (name, volume) in IMAGES {
+            let volumes = BTreeMap::from_iter(volume.map(|path| (path, json!({}))));
+            survey.images.insert(name.to_owned(), image(name, json!({"Config": {"Volumes": volumes}})));
+        }
+    }
+
+    pub(super) fn containers_of(&self, project: &str, service: &str) -> Vec<ComposeContainer> {
+        let own =
+            self.containers.iter().filter(|it| it.label(PROJECT_LABEL) == project && it.service() == service);
+        own.cloned().collect()
+    }
+
+    pub(super) fn remove(&mut self, gone: &[ComposeContainer]) {
+        self.containers.retain(|it| gone.iter().all(|gone| gone.id != it.id));
+    }
+
+    /// A broken image exits at once.
+    pub(super) fn set_running(&mut self, chosen: &[ComposeContainer], runs: bool) {
+        for container in
+            self.containers.iter_mut().filter(|it| chosen.iter().any(|chosen| chosen.id == it.id))
+        {
+            let runs = runs && container.image_name() != "db:broken";
+            container.state.status = if runs { "running" } else { "exited" }.to_owned();
+        }
+    }
+}
+
+pub(super) fn volume_of(image: &str) -> Option<&'static str> {
+    IMAGES.iter().find(|(name, _)| *name == image)?.1
+}
+
+pub(super) fn place_at(container: &ComposeContainer, path: &str) -> Option<String> {
+    let mount = container.mounts.iter().find(|mount| mount.destination == path)?;
+    Some(format!("{}{}", mount.name, mount.source.display()))
+}
