@@ -22,6 +22,8 @@ mod multicast;
 #[cfg(feature = "runtimes")]
 mod outdated;
 #[cfg(feature = "runtimes")]
+mod places;
+#[cfg(feature = "runtimes")]
 mod policies;
 #[cfg(feature = "runtimes")]
 mod releases;
