@@ -8,9 +8,6 @@ use std::path::{Path, PathBuf};
 const MAX_BYTES: u64 = 1 << 30;
 const MAX_FILES: usize = 100_000;
 
-/// Defines `sums`, which prints the [`FileSums`](overlay_deploy::compose::FileSums) of a file or a folder.
-pub(super) const SUMS: &str = include_str!("sums.sh");
-
 /// The files, folders and links at a path, in a fixed order. Only the path itself is followed if it is a link, as by a mount.
 pub(super) fn walk(root: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
     let mut open = match root.metadata() {
