@@ -19,14 +19,14 @@ volumes:
   data: {}
 "#;
 
-const DEVICE: &str = "mknod /srv/device c 1 3";
+const DEVICE: &str = "rm /srv/device; mknod /srv/device c 1 3";
 const STAYED: [&str; 2] = ["shop-db-1 serves again", "still on n1\n"];
 
 #[test]
 fn a_move_goes_back_unless_the_target_has_written() {
     Stage::run(|stage| {
         deploy(stage)?;
-        stage.sh("compose exec db sh -c 'cd /data; seq 20000 | xargs touch'")?;
+        stage.sh("compose exec db sh -c 'cd /data; seq 10000 | xargs touch'")?;
         under_load(stage, PATIENCE, || {
             for (step, action, code) in [
                 ("n1: stopping", "kill -INT -- -$!", "code 130"),
@@ -58,10 +58,12 @@ fn a_move_goes_back_unless_the_target_has_written() {
 fn up_tells_what_it_has_not_achieved() {
     Stage::run(|stage| {
         deploy(stage)?;
-        let during_the_pause = |action| disturbed("up --force-recreate", "stopping and replacing", action);
-        let stall = "kill -STOP $!; while overlayctl endpoint ls -o json | grep overlay.held >/dev/null; do sleep 0.2; done
-            kill -CONT $!";
-        stage.expect(&during_the_pause(stall), &["may have failed: they stopped waiting", "code 0"])?;
+        let during_the_pause =
+            |action: &str| disturbed("up --force-recreate", "stopping and replacing", action);
+        // The connection gets its answer when the hold has lapsed.
+        let stall =
+            format!("kill -STOP $!; (: </dev/tcp/{}/8080) || true; kill -CONT $!", stage.hosts[0].address());
+        stage.expect(&during_the_pause(&stall), &["may have failed: they stopped waiting", "code 0"])?;
         let under_nohup = format!("trap '' HUP; {}", during_the_pause("kill -HUP $!"));
         stage.expect(&under_nohup, &["have waited", "code 0"])?;
         stage.expect(&during_the_pause("kill -INT -- -$!"), &["db may stay stopped", "code 130"])?;
@@ -83,9 +85,12 @@ fn up_tells_what_it_has_not_achieved() {
     });
 }
 
-/// Only n1 has the device.
+/// Only on n1 is `/srv/device` a device.
 fn deploy(stage: &Stage) -> Result<()> {
-    stage.hosts.iter().try_for_each(|host| host.run("mkdir /srv/flags; touch /srv/flags/none").map(drop))?;
+    stage
+        .hosts
+        .iter()
+        .try_for_each(|host| host.run("mkdir /srv/flags; touch /srv/flags/none /srv/device").map(drop))?;
     stage.hosts[0].run(DEVICE)?;
     stage.write("compose.yaml", FILE)?;
     stage.sh("compose up; compose exec db sh -c 'echo row >/data/index.html'").map(drop)
