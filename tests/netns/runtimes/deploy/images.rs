@@ -119,8 +119,9 @@ fn images_are_built_for_their_hosts_and_never_behind_the_users_back() {
         stage.expect("echo four >version; compose up", &["is up to date"])?;
 
         stage.sh("systemctl stop docker.socket docker")?;
-        stage.expect("! compose up", &["this machine's images are left out", "hint: start Docker"])?;
-        stage.expect("DOCKER_HOST=ssh://root@n1 compose up --build", &["shop is deployed"])?;
+        let told =
+            ["this machine's images are left out", "on n1, because this machine's Docker does not answer"];
+        stage.expect("compose up --build", &told)?;
         expect_version(stage, "four")?;
         stage.sh("umount -R /var/lib/docker; rm -rf /var/lib/docker /run/docker.sock; echo five >version")?;
         stage.expect("compose up --build", &["on n1, because this machine has no Docker daemon"])?;

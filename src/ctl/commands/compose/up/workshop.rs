@@ -20,7 +20,7 @@ const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 const DEFAULT_DATA_ROOT: &str = "/var/lib/docker";
 const PLATFORM_VARIABLE: &str = "DOCKER_DEFAULT_PLATFORM";
 
-/// This machine's Docker. If it has only Docker's command line, the first host builds.
+/// This machine's Docker. If no daemon answers here, the first host builds, and the user is told.
 pub(in crate::commands::compose) struct Workshop {
     first_host: Arc<Host>,
     daemon: OnceLock<Daemon>,
@@ -75,7 +75,9 @@ impl Workshop {
             Daemon::Absent => {
                 format!(" on {}, because this machine has no Docker daemon", self.first_host.name)
             }
-            Daemon::Unknown(cause) => return Err(self.error("build", cause)),
+            Daemon::Unknown(_) => {
+                format!(" on {}, because this machine's Docker does not answer", self.first_host.name)
+            }
         };
         let files = builds.iter().map(|build| build.file(project).map_err(|error| source.blame(&error)));
         let files = files.collect::<Result<Vec<_>, Error>>()?;
@@ -129,7 +131,6 @@ impl Workshop {
                 "this machine's images are left out, even newer ones, because its Docker does not answer: {cause}"
             );
             self.warning.call_once(|| reporter.warn(text));
-            return Ok(images);
         }
         let is_built = |name: &str| project.services.values().any(|it| it.is_built && it.image == name);
         for name in project.images().into_iter().filter(|name| self.is_local() || is_built(name)) {
@@ -158,7 +159,7 @@ impl Workshop {
     }
 
     fn is_local(&self) -> bool {
-        *self.daemon() != Daemon::Absent
+        *self.daemon() == Daemon::Answers
     }
 
     fn inspect(&self, name: &str) -> Result<Option<Image>, Error> {
@@ -212,7 +213,7 @@ impl Workshop {
         if !self.is_local() {
             return self.first_host.error(doing, cause);
         }
-        let hint = "start Docker, and check that `docker images` works; with DOCKER_HOST=ssh://USER@HOST, that host builds instead";
+        let hint = "check that `docker images` works, and run the command again";
         failure(format!("this machine's Docker cannot {doing}: {cause}"), hint)
     }
 }
