@@ -107,11 +107,12 @@ impl<'a> Renewal<'a> {
     pub fn builds(&self, cluster: &ClusterSurvey, request: ImageRequest) -> Vec<Build<'a>> {
         let is_lacking = |(image, host): &(ImageUse<'_>, usize)| {
             let is_pulled = |it: &Image| it.origin() == Origin::Pulled;
+            let pulled = image.counting(cluster, *host).map(|(_, it)| it).filter(|it| is_pulled(it));
             // What a colleague has built may not be what these sources make.
             let is_of_registry = image.is_pullable
                 && match cluster.images.get(image.name) {
-                    Some(users) => is_pulled(users),
-                    None => image.counting(cluster, *host).is_some_and(|(_, it)| is_pulled(it)),
+                    Some(users) => is_pulled(users) || pulled.is_some_and(|it| it.is_chosen),
+                    None => pulled.is_some(),
                 };
             image.users(cluster, *host).is_none() && !is_of_registry
                 || image.standing(cluster, *host) == Some(Standing::Disputed)

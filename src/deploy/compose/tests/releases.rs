@@ -176,6 +176,14 @@ fn an_image_is_built_for_the_hosts_that_run_it() {
 }
 
 #[test]
+fn what_was_just_pulled_is_not_built_over_for_the_users_other_architecture() {
+    let mut stage = built(&json!({}));
+    stage.cluster.images.insert("app".into(), dated("own", 4, 4, json!({"Architecture": "arm64"})));
+    stage.cluster.choose(Holder::Host(0), "app", &dated("a", 2, 5, pulled()));
+    assert!(!builds(&stage));
+}
+
+#[test]
 fn each_architecture_gets_its_own_build() {
     let mut stage = built(&json!({"deploy": {"mode": "global"}}));
     make_arm(&mut stage, 2);
