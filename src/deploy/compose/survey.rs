@@ -289,6 +289,7 @@ struct Settings {
     image: String,
     labels: Option<Labels>,
     exposed_ports: Value,
+    volumes: Value,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -438,6 +439,11 @@ impl ComposeContainer {
         let mount =
             self.mounts.iter().find(|it| it.kind == "volume" && it.is_writable && is_anonymous(&it.name));
         mount.map(|mount| mount.destination.as_str())
+    }
+
+    /// Whether its image has a `VOLUME` at a path.
+    pub(super) fn declares_volume(&self, path: &str) -> bool {
+        self.config.volumes.get(path).is_some()
     }
 
     pub(super) fn mounts_volume(&self, name: &str) -> bool {

@@ -80,6 +80,7 @@ pub(super) fn run(
             services: part.services(),
             removed: removed.clone(),
             recreated: history.recreated(target),
+            is_rollback: true,
             ..UpOptions::default()
         };
         let mut replay = Replay {

@@ -334,6 +334,7 @@ impl MovePlan {
                 let mut footprint = self.after.hosts[host].footprint.clone();
                 self.record(step, &mut footprint);
                 self.after.hosts[host].footprint = footprint;
+                self.after.hosts[host].record.is_behind = false;
             }
         }
         // The copies go only to empty places, so the marks of other projects are about copies that are gone.

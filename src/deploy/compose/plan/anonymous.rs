@@ -29,6 +29,7 @@ impl<'a> Planner<'a> {
         });
         let new_paths = Vec::from_iter(paths.iter().filter(|path| had.iter().all(|it| it.path != **path)));
         let mut doubts = Vec::from_iter(new_paths.iter().flat_map(|path| self.elsewhere(plan, index, path)));
+        doubts.extend(new_paths.first().and_then(|path| self.bypassed_mount(service, index, path)));
         let mut passed = Vec::new();
         for volume in &had {
             let AnonymousVolume { name: id, path, .. } = volume;
@@ -49,7 +50,7 @@ impl<'a> Planner<'a> {
             } else if has_content && !volume.is_left {
                 match new_paths.first() {
                     Some(new) => doubts.push(unused(host, volume, &format!(", but its volume is now at {new}"))),
-                    None if !is_single => doubts.push(unused(host, volume, ", where it now has none")),
+                    None if !is_single && !self.options.is_rollback => doubts.push(unused(host, volume, ", where it now has none")),
                     None => plan.notes.push(format!(
                         "it starts WITHOUT its data at {path}: the anonymous volume {id} stays unused on {name}"
                     )),
@@ -81,6 +82,22 @@ impl<'a> Planner<'a> {
             .filter(|it| it["type"] == "volume" && text(&it["source"]).is_empty() && it["read_only"] != true)
             .map(|it| text(&it["target"]).trim_end_matches('/'));
         Some(of_image.filter(|path| !covered.contains(path)).chain(of_file).collect())
+    }
+
+    /// The file mounts the data where the running image has its `VOLUME`, and the new image has one at `new` instead.
+    fn bypassed_mount(self, service: &ComposeService, index: usize, new: &str) -> Option<Doubt> {
+        let image = self.image(service, index).ok()?.0.filter(|_| !self.options.is_rollback)?;
+        let containers = || self.cluster.hosts[index].containers_of(&service.name);
+        let old = service.mount_targets().into_iter().find(|path| {
+            image.volumes().all(|it| it.trim_end_matches('/') != *path)
+                && containers().any(|it| {
+                    it.declares_volume(path) && it.written_mounts().any(|mount| mount.destination == *path)
+                })
+        })?;
+        Some(Doubt::Elsewhere {
+            cause: format!("the file mounts it at {old}, but the image's volume is now at {new}"),
+            cure: format!("mount the data at {new}, as the image's documentation says"),
+        })
     }
 
     /// The volumes that may have the data for a new volume at `path`: the service's own on another host, and those of a service that

@@ -158,8 +158,8 @@ impl Copied {
         own.0.iter().filter(differs).map(|(path, _)| path).collect()
     }
 
-    /// Why the user's changes stay away from this copy.
-    fn obstacle(&self, seed: &Seed, own: &FileSums) -> Option<&'static str> {
+    /// Why the user's changes stay away from this copy. `has_writer` says that an active service writes to it.
+    fn obstacle(&self, seed: &Seed, own: &FileSums, has_writer: bool) -> Option<&'static str> {
         let Some(record) = &self.record else { return Some("nothing records what was copied there") };
         if self.count != record.0.len()
             || record.0.iter().any(|(path, sum)| self.found.0.get(path) != Some(sum))
@@ -177,7 +177,7 @@ impl Copied {
             ![own, record].iter().filter_map(|sums| sums.0.get(*path)).all(is_regular)
                 || record.paths().any(|it| it != *path && (it.starts_with(path) || path.starts_with(it)))
         };
-        if !seed.is_of_release && changed.iter().any(may_be_data) {
+        if has_writer && !seed.is_of_release && changed.iter().any(may_be_data) {
             Some("your new files may be data")
         } else if changed.iter().any(changes_kind) {
             Some("only regular files take edits")
@@ -191,6 +191,11 @@ impl<'a> Planner<'a> {
     /// Whether the user has files at a path that containers write to.
     pub(super) fn has_seed(self, origin: &Path) -> bool {
         self.cluster.seeds.get(origin).is_some_and(Seed::has_content)
+    }
+
+    fn has_writer(self, origin: &Path) -> bool {
+        let store = Store::Folder(origin.to_owned());
+        self.project.services.values().any(|it| it.stores.get(&store) == Some(&true))
     }
 
     /// The folder of a host for a store, as it is.
@@ -215,7 +220,7 @@ impl<'a> Planner<'a> {
                     |path: &Path| changed.iter().any(|file| path_in(origin, file).starts_with(path));
                 service.binds.values().any(|source| matches!(source, Source::Data(path) if is_changed(path)))
             };
-            if !sees(service) || copied.obstacle(seed, own).is_some() {
+            if !sees(service) || copied.obstacle(seed, own, self.has_writer(origin)).is_some() {
                 continue;
             }
             let mut record = copied.record.clone().unwrap_or_default();
@@ -293,7 +298,7 @@ impl<'a> Planner<'a> {
                     let dropped = Vec::from_iter(
                         recorded.filter(|it| !own.0.contains_key(*it) && copied.found.0.contains_key(*it)),
                     );
-                    let obstacle = copied.obstacle(seed, own);
+                    let obstacle = copied.obstacle(seed, own, self.has_writer(origin));
                     let withheld = obstacle.filter(|_| !changed.is_empty());
                     if seed.is_of_release {
                         notes.extend(withheld.map(|why| {

@@ -84,6 +84,8 @@ pub struct UpOptions {
     pub start_empty: BTreeSet<String>,
     /// Whether the plan is for the container of `run`, which the user starts beside all others.
     pub is_one_off: bool,
+    /// Whether the plan is for an earlier release, whose file the user cannot correct.
+    pub is_rollback: bool,
     /// The images that a dry run has not built or pulled, although it would have.
     pub unknown_images: BTreeSet<String>,
 }

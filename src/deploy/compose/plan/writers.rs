@@ -167,7 +167,11 @@ impl<'a> Planner<'a> {
                     && (other.settings.contains_key("volumes_from")
                         || self.written(other, host).iter().any(|it| it.place.overlaps(&written.place)))
             }
-            None => self.project.inactive.contains_key(name) && !self.options.removed.contains(name),
+            None => {
+                let mut stores = self.project.inactive.get(name).into_iter().flatten();
+                stores.any(|it| it.contains(&written.store) || written.store.contains(it))
+                    && !self.options.removed.contains(name)
+            }
         };
         name != service.name
             && writes(host, container, &written.place)

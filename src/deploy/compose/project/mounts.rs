@@ -52,7 +52,7 @@ pub(crate) enum Source {
 
 impl Store {
     /// Whether it is the other store, or a path above it.
-    pub(super) fn contains(&self, other: &Self) -> bool {
+    pub(crate) fn contains(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Folder(root), Self::Folder(path)) => path.starts_with(root),
             (Self::HostPath(root), Self::HostPath(path)) => path.starts_with(root) && !is_of_system(path),

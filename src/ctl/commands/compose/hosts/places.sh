@@ -65,9 +65,9 @@ follow_links() {
     done
 }
 
-# containers: prints all containers as JSON. The only error that does not count is that one has gone meanwhile.
+# containers: prints all that can still run, as JSON. The only error that does not count is that one has gone meanwhile.
 containers() {
-    ids=$(docker ps -aq --no-trunc)
+    ids=$(docker ps -aq --no-trunc -f status=created -f status=running -f status=paused -f status=restarting -f status=exited)
     if [ -z "$ids" ]; then echo '[]'; return; fi
     # shellcheck disable=SC2086  # each id is a word
     if { said=$(docker container inspect $ids 2>&1 >&3); } 3>&1; then return; fi

@@ -217,7 +217,7 @@ impl<'a> Transfer<'a> {
         let host = &self.before.hosts[index];
         let footprint = self.footprints.entry(index).or_insert_with(|| host.footprint.clone());
         moving.record(step, footprint);
-        if let (MoveStep::MarkOld, Some(time)) = (step, &self.old.stopped_at) {
+        if let (MoveStep::MarkOld | MoveStep::Close, Some(time)) = (step, &self.old.stopped_at) {
             moving.record_stop(time, footprint);
         }
         self.lock.check()?;

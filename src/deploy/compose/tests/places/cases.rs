@@ -9,7 +9,7 @@ fn writer(project: &str, service: &str, place: &str, target: &str) -> ComposeCon
         "Id": format!("{project}-{service}"),
         "Name": format!("/{project}-{service}-1"),
         "State": {"Status": "running"},
-        "Config": {"Labels": {PROJECT_LABEL: project, SERVICE_LABEL: service, REVISION_LABEL: "1"}},
+        "Config": {"Labels": {PROJECT_LABEL: project, SERVICE_LABEL: service, REVISION_LABEL: "1"}, "Volumes": {target: {}}},
         "Mounts": [{"Type": kind, key: place, "Destination": target, "RW": true}],
     });
     serde_json::from_value(container).unwrap()
@@ -29,6 +29,19 @@ fn a_service_waits_for_the_one_that_gives_its_volume_up() {
     assert!(hint(&stage).contains("`overlayctl compose down old`"));
     stage.set("old", "volumes", json!([volume("data")]));
     assert_eq!(stage.notes(), "", "the file asks for both");
+    stage.set("old", "profiles", json!(["former"]));
+    assert_eq!(stage.notes(), "");
+    stage.set("old", "volumes", json!([volume("files")]));
+    assert!(hint(&stage).contains("`overlayctl compose down old`"));
+}
+
+#[test]
+fn a_new_image_does_not_bypass_the_named_volume() {
+    let mut stage = Stage::new(json!({"db": {"volumes": [volume("data")]}}));
+    stage.host(1).volumes.insert("shop_data".into());
+    stage.host(1).containers.push(writer("shop", "db", "shop_data", "/data"));
+    stage.host(1).images.insert("app".into(), image("a", json!({"Config": {"Volumes": {"/new": {}}}})));
+    assert!(hint(&stage).starts_with("mount the data at /new"));
 }
 
 #[test]
