@@ -69,7 +69,7 @@ impl Planner<'_> {
                     "{name} on {host} differs from the file in {}, and Docker cannot change a volume",
                     list(&keys, 5)
                 );
-                if on_host.starts() {
+                if on_host.starts() && !self.options.is_rollback {
                     let hint = format!(
                         "write the settings that `docker volume inspect {name}` shows on {host}. To use the new ones, give \
                          the volume another `name`; no data is copied to it, and {name} stays"
