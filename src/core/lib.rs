@@ -10,6 +10,7 @@
 //! | [`cluster`] | what the nodes share: the intent, the facts, and who reaches whom |
 //! | [`services`] | which services there are, and which backends get clients |
 //! | [`addresses`] | who announces the floating addresses |
+//! | [`projects`] | what the projects of `overlayctl compose` should run, and where their data is |
 //! | [`spares`] | which stopped containers stand in for those of a lost host |
 //! | [`multicast`] | which groups a node's containers have joined |
 //! | [`policies`] | who may talk to whom, and who does |
@@ -26,6 +27,7 @@ pub mod datapath;
 pub mod diagnosis;
 pub mod multicast;
 pub mod policies;
+pub mod projects;
 pub mod services;
 pub mod spares;
 

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use overlay_api::NodeDetail;
+use overlay_core::projects::stamped;
 use overlay_deploy::compose::{
     Access, ClusterSurvey, Footprint, History, HostSurvey, Release, SurveyedHost, UpOptions, plan,
 };
@@ -52,7 +53,7 @@ fn changes(release: &Release, cluster: &ClusterSurvey) -> Result<Option<Vec<Stri
 
 fn host(fixture: &Path, node: NodeDetail) -> Result<SurveyedHost> {
     let host = SurveyedHost::new("shop", node);
-    assert_eq!(host.footprint.label().as_ref(), Some(&host.node.labels[&Footprint::key("shop")]));
+    assert_eq!(host.footprint.label(), stamped(&host.node.labels[&Footprint::key("shop")]));
     let folder = fixture.join(host.name());
     let survey = HostSurvey {
         engine: read(&folder, "engine.json")?,

@@ -10,6 +10,8 @@ use overlay_api::{
     ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity,
     ShutdownPrepared, routes,
 };
+use overlay_core::projects::data_on;
+use overlay_deploy::compose::node_of;
 
 use super::wait::{WaitArgs, wait_for_handover, wait_for_nodes};
 use super::{for_each, servers, warn_of_ignored};
@@ -17,7 +19,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts, unless_gone};
-use crate::output::{Columns, ListArgs, listing};
+use crate::output::{Columns, ListArgs, listing, warn};
 use crate::parse::{self, words};
 
 #[derive(Debug, Subcommand)]
@@ -282,9 +284,24 @@ fn update(
     }
     wait_for_nodes(client, changed, args.wait, progress)?;
     if request.availability == Some(Availability::Drain) {
+        warn_of_data(client, &args.node, progress)?;
         wait_for_handover(client, &args.node, args.wait, progress)?;
     }
     Ok(writeln!(out, "{}", args.node)?)
+}
+
+/// A drain is often the first step of a removal.
+fn warn_of_data(client: &Client, node: &str, progress: &mut dyn Write) -> Result<(), Error> {
+    // The change has been made, whatever happens here.
+    let Ok(node) = client.call(routes::INSPECT_NODE.request(node)) else { return Ok(()) };
+    let nodes = client.call(routes::LIST_NODE_DETAILS.request()).unwrap_or_default();
+    let Some(data) = data_on(&Vec::from_iter(nodes.into_iter().map(node_of)), node.row.id) else {
+        return Ok(());
+    };
+    warn(
+        &[format!("{}, and a drain moves no data. Before you remove the node, {}", data.cause, data.hint)],
+        progress,
+    )
 }
 
 const PREPARE_SHUTDOWN_EXAMPLES: &str = "\
@@ -328,7 +345,7 @@ fn set_role(client: &Client, args: &NodesArgs, role: Role, out: &mut dyn Write) 
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeRmArgs {
-    /// Remove a node even if it is alive or a manager
+    /// Remove a node even if it is alive, is a manager, or has a project's data
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]

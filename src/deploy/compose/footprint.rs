@@ -4,12 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::Labels;
+use overlay_core::projects::{FOOTPRINT_PREFIX, stamped};
 use serde::{Deserialize, Serialize};
 
 use super::{AnonymousVolume, MoveMark};
-
-/// The start of the label's key. The project's name follows.
-const PREFIX: &str = "overlay.compose.";
 
 /// What a project has on a host. It is recorded before the host changes, so it may name more than there is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,12 +72,12 @@ const fn is_zero(number: &u64) -> bool {
 impl Footprint {
     /// The key of the label.
     pub fn key(project: &str) -> String {
-        format!("{PREFIX}{project}")
+        format!("{FOOTPRINT_PREFIX}{project}")
     }
 
     /// The projects that have a footprint in the labels of a node.
     pub fn projects(labels: &Labels) -> impl Iterator<Item = &str> {
-        labels.keys().filter_map(|key| key.strip_prefix(PREFIX))
+        labels.keys().filter_map(|key| key.strip_prefix(FOOTPRINT_PREFIX))
     }
 
     /// Reads the footprint from the labels of a node.
@@ -97,7 +95,7 @@ impl Footprint {
 
     /// The value of the label, unless there is nothing to remember of the host.
     pub fn label(&self) -> Option<String> {
-        serde_json::to_string(self).ok().filter(|_| !self.is_empty() || !self.former.is_empty())
+        stamped(&serde_json::to_string(self).ok()?).filter(|_| !self.is_empty() || !self.former.is_empty())
     }
 
     /// Whether the project has neither containers nor data on the host.

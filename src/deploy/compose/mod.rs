@@ -85,12 +85,12 @@ pub use self::rollout::{
 };
 pub use self::serving::{Observation, Patience, Progress, retry_time};
 pub use self::spare::{Failover, InjectedFile, as_spare, spare_name, without_failover};
-pub use self::survey::{Access, ComposeContainer, Engine, FOLDER_LABEL, HostSurvey, SurveyedHost};
+pub use self::survey::{Access, ComposeContainer, Engine, FOLDER_LABEL, HostSurvey, SurveyedHost, node_of};
 pub use self::switch::{Located, Switch, SwitchPlan, Turn, Verb};
 pub use self::teardown::{Fate, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};
 
 /// The labels by which Compose knows its containers, networks and volumes.
-pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+pub const PROJECT_LABEL: &str = overlay_core::projects::PROJECT_LABEL;
 /// The label with the name of a container's service in its Compose file.
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 

@@ -132,29 +132,33 @@ impl HostSurvey {
     }
 }
 
+/// A node, as far as constraints and records ask for it.
+pub fn node_of(NodeDetail { row, labels, underlay, tunnel, .. }: NodeDetail) -> Node {
+    Node {
+        id: row.id,
+        hostname: row.hostname,
+        addr: row.addr,
+        version: row.version,
+        manager: row.manager.is_some(),
+        availability: row.availability,
+        labels,
+        underlay,
+        tunnel,
+        gossip_port: 0,
+        api_port: 0,
+        data_port: 0,
+        facts_key: String::new(),
+        drained_at: 0,
+        ca_generation: 0,
+        key: String::new(),
+    }
+}
+
 impl SurveyedHost {
     /// A node whose host has not been asked.
-    pub fn new(project: &str, NodeDetail { row, labels, underlay, tunnel, .. }: NodeDetail) -> Self {
-        let node = Node {
-            id: row.id,
-            hostname: row.hostname,
-            addr: row.addr,
-            version: row.version,
-            manager: row.manager.is_some(),
-            availability: row.availability,
-            labels,
-            underlay,
-            tunnel,
-            gossip_port: 0,
-            api_port: 0,
-            data_port: 0,
-            facts_key: String::new(),
-            drained_at: 0,
-            ca_generation: 0,
-            key: String::new(),
-        };
+    pub fn new(project: &str, node: NodeDetail) -> Self {
         let mut host = Self {
-            node,
+            node: node_of(node),
             footprint: Footprint::default(),
             record: RecordState::default(),
             access: Access::Unasked,

@@ -9,6 +9,7 @@ use hyper::StatusCode;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Command, Intent, Secrets, State};
+use overlay_core::projects;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -167,6 +168,10 @@ impl RunningRaft {
                 Some(removal)
             }
         };
+        let records = projects::before_removal(&self.intent.borrow(), command);
+        for record in &records {
+            self.write(record, deadline).await?;
+        }
         if let Command::RemoveNode { id, force: true } = command {
             self.remove_from_group(*id, deadline).await?;
         }

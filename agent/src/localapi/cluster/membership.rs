@@ -11,6 +11,7 @@ use overlay_api::{
 };
 use overlay_core::cluster::address::Standing;
 use overlay_core::cluster::intent::{Cluster, Command, EncryptionError, IntentError};
+use overlay_core::projects::data_on;
 use overlayd_cluster::follower::{self, JoinError, NewMembership, ProposeError};
 use overlayd_cluster::identity::Token;
 use overlayd_cluster::managers::init_cluster;
@@ -152,9 +153,13 @@ pub(crate) async fn leave(
     Ok(ClusterLeft { node, still_listed, only_locally: false })
 }
 
-/// Refuses if this node is a manager or has endpoints, because they would be lost.
+/// Refuses if this node has data or endpoints, or is a manager, because they would be lost.
 fn check_can_leave(context: &Context, member: &MemberHandle) -> Result<(), ApiError> {
     let conflict = |text: String, hint: &str| Err(ApiError::new(ErrorCode::Conflict, text).hint(hint));
+    // This comes first, because the other hints offer --force.
+    if let Some(data) = data_on(member.intent().nodes.values(), member.node) {
+        return conflict(data.cause, &format!("first {}. If the data is not needed, use --force", data.hint));
+    }
     if member.intent().is_manager(member.node) {
         return conflict(
             "this node is a manager".to_owned(),

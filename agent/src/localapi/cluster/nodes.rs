@@ -11,6 +11,7 @@ use overlay_api::{
 };
 use overlay_core::cluster::intent::{Command, Intent, NodeChange};
 use overlay_core::containers::attach::forget_drains_of_node;
+use overlay_core::projects::data_on;
 use overlayd_cluster::gossip::Snapshot;
 use overlayd_cluster::peers::RaftGroupStatus;
 use overlayd_kernel::clock;
@@ -147,6 +148,14 @@ pub(crate) async fn remove(
     if row.this {
         return Err(conflict("this node cannot remove itself")
             .hint("run `overlayctl cluster leave` to take it out of the cluster"));
+    }
+    if !force && let Some(data) = data_on(rows.intent.nodes.values(), row.id) {
+        let first = if row.status == NodeStatus::Down { "bring it back, and" } else { "first" };
+        return Err(conflict(data.cause).hint(format!(
+            "{first} {}. If the data is lost or not needed, run `overlayctl node rm --force {}`",
+            data.hint,
+            row.id.short()
+        )));
     }
     if row.status != NodeStatus::Down && !force {
         return Err(conflict(format!("the node {} is alive", row.hostname))

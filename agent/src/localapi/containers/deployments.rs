@@ -1,18 +1,26 @@
 //! Serves clients that replace containers on several hosts. The agent only tells what it knows, and starts no container.
 
+use std::time::Duration;
+
 use overlay_api::model::{Node, Publish};
 use overlay_api::{
     ApiError, EndpointSockets, EndpointsConfirm, EndpointsConfirmed, ErrorCode, LockAction, LockRequest,
     LockResponse, UnconfirmedNode,
 };
+use overlay_core::cluster::intent::Command;
+use overlay_core::projects::busy;
 use overlayd_cluster::peers::PeerError;
 use overlayd_cluster::peers::table::{KNOWS_ENDPOINTS, LOCK};
-use overlayd_kernel::netns;
+use overlayd_kernel::{clock, netns};
+use tokio::time::timeout;
 
 use super::{endpoints, ports};
 use crate::error::{internal, not_local};
 use crate::localapi::Context;
 use crate::node::state::MemberHandle;
+
+/// A slow leader must not delay the renewal of a lock for longer than this.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn check_ports(context: Context, publish: Vec<Publish>) -> Result<Vec<String>, ApiError> {
     ports::check_ingress_ports(&context.member()?, &publish).await
@@ -67,14 +75,26 @@ pub(crate) async fn change_lock(context: Context, request: LockRequest) -> Resul
     let mut response = LockResponse::default();
     response.held_by = answers.into_iter().find_map(|(_, answer)| answer.ok()?);
     if request.action == LockAction::Take && (response.held_by.is_some() || !has_majority) {
-        let release = LockRequest::new(request.name, request.holder, LockAction::Release);
+        let release = LockRequest::new(request.name.clone(), request.holder.clone(), LockAction::Release);
         member.peers.ask_each(managers, LOCK, &release).await;
     }
     if !has_majority {
         return Err(ApiError::new(ErrorCode::Unavailable, "most of the managers do not answer")
             .hint("`overlayctl node ls` shows which ones"));
     }
+    if response.held_by.is_none() {
+        announce_lock(&member, &request).await;
+    }
     Ok(response)
+}
+
+/// Tells all nodes that containers may come and go. If that fails, the lock still holds, and its next renewal tries again.
+async fn announce_lock(member: &MemberHandle, request: &LockRequest) {
+    let (node, at) = (member.node, clock::unix_seconds());
+    let change = member.intent().nodes.get(&node).and_then(|it| busy::after_request(&it.labels, request, at));
+    if let Some(change) = change {
+        drop(timeout(ANNOUNCE_TIMEOUT, member.log.propose(Command::UpdateNode { node, change, at })).await);
+    }
 }
 
 /// The nodes with a live agent, this one included.

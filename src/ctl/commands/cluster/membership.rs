@@ -155,7 +155,7 @@ fn join_command(token: &str, manager: SocketAddr) -> String {
 
 #[derive(Debug, Args)]
 pub(crate) struct LeaveArgs {
-    /// Leave even if this node has endpoints, is a manager, or cannot reach a manager
+    /// Leave even if this node has endpoints or a project's data, is a manager, or cannot reach a manager
     #[arg(short, long)]
     force: bool,
 }

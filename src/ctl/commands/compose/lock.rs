@@ -6,10 +6,11 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
-use overlay_api::model::Name;
 use overlay_api::{LockAction, LockRequest, routes};
+use overlay_core::projects::{ProjectRecord, busy};
 
 use super::hosts::{Host, with_recovery};
+use super::record;
 use crate::error::{Error, failure};
 use crate::system;
 
@@ -68,7 +69,15 @@ impl ProjectLock {
                 renewed.change(LockAction::Renew).ok();
             }
         });
-        Ok(Self { claim, renewal: Some((running, renewal)) })
+        let lock = Self { claim, renewal: Some((running, renewal)) };
+        // If an `overlayctl` of 0.3.0 has outdated the record, this command's footprints would hide that.
+        record::update(manager, project, |_| {}).map(|()| lock)
+    }
+
+    /// Changes the project's record, unless another command has had the lock meanwhile.
+    pub(super) fn record(&self, change: impl FnOnce(&mut ProjectRecord)) -> Result<(), Error> {
+        self.check()?;
+        record::update(&self.claim.manager, &self.claim.project, change)
     }
 
     /// Checks that no other command has had the lock meanwhile, as it can while this machine sleeps.
@@ -88,8 +97,7 @@ impl ProjectLock {
 impl Claim {
     /// Returns the holder that is in the way. The request never waits behind the host's other commands.
     fn change(&self, action: LockAction) -> Result<Option<String>, Error> {
-        let request =
-            LockRequest::new(Name::fit(&format!("compose.{}", self.project)), self.holder.clone(), action);
+        let request = LockRequest::new(busy::lock_name(&self.project), self.holder.clone(), action);
         Ok(self.manager.agent().call(routes::CHANGE_LOCK.request(&request)).map_err(with_recovery)?.held_by)
     }
 }

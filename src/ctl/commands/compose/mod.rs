@@ -6,6 +6,7 @@
 //! | `source` | finds the user's files, and has Compose read them |
 //! | `hosts` | reaches the hosts, and finds out what they have |
 //! | `lock` | keeps a second run away |
+//! | `record` | tells the nodes what should run |
 //! | `clients` | waits until a container gets clients, or has none left |
 //! | `hold` | lets new connections wait while a service has no container |
 //! | `interrupt` | handles Ctrl-C while a service is stopped |
@@ -35,6 +36,7 @@ mod outdated;
 mod policies;
 mod ps;
 mod pull;
+mod record;
 mod restart;
 mod rollback;
 mod run;

@@ -79,10 +79,17 @@ pub(super) fn run(
     }
     warn(&plan.warnings, progress)?;
 
+    let is_concerned = |service: &str| plan.levels.iter().flatten().any(|turn| turn.service == service);
     let set_stopped = |stopped: bool| {
+        lock.record(|record| {
+            for (name, service) in &mut record.services {
+                if names.is_empty() || names.contains(name) || is_concerned(name) {
+                    service.stopped = stopped;
+                }
+            }
+        })?;
         spares::reassign(&manager, &project, &hosts, |service, former| {
-            let is_concerned = plan.levels.iter().flatten().any(|turn| turn.service == service);
-            Some(if is_concerned { Assignment { stopped, ..former } } else { former })
+            Some(if is_concerned(service) { Assignment { stopped, ..former } } else { former })
         })
     };
     if verb == Verb::Stop {

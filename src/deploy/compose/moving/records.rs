@@ -140,7 +140,7 @@ pub fn revive_old_copy(
     }) {
         let holder = holder.name();
         let hint = format!(
-            "--replace-old-copy brings that data to {name}. If {holder} is lost with it, run `overlayctl node rm {holder}` first"
+            "--replace-old-copy brings that data to {name}. If {holder} is lost with it, run `overlayctl node rm --force {holder}` first"
         );
         return refuse(format!("{holder} has newer data than the old copy on {name}"), hint);
     }

@@ -31,6 +31,7 @@ impl<'a> Planner<'a> {
         let mut unasked = BTreeSet::new();
         let mut refused = Vec::new();
         let mut first = None;
+        let removed = self.removed_data();
         for plan in plans {
             let service = plan.service;
             let mut causes = Vec::new();
@@ -38,7 +39,8 @@ impl<'a> Planner<'a> {
             let mut starts = BTreeSet::new();
             let starting = plan.hosts.iter().filter(|(_, it)| it.starts()).map(|(index, _)| *index);
             for index in Vec::from_iter(starting) {
-                for doubt in [self.doubts(plan, index), self.pass_on_volumes(plan, index)].concat() {
+                let gone = self.on_removed_nodes(plan, index, &removed);
+                for doubt in [gone, self.doubts(plan, index), self.pass_on_volumes(plan, index)].concat() {
                     match doubt {
                         Doubt::Unasked(host) => _ = unasked.insert(host),
                         Doubt::Elsewhere { cause, cure } => {

@@ -10,6 +10,7 @@
 //! | `presence` | what one host has of a volume or folder |
 //! | `home` | which host has the data of a group |
 //! | `doubts` | whether a service may start although its data may be elsewhere |
+//! | `record` | what the project's record gets, and which data has gone with a removed node |
 //! | `anonymous` | which anonymous volumes a new container gets |
 //! | `writers` | whether a service may start beside the other containers that write to its data |
 //! | `edits` | whether the user's edits reach files that containers can write to |
@@ -29,6 +30,7 @@ mod images;
 mod placement;
 mod policies;
 mod presence;
+mod record;
 mod spares;
 mod volumes;
 mod writers;

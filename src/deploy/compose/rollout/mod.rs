@@ -16,6 +16,8 @@ mod site;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use overlay_core::projects::ProjectRecord;
+
 use self::expectation::Expectation;
 pub use self::operation::{
     Answer, ClusterAction, ContainerAction, Creation, Event, HostAction, Operation, ServiceAction,
@@ -198,6 +200,14 @@ impl<'a> Rollout<'a> {
     /// Whether it is over, and all that the plan says has happened.
     pub fn has_succeeded(&self) -> bool {
         !self.has_failed && self.phases.is_empty() && self.busy == 0
+    }
+
+    /// Records what should run, now that it is over.
+    pub fn record_wanted(&self, record: &mut ProjectRecord) {
+        let has_succeeded =
+            |service: usize| self.services.get(service).is_some_and(|it| it.stage.has_succeeded());
+        self.plan.record_wanted(self.project, self.cluster, has_succeeded, record);
+        record.take_down(|name| self.removed.contains(name));
     }
 
     /// What is left on a host, if the change of a service has failed there.

@@ -8,6 +8,7 @@ mod outdated;
 mod placement;
 mod places;
 mod policies;
+mod record;
 mod releases;
 mod rollback;
 mod rollout;

@@ -148,6 +148,11 @@ pub(super) fn run(
             }
             logins.record(&manager, &project, site.surveyed, footprint, reporter)
         })?;
+        lock.record(|record| {
+            record.take_down(|service| teardown.includes(service));
+            // The members' footprints name the data that stays.
+            record.data.retain(|_| !args.volumes);
+        })?;
         // The containers of a host that does not answer still need their policies and networks.
         if let Some(absence) = absences.into_iter().next() {
             return Err(absence);

@@ -60,6 +60,12 @@ impl Deployment<'_> {
             }
         });
         self.holds.lock().clear();
+        // The containers have changed, whatever happens here.
+        if let Err(error) = self.lock.record(|record| rollout.record_wanted(record)) {
+            self.clients.reporter.warn(format!(
+                "{error}; until the next `overlayctl compose up`, `doctor` may expect other containers"
+            ));
+        }
         if rollout.has_succeeded() {
             return Ok(());
         }

@@ -1,0 +1,58 @@
+//! What must be said and stored before a node is removed, because its labels go with it.
+
+use std::collections::BTreeMap;
+
+use overlay_api::model::{Node, NodeId};
+use overlay_api::text::{Hinted, list};
+
+use super::record::{ProjectRecord, WantedService};
+use crate::cluster::intent::{AdmitNode, Command, Intent, NodeChange};
+
+/// Names the current data of all projects on one of the `nodes`, and how to take it off. The old copy of a move does not
+/// count, and neither does data without which the user has started its service elsewhere.
+pub fn data_on<'a>(nodes: impl IntoIterator<Item = &'a Node>, node: NodeId) -> Option<Hinted> {
+    let records = ProjectRecord::all(nodes);
+    let is_replaced =
+        |it: &WantedService| it.homes.get(&node) == Some(&0) && it.homes.values().any(|count| *count > 0);
+    let (mut host, mut data, mut cures) = (None, Vec::new(), Vec::new());
+    for (project, record) in &records {
+        for place in record.data.iter().filter(|it| it.node == node) {
+            let service = &place.service;
+            let wanted = record.services.get(service);
+            if wanted.is_some_and(is_replaced) {
+                continue;
+            }
+            host = Some(&place.host);
+            data.push(format!("{project}/{service} ({})", place.describe()));
+            cures.push(
+                if wanted.is_some_and(|it| it.homes.values().filter(|count| **count > 0).count() > 1) {
+                    format!("copy what you need of {project}/{service}, which has separate data on each host")
+                } else {
+                    format!("run `overlayctl compose move {service} NODE` in the directory of {project}")
+                },
+            );
+        }
+    }
+    Some(Hinted::new(format!("{} has the data of {}", host?, list(&data, 10)), list(&cures, 10)))
+}
+
+/// The commands that the leader writes before one that removes a node. They hand the node's records on, with the data that its
+/// footprints name. They do no harm if the removal is then refused.
+pub fn before_removal(intent: &Intent, command: &Command) -> Vec<Command> {
+    let (Command::RemoveNode { id, .. } | Command::AdmitNode(AdmitNode { replaces: Some(id), .. })) = command
+    else {
+        return Vec::new();
+    };
+    let nodes = Vec::from_iter(intent.nodes.values());
+    let mut changes = BTreeMap::<NodeId, NodeChange>::new();
+    for project in ProjectRecord::all(intent.nodes.get(id)).into_keys() {
+        for (node, change) in
+            ProjectRecord::read(project, intent.nodes.values()).store(project, &nodes, Some(*id))
+        {
+            let all = changes.entry(node).or_default();
+            all.labels_rm.extend(change.labels_rm);
+            all.labels_add.extend(change.labels_add);
+        }
+    }
+    changes.into_iter().map(|(node, change)| Command::UpdateNode { node, change, at: 0 }).collect()
+}

@@ -1,0 +1,133 @@
+//! The record through removals, moves, and commands of 0.3.0.
+
+use overlay_api::{LockAction, LockRequest};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::cluster::intent::{Command, Intent};
+use crate::fixtures::{apply, cluster, node, node_id};
+
+/// Changes the record of shop, as a command does.
+pub(crate) fn update(intent: &mut Intent, change: impl FnOnce(&mut ProjectRecord)) {
+    let mut record = read(intent);
+    change(&mut record);
+    for (node, change) in record.store("shop", &Vec::from_iter(intent.nodes.values()), None) {
+        apply(intent, &Command::UpdateNode { node, change, at: 0 }).unwrap();
+    }
+}
+
+/// Without the field `recorded`, this is what 0.3.0 does.
+pub(crate) fn set_footprint(intent: &mut Intent, n: u8, footprint: &Value) {
+    intent
+        .nodes
+        .get_mut(&node_id(n))
+        .unwrap()
+        .labels
+        .insert("overlay.compose.shop".to_owned(), footprint.to_string());
+}
+
+pub(crate) fn remove(intent: &mut Intent, n: u8) {
+    let removal = Command::RemoveNode { id: node_id(n), force: true };
+    for command in before_removal(intent, &removal).iter().chain([&removal]) {
+        apply(intent, command).unwrap();
+    }
+}
+
+pub(crate) fn lock(intent: &mut Intent, action: LockAction, now: u64) -> bool {
+    let request = LockRequest::new(busy::lock_name("shop"), "ann".to_owned(), action);
+    let change = busy::after_request(&intent.nodes[&node_id(1)].labels, &request, now);
+    change
+        .is_some_and(|change| apply(intent, &Command::UpdateNode { node: node_id(1), change, at: 0 }).is_ok())
+}
+
+pub(crate) fn wanted(homes: &[(u8, u16)]) -> WantedService {
+    WantedService {
+        homes: homes.iter().map(|(n, count)| (node_id(*n), *count)).collect(),
+        lifetime: Lifetime::Permanent,
+        network: "blue".parse().ok(),
+        ..WantedService::default()
+    }
+}
+
+fn read(intent: &Intent) -> ProjectRecord {
+    ProjectRecord::read("shop", intent.nodes.values())
+}
+
+fn with_db(recorded: bool) -> Value {
+    json!({"services": ["db"], "data": {"db": ["shop_data"]}, "recorded": recorded})
+}
+
+fn deployed() -> Intent {
+    let mut intent = cluster(4);
+    set_footprint(&mut intent, 2, &with_db(false));
+    update(&mut intent, |it| drop(it.services.insert("db".to_owned(), wanted(&[(2, 2)]))));
+    intent
+}
+
+fn hosts_with_data(intent: &Intent) -> Vec<String> {
+    read(intent).data.into_iter().map(|it| it.host).collect()
+}
+
+#[test]
+fn a_record_outlives_all_its_nodes_and_raises_no_level() {
+    let mut intent = deployed();
+    let (record, version) = (read(&intent), intent.version);
+    update(&mut intent, |_| {});
+    assert_eq!(intent.version, version);
+    apply(&mut intent, &Command::PutNode(node(5))).unwrap();
+    apply(&mut intent, &Command::SetRole { node: node_id(5), manager: true }).unwrap();
+    for n in 1..=4 {
+        remove(&mut intent, n);
+        assert_eq!(read(&intent), record);
+    }
+    assert_eq!(intent.level(), cluster(1).level());
+    update(&mut intent, |it| *it = ProjectRecord::default());
+    assert!(intent.nodes[&node_id(5)].labels.is_empty());
+}
+
+#[test]
+fn removed_data_is_known_also_of_a_project_without_a_record_until_its_service_begins_anew() {
+    let mut intent = cluster(3);
+    set_footprint(&mut intent, 2, &with_db(false));
+    remove(&mut intent, 2);
+    set_footprint(&mut intent, 1, &json!({"data": {"backup": ["shop_data"]}}));
+    assert_eq!(hosts_with_data(&intent), ["host-1", "host-2"]);
+    set_footprint(&mut intent, 1, &with_db(false));
+    assert_eq!(hosts_with_data(&intent), ["host-1"]);
+}
+
+#[test]
+fn the_numbers_follow_a_move_and_lapse_with_a_client_that_keeps_no_record() {
+    let mut intent = deployed();
+    set_footprint(&mut intent, 2, &json!({"recorded": true}));
+    set_footprint(&mut intent, 3, &with_db(true));
+    assert_eq!(read(&intent).services["db"], wanted(&[(3, 2)]));
+    set_footprint(&mut intent, 3, &with_db(false));
+    update(&mut intent, |_| {});
+    assert_eq!(read(&intent).services["db"].lifetime, Lifetime::Unknown);
+}
+
+#[test]
+fn only_current_data_of_the_host_keeps_a_node() {
+    let mut intent = deployed();
+    let on = |intent: &Intent, n| data_on(intent.nodes.values(), node_id(n));
+    let refusal = on(&intent, 2).unwrap();
+    assert_eq!(refusal.cause, "host-2 has the data of shop/db (shop_data)");
+    assert!(refusal.hint.contains("`overlayctl compose move db NODE`") && on(&intent, 1).is_none());
+
+    set_footprint(&mut intent, 1, &with_db(true));
+    update(&mut intent, |it| drop(it.services.insert("db".to_owned(), wanted(&[(1, 1), (2, 0)]))));
+    assert!(on(&intent, 1).is_some() && on(&intent, 2).is_none());
+    update(&mut intent, |it| it.shared = ["shop_data".to_owned()].into());
+    assert!(on(&intent, 1).is_none());
+}
+
+#[test]
+fn a_project_is_busy_while_its_lock_is_renewed() {
+    let mut intent = cluster(2);
+    assert!(lock(&mut intent, LockAction::Take, 1000));
+    assert_eq!([1003, 1021].map(|now| lock(&mut intent, LockAction::Renew, now)), [false, true]);
+    assert_eq!([900, 1060, 1061].map(|now| busy::is_busy(&intent, "shop", now)), [false, true, false]);
+    assert!(!busy::is_busy(&intent, "blog", 1030) && lock(&mut intent, LockAction::Release, 1030));
+    assert!(intent.nodes[&node_id(1)].labels.is_empty());
+}

@@ -1,0 +1,143 @@
+//! What a plan writes into the project's record, and what it learns there of the data on removed nodes.
+
+use overlay_api::model::NodeId;
+use overlay_core::projects::{DataPlace, Lifetime, ProjectRecord, WantedService};
+
+use super::doubts::Doubt;
+use super::{ClusterSurvey, Planner, ProjectPlan, ServicePlan};
+use crate::compose::Project;
+use crate::compose::json::text;
+use crate::compose::project::Scale;
+
+impl<'a> Planner<'a> {
+    /// The data of the project on nodes that are no longer members.
+    pub(super) fn removed_data(self) -> Vec<DataPlace> {
+        let mut data = ProjectRecord::read(&self.project.name, self.hosts().map(|(_, host)| &host.node)).data;
+        data.retain(|place| !self.cluster.has_node(place.node));
+        data
+    }
+
+    /// The doubts about a service that begins on a host. A global one begins empty on each new host anyway.
+    pub(super) fn on_removed_nodes(
+        self,
+        plan: &ServicePlan<'a>,
+        index: usize,
+        removed: &[DataPlace],
+    ) -> Vec<Doubt> {
+        let service = plan.service;
+        let Some(stores) = &plan.data else { return Vec::new() };
+        // If a member has the service's only data, the other doubts lead there.
+        let hosts =
+            if plan.has_data_per_host { &self.cluster.hosts[index..=index] } else { &self.cluster.hosts[..] };
+        let is_superseded = |place: &DataPlace| {
+            hosts
+                .iter()
+                .flat_map(|host| host.footprint.data.keys())
+                .any(|it| *it == service.name || *it == place.service)
+        };
+        let is_local = stores.is_empty() || self.local_data(service).any(|store| !store.is_on_every_host());
+        if !is_local || service.deploy.scale == Scale::Global && self.is_known(service) {
+            return Vec::new();
+        }
+        let doubt = |place: &DataPlace| Doubt::Elsewhere {
+            cause: format!("{} had {}, and has been removed from the cluster", place.host, place.describe()),
+            cure: format!("let {} join again, with `overlayctl node add`", place.host),
+        };
+        removed
+            .iter()
+            .filter(|it| it.is_for(&service.name, stores) && !is_superseded(it))
+            .map(doubt)
+            .collect()
+    }
+}
+
+impl ClusterSurvey {
+    fn has_node(&self, node: NodeId) -> bool {
+        self.hosts.iter().any(|host| host.node.id == node)
+    }
+}
+
+impl ProjectPlan<'_> {
+    /// Records what should run after a rollout. A service that has not succeeded, by its place in the plan, keeps its numbers.
+    pub fn record_wanted(
+        &self,
+        project: &Project,
+        cluster: &ClusterSurvey,
+        has_succeeded: impl Fn(usize) -> bool,
+        record: &mut ProjectRecord,
+    ) {
+        // No container is left by which `--remove-orphans` would find these.
+        for (_, orphan) in
+            record.services.iter_mut().filter(|(name, _)| !project.services.contains_key(*name))
+        {
+            orphan.homes.retain(|node, _| cluster.has_node(*node));
+        }
+        for (index, plan) in self.services.iter().enumerate() {
+            let name = &plan.service.name;
+            for store in &plan.service.data {
+                if project.is_remote(store) || store.is_on_every_host() {
+                    record.shared.insert(project.describe(store));
+                } else {
+                    record.shared.remove(&project.describe(store));
+                }
+            }
+            if has_succeeded(index) && plan.hosts.values().any(|it| it.count > 0) {
+                let is_renamed = |it: &DataPlace| {
+                    !project.services.contains_key(&it.service)
+                        && plan.data.as_ref().is_some_and(|stores| it.is_for(name, stores))
+                };
+                record.data.retain(|it| cluster.has_node(it.node) || it.service != *name && !is_renamed(it));
+            }
+            let is_new = || cluster.hosts.iter().all(|host| !host.footprint.services.contains(name));
+            if has_succeeded(index) || is_new() {
+                record.services.insert(name.clone(), plan.wanted(project, cluster));
+            }
+        }
+    }
+}
+
+impl ServicePlan<'_> {
+    fn wanted(&self, project: &Project, cluster: &ClusterSurvey) -> WantedService {
+        let service = self.service;
+        let required = service.dependencies.iter().filter(|(_, on)| on.is_required).map(|(name, _)| name);
+        let mut wanted = WantedService {
+            needs: required.chain(&service.joins).cloned().collect(),
+            lifetime: self.lifetime(project),
+            network: self.networks.first().cloned(),
+            front: self.front.as_ref().map(|it| it.name.clone()),
+            ..WantedService::default()
+        };
+        // A host that is left out keeps its container, unless another one has started in its place.
+        let mut unplaced = match service.deploy.scale {
+            Scale::Replicas(count) => count.saturating_sub(self.hosts.values().map(|it| it.count).sum()),
+            Scale::Global => usize::MAX,
+        };
+        for (index, host) in cluster.hosts.iter().enumerate() {
+            let count = if host.survey().is_none() && host.footprint.services.contains(&service.name) {
+                let kept = unplaced.min(1);
+                unplaced -= kept;
+                Some(kept)
+            } else {
+                self.hosts.get(&index).map(|it| it.count)
+            };
+            wanted.homes.extend(count.map(|count| (host.node.id, count.try_into().unwrap_or(u16::MAX))));
+        }
+        wanted
+    }
+
+    /// No agent knows the code with which a container has exited, so the file must tell a server from a job.
+    fn lifetime(&self, project: &Project) -> Lifetime {
+        let service = self.service;
+        let policies =
+            [service.setting("restart"), &service.setting("deploy")["restart_policy"]["condition"]];
+        let is_server = policies.iter().any(|it| ["always", "unless-stopped", "any"].contains(&text(it)))
+            || ["ports", "expose", "healthcheck"].iter().any(|key| !service.setting(key).is_null())
+            || service.spares > 0
+            || project.services.values().any(|it| it.dependencies.contains_key(&service.name));
+        match (self.is_job, is_server) {
+            (true, _) => Lifetime::Job,
+            (false, true) => Lifetime::Permanent,
+            (false, false) => Lifetime::MayFinish,
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! What plans write into the project's record, and the data of removed nodes.
+
+use overlay_core::projects::{Lifetime, ProjectRecord};
+
+use super::*;
+
+/// Deploys, and stores the footprints and the record in the nodes' labels.
+fn deploy(stage: &mut Stage) -> ProjectRecord {
+    let read = |stage: &Stage| ProjectRecord::read("shop", stage.cluster.hosts.iter().map(|it| &it.node));
+    let mut record = read(stage);
+    stage
+        .with_plan(|project, plan| plan.record_wanted(project, &stage.cluster, |_| true, &mut record))
+        .unwrap();
+    stage.up();
+    let hosts = &mut stage.cluster.hosts;
+    for host in &mut *hosts {
+        host.node.labels.extend(host.footprint.label().map(|label| (Footprint::key("shop"), label)));
+    }
+    for (node, change) in record.store("shop", &Vec::from_iter(hosts.iter().map(|it| &it.node)), None) {
+        hosts.iter_mut().find(|it| it.node.id == node).unwrap().node.labels.extend(change.labels_add);
+    }
+    read(stage)
+}
+
+#[test]
+fn the_record_has_numbers_and_dependencies_and_no_secret() {
+    let mut stage = Stage::new(json!({
+        "web": {
+            "restart": "always", "deploy": {"replicas": 3}, "environment": {"PASSWORD": "sesame"},
+            "depends_on": {"migrate": {"condition": "service_completed_successfully"}},
+        },
+        "logs": {"deploy": {"mode": "global"}},
+        "migrate": {},
+    }));
+    let record = deploy(&mut stage);
+    let services = Vec::from_iter(record.services.values().map(|it| (it.count(), it.lifetime)));
+    assert_eq!(services, [(3, Lifetime::MayFinish), (0, Lifetime::Job), (3, Lifetime::Permanent)]);
+    assert_eq!(record.dependents("migrate"), ["web"]);
+    assert!(!json!(record).to_string().contains("sesame"));
+
+    stage.lose(3, false);
+    let record = deploy(&mut stage);
+    assert_eq!(["web", "logs"].map(|it| record.services[it].homes[&node(3).id]), [0, 1]);
+    assert_eq!(record.services["web"].count(), 3);
+}
+
+#[test]
+fn no_service_starts_empty_because_its_node_was_removed() {
+    let anonymous = json!({"type": "volume", "target": "/data"});
+    for (mount, name) in [
+        (volume("data"), "db"),
+        (volume("data"), "renamed"),
+        (bind("/srv/db", false), "db"),
+        (anonymous, "db"),
+    ] {
+        let mut stage = Stage::new(json!({"db": {"volumes": [mount]}}));
+        deploy(&mut stage);
+        let mut removed = stage.cluster.hosts.remove(0);
+        stage.document["services"] = json!({name: {"volumes": [mount]}});
+        let refusal = stage.refusal();
+        assert!(refusal.contains("host-1 had") && refusal.contains("has been removed"), "{refusal}");
+
+        let services = [name.to_owned()];
+        let options = UpOptions {
+            services: services.clone().into(),
+            start_empty: services.into(),
+            ..UpOptions::default()
+        };
+        plan(&stage.project().unwrap(), &stage.cluster, &options).unwrap();
+
+        // The host joins again, and has its own copy of the footprint.
+        removed.node = node(4);
+        stage.cluster.hosts.push(removed);
+        stage.document["services"] = json!({"db": {"volumes": [mount], "command": ["new"]}});
+        assert_eq!(Vec::from_iter(deploy(&mut stage).data.iter().map(|it| &it.host)), ["host-4"]);
+    }
+}
