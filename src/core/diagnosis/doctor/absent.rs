@@ -10,6 +10,7 @@ use super::kinds::FindingKind;
 use super::text::list;
 use crate::cluster::facts::{Knock, Path};
 use crate::datapath::tunnel::public_address;
+use crate::projects::ProjectRecord;
 
 /// The cure for a node whose handshakes WireGuard takes for replays, unless the node has found it by itself.
 pub(super) const AFTER_CLOCK_STEP: &str =
@@ -110,7 +111,15 @@ fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
     let is_behind_nat = |node| examination.intent.nodes[node].nat().is_some();
     let behind_nat = nodes.iter().any(is_behind_nat).then(|| format!(", and {}", allow_tunnel(examination)));
     // Names of hosts need not be unique, or safe in a shell.
-    let id = if let [node] = nodes { node.short() } else { "NODE".to_owned() };
+    let id = if nodes.len() <= 5 {
+        Vec::from_iter(nodes.iter().map(|node| node.short())).join(" ")
+    } else {
+        "NODE".to_owned()
+    };
+    let intent = examination.intent;
+    let records = ProjectRecord::all(intent.nodes.values());
+    let has_data = records.values().flat_map(|it| &it.data).any(|it| nodes.contains(&it.node));
+    let force = if has_data || nodes.iter().any(|node| intent.is_manager(*node)) { "--force " } else { "" };
     let verb = if nodes.len() == 1 { "is" } else { "are" };
     Finding {
         severity: FindingKind::NodeDown.severity_unless(nodes.iter().all(is_drained)),
@@ -118,7 +127,7 @@ fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
         evidence: vec!["neither the agent nor the data path answers".to_owned()],
         affected: "the containers there, and clients that connect to that host".to_owned(),
         hint: format!(
-            "start the host or mend its network{}; if it is gone for good, run `overlayctl node rm {id}` on a manager",
+            "start the host or mend its network{}; if it is gone for good, run `overlayctl node rm {force}{id}` on a manager",
             behind_nat.unwrap_or_default()
         ),
         ..FindingKind::NodeDown.finding(place)

@@ -178,6 +178,11 @@ kinds! {
         NoManager = "no_manager", Error, "A node follows no manager, so changes do not reach it.", follows from SEPARATING;
     }
     Service {
+        ServiceDown = "service_down", Error,
+            "No container serves of a service that [should run](compose-commands.md#what-should-run). It comes before all other findings.";
+        ReplicasMissing = "replicas_missing", Warning, "A service of a project runs fewer containers than were deployed, spares included.";
+        ReplicasSurplus = "replicas_surplus", Warning,
+            "A service of a project runs more containers than were deployed, as after the return of a host that was left out.";
         BackendWrongAddress = "backend_wrong_address", Error,
             "A backend's program listens only at an address that clients do not reach, such as loopback.";
         BackendWrongPort = "backend_wrong_port", Error, "A backend's program listens on another port than the target.";

@@ -27,6 +27,7 @@
 //! | `announced` | finds endpoints without a grant, shared names and too large labels |
 //! | `split_data` | finds services of Compose that keep separate data on several hosts |
 //! | `outdated` | finds containers of an earlier release |
+//! | `projects` | finds the services of projects that are down, or run too few or too many containers |
 //! | `spares` | finds the spares that stand in, and those that could not |
 //! | `versions` | finds agents that do not support the cluster's level |
 //! | `compat` | completes the findings in the status of an agent of version 0.1.0 |
@@ -56,6 +57,7 @@ mod neighbours;
 mod outdated;
 mod paths;
 mod probing;
+mod projects;
 mod readiness;
 mod routes;
 mod settings;
@@ -150,6 +152,7 @@ fn explain(
     neighbours::hide_effects(examination, absent, &mut findings);
     findings.extend(of_settings);
     symptoms::add_findings(examination, absent, &mut findings);
+    let mut findings = [projects::findings(examination, absent, &findings), findings].concat();
     findings.sort_by_key(|finding| Reverse(finding.severity));
     findings.into_iter().map(text::printable).collect()
 }

@@ -1,10 +1,13 @@
 //! Finds the spares that stand in, and those that could not.
 
+use std::collections::BTreeMap;
+
 use overlay_api::model::NodeId;
 use overlay_api::{Finding, Place};
 
 use super::Examination;
 use super::kinds::FindingKind;
+use super::projects::merged;
 use super::text::list;
 use crate::spares::{Condition, Spare};
 
@@ -47,5 +50,12 @@ pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
             },
         })
     };
-    spares.iter().filter_map(finding).collect()
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for spare in &spares {
+        let project = spare.service.split('/').next().unwrap_or_default();
+        let state =
+            if matches!(spare.condition, Condition::StandsIn(_)) { "stand in" } else { "cannot stand in" };
+        groups.entry((state, project)).or_default().extend(finding(spare));
+    }
+    groups.into_iter().filter_map(|((state, project), all)| merged(project, all, "spares", state)).collect()
 }

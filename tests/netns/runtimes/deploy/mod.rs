@@ -26,6 +26,8 @@ mod places;
 #[cfg(feature = "runtimes")]
 mod policies;
 #[cfg(feature = "runtimes")]
+mod record;
+#[cfg(feature = "runtimes")]
 mod releases;
 #[cfg(feature = "runtimes")]
 mod requests;

@@ -9,6 +9,7 @@ mod neighbours;
 mod nodes;
 mod outdated;
 mod paths;
+mod projects;
 mod readiness;
 mod routes;
 mod spares;

@@ -1,0 +1,98 @@
+//! Counts the containers of a project's service on each node. A node of which nothing is known counts as having its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_api::model::{CONTAINER_LABEL, ContainerState, Endpoint, NodeId};
+
+use crate::diagnosis::doctor::Examination;
+use crate::diagnosis::doctor::absent::{Absence, Absent};
+use crate::projects::{WantedService, busy};
+use crate::services::backends::{Fitness, fitness};
+use crate::services::outdated::compose_service;
+use crate::spares::Assignment;
+
+/// The endpoints of all projects, by project and service.
+pub(super) struct Census<'a> {
+    examination: &'a Examination<'a>,
+    absent: &'a Absent,
+    endpoints: BTreeMap<(&'a str, &'a str), BTreeMap<NodeId, Vec<&'a Endpoint>>>,
+}
+
+/// What runs of one service.
+#[derive(Default)]
+pub(super) struct Tally {
+    /// The containers that run or may run, spares included.
+    pub(super) running: usize,
+    /// Those of them that are not known to fail.
+    pub(super) serving: usize,
+    /// The homes on which too few serve, each with the reason.
+    pub(super) lacking: Vec<(NodeId, &'static str)>,
+    /// The nodes that run more regular containers than they should.
+    pub(super) surplus: Vec<NodeId>,
+}
+
+impl<'a> Census<'a> {
+    pub(super) fn new(examination: &'a Examination<'a>, absent: &'a Absent) -> Self {
+        let mut endpoints = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
+        for (node, endpoint) in examination.view.endpoints() {
+            if let Some(service) = compose_service(endpoint) {
+                endpoints.entry(service).or_default().entry(node).or_default().push(endpoint);
+            }
+        }
+        Self { examination, absent, endpoints }
+    }
+
+    pub(super) fn tally(&self, project: &str, name: &str, service: &WantedService) -> Tally {
+        let Examination { intent, view, now, .. } = self.examination;
+        let is_busy = busy::is_busy(intent, project, *now);
+        let must_be_seen = service.network.is_some() && !service.may_have_finished(intent) && !is_busy;
+        let none = BTreeMap::new();
+        let seen = self.endpoints.get(&(project, name)).unwrap_or(&none);
+        // On any other node, containers with these names are another application's.
+        let key = Assignment::key(&format!("{project}/{name}"));
+        let has_spare =
+            |node: &&NodeId| intent.nodes.get(*node).is_some_and(|it| it.labels.contains_key(&key));
+        let mut tally = Tally::default();
+        for node in BTreeSet::from_iter(service.homes.keys().chain(seen.keys().filter(has_spare))) {
+            let wanted = service.homes.get(node).copied().map_or(0, usize::from);
+            let endpoints = seen.get(node).map_or(&[][..], Vec::as_slice);
+            let [running, serving] = containers(endpoints);
+            let is_docker_down = false; // DOCKER
+            let (running, serving, reason) = match self.absent.get(node) {
+                _ if !intent.nodes.contains_key(node) => (0, 0, "has been removed from the cluster"),
+                Some((Absence::Down, _)) => (0, 0, "is down or cut off"),
+                absence if absence.is_some() || view.node(*node).is_none() => {
+                    (wanted.max(running), wanted.max(serving), "")
+                }
+                _ if is_docker_down && (service.network.is_some() || !endpoints.is_empty()) => {
+                    (running, serving, "has lost its Docker")
+                }
+                _ if !must_be_seen => (wanted.max(running), wanted.max(serving), ""),
+                _ if running == 0 => (0, 0, "runs no container of it"),
+                _ if running < wanted => (running, serving, "runs too few containers of it"),
+                _ => (running, serving, "has a container of it that is starting, paused or unhealthy"),
+            };
+            tally.running += running;
+            tally.serving += serving;
+            if serving < wanted {
+                tally.lacking.push((*node, reason));
+            }
+            if running > wanted && !is_busy && !has_spare(&node) {
+                tally.surplus.push(*node);
+            }
+        }
+        tally
+    }
+}
+
+/// How many containers run, and how many of them serve. A container has an endpoint in each of its networks.
+fn containers(endpoints: &[&Endpoint]) -> [usize; 2] {
+    let mut serves = BTreeMap::new();
+    for endpoint in endpoints {
+        if endpoint.container_info.as_ref().is_none_or(|it| it.state != ContainerState::Stopping) {
+            *serves.entry(endpoint.labels.get(CONTAINER_LABEL)).or_insert(true) &=
+                fitness(endpoint) == Fitness::Healthy;
+        }
+    }
+    [serves.len(), serves.values().filter(|it| **it).count()]
+}
