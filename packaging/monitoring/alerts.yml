@@ -4,7 +4,7 @@ groups:
     rules:
       # All nodes report the same findings, so "max by" makes one alert of each.
       - alert: OverlayFault
-        expr: max by (job, kind, at, network, service) (overlay_finding{severity="error"})
+        expr: max by (job, kind, at, network, service) (overlay_finding{severity="error", kind!="service_down"})
         for: 1m
         labels:
           severity: critical
@@ -39,16 +39,27 @@ groups:
           summary: "{{ $labels.node }} is not ready"
           description: Run "overlayctl status" on that node to see what it waits for.
 
+      # The agents know whether a service of "overlayctl compose" should run. Any other should, if it has in the last day.
       - alert: OverlayServiceDown
         expr: >-
-          max by (job, service) (overlay_service_backends{state="active"}) == 0
-          and max by (job, service) (overlay_service_backends{state="unhealthy"}) > 0
+          max by (job, service) (overlay_finding{kind="service_down"})
+          or (
+            max by (job, service) (overlay_service_backends{state="active"}) == 0
+            and (
+              max by (job, service) (overlay_service_backends{state="unhealthy"}) > 0
+              or (
+                max by (job, service) (max_over_time(overlay_service_backends{state="active"}[1d])) > 0
+                unless max by (job, service) (overlay_service_backends{state="drained"}) > 0
+                unless max by (job, service) (overlay_service_wanted_backends)
+              )
+            )
+          )
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "The service {{ $labels.service }} has no healthy backend"
-          description: Run "overlayctl service ps {{ $labels.service }}" to see why the checks fail.
+          summary: "The service {{ $labels.service }} is down"
+          description: No container of it serves. Run "overlayctl doctor" on any node.
 
       - alert: OverlaySubnetFilling
         expr: max by (job, network, subnet) (overlay_subnet_addresses_used / overlay_subnet_addresses) > 0.9

@@ -131,11 +131,14 @@ pub struct ListedService {
     /// The floating address from which its backends reach the outside, if they have one in common.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub egress: Option<super::EgressAddress>,
+    /// For a service of `overlayctl compose`: how many backends are known to be wanted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backends_wanted: Option<usize>,
 }
 
 impl From<ServiceRow> for ListedService {
     fn from(row: ServiceRow) -> Self {
-        Self { row, egress: None }
+        Self { row, egress: None, backends_wanted: None }
     }
 }
 

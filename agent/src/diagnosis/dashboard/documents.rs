@@ -13,7 +13,7 @@ use overlay_api::{
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::traffic;
 use overlay_core::diagnosis::dashboard::{Path, STEP, STEPS, Sums};
-use overlay_core::{addresses, spares};
+use overlay_core::{addresses, projects, spares};
 use overlayd_cluster::version;
 use overlayd_kernel::clock;
 use serde::Serialize;
@@ -88,11 +88,13 @@ fn overview(sources: &Sources) -> Result<Vec<u8>> {
     services.sort_by_key(|service| &service.name);
     let snapshot = member.map(|member| member.snapshot()).unwrap_or_default();
     let outlooks = spares::outlooks(&intent, &snapshot.view);
+    let wanted = projects::wanted_backends(&intent);
     let service = |service: &Service| {
         let backends = sources.views.backends(&intent, &snapshot.view, &rows, service);
         let backends: Vec<_> = backends.iter().map(|row| backend(service, row, &sums)).collect();
         let mut shown = self::service(&intent, service, &backends, &sums);
         shown["outlook"] = json!(outlooks.get(&service.name));
+        shown["wanted"] = json!(wanted.get(&service.name));
         shown
     };
     Ok(serde_json::to_vec(&json!({

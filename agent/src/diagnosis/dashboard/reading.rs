@@ -11,6 +11,7 @@ use overlay_core::addresses::overview;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::flows::FlowCount;
 use overlay_core::datapath::traffic::{self, Traffic};
+use overlay_core::projects::wanted_backends;
 use overlayd_cluster::identity;
 use overlayd_kernel::repairs;
 
@@ -55,10 +56,19 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
     reading.endpoint_drops = traffic.of_node.drops.clone();
     let view = Arc::clone(&member.snapshot().view);
     reading.floating = intent.floating.values().map(|it| overview(it, &intent, &view)).collect();
+    let wanted = wanted_backends(&intent);
     reading.services = intent
         .services
         .values()
-        .map(|it| service(it, views.backends(&intent, &view, &rows, it), &traffic, &flows))
+        .map(|it| {
+            service(
+                it,
+                views.backends(&intent, &view, &rows, it),
+                wanted.get(&it.name).copied(),
+                &traffic,
+                &flows,
+            )
+        })
         .collect();
     reading.subnets = intent.networks.values().flat_map(|network| subnets(&intent, &rows, network)).collect();
     if let Some(tunnel) = &state.local.tunnel {
@@ -79,6 +89,7 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
 fn service(
     service: &Service,
     backends: Vec<BackendRow>,
+    wanted: Option<usize>,
     traffic: &Traffic,
     flows: &FlowCount,
 ) -> ServiceReading {
@@ -93,7 +104,13 @@ fn service(
     };
     let backends = backends.into_iter().map(backend).collect();
     let ingress = traffic.of_node.ingress.get(&service.id).copied();
-    ServiceReading { name: service.name.to_string(), backends, ingress, drops: traffic.drops_of(service.id) }
+    ServiceReading {
+        name: service.name.to_string(),
+        backends,
+        wanted,
+        ingress,
+        drops: traffic.drops_of(service.id),
+    }
 }
 
 /// Alerts must see a backend that answers nobody, also while it is ejected, or gets clients for lack of a better one.

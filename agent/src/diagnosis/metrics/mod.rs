@@ -121,6 +121,11 @@ fn services(out: &mut Families, reading: &Reading) {
             backends.set([&service.name, state], count as f64);
         }
     }
+    let wanted = out.gauge(&declared::SERVICE_WANTED);
+    let of_projects = reading.services.iter().filter_map(|service| Some((service, service.wanted?)));
+    for (service, count) in out.limit(&declared::MAX_WANTED, of_projects, |(it, _)| it.backends.len()) {
+        wanted.set([&service.name], count as f64);
+    }
     let drops = out.counter(&declared::SERVICE_DROPPED);
     let all =
         reading.services.iter().flat_map(|service| service.drops.iter().map(|drops| (&service.name, drops)));

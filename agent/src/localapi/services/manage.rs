@@ -11,6 +11,7 @@ use overlay_core::addresses::{describe_egress, egress_of_service};
 use overlay_core::cluster::intent::{self, Command, CreateService, Intent, Reply, ServiceChange, apply};
 use overlay_core::cluster::typed::TypedService;
 use overlay_core::containers::attach;
+use overlay_core::projects::wanted_backends;
 use overlay_core::services::declared::Members;
 use overlay_core::services::declared::overruled;
 use overlayd_cluster::peers::table::APPLIED;
@@ -30,6 +31,7 @@ pub(crate) async fn list(context: Context) -> Result<Vec<ListedService>, ApiErro
     let rows = endpoints::rows(&context, &member);
     let members = members(&intent, &rows);
     let snapshot = member.snapshot();
+    let wanted = wanted_backends(&intent);
     let row = |service: &Service| {
         let backends = backends::rows(&intent, &snapshot.view, &rows, service);
         let active = backends.iter().filter(|backend| backend.is_serving()).count();
@@ -41,6 +43,7 @@ pub(crate) async fn list(context: Context) -> Result<Vec<ListedService>, ApiErro
         let endpoints = rows.iter().map(|row| &row.endpoint).filter(|it| service.is_backend(it));
         let egress = egress_of_service(service, endpoints, &intent);
         listed.egress = egress.map(|egress| describe_egress(&egress, &intent, &snapshot.view));
+        listed.backends_wanted = wanted.get(&service.name).copied();
         listed
     };
     let mut services: Vec<_> = intent.services.values().map(row).collect();

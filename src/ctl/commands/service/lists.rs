@@ -85,13 +85,13 @@ pub(in crate::commands) fn services(services: &[ListedService], list: ListArgs) 
     })
 }
 
-fn service_cells(ListedService { row, .. }: &ListedService, id: String) -> [String; 5] {
+fn service_cells(ListedService { row, backends_wanted, .. }: &ListedService, id: String) -> [String; 5] {
     let ports: Vec<String> = row.service.publish.iter().map(ports).collect();
     [
         id,
         row.service.name.to_string(),
         row.service.options.endpoint_mode.to_string(),
-        format!("{}/{}", row.backends_active, row.backends),
+        format!("{}/{}", row.backends_active, row.backends.max(backends_wanted.unwrap_or_default())),
         ports.join(", "),
     ]
 }

@@ -62,6 +62,12 @@ fn prometheus_gets_clean_metrics_fires_alerts_and_answers_grafanas_queries() {
     });
 }
 
+#[test]
+fn a_service_without_a_backend_is_an_alert_unless_that_is_wanted() {
+    let cases = binaries::workspace().join("tests/netns/long/monitoring/alerts_test.yml");
+    command::output(Command::new("/usr/bin/promtool").args(["test", "rules"]).arg(cases)).unwrap();
+}
+
 fn start_prometheus(lab: &Lab) -> Result<Running> {
     let manual = fs::read_to_string(binaries::workspace().join("docs/how-to/dashboard.md"))?;
     let config =
