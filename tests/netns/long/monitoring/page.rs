@@ -51,6 +51,12 @@ fn the_page_changes_when_a_backend_dies_or_a_path_breaks() {
         browser.wait_for(".service", "2 of 3 backends active")?;
         browser.wait_for(".finding", "web-3")?;
 
+        let fits = |part: &str| {
+            browser.run(&format!("return [...document.querySelectorAll('{part} .scroll')].every(it => it.scrollWidth <= it.clientWidth)"))
+        };
+        ensure!(fits("#services")? == true);
+        ensure!(browser.run("return document.getElementById('services').offsetTop < 600")? == true);
+
         filter(lab, n1, n3)?;
         browser.wait_for(".matrix .dead", "no answer")?;
         browser.wait_for(".finding[data-kind=data_port_blocked]", "4789")?;
@@ -75,6 +81,9 @@ fn the_page_changes_when_a_backend_dies_or_a_path_breaks() {
             ensure!(browser.text("#outage")?.is_empty());
             Ok(())
         })?;
+
+        browser.use_phone()?;
+        ensure!(fits("#cluster")? == true);
 
         browser.run(include_str!("large_cluster.js"))?;
         browser.wait_for("#cluster .tile:first-child", "node-217")?;

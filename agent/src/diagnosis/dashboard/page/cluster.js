@@ -13,6 +13,7 @@ import { cell, heading, icon, link, matches, note, number, shortened, state, tab
 
 /** The most nodes that get a column. */
 const MAX_COLUMNS = 8;
+const MAX_COLUMNS_ON_PHONE = 3;
 const ORDER = ['error', 'warning', 'unknown', 'idle', 'ok'];
 const TRAFFIC = {
   off: 'traffic in clear',
@@ -33,7 +34,8 @@ export function cluster(overview, view) {
   const healthy = `${all.filter(node => node.level === 'ok').length} of ${all.length} nodes healthy`;
   const title = heading('Nodes and networks', `${healthy} · ${TRAFFIC[overview.encryption]}`);
   if (!nodes.length && !networks.length) return [];
-  if (nodes.length <= MAX_COLUMNS) return [title, map(nodes, networks), more];
+  const isPhone = matchMedia('(max-width: 640px)').matches;
+  if (nodes.length <= (isPhone ? MAX_COLUMNS_ON_PHONE : MAX_COLUMNS)) return [title, map(nodes, networks), more];
   const [shown, moreNodes] = shortened(view, 'nodes', nodes.sort((a, b) => ORDER.indexOf(a.level) - ORDER.indexOf(b.level)), 48);
   return [title, html('div', { class: 'tiles' }, shown.map(tile)), moreNodes, networks.length > 0 && list(networks), more];
 }

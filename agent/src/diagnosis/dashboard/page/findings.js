@@ -12,6 +12,10 @@ export function verdict({ findings, nodes }) {
   const errors = findings.filter(finding => finding.severity === 'error').length;
   const warnings = findings.length - errors;
   if (findings.length === 0) return nodes.length ? ['ok', 'No faults found'] : ['unknown', 'This node is in no cluster'];
+  const [first, ...others] = findings;
+  if (first.kind === 'service_down') {
+    return ['error', first.summary + (others.length ? `, and ${plural(others.length, 'more finding')}` : '')];
+  }
   const parts = [errors && plural(errors, 'error'), warnings && plural(warnings, 'warning')];
   return [errors ? 'error' : 'warning', parts.filter(Boolean).join(' and ')];
 }
@@ -24,7 +28,7 @@ export function findings(overview, view) {
   const sizes = [plural(nodes.length, 'node'), plural(networks.length, 'network'), plural(services.length, 'service'),
     plural(endpoints, 'endpoint')];
   const sorted = [...overview.findings].sort((one, other) => one.severity.localeCompare(other.severity));
-  const [shown, more] = shortened(view, 'findings', sorted, 4);
+  const [shown, more] = shortened(view, 'findings', sorted, 3);
   return [
     html('div', { class: 'verdict' }, icon(level), html('h1', {}, text), html('span', { class: 'muted' }, sizes.join(' · '))),
     ...shown.map(finding),

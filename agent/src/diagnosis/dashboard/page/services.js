@@ -11,15 +11,14 @@ import { cell, heading, link, matches, note, number, shortened, state, table } f
 /** @typedef {import('./types.js').Level} Level */
 /** @typedef {import('./types.js').View} View */
 
-const COLUMNS = ['Backend', 'State', 'Node', 'Address', '#Weight', '#Open', '#New/s', '#Connections', '#Received/s', '#Received',
-  ...OUTCOME_COLUMNS, 'Check'];
+const COLUMNS = ['Backend', 'State', 'Node', '#Weight', '#Open', '#Connections', '#Received', ...OUTCOME_COLUMNS];
 const ORDER = ['error', 'warning', 'ok', 'idle'];
 
 /** @type {(overview: import('./types.js').Overview, view: View) => import('./dom.js').Child[]} */
 export function services(overview, view) {
   const found = overview.services.filter(it => isNamed(it, view) || it.backends.some(backend => isFound(backend, view)));
   found.sort((one, other) => ORDER.indexOf(levelOf(one)) - ORDER.indexOf(levelOf(other)) || byName(one.name, other.name));
-  const [shown, more] = shortened(view, 'services', found, 12);
+  const [shown, more] = shortened(view, 'services', found, 4);
   return [
     heading('Services', 'what clients send, added up over all nodes'),
     !found.length && note(view.query ? 'No service matches.' : 'There are none. "overlayctl service create" makes one.'),
@@ -46,16 +45,17 @@ function stateOf(backend) {
 }
 
 /** @type {(service: Service) => Level} */
-function levelOf({ backends }) {
+function levelOf({ backends, wanted }) {
   const levels = backends.map(backend => stateOf(backend)[0]);
-  if (!backends.some(backend => backend.state === 'active')) return levels.includes('error') ? 'error' : 'idle';
-  return levels.includes('error') || levels.includes('warning') ? 'warning' : 'ok';
+  if (!backends.some(backend => backend.state === 'active')) return wanted || levels.includes('error') ? 'error' : 'idle';
+  return levels.includes('error') || levels.includes('warning') || backends.length < (wanted || 0) ? 'warning' : 'ok';
 }
 
 /** @type {(service: Service, history: History, view: View) => Element} */
 function service(service, history, view) {
   const { name, backends, rates } = service;
   const active = backends.filter(backend => backend.state === 'active' && !isEjected(backend)).length;
+  const expected = Math.max(backends.length, service.wanted || 0);
   const found = backends.filter(backend => isNamed(service, view) || isFound(backend, view));
   found.sort((one, other) => ORDER.indexOf(stateOf(one)[0]) - ORDER.indexOf(stateOf(other)[0]) || byName(one.name, other.name));
   const [shown, more] = shortened(view, `service ${name}`, found, 8);
@@ -66,7 +66,7 @@ function service(service, history, view) {
   return html('article', { class: 'card service', 'data-service': name },
     html('div', { class: 'heading' },
       html('h3', {}, link(name)),
-      state(levelOf(service), backends.length ? `${active} of ${plural(backends.length, 'backend')} active` : 'No backends'),
+      state(levelOf(service), expected ? `${active} of ${plural(expected, 'backend')} active` : 'No backends'),
       html('span', { class: 'muted since' }, `${facts.join(' · ')} in ${service.networks.join(', ')}`)),
     html('div', { class: 'plots' },
       plot('New connections', series(0), count, history, 'traffic'),
@@ -82,23 +82,25 @@ function service(service, history, view) {
 function row(backend) {
   const { health } = backend;
   const [level, text] = stateOf(backend);
-  const check = health ? `${health.error || label(health.state)}, for ${duration(health.seconds)}` : 'None';
+  const check = health ? `${health.error || label(health.state)}, for ${duration(health.seconds)}` : 'No check';
   return html('tr', { class: level },
-    cell(link(backend.name)), cell(state(level, text)), cell(link(backend.node)),
-    html('td', { title: backend.addresses.join(', ') }, backend.addresses[0]),
-    number(String(backend.weight)), numbers([backend]), html('td', { class: 'check' }, backend.standby || check));
+    cell(link(backend.name), html('small', { title: backend.addresses.join(', ') }, backend.addresses[0])),
+    cell(state(level, text), html('small', {}, backend.standby || check)), cell(link(backend.node)),
+    number(String(backend.weight)), numbers([backend]));
 }
 
 /** @type {(backends: Backend[]) => Element} */
-const total = backends => html('tr', { class: 'total' }, html('td', { colspan: 5 }, 'Total'), numbers(backends), cell());
+const total = backends => html('tr', { class: 'total' }, html('td', { colspan: 4 }, 'Total'), numbers(backends));
 
 /** @type {(backends: Backend[]) => Element[]} */
 function numbers(backends) {
   /** @type {(value: (backend: Backend) => number) => number} */
   const sum = value => backends.reduce((sum, backend) => sum + value(backend), 0);
-  const traffic = [count(sum(it => it.open)), count(sum(it => it.rate[0])), count(sum(it => it.flows)), bytes(sum(it => it.rate[1])),
-    bytes(sum(it => it.bytes))];
-  return [...traffic.map(number), ...outcomeCells(backends.map(it => it.outcomes))];
+  /** @type {(format: (value: number) => string, rate: number, total: number) => Element} */
+  const traffic = (format, rate, total) =>
+    html('td', { class: 'number' }, `${format(rate)}/s`, html('small', {}, `${format(total)} total`));
+  return [number(count(sum(it => it.open))), traffic(count, sum(it => it.rate[0]), sum(it => it.flows)),
+    traffic(bytes, sum(it => it.rate[1]), sum(it => it.bytes)), ...outcomeCells(backends.map(it => it.outcomes))];
 }
 
 /**

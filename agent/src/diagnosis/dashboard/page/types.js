@@ -52,6 +52,7 @@
  * @property {string[]} addresses
  * @property {string[]} ports
  * @property {Backend[]} backends
+ * @property {?number} wanted How many backends it should have, if it belongs to a project.
  * @property {?string} outlook What its spares do, and whether it depends on one host.
  * @property {Record<string, number>} drops Packets by reason.
  * @property {Rate[]} rates The newest step first. There are none without traffic.
