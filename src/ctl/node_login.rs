@@ -9,16 +9,13 @@ use parking_lot::Mutex;
 use crate::client::Client;
 use crate::context::Contexts;
 use crate::error::{Error, failure};
-use crate::ssh::Destination;
+use crate::ssh::{Destination, refusal_hint};
 
 /// The label by which an operator says how to log in on a node.
 const SSH_LABEL: &str = "overlay.ssh";
 
 /// A way that is only a guess must neither ask questions nor take long.
 const GUESS: [&str; 2] = ["-oBatchMode=yes", "-oConnectTimeout=7"];
-
-/// What `ssh` says if it has reached a host, and would have asked the user.
-const QUESTIONS: [&str; 2] = ["Host key verification failed", "Permission denied"];
 
 /// Calls `attempt` with one destination and its options for `ssh` after the other, until it succeeds. It must check that it has
 /// reached the node, and return [`Error::OnHost`] if another way would not help. `entry` is the agent that the user has named.
@@ -38,21 +35,25 @@ pub(crate) fn log_in<T>(
             Err(error @ Error::OnHost { .. }) => return Err(error),
             Err(error) => error.to_string(),
         };
-        if QUESTIONS.iter().any(|question| cause.contains(question)) {
-            with_question.get_or_insert((destination, options));
+        if refusal_hint(&cause, &destination, &options).is_some() {
+            with_question.get_or_insert((destination, options, cause.clone()));
         }
         causes.extend((!causes.contains(&cause)).then_some(cause));
     }
-    if let Some((destination, options)) = with_question.filter(|_| io::stdin().is_terminal()) {
+    let name = &node.row.hostname;
+    let Some((destination, options, cause)) = with_question else {
+        let hint = format!(
+            "make `ssh {name} docker ps` work, for example by an entry in ~/.ssh/config, or run \
+             `overlayctl node update {name} --label-add {SSH_LABEL}=ssh://USER@HOST:PORT`"
+        );
+        return Err(failure(causes.join("; "), hint));
+    };
+    if io::stdin().is_terminal() {
         let _terminal = terminal.lock();
         return attempt(&destination, &options);
     }
-    let name = &node.row.hostname;
-    let hint = format!(
-        "make `ssh {name} docker ps` work, for example by an entry in ~/.ssh/config, or run \
-         `overlayctl node update {name} --label-add {SSH_LABEL}=ssh://USER@HOST:PORT`"
-    );
-    Err(failure(causes.join("; "), hint))
+    let hint = refusal_hint(&cause, &destination, &options).unwrap_or_default();
+    Err(failure(cause, hint))
 }
 
 /// The destinations to try, each with its options: the remembered one, or else the node's name and its address with the user

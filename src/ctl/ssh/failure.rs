@@ -50,8 +50,10 @@ impl Failure {
                 "install the client of OpenSSH; Debian's package is openssh-client".to_owned()
             }
             Self::Folder { .. } => "remove it, or set XDG_RUNTIME_DIR to a folder of your own".to_owned(),
-            Self::Login(_) | Self::Lost(_) => {
-                format!("check that `{login} true` works; overlayctl uses the same keys and settings")
+            Self::Login(said) | Self::Lost(said) => {
+                refusal_hint(said, destination, &[]).unwrap_or_else(|| {
+                    format!("check that `{login} true` works; overlayctl uses the same keys and settings")
+                })
             }
             Self::Command { line, .. } => format!("log in with `{login}`, and run `{line}` there"),
             Self::NoRelay(_) => {
@@ -60,6 +62,21 @@ impl Failure {
                 )
             }
         }
+    }
+}
+
+/// What to do if `ssh` has reached a host with these options, and one side has not accepted the other's key.
+pub(crate) fn refusal_hint(said: &str, destination: &Destination, options: &[String]) -> Option<String> {
+    let login = [&[destination.login_command()], options].concat().join(" ");
+    if said.contains("Host key verification failed") {
+        Some(format!(
+            "put the host's key into ~/.ssh/known_hosts; `{login} -oStrictHostKeyChecking=accept-new true` trusts the key \
+             that it shows now, or tells how to remove a former one"
+        ))
+    } else {
+        said.contains("Permission denied").then(|| {
+            format!("add your public key to ~/.ssh/authorized_keys of that user on the host, so that `{login} true` works")
+        })
     }
 }
 

@@ -6,6 +6,7 @@
 //! | `project` | what the file asks for, read from the output of `docker compose config` |
 //! | `outline` | only the names in the file |
 //! | `survey` | what the hosts have |
+//! | `absence` | why a host has not told that, and whether a change may go on without it |
 //! | `image` | which image a name stands for, and what is pulled and built |
 //! | `footprint` | what the cluster remembers of a host, for the time when the host does not answer |
 //! | `places` | the volumes and paths of a host, and what the host itself remembers of them |
@@ -21,6 +22,7 @@
 //! | `switch` | which containers `stop`, `start` and `restart` touch, and in which order |
 //! | `teardown` | what `down` removes, and what it keeps |
 
+mod absence;
 mod error;
 mod footprint;
 mod history;
@@ -50,6 +52,7 @@ use overlay_core::cluster::typed::release::{IMAGE_LABEL, REVISION_LABEL};
 use serde_json::Value;
 use siphasher::sip128::{Hasher128 as _, SipHasher};
 
+pub use self::absence::Absence;
 pub use self::error::ComposeError;
 pub use self::footprint::{Footprint, Starting};
 pub use self::history::{

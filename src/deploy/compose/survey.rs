@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::json::{items, tcp_ports, unix_millis};
 use super::{
-    Copied, Footprint, IMAGE_LABEL, Image, REVISION_LABEL, RecordState, SERVICE_LABEL, VolumeDriver,
+    Absence, Copied, Footprint, IMAGE_LABEL, Image, REVISION_LABEL, RecordState, SERVICE_LABEL, VolumeDriver,
 };
 
 /// The label in which Compose names the project's folder.
@@ -45,6 +45,8 @@ pub enum Access {
         hint: String,
         /// Whether its containers still get clients.
         serves: bool,
+        /// The kind of the cause.
+        why: Absence,
     },
 }
 

@@ -8,7 +8,7 @@ use clap::Args;
 use overlay_deploy::compose::{Access, SurveyedHost};
 
 use super::count;
-use super::hosts::{DOCKER, Logins, Placed, containers};
+use super::hosts::{DOCKER, Logins, Placed, check_access, containers};
 use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::steps::{self, Reporter};
@@ -69,7 +69,11 @@ pub(super) fn run(
         placed = Vec::from_iter(placed.into_iter().nth(index.get() - 1));
     }
     let missed = hosts.iter().filter(|_| is_inward && args.index.is_none() || number == 0);
-    let mut errors = Vec::from_iter(missed.filter_map(|host| absence(host, service, args)));
+    let mut errors = Vec::new();
+    for (host, error) in missed.filter_map(|host| Some((host, absence(host, service, args)?))) {
+        check_access(std::slice::from_ref(host), None)?;
+        errors.push(error);
+    }
     if placed.is_empty() && errors.is_empty() {
         let place = args.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         let cause = format!("{service} has {}{place}", count(number, "container"));

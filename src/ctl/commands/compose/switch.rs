@@ -10,7 +10,7 @@ use overlay_core::spares::Assignment;
 use overlay_deploy::compose::{ComposeContainer, Patience, Progress, SurveyedHost, Switch, Turn, Verb};
 
 use super::clients::Clients;
-use super::hosts::{Host, Logins, containers, foreign_note};
+use super::hosts::{Host, Logins, check_access, containers, foreign_note};
 use super::lock::ProjectLock;
 use super::outdated::is_outdated;
 use super::source::SourceArgs;
@@ -51,6 +51,7 @@ pub(super) fn run(
     let lock = ProjectLock::take(&manager, &project, progress)?;
     logins.refresh()?;
     let mut hosts = logins.find(&project)?;
+    check_access(&hosts, None)?;
     if verb != Verb::Start {
         hosts.iter_mut().for_each(SurveyedHost::enlist_running_spares);
     }

@@ -1,5 +1,6 @@
 //! Plans for small files, on hosts that do what a plan says.
 
+mod absence;
 mod data;
 mod files;
 mod moving;
@@ -69,7 +70,7 @@ impl Stage {
 
     fn lose(&mut self, n: usize, serves: bool) {
         self.cluster.hosts[n - 1].access =
-            Access::Absent { cause: "it is off".into(), hint: "start it".into(), serves };
+            Access::Absent { cause: "it is off".into(), hint: "start it".into(), serves, why: Absence::Down };
     }
 
     fn project(&self) -> Result<Project, ComposeError> {

@@ -182,6 +182,12 @@ impl Host {
         Ok(())
     }
 
+    /// Whether Docker answers, if only to say that this user may not use it.
+    pub(super) fn has_docker(&self) -> bool {
+        let answer = self.ask("reach its Docker", "docker ps -ql", &[]);
+        answer.err().is_none_or(|error| is_docker_forbidden(&error.to_string()))
+    }
+
     fn silence_hint(&self) -> String {
         let login = self.agent.session().map(|it| format!("{} ", it.destination().login_command()));
         format!(
@@ -199,6 +205,10 @@ impl Host {
         let session = self.agent.session();
         session.as_ref().and_then(|session| session.loss()).unwrap_or_else(|| {
             let hint = match &session {
+                _ if is_docker_forbidden(&cause) => {
+                    let user = session.as_ref().and_then(|it| it.destination().user.as_deref());
+                    format!("run `usermod -aG docker {}` as root on {}", user.unwrap_or("USER"), self.name)
+                }
                 Some(session) if cause.contains("docker.sock") || cause.contains("not found") => {
                     format!("check that `{} docker ps` works", session.destination().login_command())
                 }
@@ -319,6 +329,10 @@ impl Host {
         self.has_room.notify_one();
         result
     }
+}
+
+fn is_docker_forbidden(cause: &str) -> bool {
+    cause.contains("permission denied while trying to connect")
 }
 
 impl Drop for Host {

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use overlay_api::model::NodeId;
 use overlay_api::text::Hinted;
-use overlay_api::{ErrorCode, NodeDetail, NodeStatus, routes};
+use overlay_api::{ErrorCode, NodeDetail, NodeRow, NodeStatus, routes};
+use overlay_deploy::compose::Absence;
 use parking_lot::Mutex;
 
 use super::Host;
@@ -34,7 +35,7 @@ pub(in crate::commands::compose) struct Logins<'a> {
     pub(super) nodes: Vec<NodeDetail>,
     hosts: Mutex<BTreeMap<NodeId, Arc<Host>>>,
     /// When and why logins have failed, so that each step of a command does not wait for the same host again.
-    failures: Mutex<BTreeMap<NodeId, (Instant, Hinted)>>,
+    failures: Mutex<BTreeMap<NodeId, (Instant, Hinted, Absence)>>,
     /// Held while `ssh` may ask the user.
     terminal: Mutex<()>,
 }
@@ -66,10 +67,16 @@ impl<'a> Logins<'a> {
         for (index, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.row.manager.is_some()) {
             match self.host(index) {
                 Ok(host) => return Ok(host),
-                Err(error) => errors.push((&node.row.hostname, error)),
+                Err(error) => errors.push((index, &node.row.hostname, error)),
             }
         }
-        let Some((name, error)) = errors.first() else {
+        if let Some((_, name, error)) =
+            errors.iter().find(|(index, ..)| self.absence(*index) == Absence::Inaccessible)
+        {
+            let cause = format!("the manager {name} is up, but this user has no access: {error}");
+            return Err(failure(cause, error.hint().unwrap_or_default()));
+        }
+        let Some((_, name, error)) = errors.first() else {
             return Err(failure("no manager is known", "`overlayctl status` shows why"));
         };
         let recovery = match errors.len() {
@@ -109,6 +116,31 @@ impl<'a> Logins<'a> {
         Ok(Arc::clone(self.hosts.lock().entry(row.id).or_insert_with(|| Arc::new(Host::new(name, &agent)))))
     }
 
+    /// Why [`Logins::host`] has failed.
+    pub(super) fn absence(&self, index: usize) -> Absence {
+        let row = &self.nodes[index].row;
+        let why = self.failures.lock().get(&row.id).map(|(.., why)| *why);
+        why.filter(|_| row.status != NodeStatus::Down).unwrap_or(Absence::Down)
+    }
+
+    /// Why a question has failed on a host on which the login has worked.
+    pub(super) fn absence_after_login(&self, index: usize, host: &Host) -> Absence {
+        if host.agent().session().is_some_and(|session| session.has_ended()) {
+            self.ask_cluster_about(&self.nodes[index].row)
+        } else if host.has_docker() {
+            Absence::Inaccessible
+        } else {
+            Absence::Docker
+        }
+    }
+
+    /// Asks again, because the host may have gone down just before the command began.
+    fn ask_cluster_about(&self, row: &NodeRow) -> Absence {
+        let request = routes::INSPECT_NODE.request(&row.id.to_string());
+        let now = self.entry.with_silence_limit(LIMITS.later_answer).call(request);
+        Absence::after_failed_login(now.as_ref().map_or(row, |node| &node.row))
+    }
+
     /// Ends a login, so that a large cluster does not take a process for each host.
     pub(super) fn log_out(&self, index: usize) {
         self.hosts.lock().remove(&self.nodes[index].row.id);
@@ -117,7 +149,7 @@ impl<'a> Logins<'a> {
     /// Tells the user of a login that takes long, and does not soon repeat one that has failed.
     fn log_in_once(&self, node: &NodeDetail) -> Result<Client, Error> {
         let row = &node.row;
-        if let Some((when, error)) = self.failures.lock().get(&row.id)
+        if let Some((when, error, _)) = self.failures.lock().get(&row.id)
             && when.elapsed() < LIMITS.retry_after
         {
             return Err(Error::Step(error.clone()));
@@ -135,8 +167,15 @@ impl<'a> Logins<'a> {
             result
         });
         result.inspect_err(|error| {
+            let why = match error {
+                Error::OnHost { error, .. } if matches!(**error, Error::PermissionDenied { .. }) => {
+                    Absence::Inaccessible
+                }
+                Error::OnHost { .. } => Absence::Down,
+                _ => self.ask_cluster_about(row),
+            };
             let error = Hinted::new(error.to_string(), error.hint().unwrap_or_default());
-            self.failures.lock().insert(row.id, (Instant::now(), error));
+            self.failures.lock().insert(row.id, (Instant::now(), error, why));
         })
     }
 

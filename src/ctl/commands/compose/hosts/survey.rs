@@ -7,7 +7,7 @@ use std::sync::Arc;
 use overlay_api::text::list;
 use overlay_api::{NodeStatus, routes};
 use overlay_deploy::compose::{
-    Access, ComposeContainer, Footprint, HOOK_LABEL, HostSurvey, Inventory, PROJECT_LABEL, Project,
+    Absence, Access, ComposeContainer, Footprint, HOOK_LABEL, HostSurvey, Inventory, PROJECT_LABEL, Project,
     SERVICE_LABEL, SurveyedHost,
 };
 
@@ -27,9 +27,11 @@ const DRIVER: &str = "overlayd";
 pub(in crate::commands::compose) type Placed = (Arc<Host>, ComposeContainer);
 
 impl Logins<'_> {
-    /// Asks the hosts that matter. With `project`, it also asks for all that a plan needs. It fails if a record cannot be read.
+    /// Asks the hosts that matter. With `project`, it also asks for all that a plan needs. It fails if a record cannot be read,
+    /// and as [`check_access`] does.
     pub(crate) fn survey(&self, name: &str, project: Option<&Project>) -> Result<Vec<SurveyedHost>, Error> {
         let hosts = self.ask_relevant(name, project)?;
+        check_access(&hosts, project)?;
         let damage = hosts.iter().find_map(|host| host.record.damage.clone());
         damage.map_or(Ok(hosts), |damage| Err(Error::Step(damage)))
     }
@@ -94,8 +96,9 @@ impl Logins<'_> {
         chosen: &[usize],
     ) {
         let answers = steps::map(chosen, |index| {
-            let survey =
-                self.host(*index).and_then(|host| survey(&host, name, project, hosts[*index].clone()));
+            let host = self.host(*index).map_err(|error| (self.absence(*index), error))?;
+            let survey = survey(&host, name, project, hosts[*index].clone())
+                .map_err(|error| (self.absence_after_login(*index, &host), error));
             if *index >= ALWAYS_ASKED && survey.as_ref().is_ok_and(|survey| survey.containers().is_empty()) {
                 self.log_out(*index);
             }
@@ -105,16 +108,27 @@ impl Logins<'_> {
             let row = &self.nodes[*index].row;
             match answer {
                 Ok(answered) => hosts[*index] = answered,
-                Err(error) => {
+                Err((why, error)) => {
                     hosts[*index].access = Access::Absent {
                         cause: error.to_string(),
                         hint: error.hint().unwrap_or_default(),
                         serves: row.status != NodeStatus::Down || row.answers == Some(true),
+                        why,
                     }
                 }
             }
         }
     }
+}
+
+/// Refuses a change that concerns hosts which are up, but which this user cannot get into. It names all of them.
+pub(in crate::commands::compose) fn check_access(
+    hosts: &[SurveyedHost],
+    deployed: Option<&Project>,
+) -> Result<(), Error> {
+    let refusals =
+        Vec::from_iter(hosts.iter().filter_map(|host| host.access_refusal(deployed)).map(Error::Step));
+    if refusals.is_empty() { Ok(()) } else { Err(Error::Several(refusals)) }
 }
 
 fn survey(
@@ -178,14 +192,15 @@ pub(in crate::commands::compose) fn containers(
     let mut placed = Vec::new();
     let mut known = BTreeSet::new();
     for (index, host) in hosts.iter().enumerate() {
-        if let Access::Absent { cause, .. } = &host.access
+        if let Access::Absent { cause, why, .. } = &host.access
             && !host.footprint.services.is_empty()
         {
             let services = list(&Vec::from_iter(&host.footprint.services), 5);
-            warn(
-                &[format!("{} has containers of {services}, and does not answer: {cause}", host.name())],
-                progress,
-            )?;
+            let state = match why {
+                Absence::Inaccessible => "is up, but this user has no access",
+                _ => "does not answer",
+            };
+            warn(&[format!("{} has containers of {services}, and {state}: {cause}", host.name())], progress)?;
             known.extend(host.footprint.services.iter().map(String::as_str));
         }
         warn(&Vec::from_iter(foreign_note(host)), progress)?;

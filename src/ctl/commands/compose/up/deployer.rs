@@ -14,7 +14,7 @@ use overlay_deploy::compose::{
 use super::workshop::Workshop;
 use super::{copies, images};
 use crate::client::Client;
-use crate::commands::compose::hosts::{Host, Logins, foreign_note};
+use crate::commands::compose::hosts::{Host, Logins, check_access, foreign_note};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::policies;
 use crate::commands::compose::source::Source;
@@ -88,21 +88,26 @@ impl<'a> Deployer<'a> {
             manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service).collect();
         cluster.policies = policies::all(manager)?.into_iter().map(|row| row.policy).collect();
         cluster.hosts = self.logins.survey(&project.name, Some(project))?;
-        self.ask_further(project, options, cluster);
-        Ok(())
+        self.ask_further(project, options, cluster)
     }
 
     /// Asks further hosts until a plan needs no more.
-    fn ask_further(&self, project: &Project, options: &UpOptions, cluster: &mut ClusterSurvey) {
+    fn ask_further(
+        &self,
+        project: &Project,
+        options: &UpOptions,
+        cluster: &mut ClusterSurvey,
+    ) -> Result<(), Error> {
         loop {
             let unasked = (0..cluster.hosts.len())
                 .filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked));
             let needed: Vec<usize> = plan(project, cluster, options)
                 .map_or(unasked.collect(), |it| it.unasked.into_iter().collect());
             if needed.is_empty() {
-                return;
+                return Ok(());
             }
             self.logins.ask(&project.name, Some(project), &mut cluster.hosts, &needed);
+            check_access(&cluster.hosts, Some(project))?;
         }
     }
 
@@ -197,7 +202,7 @@ impl<'a> Deployer<'a> {
         let mut cluster =
             images::deliver(&self.logins, &self.workshop, &project.name, cluster, &needs, reporter)?;
         // An image may turn out to have a volume, whose data any host could have.
-        self.ask_further(project, options, &mut cluster);
+        self.ask_further(project, options, &mut cluster)?;
         Ok(cluster)
     }
 }

@@ -59,8 +59,12 @@ impl World {
         let mut cluster = self.records.clone();
         for (index, (host, model)) in cluster.hosts.iter_mut().zip(&self.hosts).enumerate() {
             if model.is_off {
-                host.access =
-                    Access::Absent { cause: "it is off".into(), hint: "start it".into(), serves: false };
+                host.access = Access::Absent {
+                    cause: "it is off".into(),
+                    hint: "start it".into(),
+                    serves: false,
+                    why: Absence::Down,
+                };
             } else if let Access::Answered(survey) = &mut host.access {
                 survey.volumes.extend(model.rows.as_ref().map(|_| "shop_data".to_owned()));
                 survey.containers.extend(model.container.map(|it| self.inspect(index, it)));

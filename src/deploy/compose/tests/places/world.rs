@@ -51,8 +51,12 @@ impl World {
             match &mut host.access {
                 Access::Answered(survey) if !machine.is_off => machine.describe(project, survey),
                 access => {
-                    *access =
-                        Access::Absent { cause: "it is off".into(), hint: "start it".into(), serves: false }
+                    *access = Access::Absent {
+                        cause: "it is off".into(),
+                        hint: "start it".into(),
+                        serves: false,
+                        why: Absence::Down,
+                    }
                 }
             }
         }

@@ -109,8 +109,12 @@ impl World {
                 }
                 access => {
                     let serves = machine.reach == Reach::NoLogin;
-                    *access =
-                        Access::Absent { cause: "it does not answer".into(), hint: "look".into(), serves };
+                    *access = Access::Absent {
+                        cause: "it does not answer".into(),
+                        hint: "look".into(),
+                        serves,
+                        why: Absence::Down,
+                    };
                 }
             }
         }

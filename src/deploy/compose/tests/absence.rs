@@ -1,0 +1,47 @@
+//! Hosts that are up, and that the user cannot get into.
+
+use super::*;
+
+#[test]
+fn the_cluster_tells_a_failed_login_from_a_host_that_is_down() {
+    for (status, answers, shuts_down, expected) in [
+        ("ready", Some(true), false, Absence::Inaccessible),
+        ("ready", None, false, Absence::Inaccessible),
+        ("restarting", Some(true), false, Absence::Inaccessible),
+        ("ready", Some(false), false, Absence::Down),
+        ("ready", Some(true), true, Absence::Down),
+        ("restarting", None, false, Absence::Down),
+        ("down", Some(false), false, Absence::Down),
+    ] {
+        let row = json!({
+            "id": node(1).id, "hostname": "n1", "this": false, "availability": "active", "addr": "192.0.2.1",
+            "version": "0.3.0", "status": status, "answers": answers, "shuts_down": shuts_down,
+        });
+        let row = serde_json::from_value(row).unwrap();
+        assert_eq!(Absence::after_failed_login(&row), expected, "{row:?}");
+    }
+}
+
+#[test]
+fn an_inaccessible_host_stops_only_the_changes_that_concern_it() {
+    let refuses = |stage: &Stage| {
+        [Some(&stage.project().unwrap()), None].map(|it| stage.cluster.hosts[1].access_refusal(it).is_some())
+    };
+    let mut stage = Stage::new(json!({"web": {}}));
+    stage.lose(2, false);
+    assert_eq!(refuses(&stage), [false, false]);
+    stage.cluster.hosts[1].access = Access::Absent {
+        cause: "no key".into(),
+        hint: "add it".into(),
+        serves: true,
+        why: Absence::Inaccessible,
+    };
+    assert_eq!(refuses(&stage), [true, false]);
+    stage.cluster.hosts[1].node.availability = Availability::Pause;
+    assert_eq!(refuses(&stage), [false, false]);
+    stage.cluster.hosts[1].node.availability = Availability::Active;
+    stage.set("web", "deploy", json!({"placement": {"constraints": ["node.hostname!=host-2"]}}));
+    assert_eq!(refuses(&stage), [false, false]);
+    stage.cluster.hosts[1].footprint.services.insert("web".into());
+    assert_eq!(refuses(&stage), [true, true]);
+}
