@@ -40,7 +40,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The socket of dockerd.
-const DOCKERD: &str = "/run/docker.sock";
+pub const DOCKERD: &str = "/run/docker.sock";
 
 /// How the agents of all releases begin their error for a route that they lack.
 const NO_SUCH_PATH: &str = "the local API has no path";

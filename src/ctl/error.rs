@@ -137,10 +137,13 @@ impl Error {
     pub(crate) fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Ssh { destination, failure } => return Some(failure.hint(destination)),
-            Self::OnHost { destination: Destination { host, .. }, error } => {
+            Self::OnHost { destination: Destination { host, user, .. }, error } => {
                 return match **error {
                     Self::PermissionDenied { .. } => Some(format!(
-                        "log in as root, or as a member of the group that `socket_group` sets in overlayd.toml on {host}"
+                        "run `usermod -aG docker {}` as root on {host}, also with the group of `socket_group` if overlayd.toml sets one. \
+                         An agent of 0.3.0, or one that has started before Docker was installed, needs `socket_group = \"docker\"` \
+                         in /etc/overlay/overlayd.toml and `systemctl restart overlayd`",
+                        user.as_deref().unwrap_or("USER")
                     )),
                     Self::NotRunning { .. } => Some(format!(
                         "start it on {host} with `systemctl start overlayd`; if it uses another socket, add its path to the URL"

@@ -15,6 +15,7 @@ mod router;
 mod services;
 
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -108,13 +109,13 @@ pub struct LocalApi {
 }
 
 impl LocalApi {
-    /// Binds the socket with mode 0660, so that only root and the members of `group` can connect. The socket of an
-    /// agent that is gone is replaced.
+    /// Binds the socket with mode 0660, so that only root and the members of `group` can connect. The default is
+    /// the group that may use Docker. The socket of an agent that is gone is replaced.
     ///
     /// # Errors
     /// Another agent answers on the socket, the path cannot be used, or the group does not exist.
     pub fn bind(socket: &Path, group: Option<&str>, examine: Examine) -> anyhow::Result<Self> {
-        let group = group.map(group_id).transpose()?;
+        let group = group.map(group_id).transpose()?.or_else(docker_group);
         if let Some(folder) = socket.parent() {
             std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
         }
@@ -191,14 +192,18 @@ impl LocalApi {
     }
 }
 
+/// The group that may use the socket of root's Docker, and so has root's power anyway. A group's name alone does not prove that.
+fn docker_group() -> Option<Gid> {
+    let socket = std::fs::metadata(overlayd_docker::DOCKERD).ok()?;
+    (socket.uid() == 0 && socket.mode() & 0o020 != 0).then(|| Gid::from_raw(socket.gid()))
+}
+
 fn group_id(name: &str) -> anyhow::Result<Gid> {
     let group = Group::from_name(name).with_context(|| format!("cannot look up the group {name:?}"))?;
     let no_such_group = || {
         Hinted::new(
             format!("the group {name:?} of the setting socket_group does not exist"),
-            format!(
-                "create it with `groupadd --system {name}`, or remove socket_group, so that only root can connect"
-            ),
+            format!("create it with `groupadd --system {name}`, or remove socket_group"),
         )
     };
     Ok(group.ok_or_else(no_such_group)?.gid)

@@ -23,7 +23,7 @@ settings_with_flags! {
         /// The Unix socket of the local API: HTTP with JSON.
         socket: PathBuf = "/run/overlay/overlayd.sock".into(), flag("FILE", "The Unix socket of the local API");
         /// The group whose members may use `socket`. Root may always use it.
-        socket_group: String;
+        socket_group: String, default "the group of `/run/docker.sock` when the agent starts";
         /// The Unix socket on which [proxies](../how-to/proxy.md) find the containers of all hosts. With
         /// `socket = "DIR/NAME.sock"`, the default is `DIR/NAME-docker/docker.sock`.
         docker_api_socket: PathBuf, default "`/run/overlay-docker/docker.sock`";

@@ -32,7 +32,7 @@ pub struct Footprint {
     /// The services whose containers have ended by themselves, with success.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub completed: BTreeSet<String>,
-    /// The folder with the project's files. It depends on the user who has first logged in.
+    /// The folder with the project's files. Version 0.3.0 has put it into the home of a user who was not root.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub folder: Option<String>,
     /// The services whose containers `down` has removed from the host. They come back to it.

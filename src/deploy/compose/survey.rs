@@ -79,7 +79,7 @@ pub struct HostSurvey {
     pub paths: BTreeSet<PathBuf>,
     /// Those of them that are known to have no files.
     pub empty_paths: BTreeSet<PathBuf>,
-    /// The paths that may exist, but lie in a folder that this user cannot enter.
+    /// The paths that may exist, but lie in a folder that root cannot enter, as on a file server.
     pub hidden_paths: BTreeSet<PathBuf>,
     /// Where those paths lead without symbolic links, and the mounts in the directories of all projects.
     pub real_paths: BTreeMap<PathBuf, PathBuf>,

@@ -59,9 +59,10 @@ fn read(
         |cause: &str| Hook::is_in(container).map_or(Ok(Vec::new()), |_| Err(host.error(&doing, cause)));
     let Some(folder) = folder else { return missing("the project's folder is not recorded") };
     let path = Path::new(&folder).join(Placing::REVISIONS).join(container.revision());
-    let file = host.script(&doing, r#"[ ! -f "$1" ] || cat -- "$1""#, &[&path.to_string_lossy()])?;
+    let file =
+        host.files(&folder).script(&doing, r#"[ ! -f "$1" ] || cat -- "$1""#, &[&path.to_string_lossy()])?;
     if file.is_empty() {
-        return missing(&format!("this login does not find {}", path.display()));
+        return missing(&format!("{} is missing", path.display()));
     }
     Hook::of_rendered(&file, container.service(), key)
         .ok_or_else(|| host.error(&doing, &format!("{} is damaged", path.display())))

@@ -304,7 +304,9 @@ fn mount(host: &Host, input: &OneOffInput<'_>, index: usize, mount: &str) -> Res
     }
     let (mount, path) = input.mount(mount, index).map_err(Error::Step)?;
     match path {
-        Some(path) if host.script("look for a path", r#"[ ! -e "$1" ] || echo yes"#, &[path])?.is_empty() => {
+        Some(path)
+            if host.ask_as_root("look for a path", r#"[ ! -e "$1" ] || echo yes"#, &[path])?.is_empty() =>
+        {
             Err(failure(
                 format!("the container runs on {}, which has no {path}", host.name),
                 "create it there, or pass files through the standard input and output",

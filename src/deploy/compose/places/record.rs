@@ -23,8 +23,6 @@ pub struct HostRecord {
 pub struct RecordState {
     /// The higher one of their serial numbers.
     pub serial: u64,
-    /// The path of the host's file, if it has one.
-    pub file: Option<String>,
     /// Whether one of them is behind, so that the next rollout writes both.
     pub is_behind: bool,
     /// Why the footprint is unknown. Nothing may then start, and nothing may replace the record.
@@ -62,7 +60,7 @@ impl SurveyedHost {
     }
 }
 
-/// `files` has paths and their contents. Logins of several users may each have left one.
+/// `files` has paths and their contents.
 fn newest<'a>(
     project: &str,
     host: &str,
@@ -80,7 +78,7 @@ fn newest<'a>(
     for (path, json) in files {
         match serde_json::from_str::<HostRecord>(json) {
             Ok(record) if on_host.as_ref().is_some_and(|it| it.serial > record.serial) => {}
-            Ok(record) => (on_host, state.file) = (Some(record), Some(path.to_owned())),
+            Ok(record) => on_host = Some(record),
             Err(error) => {
                 let cure = "remove that file, and the cluster's copy of it counts".to_owned();
                 state.damage = Some(damage(format!("{path} on {host}"), error, cure));

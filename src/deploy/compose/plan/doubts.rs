@@ -281,8 +281,8 @@ impl<'a> Planner<'a> {
             "run the first `overlayctl compose up` on {name}, in the folder in which Compose has run"
         );
         let hidden = |path: &Path| Doubt::Elsewhere {
-            cause: format!("this user cannot look into {} on {name}", path.display()),
-            cure: format!("log in on {name} as root, or let this user enter that path"),
+            cause: format!("root cannot look into {} on {name}", path.display()),
+            cure: format!("let root on {name} enter that path"),
         };
         let mut doubts = Vec::new();
         if let Store::Folder(path) | Store::HostPath(path) = store

@@ -267,7 +267,7 @@ fn data_may_be_where_this_user_or_this_file_does_not_look() {
     let stage = || Stage::new(json!({"db": {"volumes": [bind("/home/ann/shop/data", false)]}}));
     let mut hidden = stage();
     hidden.host(2).hidden_paths.insert("/home/ann/shop/data".into());
-    expect_doubt(&hidden, "this user cannot look into /home/ann/shop/data on host-2");
+    expect_doubt(&hidden, "root cannot look into /home/ann/shop/data on host-2");
 
     let mut moved = stage();
     moved.host(2).former_folders.insert("/opt/shop".into());

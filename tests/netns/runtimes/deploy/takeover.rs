@@ -105,26 +105,24 @@ fn edits_reach_only_the_files_that_no_container_has_written() {
         stage.hosts[0].run("rm -r /var/lib/overlay-compose/shop/copied")?;
         stage.expect("echo three >app.conf; compose up", &["is up to date", "your ./app.conf differs"])?;
         stage.expect("compose exec web cat /app.conf", &["two\n"])?;
-        expect_refusal_for_a_path_that_the_user_cannot_see(stage)
+        expect_data_to_be_found_where_the_user_cannot_look(stage)
     });
 }
 
 /// Only root can enter `/root`, where the laptop has the project.
-fn expect_refusal_for_a_path_that_the_user_cannot_see(stage: &Stage) -> Result<()> {
+fn expect_data_to_be_found_where_the_user_cannot_look(stage: &Stage) -> Result<()> {
+    stage.laptop.add_account("deploy", &stage.hosts)?;
     for host in &stage.hosts {
-        host.run(
-            "echo deploy:*:1000:$(stat -c %g /run/docker.sock)::/home/deploy:/bin/sh >>/etc/passwd
-            mkdir -p /home/deploy; cp -r /root/.ssh /home/deploy; chown -R deploy /home/deploy; chmod 700 /root
-            mkdir -p /etc/overlay; echo 'socket_group = \"docker\"' >>/etc/overlay/overlayd.toml; systemctl restart overlayd",
-        )?;
-        host.wait_ready()?;
+        host.run("cp ~/.ssh/authorized_keys ~deploy/.ssh; chmod 700 /root")?;
     }
     stage.write("blog.yaml", BLOG)?;
     let plan = "DATA=./rows compose -p blog -f blog.yaml up --dry-run";
     stage.expect(&format!("export OVERLAY_HOST=ssh://deploy@n1; {plan}"), &["New data begins on n1"])?;
     stage.hosts[1].run("mkdir -p /root/shop/rows; echo real >/root/shop/rows/row")?;
-    stage.expect(
-        &format!("export OVERLAY_HOST=ssh://deploy@n1; ! {plan}"),
-        &["cannot look into /root/shop/rows on n2"],
-    )
+    let plan_of = |user| {
+        stage.sh(&format!("export OVERLAY_HOST=ssh://{user}@n1; {plan} 2>&1 | grep -v ^Using || true"))
+    };
+    let (of_user, of_root) = (plan_of("deploy")?, plan_of("root")?);
+    ensure!(of_user == of_root && !of_user.contains("New data begins"), "{of_user}\n{of_root}");
+    Ok(())
 }

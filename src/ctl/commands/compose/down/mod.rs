@@ -135,8 +135,8 @@ pub(super) fn run(
             for hook in hooks::remove_finished(&host, &project, &args.services)? {
                 reporter.warn(format!("the hook {hook} still runs on {}, and stays", host.name));
             }
-            if teardown.is_whole() {
-                history::forget(&host, &project, &site.surveyed.footprint)?;
+            if let Some(survey) = site.surveyed.survey().filter(|_| teardown.is_whole()) {
+                history::forget(&host, &project, &survey.folder)?;
                 clean(&host, site, reporter)?;
             }
             let footprint = &footprints[site.index];

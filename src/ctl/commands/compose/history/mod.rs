@@ -51,8 +51,8 @@ impl<'a> Archive<'a> {
     /// Asks the hosts that have answered.
     pub(super) fn read(logins: &'a Logins<'a>, project: &'a str, hosts: &[SurveyedHost]) -> Self {
         let shelves = steps::map(&Vec::from_iter(hosts.iter().enumerate()), |(index, host)| {
-            host.survey().ok_or("it does not answer")?;
-            let shelf = logins.host(*index).and_then(|login| Shelf::read(&login, project, &host.footprint));
+            let survey = host.survey().ok_or("it does not answer")?;
+            let shelf = logins.host(*index).and_then(|login| Shelf::read(&login, &survey.folder));
             shelf.map_err(|error| error.to_string())
         });
         let found = Vec::from_iter(shelves.iter().map(|shelf| shelf.as_ref().ok()?.history.as_ref()));

@@ -1,15 +1,15 @@
 //! What one host keeps of a project's releases: the history in `releases/history.json`, their copies in `releases/files`, and
-//! their images under tags of ours. The history has secrets, so only the owner of the project's folder can read it.
+//! their images under tags of ours. The history has secrets, so only those who may use Docker can read it.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 
-use overlay_deploy::compose::{Footprint, History, Image, ImageTags, Placing};
+use overlay_deploy::compose::{History, Image, ImageTags, Placing};
 
 use crate::commands::compose::hosts::Host;
 use crate::commands::compose::up::images::ImageStore;
 use crate::error::Error;
-use crate::shell::script_words;
 
 const SCRIPT: &str = include_str!("shelf.sh");
 
@@ -25,14 +25,13 @@ pub(super) struct Shelf {
 }
 
 impl Shelf {
-    pub(super) fn read(host: &Host, project: &str, footprint: &Footprint) -> Result<Self, Error> {
-        let arguments = ["show", project, footprint.folder.as_deref().unwrap_or_default()];
-        let output = host.script("read the releases", SCRIPT, &arguments)?;
-        let mut lines = output.lines();
-        let folder = lines.next().unwrap_or_default().to_owned();
-        let copies = lines.next().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
-        let history = match output.splitn(3, '\n').nth(2) {
-            Some(json) => serde_json::from_str(json).ok(),
+    pub(super) fn read(host: &Host, folder: &Path) -> Result<Self, Error> {
+        let folder = folder.to_string_lossy().into_owned();
+        let output = host.files(&folder).script("read the releases", SCRIPT, &["show", &folder])?;
+        let copies =
+            output.lines().next().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        let history = match output.split_once('\n') {
+            Some((_, json)) => serde_json::from_str(json).ok(),
             None => Some(History::default()),
         };
         Ok(Self { folder, history, copies })
@@ -42,7 +41,9 @@ impl Shelf {
         let doing = "record the release";
         let json = serde_json::to_string(history).map_err(|error| host.error(doing, &error.to_string()))?;
         let words = ["record", &self.folder, &json.len().to_string()];
-        host.feed_script(doing, SCRIPT, &words, &mut |input| input.write_all(json.as_bytes())).map(drop)
+        host.files(&self.folder)
+            .create(doing, SCRIPT, &words, &mut |input| input.write_all(json.as_bytes()))
+            .map(drop)
     }
 
     /// Keeps the copies and images that the host has of a history's releases, and drops those of earlier ones. `named` has the
@@ -73,16 +74,20 @@ impl Shelf {
         let edited = history.releases().flat_map(|release| release.edited.contents());
         let names: String = copies.chain(edited).chain(["end"]).flat_map(|name| [name, "\n"]).collect();
         let words = ["stock", &self.folder, Placing::COPIES];
-        host.feed_script("keep the release's files", SCRIPT, &words, &mut |input| {
-            input.write_all(names.as_bytes())
-        })
-        .map(drop)
+        host.files(&self.folder)
+            .create("keep the release's files", SCRIPT, &words, &mut |input| {
+                input.write_all(names.as_bytes())
+            })
+            .map(drop)
     }
 
     /// Puts a copy where containers mount it. Returns whether the host has it.
     pub(super) fn unpack(&self, host: &Host, copy: &str) -> Result<bool, Error> {
         let words = ["unpack", &self.folder, Placing::COPIES, copy];
-        Ok(!host.script("restore the release's files", SCRIPT, &words)?.is_empty())
+        Ok(!host
+            .files(&self.folder)
+            .create("restore the release's files", SCRIPT, &words, &mut |_| Ok(()))?
+            .is_empty())
     }
 
     /// Gets a copy from the shelf of another host.
@@ -90,24 +95,26 @@ impl Shelf {
         let doing = format!("get the release's files from {}", holder.name);
         let mut fed = Ok(String::new());
         let send = ["send", &from.folder, copy];
-        let sent = holder.stream("read the release's files", &script_words(SCRIPT, &send), &mut |archive| {
-            let words = ["receive", &self.folder];
-            fed = host.feed_script(&doing, SCRIPT, &words, &mut |input| io::copy(archive, input).map(drop));
-            Ok(())
-        });
+        let sent =
+            holder.files(&from.folder).stream("read the release's files", SCRIPT, &send, &mut |archive| {
+                let words = ["receive", &self.folder];
+                fed = host
+                    .files(&self.folder)
+                    .create(&doing, SCRIPT, &words, &mut |input| io::copy(archive, input).map(drop));
+                Ok(())
+            });
         fed.and(sent)?;
-        host.script(&doing, SCRIPT, &["accept", &self.folder, copy]).map(drop)
+        host.files(&self.folder).script(&doing, SCRIPT, &["accept", &self.folder, copy]).map(drop)
     }
 }
 
 /// Removes all that a host keeps of a project's releases.
-pub(in crate::commands::compose) fn forget(
-    host: &Host,
-    project: &str,
-    footprint: &Footprint,
-) -> Result<(), Error> {
-    let arguments = ["forget", project, footprint.folder.as_deref().unwrap_or_default()];
-    host.script("remove the project's releases", SCRIPT, &arguments)?;
+pub(in crate::commands::compose) fn forget(host: &Host, project: &str, folder: &Path) -> Result<(), Error> {
+    host.files(folder).script(
+        "remove the project's releases",
+        SCRIPT,
+        &["forget", &folder.to_string_lossy()],
+    )?;
     untag(host, &ImageTags::of(project).own(&tags(host)?))
 }
 
@@ -159,7 +166,7 @@ mod tests {
         let dir = stocked();
         run(&dir, &["record", FOLDER, "9"], "{\"se").unwrap_err();
         run(&dir, &["stock", FOLDER, "files"], "one\n").unwrap_err();
-        assert_eq!(run(&dir, &["show", "shop", FOLDER], "").unwrap(), "my shop\none two\n{}");
+        assert_eq!(run(&dir, &["show", FOLDER], "").unwrap(), "one two\n{}");
         assert_eq!(dir.path().join("my shop/releases/history.json").metadata().unwrap().mode() & 0o077, 0);
     }
 
@@ -182,15 +189,15 @@ mod tests {
     #[test]
     fn forgetting_leaves_the_data() {
         let dir = stocked();
-        run(&dir, &["forget", "shop", FOLDER], "").unwrap();
-        assert_eq!(run(&dir, &["show", "shop", FOLDER], "").unwrap(), "my shop\n");
+        run(&dir, &["forget", FOLDER], "").unwrap();
+        assert_eq!(run(&dir, &["show", FOLDER], "").unwrap(), "");
         assert!(dir.path().join("my shop/data/file").exists());
     }
 
     #[test]
     fn a_directory_that_cannot_be_entered_is_not_taken_for_an_empty_one() {
         let dir = stocked();
-        assert_eq!(run(&dir, &["show", "shop", "not/there"], "").unwrap(), "not/there\n");
-        run(&dir, &["show", "shop", "my shop/data/file/below"], "").unwrap_err();
+        assert_eq!(run(&dir, &["show", "not/there"], "").unwrap(), "");
+        run(&dir, &["show", "my shop/data/file/below"], "").unwrap_err();
     }
 }

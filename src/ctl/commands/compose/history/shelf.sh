@@ -2,10 +2,9 @@
 # Reads and writes what a host keeps of a project's releases. FOLDER is the project's directory there.
 set -e
 
-# show PROJECT [FOLDER]: prints a line each with the directory, the names of the kept files, and the history.
+# show FOLDER: prints a line with the names of the kept files, and then the history.
 show() {
-    locate "$@"
-    echo "$folder"
+    folder=$1
     enter_releases || return 0
     [ -e history.json ] || return 0
     if [ -e files ]; then names=$(ls files); else names=; fi
@@ -66,17 +65,12 @@ accept() {
     rmdir releases/part
 }
 
-# forget PROJECT [FOLDER]: removes the releases, and the project's directory if it has nothing else.
+# forget FOLDER: removes the releases, and the project's directory if it has nothing else.
 forget() {
-    locate "$@"
+    folder=$1
     [ -d "$folder/releases" ] || return 0
     discard "$folder/releases"
     rmdir "$folder" 2>/dev/null || true
-}
-
-locate() {
-    if [ "$(id -u)" = 0 ]; then base=/var/lib; else base=$HOME/.local/state; fi
-    folder=${2:-$base/overlay-compose/$1}
 }
 
 # Returns false if there are no releases. Those that this user cannot see must not pass for none, and end the script.

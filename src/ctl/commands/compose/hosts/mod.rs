@@ -6,11 +6,13 @@
 //! | `host` | runs commands on one host, and asks its Docker and its agent |
 //! | `watch` | ends the work on a host whose Docker shows no life |
 //! | `docker` | lets this machine's Docker and Compose work on a host |
+//! | `files` | reaches a project's files, whichever account has deployed them |
 //! | `places` | asks a host what it has where a project's data may be |
 //! | `survey` | asks the hosts |
 //! | `record` | stores what a project has on a host |
 
 mod docker;
+mod files;
 mod host;
 mod logins;
 mod places;
@@ -19,6 +21,7 @@ mod survey;
 mod watch;
 
 pub(super) use self::docker::DOCKER;
+pub(super) use self::files::Files;
 pub(super) use self::host::Host;
 pub(super) use self::logins::{Logins, with_recovery};
 pub(super) use self::places::all_containers;

@@ -6,23 +6,48 @@ use std::path::PathBuf;
 use overlay_deploy::compose::{
     ComposeContainer, FOLDER_LABEL, Footprint, HostSurvey, PLACEHOLDERS, PROJECT_LABEL, Project,
 };
+use serde_json::{Value, json};
 
 use super::Host;
-use crate::error::{Error, failure};
+use super::files::HELPER_LABEL;
+use crate::error::Error;
 
 const SCRIPT: &str = include_str!("places.sh");
 
 /// All containers of a host, of any project or of none.
 pub(in crate::commands::compose) fn all_containers(host: &Host) -> Result<Vec<ComposeContainer>, Error> {
-    host.parse(&host.ask("list the containers", SCRIPT, &["containers"])?)
+    const DOING: &str = "list the containers";
+    let inspected: Option<Vec<ComposeContainer>> =
+        host.parse(&host.ask(DOING, SCRIPT, &["containers"])?)?;
+    let mut containers = inspected.map_or_else(
+        || {
+            let listed: Option<Vec<Value>> = host.docker_get(DOING, "/containers/json?all=1")?;
+            let listed = listed.ok_or_else(|| host.error(DOING, "Docker has no such list"))?;
+            host.parse(&Value::from_iter(listed.iter().map(as_inspected)).to_string())
+        },
+        Ok,
+    )?;
+    containers.retain(|container| container.label(HELPER_LABEL).is_empty());
+    Ok(containers)
 }
 
-/// Completes a survey that has the host's containers, volumes and folder. Only root can look into volumes.
+/// Docker's list waits for no container. It lacks the restart policy, so each container counts as one that may start again.
+fn as_inspected(listed: &Value) -> Value {
+    json!({
+        "Id": listed["Id"],
+        "Name": listed["Names"][0].as_str().unwrap_or_default(),
+        "State": {"Status": listed["State"]},
+        "Config": {"Image": listed["Image"], "Labels": listed["Labels"]},
+        "HostConfig": {"RestartPolicy": {"Name": "always"}},
+        "Mounts": listed["Mounts"].as_array().cloned().unwrap_or_default(),
+    })
+}
+
+/// Completes a survey that has the host's containers, volumes and folder.
 pub(super) fn look(
     host: &Host,
     project: &Project,
     footprint: &Footprint,
-    is_root: bool,
     survey: &mut HostSurvey,
 ) -> Result<(), Error> {
     let folders =
@@ -36,26 +61,24 @@ pub(super) fn look(
     let mut names = project.data_volumes();
     names.extend(mounted.iter().chain(&footprint.anonymous).map(|it| it.name.as_str()));
     let names = Vec::from_iter(names.into_iter().filter(|it| survey.volumes.contains(*it)));
-    let listing = if is_root && !names.is_empty() {
-        host.ask("inspect volumes", SCRIPT, &[&["volume_paths"], &names[..]].concat())?
-    } else {
+    let listing = if names.is_empty() {
         String::new()
+    } else {
+        host.ask("inspect volumes", SCRIPT, &[&["volume_paths"], &names[..]].concat())?
     };
     let volumes = BTreeMap::from_iter(listing.lines().filter_map(|line| line.split_once(' ')));
 
     let paths = project.paths_to_check(survey);
-    let folder = survey.folder.to_string_lossy();
     let paths = Vec::from_iter(paths.iter().filter_map(|path| path.to_str()));
     let skipped = PLACEHOLDERS.map(|name| format!("! -name {name}")).join(" ");
     let arguments =
-        ["look", &folder, &skipped].into_iter().chain(paths.iter().copied()).chain(volumes.values().copied());
-    let found = host.ask("look for the project's files", SCRIPT, &Vec::from_iter(arguments))?;
+        ["look", &skipped].into_iter().chain(paths.iter().copied()).chain(volumes.values().copied());
+    let found = if paths.is_empty() && volumes.is_empty() {
+        String::new()
+    } else {
+        host.ask_as_root("look for the project's files", SCRIPT, &Vec::from_iter(arguments))?
+    };
     let mut answers = found.lines();
-    // Data that this user cannot see must not pass for none.
-    if let Some(owner) = answers.next().filter(|owner| !owner.is_empty()) {
-        let hint = format!("log in on {} as {owner}, who has deployed the project", host.name);
-        return Err(failure(format!("{folder} belongs to {owner}"), hint));
-    }
     for path in paths.into_iter().map(PathBuf::from) {
         match answers.next() {
             Some("missing") => {}
@@ -88,7 +111,7 @@ fn follow_links(host: &Host, project: &Project, survey: &mut HostSurvey) -> Resu
     let mounted = survey.containers.iter().chain(&survey.others).flat_map(ComposeContainer::mounted_paths);
     let paths = BTreeSet::from_iter(own.iter().chain(mounted.filter(is_ours)).filter_map(|it| it.to_str()));
     let arguments = Vec::from_iter(["follow_links"].into_iter().chain(paths.iter().copied()));
-    let answers = host.ask("follow links", SCRIPT, &arguments)?;
+    let answers = host.ask_as_root("follow links", SCRIPT, &arguments)?;
     for (path, (state, real)) in
         paths.into_iter().zip(answers.split('\0').filter_map(|it| it.split_once(' ')))
     {
@@ -119,9 +142,8 @@ mod tests {
         symlink("a b", dir.join("link")).unwrap();
         symlink("moved/data", dir.join("broken")).unwrap();
         let run = |words: &[&str]| run_script_in(&dir, SCRIPT, words, b"").unwrap();
-        let found =
-            run(&["look", "shop", "! -name .gitkeep", "a b", "link", "kept", "disk", "broken", "none"]);
-        assert_eq!(found, "\ncontent\ncontent\nempty\nempty\nmissing\nmissing\n");
+        let found = run(&["look", "! -name .gitkeep", "a b", "link", "kept", "disk", "broken", "none"]);
+        assert_eq!(found, "content\ncontent\nempty\nempty\nmissing\nmissing\n");
         let followed =
             run(&["follow_links", "link/deep", "broken", "none"]).replace(dir.to_str().unwrap(), "");
         assert_eq!(followed, "whole /a b/deep\0broken /moved/data\0whole /none\0");

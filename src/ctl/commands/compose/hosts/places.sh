@@ -21,13 +21,10 @@ volume_paths() {
     docker volume inspect -f '{{if and (eq .Driver "local") (not .Options)}}{{.Name}} {{.Mountpoint}}{{end}}' -- "$@" || true
 }
 
-# look DIRECTORY TESTS PATH...: prints the owner of the project's DIRECTORY if this user cannot enter it. Otherwise it prints an
-# empty line, and a word for each path. By TESTS, find skips placeholders. An error of find counts as content.
+# look TESTS PATH...: prints a word for each path. By TESTS, find skips placeholders. An error of find counts as content.
 look() {
-    if [ -e "$1" ] && [ ! -x "$1" ]; then stat -c %U "$1"; return; fi
-    echo
-    skipped=$2
-    shift 2
+    skipped=$1
+    shift
     for path; do
         if [ -d "$path" ]; then
             # shellcheck disable=SC2086  # the tests are several words
@@ -35,7 +32,7 @@ look() {
             if [ -z "$file" ]; then echo empty; else echo content; fi
         elif [ -f "$path" ] && [ ! -s "$path" ]; then echo empty
         elif [ -e "$path" ]; then echo content
-        elif is_missing "$path" || is_missing_for_docker "$path"; then echo missing
+        elif is_missing "$path"; then echo missing
         else echo hidden
         fi
     done
@@ -44,16 +41,6 @@ look() {
 # is_missing PATH: succeeds if the path is known not to exist.
 is_missing() {
     case $(LC_ALL=C stat -L "$1" 2>&1) in *'No such file'* | *'Not a directory'*) ;; *) false ;; esac
-}
-
-# is_missing_for_docker PATH: the same for a path that this user cannot see. Docker checks a mount before it looks for the image,
-# which does not exist.
-is_missing_for_docker() {
-    mount="type=bind,\"src=$(printf %s "$1" | sed 's/"/""/g')\",dst=/path"
-    case $(docker create --pull=never --mount "$mount" "sha256:$(printf %064d 0)" 2>&1) in
-        *'source path does not exist'*) ;;
-        *) false ;;
-    esac
 }
 
 # follow_links PATH...: prints for each "broken" if it is a link to nothing, and otherwise "whole", and then where it leads.
@@ -66,11 +53,14 @@ follow_links() {
 }
 
 # containers: prints all that can still run, as JSON. The only error that does not count is that one has gone meanwhile.
+# It prints null if Docker hangs on one of them.
 containers() {
     ids=$(docker ps -aq --no-trunc -f status=created -f status=running -f status=paused -f status=restarting -f status=exited)
     if [ -z "$ids" ]; then echo '[]'; return; fi
     # shellcheck disable=SC2086  # each id is a word
-    if { said=$(docker container inspect $ids 2>&1 >&3); } 3>&1; then return; fi
+    if { said=$(timeout -s KILL 15 docker container inspect $ids 2>&1 >&3); } 3>&1; then return
+    elif [ $? = 137 ] || [ -z "$said" ]; then echo null; return
+    fi
     if printf '%s\n' "$said" | grep -vi 'no such container' >&2; then exit 1; fi
 }
 

@@ -1,5 +1,6 @@
 //! Stores what a project has on a host: in the labels of its node, and in a file of the host.
 
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use overlay_api::{NodeUpdate, routes};
@@ -13,13 +14,20 @@ use crate::steps::Reporter;
 
 const SCRIPT: &str = include_str!("record.sh");
 
-/// The folder below which root keeps the files of projects.
-pub(super) const ROOT_BASE: &str = "/var/lib";
+/// The directory with the files and records of projects.
+const BASE: &str = "/var/lib/overlay-compose";
 
-/// The listing for [`SurveyedHost::read_records`].
-pub(super) fn read_all(host: &Host, footprint: &Footprint) -> Result<String, Error> {
-    let folder = footprint.folder.as_deref().unwrap_or_default();
-    host.ask("read the project's record", SCRIPT, &["read_all", ROOT_BASE, folder])
+/// Reads the host's records into `surveyed`, and returns the project's directory there.
+pub(super) fn read(host: &Host, project: &str, surveyed: &mut SurveyedHost) -> Result<PathBuf, Error> {
+    let output =
+        host.files(path(project)).ask("read the project's record", SCRIPT, &["read_all", BASE, project])?;
+    let (default_folder, listing) = output.split_once('\n').unwrap_or_default();
+    surveyed.read_records(project, listing);
+    Ok(surveyed.footprint.folder.as_deref().unwrap_or(default_folder).into())
+}
+
+fn path(project: &str) -> String {
+    format!("{BASE}/{project}.json")
 }
 
 impl Logins<'_> {
@@ -44,7 +52,7 @@ impl Logins<'_> {
         }
         change.labels_rm.extend(obsolete_marks(project, &host.node.labels, footprint));
         manager.call(routes::UPDATE_NODE.request(&host.node.id.to_string(), &change))?;
-        if let Err(error) = self.store(host, &record) {
+        if let Err(error) = self.store(project, host, &record) {
             reporter.warn(format!(
                 "{error}; until the next `overlayctl compose up`, only the managers know what {project} has on {}",
                 host.name()
@@ -53,22 +61,24 @@ impl Logins<'_> {
         Ok(())
     }
 
-    fn store(&self, host: &SurveyedHost, record: &HostRecord) -> Result<(), Error> {
-        let surveyed = host.survey().and_then(|it| it.folder.to_str()).filter(|it| !it.is_empty());
-        let folder = record.footprint.folder.as_deref().or(surveyed);
-        let Some(file) = folder.map(|it| format!("{it}.json")).or(host.record.file.clone()) else {
+    fn store(&self, project: &str, host: &SurveyedHost, record: &HostRecord) -> Result<(), Error> {
+        if host.survey().is_none() && record.footprint.folder.is_none() {
             return Ok(());
-        };
+        }
+        let file = path(project);
         let index = self.nodes.iter().position(|node| node.row.id == host.node.id);
         let gone = || failure(format!("{} has left the cluster", host.name()), "run the command again");
         let login = self.host(index.ok_or_else(gone)?)?;
+        let files = login.files(&file);
         if record.footprint.is_empty() {
-            return login.script(&format!("remove {file}"), SCRIPT, &["remove", &file]).map(drop);
+            return files
+                .create(&format!("remove {file}"), SCRIPT, &["remove", &file], &mut |_| Ok(()))
+                .map(drop);
         }
         let text = json!(record).to_string();
         let arguments = ["store", &file, &text.len().to_string()];
-        login
-            .feed_script(&format!("write {file}"), SCRIPT, &arguments, &mut |input| {
+        files
+            .create(&format!("write {file}"), SCRIPT, &arguments, &mut |input| {
                 input.write_all(text.as_bytes())
             })
             .map(drop)
@@ -94,14 +104,14 @@ mod tests {
     fn a_record_is_whole_or_stays_as_it_was() {
         let dir = tempfile::tempdir().unwrap();
         let run = |words: &[&str], input: &str| run_script_in(dir.path(), SCRIPT, words, input.as_bytes());
-        let all = || run(&["read_all", "base", "ann's files/shop"], "").unwrap();
-        assert_eq!(all(), "");
-        run(&["store", "base/overlay-compose/blog.json", "4"], "blog").unwrap();
-        run(&["store", "ann's files/shop.json", "3"], "one").unwrap();
-        run(&["store", "ann's files/shop.json", "3"], "tw").unwrap_err();
-        assert_eq!(all(), "base/overlay-compose/blog.json\tblog\nann's files/shop.json\tone\n");
-        run(&["remove", "ann's files/shop.json"], "").unwrap();
-        assert_eq!(all(), "base/overlay-compose/blog.json\tblog\n");
+        let all = || run(&["read_all", "base", "shop"], "").unwrap();
+        assert_eq!(all(), "base/shop\n");
+        run(&["store", "base/blog.json", "4"], "blog").unwrap();
+        run(&["store", "base/shop.json", "3"], "one").unwrap();
+        run(&["store", "base/shop.json", "3"], "tw").unwrap_err();
+        assert_eq!(all(), "base/shop\nbase/blog.json\tblog\nbase/shop.json\tone\n");
+        run(&["remove", "base/shop.json"], "").unwrap();
+        assert_eq!(all(), "base/shop\nbase/blog.json\tblog\n");
     }
 
     #[test]

@@ -1,12 +1,14 @@
 #!/bin/sh
-# The host's copies of footprints. Each lies beside the directory of its project, as DIRECTORY.json. It has no secrets, so
-# each login may read it.
+# The host's copies of footprints. Each is BASE/PROJECT.json, and has no secrets.
 set -e
 
-# read_all ROOT_BASE DIRECTORY: prints the path, a tab and the content of each record: of root's projects, of this user's, and
-# of the project in DIRECTORY, unless that is empty. A file that cannot be read has no content, which is no valid record.
+# read_all BASE PROJECT: prints the project's directory for the case that none is recorded; version 0.3.0 may have made one in
+# the user's home. Then it prints the path, a tab and the content of each record. A file that cannot be read has no content,
+# which is no valid record.
 read_all() {
-    for file in "$1"/overlay-compose/*.json "$HOME"/.local/state/overlay-compose/*.json ${2:+"$2.json"}; do
+    former=$HOME/.local/state/overlay-compose/$2
+    if [ -d "$former" ]; then echo "$former"; else echo "$1/$2"; fi
+    for file in "$1"/*.json; do
         if [ -e "$file" ]; then printf '%s\t%s\n' "$file" "$(tr -d '\n' <"$file")"; fi
     done
 }

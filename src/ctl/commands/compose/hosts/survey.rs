@@ -11,8 +11,7 @@ use overlay_deploy::compose::{
     SERVICE_LABEL, SurveyedHost,
 };
 
-use super::record::{self, ROOT_BASE};
-use super::{Host, Logins, places};
+use super::{Host, Logins, places, record};
 use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::steps;
@@ -139,8 +138,8 @@ fn survey(
 ) -> Result<SurveyedHost, Error> {
     let deployed = Vec::from_iter(project.iter().flat_map(|it| it.services.keys()).map(String::as_str));
     let containers = host.containers(name, None)?;
-    surveyed.read_records(name, &record::read_all(host, &surveyed.footprint)?);
-    let mut survey = HostSurvey::new(containers, &surveyed.footprint, &deployed);
+    let folder = record::read(host, name, &mut surveyed)?;
+    let mut survey = HostSurvey { folder, ..HostSurvey::new(containers, &surveyed.footprint, &deployed) };
     if let Some(project) = project {
         survey = for_plan(host, project, &surveyed.footprint, survey)?;
     }
@@ -154,18 +153,13 @@ fn for_plan(
     footprint: &Footprint,
     mut survey: HostSurvey,
 ) -> Result<HostSurvey, Error> {
-    let name = &project.name;
     let script = r#"
         docker info -f '{"Architecture": {{json .Architecture}}, "Labels": {{json .Labels}}, "ServerVersion": {{json .ServerVersion}}}'
-        if [ "$(id -u)" = 0 ]; then echo "$1"; else echo "$HOME/.local/state"; fi
         docker volume ls --format 'volume {{.Name}}'
         docker network ls --format '{{.Driver}} {{.Name}}'"#;
-    let output = host.ask("ask its Docker", script, &[ROOT_BASE])?;
+    let output = host.ask("ask its Docker", script, &[])?;
     let mut lines = output.lines();
     survey.engine = host.parse(lines.next().unwrap_or_default())?;
-    let base = lines.next().unwrap_or_default();
-    let default_folder = format!("{base}/overlay-compose/{name}");
-    survey.folder = footprint.folder.clone().unwrap_or(default_folder).into();
     for (kind, name) in lines.filter_map(|line| line.split_once(' ')).filter(|(kind, _)| *kind != DRIVER) {
         let names = if kind == "volume" { &mut survey.volumes } else { &mut survey.networks };
         names.insert(name.to_owned());
@@ -178,7 +172,7 @@ fn for_plan(
         survey.images.extend(host.image(name)?.map(|image| (name.to_owned(), image)));
     }
     survey.is_local = host.is_local();
-    places::look(host, project, footprint, base == ROOT_BASE, &mut survey)?;
+    places::look(host, project, footprint, &mut survey)?;
     Ok(survey)
 }
 

@@ -64,7 +64,8 @@ impl Origin {
             let is_source = *index == plan.source;
             let places =
                 Vec::from_iter(copies.iter().map(|it| if is_source { it.from.as_str() } else { &it.to }));
-            let real_paths = host.script("follow links", SCRIPT, &[&["real_paths"], &places[..]].concat())?;
+            let real_paths =
+                host.ask_as_root("follow links", SCRIPT, &[&["real_paths"], &places[..]].concat())?;
             let real_paths = Vec::from_iter(real_paths.lines().map(str::to_owned));
             plan.check_users(*index, &all_containers(host)?, &real_paths)
                 .map_err(|error| source.blame(&error))?;
@@ -128,7 +129,7 @@ impl Origin {
         let folder = folder(plan, plan.target);
         for (copy, content) in plan.copies.iter().zip(&self.contents).filter(|(copy, _)| !copy.is_on_target) {
             if let Some(path) = self.path_of(copy) {
-                make_path(to, project, folder, Path::new(path), content.kind)?;
+                make_path(to, folder, Path::new(path), content.kind)?;
             }
             if let Some(volume) = self.volume(copy) {
                 let mut words = vec![format!("--driver={}", volume.driver)];
@@ -154,10 +155,17 @@ impl Origin {
             let [old, new] =
                 [plan.source, plan.target].map(|host| Copied::record_path(folder(plan, host), &copy.name));
             let doing = format!("copy the record of {}", copy.name);
-            let record = self.helper.host.script(&doing, SCRIPT, &["read_record", &old.to_string_lossy()])?;
-            to.feed_script(&doing, SCRIPT, &["write_record", &new.to_string_lossy()], &mut |input| {
-                input.write_all(record.as_bytes())
-            })?;
+            let record = self.helper.host.files(folder(plan, plan.source)).script(
+                &doing,
+                SCRIPT,
+                &["read_record", &old.to_string_lossy()],
+            )?;
+            to.files(folder(plan, plan.target)).create(
+                &doing,
+                SCRIPT,
+                &["write_record", &new.to_string_lossy()],
+                &mut |input| input.write_all(record.as_bytes()),
+            )?;
         }
         Ok(())
     }
@@ -207,30 +215,12 @@ fn folder(plan: &MovePlan, host: usize) -> &Path {
 }
 
 /// Makes an empty folder or file, unless the path exists. Where the login may not write, Docker does.
-fn make_path(
-    host: &Arc<Host>,
-    project: &str,
-    folder: &Path,
-    path: &Path,
-    kind: CopyKind,
-) -> Result<(), Error> {
+fn make_path(host: &Host, folder: &Path, path: &Path, kind: CopyKind) -> Result<(), Error> {
     let doing = format!("create {}", path.display());
     let kind = if kind == CopyKind::File { "file" } else { "folder" };
-    let made = host.script(
-        &doing,
-        SCRIPT,
-        &["make_on_host", &path.to_string_lossy(), kind, &folder.to_string_lossy()],
-    );
-    match (made, path.parent().zip(path.file_name())) {
-        (Err(_), Some((parent, name))) => {
-            let helper =
-                Helper::start(host, project, vec![format!("--volume={}:/data/0", parent.display())])?;
-            helper
-                .script(&doing, SCRIPT, &["make_path", &format!("0/{}", name.to_string_lossy()), kind])
-                .map(drop)
-        }
-        (made, _) => made.map(drop),
-    }
+    let arguments = ["make_on_host", &path.to_string_lossy(), kind, &folder.to_string_lossy()];
+    let made = host.files(folder).create(&doing, SCRIPT, &arguments, &mut |_| Ok(()));
+    made.or_else(|_| host.ask_as_root(&doing, SCRIPT, &arguments)).map(drop)
 }
 
 /// Checks that the target has the ports free that the containers take of their own host. After the switch, that would be too late.

@@ -79,8 +79,11 @@ impl Folder<'_> {
     /// Gives the host a copy, unless it has this one. In that case, the origin need not exist.
     pub(super) fn copy(&self, origin: &Path, fingerprint: &str) -> Result<(), Error> {
         let target = self.path.join(Placing::COPIES).join(fingerprint);
-        let is_present =
-            !self.host.script("look for a file", SCRIPT, &["exists", &target.to_string_lossy()])?.is_empty();
+        let is_present = !self
+            .host
+            .files(self.path)
+            .script("look for a file", SCRIPT, &["exists", &target.to_string_lossy()])?
+            .is_empty();
         if is_present { Ok(()) } else { self.fill(origin, &target, "") }
     }
 
@@ -88,7 +91,7 @@ impl Folder<'_> {
     pub(super) fn begin(&self, folder: &DataFolder) -> Result<(), Error> {
         let DataFolder { path, origin, existing, record, edit } = folder;
         match (edit, existing) {
-            (Some(edit), _) => edits::write(self.host, folder, edit),
+            (Some(edit), _) => edits::write(&self.host.files(self.path), folder, edit),
             (None, Some(existing)) => self.at(path, "adopt", &existing.to_string_lossy(), &mut |_| Ok(())),
             (None, None) => self.fill(origin, path, &record.to_string_lossy()),
         }
@@ -104,13 +107,18 @@ impl Folder<'_> {
     /// The file of a revision, or an empty text if the host does not have it.
     pub(super) fn revision(&self, revision: &str) -> Result<String, Error> {
         let path = self.path.join(Placing::REVISIONS).join(revision);
-        self.host.script("read the former settings", SCRIPT, &["show", &path.to_string_lossy()])
+        self.host.files(self.path).script(
+            "read the former settings",
+            SCRIPT,
+            &["show", &path.to_string_lossy()],
+        )
     }
 
     /// Removes the copies and revisions that are not among these names.
     pub(super) fn tidy(&self, used: &BTreeSet<&str>) -> Result<(), Error> {
         let used = Vec::from_iter(used.iter().copied()).join(" ");
         self.host
+            .files(self.path)
             .script(
                 &format!("remove old files from {}", self.path.display()),
                 SCRIPT,
@@ -122,7 +130,7 @@ impl Folder<'_> {
     /// Removes all copies and revisions. Returns whether the folder stays, because it has data.
     pub(crate) fn remove_copies(&self) -> Result<bool, Error> {
         let arguments = ["remove_copies", &self.path.to_string_lossy(), Placing::COPIES, Placing::REVISIONS];
-        Ok(!self.host.script("remove the project's files", SCRIPT, &arguments)?.is_empty())
+        Ok(!self.host.files(self.path).script("remove the project's files", SCRIPT, &arguments)?.is_empty())
     }
 
     /// `record` is the file in which the host records what it has got, or empty.
@@ -145,7 +153,7 @@ impl Folder<'_> {
     ) -> Result<(), Error> {
         let target = target.to_string_lossy();
         let arguments = [function, &self.path.to_string_lossy(), &target, argument];
-        self.host.feed_script(&format!("write {target}"), SCRIPT, &arguments, feed).map(drop)
+        self.host.files(self.path).create(&format!("write {target}"), SCRIPT, &arguments, feed).map(drop)
     }
 }
 

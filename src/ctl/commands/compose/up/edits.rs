@@ -13,7 +13,7 @@ use overlay_deploy::compose::{
 
 use super::listing::walk;
 use crate::commands::compose::history::KEPT_FILES;
-use crate::commands::compose::hosts::{Host, Logins};
+use crate::commands::compose::hosts::{Files, Logins};
 use crate::error::Error;
 use crate::shell::process::capture;
 use crate::steps;
@@ -53,17 +53,18 @@ pub(in crate::commands::compose) fn ask_hosts(
         Vec::from_iter(asked.filter(|(_, survey)| folders.keys().any(|origin| has_copy(survey, origin))));
     let answers = steps::try_map(&asked, |(index, survey)| {
         let host = logins.host(*index)?;
+        let files = host.files(&survey.folder);
         let mut copied = Vec::new();
         for (origin, name) in folders.iter().filter(|(origin, _)| has_copy(survey, origin)) {
             let sums = cluster.seeds.get(*origin).and_then(|seed| seed.sums.as_ref());
             if let Some(sums) = sums.filter(|sums| sums.paths().next().is_some()) {
                 let path = project.data_folder_on(survey, origin);
                 let record = Copied::record_path(&survey.folder, name);
-                copied.push(((*origin).to_owned(), ask(&host, &path, &record, sums)?));
+                copied.push(((*origin).to_owned(), ask(&files, &path, &record, sums)?));
             }
         }
         let list = survey.folder.join(Copied::RECORDS).join(Copied::STALE);
-        let stale = host.script("read a file", SCRIPT, &["stale", &list.to_string_lossy()])?;
+        let stale = files.script("read a file", SCRIPT, &["stale", &list.to_string_lossy()])?;
         Ok((*index, copied, BTreeSet::from_iter(stale.lines().map(str::to_owned))))
     })?;
     for (index, copied, stale) in answers {
@@ -100,11 +101,11 @@ fn is_text(path: &Path) -> bool {
         && !start.contains(&0)
 }
 
-fn ask(host: &Host, path: &Path, record: &Path, own: &FileSums) -> Result<Copied, Error> {
+fn ask(files: &Files<'_>, path: &Path, record: &Path, own: &FileSums) -> Result<Copied, Error> {
     let path = path.to_string_lossy();
     let limits = [(MAX_FILES + 1).to_string(), format!("{}c", MAX_BYTES + 1)];
     let words = ["compare", &path, &record.to_string_lossy(), &limits[0], &limits[1]];
-    let output = host.feed_script(&format!("compare {path}"), SCRIPT, &words, &mut |input| {
+    let output = files.feed_script(&format!("compare {path}"), SCRIPT, &words, &mut |input| {
         let names = own.paths().flat_map(|name| [&b"./"[..], name.as_os_str().as_bytes(), b"\0"]);
         input.write_all(&Vec::from_iter(names).concat())
     })?;
@@ -117,13 +118,14 @@ fn ask(host: &Host, path: &Path, record: &Path, own: &FileSums) -> Result<Copied
 }
 
 /// Writes an edit into a host's copy. Several services may ask for the same edit.
-pub(super) fn write(host: &Host, folder: &DataFolder, edit: &FolderEdit) -> Result<(), Error> {
+pub(super) fn write(files: &Files<'_>, folder: &DataFolder, edit: &FolderEdit) -> Result<(), Error> {
     let stale = folder.record.with_file_name(Copied::STALE);
     let kept = folder.record.with_file_name("..").join(KEPT_FILES);
     let [path, record, stale, kept] =
         [&folder.path, &folder.record, &stale, &kept].map(|path| path.to_string_lossy());
     let words = ["edit", &path, &record, &stale, &kept];
-    host.feed_script(&format!("edit {path}"), SCRIPT, &words, &mut |input| pack(&folder.origin, edit, input))
+    files
+        .feed_script(&format!("edit {path}"), SCRIPT, &words, &mut |input| pack(&folder.origin, edit, input))
         .map(drop)
 }
 
