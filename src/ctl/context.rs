@@ -1,26 +1,15 @@
 //! The clusters that this machine remembers. A context is a list of logins on a cluster's nodes, so it has no secret.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::{env, fs, io, process};
 
 use overlay_api::model::NodeId;
-use overlay_api::{Majority, Status, routes};
 use serde::{Deserialize, Serialize};
 
-use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::files;
-use crate::output::{printable, warn};
-use crate::ssh::{Destination, Session};
-
-/// A host without power must not hold a command up for long.
-const CONNECT_TIMEOUT: &str = "-oConnectTimeout=7";
-
-/// A cluster has at most so many managers, and they come first in the list.
-const MAX_ATTEMPTS: usize = 5;
+use crate::ssh::Destination;
 
 /// The content of the file.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -43,7 +32,8 @@ impl Contexts {
         let Some(path) = path() else { return Ok(Self::default()) };
         match fs::read_to_string(&path) {
             Ok(text) => serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
-                let hint = "delete the file, and run `overlayctl cluster create` with the same servers again";
+                let hint =
+                    "delete the file, and run `overlayctl context create NAME USER@HOST` for each cluster";
                 failure(format!("{} is not valid: {error}", path.display()), hint)
             }),
             Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Self::default()),
@@ -79,8 +69,19 @@ impl Contexts {
         self.clusters.iter().find(|(_, nodes)| has_one(nodes)).map(|(name, _)| name.clone())
     }
 
-    pub(crate) fn login_of(&self, id: NodeId) -> Option<Destination> {
-        self.clusters.values().flatten().find(|node| node.id == id)?.login.parse().ok()
+    pub(crate) fn nodes(&self, name: &str) -> Result<&[KnownNode], Error> {
+        self.clusters.get(name).map(Vec::as_slice).ok_or_else(|| {
+            let hint = "`overlayctl context ls` lists the names, and `overlayctl context create NAME USER@HOST` adds one";
+            failure(format!("no cluster is remembered as {name}"), hint)
+        })
+    }
+
+    /// A cluster may be remembered once for each account, so a context with the login `entry` comes first.
+    pub(crate) fn login_of(&self, id: NodeId, entry: Option<&Destination>) -> Option<Destination> {
+        let entry = entry.map(Destination::to_string);
+        let own =
+            self.clusters.values().filter(|nodes| nodes.iter().any(|it| Some(&it.login) == entry.as_ref()));
+        own.chain(self.clusters.values()).flatten().find(|node| node.id == id)?.login.parse().ok()
     }
 
     /// Adds `nodes` to a context, and drops the nodes of it that are not among the cluster's `members`.
@@ -89,60 +90,6 @@ impl Contexts {
         known.retain(|old| members.contains(&old.id) && nodes.iter().all(|new| new.id != old.id));
         known.extend(nodes);
     }
-
-    /// Logs in on a manager that has a majority, or else on any node that answers. The next command tries that manager first.
-    pub(crate) fn connect(&mut self, name: &str, ssh_options: &[String]) -> Result<Client, Error> {
-        if self.clusters.len() > 1 {
-            writeln!(io::stderr(), "Using the cluster {}.", printable(name)).ok();
-        }
-        let options = [ssh_options, &[CONNECT_TIMEOUT.to_owned()]].concat();
-        let nodes = self.clusters.entry(name.to_owned()).or_default();
-        let mut fallback = None;
-        for index in 0..nodes.len().min(MAX_ATTEMPTS) {
-            match nodes[index].connect(&options) {
-                Ok((client, status)) if can_change_cluster(&status) => {
-                    if index > 0 {
-                        nodes[..=index].rotate_right(1);
-                        // The order only saves time.
-                        self.save().ok();
-                    }
-                    return Ok(client);
-                }
-                Ok((client, _)) => fallback = fallback.or(Some(client)),
-                Err(error) => warn(&[printable(&error.to_string())], &mut io::stderr())?,
-            }
-        }
-        fallback.ok_or_else(|| {
-            failure(
-                format!("no node of the remembered cluster {name} answers"),
-                format!(
-                    "name a node with `-H ssh://USER@HOST`, or forget the cluster with `overlayctl context rm {name}`"
-                ),
-            )
-        })
-    }
-}
-
-impl KnownNode {
-    /// A server may have been installed anew, and be in another cluster by now.
-    fn connect(&self, ssh_options: &[String]) -> Result<(Client, Status), Error> {
-        let destination =
-            self.login.parse().map_err(|_| failure(format!("{} is no login", self.login), ""))?;
-        let client = Client::over(Arc::new(Session::open(&destination, ssh_options)?));
-        let status = client.watchful().call(routes::STATUS.request())?;
-        if status.node != Some(self.id) {
-            return Err(failure(format!("{destination} is no longer the node {}", self.id), ""));
-        }
-        Ok((client, status))
-    }
-}
-
-fn can_change_cluster(status: &Status) -> bool {
-    let has_majority = status
-        .manager
-        .as_ref()
-        .is_some_and(|it| it.reachable && !matches!(it.majority, Majority::Lost { .. }));
-    has_majority && status.manager_role.as_ref().is_some_and(|role| role.running)
 }
 
 fn path() -> Option<PathBuf> {
@@ -168,7 +115,7 @@ mod tests {
         assert_eq!(contexts.clusters["shop"], [first.clone(), added.clone()]);
         assert_eq!(contexts.name_of(&[removed.id, first.id]).unwrap(), "shop");
         assert_eq!(contexts.name_of(&[removed.id]), None);
-        assert_eq!(contexts.login_of(added.id).unwrap().port, Some(2222));
+        assert_eq!(contexts.login_of(added.id, None).unwrap().port, Some(2222));
     }
 
     /// Later releases must read this file too.

@@ -8,6 +8,7 @@ mod context;
 mod error;
 mod files;
 mod list;
+mod membership;
 mod node_login;
 mod output;
 mod parse;
@@ -58,7 +59,7 @@ fn main() -> ExitCode {
         Err(Error::Exit(code)) => ExitCode::from(code),
         Err(error) => {
             // The exit code must also be right if nobody reads the message.
-            io::stderr().write_all(error.report().as_bytes()).ok();
+            io::stderr().write_all(cli.report(&error).as_bytes()).ok();
             ExitCode::FAILURE
         }
     }

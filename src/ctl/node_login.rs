@@ -15,7 +15,7 @@ use crate::ssh::{Destination, refusal_hint};
 const SSH_LABEL: &str = "overlay.ssh";
 
 /// A way that is only a guess must neither ask questions nor take long.
-const GUESS: [&str; 2] = ["-oBatchMode=yes", "-oConnectTimeout=7"];
+pub(crate) const GUESS: [&str; 2] = ["-oBatchMode=yes", "-oConnectTimeout=7"];
 
 /// Calls `attempt` with one destination and its options for `ssh` after the other, until it succeeds. It must check that it has
 /// reached the node, and return [`Error::OnHost`] if another way would not help. `entry` is the agent that the user has named.
@@ -56,46 +56,53 @@ pub(crate) fn log_in<T>(
     Err(failure(cause, hint))
 }
 
-/// The destinations to try, each with its options: the remembered one, or else the node's name and its address with the user
-/// and the port of the entry. At last comes its address through the entry.
+/// The destinations to try, each with its options: the remembered one, the guesses, and the node's address through the entry.
 fn ways(entry: &Client, node: &NodeDetail) -> Result<Vec<(Destination, Vec<String>)>, Error> {
+    let session = entry.session();
+    let entry = session.as_ref().map(|session| session.destination());
+    let directly = |destination| (destination, Vec::new());
+    if node.labels.contains_key(SSH_LABEL) {
+        return Ok(guesses(entry, node)?.into_iter().map(directly).collect());
+    }
+    // The other ways need no file, so one that cannot be read is no reason to stop.
+    let remembered = Contexts::load().ok().and_then(|contexts| contexts.login_of(node.row.id, entry));
+    // Guessing other users would look like an attack to the node.
+    let model = remembered.as_ref().or(entry);
+    let others = guesses(model, node)?.into_iter().filter(|it| Some(it) != remembered.as_ref());
+    let through_entry =
+        entry.map(|entry| (like(model, node.row.addr.to_string()), vec![format!("-J{entry}")]));
+    Ok(remembered.clone().into_iter().chain(others).map(directly).chain(through_entry).collect())
+}
+
+/// The node's label, or else its name and its address with the user and the port of `model`.
+pub(crate) fn guesses(model: Option<&Destination>, node: &NodeDetail) -> Result<Vec<Destination>, Error> {
     if let Some(label) = node.labels.get(SSH_LABEL) {
-        let destination = label.parse().map_err(|_| {
+        let destination: Destination = label.parse().map_err(|_| {
             let hint = format!(
                 "run `overlayctl node update {} --label-add {SSH_LABEL}=ssh://USER@HOST`",
                 node.row.hostname
             );
             failure(format!("its label {SSH_LABEL} is not valid"), hint)
         })?;
-        return Ok(vec![(destination, Vec::new())]);
+        // The label is the whole team's, and its user may be a colleague.
+        let own = Destination { user: model.and_then(|it| it.user.clone()), ..destination.clone() };
+        let mut both = vec![destination, own];
+        both.dedup();
+        return Ok(both);
     }
-    let session = entry.session();
-    let entry = session.as_ref().map(|session| session.destination());
-    let through_entry = |address| entry.map(|entry| (address, vec![format!("-J{entry}")]));
-    // The other ways need no file, so one that cannot be read is no reason to stop.
-    if let Some(remembered) = Contexts::load().ok().and_then(|contexts| contexts.login_of(node.row.id)) {
-        // Guessing other users would look like an attack to the node.
-        let address = Destination { host: node.row.addr.to_string(), ..remembered.clone() };
-        return Ok([(remembered, Vec::new())].into_iter().chain(through_entry(address)).collect());
-    }
-    let like_entry = |host| Destination {
-        user: entry.and_then(|it| it.user.clone()),
-        host,
-        port: entry.and_then(|it| it.port),
-    };
     // A node chooses its own name.
     let name = format!("ssh://{}", node.row.hostname)
         .parse::<Destination>()
         .ok()
         .filter(|it| it.host == node.row.hostname);
-    let address = like_entry(node.row.addr.to_string());
-    let mut direct = Vec::from_iter(name.map(|it| like_entry(it.host)).into_iter().chain([address.clone()]));
-    if entry.is_some_and(|it| it.host.parse::<IpAddr>().is_ok()) {
-        direct.reverse();
+    let hosts = name.map(|it| it.host).into_iter().chain([node.row.addr.to_string()]);
+    let mut guesses = Vec::from_iter(hosts.map(|host| like(model, host)));
+    if model.is_some_and(|it| it.host.parse::<IpAddr>().is_ok()) {
+        guesses.reverse();
     }
-    Ok(direct
-        .into_iter()
-        .map(|destination| (destination, Vec::new()))
-        .chain(through_entry(address))
-        .collect())
+    Ok(guesses)
+}
+
+fn like(model: Option<&Destination>, host: String) -> Destination {
+    Destination { user: model.and_then(|it| it.user.clone()), host, port: model.and_then(|it| it.port) }
 }

@@ -8,6 +8,7 @@ use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use ipnet::IpNet;
 use overlay_api::model::{IFNAME_PREFIX_OPTION, Invalid, Name, check_ifname_prefix, parse_duration};
 use overlay_api::text::Hinted;
+use overlay_core::config::Destination;
 
 use crate::files;
 
@@ -25,6 +26,11 @@ pub(crate) enum NetworkOption {
 /// The error of a parser, with a hint on a line of its own.
 pub(crate) fn with_hint(cause: impl Into<String>, hint: &str) -> String {
     format!("{:#}", Hinted::new(cause, hint))
+}
+
+/// Parses a login on a server, with or without `ssh://`.
+pub(crate) fn login(text: &str) -> Result<Destination, String> {
+    format!("ssh://{}", text.strip_prefix("ssh://").unwrap_or(text)).parse()
 }
 
 /// Parses a subnet in CIDR notation.

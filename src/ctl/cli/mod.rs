@@ -40,6 +40,18 @@ impl Cli {
     pub(crate) fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {
         Self::try_parse_from(words).map_err(|error| from_docker::explain(Self::command(), words, error))
     }
+
+    /// The text of an error for stderr. The commands in its hints must not go to another cluster.
+    pub(crate) fn report(&self, error: &Error) -> String {
+        let report = error.report();
+        let has_command = report.split("`overlayctl ").skip(1).any(|it| !it.starts_with("context "));
+        match self.target.context_flag.as_ref().filter(|_| has_command) {
+            Some(name) => {
+                format!("{report}note: on this machine, run those commands with --context {name} too\n")
+            }
+            None => report,
+        }
+    }
 }
 
 const FIRST_STEPS: &str = "\
@@ -141,10 +153,10 @@ enum Command {
     /// networks, and name each setting that works differently without Swarm. Set the environment variables that you
     /// have set for "docker stack deploy".
     ConvertStack(convert_stack::ConvertStackArgs),
-    /// Show, choose and forget the clusters that this machine remembers
+    /// Add, show, choose and forget the clusters that this machine remembers
     ///
-    /// "cluster create" remembers its cluster. Commands go there unless --host, --socket, one of their variables or an agent
-    /// on this machine says otherwise.
+    /// "cluster create" remembers its cluster. Commands go there unless --context, --host, --socket, one of their variables
+    /// or an agent on this machine says otherwise.
     #[command(subcommand, disable_help_subcommand = true)]
     Context(context::ContextCommand),
     /// Show the versions of overlayctl and of the agent
@@ -166,9 +178,6 @@ enum Command {
 /// # Errors
 /// The command fails, completely or for some of its arguments.
 pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
-    if let Command::Compose(args) = &cli.command {
-        args.before_login();
-    }
     let client = match &cli.command {
         // These need no agent, or have something to say without one.
         Command::Cluster(cluster::ClusterCommand::Create(_))
@@ -177,7 +186,15 @@ pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> R
         | Command::Version(_)
         | Command::Completion(_)
         | Command::Complete(_) => Client::default(),
-        _ => cli.target.connect(&[])?,
+        command => {
+            let target = cli.target.settled();
+            if let Command::Compose(args) = command {
+                args.before_login(target.as_ref().ok().and_then(Target::known_node));
+            }
+            let target = target?;
+            target.announce(progress)?;
+            target.connect(&[])?
+        }
     };
     let result = dispatch(&client, cli, out, progress);
     let warned = warn(&client.warnings(), progress);

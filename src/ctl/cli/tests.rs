@@ -18,6 +18,11 @@ Global options:
 
           [env: OVERLAY_SOCKET]
           [default: /run/overlay/overlayd.sock]
+
+      --context <NAME>
+          Remembered cluster to use, whichever \"context use\" has chosen
+
+          [env: OVERLAY_CONTEXT]
 ";
 
 /// The reference has the help texts, without what is checked here.
@@ -57,6 +62,7 @@ fn errors_for(lines: &[&str]) -> String {
             .term_width(100)
             // The environment of the tests may contain these variables, and clap's usage lines would show them.
             .mut_arg("agent_host", |host| host.env(Resettable::Reset))
+            .mut_arg("context", |context| context.env(Resettable::Reset))
             .mut_arg("socket", |socket| socket.env(Resettable::Reset));
         let error = command.try_get_matches_from(words).unwrap_err();
         assert_eq!(error.exit_code(), 2, "{line}");
@@ -205,4 +211,12 @@ fn dockers_spellings_are_understood() {
         let parsed = Cli::try_parse_from(std::iter::once("overlayctl").chain(line.split(' ')));
         assert!(parsed.is_ok(), "{line}: {parsed:?}");
     }
+}
+
+#[test]
+fn a_hint_keeps_the_context_of_its_command() {
+    let error = crate::error::failure("n2 is lost", "run `overlayctl node rm n2`");
+    let report = |flag| Cli::parse_from(["overlayctl", flag, "status"]).report(&error);
+    assert!(report("--context=test").ends_with("with --context test too\n"));
+    assert_eq!(report("--host="), error.report());
 }

@@ -120,8 +120,9 @@ impl Client {
     /// A command that runs the `overlayctl` of the session's host, for this client's agent.
     pub(crate) fn overlayctl_on(&self, session: &Session, words: &[&str]) -> Command {
         let socket = self.socket.as_ref().map(|socket| format!("--socket={}", socket.display()));
-        // The host's shell may set the variable, too.
-        let start = ["env", "OVERLAY_HOST=", "overlayctl"].into_iter().chain(socket.as_deref());
+        // The host's shell may set the variables, too.
+        let start =
+            ["env", "OVERLAY_HOST=", "OVERLAY_CONTEXT=", "overlayctl"].into_iter().chain(socket.as_deref());
         session.command(&Vec::from_iter(start.chain(words.iter().copied())))
     }
 

@@ -52,6 +52,7 @@ use std::io::Write;
 
 use clap::builder::Resettable;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use overlay_api::model::NodeId;
 
 use self::source::{Source, SourceArgs};
 use crate::client::Client;
@@ -143,10 +144,10 @@ enum ComposeCommand {
 }
 
 impl ComposeArgs {
-    /// Does what must be done even if the login fails.
-    pub(crate) fn before_login(&self) {
+    /// Does what must be done even if the login fails. `node` is any node of the cluster.
+    pub(crate) fn before_login(&self, node: Option<NodeId>) {
         if matches!(&self.0.command, ComposeCommand::Up(args) if !args.dry_run) {
-            history::attempt::note(self.0.source.project_name.as_deref());
+            history::attempt::note(self.0.source.project_name.as_deref(), node);
         }
     }
 }
@@ -155,7 +156,7 @@ impl ComposeArgs {
 pub(crate) fn after_usage_error(words: &[OsString]) {
     let has = |word: &str| words.iter().any(|it| it == word);
     if has("compose") && has("up") && !has("--dry-run") {
-        history::attempt::note(None);
+        history::attempt::note(None, None);
     }
 }
 

@@ -122,7 +122,7 @@ pub(super) fn run(
         }
         entry.finish(&deployer.manager, lock, &hosts, reporter)
     })?;
-    attempt::remove_notes(name);
+    attempt::remove_notes(&deployer.manager, name);
     let state = if has_changes { "is rolled back to" } else { "already runs" };
     let next = if target.is_current { "goes to the release before" } else { "undoes this one" };
     let rest = if is_partial { ", except for the edits that are NOT taken back" } else { "" };

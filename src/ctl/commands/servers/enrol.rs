@@ -37,7 +37,7 @@ pub(crate) struct CreateArgs {
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
     /// Login on a server, as [USER@]HOST[:PORT]
-    #[arg(required = true, value_name = "SERVER", value_parser = login)]
+    #[arg(required = true, value_name = "SERVER", value_parser = crate::parse::login)]
     servers: Vec<Destination>,
     /// Address or interface for the traffic between the nodes; may be repeated, and each server takes the first that it has
     /// [default: the address at which SSH arrives on the first node, and on the others the source of their route to it]
@@ -59,10 +59,6 @@ pub(in crate::commands) const ADD_EXAMPLES: &str = "\
 Examples:
   overlayctl node add root@192.0.2.4
   overlayctl -H ssh://root@n1 node add --yes --package target/package ubuntu@n4:2222";
-
-fn login(text: &str) -> Result<Destination, String> {
-    format!("ssh://{}", text.strip_prefix("ssh://").unwrap_or(text)).parse()
-}
 
 /// `rival` is what would win over the remembered cluster.
 pub(in crate::commands) fn create(

@@ -39,6 +39,8 @@ mod slow;
 mod spares;
 #[cfg(feature = "runtimes")]
 mod takeover;
+#[cfg(feature = "runtimes")]
+mod team;
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};

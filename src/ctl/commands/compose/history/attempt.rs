@@ -1,16 +1,19 @@
 //! Remembers that an `up` has not succeeded, so that the `rollback` after it does not take a good release back.
 //!
 //! The cluster has a label for that. Until the command has set it, an empty file on this machine stands in: the login may fail,
-//! another command may have the lock, and a broken Compose file does not tell the project's name.
+//! another command may have the lock, and a broken Compose file does not tell the project's name. The file's extension
+//! is the id of a node, so it counts only for that node's cluster. While no node is known, it counts for all clusters.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use overlay_api::model::NodeId;
 use overlay_api::routes;
 use overlay_deploy::compose::{AttemptLabel, Fingerprint, SurveyedHost};
 
+use crate::client::Client;
 use crate::commands::compose::hosts::Host;
 use crate::error::Error;
 use crate::ssh;
@@ -19,9 +22,16 @@ use crate::ssh;
 const NOTE_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Notes an `up` on this machine: for its project, or else for the working directory.
-pub(in crate::commands::compose) fn note(project: Option<&str>) {
+pub(in crate::commands::compose) fn note(project: Option<&str>, node: Option<NodeId>) {
     // Without that private directory, the login fails and says why.
-    note_path(project).and_then(|path| fs::write(path, "").ok());
+    note_path(project).and_then(|path| fs::write(for_node(&path, node), "").ok());
+}
+
+/// Limits a note to the cluster of the agent, and returns the agent's node.
+pub(in crate::commands::compose) fn narrow_note(client: &Client, project: Option<&str>) -> Option<NodeId> {
+    let node = client.watchful().call(routes::STATUS.request()).ok()?.node;
+    note_path(project).and_then(|path| fs::rename(&path, for_node(&path, node)).ok());
+    node
 }
 
 /// Whether the last `up` has not succeeded.
@@ -30,7 +40,8 @@ pub(in crate::commands::compose) fn has_failed(manager: &Host, project: &str) ->
         let written = path.metadata().and_then(|metadata| metadata.modified());
         written.is_ok_and(|time| time.elapsed().unwrap_or_default() < NOTE_LIFETIME)
     };
-    Ok(AttemptLabel::of(project).is_set(&nodes(manager, project)?) || note_paths(project).any(is_recent))
+    let hosts = nodes(manager, project)?;
+    Ok(AttemptLabel::of(project).is_set(&hosts) || note_paths(project, &hosts).any(is_recent))
 }
 
 /// Tells the cluster that an `up` has begun. That must be repeated when the history gets a new number.
@@ -44,8 +55,9 @@ pub(in crate::commands::compose) fn clear(manager: &Host, project: &str) -> Resu
 }
 
 /// Removes this machine's notes, once the cluster knows as much.
-pub(in crate::commands::compose) fn remove_notes(project: &str) {
-    note_paths(project).for_each(|path| drop(fs::remove_file(path)));
+pub(in crate::commands::compose) fn remove_notes(manager: &Host, project: &str) {
+    note_paths(project, &nodes(manager, project).unwrap_or_default())
+        .for_each(|path| drop(fs::remove_file(path)));
 }
 
 fn set_label(manager: &Host, project: &str, is_wanted: bool) -> Result<(), Error> {
@@ -61,8 +73,14 @@ fn nodes(manager: &Host, project: &str) -> Result<Vec<SurveyedHost>, Error> {
     Ok(nodes.into_iter().map(|node| SurveyedHost::new(project, node)).collect())
 }
 
-fn note_paths(project: &str) -> impl Iterator<Item = PathBuf> {
-    [Some(project), None].into_iter().filter_map(note_path)
+fn note_paths(project: &str, hosts: &[SurveyedHost]) -> impl Iterator<Item = PathBuf> {
+    [Some(project), None].into_iter().filter_map(note_path).flat_map(move |path| {
+        hosts.iter().map(|host| Some(host.node.id)).chain([None]).map(move |node| for_node(&path, node))
+    })
+}
+
+fn for_node(path: &Path, node: Option<NodeId>) -> PathBuf {
+    path.with_extension(node.map(|id| id.to_string()).unwrap_or_default())
 }
 
 fn note_path(project: Option<&str>) -> Option<PathBuf> {

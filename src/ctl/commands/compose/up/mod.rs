@@ -39,6 +39,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
+use overlay_api::model::NodeId;
 use overlay_deploy::compose::{ClusterSurvey, ComposeError, ImageRequest, Project, UpOptions, plan};
 
 pub(super) use self::copies::Folder;
@@ -115,17 +116,18 @@ pub(super) fn run(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
+    let node = if args.dry_run { None } else { attempt::narrow_note(client, source.project_name.as_deref()) };
     let input = read(source, args, progress).inspect_err(|_| {
         // A rollback may follow on another machine. The user needs the file's error, and not one of this.
         if !args.dry_run
             && let Ok(project) = source.project_name()
         {
-            begin(client, &project, progress).ok();
+            begin(client, node, &project, progress).ok();
         }
     })?;
     let deployer = match args.dry_run {
         true => Deployer::open(client, &input.project.name, false, progress)?,
-        false => begin(client, &input.project.name, progress)?,
+        false => begin(client, node, &input.project.name, progress)?,
     };
     deploy(&deployer, input, args, out, progress)
 }
@@ -146,11 +148,16 @@ fn read<'a>(source: &'a SourceArgs, args: &UpArgs, progress: &mut dyn Write) -> 
 }
 
 /// Takes the project's lock, and records the attempt before anything else can fail.
-fn begin<'a>(client: &'a Client, project: &str, progress: &mut dyn Write) -> Result<Deployer<'a>, Error> {
+fn begin<'a>(
+    client: &'a Client,
+    node: Option<NodeId>,
+    project: &str,
+    progress: &mut dyn Write,
+) -> Result<Deployer<'a>, Error> {
     Deployer::open(client, project, true, progress)
         .and_then(|deployer| attempt::record(&deployer.manager, project).map(|()| deployer))
-        .inspect(|_| attempt::remove_notes(project))
-        .inspect_err(|_| attempt::note(Some(project)))
+        .inspect(|deployer| attempt::remove_notes(&deployer.manager, project))
+        .inspect_err(|_| attempt::note(Some(project), node))
 }
 
 fn deploy(
