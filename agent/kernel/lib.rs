@@ -8,6 +8,7 @@ pub mod bpf;
 pub mod capture;
 pub mod clock;
 pub mod conntrack;
+pub mod counters;
 pub mod docker_dns;
 mod driver;
 pub mod firewall;

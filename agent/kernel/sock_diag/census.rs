@@ -11,17 +11,16 @@ use overlay_core::datapath::flows::sweep::{Client, Sockets};
 use super::message::{
     self, CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, LAST_ACK, SYN_RECV, SYN_SENT,
 };
-use super::{counter, dump, read};
-use crate::{backend_sockets, conntrack};
+use super::{dump, read};
+use crate::{backend_sockets, conntrack, counters};
 
 /// The connections that have not ended. `None` if there may be others.
 ///
 /// # Errors
 /// The kernel lacks `CONFIG_INET_TCP_DIAG`, or `CONFIG_NF_CT_NETLINK` while the namespace tracks connections.
 pub fn connections() -> io::Result<Option<Sockets>> {
-    let (counters, counters6) = (read("snmp"), read("snmp6"));
-    let forwards = counter(&counters, "Ip:", "ForwDatagrams") != Some(0)
-        || column(&counters6, "Ip6OutForwDatagrams", 1).is_some_and(|packets| packets > 0)
+    let counters = counters::read()?;
+    let forwards = counters.sum(&["IpForwDatagrams", "Ip6OutForwDatagrams"]) != Some(0)
         || read("ip_vs_conn").lines().nth(1).is_some();
     if forwards
         || backend_sockets::has_packet_socket()?
@@ -30,7 +29,7 @@ pub fn connections() -> io::Result<Option<Sockets>> {
         return Ok(None);
     }
     // Where a filter of tc leads all packets to a virtual machine, the kernel's TCP hears only from loopback.
-    let segments = counter(&counters, "Tcp:", "InSegs").zip(column(&read("dev"), "lo:", 2));
+    let segments = counters.sum(&["TcpInSegs"]).zip(column(&read("dev"), "lo:", 2));
     let mut gets_packets = segments.is_some_and(|(all, by_loopback)| all > by_loopback);
     let mut sockets = Sockets::default();
     let states = [SYN_SENT, SYN_RECV, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, CLOSE_WAIT, LAST_ACK, CLOSING];

@@ -104,6 +104,8 @@ pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
         CLOSE => Phase::Ended,
         _ => return None,
     };
+    let since_sent = tcp_info.map_or(Some(0), |it| word(it, info::LAST_DATA_SENT))?;
+    let since_sent = Duration::from_millis(since_sent.into());
     let tcp_info: &[u8] = tcp_info.filter(|_| phase != Phase::Aborted).unwrap_or(&[0; info::LEN]);
     let number = |at| word(tcp_info, at);
     let count = |at| bytes(tcp_info, at).map(u64::from_ne_bytes);
@@ -119,7 +121,6 @@ pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
         Phase::Ended => sent.saturating_sub(acked),
         _ => word(message, header::SEND_QUEUE)?.into(),
     };
-    let since_sent = since(info::LAST_DATA_SENT)?;
     let rto = Duration::from_micros(number(info::RTO)?.into());
     let retransmits = tcp_info[info::RETRANSMITS];
     let probes = tcp_info[info::PROBES];

@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind};
 
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use netlink_sys::{Socket, SocketAddr};
-use overlay_core::diagnosis::doctor::{AcceptQueue, TcpCounters, TcpSocket};
+use overlay_core::diagnosis::doctor::{AcceptQueue, TcpSocket};
 
 use self::message::{
     ATTRIBUTES, CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, LAST_ACK, LISTEN, SYN_SENT,
@@ -114,29 +114,6 @@ impl Endings {
             }
         }
     }
-}
-
-/// The namespace's counters. One that cannot be read is 0.
-pub fn counters() -> TcpCounters {
-    let text = read("snmp") + &read("netstat");
-    let value = |name| counter(&text, "Tcp", name).unwrap_or(0);
-    TcpCounters {
-        accepted: value("PassiveOpens"),
-        aborts: value("TCPAbortOnData") + value("TCPAbortOnClose"),
-        segments_sent: value("TCPOrigDataSent"),
-    }
-}
-
-/// A counter of the groups that begin with `group`, in a file where a line of names is followed by a line of values.
-fn counter(text: &str, group: &str, name: &str) -> Option<u64> {
-    let lines =
-        text.lines().zip(text.lines().skip(1)).step_by(2).filter(|(names, _)| names.starts_with(group));
-    lines
-        .flat_map(|(names, values)| names.split(' ').zip(values.split(' ')))
-        .find(|it| it.0 == name)?
-        .1
-        .parse()
-        .ok()
 }
 
 /// The numbers of the namespace's TCP sockets.
@@ -244,7 +221,8 @@ mod tests {
             drop(server);
             let ended = wait_for(|it| it.phase == Phase::Ended).await;
             assert_eq!((ended.id, ended.sent), (queued.id, 2));
-            assert_eq!((counters().accepted, counters().aborts), (1, 1));
+            let counters = crate::counters::read().unwrap().0;
+            assert_eq!((counters["TcpPassiveOpens"], counters["TcpExtTCPAbortOnClose"]), (1, 1));
         });
     }
 }

@@ -151,6 +151,8 @@ impl Examiner {
             let is_due = depth == Depth::Thorough || has_differed;
             if is_due { ask_for_audit(&self.requests, Audit::Compare).await } else { Some(Vec::new()) }
         };
+        // With a reading at each end, one examination can show that the host keeps stalling.
+        self.host.count();
         let sufferings = self.connections.sufferings();
         let (audited, harm, unsent, stalls, surroundings, mut host, endpoints, paths) = tokio::join!(
             audit,
@@ -165,6 +167,7 @@ impl Examiner {
         host.hangs = audited.is_none();
         host.damaged_tables = audited.unwrap_or_default();
         host.harm = [harm, unsent, stalls].concat();
+        host.of_counters = self.host.count();
         host.surroundings = surroundings;
         let now = clock::unix_seconds();
         if let Some((intent, me)) = state.member.as_ref().map(|member| (member.intent(), member.node)) {

@@ -16,12 +16,13 @@ use overlay_core::config::Config;
 use overlay_core::config::SizeLimit;
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::diagnosis::doctor::{
-    Depth, Disk, FindingKind, HeldPort, HostObservation, Usage, lack_of_ports, may_lack_ports,
+    Depth, Disk, FindingKind, HeldPort, HostObservation, Trend, Usage, lack_of_ports, may_lack_ports,
 };
 use overlayd_cluster::peers::{PortInUse, ports_in_use};
 use overlayd_kernel::bpf::Observer;
-use overlayd_kernel::firewall;
+use overlayd_kernel::counters::HostCounters;
 use overlayd_kernel::netlink::Netlink;
+use overlayd_kernel::{clock, firewall};
 use tokio::time::Instant;
 
 use crate::containers::gateway;
@@ -41,12 +42,31 @@ pub(super) struct Host {
     /// The result of [`lost_flows`] at the last observation.
     lost_flows: Option<u64>,
     resolvers_asked: Instant,
+    counters: HostCounters,
+    trend: Trend,
 }
 
 impl Host {
     pub(super) fn new(config: &Config, observer: Arc<Observer>) -> Self {
         let lost_flows = lost_flows(&observer);
-        Self { config: config.clone(), observer, lost_flows, resolvers_asked: Instant::now() }
+        let counters = HostCounters::start();
+        let mut trend = Trend::default();
+        trend.record(&counters.read(), clock::since_boot());
+        Self {
+            config: config.clone(),
+            observer,
+            lost_flows,
+            resolvers_asked: Instant::now(),
+            counters,
+            trend,
+        }
+    }
+
+    /// Reads the host's counters, and returns their symptoms.
+    pub(super) fn count(&mut self) -> Vec<Symptom> {
+        let now = clock::since_boot();
+        self.trend.record(&self.counters.read(), now);
+        self.trend.of_host(now)
     }
 
     pub(super) async fn observe(

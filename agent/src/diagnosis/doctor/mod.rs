@@ -9,7 +9,7 @@
 //! | `surroundings`, `neighbours`, `routes` | observe what others do to the host |
 //! | `harm` | describes the connections that fail, and traces some |
 //! | `unsent` | looks for connections that never leave their container |
-//! | `stalls` | looks for connections that stall after their handshake |
+//! | `stalls` | looks for connections that stall after their handshake, and reads the containers' counters |
 //! | `vrrp` | looks for the routers of VRRP among the containers that share an address |
 //! | `paths` | probes the paths to other nodes |
 //! | `answers` | collects what the nodes answer when `overlayctl doctor` asks |

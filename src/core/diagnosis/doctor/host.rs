@@ -33,6 +33,8 @@ pub struct HostObservation {
     pub egress_ports: Option<Symptom>,
     /// How many flows a full table has evicted or refused since the last observation.
     pub lost_flows: u64,
+    /// The symptoms of its counters.
+    pub of_counters: Vec<Symptom>,
     /// The host's Docker.
     pub docker: Option<DockerStatus>,
     /// The published ports on which processes of the host listen.
@@ -112,6 +114,7 @@ impl HostObservation {
         let of_host = single
             .into_iter()
             .flatten()
+            .chain(self.of_counters.iter().cloned())
             .chain(self.held_ports())
             .chain(self.overlaps())
             .chain(self.surroundings.symptoms())

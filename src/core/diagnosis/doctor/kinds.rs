@@ -129,6 +129,8 @@ kinds! {
         DiskReadOnly = "disk_read_only", Error, "The disk of the state directory is read-only.", hides [ManagerStopped];
         CertificateExpires = "certificate_expires", Error, "The node's certificate is not renewed in time.",
             mild if "the certificate has not ended yet", hides [CertificateRefused];
+        HostStalls = "host_stalls", Error,
+            "For a fifth of the time, the host's programs all wait for memory, or the agent cannot run.";
         ResolverDead = "resolver_dead", Error, "A resolver in the host's `resolv.conf` gives no reply.",
             mild if "another resolver replies";
         LookupsFail = "lookups_fail", Error,
@@ -256,13 +258,15 @@ kinds! {
             mild if "other addresses there answer, or the server refuses them";
         RequestsUnanswered = "requests_unanswered", Error,
             "A container's program does not accept its clients, never answers them, or ends their connections without a byte.",
-            mild if "the program may be busy, or its clients may be giving up a long poll";
+            mild if "the program may be busy or resets only some connections, or its clients may be giving up a long poll";
         LargePacketsLost = "large_packets_lost", Error,
             "Connections stall because full-size packets are lost without an ICMP error, while small ones pass.",
             mild if "one connection stalls, or clients of a server outside wait without giving up";
         ConnectionsStall = "connections_stall", Error,
             "The data of open connections does not arrive or is rejected, although the other end is there.",
             mild if "one connection stalls, most clients outside are served, or a server outside may hang";
+        KernelDrops = "kernel_drops", Error,
+            "The kernel [keeps dropping](../internals/diagnosis.md#the-kernels-counters) 2 % of what arrives in a container or a host, as when a socket's buffer overflows.";
     }
 }
 
@@ -354,6 +358,7 @@ pub(super) fn costs_connections(code: &str) -> bool {
                 | PacketLoss
                 | NodeDown
                 | NodeCutOff
+                | HostStalls
                 | TableFull
                 | EgressPortsExhausted
                 | KernelDiffers

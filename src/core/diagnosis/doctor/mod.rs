@@ -9,6 +9,7 @@
 //! | `agent`, `host`, `surroundings`, `endpoints` | make symptoms of what one node observes |
 //! | `harm`, `unsent` | make symptoms of the connections that fail |
 //! | `drops`, `multicast` | make symptoms of the packets that keep being dropped |
+//! | `counters` | makes symptoms of the kernel's counters that keep growing |
 //! | `egress_ports` | makes a symptom of source ports that run out towards a server outside |
 //! | `lookups` | makes a symptom of the names that the host's resolvers fail at |
 //! | `neighbours`, `routes` | make symptoms of a host's wrong neighbour entries, and of its routes that overlap a network |
@@ -41,6 +42,7 @@ mod announced;
 mod blame;
 mod compat;
 mod constraints;
+mod counters;
 mod drops;
 mod egress_ports;
 mod endpoints;
@@ -80,6 +82,7 @@ use self::absent::{Absence, Absent};
 pub use self::agent::{AgentObservation, Certificate, ManagerContact};
 pub use self::announced::AnnouncedFaults;
 pub use self::compat::findings_in;
+pub use self::counters::{AGENT_STALLED, Counters, Trend, UPTIME};
 pub use self::drops::drop_symptoms;
 pub use self::egress_ports::{PortPool, lack_of_ports, may_lack_ports};
 pub use self::endpoints::{EndpointObservation, Interface, Listener, without_egress_ip};
@@ -96,7 +99,7 @@ pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_t
 pub use self::readiness::{FactsProgress, Progress};
 pub use self::routes::{HostRoute, SubnetUse};
 pub use self::stale::reuse_symptoms;
-pub use self::stalls::{AcceptQueue, Container, PINGS, Phase, Reach, TcpCounters, TcpSocket, Watch};
+pub use self::stalls::{AcceptQueue, Container, PINGS, Phase, Reach, TcpSocket, Watch};
 pub use self::surroundings::{DeadEnd, Surroundings};
 pub use self::symptoms::of_lone_host;
 pub(crate) use self::text::list;

@@ -96,7 +96,8 @@ fn add_harms(
         };
         let is_at_server = [FindingKind::ClientsUnanswered, FindingKind::RequestsUnanswered]
             .iter()
-            .any(|it| it.is(&harm.kind));
+            .any(|it| it.is(&harm.kind))
+            || FindingKind::KernelDrops.is(&harm.kind) && !harm.place.endpoints.is_empty();
         let has_servers = symptoms.iter().any(|(_, it)| !it.servers.is_empty());
         let explains_stall =
             |finding: &Finding| match (FindingKind::of(&harm.kind), FindingKind::of(&finding.kind)) {

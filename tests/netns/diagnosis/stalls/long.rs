@@ -11,7 +11,7 @@ use overlay_harness::{Lab, Netns, Topology, eventually};
 
 use super::programs::{Clients, DOWNLOAD, ENDLESS, Manner, NOTHING, SMALL, Server, open};
 use super::{Site, wait_until_served, waiting_clients};
-use crate::diagnosis::doctor::{examine, expect_quiet};
+use crate::diagnosis::doctor::{examine, expect_finding, expect_quiet};
 use crate::steps::TIMEOUT;
 
 const OUTSIDE_PORT: u16 = 443;
@@ -84,6 +84,7 @@ fn each_way_to_neglect_clients_is_found() {
             }
         };
         for (manner, words) in [
+            (Manner::ResetsEachTenth, "resets some"),
             (Manner::Frozen, "does not accept"),
             (Manner::ReadsAndHangs, "never answers"),
             (Manner::Resets, "were reset"),
@@ -205,5 +206,26 @@ fn long_polls_a_slow_link_and_a_vanished_client_make_no_finding() {
             downloads.iter().for_each(|download| drop(download.shutdown(std::net::Shutdown::Both)));
             verdict
         })
+    });
+}
+
+#[test]
+fn a_host_that_keeps_stalling_is_found() {
+    Lab::run(Topology::of(2).without_capture(), |lab| {
+        let [n1, n2] = lab.nodes();
+        lab.form_cluster()?;
+        expect_quiet(n1)?;
+        let finding = thread::scope(|scope| {
+            let doctor = scope.spawn(|| expect_finding(n1, "host_stalls", &[n2], &["% of the time"]));
+            while !doctor.is_finished() {
+                for is_frozen in [true, false] {
+                    n2.freeze(is_frozen)?;
+                    sleep(Duration::from_secs(2));
+                }
+            }
+            doctor.join().expect("doctor does not panic")
+        })?;
+        println!("{finding:#?}");
+        expect_quiet(n1)
     });
 }

@@ -4,14 +4,15 @@
 mod long;
 mod programs;
 
-use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::time::Instant;
+use std::net::{Shutdown, SocketAddr, TcpStream, UdpSocket};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use overlay_api::model::Severity;
 use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, eventually};
 
-use self::programs::{Clients, ENDLESS, Manner, NOTHING, SMALL, Server, open};
+use self::programs::{Clients, ENDLESS, Manner, NOTHING, SMALL, Server, Threads, open};
 use super::dashboard::get;
 use super::doctor::{examine, expect_finding, expect_quiet};
 use crate::services::mesh::{TARGET_PORT, cluster_with_client};
@@ -123,5 +124,25 @@ fn a_backend_that_never_answers_is_found_and_waiting_clients_are_not() {
         println!("requests that succeeded and failed: {:?}", clients.counts());
         server.behave(Manner::Answers);
         expect_quiet(n1)
+    });
+}
+
+#[test]
+fn a_udp_buffer_that_overflows_is_found() {
+    Lab::run(Topology::of(2).without_capture(), |lab| {
+        let site = Site::start(lab)?;
+        let to = site.web2();
+        let server = site.webs[1].0.netns.run(|| Ok(UdpSocket::bind(to)?))?;
+        socket2::SockRef::from(&server).set_recv_buffer_size(4096)?;
+        let client = site.app.netns.run(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+        let mut sender = Threads::default();
+        sender.repeat(&site.app.netns, move || {
+            drop(client.send_to(&[0; 500], to));
+            sleep(Duration::from_millis(20));
+        });
+        let finding = expect_finding(site.n1, "kernel_drops", &[site.n2], &["web2", "receive buffer"])?;
+        println!("{finding:#?}");
+        drop(sender);
+        expect_quiet(site.n1)
     });
 }

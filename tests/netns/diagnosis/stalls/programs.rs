@@ -32,18 +32,19 @@ pub(super) enum Manner {
     ReadsAndHangs,
     WaitsForClose,
     Resets,
+    ResetsEachTenth,
     Closes,
 }
 
 /// Threads that end when this is dropped.
 #[derive(Default)]
-struct Threads {
+pub(super) struct Threads {
     is_over: Arc<AtomicBool>,
     handles: Vec<JoinHandle<Result<()>>>,
 }
 
 impl Threads {
-    fn repeat(&mut self, netns: &Netns, mut step: impl FnMut() + Send + 'static) {
+    pub(super) fn repeat(&mut self, netns: &Netns, mut step: impl FnMut() + Send + 'static) {
         let is_over = Arc::clone(&self.is_over);
         self.handles.push(netns.spawn(move || {
             while !is_over.load(Relaxed) {
@@ -74,11 +75,15 @@ impl Server {
         let (manner, mut threads) = (Arc::new(Mutex::new(Manner::Answers)), Threads::default());
         // The sockets of a program that has hung stay open after the cure, too.
         let (shared, leaked) = (Arc::clone(&manner), Arc::new(Mutex::new(Vec::new())));
+        let mut accepted = 0_u32;
         threads.repeat(netns, move || {
             let manner = *shared.lock().expect("no thread panics");
             let Some(Ok((stream, _))) = (manner != Manner::Frozen).then(|| listener.accept()) else {
                 return sleep(Duration::from_millis(5));
             };
+            accepted += 1;
+            let is_tenth = manner == Manner::ResetsEachTenth && accepted.is_multiple_of(10);
+            let manner = if is_tenth { Manner::Resets } else { manner };
             let leaked = Arc::clone(&leaked);
             thread::spawn(move || {
                 let kept = serve(stream, manner).ok().flatten();

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::{StreamExt as _, stream};
-use overlay_core::diagnosis::doctor::{Container, TcpCounters, Watch};
-use overlayd_kernel::sock_diag::{self, Endings, Tables};
-use overlayd_kernel::{clock, netns};
+use overlay_core::diagnosis::doctor::{Container, Watch};
+use overlayd_kernel::sock_diag::{Endings, Tables};
+use overlayd_kernel::{clock, counters, netns};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -79,8 +79,8 @@ impl Drop for Look {
 }
 
 fn list(tables: &Tables, watch: &Mutex<Watch>) -> Result<()> {
-    let counters = if tables.queues.is_empty() { TcpCounters::default() } else { sock_diag::counters() };
+    let counters = counters::read()?;
     let mut watch = watch.lock();
-    watch.list(&tables.queues, counters, clock::since_boot());
+    watch.list(&tables.queues, &counters, clock::since_boot());
     Ok(tables.connections(|socket| watch.see(socket))?)
 }

@@ -1,4 +1,4 @@
-//! Looks into the containers for connections that stall after their handshake.
+//! Looks into the containers for connections that stall after their handshake, and reads their counters.
 //!
 //! A first look lasts about as long as the probes of the paths. Only a container that is suspect then is watched for longer.
 
@@ -19,8 +19,8 @@ use overlay_core::cluster::intent::Intent;
 use overlay_core::diagnosis::doctor::{Container, Depth, PINGS, Reach, Scene, Watch};
 use overlayd_cluster::peers::table::BACKENDS_ANSWER;
 use overlayd_cluster::peers::wire::BackendsRequest;
-use overlayd_kernel::clock;
 use overlayd_kernel::mtu::pings;
+use overlayd_kernel::{clock, counters, netns};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
@@ -47,6 +47,9 @@ const MAX_SUSPECTS: usize = 32;
 const MAX_COMPARED: usize = 16;
 const MAX_PINGED: usize = 4;
 
+/// Of how many containers without a suspicion a routine reads the counters. Each costs a thread.
+const MAX_SAMPLED: usize = 16;
+
 /// What this node remembers of its containers' sockets.
 #[derive(Default)]
 pub(super) struct Watches(BTreeMap<NetnsId, Arc<Mutex<Watch>>>);
@@ -68,16 +71,17 @@ impl Watches {
         containers.sort_by_cached_key(|it| (!it.is_due(before, Depth::Routine), it.service.is_none()));
         let present = BTreeSet::from_iter(containers.iter().map(|it| it.netns.id));
         self.0.retain(|id, _| present.contains(id));
-        let due = containers.into_iter().filter(|it| it.is_due(before, depth));
-        let due = Vec::from_iter(due.map(|container| {
+        let all = Vec::from_iter(containers.into_iter().map(|container| {
             let watch = Arc::clone(self.0.entry(container.netns.id).or_default());
             (container, watch)
         }));
+        let due = all.iter().filter(|(it, _)| it.is_due(before, depth)).cloned().collect();
         let looks = Look::begin_all(due, start + TIME_TO_BEGIN).await;
         Look::follow(&looks, start + FIRST_LOOK, || false).await;
 
         let (mut suspects, mut looks): (Vec<_>, Vec<_>) = looks.into_iter().partition(Look::is_suspect);
         // Further suspects are not judged, because one listing cannot show that a queue stands still.
+        suspects.sort_by_cached_key(|look| !look.watch.lock().has_suspect_sockets(clock::since_boot()));
         suspects.truncate(MAX_SUSPECTS);
         looks.retain(|look| !look.watch.lock().paths_to_measure(clock::since_boot()).is_empty());
         let comparison = compare(state, member, &scene, doubts(&suspects));
@@ -88,11 +92,35 @@ impl Watches {
 
         let paths = looks.iter().flat_map(|look| look.watch.lock().paths_to_measure(clock::since_boot()));
         let reaches = measure(BTreeMap::from_iter(paths)).await;
+        if depth == Depth::Routine {
+            sample(&all).await;
+        }
         let now = clock::since_boot();
-        looks
-            .iter()
-            .flat_map(|look| look.container.symptoms(&scene, &look.watch.lock(), &reaches, now))
-            .collect()
+        let mut symptoms = Vec::new();
+        for (container, watch) in &all {
+            let watch = watch.lock();
+            let is_judged = looks.iter().any(|look| look.container.netns.id == container.netns.id);
+            let stalls =
+                if is_judged { container.symptoms(&scene, &watch, &reaches, now) } else { Vec::new() };
+            // The sockets tell more than the counters, such as the port and the clients.
+            symptoms.extend(if stalls.is_empty() { container.counted_symptoms(&watch, now) } else { stalls });
+        }
+        symptoms
+    }
+}
+
+/// Reads the counters of the suspects, and of the other containers in turn.
+async fn sample(all: &[(Container, Arc<Mutex<Watch>>)]) {
+    let mut queue = Vec::from_iter(all);
+    queue.sort_by_cached_key(|(_, watch)| watch.lock().trend.read_at());
+    let (suspects, others): (Vec<_>, Vec<_>) =
+        queue.into_iter().partition(|(_, watch)| watch.lock().trend.is_suspect(false, clock::since_boot()));
+    for (container, watch) in
+        suspects.into_iter().take(MAX_SUSPECTS).chain(others.into_iter().take(MAX_SAMPLED))
+    {
+        if let Ok(counters) = netns::run_in(&container.netns, || Ok(counters::read()?)).await {
+            watch.lock().trend.record(&counters, clock::since_boot());
+        }
     }
 }
 

@@ -115,6 +115,16 @@ impl Container {
         all.map(|symptom| Symptom { endpoints: vec![self.name.to_string()], ..symptom }).collect()
     }
 
+    /// What its counters show.
+    pub fn counted_symptoms(&self, watch: &Watch, now: Duration) -> Vec<Symptom> {
+        let mut symptoms = watch.trend.of_container(self.name.as_str(), watch.serving.resets_some(now), now);
+        for symptom in &mut symptoms {
+            symptom.endpoints = vec![self.name.to_string()];
+            symptom.service = self.service.as_ref().map(Name::to_string);
+        }
+        symptoms
+    }
+
     fn of_neglected(&self, scene: &Scene<'_>, neglected: &Neglected) -> Symptom {
         let Neglected { port, how, clients, is_certain, is_queue_full, sibling_answers } = neglected;
         let hangs = "the program hangs or waits for something else: look at its log and at the servers that it needs, or restart the container";

@@ -24,8 +24,9 @@ use std::time::Duration;
 pub use self::container::Container;
 pub use self::reach::{PINGS, Reach};
 use self::serving::Serving;
-pub use self::socket::{AcceptQueue, Phase, TcpCounters, TcpSocket};
+pub use self::socket::{AcceptQueue, Phase, TcpSocket};
 use self::transfers::Transfers;
+use super::counters::{Counters, Trend};
 
 /// So many connections must suffer before that is a fault.
 const MIN_VICTIMS: usize = 3;
@@ -44,6 +45,8 @@ const MAX_PATIENCE: Duration = Duration::from_secs(12);
 /// A look consists of listings of all sockets, and of the sockets that end between them. A few facts outlast it.
 #[derive(Debug, Default)]
 pub struct Watch {
+    /// The readings of its counters, also from between the looks.
+    pub trend: Trend,
     gateways: Vec<IpAddr>,
     serving: Serving,
     transfers: Transfers,
@@ -58,7 +61,8 @@ impl Watch {
     }
 
     /// Begins a listing. [`Watch::see`] then gets all open connections.
-    pub fn list(&mut self, queues: &[AcceptQueue], counters: TcpCounters, now: Duration) {
+    pub fn list(&mut self, queues: &[AcceptQueue], counters: &Counters, now: Duration) {
+        self.trend.record(counters, now);
         self.serving.list(queues, counters, now);
         self.transfers.list(now);
     }
@@ -80,6 +84,11 @@ impl Watch {
 
     /// Whether a longer look may show a fault.
     pub fn is_suspect(&self, now: Duration) -> bool {
+        self.has_suspect_sockets(now) || self.trend.is_suspect(self.serving.listens(), now)
+    }
+
+    /// Whether more than the counters says so.
+    pub fn has_suspect_sockets(&self, now: Duration) -> bool {
         self.serving.is_suspect(now) || self.transfers.is_suspect(now)
     }
 

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::socket::{AcceptQueue, Phase, TcpCounters, TcpSocket};
+use super::socket::{AcceptQueue, Phase, TcpSocket};
 use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
+use crate::diagnosis::doctor::counters::Counters;
 
 /// A program that works accepts, reads and answers an ordinary request within this time.
 const PROMPT: Duration = Duration::from_secs(2);
@@ -61,10 +62,9 @@ pub(super) struct Neglected {
 pub(super) struct Serving {
     is_backend: bool,
     ports: BTreeMap<u16, Port>,
-    /// As of the last listing.
-    counters: TcpCounters,
-    /// Whether they showed resets of many of the new connections.
-    resets_often: bool,
+    /// As of the last listing: the connections that a program has reset, and the segments with new data or a FIN that were sent.
+    aborts: u64,
+    segments_sent: u64,
     /// The connections that have ended with a reset since then. Only the counters show which end has sent it.
     reset: Vec<TcpSocket>,
 }
@@ -84,6 +84,15 @@ struct Port {
     /// The clients that wait for their first byte in this listing and since when, and whether some have done so for long.
     waiting: Vec<(IpAddr, Duration)>,
     has_patient_clients: bool,
+    outcomes: Outcomes,
+}
+
+/// How connections have ended in the last looks: after an answer, or with a reset in its place.
+#[derive(Debug, Default)]
+struct Outcomes {
+    answered: u64,
+    reset: u64,
+    reset_at: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -96,35 +105,39 @@ struct Failure {
 impl Serving {
     pub(super) fn begin(&mut self, is_backend: bool) {
         self.is_backend = is_backend;
-        self.resets_often = false;
         self.reset.clear();
         for port in self.ports.values_mut() {
             (port.accepts, port.queued) = Default::default();
         }
     }
 
-    pub(super) fn list(&mut self, queues: &[AcceptQueue], counters: TcpCounters, now: Duration) {
+    pub(super) fn list(&mut self, queues: &[AcceptQueue], counters: &Counters, now: Duration) {
         self.count(counters);
         let mut before = std::mem::take(&mut self.ports);
         for queue in queues {
             let port = self.ports.entry(queue.port).or_insert_with(|| {
                 let mut port = before.remove(&queue.port).unwrap_or_default();
                 port.failures.retain(|_, failure| now < failure.at + RECENT);
+                if port.outcomes.reset_at.is_none_or(|at| now >= at + RECENT) {
+                    port.outcomes = Outcomes::default();
+                }
                 Port { is_queue_full: false, waiting: Vec::new(), has_patient_clients: false, ..port }
             });
             port.is_queue_full |= queue.is_full;
         }
     }
 
-    fn count(&mut self, counters: TcpCounters) {
-        let before = std::mem::replace(&mut self.counters, counters);
-        let accepted = counters.accepted.saturating_sub(before.accepted);
-        let aborts = counters.aborts.saturating_sub(before.aborts);
-        self.resets_often = aborts >= MIN_VICTIMS as u64 && (accepted / 10..=accepted).contains(&aborts);
+    fn count(&mut self, counters: &Counters) {
+        let growth = |before: &mut u64, names: &[&str]| {
+            let now = counters.sum(names).unwrap_or(*before);
+            now.saturating_sub(std::mem::replace(before, now))
+        };
+        let aborts = growth(&mut self.aborts, &["TcpExtTCPAbortOnData", "TcpExtTCPAbortOnClose"]);
+        let segments_sent = growth(&mut self.segments_sent, &["TcpExtTCPOrigDataSent"]);
         let ended = self.reset.len() as u64;
         let is_by_program = 2 * aborts >= ended;
         // Some servers end each connection with a reset after they have answered.
-        let is_mute = 2 * counters.segments_sent.saturating_sub(before.segments_sent) < ended;
+        let is_mute = 2 * segments_sent < ended;
         for socket in self.reset.drain(..) {
             let how = match socket.phase {
                 Phase::Aborted if !is_mute => continue,
@@ -155,7 +168,13 @@ impl Serving {
         port.accepts |= port.queued.remove(&socket.id).is_some() || socket.phase == Phase::Aborted;
         if is_reset && (socket.phase == Phase::Aborted || socket.since_received < MIN_PATIENCE) {
             self.reset.push(*socket);
+            // Some servers reset the connections that have been idle.
+            if socket.since_sent < PROMPT {
+                port.outcomes.reset += 1;
+                port.outcomes.reset_at = Some(socket.seen_at);
+            }
         } else {
+            port.outcomes.answered += u64::from(socket.phase == Phase::Ended && socket.sent > 0);
             port.see(socket);
         }
         true
@@ -171,7 +190,19 @@ impl Serving {
                 || can_compare && is_silent(port) && !port.waiting.is_empty() && !port.has_patient_clients
         };
         self.ports.iter().any(|(number, port)| is_suspect(port) || is_silent(port) && self.has_reset(*number))
-            || self.resets_often && self.ports.values().all(is_silent)
+            || self.resets_some(now)
+    }
+
+    pub(super) fn listens(&self) -> bool {
+        !self.ports.is_empty()
+    }
+
+    /// Whether 2 to 80 % of a port's connections end with a reset. A server that resets all of them may have answered before.
+    pub(super) fn resets_some(&self, now: Duration) -> bool {
+        self.ports.values().any(|port| {
+            let Outcomes { answered, reset, reset_at } = port.outcomes;
+            reset_at.is_some_and(|at| now < at + RECENT) && answered < 50 * reset && reset <= 4 * answered
+        })
     }
 
     pub(super) fn doubtful_ports(&self, now: Duration) -> Vec<u16> {

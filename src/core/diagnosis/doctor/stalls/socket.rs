@@ -20,7 +20,7 @@ pub enum Phase {
     Unclosed,
     /// It has just ended.
     Ended,
-    /// The program has just reset it with `SO_LINGER`. The kernel knows only the own port and the other address.
+    /// The program has just reset it with `SO_LINGER`. The kernel knows only the own port, the other address and `since_sent`.
     Aborted,
 }
 
@@ -89,15 +89,4 @@ pub struct AcceptQueue {
     pub port: u16,
     /// Whether the kernel drops further SYNs.
     pub is_full: bool,
-}
-
-/// Sums over all TCP sockets that a network namespace has ever had.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct TcpCounters {
-    /// The connections that others have opened.
-    pub accepted: u64,
-    /// The connections that were reset because a program closed them, with unread data or with `SO_LINGER`.
-    pub aborts: u64,
-    /// The segments with new data or a FIN that were sent.
-    pub segments_sent: u64,
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use overlay_api::model::{Availability, Endpoint, HELD_LABEL, ServiceMembership, Weight};
 
-use super::{AcceptQueue, Container, Phase, Reach, TcpCounters, TcpSocket, Watch};
+use super::{AcceptQueue, Container, Phase, Reach, TcpSocket, Watch};
 use crate::cluster::facts::{Report, Symptom};
-use crate::diagnosis::doctor::{Depth, Scene};
+use crate::diagnosis::doctor::{Counters, Depth, Scene};
 use crate::fixtures::{World, attachment, create_service, node_id, service};
 
 /// The container c1 on this node, the container c2 on node 2, and two addresses outside.
@@ -30,7 +30,7 @@ struct Case {
     now: Duration,
     last_id: u64,
     queue: AcceptQueue,
-    counters: TcpCounters,
+    counters: Counters,
     reaches: BTreeMap<IpAddr, Reach>,
 }
 
@@ -70,7 +70,7 @@ impl Case {
 
     fn list_again(&mut self, later: Duration) {
         self.now += later;
-        self.watch.list(&[self.queue], self.counters, self.now);
+        self.watch.list(&[self.queue], &self.counters, self.now);
     }
 
     /// A connection that a client has just opened, and on which nothing has happened.

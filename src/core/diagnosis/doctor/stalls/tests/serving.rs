@@ -7,6 +7,10 @@ const DOES_NOT_ACCEPT: &str = "a backend of web does not accept connections on p
 const ENDS: &str = "a backend of web ends connections without an answer on port 80";
 
 impl Case {
+    fn count(&mut self, name: &str, growth: u64) {
+        *self.counters.0.entry(name.to_owned()).or_default() += growth;
+    }
+
     /// The client has closed 2 s ago, so long after its request. The program still has the socket.
     fn given_up(&self, patience: u64) -> TcpSocket {
         TcpSocket {
@@ -138,10 +142,30 @@ fn resets_count_if_the_program_sends_them_and_nothing_else() {
         let aborted = TcpSocket { phase: Phase::Aborted, ..case.from(CLIENT) };
         case.see(6, if is_opaque { aborted } else { TcpSocket { acked: 0, ..case.ended(0) } });
         assert!(case.watch.is_suspect(case.now));
-        (case.counters.aborts, case.counters.segments_sent) = (aborts, segments_sent);
+        case.count("TcpExtTCPAbortOnData", aborts);
+        case.count("TcpExtTCPOrigDataSent", segments_sent);
         case.list_again(ms(1000));
         case.found()
     };
     assert_eq!([found(false, 6, 0), found(true, 6, 0)], [0; 2].map(|_| format!("Error: {ENDS}")));
     assert_eq!([found(false, 0, 0), found(true, 6, 6)], ["", ""]);
+}
+
+#[test]
+fn counted_resets_are_a_fault_if_they_take_the_place_of_some_answers() {
+    let is_found = |answered, aborted, idle| {
+        let mut case = Case::new();
+        for _ in 0..3 {
+            case.see(answered, TcpSocket { phase: Phase::Ended, ..case.answered(0) });
+            case.see(aborted, TcpSocket { phase: Phase::Aborted, since_sent: ms(idle), ..case.from(CLIENT) });
+            case.count("TcpExtTCPAbortOnData", 2);
+            case.count("TcpPassiveOpens", 20);
+            case.list_again(ms(1400));
+        }
+        !case.container().counted_symptoms(&case.watch, case.now).is_empty()
+    };
+    assert!(is_found(18, 2, 0));
+    assert!(!is_found(20, 0, 0), "resets after the answer, or of outgoing connections");
+    assert!(!is_found(0, 20, 0), "a server that ends all connections so");
+    assert!(!is_found(18, 2, 30_000), "an idle timeout");
 }
