@@ -33,7 +33,7 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// The last of the host's resolvers is asked within this time, because programs give up after 5 seconds.
 const FAILOVER_TIME: Duration = Duration::from_secs(4);
 /// A resolver that has not replied within this time counts as dead.
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(3);
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Docker gives each of up to three resolvers 4 seconds.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(13);
 

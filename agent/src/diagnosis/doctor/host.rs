@@ -121,7 +121,11 @@ impl Host {
     }
 
     /// A host whose file names no resolver is meant to have none.
-    async fn resolvers(&mut self, before: &Report, depth: Depth) -> (Vec<(IpAddr, bool)>, Option<Symptom>) {
+    async fn resolvers(
+        &mut self,
+        before: &Report,
+        depth: Depth,
+    ) -> (Vec<(IpAddr, Option<Duration>)>, Option<Symptom>) {
         let was_dead = before.symptoms.iter().any(|symptom| FindingKind::ResolverDead.is(&symptom.kind));
         let suspects = gateway::suspect_lookups();
         let is_calm = depth == Depth::Routine && !was_dead && suspects.is_empty();

@@ -1,6 +1,7 @@
 //! What a node observes when it looks at its host, and which of that is a symptom.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use overlay_api::DockerStatus;
@@ -9,6 +10,7 @@ use overlay_api::text::Hinted;
 
 use super::agent::{AgentObservation, kernel_differs};
 use super::kinds::{FindingKind, hides};
+use super::lookups::SLOW_REPLY;
 use super::surroundings::Surroundings;
 use super::symptoms::{shown_by, symptom};
 use super::text::list;
@@ -23,8 +25,8 @@ pub struct HostObservation {
     pub hangs: bool,
     /// The file system of the state directory.
     pub disk: Option<Disk>,
-    /// The host's resolvers, and whether each one has answered. None if they were not asked.
-    pub resolvers: Vec<(IpAddr, bool)>,
+    /// The host's resolvers, and how soon each one has answered, if at all. None if they were not asked.
+    pub resolvers: Vec<(IpAddr, Option<Duration>)>,
     /// The symptom of the containers' look-ups that fail there.
     pub failed_lookups: Option<Symptom>,
     /// The kernel's table of tracked connections.
@@ -103,6 +105,7 @@ impl HostObservation {
             self.event_loop(),
             self.disk(agent),
             self.resolvers(),
+            self.slow_resolvers(),
             // A resolver on the host or in its LAN may have lost the same way out.
             self.failed_lookups.clone().filter(|_| self.surroundings.dead_ends[0].is_none()),
             self.conntrack(),
@@ -159,7 +162,7 @@ impl HostObservation {
 
     fn resolvers(&self) -> Option<Symptom> {
         let dead: Vec<_> =
-            self.resolvers.iter().filter(|(_, answers)| !answers).map(|(address, _)| address).collect();
+            self.resolvers.iter().filter(|(_, delay)| delay.is_none()).map(|(address, _)| address).collect();
         let kind = FindingKind::ResolverDead;
         let is_mild = dead.len() < self.resolvers.len();
         let affected = if is_mild {
@@ -168,11 +171,30 @@ impl HostObservation {
             "containers find no names outside the cluster"
         };
         let text = format!("the host's resolver {} does not answer", list(&dead));
-        let hint = "start that resolver, or name another one in /etc/resolv.conf, or in the file of the setting resolv_conf";
+        let hint = "check that this resolver runs, and that neither load nor a firewall holds it up; or name another one in \
+                    /etc/resolv.conf, or in the file of the setting resolv_conf";
         let evidence = dead.iter().map(|address| format!("no reply from {address} to a DNS query"));
         shown_by(
             evidence,
             Symptom { severity: kind.severity_unless(is_mild), ..symptom(kind, [&text, affected, hint]) },
+        )
+    }
+
+    fn slow_resolvers(&self) -> Option<Symptom> {
+        let alive =
+            Vec::from_iter(self.resolvers.iter().filter_map(|(address, delay)| Some((address, (*delay)?))));
+        let slow = || alive.iter().filter(|(_, delay)| *delay >= SLOW_REPLY);
+        let kind = FindingKind::ResolverSlow;
+        let texts = [
+            &format!("the host's resolver {} answers slowly", list(&Vec::from_iter(slow().map(|it| it.0)))),
+            "containers wait for names outside the cluster, and programs with a short timeout fail",
+            "look at that resolver's load, and at the servers that it asks; or name another one in /etc/resolv.conf, or in the \
+             file of the setting resolv_conf",
+        ];
+        shown_by(
+            slow()
+                .map(|(address, delay)| format!("{address} has replied after {:.1} s", delay.as_secs_f32())),
+            Symptom { severity: kind.severity_unless(alive.first()?.1 < SLOW_REPLY), ..symptom(kind, texts) },
         )
     }
 

@@ -130,11 +130,13 @@ kinds! {
         CertificateExpires = "certificate_expires", Error, "The node's certificate is not renewed in time.",
             mild if "the certificate has not ended yet", hides [CertificateRefused];
         HostStalls = "host_stalls", Error,
-            "For a fifth of the time, the host's programs all wait for memory, or the agent cannot run.";
+            "For a fifth of the time, the host's programs all wait for memory, or the agent cannot run.", hides [ResolverSlow];
         ResolverDead = "resolver_dead", Error, "A resolver in the host's `resolv.conf` gives no reply.",
             mild if "another resolver replies";
+        ResolverSlow = "resolver_slow", Error, "A resolver in the host's `resolv.conf` takes 2 seconds or more to reply.",
+            mild if "an earlier resolver replies in time";
         LookupsFail = "lookups_fail", Error,
-            "The host's resolvers fail, refuse or leave unanswered at least three and a tenth of the names that containers ask for, or cannot deliver a long answer.",
+            "The host's resolvers fail, refuse, delay or leave unanswered at least three and a tenth of the names that containers ask for, or cannot deliver a long answer.",
             mild if "many names fail, but only in one or two domains that fail as a whole";
         TableFull = "table_full", Error,
             "The kernel's table of tracked connections is 95 % full, or the flow table forgets flows in use or refuses new ones.";

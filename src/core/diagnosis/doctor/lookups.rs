@@ -14,6 +14,8 @@ use super::text::list;
 use crate::cluster::facts::Symptom;
 use crate::diagnosis::redact::LOOKED_UP;
 
+/// A reply that takes so long is too late for many programs. One lost datagram costs only a second.
+pub const SLOW_REPLY: Duration = Duration::from_secs(2);
 /// How long a look-up is remembered, and how many are.
 const MEMORY: Duration = Duration::from_mins(2);
 const MAX_REMEMBERED: usize = 1024;
@@ -41,6 +43,8 @@ pub enum LookupFailure {
     Refused,
     /// No reply came before programs give up.
     Timeout,
+    /// The answer took [`SLOW_REPLY`] or longer.
+    Late,
     /// The answer did not fit a datagram, and TCP did not bring it.
     Truncated,
 }
@@ -67,6 +71,8 @@ pub struct ResolverTrial {
     pub address: IpAddr,
     /// Why it has not given the root's name servers.
     pub root: Option<LookupFailure>,
+    /// How long that reply has taken. It is zero without one.
+    pub delay: Duration,
     /// Why it has failed at each look-up of [`LookupLog::to_repeat`].
     pub repeated: Vec<Option<LookupFailure>>,
 }
@@ -124,7 +130,7 @@ impl LookupLog {
     }
 
     /// Takes the trials of the look-ups that were `repeated`, and returns the symptom if names still fail. A resolver that replies
-    /// to nothing has a symptom of its own.
+    /// late or to nothing has a symptom of its own.
     pub fn judge(&mut self, repeated: &[PastLookup], trials: &[ResolverTrial]) -> Option<Symptom> {
         let mut still_fails = false;
         for (index, lookup) in repeated.iter().enumerate().filter(|(_, it)| it.failure.is_some()) {
@@ -138,7 +144,7 @@ impl LookupLog {
             self.0.retain(|_, it| repeated.is_empty() || it.failure.is_none());
             return None;
         }
-        let alive = Vec::from_iter(trials.iter().filter(|trial| trial.replies()));
+        let alive = Vec::from_iter(trials.iter().filter(|trial| trial.replies() && trial.delay < SLOW_REPLY));
         let root_fails = alive.iter().all(|trial| trial.root == Some(LookupFailure::ServFail));
         let resolvers = Vec::from_iter(alive.iter().map(|trial| trial.address));
         self.tally().symptom(&resolvers, root_fails).filter(|_| !alive.is_empty())
@@ -226,6 +232,7 @@ impl Tally<'_> {
             LookupFailure::ServFail => format!("{names} with SERVFAIL"),
             LookupFailure::Refused => format!("{names} with REFUSED"),
             LookupFailure::Timeout => format!("{names} without a reply in time"),
+            LookupFailure::Late => format!("{names} with an answer after {SLOW_REPLY:?} or more"),
             LookupFailure::Truncated => format!("{names} with a truncated answer that TCP does not complete"),
         };
         let failed = self.failed.len();

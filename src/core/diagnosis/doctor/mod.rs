@@ -92,7 +92,7 @@ pub use self::harm::{Complaint, Scene, is_cured};
 pub use self::history::History;
 pub use self::host::{Disk, HeldPort, HostObservation, Usage};
 pub use self::kinds::{FindingKind, KindDeclaration, Subject};
-pub use self::lookups::{LookupFailure, LookupLog, PastLookup, ResolverTrial};
+pub use self::lookups::{LookupFailure, LookupLog, PastLookup, ResolverTrial, SLOW_REPLY};
 pub use self::multicast::multicast_symptoms;
 pub use self::neighbours::PermanentNeighbour;
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};

@@ -5,14 +5,15 @@
 mod long;
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
+use std::thread;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Result, ensure};
 use overlay_api::Severity;
 use overlay_harness::dns::{DnsClient, Dnsmasq};
 use overlay_harness::traffic::Ping;
-use overlay_harness::{Lab, Topology, eventually};
+use overlay_harness::{Lab, Node, Topology, eventually};
 
 use super::doctor::{expect_finding, expect_quiet};
 use crate::hints::follow;
@@ -52,6 +53,7 @@ fn failed_lookups_and_a_changed_mac_address_are_named() {
         let words = ["127.0.0.1", "10 of the 20 names", "REFUSED", "host0.test"];
         ensure!(expect_finding(n1, "lookups_fail", &[n1], &words)?.severity == Severity::Error);
         drop(faulty);
+        expect_slow_resolver(n1)?;
         expect_finding(n1, "resolver_dead", &[n1], &["127.0.0.1"])?;
         let _mended = resolver("test/example")?;
         expect_quiet(n1)?;
@@ -65,4 +67,27 @@ fn failed_lookups_and_a_changed_mac_address_are_named() {
         eventually("the container reaches its gateway again", TIMEOUT, ping)?;
         expect_quiet(n1)
     });
+}
+
+/// Runs a resolver that answers after 3.5 seconds, until `doctor` has said so.
+fn expect_slow_resolver(node: &Node) -> Result<()> {
+    let socket = &eventually("the port is free", TIMEOUT, || {
+        node.netns().run(|| Ok(UdpSocket::bind("127.0.0.1:53")?))
+    })?;
+    socket.set_read_timeout(Some(Duration::from_millis(100)))?;
+    thread::scope(|scope| {
+        let doctor = scope.spawn(|| expect_finding(node, "resolver_slow", &[node], &["has replied after"]));
+        while !doctor.is_finished() {
+            let mut message = [0; 512];
+            let Ok((length, client)) = socket.recv_from(&mut message) else { continue };
+            // The flags for a response, and for a server that offers recursion.
+            message[2] |= 0x80;
+            message[3] = 0x80;
+            scope.spawn(move || {
+                thread::sleep(Duration::from_millis(3500));
+                socket.send_to(&message[..length], client)
+            });
+        }
+        doctor.join().expect("doctor does not panic").map(drop)
+    })
 }

@@ -27,6 +27,7 @@ fn examine(log: &mut LookupLog, seconds: u64, resolver: Resolver<'_>) -> Option<
     let trial = ResolverTrial {
         address: [192, 0, 2, 53].into(),
         root: resolver("."),
+        delay: Duration::ZERO,
         repeated: repeated.iter().map(|it| resolver(&it.name)).collect(),
     };
     log.judge(&repeated, &[trial])

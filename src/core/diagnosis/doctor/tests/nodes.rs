@@ -47,8 +47,9 @@ fn a_host_has_symptoms_only_near_its_limits() {
     let healthy = HostObservation::default;
     let conntrack =
         |used| of_host(&HostObservation { conntrack: Some(Usage { used, size: 1000 }), ..healthy() });
-    let resolvers = |second| {
-        let resolvers = vec![([192, 0, 2, 1].into(), false), ([192, 0, 2, 2].into(), second)];
+    let resolvers = |seconds: [Option<u64>; 2]| {
+        let [first, second] = seconds.map(|it| it.map(Duration::from_secs));
+        let resolvers = vec![([192, 0, 2, 1].into(), first), ([192, 0, 2, 2].into(), second)];
         of_host(&HostObservation { resolvers, ..healthy() })
     };
     for fine in [disk(GIB, None), certificate(30, None), certificate(80, Some("no manager")), conntrack(900)]
@@ -67,8 +68,10 @@ fn a_host_has_symptoms_only_near_its_limits() {
         (certificate(0, None), "certificate_expires", Severity::Error),
         (conntrack(990), "table_full", Severity::Error),
         (of_host(&HostObservation { lost_flows: 1, ..healthy() }), "table_full", Severity::Error),
-        (resolvers(true), "resolver_dead", Severity::Warning),
-        (resolvers(false), "resolver_dead", Severity::Error),
+        (resolvers([Some(4), Some(0)]), "resolver_slow", Severity::Error),
+        (resolvers([Some(1), Some(4)]), "resolver_slow", Severity::Warning),
+        (resolvers([None, Some(0)]), "resolver_dead", Severity::Warning),
+        (resolvers([None, None]), "resolver_dead", Severity::Error),
         (of_host(&no_driver), "docker_driver_away", Severity::Error),
         (of_host(&HostObservation { hangs: true, ..healthy() }), "agent_frozen", Severity::Error),
         (
