@@ -17,6 +17,12 @@ pub(crate) fn diagnosis(diagnosis: &Diagnosis) -> String {
         let lines: Vec<_> =
             unexamined.iter().map(|node| format!("{}: {}", node.hostname, node.cause)).collect();
         parts.push(output::list("Unknown, because they could not be examined", &lines));
+        if findings.is_empty() {
+            parts.push(
+                "hint: run `overlayctl doctor` there; a host that answers late may lack memory or CPU\n"
+                    .to_owned(),
+            );
+        }
     }
     parts.join("\n")
 }
@@ -38,7 +44,7 @@ fn verdict(Diagnosis { findings, examined, unexamined, .. }: &Diagnosis) -> Stri
     let verdict = match found.collect::<Vec<_>>().join(" and ") {
         found if !found.is_empty() => format!("Found {found}"),
         _ if unexamined.is_empty() => "No faults found".to_owned(),
-        _ => "No faults found, but not all nodes have answered".to_owned(),
+        _ => "The state of the cluster is unknown, because not all nodes have answered".to_owned(),
     };
     format!("{verdict} ({} examined).\n", counted(*examined, "node"))
 }
@@ -62,5 +68,22 @@ const fn word(severity: Severity) -> &'static str {
     match severity {
         Severity::Warning => "warning",
         Severity::Error => "error",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_api::UnconfirmedNode;
+
+    use super::*;
+
+    #[test]
+    fn a_cluster_with_an_unexamined_node_is_not_called_faultless() {
+        let unexamined = vec![UnconfirmedNode { hostname: "n3".into(), cause: "no answer".into() }];
+        let text = diagnosis(&Diagnosis { examined: 2, unexamined, ..Diagnosis::default() });
+        assert!(
+            !text.contains("No faults") && text.contains("n3: no answer") && text.contains("hint:"),
+            "{text}"
+        );
     }
 }
