@@ -92,10 +92,11 @@ pub fn open_ports() -> io::Result<EndpointSockets> {
         let ports = if protocol == Protocol::Tcp { &mut open.tcp } else { &mut open.udp };
         ports.extend((!address.is_loopback()).then_some(port));
     }
-    let connections = tables(Protocol::Tcp)?.flat_map(entries).filter(|(state, _)| *state == ESTABLISHED);
-    let is_client =
-        |(_, socket): &(u8, Socket)| open.tcp.contains(&socket.port) && !socket.address.is_loopback();
-    open.connections = connections.filter(is_client).count();
+    for entry in tables(Protocol::Tcp)?.flat_map(entries) {
+        let (state, Socket { address, port, .. }) = entry?;
+        open.connections +=
+            usize::from(state == ESTABLISHED && open.tcp.contains(&port) && !address.is_loopback());
+    }
     Ok(open)
 }
 
@@ -142,8 +143,9 @@ pub fn connections() -> io::Result<Vec<Connected>> {
     };
     let mut connections = Vec::new();
     for (protocol, number) in [(Protocol::Tcp, Ports::TCP), (Protocol::Udp, Ports::UDP)] {
-        let lines = tables(protocol)?.flat_map(|table| table.lines().map_while(Result::ok));
-        connections.extend(lines.filter_map(|line| read(protocol, number, line)));
+        for line in tables(protocol)?.flat_map(BufRead::lines) {
+            connections.extend(read(protocol, number, line?));
+        }
     }
     Ok(connections)
 }
@@ -213,7 +215,7 @@ impl Socket {
 }
 
 fn sockets(protocol: Protocol) -> io::Result<Vec<Socket>> {
-    Ok(tables(protocol)?.flat_map(|table| parse(table, protocol)).collect())
+    tables(protocol)?.flat_map(|table| parse(table, protocol)).collect()
 }
 
 fn tables(protocol: Protocol) -> io::Result<impl Iterator<Item = impl BufRead>> {
@@ -235,15 +237,17 @@ pub(super) fn open_table(name: &str) -> io::Result<Option<BufReader<fs::File>>> 
 }
 
 /// Reads the sockets that keep others from binding their port. A TCP connection does not.
-fn parse(table: impl BufRead, protocol: Protocol) -> Vec<Socket> {
+fn parse(table: impl BufRead, protocol: Protocol) -> impl Iterator<Item = io::Result<Socket>> {
     // The kernel lists the listeners first. It takes long to list the connections of a busy host.
-    let blocking = entries(table).take_while(|(state, _)| protocol == Protocol::Udp || *state == LISTEN);
-    blocking.map(|(_, socket)| socket).collect()
+    entries(table).map_while(move |entry| match entry {
+        Ok((state, _)) if protocol == Protocol::Tcp && state != LISTEN => None,
+        entry => Some(entry.map(|(_, socket)| socket)),
+    })
 }
 
 /// Reads the sockets and their states from a table in the format of proc_net_tcp(5).
-fn entries(table: impl BufRead) -> impl Iterator<Item = (u8, Socket)> {
-    table.lines().map_while(Result::ok).skip(1).filter_map(|line| {
+fn entries(table: impl BufRead) -> impl Iterator<Item = io::Result<(u8, Socket)>> {
+    let entry = |line: String| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else {
             return None;
@@ -257,7 +261,8 @@ fn entries(table: impl BufRead) -> impl Iterator<Item = (u8, Socket)> {
             is_connected: state == ESTABLISHED,
         };
         Some((state, socket))
-    })
+    };
+    table.lines().filter_map(move |line| line.map(entry).transpose())
 }
 
 pub(super) fn parse_socket(text: &str) -> Option<SocketAddr> {
@@ -327,7 +332,7 @@ mod tests {
     #[test]
     fn tcp_connections_do_not_count_as_users_of_their_port() {
         let found = |protocol| -> Vec<(String, u16, u64)> {
-            let sockets = parse(TABLE.as_bytes(), protocol).into_iter();
+            let sockets = parse(TABLE.as_bytes(), protocol).map(Result::unwrap);
             sockets.map(|socket| (socket.address.to_string(), socket.port, socket.inode)).collect()
         };
         let listeners = [
@@ -350,6 +355,9 @@ mod tests {
             empty
         };
         assert!(listeners().is_ok());
+        // A directory can be opened, but not read.
+        let unreadable = BufReader::new(fs::File::open("/").unwrap());
+        assert!(parse(unreadable, Protocol::Tcp).next().unwrap().is_err());
         std::thread::spawn(without_proc).join().unwrap();
     }
 
