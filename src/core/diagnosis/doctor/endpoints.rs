@@ -242,9 +242,9 @@ fn of_backend(
     // A port may pass its check without a socket, by NAT in the container.
     let passes = |(protocol, port): &&(Protocol, u16)| {
         let is_open = |it: &Health| it.state == HealthState::Healthy && !it.closed_ports.contains(port);
-        *protocol == Protocol::Tcp
-            && service.options.health == HealthCheck::Ports
-            && health.is_some_and(is_open)
+        let is_checked = *protocol == Protocol::Tcp && service.options.health == HealthCheck::Ports
+            || checked_ports(service, endpoint).any(|it| it == (*protocol, *port));
+        is_checked && health.is_some_and(is_open)
     };
     // Until its start period ends, a program may have opened only some of its ports.
     let is_early = health.is_some_and(|it| it.state == HealthState::Healthy && now < it.since + start_period);
@@ -288,13 +288,19 @@ fn of_backend(
 fn wanted_ports(service: &Service, endpoint: &Endpoint) -> BTreeSet<(Protocol, u16)> {
     let served = service.publish.iter().filter(|port| service.leads_to(port, endpoint.declaration()));
     let single = served.filter(|port| port.targets().first() == port.targets().last());
+    single
+        .map(|port| (port.protocol(), port.targets().first()))
+        .chain(checked_ports(service, endpoint))
+        .collect()
+}
+
+fn checked_ports(service: &Service, endpoint: &Endpoint) -> impl Iterator<Item = (Protocol, u16)> {
     let checked =
         Checks::of(service, endpoint.container_info.as_ref()).into_iter().flat_map(|checks| checks.probes);
-    let checked = checked.map(|probe| match probe {
+    checked.map(|probe| match probe {
         Probe::Published(port) | Probe::Connect(port) | Probe::Http { port, .. } => (Protocol::Tcp, port),
         Probe::Dns(port) => (Protocol::Udp, port),
-    });
-    single.map(|port| (port.protocol(), port.targets().first())).chain(checked).collect()
+    })
 }
 
 /// Finds out where the program listens, if not where packets for this port arrive.

@@ -1,8 +1,8 @@
 //! Faults inside containers.
 
 use overlay_api::model::{
-    Availability, ContainerInfo, Endpoint, EndpointId, Health, HealthState, Protocol, ServiceMembership,
-    Weight,
+    Availability, ContainerInfo, Endpoint, EndpointId, Health, HealthCheck, HealthState, Protocol,
+    ServiceMembership, Weight,
 };
 
 use super::NOW;
@@ -12,10 +12,16 @@ use crate::fixtures::{apply, attachment, cluster, create, create_service, networ
 
 /// A backend of a service whose targets are TCP port 80 and UDP port 53.
 fn backend() -> (Intent, Endpoint) {
+    backend_with(HealthCheck::Ports)
+}
+
+fn backend_with(check: HealthCheck) -> (Intent, Endpoint) {
     let mut intent = cluster(1);
     let blue = network(&mut intent, create(1, "blue", &["10.1.0.0/24"])).unwrap();
     let ports = ["8080:80", "5353:53/udp"].map(|port| port.parse().unwrap());
-    let web = service(&mut intent, create_service(1, "web", &[1], &ports)).unwrap();
+    let mut web = create_service(1, "web", &[1], &ports);
+    web.options.health = check;
+    let web = service(&mut intent, web).unwrap();
     let service = Some(ServiceMembership::new(web.name, Weight::default()));
     let (node, subnet, address) = (node_id(1), blue.subnets[0].net, [10, 1, 0, 9].into());
     let grant = GrantBlock { network: blue.id, node, subnet, address: Some(address) };
@@ -151,4 +157,21 @@ fn a_node_names_its_endpoints_that_the_others_reject() {
     assert_eq!(kind_without_program(&intent, &endpoint).unwrap(), "endpoint_rejected");
     intent.nodes.clear();
     assert_eq!(kind_without_program(&intent, &endpoint), None);
+}
+
+#[test]
+fn a_port_that_nat_leads_to_a_sidecar_may_pass_a_check_of_the_user() {
+    for (check, is_fault) in [("tcp://:80", false), ("tcp://:15006", true)] {
+        let (intent, mut endpoint) = backend_with(check.parse().unwrap());
+        let health = Health { state: HealthState::Healthy, ..Health::starting(NOW - 600) };
+        endpoint.service.as_mut().unwrap().health = Some(health);
+        let listeners = [(Protocol::Tcp, 15006), (Protocol::Udp, 53)].map(|(protocol, port)| Listener {
+            protocol,
+            address: [0; 4].into(),
+            port,
+        });
+        let observed = EndpointObservation::Present { interface: intact(), listeners: listeners.into() };
+        let found = observed.symptom(&intent, node_id(1), &Default::default(), &endpoint, NOW);
+        assert_eq!(found.is_some(), is_fault, "{check}");
+    }
 }
