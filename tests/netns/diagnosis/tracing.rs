@@ -48,6 +48,12 @@ pub(crate) fn trace_and_monitor(lab: &Lab, external: &ExternalNetwork) -> Result
         &["far is in the network red, but web1 is only in blue"],
     )?;
 
+    web1.netns.ip("link set eth0 address 02:00:5e:10:00:07")?;
+    for ends in ["web1 db:80", "db1 web1"] {
+        expect(manager, ends, TraceVerdict::Failed, &["web1 has changed its MAC address"])?;
+    }
+    web1.netns.ip(&format!("link set eth0 address {}", web1.row.endpoint.mac))?;
+
     // A worker follows its own packets, and no others.
     expect(worker, "db1 web1", TraceVerdict::Ok, &["n1 delivers it to web1"])?;
     expect(worker, "web1 db:80", TraceVerdict::Unknown, &["n2 is a worker, and may not"])?;

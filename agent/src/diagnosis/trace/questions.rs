@@ -36,7 +36,9 @@ pub(crate) async fn inspect(state: &AgentState, endpoint: EndpointId) -> Result<
     let mut inspection = Inspection { listeners, ..Inspection::default() };
     for (id, sibling) in state.attachments.iter() {
         if sibling.netns.id == namespace.id {
-            inspection.interfaces.insert(*id, Netlink::interface_of(sibling).await?.is_some_and(|it| it.up));
+            let interface = Netlink::interface_of(sibling).await?;
+            inspection.macs.extend(interface.as_ref().and_then(|it| Some((*id, it.mac?))));
+            inspection.interfaces.insert(*id, interface.is_some_and(|it| it.up));
         }
     }
     Ok(inspection)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use overlay_api::model::{EndpointId, NodeId, Protocol};
+use overlay_api::model::{Endpoint, EndpointId, MacAddr, NodeId, Protocol};
 use serde::{Deserialize, Serialize};
 
 use crate::diagnosis::events::{Headers, PacketEvent, tcp};
@@ -97,6 +97,31 @@ pub struct Inspection {
     pub interfaces: BTreeMap<EndpointId, bool>,
     /// The sockets that wait for clients.
     pub listeners: Vec<(Protocol, SocketAddr)>,
+    /// The MAC addresses of those interfaces.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub macs: BTreeMap<EndpointId, MacAddr>,
+}
+
+/// Why an interface passes no packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InterfaceFault {
+    /// It is down.
+    Down,
+    /// It has this MAC address, and not its endpoint's.
+    ChangedMac(MacAddr),
+}
+
+impl Inspection {
+    pub(super) fn interface_fault(&self, endpoint: &Endpoint) -> Option<InterfaceFault> {
+        if self.interfaces.get(&endpoint.id) == Some(&false) {
+            return Some(InterfaceFault::Down);
+        }
+        self.macs
+            .get(&endpoint.id)
+            .copied()
+            .filter(|mac| *mac != endpoint.mac)
+            .map(InterfaceFault::ChangedMac)
+    }
 }
 
 /// The namespaces of some endpoints, or why each is unknown.

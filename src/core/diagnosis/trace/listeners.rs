@@ -11,15 +11,15 @@ use super::report::{Fault, list};
 /// Returns the socket that gets a packet for `to`; none for a ping.
 ///
 /// # Errors
-/// The interface is down, or no socket gets the packet.
+/// The interface passes no packets, or no socket gets the packet.
 pub(super) fn listener(
     endpoint: &Endpoint,
     inspection: &Inspection,
     protocol: Option<Protocol>,
     to: SocketAddr,
 ) -> Result<Option<SocketAddr>, Fault> {
-    if inspection.interfaces.get(&endpoint.id) == Some(&false) {
-        return Err(Fault::interface_down(endpoint));
+    if let Some(fault) = inspection.interface_fault(endpoint) {
+        return Err(Fault::of_interface(endpoint, fault));
     }
     let Some(protocol) = protocol else { return Ok(None) };
     let (name, port, upper) = (&endpoint.name, to.port(), protocol.upper());

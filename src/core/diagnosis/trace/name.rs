@@ -67,7 +67,9 @@ impl Report<'_> {
                 .or_else(|| self.denied_name(name))
                 .unwrap_or_else(|| self.no_such_name(name)),
             Lookup::Failed(cause) => match &self.sender {
-                Sender::Container { down, .. } if !down.is_empty() => Fault::interface_down(down[0]),
+                Sender::Container { down, .. } if !down.is_empty() => {
+                    Fault::of_interface(down[0].0, down[0].1)
+                }
                 _ => self.elsewhere(name).unwrap_or_else(|| {
                     let hint = format!(
                         "`overlayctl doctor` examines the interface of {}, and the resolvers of {}",

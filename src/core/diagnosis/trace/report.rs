@@ -5,6 +5,7 @@ use std::time::Duration;
 use overlay_api::model::{Endpoint, NodeId};
 use overlay_api::{EgressAddress, Trace, TraceStage, TraceStep, TraceVerdict};
 
+use super::evidence::InterfaceFault;
 use super::sender::{DOWN_HINT, Sender, down_nodes};
 use crate::diagnosis::doctor::DeadEnd;
 use crate::diagnosis::events::Roster;
@@ -47,7 +48,13 @@ impl Fault {
         }
     }
 
-    pub(super) fn interface_down(endpoint: &Endpoint) -> Self {
+    pub(super) fn of_interface(endpoint: &Endpoint, fault: InterfaceFault) -> Self {
+        if let InterfaceFault::ChangedMac(mac) = fault {
+            return Self::new(
+                format!("{} has changed its MAC address from {} to {mac}", endpoint.name, endpoint.mac),
+                "run `overlayctl doctor --repair` on its node or on a manager",
+            );
+        }
         Self::new(
             format!("the interface of {} is down", endpoint.name),
             format!(

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use overlay_api::model::{Endpoint, Network, Node, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 
-use super::evidence::Inspection;
+use super::evidence::{Inspection, InterfaceFault};
 use super::target;
 use crate::containers::attach::{ResolvedEndpoint, resolve_endpoint};
 use crate::diagnosis::doctor::list;
@@ -34,8 +34,8 @@ pub enum Sender<'a> {
         endpoint: &'a Endpoint,
         /// Its endpoints in other networks.
         others: Vec<&'a Endpoint>,
-        /// Those of all these whose interface is down.
-        down: Vec<&'a Endpoint>,
+        /// Those of all these whose interface passes no packets.
+        down: Vec<(&'a Endpoint, InterfaceFault)>,
     },
     /// A process of a node.
     Host(NodeId),
@@ -115,9 +115,8 @@ impl<'a> Sender<'a> {
         }
         let on_node = roster.endpoints().filter(|found| found.owner == *node).map(|found| found.endpoint);
         *others = on_node.filter(|other| other.id != endpoint.id && is_sibling(other)).collect();
-        let is_down =
-            |it: &&Endpoint| inspection.is_some_and(|found| found.interfaces.get(&it.id) == Some(&false));
-        *down = others.iter().copied().chain([*endpoint]).filter(is_down).collect();
+        let with_fault = |it: &'a Endpoint| Some((it, inspection?.interface_fault(it)?));
+        *down = others.iter().copied().chain([*endpoint]).filter_map(with_fault).collect();
         Ok(())
     }
 

@@ -286,15 +286,16 @@ impl Report<'_> {
         }
     }
 
-    /// The fault if the container's interface is down, or if nothing in its networks has the address.
+    /// The fault if the container's interface passes no packets, or if nothing in its networks has the address.
     fn misaddressed(&self, plan: &Plan<'_>) -> Option<Fault> {
         let roster = self.roster;
         let address = plan.probe.to.ip();
         let has_route = |id| roster.intent.networks.get(id).is_some_and(|it| it.subnet_of(address).is_some());
         if let Sender::Container { down, others, .. } = &self.sender
-            && let Some(endpoint) = down.iter().find(|it| others.is_empty() || has_route(&it.network))
+            && let Some((endpoint, fault)) =
+                down.iter().find(|(it, _)| others.is_empty() || has_route(&it.network))
         {
-            return Some(Fault::interface_down(endpoint));
+            return Some(Fault::of_interface(endpoint, *fault));
         }
         match plan.goal {
             Goal::Nobody(network) if network.subnets.iter().all(|subnet| subnet.gateway != address) => {
