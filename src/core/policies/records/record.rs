@@ -59,7 +59,7 @@ pub struct ConnectionRecord {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::policies) struct Tally {
     pub(super) verdict: Verdict,
-    pub(super) count: u64,
+    pub(in crate::policies) count: u64,
     /// When the first was opened, if that was before the latest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) first: Option<u64>,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Direction, Peer, Seconds, Selector};
+use overlay_api::model::{Direction, Peer, Ports, Seconds, Selector};
 use overlay_api::text::list;
 
 use super::needs::Needs;
@@ -15,6 +15,8 @@ use crate::policies::records::ConnectionRecord;
 const SHORT_PERIOD: u64 = 86_400;
 /// How many items a warning lists.
 const MAX_LISTED: usize = 10;
+/// So many ports above 1023 of one peer, each used once, look as if they were chosen anew for each connection.
+const MIN_CHANGING_PORTS: usize = 3;
 
 /// The warnings that pass, and so stand beside the manifest. `period` is how long the containers have been watched.
 pub(super) fn of(
@@ -38,12 +40,14 @@ pub(super) fn of(
     let silent = listed(needs.iter().filter(|(_, it)| it.allowed.is_empty()).map(|(own, _)| own.to_string()));
     let allowed = needs.values().flat_map(|it| it.allowed.keys());
     let unnamed = listed(allowed.filter(|it| could_have_name(it, intent)).map(|it| it.peer.to_string()));
+    let changing = records(&changing_ports);
     let doubts = [
         (period < SHORT_PERIOD).then(|| {
             format!("{} may be too short for backups and other rare jobs; --mode audit only reports what is missing", duration(period))
         }),
         new.map(|it| format!("the rules marked NEW allow what an audit has reported: {it}; remove those that you do not want")),
         listed_clients.map(|it| format!("only the clients that were seen get in: {it}; for a public port, write `from: outside`")),
+        changing.map(|it| format!("these ports were used only once: {it}; if they change, as in passive FTP, write the server's range in their place")),
         one_way.map(|it| format!("these datagrams get rules, although nobody has answered them: {it}")),
         failed.map(|it| format!("these get no rule, because they were refused or not answered: {it}")),
         denied.map(|it| format!("these get no rule, because policies deny them: {it}")),
@@ -53,6 +57,16 @@ pub(super) fn of(
         }),
     ];
     doubts.into_iter().flatten()
+}
+
+fn changing_ports(needs: &Needs) -> Vec<&ConnectionRecord> {
+    let mut by_peer = BTreeMap::<_, Vec<_>>::new();
+    for record in needs.allowed.keys().filter(|it| !it.has_range() && !needs.repeated.contains(*it)) {
+        if record.ports.and_then(Ports::range).is_some_and(|range| range.first() > 1023) {
+            by_peer.entry((record.direction, &record.peer)).or_default().push(record);
+        }
+    }
+    by_peer.into_values().filter(|records| records.len() >= MIN_CHANGING_PORTS).flatten().collect()
 }
 
 /// What has passed, and what no rule of a workload can express.

@@ -26,6 +26,8 @@ pub(super) struct Needs {
     pub(super) allowed: BTreeMap<ConnectionRecord, bool>,
     /// Those of them that nobody has answered.
     pub(super) one_way: BTreeSet<ConnectionRecord>,
+    /// What was seen more than once.
+    pub(super) repeated: BTreeSet<ConnectionRecord>,
     /// What was denied, or would be by now.
     pub(super) denied: BTreeSet<ConnectionRecord>,
     /// What was refused or not answered.
@@ -56,6 +58,9 @@ impl Needs {
             let record = ConnectionRecord { peer: workloads.peer(&seen.record.peer), ..seen.record.clone() };
             let fate = seen.tally.fate(seen.record);
             let is_scan = fate == Fate::OneWay && scans.contains(&(record.direction, &seen.record.peer));
+            if seen.tally.count > 1 {
+                needs.repeated.insert(record.clone());
+            }
             if fate == Fate::Denied {
                 needs.add_denied(record, seen, selection);
             } else if fate == Fate::Failed || is_scan {

@@ -9,6 +9,7 @@ use super::needs::Needs;
 use super::workloads::Workloads;
 use crate::cluster::intent::Intent;
 use crate::policies::records::ConnectionRecord;
+use crate::services::yaml;
 
 const AMBIGUOUS: &str = "WIDER than seen: it matches several kinds of containers";
 
@@ -30,6 +31,7 @@ pub(super) fn manifest(
     text.extend(gaps.iter().map(|gap| format!("# MISSING: {gap}.\n")));
     text += &format!("name: {}\npolicies:\n", Name::fit(&format!("{first}-policies")));
     let policy = |name: &Name, own: &Selector, needs: &Needs| {
+        let name = yaml::line(name.as_str());
         let is_wider = !needs.allowed.is_empty() && workloads.is_ambiguous(own);
         let mut text = format!("  {name}:\n    for: \"{own}\"{}\n", comment(is_wider.then_some(AMBIGUOUS)));
         if *mode != PolicyMode::Enforce {

@@ -17,4 +17,4 @@ pub use lines::{Comma, Lines};
 pub use read::{Document, only_document, read, read_documents, read_verbatim};
 pub use source::{MAX_FILE_BYTES, decode};
 pub use value::{Map, Value, map};
-pub use write::{is_printable, write};
+pub use write::{is_printable, line, write};

@@ -66,7 +66,8 @@ fn suits_block(text: &str) -> bool {
     lines.contains('\n') && lines.trim() == lines && lines.chars().all(|c| c == '\n' || is_printable(c))
 }
 
-fn line(text: &str) -> String {
+/// A text as a key, or as a value on one line.
+pub fn line(text: &str) -> String {
     if !text.chars().all(is_printable) {
         let escaped = |character: char| match character {
             '"' | '\\' | '\n' | '\t' => character.escape_default().to_string(),

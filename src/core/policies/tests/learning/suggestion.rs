@@ -252,3 +252,22 @@ fn the_policy_of_a_container_with_two_services_is_read_back() {
     let text = suggest_for("service=lb", &[Identity::of([&endpoint], &intent_with([]))]);
     assert_eq!(manifest::read("shop.yaml", &text).unwrap().policies.len(), 2, "{text}");
 }
+
+#[test]
+fn a_name_that_means_something_in_yaml_is_read_back() {
+    for name in ["null", "true", "007", "1e3"] {
+        let text = suggest_for(&format!("service={name}"), &[identity(2, &format!("shop/{name}"))]);
+        let policies = manifest::read("shop.yaml", &text).unwrap().policies;
+        assert!(policies.iter().any(|it| it.name.as_str() == name), "{text}");
+    }
+}
+
+#[test]
+fn high_ports_that_were_used_once_get_a_warning() {
+    let mut model = Model::learning();
+    for is_first in [true, false] {
+        model.play((30_000..30_010).map(|port| (WEB, Site("ftp.shop.test", 4), tcp(port))));
+        let warnings = model.suggest(Enforce).warnings;
+        assert_eq!(warnings.iter().any(|it| it.contains("passive FTP")), is_first, "{warnings:?}");
+    }
+}
