@@ -37,6 +37,7 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["secret", "config"], FILES),
     ("", &["stats", "top"], "`overlayctl service stats` shows the traffic of services"),
     ("", &["inspect"], "name the kind first, as in `overlayctl node inspect NODE`"),
+    ("doctor", &["--fix", "fix", "repair"], "run `overlayctl doctor --repair`"),
     ("compose", &["scale"], SCALE),
     ("compose", &["events"], EVENTS),
     ("compose", &["config"], "run `docker compose config`; `overlayctl compose up --dry-run` shows the plan"),

@@ -220,3 +220,8 @@ fn a_hint_keeps_the_context_of_its_command() {
     assert!(report("--context=test").ends_with("with --context test too\n"));
     assert_eq!(report("--host="), error.report());
 }
+
+#[test]
+fn the_dashboard_takes_a_port_alone() {
+    Cli::from_words(&["overlayctl", "dashboard", "--listen", "7948"].map(Into::into)).unwrap();
+}

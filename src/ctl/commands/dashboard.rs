@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use overlay_api::{DASHBOARD_PROTOCOL, Dashboard, routes};
 
-use super::listen::{RETRY_INTERVAL, bind};
+use super::listen::{RETRY_INTERVAL, bind, listen_address};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -25,7 +25,7 @@ const UNAVAILABLE: &str =
 pub(crate) struct DashboardArgs {
     /// Address and port to serve the page on; everybody who reaches it can read the page [default: 127.0.0.1:7948, or
     /// another port if that is taken]
-    #[arg(long, value_name = "ADDR:PORT")]
+    #[arg(long, value_name = "[ADDR:]PORT", value_parser = listen_address)]
     listen: Option<SocketAddr>,
 }
 

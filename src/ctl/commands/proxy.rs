@@ -1,7 +1,7 @@
 //! `overlayctl proxy`. It passes the connections to a local port on to a container, through the agent.
 
 use std::io::{self, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::mpsc;
 use std::thread;
 
@@ -9,7 +9,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use overlay_api::{PROXY_PROTOCOL, ProxyTarget, routes};
 
-use super::listen::{RETRY_INTERVAL, bind};
+use super::listen::{RETRY_INTERVAL, bind, listen_address};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -29,11 +29,6 @@ const EXAMPLES: &str = "\
 Examples:
   overlayctl -H ssh://root@node1 proxy db:5432    # then: psql -h 127.0.0.1
   overlayctl proxy web.shop:80 --listen 8080";
-
-fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
-    let on_loopback = text.parse().map(|port: u16| (Ipv4Addr::LOCALHOST, port).into());
-    on_loopback.or_else(|_| text.parse()).map_err(|_| "write it as 8080, 127.0.0.1:8080 or [::1]:8080")
-}
 
 pub(crate) fn run(
     client: &Client,
