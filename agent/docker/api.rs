@@ -350,6 +350,13 @@ pub fn is_installed() -> bool {
     Dockerd::find().is_some()
 }
 
+/// Whether this host's Docker answers within this time. The request takes none of its locks.
+pub async fn is_answering(limit: Duration) -> bool {
+    let Dockerd(server) = Dockerd::new();
+    let ping = server.retry(|| server.request("GET", "/_ping", Vec::new()));
+    timeout_at(Instant::now() + limit, ping).await.is_ok_and(|response| response.is_ok())
+}
+
 /// What the network driver says about this host's Docker, if there is one.
 pub async fn status() -> Option<DockerStatus> {
     Dockerd::find()?;

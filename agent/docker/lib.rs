@@ -71,7 +71,7 @@ use api::{Dockerd, is_transient};
 use driver::Driver;
 use follower::Follower;
 
-pub use api::{Agent, DOCKERD, is_installed, status};
+pub use api::{Agent, DOCKERD, is_answering, is_installed, status};
 pub use events::{ContainerEvent, EventHandler, follow};
 pub use inspection::{Inspection, RunningContainer, identity_labels, inspect, running_containers};
 pub use removal::containers_in;

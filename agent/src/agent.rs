@@ -179,6 +179,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let gateway = tokio::spawn(gateway.run(events.group_reports(), stop_requested()));
     tokio::spawn(attached::follow(requests.clone(), state.clone()));
     tokio::spawn(spares::Keeper::new(&config, state.clone(), requests.clone()).run());
+    tokio::spawn(spares::docker::monitor(requests.clone(), state.clone()));
     catalog::start(&config, state.clone());
     if let Some(listener) = health_checks {
         tokio::spawn(health_check::serve(listener, state.clone()));

@@ -137,6 +137,25 @@ pub fn processes_in(namespaces: &BTreeSet<NetnsId>) -> BTreeMap<NetnsId, PathBuf
     processes().filter(|(id, _)| namespaces.contains(id)).collect()
 }
 
+/// Those of these namespaces that are known to have no process.
+///
+/// # Errors
+/// A process that may be in one of them cannot be read.
+pub fn without_processes(mut namespaces: BTreeSet<NetnsId>) -> io::Result<BTreeSet<NetnsId>> {
+    let mut entries = fs::read_dir("/proc")?;
+    while !namespaces.is_empty()
+        && let Some(entry) = entries.next()
+    {
+        match fs::metadata(entry?.path().join("ns/net")) {
+            Ok(metadata) => _ = namespaces.remove(&id_of(&metadata)),
+            // The process has exited, or the entry is no process.
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(namespaces)
+}
+
 /// The namespace of each process of the machine, with its path. Processes that end during the search are skipped.
 pub fn processes() -> impl Iterator<Item = (NetnsId, PathBuf)> {
     let paths =

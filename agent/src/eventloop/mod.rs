@@ -20,7 +20,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef, NodeId};
 use overlay_api::{ApiError, EndpointUpdate, HoldRequest};
-use overlay_core::cluster::facts::{SpareState, View};
+use overlay_core::cluster::facts::{SpareFacts, SpareState, View};
 use overlay_core::cluster::intent::{Command, Encryption, Intent};
 use overlay_core::config::Config;
 use overlay_core::containers::attach;
@@ -87,6 +87,8 @@ pub enum Request {
     AskForCover(Instant),
     /// This node's spares have these states.
     Spares(BTreeMap<String, SpareState>),
+    /// Whether this host's Docker is down.
+    DockerDown(bool),
     /// Publishes the current state, with current counters.
     Refresh(Reply<()>),
     /// Runs a pass with an audit, and returns the services whose tables it has found changed.
@@ -208,8 +210,8 @@ pub struct EventLoop {
     examined: Arc<Examinations>,
     /// The local backends that fail their clients.
     verdicts: Verdicts,
-    /// The state of each of this node's spares.
-    spares: BTreeMap<String, SpareState>,
+    /// The states of this node's spares, and of its Docker.
+    spares: SpareFacts,
     /// Until when the spares of other nodes are asked to stand in for this node's containers.
     cover_until: Option<Instant>,
     state: watch::Sender<Arc<AgentState>>,
@@ -253,7 +255,7 @@ impl EventLoop {
             shuts_down: false,
             examined: Arc::default(),
             verdicts: Verdicts::default(),
-            spares: BTreeMap::new(),
+            spares: SpareFacts::default(),
             cover_until: None,
             state,
         };
@@ -382,7 +384,11 @@ impl EventLoop {
                     self.reconcile().await;
                 }
                 Request::Spares(states) => {
-                    self.spares = states;
+                    self.spares.states = states;
+                    self.reconcile().await;
+                }
+                Request::DockerDown(is_down) => {
+                    self.spares.is_docker_down = is_down;
                     self.reconcile().await;
                 }
                 Request::Refresh(reply) => {

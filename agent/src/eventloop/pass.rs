@@ -285,8 +285,8 @@ impl EventLoop {
             report: self.examined.history.announced(),
             groups: self.groups.memberships.announced(),
             spares: SpareFacts {
-                states: self.spares.clone(),
                 asks_for_cover: self.cover_until.is_some_and(|end| Instant::now() < end),
+                ..self.spares.clone()
             },
             ..node_fact(underlay, self.monitor.unreached_since())
         };
@@ -315,6 +315,7 @@ impl EventLoop {
                 drops,
                 is_serving: self.is_serving,
                 shuts_down: self.shuts_down,
+                is_docker_down: self.spares.is_docker_down,
                 examined: Arc::clone(&self.examined),
                 in_too_many_groups: self.groups.memberships.with_too_many(),
                 enforced: self.enforced.clone(),

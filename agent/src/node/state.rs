@@ -105,6 +105,8 @@ pub struct LocalState {
     pub is_serving: bool,
     /// Whether the host is about to shut down.
     pub shuts_down: bool,
+    /// Whether the host's Docker does not answer.
+    pub is_docker_down: bool,
     /// What the node has found when it examined itself.
     pub examined: Arc<Examinations>,
     /// The latest intent whose policies the kernel has had in full, since the agent's start.

@@ -4,19 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint};
-use overlay_api::{ContainerStep, EndpointUpdate, routes};
+use overlay_api::model::{CONTAINER_LABEL, Endpoint};
+use overlay_api::{ContainerStep, routes};
 use overlay_core::cluster::facts::SpareState;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlay_core::spares::{Action, Assignment, Container, Election, Situation};
 use overlayd_docker::{Agent, SpareContainer};
 use overlayd_kernel::clock;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
+use super::docker::mark_as_stopping;
 use crate::eventloop::Request;
 use crate::node::state::{AgentState, MemberHandle};
 
@@ -165,12 +166,7 @@ impl Keeper {
         let endpoints =
             Vec::from_iter(state.attachments.values().map(|it| &it.endpoint).filter(|it| is_of(it, spare)));
         for endpoint in endpoints {
-            let Some(info) = endpoint.container_info.clone() else { continue };
-            let container_info = Some(ContainerInfo { state: ContainerState::Stopping, ..info });
-            let change = EndpointUpdate { container_info, ..EndpointUpdate::default() };
-            let (reply, answer) = oneshot::channel();
-            drop(self.requests.send(Request::Update(endpoint.id, change.into(), reply)).await);
-            drop(answer.await);
+            mark_as_stopping(&self.requests, endpoint).await;
         }
     }
 

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use overlay_api::model::{ContainerState, Endpoint, NodeId};
+use overlay_api::model::{Endpoint, NodeId};
 
 use super::Assignment;
-use super::roster::Roster;
+use super::roster::{Roster, is_stopping};
 use crate::cluster::facts::{Presence, SpareState, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::Liveness;
@@ -67,7 +67,7 @@ pub enum Container {
 pub enum Action {
     /// Start the container.
     Start,
-    /// Mark its endpoints as [stopping](ContainerState::Stopping), so that new clients go to other containers.
+    /// Mark its endpoints as [stopping](is_stopping), so that new clients go to other containers.
     Drain,
     /// Stop the container.
     Stop,
@@ -117,10 +117,11 @@ impl Election {
         let short = assignment.wanted().filter(|(home, count)| roster.serving(*home) < *count);
         // An earlier agent has started the spare, and has known for which home.
         let resumes = container == Container::Running && matches!(self.phase, Phase::Idle);
-        let is_awaited = |home: &NodeId| {
-            resumes || self.awaited.contains(home) || has_majority && situation.is_away(roster, *home)
+        let is_awaited = |&(home, count): &(NodeId, usize)| {
+            let is_away = situation.is_away(roster, home) || roster.has_lost_containers(home, count);
+            resumes || self.awaited.contains(&home) || has_majority && is_away
         };
-        self.awaited = short.map(|(home, _)| home).filter(is_awaited).collect();
+        self.awaited = short.filter(is_awaited).map(|(home, _)| home).collect();
         match container {
             Container::Unknown => self.state = SpareState::Unknown,
             Container::Missing => (self.phase, self.state) = (Phase::Idle, SpareState::Missing),
@@ -181,8 +182,6 @@ impl Election {
         assignment: &Assignment,
     ) -> Option<Action> {
         let Situation { me, view, is_settled, now, .. } = *situation;
-        let is_stopping =
-            |it: &Endpoint| it.container_info.as_ref().is_some_and(|it| it.state == ContainerState::Stopping);
         if matches!(self.phase, Phase::Idle) {
             // An earlier agent may have begun to drain it.
             self.phase = match roster.endpoints(me).any(is_stopping) {

@@ -1,4 +1,4 @@
-//! Spares: stopped containers of a Compose service that stand in for those of a host which is lost or leaves.
+//! Spares: stopped containers of a Compose service that stand in for those of a host which is lost, leaves, or loses its Docker.
 //!
 //! `overlayctl compose` creates them, and gives each of their nodes an [`Assignment`]. A node starts and stops only its own spare,
 //! by the intent and the facts that it has, so no manager takes part.
@@ -20,3 +20,4 @@ mod simulation;
 pub use self::assignment::{Assignment, SPARE_LABEL, can_run_spares};
 pub use self::election::{Action, Container, Election, Situation};
 pub use self::overview::{Condition, Spare, is_covered, outlooks};
+pub use self::roster::is_stopping;

@@ -2,12 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Availability, CONTAINER_LABEL, Endpoint, NodeId};
+use overlay_api::model::{Availability, CONTAINER_LABEL, ContainerState, Endpoint, NodeId};
 
 use super::Assignment;
 use crate::cluster::facts::{NodeFact, Presence, SpareState, View};
 use crate::cluster::intent::Intent;
 use crate::services::outdated;
+
+/// Whether an endpoint's container has been told to stop, or has exited.
+pub fn is_stopping(endpoint: &Endpoint) -> bool {
+    endpoint.container_info.as_ref().is_some_and(|it| it.state == ContainerState::Stopping)
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct Roster<'a> {
@@ -44,6 +49,16 @@ impl<'a> Roster<'a> {
         }
         let serving = self.endpoints(node).filter(|it| outdated::serves(self.intent, self.view, node, it));
         BTreeSet::from_iter(serving.map(|it| it.labels.get(CONTAINER_LABEL))).len()
+    }
+
+    /// Whether fewer than `count` containers are left on a node whose Docker is down. Containers can outlive Docker, and one
+    /// that fails its checks is still there.
+    pub(super) fn has_lost_containers(self, node: NodeId, count: usize) -> bool {
+        let left =
+            self.endpoints(node).filter(|it| !is_stopping(it)).map(|it| it.labels.get(CONTAINER_LABEL));
+        self.is_attended(node)
+            && self.view.node(node).is_some_and(|fact| fact.spares.is_docker_down)
+            && BTreeSet::from_iter(left).len() < count
     }
 
     /// Whether a node is removed or drained, or has said that it goes.

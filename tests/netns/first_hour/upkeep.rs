@@ -51,7 +51,7 @@ pub(super) fn go_through(provider: &Provider<'_>, laptop: &Laptop, servers: &mut
     check("upgrade Docker's package", servers)?;
 
     servers[1].run("systemctl stop docker")?;
-    hint_for(&servers[0], "docker_incomplete")?;
+    hint_for(&servers[0], "docker_down")?;
     servers[1].run("! systemctl is-active docker && systemctl start docker")?;
     check("stop Docker, which stays stopped, and start it", servers)?;
 

@@ -15,6 +15,7 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
     let local = &state.local;
     let of_any_host = AgentObservation {
         failures: local.failures.clone(),
+        is_docker_down: local.is_docker_down,
         firewall: local.firewall.clone(),
         ..AgentObservation::default()
     };

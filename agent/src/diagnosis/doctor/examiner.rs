@@ -74,8 +74,8 @@ pub struct Examiner {
     watches: Watches,
     paths: paths::Prober,
     history: History,
-    /// How many endpoints were missing and how many steps were failing at the last examination.
-    known: (usize, usize),
+    /// The result of [`known`] at the last examination.
+    known: (usize, usize, bool),
 }
 
 impl Examiner {
@@ -103,7 +103,7 @@ impl Examiner {
             watches: Watches::default(),
             paths,
             history: History::default(),
-            known: (0, 0),
+            known: (0, 0, false),
         }
     }
 
@@ -214,10 +214,10 @@ impl Examiner {
     }
 }
 
-/// The numbers of the faults that the agent notices by itself.
-fn known(state: &AgentState) -> (usize, usize) {
+/// The faults that the agent notices by itself: missing endpoints, failing steps, and a Docker that is down.
+fn known(state: &AgentState) -> (usize, usize, bool) {
     let missing = state.missing.values().filter(|it| !it.netns.is_reservation());
-    (missing.count(), state.local.failures.len())
+    (missing.count(), state.local.failures.len(), state.local.is_docker_down)
 }
 
 /// Returns the services whose tables were found changed, or nothing if the event loop does not answer.

@@ -1,4 +1,5 @@
 //! Record type 9: the state of one of the node's [spares](crate::spares). Record type 10, without a body: the node asks for cover.
+//! Record type 11, without a body: its Docker is down.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,7 @@ use super::RecordKey;
 
 pub(super) const STATE: u8 = 9;
 pub(super) const COVER: u8 = 10;
+pub(super) const DOCKER_DOWN: u8 = 11;
 
 /// How many spares a node announces at most.
 const MAX_SPARES: usize = 1024;
@@ -20,6 +22,8 @@ pub struct SpareFacts {
     pub states: BTreeMap<String, SpareState>,
     /// Whether it is about to be drained or to shut down, and waits for spares to stand in. Its containers still get clients.
     pub asks_for_cover: bool,
+    /// Whether its Docker does not answer, and so restarts no container. Its endpoints tell which containers still run.
+    pub is_docker_down: bool,
 }
 
 /// What a spare does.
@@ -51,13 +55,16 @@ impl SpareFacts {
             let id = SipHasher13::new().hash(service.as_bytes()).as_bytes();
             (RecordKey { kind: STATE, id }, super::encode(&(service, state)))
         });
-        states.chain(self.asks_for_cover.then(|| (RecordKey { kind: COVER, id: [0; 16] }, Vec::new())))
+        let flags = [self.asks_for_cover.then_some(COVER), self.is_docker_down.then_some(DOCKER_DOWN)];
+        states.chain(flags.into_iter().flatten().map(|kind| (RecordKey { kind, id: [0; 16] }, Vec::new())))
     }
 
     /// Adds a record, within the limit.
     pub(super) fn decode(&mut self, kind: u8, body: &[u8]) {
         if kind == COVER {
             self.asks_for_cover = true;
+        } else if kind == DOCKER_DOWN {
+            self.is_docker_down = true;
         } else if self.states.len() < MAX_SPARES {
             self.states.extend(super::decode::<(String, SpareState)>(body));
         }
@@ -74,7 +81,10 @@ mod tests {
     fn spares_travel_and_are_withdrawn() {
         let [mut owner, mut other] = [1, 2].map(|n| FactStore::new(node_id(n), 1));
         let states = [("shop/web".to_owned(), SpareState::Late), ("shop/api".to_owned(), SpareState::Ready)];
-        for spares in [SpareFacts { states: states.into(), asks_for_cover: true }, SpareFacts::default()] {
+        for spares in [
+            SpareFacts { states: states.into(), asks_for_cover: true, is_docker_down: true },
+            SpareFacts::default(),
+        ] {
             let sent = NodeFact { spares, ..fact(1, 1500) };
             other.merge(owner.announce(&sent, &[]).unwrap());
             assert_eq!(other.node_fact(node_id(1)), Some(&sent));

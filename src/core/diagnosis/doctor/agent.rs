@@ -40,6 +40,8 @@ pub struct AgentObservation {
     pub failures: Vec<FailedAction>,
     /// Whether the cluster has a tunnel, and this node no working device for it.
     pub lacks_tunnel: bool,
+    /// Whether the host's Docker does not answer.
+    pub is_docker_down: bool,
     /// The rules of the host's firewall that drop packets of endpoints.
     pub firewall: Vec<FirewallProblem>,
     /// The containers whose service is not as their labels declare it.

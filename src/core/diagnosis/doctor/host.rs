@@ -111,7 +111,7 @@ impl HostObservation {
             self.conntrack(),
             self.egress_ports.clone(),
             self.flow_table(),
-            self.docker(),
+            self.docker(agent),
             self.tables(),
         ];
         let of_host = single
@@ -219,7 +219,14 @@ impl HostObservation {
         shown_by(evidence, symptom(FindingKind::TableFull, texts))
     }
 
-    fn docker(&self) -> Option<Symptom> {
+    fn docker(&self, agent: &AgentObservation) -> Option<Symptom> {
+        if agent.is_docker_down {
+            let affected =
+                "no container starts or restarts there; those that have outlived Docker keep their clients";
+            let hint =
+                "run `systemctl restart docker` there; `journalctl -u docker` shows why it has stopped";
+            return Some(symptom(FindingKind::DockerDown, ["Docker does not answer", affected, hint]));
+        }
         let affected = "Docker cannot start containers in the cluster's networks";
         match self.docker.as_ref()? {
             DockerStatus::Ready => None,

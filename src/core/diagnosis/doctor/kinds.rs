@@ -169,6 +169,7 @@ kinds! {
             hides [PacketLoss];
         FirewallBlocks = "firewall_blocks", Warning, "The host's firewall drops packets of containers.";
         PortsClosed = "ports_closed", Warning, "The host has not joined yet, and its firewall closes ports that other nodes need.";
+        DockerDown = "docker_down", Error, "The host's Docker has not answered for 5 seconds.";
         DockerDriverAway = "docker_driver_away", Error, "Docker's network driver does not answer.";
         DockerIncomplete = "docker_incomplete", Warning, "Docker lacks some of the cluster's networks.";
         PoliciesOutdated = "policies_outdated", Warning,

@@ -22,6 +22,8 @@ const SILENT: u32 = 2;
 const LOST: u32 = 10;
 const DEAD: u32 = 8;
 const SETTLED: u32 = 2;
+/// In ticks: until an agent takes its Docker for down.
+const DOCKER_DOWN: u32 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -35,6 +37,12 @@ pub(super) enum Fault {
     /// The regular containers there end, as by a crash or a deployment.
     ContainerStops(usize),
     ComposeStop,
+    /// Docker ends with its containers.
+    DockerStops(usize),
+    /// Docker ends, and its containers go on.
+    LiveRestore(usize),
+    /// The containers there run, and fail their checks.
+    Unhealthy(usize),
     Spare(usize, Temper),
 }
 
@@ -59,6 +67,8 @@ struct Host {
 struct Agent {
     age: u32,
     election: Election,
+    /// For how many ticks its Docker has not answered.
+    without_docker: u32,
     /// The last facts of each node, and for how many ticks its data path and its agent have not answered.
     facts: BTreeMap<usize, NodeView>,
     unanswered: BTreeMap<usize, [u32; 2]>,
@@ -155,10 +165,14 @@ impl Cluster {
         self.faults.contains(&fault)
     }
 
+    fn has_docker(&self, n: usize) -> bool {
+        !self.has(Fault::DockerStops(n)) && !self.has(Fault::LiveRestore(n))
+    }
+
     fn serves(&self, n: usize) -> bool {
         let is_ill = self.hosts[n].has_spare
             && [Temper::Crashes, Temper::Hangs].iter().any(|it| self.has(Fault::Spare(n, *it)));
-        self.hosts[n].age.is_some_and(|age| age >= START) && !is_ill
+        self.hosts[n].age.is_some_and(|age| age >= START) && !is_ill && !self.has(Fault::Unhealthy(n))
     }
 
     fn reaches(&self, from: usize, to: usize) -> bool {
@@ -181,12 +195,20 @@ impl Cluster {
             0 => self.has(Fault::Spare(n, Temper::Crashes)) && self.hosts[n].age >= Some(1),
             _ => self.has(Fault::ContainerStops(n)) || self.has(Fault::ComposeStop),
         };
+        let ends = ends || self.has(Fault::DockerStops(n));
+        let has_docker = self.has_docker(n);
         let has_agent = !is_off && !self.has(Fault::AgentStops(n));
         let host = &mut self.hosts[n];
-        host.age =
-            host.age.map(|age| age + 1).or((host.regular > 0).then_some(0)).filter(|_| !is_off && !ends);
+        host.age = host
+            .age
+            .map(|age| age + 1)
+            .or((host.regular > 0 && has_docker).then_some(0))
+            .filter(|_| !is_off && !ends);
         host.is_draining &= host.age.is_some();
         host.agent = has_agent.then(|| host.agent.take().unwrap_or_default());
+        if let Some(agent) = &mut host.agent {
+            agent.without_docker = if has_docker { 0 } else { agent.without_docker + 1 };
+        }
     }
 
     /// Facts also travel by way of a third node.
@@ -218,6 +240,7 @@ impl Cluster {
                 .into_iter()
                 .collect(),
             asks_for_cover: self.has(Fault::AsksForCover(n)),
+            is_docker_down: agent.without_docker >= DOCKER_DOWN,
         };
         let unreached = missed.map(|(other, _)| (id(*other), 0)).collect();
         let mut facts = NodeView {
@@ -243,6 +266,7 @@ impl Cluster {
     }
 
     fn elect(&mut self, n: usize) {
+        let has_docker = self.has_docker(n);
         let host = &mut self.hosts[n];
         let Some(agent) = host.agent.as_mut().filter(|_| host.has_spare) else { return };
         agent.age += 1;
@@ -257,7 +281,11 @@ impl Cluster {
             is_settled,
             now: self.now,
         };
-        let container = if host.age.is_some() { Container::Running } else { Container::Stopped };
+        let container = match host.age {
+            _ if !has_docker => Container::Unknown,
+            Some(_) => Container::Running,
+            None => Container::Stopped,
+        };
         match agent.election.step(&situation, SERVICE, container) {
             Some(Action::Start) => {
                 let reached = agent.unanswered.values().filter(|[echoes, _]| *echoes < SILENT).count();

@@ -16,11 +16,13 @@ const LAYOUTS: [(&[u16], usize, usize); 5] =
     [(&[1], 1, 1), (&[1], 2, 0), (&[1, 1], 1, 0), (&[2, 1], 2, 0), (&[1], 2, 2)];
 
 fn history(size: usize) -> impl Strategy<Value = History> {
-    let fault = (0..9_usize, 0..size, 1..size).prop_map(move |(kind, n, step)| {
+    let fault = (0..11_usize, 0..size, 1..size).prop_map(move |(kind, n, step)| {
         [
             Fault::PowerCut(n),
             Fault::PowerCut(n),
             Fault::AgentStops(n),
+            Fault::DockerStops(n),
+            Fault::LiveRestore(n),
             Fault::Drain(n),
             Fault::Split(n, n),
             Fault::Split(n, (n + step) % size),
@@ -58,10 +60,13 @@ fn a_healed_cluster_ends_with_exactly_the_containers_of_the_file() {
 }
 
 #[test]
-fn one_spare_serves_within_ten_seconds_of_a_power_cut() {
-    for (homes, spares, others) in LAYOUTS {
+fn one_spare_serves_within_ten_seconds_of_a_power_cut_or_of_the_end_of_docker() {
+    let faults = [Fault::PowerCut, Fault::DockerStops];
+    for ((homes, spares, others), fault) in
+        LAYOUTS.into_iter().flat_map(|layout| faults.map(|it| (layout, it)))
+    {
         let mut cluster = Cluster::new(homes, spares, others);
-        let lost = Fault::PowerCut(homes.len() - 1);
+        let lost = fault(homes.len() - 1);
         cluster.run(&[lost], 4);
         assert_eq!(cluster.starts, 0, "the host is not lost yet");
         cluster.run(&[lost], 6);
@@ -79,6 +84,10 @@ fn nothing_starts_unless_a_home_is_lost_to_most() {
     for faults in [
         &[Fault::AgentStops(0)][..],
         &[Fault::ContainerStops(0)],
+        &[Fault::LiveRestore(0)],
+        &[Fault::LiveRestore(0), Fault::Unhealthy(0)],
+        &[Fault::DockerStops(0), Fault::AgentStops(0)],
+        &[Fault::DockerStops(0), Fault::ComposeStop],
         &[Fault::Split(1, 1)],
         &[Fault::BrokenPath(0, 1)],
         &[Fault::PowerCut(0), Fault::PowerCut(2)],
@@ -137,4 +146,17 @@ fn a_node_that_leaves_is_covered_while_it_still_serves() {
     }
     assert_eq!((cluster.shortage, cluster.starts), (0, 2));
     assert!(cluster.is_covered(2), "no spare is left to wait for");
+}
+
+#[test]
+fn a_container_that_has_outlived_docker_is_replaced_when_it_exits() {
+    let mut cluster = Cluster::new(&[1], 2, 0);
+    cluster.run(&[Fault::LiveRestore(0)], 60);
+    assert_eq!((cluster.starts, cluster.shortage), (0, 0));
+    cluster.run(&[Fault::LiveRestore(0), Fault::ContainerStops(0)], 4);
+    // The same holds for the spare.
+    cluster.run(&[Fault::LiveRestore(0), Fault::LiveRestore(1)], 60);
+    assert_eq!((cluster.lacking(), cluster.running()), (0, vec![1]));
+    cluster.run(&[Fault::LiveRestore(0), Fault::DockerStops(1)], 10);
+    assert_eq!((cluster.lacking(), cluster.running()), (0, vec![2]));
 }

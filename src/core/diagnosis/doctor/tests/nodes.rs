@@ -57,6 +57,7 @@ fn a_host_has_symptoms_only_near_its_limits() {
         assert_eq!(kinds(fine), []);
     }
     let no_driver = HostObservation { docker: Some(DockerStatus::NoDriver), ..healthy() };
+    let no_docker = AgentObservation { is_docker_down: true, ..AgentObservation::default() };
     let unrecovered =
         AgentObservation { unrecovered: vec!["blue".to_owned()], ..AgentObservation::default() };
     for (symptoms, kind, severity) in [
@@ -66,6 +67,7 @@ fn a_host_has_symptoms_only_near_its_limits() {
         (certificate(30, Some("no manager")), "certificate_expires", Severity::Warning),
         (certificate(3, None), "certificate_expires", Severity::Warning),
         (certificate(0, None), "certificate_expires", Severity::Error),
+        (no_driver.symptoms(&no_docker), "docker_down", Severity::Error),
         (conntrack(990), "table_full", Severity::Error),
         (of_host(&HostObservation { lost_flows: 1, ..healthy() }), "table_full", Severity::Error),
         (resolvers([Some(4), Some(0)]), "resolver_slow", Severity::Error),

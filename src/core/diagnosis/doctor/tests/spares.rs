@@ -20,7 +20,7 @@ fn a_spare_is_a_finding_while_it_stands_in_or_could_not() {
     let set = |cluster: &mut Cluster, state, stopped| {
         let label = Assignment { homes: [(node_id(1), 1)].into(), stopped }.label();
         cluster.intent.nodes.get_mut(&node_id(2)).unwrap().labels.insert(Assignment::key("shop/web"), label);
-        let spares = SpareFacts { states: [("shop/web".to_owned(), state)].into(), asks_for_cover: false };
+        let spares = SpareFacts { states: [("shop/web".to_owned(), state)].into(), ..SpareFacts::default() };
         cluster.view.node_view_mut(node_id(2)).fact =
             Some(NodeFact { version: "0.3.0".to_owned(), spares, ..fact(2, 1500) });
         Vec::from_iter(cluster.findings().into_iter().filter(|it| it.kind.starts_with("spare_")))
