@@ -16,6 +16,7 @@
 //! | `edits` | whether the user's edits reach files that containers can write to |
 //! | `images` | which image a name stands for, and where a host gets it |
 //! | `changes` | what happens to the containers of a service on a host |
+//! | `respread` | which of the containers that are replaced go to another host |
 //! | `spares` | which hosts have a spare of a service |
 //! | `volumes` | whether a volume that exists is the one which the file describes |
 
@@ -31,6 +32,7 @@ mod placement;
 mod policies;
 mod presence;
 mod record;
+mod respread;
 mod spares;
 mod volumes;
 mod writers;
@@ -326,6 +328,7 @@ impl<'a> Planner<'a> {
                 plan.hosts.insert(index, on_host);
             }
         }
+        self.respread(&mut plan, placement.open, earlier)?;
         self.check_volumes(&mut plan)?;
         self.add_ports(&mut plan, earlier)?;
         self.add_spares(&mut plan);

@@ -15,6 +15,8 @@ pub(super) struct Placement {
     /// How many each host has.
     pub(super) counts: BTreeMap<usize, usize>,
     pub(super) notes: Vec<String>,
+    /// The hosts to which containers may go when they are replaced. There are none if anything ties them to their hosts.
+    pub(super) open: Vec<usize>,
 }
 
 impl<'a> Planner<'a> {
@@ -184,7 +186,7 @@ impl<'a> Planner<'a> {
                 notes.push(format!("all its containers run on {}, because of {tie}", hosts[host].name()));
             }
             let counts = (count > 0).then_some((host, count)).into_iter().collect();
-            Ok((service.name.as_str(), Placement { counts, notes }))
+            Ok((service.name.as_str(), Placement { counts, notes, open: Vec::new() }))
         };
         group.iter().map(place).collect()
     }
@@ -234,6 +236,9 @@ impl<'a> Planner<'a> {
             placement.counts = allowed.into_iter().filter(is_used).map(|host| (host, 1)).collect();
             return Ok(placement);
         };
+        if !has_data && !self.is_tied(service) && self.identity(service, None).is_none() {
+            placement.open = self.candidates(&[service], allowed.clone()).unwrap_or_default();
+        }
         let is_awaited = |host: &SurveyedHost| {
             host.is_absent() && self.holds(host, service) && !self.options.start_empty.contains(&service.name)
         };

@@ -59,6 +59,45 @@ fn a_host_that_is_drained_or_dead_is_replaced_and_one_that_still_serves_is_not()
 }
 
 #[test]
+fn replicas_without_data_spread_again_when_they_are_replaced() {
+    let uneven = |volumes: Value| {
+        let deploy = json!({"replicas": 3, "placement": {"max_replicas_per_node": 2}});
+        let mut stage = Stage::new(json!({"web": {"deploy": deploy, "volumes": volumes}}));
+        stage.cluster.hosts[2].node.availability = Availability::Drain;
+        assert_eq!(stage.up(), "web+2@1 web+1@2");
+        stage.cluster.hosts[2].node.availability = Availability::Active;
+        assert_eq!(stage.up(), "");
+        stage.set("web", "command", json!(["new"]));
+        stage
+    };
+    let mut stage = uneven(json!([]));
+    assert_eq!(stage.up(), "web~@1 web-@1 web~@2 web+1@3");
+    assert_eq!(stage.up(), "");
+
+    for data in [volume("data"), json!({"type": "volume", "target": "/cache"})] {
+        assert_eq!(uneven(json!([data])).up(), "web!@1 web!@2");
+    }
+    let obstacles: [fn(&mut Stage); 4] = [
+        |stage| stage.lose(3, false),
+        |stage| stage.cluster.hosts[2].node.availability = Availability::Pause,
+        |stage| {
+            stage.set("web", "volumes", json!([bind("/etc/shop", true)]));
+            (1..=2).for_each(|n| _ = stage.host(n).paths.insert("/etc/shop".into()));
+        },
+        |stage| {
+            stage.cluster.images.insert("app".into(), image("own", json!({})));
+            stage.set("web", "build", json!({"context": "/home/ann/shop"}));
+            stage.host(3).engine = serde_json::from_value(json!({"Architecture": "aarch64"})).unwrap();
+        },
+    ];
+    for (number, obstacle) in obstacles.into_iter().enumerate() {
+        let mut stage = uneven(json!([]));
+        obstacle(&mut stage);
+        assert_eq!(stage.up(), "web~@1 web~@1 web~@2", "{number}");
+    }
+}
+
+#[test]
 fn only_what_forbids_two_containers_stops_the_old_one_first() {
     let local = json!([{"host_ip": "127.0.0.1", "published": "81", "target": 80}]);
     for (key, value, why) in [

@@ -72,6 +72,7 @@ impl<'a> History<'a> {
         let options = options(&self.releases[last]);
         let plan = plan(&self.releases[last], &cluster, &options).map_err(|_| Promise::GoesOn)?;
         ensure(!plan.services.iter().any(ServicePlan::has_changes), Promise::GoesOn)?;
+        ensure(cluster.hosts.iter().all(|host| host.containers_of("web").count() < 2), Promise::GoesOn)?;
         let mut asking = plan.services.iter().filter(|it| it.service.name != "db");
         ensure(asking.all(|it| self.world.has_spare(&it.service.name, &it.revision)), Promise::Spares)
     }

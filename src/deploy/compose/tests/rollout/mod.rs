@@ -24,7 +24,7 @@ enum Promise {
     Settings,
     /// A container that serves goes only if another one serves, or its clients wait.
     NoRefusal,
-    /// When nothing goes wrong any more, one run succeeds.
+    /// When nothing goes wrong any more, one run succeeds, and leaves the replicas spread.
     GoesOn,
     /// Compose starts no spare, and after success only those of this release are left.
     Spares,
