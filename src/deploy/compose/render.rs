@@ -150,8 +150,7 @@ fn document(
 /// 30 s by default. A failure does not count during `start_period`, so the container has as much time as before.
 fn check_early(settings: &mut Map<String, Value>, of_image: &Value) {
     let of_file = settings.get("healthcheck").unwrap_or(&Value::Null);
-    let test = if items(&of_file["test"]).is_empty() { &of_image["Test"] } else { &of_file["test"] };
-    if of_file["disable"] == true || items(test).first().is_none_or(|kind| kind == "NONE") {
+    if !has_check(of_file, of_image) {
         return;
     }
     let time = |in_file: &str, in_image: &str| {
@@ -165,6 +164,12 @@ fn check_early(settings: &mut Map<String, Value>, of_image: &Value) {
         check.insert("start_period".to_owned(), period.as_deref().unwrap_or("30s").into());
         check.insert("start_interval".to_owned(), "500ms".into());
     }
+}
+
+/// Whether a container gets a health check, by the file's `healthcheck` and the image's.
+pub(super) fn has_check(of_file: &Value, of_image: &Value) -> bool {
+    let test = if items(&of_file["test"]).is_empty() { &of_image["Test"] } else { &of_file["test"] };
+    of_file["disable"] != true && items(test).first().is_some_and(|kind| kind != "NONE")
 }
 
 /// Publishes ports by the label. They stay exposed, as proxies expect.

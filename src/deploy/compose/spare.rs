@@ -1,13 +1,18 @@
 //! What makes a container a [spare](overlay_core::spares), and what it needs before a node can start it without Compose.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use overlay_api::model::{Availability, Labels};
+use overlay_api::model::{Availability, Labels, parse_duration};
 use overlay_core::spares::{Assignment, SPARE_LABEL};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::json::{items, section, text};
-use super::{ComposeContainer, ComposeService, Footprint, Project, SurveyedHost};
+use super::render::has_check;
+use super::{ComposeContainer, ComposeService, Footprint, HostSurvey, Image, Project, SurveyedHost};
+
+/// The `interval` of a spare's health check on a Docker without `start_interval`, in seconds.
+const SHORT_INTERVAL: u64 = 2;
 
 /// A config or secret that is no file of the host. Compose writes these into a container when it starts that.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,7 +97,7 @@ pub fn spare_name(project: &str, service: &str, host: &SurveyedHost) -> String {
 }
 
 /// Makes a file of [`render`](super::render) into that of a spare. Only its node starts a spare, also after a reboot or a crash.
-pub fn as_spare(rendered: &str, service: &str, name: &str) -> Option<String> {
+pub fn as_spare(rendered: &str, service: &str, name: &str, host: &HostSurvey) -> Option<String> {
     let mut document: Value = serde_json::from_str(rendered).ok()?;
     let settings = document.get_mut("services")?.get_mut(service)?.as_object_mut()?;
     settings.insert("restart".to_owned(), "no".into());
@@ -100,7 +105,36 @@ pub fn as_spare(rendered: &str, service: &str, name: &str) -> Option<String> {
         deploy.remove("restart_policy");
     }
     section(settings, "labels").insert(SPARE_LABEL.to_owned(), name.into());
+    check_often(settings, host);
     Some(document.to_string())
+}
+
+/// A spare gets clients only once its health check has passed, and by default Docker runs the first after 30 s.
+fn check_often(settings: &mut Map<String, Value>, host: &HostSurvey) {
+    let image = settings.get("image").and_then(|name| host.images.get(text(name)));
+    let of_image = image.map_or(&Value::Null, Image::health_check);
+    let of_file = settings.get("healthcheck").cloned().unwrap_or_default();
+    if !has_check(&of_file, of_image) {
+        return;
+    }
+    let check = section(settings, "healthcheck");
+    if host.engine.has_start_interval() {
+        // The period ends with the first success. A short one would leave a slow spare waiting for a whole interval.
+        check.insert("start_period".to_owned(), "10m".into());
+        check.entry("start_interval").or_insert("500ms".into());
+        return;
+    }
+    let intervals =
+        [parse_duration(text(&of_file["interval"])), of_image["Interval"].as_u64().map(Duration::from_nanos)];
+    let seconds = intervals.into_iter().flatten().find(|it| !it.is_zero()).map_or(30, |it| it.as_secs());
+    let retries =
+        [&of_file["retries"], &of_image["Retries"]].into_iter().filter_map(Value::as_u64).find(|it| *it > 0);
+    if seconds > SHORT_INTERVAL {
+        // It may fail for as long as before.
+        let retries = retries.unwrap_or(3).saturating_mul(seconds).div_ceil(SHORT_INTERVAL);
+        check.insert("interval".to_owned(), format!("{SHORT_INTERVAL}s").into());
+        check.insert("retries".to_owned(), retries.into());
+    }
 }
 
 impl Project {

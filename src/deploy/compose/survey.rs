@@ -295,6 +295,7 @@ struct Settings {
     image: String,
     labels: Option<Labels>,
     exposed_ports: Value,
+    healthcheck: Value,
     volumes: Value,
 }
 
@@ -386,6 +387,13 @@ impl ComposeContainer {
     /// The result of its own health check, if it has one.
     pub fn health(&self) -> Option<&str> {
         self.state.health["Status"].as_str().filter(|status| *status != "none")
+    }
+
+    /// Whether it has a health check with Docker's default intervals.
+    pub(super) fn has_slow_check(&self) -> bool {
+        let check = &self.config.healthcheck;
+        items(&check["Test"]).first().is_some_and(|kind| kind != "NONE")
+            && ["Interval", "StartInterval"].iter().all(|key| check[*key].as_u64().unwrap_or_default() == 0)
     }
 
     /// When it has started last, in milliseconds since the Unix epoch.

@@ -143,6 +143,8 @@ impl<'a> Planner<'a> {
             !self.options.force_recreate
                 && !self.options.recreated.contains(&service.name)
                 && container.is_complete_spare()
+                // The spares of 0.3.0 have the health check of the file.
+                && (container.runs() || !container.has_slow_check())
                 && container.revision() == plan.revision
                 && image.is_some_and(|image| image.fingerprint() == container.image_fingerprint())
         };

@@ -165,8 +165,10 @@ fn docker_never_starts_a_spare_and_it_gets_the_files_that_compose_would_write() 
     stage.set("web", "configs", json!([{"source": "motd", "target": "/etc/motd", "mode": 0o640}]));
     stage.document["secrets"] = json!({"token": {"environment": "TOKEN"}});
     stage.document["configs"] = json!({"motd": {"content": "hello"}});
-    let spare: Value =
-        serde_json::from_str(&as_spare(&stage.rendered("web").to_string(), "web", "name").unwrap()).unwrap();
+    let spare: Value = serde_json::from_str(
+        &as_spare(&stage.rendered("web").to_string(), "web", "name", stage.host(2)).unwrap(),
+    )
+    .unwrap();
     let settings = &spare["services"]["web"];
     assert!(settings["restart"] == "no" && settings["deploy"]["restart_policy"].is_null(), "{settings}");
     assert!(settings["labels"][SPARE_LABEL] == "name" && settings["labels"]["overlay.spares"].is_null());
@@ -195,4 +197,44 @@ fn a_service_on_one_host_without_a_spare_is_named() {
         |hosts: &[SurveyedHost]| without_failover(hosts.iter().map(|it| (it.name(), &it.node.labels)));
     assert_eq!(named(&stage.cluster.hosts), ["shop/db on host-1"]);
     assert_eq!(named(&stage.cluster.hosts[..1]), [""; 0]);
+}
+
+#[test]
+fn a_spare_is_checked_often_until_it_serves() {
+    let check = |docker: &str, of_file: Value, of_image: Value| {
+        let mut stage = web("1");
+        stage.set("web", "healthcheck", of_file);
+        let rendered = stage.rendered("web").to_string();
+        let host = stage.host(2);
+        host.engine = serde_json::from_value(json!({"ServerVersion": docker})).unwrap();
+        host.images.insert("app".to_owned(), image("1", json!({"Config": {"Healthcheck": of_image}})));
+        let mut spare: Value =
+            serde_json::from_str(&as_spare(&rendered, "web", "name", host).unwrap()).unwrap();
+        spare["services"]["web"]["healthcheck"].take()
+    };
+    let test = || json!({"Test": ["CMD", "true"]});
+    let early = json!({"start_period": "10m", "start_interval": "500ms"});
+    assert_eq!(check("28.5.2", json!({}), test()), early);
+    assert_eq!(check("28.5.2", json!({"start_period": "1s"}), test()), early);
+    assert_eq!(check("28.5.2", json!({}), Value::Null), Value::Null);
+    assert_eq!(check("28.5.2", json!({"disable": true}), test()), json!({"disable": true}));
+    assert_eq!(check("20.10.24", json!({}), test()), json!({"interval": "2s", "retries": 45}));
+    assert_eq!(check("20.10.24", json!({"interval": "1m0s", "retries": 1}), test())["retries"], 30);
+    assert_eq!(check("20.10.24", json!({"interval": "500ms"}), test()), json!({"interval": "500ms"}));
+}
+
+#[test]
+fn an_idle_spare_with_the_default_intervals_is_replaced() {
+    for (start_interval, expected) in [(0, "-2 +2"), (500_000_000, "")] {
+        let mut stage = web("1");
+        stage.up_with_spares();
+        let spare = &mut stage.host(2).spares[0];
+        let labels = BTreeMap::from(
+            [SERVICE_LABEL, REVISION_LABEL, IMAGE_LABEL, SPARE_LABEL].map(|key| (key, spare.label(key))),
+        );
+        let check = json!({"Test": ["CMD", "true"], "StartInterval": start_interval});
+        let inspected = json!({"Name": "/spare", "Config": {"Labels": labels, "Healthcheck": check}});
+        *spare = serde_json::from_value(inspected).unwrap();
+        assert_eq!(stage.up_with_spares(), expected);
+    }
 }

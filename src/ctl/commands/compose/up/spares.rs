@@ -69,7 +69,7 @@ impl Deployment<'_> {
         let doing = format!("create {name}");
         self.clients.reporter.say(&host.name, format!("creating the spare {name}"));
         self.provide(index, &[plan])?;
-        let file = as_spare(&self.file(plan, index)?, service, &name);
+        let file = as_spare(&self.file(plan, index)?, service, &name, self.survey(index)?);
         let file = file.ok_or_else(|| host.error(&doing, "its settings are invalid"))?;
         compose_up(self, host, service, &file, ["--no-start", "--no-recreate"], 1)?;
         let created =
