@@ -8,10 +8,12 @@
 //! | `assignment` | the label of a node that says whose containers its spare stands in for |
 //! | `roster` | what the intent and the facts say about the nodes of a service |
 //! | `election` | when a node starts, drains and stops its spare |
+//! | `needs` | the dependencies that no spare covers |
 //! | `overview` | what stands in for what, and whether a node that leaves is covered |
 
 mod assignment;
 mod election;
+mod needs;
 mod overview;
 mod roster;
 #[cfg(test)]
@@ -19,5 +21,6 @@ mod simulation;
 
 pub use self::assignment::{Assignment, SPARE_LABEL, can_run_spares};
 pub use self::election::{Action, Container, Election, Situation};
+pub use self::needs::{all_needs, uncovered_needs};
 pub use self::overview::{Condition, Spare, is_covered, outlooks};
 pub use self::roster::is_stopping;

@@ -6,7 +6,7 @@ use overlay_api::model::{Name, NodeId};
 use overlay_api::text::list;
 
 use super::roster::Roster;
-use super::{Assignment, can_run_spares};
+use super::{Assignment, can_run_spares, uncovered_needs};
 use crate::cluster::facts::{SpareState, View};
 use crate::cluster::intent::Intent;
 use crate::services::outdated::compose_service;
@@ -118,6 +118,7 @@ pub fn outlooks<'a>(intent: &Intent, view: &'a View) -> BTreeMap<&'a Name, Strin
         }
     }
     let spares = Spare::all(intent, view);
+    let uncovered = uncovered_needs(&Vec::from_iter(intent.nodes.values()));
     let hostnames = |nodes: &[NodeId]| list(&Vec::from_iter(nodes.iter().map(|it| intent.hostname(*it))), 5);
     let outlook = |(service, (nodes, names)): (&'a Name, (BTreeSet<NodeId>, BTreeSet<String>))| {
         let sentence = |spare: &Spare| {
@@ -134,6 +135,9 @@ pub fn outlooks<'a>(intent: &Intent, view: &'a View) -> BTreeMap<&'a Name, Strin
         let mut sentences = Vec::from_iter(own().filter_map(sentence));
         if nodes.len() == 1 && intent.nodes.len() > 1 && own().all(|it| it.condition != Condition::Ready) {
             sentences.push(format!("It would not survive its host {}.", hostnames(&Vec::from_iter(nodes))));
+        }
+        for (need, host) in names.iter().filter_map(|name| uncovered.get(name)).flatten() {
+            sentences.push(format!("It needs {need}, which would not survive its host {host}."));
         }
         (!sentences.is_empty()).then(|| (service, sentences.join(" ")))
     };

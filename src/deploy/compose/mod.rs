@@ -87,7 +87,7 @@ pub use self::rollout::{
     ServiceAction,
 };
 pub use self::serving::{Observation, Patience, Progress, retry_time};
-pub use self::spare::{Failover, InjectedFile, as_spare, spare_name, without_failover};
+pub use self::spare::{Failover, InjectedFile, RequiredServices, as_spare, spare_name, without_failover};
 pub use self::survey::{Access, ComposeContainer, Engine, FOLDER_LABEL, HostSurvey, SurveyedHost, node_of};
 pub use self::switch::{Located, Switch, SwitchPlan, Turn, Verb};
 pub use self::teardown::{Fate, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};

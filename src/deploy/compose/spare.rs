@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use overlay_api::model::{Availability, Labels, parse_duration};
-use overlay_core::spares::{Assignment, SPARE_LABEL};
+use overlay_api::model::{Availability, Node, parse_duration};
+use overlay_core::projects::{Lifetime, ProjectRecord};
+use overlay_core::spares::{Assignment, SPARE_LABEL, all_needs, uncovered_needs};
 use serde_json::{Map, Value};
 
 use super::json::{items, section, text};
 use super::render::has_check;
-use super::{ComposeContainer, ComposeService, Footprint, HostSurvey, Image, Project, SurveyedHost};
+use super::{
+    ComposeContainer, ComposeService, Dependencies, Footprint, HostSurvey, Image, Project, SurveyedHost,
+};
 
 /// The `interval` of a spare's health check on a Docker without `start_interval`, in seconds.
 const SHORT_INTERVAL: u64 = 2;
@@ -32,61 +35,104 @@ pub struct InjectedFile {
 pub struct Failover {
     /// For a spare that runs: the hosts that lack containers which take clients.
     pub stands_in_for: Vec<String>,
-    /// For a container that runs: whether another host runs its service too, or has a spare that could start.
+    /// For a container that runs: whether another host runs its service too, or has a spare that could start, and the same
+    /// holds for all that it needs on its host.
     pub survives_host: Option<bool>,
+}
+
+/// The services that each service of a project cannot do without.
+#[derive(Debug, Clone, Default)]
+pub struct RequiredServices(BTreeMap<String, BTreeSet<String>>);
+
+impl RequiredServices {
+    /// The project's record counts before the containers' labels, because a change of `depends_on` replaces no container.
+    pub fn read(project: &str, hosts: &[SurveyedHost]) -> Self {
+        let mut needs = BTreeMap::<String, BTreeSet<String>>::new();
+        let labelled = Dependencies::of_containers(hosts);
+        for (service, other, _) in labelled.edges().filter(|(.., need)| need.condition.is_required) {
+            needs.entry(service.to_owned()).or_default().insert(other.to_owned());
+        }
+        let recorded = ProjectRecord::read(project, hosts.iter().map(|it| &it.node)).services.into_iter();
+        needs.extend(
+            recorded.filter(|(_, it)| it.lifetime != Lifetime::Unknown).map(|(name, it)| (name, it.needs)),
+        );
+        Self(needs)
+    }
 }
 
 impl Failover {
     /// Judges a container of one of these hosts.
-    pub fn of(project: &str, hosts: &[SurveyedHost], container: &ComposeContainer) -> Self {
+    pub fn of(
+        project: &str,
+        hosts: &[SurveyedHost],
+        needs: &RequiredServices,
+        container: &ComposeContainer,
+    ) -> Self {
         if !container.runs() {
             return Self::default();
         }
         let service = container.service();
-        let assignment =
-            |host: &SurveyedHost| Assignment::of(&host.node.labels, &format!("{project}/{service}"));
+        let assignment = |host: &SurveyedHost, service: &str| {
+            Assignment::of(&host.node.labels, &format!("{project}/{service}"))
+        };
         let (own, others): (Vec<_>, Vec<_>) = hosts
             .iter()
             .partition(|host| host.containers().iter().chain(host.spares()).any(|it| it.id == container.id));
-        let serving = |host: &SurveyedHost| match host.node.availability {
+        let serving = |host: &SurveyedHost, service: &str| match host.node.availability {
             Availability::Drain => 0,
             _ => host.containers_of(service).filter(|it| it.runs()).count(),
         };
-        let homes =
-            own.into_iter().filter(|_| container.is_spare()).filter_map(assignment).flat_map(|it| it.homes);
+        let homes = own
+            .iter()
+            .filter(|_| container.is_spare())
+            .filter_map(|host| assignment(host, service))
+            .flat_map(|it| it.homes);
         let short = homes.filter_map(|(id, count)| match hosts.iter().find(|it| it.node.id == id) {
-            Some(home) => (serving(home) < count.into()).then(|| home.name().to_owned()),
+            Some(home) => (serving(home, service) < count.into()).then(|| home.name().to_owned()),
             None => Some("a removed node".to_owned()),
         });
         // A host starts its spare only while it reaches most nodes.
         let is_majority_left = 2 * others.iter().filter(|it| !it.is_absent()).count() > hosts.len();
-        let can_stand_in = |host: &SurveyedHost| {
+        let can_stand_in = |host: &SurveyedHost, service: &str| {
             host.node.availability != Availability::Drain
-                && assignment(host).is_some_and(|it| !it.stopped)
+                && assignment(host, service).is_some_and(|it| !it.stopped)
                 && host.spares_of(service).any(|it| it.runs() || it.is_complete_spare() && is_majority_left)
         };
+        let survives = |service: &str| {
+            others.iter().any(|host| serving(host, service) > 0 || can_stand_in(host, service))
+        };
+        let runs_here = |need: &&str| {
+            own.iter()
+                .any(|host| host.containers_of(need).chain(host.spares_of(need)).any(ComposeContainer::runs))
+        };
+        let needed = all_needs(service, |it| needs.0.get(it).into_iter().flatten().map(String::as_str));
         Self {
             stands_in_for: short.collect(),
-            survives_host: Some(others.iter().any(|host| serving(host) > 0 || can_stand_in(host))),
+            survives_host: Some(survives(service) && needed.into_iter().filter(runs_here).all(survives)),
         }
     }
 }
 
-/// The services of all projects that run on one host and have no spare, as in `shop/db on n1`. A single node has no choice.
-pub fn without_failover<'a>(nodes: impl ExactSizeIterator<Item = (&'a str, &'a Labels)>) -> Vec<String> {
+/// The services of all projects that run on one host and have no spare, or need such a one there, as in
+/// `shop/db on n1`. A single node has no choice.
+pub fn without_failover(nodes: &[&Node]) -> Vec<String> {
     let mut hosts = BTreeMap::<String, Vec<&str>>::new();
     let has_choice = nodes.len() > 1;
     let mut covered = BTreeSet::new();
-    for (name, labels) in nodes {
+    for Node { hostname, labels, .. } in nodes {
         covered.extend(Assignment::all(labels).map(|(service, _)| service));
         for project in Footprint::projects(labels) {
             let Footprint { services, completed, .. } = Footprint::of(project, labels);
             for service in services.difference(&completed) {
-                hosts.entry(format!("{project}/{service}")).or_default().push(name);
+                hosts.entry(format!("{project}/{service}")).or_default().push(hostname);
             }
         }
     }
-    hosts.retain(|service, hosts| has_choice && hosts.len() == 1 && !covered.contains(service));
+    let uncovered = uncovered_needs(nodes);
+    hosts.retain(|service, hosts| {
+        let needs_host = uncovered.get(service).into_iter().flatten().any(|(_, host)| hosts.contains(host));
+        has_choice && hosts.len() == 1 && (needs_host || !covered.contains(service))
+    });
     hosts.into_iter().map(|(service, hosts)| format!("{service} on {}", hosts[0])).collect()
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use clap::Args;
 use overlay_api::model::Publish;
 use overlay_api::{BackendState, ServiceDetail, routes};
-use overlay_deploy::compose::{ComposeContainer, Failover};
+use overlay_deploy::compose::{ComposeContainer, Failover, RequiredServices};
 use serde::Serialize;
 
 use super::hosts::{Host, Logins, containers};
@@ -48,7 +48,7 @@ struct ContainerRow {
     spare: bool,
     /// The nodes whose containers it stands in for.
     stands_in_for: Vec<String>,
-    /// Whether its service would go on if its host failed. Nothing for a container that does not run.
+    /// Whether its service and those that it needs would go on if its host failed. Nothing for a container that does not run.
     survives_host: Option<bool>,
     ports: Vec<String>,
 }
@@ -78,6 +78,7 @@ pub(super) fn run(
         let hosts = logins.find(project)?;
         logins.warn_if_unknown(project, &hosts, &mut io::stderr())?;
         let placed = containers(&logins, &hosts, &args.services, &mut io::stderr())?;
+        let needs = RequiredServices::read(project, &hosts);
         let mut rows = Vec::new();
         for same in placed
             .chunk_by(|(_, one), (_, other)| one.label("overlay.service") == other.label("overlay.service"))
@@ -88,7 +89,7 @@ pub(super) fn run(
                 .transpose()?;
             for (host, container) in same {
                 let outdated = is_outdated(host, &hosts, project, container)?;
-                let failover = Failover::of(project, &hosts, container);
+                let failover = Failover::of(project, &hosts, &needs, container);
                 rows.push(row(
                     host,
                     container,

@@ -11,7 +11,7 @@ use overlay_api::text::list;
 use overlay_api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode, routes};
 use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_core::diagnosis::redact;
-use overlay_deploy::compose::without_failover;
+use overlay_deploy::compose::{node_of, without_failover};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -72,7 +72,8 @@ pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Re
 fn single_hosts(client: &Client) -> String {
     // An agent of 0.1.0 lacks the route, and has no projects.
     let nodes = client.call(routes::LIST_NODE_DETAILS.request()).unwrap_or_default();
-    let services = without_failover(nodes.iter().map(|node| (node.row.hostname.as_str(), &node.labels)));
+    let nodes = Vec::from_iter(nodes.into_iter().map(node_of));
+    let services = without_failover(&Vec::from_iter(&nodes));
     if services.is_empty() {
         return String::new();
     }

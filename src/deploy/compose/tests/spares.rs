@@ -37,6 +37,11 @@ impl Stage {
         told.join(" ")
     }
 
+    fn failover(&self, container: &ComposeContainer) -> Failover {
+        let hosts = &self.cluster.hosts;
+        Failover::of("shop", hosts, &RequiredServices::read("shop", hosts), container)
+    }
+
     fn homes(&self, n: usize) -> Vec<NodeId> {
         Assignment::of(&self.cluster.hosts[n - 1].node.labels, "shop/web")
             .unwrap_or_default()
@@ -83,7 +88,7 @@ fn a_spare_gives_way_to_a_regular_container_and_serves_until_then() {
         stage.lose(1, false);
         status.clone_into(&mut stage.host(2).spares[0].state.status);
         let spare = stage.host(2).spares[0].clone();
-        let stands_in_for = Failover::of("shop", &stage.cluster.hosts, &spare).stands_in_for;
+        let stands_in_for = stage.failover(&spare).stands_in_for;
         assert_eq!(stands_in_for, Vec::from_iter((status == "running").then_some("host-1")));
         let before = stage.cluster.clone();
         assert_eq!(stage.up(), expected);
@@ -98,7 +103,7 @@ fn a_host_that_is_away_loses_its_assignment_and_a_container_survives_only_with_a
     let mut stage = web("1");
     stage.up_with_spares();
     let container = stage.host(1).containers[0].clone();
-    let survives = |stage: &Stage| Failover::of("shop", &stage.cluster.hosts, &container).survives_host;
+    let survives = |stage: &Stage| stage.failover(&container).survives_host;
     assert_eq!(survives(&stage), Some(true));
     stage.lose(2, false);
     assert_eq!(survives(&stage), Some(false));
@@ -193,8 +198,7 @@ fn a_service_on_one_host_without_a_spare_is_named() {
     for host in &mut stage.cluster.hosts {
         host.node.labels.extend(host.footprint.label().map(|label| (Footprint::key("shop"), label)));
     }
-    let named =
-        |hosts: &[SurveyedHost]| without_failover(hosts.iter().map(|it| (it.name(), &it.node.labels)));
+    let named = |hosts: &[SurveyedHost]| without_failover(&Vec::from_iter(hosts.iter().map(|it| &it.node)));
     assert_eq!(named(&stage.cluster.hosts), ["shop/db on host-1"]);
     assert_eq!(named(&stage.cluster.hosts[..1]), [""; 0]);
 }
@@ -236,5 +240,35 @@ fn an_idle_spare_with_the_default_intervals_is_replaced() {
         let inspected = json!({"Name": "/spare", "Config": {"Labels": labels, "Healthcheck": check}});
         *spare = serde_json::from_value(inspected).unwrap();
         assert_eq!(stage.up_with_spares(), expected);
+    }
+}
+
+#[test]
+fn a_container_survives_its_host_only_with_all_that_it_needs_there() {
+    let container = |service: &str, status: &str, needs: &str| -> ComposeContainer {
+        let labels =
+            json!({SERVICE_LABEL: service, REVISION_LABEL: "1", "overlay.compose.depends-on": needs});
+        serde_json::from_value(
+            json!({"Id": service, "State": {"Status": status}, "Config": {"Labels": labels}}),
+        )
+        .unwrap()
+    };
+    for (needs, hosts_of_db, survives) in [
+        ("db", &[1][..], false),
+        ("db", &[3], true),
+        ("db", &[1, 3], true),
+        ("db:service_started:false:false", &[1], true),
+        ("api", &[1], false),
+        ("migrate:service_completed_successfully", &[1], false),
+        ("migrate:service_completed_successfully", &[3], true),
+    ] {
+        let mut stage = web("1");
+        stage.up_with_spares();
+        let web = container("web", "running", needs);
+        stage.host(1).containers = vec![web.clone(), container("migrate", "exited", "db")];
+        // The labels of two releases may lead in a circle.
+        stage.host(2).containers.push(container("api", "running", "db,web"));
+        hosts_of_db.iter().for_each(|n| stage.host(*n).containers.push(container("db", "running", ",")));
+        assert_eq!(stage.failover(&web).survives_host, Some(survives), "{needs} {hosts_of_db:?}");
     }
 }
