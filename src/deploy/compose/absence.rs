@@ -1,8 +1,12 @@
 //! Tells a host that is down from one that this user cannot get into. Only the first may be left out of a change.
 
+use std::collections::BTreeSet;
+
 use overlay_api::model::Availability;
-use overlay_api::text::Hinted;
-use overlay_api::{NodeRow, NodeStatus};
+use overlay_api::text::{Hinted, list};
+use overlay_api::{EndpointRow, NodeRow, NodeStatus};
+use overlay_core::services::outdated::compose_service;
+use overlay_core::spares::is_stopping;
 
 use super::{Access, ComposeService, Project, SurveyedHost};
 
@@ -31,6 +35,36 @@ impl Absence {
 }
 
 impl SurveyedHost {
+    /// The access to a host whose agent says that Docker is down, and has these endpoints. Containers can outlive Docker, and
+    /// the agent does not see those without a network of the cluster. A plan leaves the host out only if all are gone.
+    pub fn without_docker(&self, project: &str, cause: String, endpoints: &[EndpointRow]) -> Access {
+        let mut unseen = &self.footprint.services - &self.footprint.completed;
+        let mut running = BTreeSet::new();
+        for row in endpoints {
+            let Some((_, service)) = compose_service(&row.endpoint).filter(|(of, _)| *of == project) else {
+                continue;
+            };
+            unseen.remove(service);
+            if !row.is_reserved() && !is_stopping(&row.endpoint) {
+                running.insert(service.to_owned());
+            }
+        }
+        let name = self.name();
+        let hint = format!(
+            "run `systemctl restart docker` on {name}; `journalctl -u docker` there shows why it has stopped"
+        );
+        let left = Vec::from_iter(running.union(&unseen));
+        if left.is_empty() {
+            return Access::Absent { cause, hint, serves: false, why: Absence::Docker };
+        }
+        Access::Absent {
+            cause: format!("{cause}, and {} may still run there", list(&left, 5)),
+            hint: format!("{hint}. To go on without {name}, switch it off"),
+            serves: true,
+            why: Absence::Docker,
+        }
+    }
+
     /// The refusal of a change, if the host is inaccessible, and has a part of the project or could get one of `deployed`.
     pub fn access_refusal(&self, deployed: Option<&Project>) -> Option<Hinted> {
         let Access::Absent { cause, hint, why: Absence::Inaccessible, .. } = &self.access else {

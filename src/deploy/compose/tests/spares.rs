@@ -272,3 +272,12 @@ fn a_container_survives_its_host_only_with_all_that_it_needs_there() {
         assert_eq!(stage.failover(&web).survives_host, Some(survives), "{needs} {hosts_of_db:?}");
     }
 }
+
+#[test]
+fn a_container_that_no_agent_sees_may_have_outlived_docker() {
+    let mut stage = Stage::new(json!({"web": {"network_mode": "host"}}));
+    stage.up();
+    let host = &mut stage.cluster.hosts[0];
+    host.access = host.without_docker("shop", "its Docker is down".to_owned(), &[]);
+    assert!(stage.refusal().contains("its Docker is down, and web may still run there"));
+}

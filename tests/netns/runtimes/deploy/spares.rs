@@ -147,6 +147,64 @@ fn spares_follow_the_commands_of_compose() {
     });
 }
 
+#[test]
+fn a_spare_stands_in_for_a_dead_docker_only_if_the_container_is_gone() {
+    const STOP: &str = "systemctl stop docker.socket docker";
+    Stage::run_on_three(|_, stage| {
+        let file = FILE.replace("    init:", "    healthcheck: {test: 'wget -qO- 127.0.0.1'}\n    init:");
+        let db = "services:\n  db: {image: busybox, init: true, restart: always, command: httpd -f, volumes: [/data]}\n";
+        let file = file.replace("services:\n", db);
+        stage.write("compose.yaml", &file)?;
+        set_release(stage, "one")?;
+        stage.expect("compose up", &["2 containers on 1 host, and 1 spare"])?;
+        ensure!(rows(stage)?[1] == "n1 false running true", "{:?}", rows(stage));
+        stage.write("compose.yaml", &file.replace("    ports:", "    depends_on: [db]\n    ports:"))?;
+        stage.expect("compose up", &["keep the spare"])?;
+        ensure!(rows(stage)?[1] == "n1 false running false", "{:?}", rows(stage));
+        let await_output =
+            |line: &str, part: &str| eventually(part, TIMEOUT * 6, || stage.expect(line, &[part]));
+        await_output("overlayctl doctor", "shop/db on n1 and shop/web on n1")?;
+
+        let [n1, n2, n3] = &stage.hosts;
+        let interval =
+            n2.run(&format!("docker inspect -f '{{{{.Config.Healthcheck.StartInterval}}}}' {SPARE}"))?;
+        ensure!(interval.trim() == "500ms", "{interval}");
+        let process = n1.run("docker inspect -f '{{.State.Pid}}' shop-web-1")?;
+        n1.run(r#"mkdir -p /etc/docker; echo '{"live-restore": true}' >/etc/docker/daemon.json; systemctl reload docker"#)?;
+        eventually("live-restore is on", TIMEOUT, || {
+            n1.run("docker info -f '{{.LiveRestoreEnabled}}' | grep true")
+        })?;
+        without_loss(&stage.external, n3.address(), || {
+            n1.run(STOP)?;
+            await_output("overlayctl -H ssh://root@n2 node ls", "Faulty (docker down)")?;
+            let refusal =
+                ["its Docker is down, and db and web may still run there", "systemctl restart docker"];
+            stage.expect("! compose up --no-deps web", &refusal)?;
+            await_spare(n2, "created")
+        })?;
+
+        n1.run(&format!("kill -KILL {process}"))?;
+        await_spare(n2, "running")?;
+        await_page(&stage.external, n3.address(), "one")?;
+        n1.run("rm /etc/docker/daemon.json; systemctl restart docker")?;
+        await_spare(n2, "exited")?;
+
+        let start = Instant::now();
+        n1.run(STOP)?;
+        await_page(&stage.external, n3.address(), "one")?;
+        println!("the spare serves {:.1?} after the stop of Docker", start.elapsed());
+        let refusal = stage.sh("! compose up")?;
+        println!("{refusal}");
+        stage
+            .expect("compose up --no-deps web", &["n1 is left out: its Docker is down", "(it is a spare)"])?;
+        ensure!(
+            refusal.contains("systemctl restart docker") && !refusal.contains("--start-empty"),
+            "{refusal}"
+        );
+        Ok(())
+    });
+}
+
 /// Prints what Docker Swarm takes for the same container, with three managers. With one that has failed, it starts nothing.
 #[test]
 #[ignore = "it measures Docker Swarm, and tests nothing of Overlay"]

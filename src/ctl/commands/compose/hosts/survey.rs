@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use overlay_api::text::list;
 use overlay_api::{NodeStatus, routes};
+use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_deploy::compose::{
     Absence, Access, ComposeContainer, Footprint, HOOK_LABEL, HostSurvey, Inventory, PROJECT_LABEL, Project,
     SERVICE_LABEL, SurveyedHost,
 };
 
+use super::watch::LIMITS;
 use super::{Host, Logins, places, record};
 use crate::error::{Error, failure};
 use crate::output::warn;
@@ -108,15 +110,28 @@ impl Logins<'_> {
             match answer {
                 Ok(answered) => hosts[*index] = answered,
                 Err((why, error)) => {
-                    hosts[*index].access = Access::Absent {
+                    let known =
+                        (why == Absence::Docker).then(|| self.without_docker(name, *index, &hosts[*index]));
+                    hosts[*index].access = known.flatten().unwrap_or_else(|| Access::Absent {
                         cause: error.to_string(),
                         hint: error.hint().unwrap_or_default(),
                         serves: row.status != NodeStatus::Down || row.answers == Some(true),
                         why,
-                    }
+                    });
                 }
             }
         }
+    }
+
+    /// What the agent of a host knows in place of Docker, if it too finds that down.
+    fn without_docker(&self, name: &str, index: usize, surveyed: &SurveyedHost) -> Option<Access> {
+        let host = self.host(index).ok()?;
+        let agent = host.agent().with_silence_limit(LIMITS.first_answer);
+        let node = agent.call(routes::INSPECT_NODE.request(&surveyed.node.id.to_string())).ok()?;
+        node.row.findings.iter().find(|it| FindingKind::DockerDown.is(&it.kind))?;
+        let endpoints = agent.call(routes::LIST_LOCAL_ENDPOINTS.request()).ok()?;
+        let cause = host.silence().map_or_else(|| "its Docker is down".to_owned(), |it| it.to_string());
+        Some(surveyed.without_docker(name, cause, &endpoints))
     }
 }
 
