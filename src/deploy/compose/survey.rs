@@ -307,7 +307,6 @@ pub(super) struct HostSettings {
     ipc_mode: String,
     port_bindings: Option<BTreeMap<String, Value>>,
     pub(super) restart_policy: Value,
-    pub(super) volumes_from: Value,
     binds: Option<Vec<String>>,
     mounts: Value,
 }

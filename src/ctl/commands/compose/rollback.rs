@@ -69,7 +69,7 @@ pub(super) fn run(
         false => &archive.history,
     };
     let target = history.target(&hosts).ok_or_else(|| no_release(name, archive))?;
-    let [removed, staying] = target.release.later_services(&hosts);
+    let removed = target.release.later_services(&hosts);
 
     let mut replays = Vec::new();
     for part in &target.release.parts {
@@ -105,7 +105,7 @@ pub(super) fn run(
     for (replay, plan) in replays.iter().zip(&plans) {
         out.write_all(text::plan(&replay.project, &replay.cluster, plan, &[], false).as_bytes())?;
     }
-    out.write_all(consequences(&removed, &staying).as_bytes())?;
+    out.write_all(consequences(&removed).as_bytes())?;
     out.flush()?;
     policies::preview(&deployer.manager, plans.iter().map(|plan| &plan.policies), args.dry_run, progress)?;
     let Some(lock) = &deployer.lock else { return Ok(()) };
@@ -221,18 +221,11 @@ fn heading(project: &str, target: RollbackTarget<'_>) -> String {
     format!("{project} goes back to the release of {}, {which}.\n\n", time(target))
 }
 
-fn consequences(removed: &BTreeSet<String>, staying: &BTreeSet<String>) -> String {
-    let names = |services: &BTreeSet<String>| printable(&list(&Vec::from_iter(services), 10));
+fn consequences(removed: &BTreeSet<String>) -> String {
     let mut text = String::new();
     if !removed.is_empty() {
-        text +=
-            &format!("The containers of {} are removed, because that release had none.\n", names(removed));
-    }
-    if !staying.is_empty() {
-        text += &format!(
-            "The containers of {} stay for their anonymous volumes, although that release had none.\n",
-            names(staying)
-        );
+        let names = printable(&list(&Vec::from_iter(removed), 10));
+        text += &format!("The containers of {names} are removed, because that release had none.\n");
     }
     text + "Data does not go back: what containers have written stays as it is, also after a migration.\n\n"
 }

@@ -108,17 +108,11 @@ impl Release {
         self.parts.iter().flat_map(|part| part.services.keys()).collect()
     }
 
-    /// The services that have containers now, and had none then. Those in the second set have an anonymous volume that no later
-    /// container would get again, because they have `volumes_from`.
-    pub fn later_services(&self, hosts: &[SurveyedHost]) -> [BTreeSet<String>; 2] {
-        let containers = || hosts.iter().flat_map(SurveyedHost::containers);
-        let later = containers().map(ComposeContainer::service);
+    /// The services that have containers now, and had none then.
+    pub fn later_services(&self, hosts: &[SurveyedHost]) -> BTreeSet<String> {
+        let later = hosts.iter().flat_map(SurveyedHost::containers).map(ComposeContainer::service);
         let later = later.filter(|name| self.service(name).is_none() && !self.unrecorded.contains(*name));
-        let is_remembered =
-            |it: &ComposeContainer| it.anonymous_volume().is_none() || !it.anonymous_volumes().is_empty();
-        let is_dispensable = |name: &String| containers().all(|it| it.service() != name || is_remembered(it));
-        let (dispensable, others) = later.map(str::to_owned).partition(is_dispensable);
-        [dispensable, others]
+        later.map(str::to_owned).collect()
     }
 
     /// Whether it is another release than the one `before`. The containers of the `changed` services were touched since.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::compose::json::{items, section, text};
+use crate::compose::json::{section, text};
 use crate::compose::survey::is_anonymous;
 use crate::compose::{ComposeContainer, Footprint, SurveyedHost};
 
@@ -25,10 +25,9 @@ pub struct AnonymousVolume {
 }
 
 impl ComposeContainer {
-    /// The anonymous volumes that it writes to. With `volumes_from`, they count for the service that they come from.
+    /// The anonymous volumes that it writes to. They include those of `volumes_from`.
     pub fn anonymous_volumes(&self) -> Vec<AnonymousVolume> {
-        let is_owner = items(&self.host_config.volumes_from).is_empty() && !self.is_of_run();
-        let mounts = self.written_mounts().filter(|it| is_owner && is_anonymous(&it.name));
+        let mounts = self.written_mounts().filter(|it| !self.is_of_run() && is_anonymous(&it.name));
         let volumes = mounts.map(|mount| AnonymousVolume {
             service: self.service().to_owned(),
             path: mount.destination.clone(),

@@ -15,7 +15,7 @@ impl<'a> Planner<'a> {
         let host = &self.cluster.hosts[index];
         let name = host.name();
         let on_host = &plan.hosts[&index];
-        let (Some(survey), Some(paths), true) =
+        let (Some(survey), Some([paths, borrowed]), true) =
             (host.survey(), self.anonymous_paths(service, index), on_host.kept.is_empty())
         else {
             return Vec::new();
@@ -23,6 +23,7 @@ impl<'a> Planner<'a> {
         let mut had = host.anonymous_volumes();
         had.retain(|it| {
             it.service == service.name
+                && (paths.contains(it.path.as_str()) || !borrowed.contains(it.path.as_str()))
                 && host.footprint.mark_of_store(&it.name).is_none()
                 && !service.stores.contains_key(&Store::Volume(it.name.clone()))
                 && (!it.is_left || survey.volumes.contains(&it.name))
@@ -66,14 +67,17 @@ impl<'a> Planner<'a> {
         doubts
     }
 
-    /// The paths at which a new container has anonymous volumes of its own, once its image is known. As with Compose, a one-off
-    /// container gets new ones.
-    fn anonymous_paths(self, service: &'a ComposeService, index: usize) -> Option<BTreeSet<&'a str>> {
-        if self.options.is_one_off
-            || self.options.unknown_images.contains(&service.image)
-            || service.settings.contains_key("volumes_from")
-        {
+    /// The paths at which a new container has anonymous volumes of its own, and those that it gets by `volumes_from`, once the images
+    /// are known. As with Compose, a one-off container gets new ones.
+    fn anonymous_paths(self, service: &'a ComposeService, index: usize) -> Option<[BTreeSet<&'a str>; 2]> {
+        if self.options.is_one_off || self.options.unknown_images.contains(&service.image) {
             return None;
+        }
+        let mut borrowed = BTreeSet::new();
+        for source in items(service.setting("volumes_from")) {
+            let lender = self.project.services.get(text(source).split(':').nth(1)?)?;
+            borrowed.extend(lender.mount_targets());
+            borrowed.extend(self.anonymous_paths(lender, index)?.into_iter().flatten());
         }
         let covered = service.mount_targets();
         let of_image = self.image(service, index).ok()?.0?.volumes().map(|it| it.trim_end_matches('/'));
@@ -81,7 +85,8 @@ impl<'a> Planner<'a> {
             .iter()
             .filter(|it| it["type"] == "volume" && text(&it["source"]).is_empty() && it["read_only"] != true)
             .map(|it| text(&it["target"]).trim_end_matches('/'));
-        Some(of_image.filter(|path| !covered.contains(path)).chain(of_file).collect())
+        let own = of_image.filter(|path| !covered.contains(path) && !borrowed.contains(path));
+        Some([own.chain(of_file).collect(), borrowed])
     }
 
     /// The file mounts the data where the running image has its `VOLUME`, and the new image has one at `new` instead.

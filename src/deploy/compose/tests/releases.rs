@@ -373,10 +373,7 @@ fn a_release_has_the_other_services_from_the_one_before() {
     let release = releases.target().unwrap().release;
     assert_eq!(Vec::from_iter(release.parts.iter().flat_map(ReleasePart::services)), ["db", "web"]);
     assert_eq!(release.parts[1].project().unwrap().services["web"].setting("command"), &json!(["two"]));
-    assert_eq!(
-        release.later_services(&releases.stage.cluster.hosts),
-        [["later".to_owned()].into(), BTreeSet::new()]
-    );
+    assert_eq!(release.later_services(&releases.stage.cluster.hosts), ["later".to_owned()].into());
 }
 
 #[test]
@@ -386,7 +383,7 @@ fn a_rollback_leaves_the_services_that_ran_before_there_was_a_record() {
     releases.up("one", &["web".to_owned()]);
     releases.up("two", &[]);
     let release = releases.target().unwrap().release;
-    assert!(release.later_services(&releases.stage.cluster.hosts).iter().all(BTreeSet::is_empty));
+    assert!(release.later_services(&releases.stage.cluster.hosts).is_empty());
 }
 
 #[test]

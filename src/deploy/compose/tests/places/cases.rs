@@ -128,6 +128,23 @@ fn an_anonymous_volume_that_cannot_come_back_stops_the_start() {
     assert_eq!(stage.up(), "db+2@1");
 }
 
+#[test]
+fn a_service_that_borrows_volumes_gets_only_its_own_again() {
+    let [lent, own] = ["a", "b"].map(|digit| digit.repeat(64));
+    let mut stage = Stage::new(json!({
+        "app": {},
+        "db": {"volumes_from": ["app"], "volumes": [{"type": "volume", "target": "/own"}]},
+    }));
+    stage.host(1).images.insert("app".into(), image("a", json!({"Config": {"Volumes": {"/lent": {}}}})));
+    for (service, name, path) in [("app", &lent, "/lent"), ("db", &lent, "/lent"), ("db", &own, "/own")] {
+        stage.cluster.hosts[0].footprint.note_anonymous([&writer("shop", service, name, path)]);
+        stage.host(1).volumes.insert(name.clone());
+    }
+    let passed = stage.with_plan(|_, plan| plan.services[1].hosts[&0].anonymous.clone()).unwrap();
+    assert_eq!(Vec::from_iter(passed.into_iter().map(|it| it.name)), [own]);
+    assert!(!stage.notes().contains("WITHOUT"), "{}", stage.notes());
+}
+
 /// A host with this label, which was written with the serial number 5, and with this file.
 fn with_records(label: &str, file: Option<Value>) -> SurveyedHost {
     let mut host = Stage::new(json!({})).cluster.hosts.remove(0);
