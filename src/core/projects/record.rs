@@ -33,6 +33,8 @@ pub struct ProjectRecord {
 pub struct WantedService {
     /// How many containers each node should run. A node with 0 has containers that a command could not remove.
     pub homes: BTreeMap<NodeId, u16>,
+    /// How many more the file asks for, which no longer fit on the hosts.
+    pub unplaced: u16,
     /// The services that it cannot do without.
     pub needs: BTreeSet<String>,
     /// How long its containers should run.
@@ -80,7 +82,7 @@ impl WantedService {
         if self.stopped || self.lifetime == Lifetime::Job {
             return 0;
         }
-        self.homes.values().copied().map(usize::from).sum()
+        self.homes.values().copied().chain([self.unplaced]).map(usize::from).sum()
     }
 
     /// Whether a container that is gone may have done its work. One that a deployment has seen listening is a server.
@@ -127,8 +129,10 @@ impl ProjectRecord {
 
     /// No container of these services should run any more, also on a host that does not answer.
     pub fn take_down(&mut self, is_among: impl Fn(&str) -> bool) {
-        let services = self.services.iter_mut().filter(|(name, _)| is_among(name));
-        services.flat_map(|(_, it)| it.homes.values_mut()).for_each(|count| *count = 0);
+        for (_, service) in self.services.iter_mut().filter(|(name, _)| is_among(name)) {
+            service.homes.values_mut().for_each(|count| *count = 0);
+            service.unplaced = 0;
+        }
     }
 
     /// Takes over what the members' footprints say, because a command may end before it has written the record.

@@ -1,5 +1,6 @@
 //! Why a project cannot be deployed.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use super::POLICIES_KEY;
@@ -13,13 +14,25 @@ pub struct ComposeError {
     path: Vec<String>,
     cause: String,
     hint: String,
+    may_start_empty: Vec<String>,
+}
+
+impl From<ComposeError> for Vec<ComposeError> {
+    fn from(error: ComposeError) -> Self {
+        vec![error]
+    }
 }
 
 impl ComposeError {
     /// `key` may have several parts, such as `deploy.replicas`, or none.
     pub(super) fn new(section: &str, name: &str, key: &str, cause: impl Display, hint: impl Display) -> Self {
         let path = [section, name].into_iter().chain(key.split('.')).filter(|part| !part.is_empty());
-        Self { path: path.map(str::to_owned).collect(), cause: cause.to_string(), hint: hint.to_string() }
+        Self {
+            path: path.map(str::to_owned).collect(),
+            cause: cause.to_string(),
+            hint: hint.to_string(),
+            may_start_empty: Vec::new(),
+        }
     }
 
     /// An error about a setting of a service.
@@ -30,7 +43,32 @@ impl ComposeError {
     /// An error about the policy to which these keys lead.
     pub(super) fn of_policy(keys: &[&str], cause: impl Display, hint: impl Display) -> Self {
         let path = [POLICIES_KEY].iter().chain(keys).map(|key| key.escape_debug().to_string()).collect();
-        Self { path, cause: cause.to_string(), hint: hint.to_string() }
+        Self { path, cause: cause.to_string(), hint: hint.to_string(), may_start_empty: Vec::new() }
+    }
+
+    /// One error with a line for each of several, of which there must be one. Its hint has theirs, and then `last_resort`.
+    pub(super) fn of_all(errors: Vec<Self>, last_resort: Option<String>) -> Self {
+        let mut all = errors[0].clone();
+        let mut lines = BTreeSet::from([all.to_string()]);
+        for error in errors {
+            if lines.insert(error.to_string()) {
+                all.cause += &format!("\n{error}");
+            }
+            if !all.hint.contains(&error.hint) {
+                all.hint += &format!(". Also, {}", error.hint);
+            }
+        }
+        all.hint.extend(last_resort.map(|text| format!(". {text}")));
+        all
+    }
+
+    /// Notes that `--start-empty` for these services is a way out.
+    pub(super) fn or_start_empty(self, services: Vec<String>) -> Self {
+        Self { may_start_empty: services, ..self }
+    }
+
+    pub(super) fn may_start_empty(&self) -> &[String] {
+        &self.may_start_empty
     }
 
     /// The line of a Compose file on which the policy of this error starts.

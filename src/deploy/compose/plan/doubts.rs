@@ -6,7 +6,6 @@ use std::path::Path;
 
 use overlay_api::text::list;
 
-use super::home::start_empty_command;
 use super::{Planner, ServicePlan};
 use crate::compose::project::{Scale, Source};
 use crate::compose::survey::Presence;
@@ -23,14 +22,14 @@ pub(super) enum Doubt {
 }
 
 impl<'a> Planner<'a> {
-    /// Returns the hosts that must still be asked.
-    ///
-    /// # Errors
-    /// A service would start while its data may be elsewhere, and the user has not allowed that.
-    pub(super) fn check_data(self, plans: &mut [ServicePlan<'a>]) -> Result<BTreeSet<usize>, ComposeError> {
+    /// Returns the hosts that must still be asked. It is an obstacle if a service would start while its data may be elsewhere, and
+    /// the user has not allowed that.
+    pub(super) fn check_data(
+        self,
+        plans: &mut [ServicePlan<'a>],
+        obstacles: &mut Vec<ComposeError>,
+    ) -> BTreeSet<usize> {
         let mut unasked = BTreeSet::new();
-        let mut refused = Vec::new();
-        let mut first = None;
         let removed = self.removed_data();
         for plan in plans {
             let service = plan.service;
@@ -59,16 +58,16 @@ impl<'a> Planner<'a> {
             if self.options.start_empty.contains(&service.name) {
                 plan.notes.push(format!("as --start-empty allows, it starts {cause}"));
             } else {
-                refused.push(service.name.as_str());
-                first.get_or_insert((service, cause, cure));
+                let error = ComposeError::of_service(
+                    &service.name,
+                    "volumes",
+                    format!("it would start {cause}"),
+                    cure,
+                );
+                obstacles.push(error.or_start_empty(vec![service.name.clone()]));
             }
         }
-        let Some((service, cause, cure)) = first else { return Ok(unasked) };
-        let command = start_empty_command(refused.iter().copied());
-        let names = list(&refused, 10);
-        let hint =
-            format!("{cure}. If there is no such data, or it is lost, {command} starts {names} without it");
-        Err(ComposeError::of_service(&service.name, "volumes", format!("it would start {cause}"), hint))
+        unasked
     }
 
     fn doubts(self, plan: &ServicePlan<'a>, index: usize) -> Vec<Doubt> {

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::Planner;
-use crate::compose::{Access, ComposeError, ComposeService, CopyState, MoveMark, Store, SurveyedHost};
+use crate::compose::{
+    Absence, Access, ComposeError, ComposeService, CopyState, MoveMark, Store, SurveyedHost,
+};
 
 impl<'a> Planner<'a> {
     /// The host with the group's data, unless none is known to have any. It is one of the `allowed` hosts.
@@ -24,7 +26,9 @@ impl<'a> Planner<'a> {
         let name = &first.name;
         let refuse = |key, cause: String, hint: String| Err(ComposeError::of_service(name, key, cause, hint));
         let may_start_empty = group.iter().any(|it| self.options.start_empty.contains(&it.name));
-        let start_empty = start_empty_command(group.iter().filter(has_data).map(|it| it.name.as_str()));
+        let or_start_empty = |error: ComposeError| {
+            error.or_start_empty(group.iter().filter(has_data).map(|it| it.name.clone()).collect())
+        };
         let hosts = &self.cluster.hosts;
         let has_containers =
             |host: usize| group.iter().any(|it| hosts[host].containers_of(&it.name).next().is_some());
@@ -36,20 +40,21 @@ impl<'a> Planner<'a> {
                 && (is_sure(*host) || is_usable(*host))
         }));
         for host in holders.iter().map(|host| &hosts[*host]) {
-            if let Access::Absent { cause, .. } = &host.access
+            if let Access::Absent { cause, hint, serves, why } = &host.access
                 && !may_start_empty
                 && !holders.iter().any(|host| has_containers(*host))
             {
                 let host = host.name();
+                let cause = format!("its data is on {host}, which does not answer: {cause}");
+                // The cluster still hears from such a host, so its data is not lost.
+                if *why != Absence::Down || *serves {
+                    return refuse("volumes", cause, hint.clone());
+                }
                 let hint = format!(
-                    "bring {host} back. If it is lost with its data, `overlayctl node rm {host}` or \
-                     {start_empty} lets {name} start anew"
+                    "bring {host} back; until then, `overlayctl compose up --no-deps NAME` deploys other services. If you know \
+                     that {host} is lost for good, run `overlayctl node rm --force {host}`"
                 );
-                return refuse(
-                    "volumes",
-                    format!("its data is on {host}, which does not answer: {cause}"),
-                    hint,
-                );
+                return refuse("volumes", cause, hint).map_err(or_start_empty);
             }
         }
         holders.retain(|host| !hosts[*host].is_absent());
@@ -72,10 +77,9 @@ impl<'a> Planner<'a> {
             [] => {
                 let cause = format!("its data is on {}, where it may not run", self.names(holders));
                 let hint = format!(
-                    "allow that host; or `overlayctl compose move {name} NODE` moves it with its data; or \
-                     {start_empty} leaves the data behind"
+                    "allow that host; or `overlayctl compose move {name} NODE` moves it with its data"
                 );
-                return refuse("deploy.placement.constraints", cause, hint);
+                return refuse("deploy.placement.constraints", cause, hint).map_err(or_start_empty);
             }
             // The flag must not choose among data that the project has surely written.
             [one, ..] if may_start_empty && !is_sure(one) => one,
@@ -97,9 +101,9 @@ impl<'a> Planner<'a> {
                 let cause = format!("{store} is on {}, and the rest of its data on {home}", other.name());
                 let hint = format!(
                     "before the services share it, `overlayctl compose move SERVICE {home}` moves the one that has \
-                     {store}; or {start_empty} leaves that data behind"
+                     {store}"
                 );
-                return refuse("volumes", cause, hint);
+                return refuse("volumes", cause, hint).map_err(or_start_empty);
             }
         }
         Ok(Some(home))
@@ -165,12 +169,6 @@ impl<'a> Planner<'a> {
                     || self.is_tied(service) && container.writes_to_mount()
             })
     }
-}
-
-/// The command that starts these services wherever their data may be, for a hint.
-pub(super) fn start_empty_command<'n>(services: impl Iterator<Item = &'n str>) -> String {
-    let flags = Vec::from_iter(services.map(|name| format!("--start-empty {name}")));
-    format!("`overlayctl compose up {}`", flags.join(" "))
 }
 
 /// Keeps the hosts that are `better`, if there are any.

@@ -11,6 +11,7 @@
 //! | `home` | which host has the data of a group |
 //! | `doubts` | whether a service may start although its data may be elsewhere |
 //! | `record` | what the project's record gets, and which data has gone with a removed node |
+//! | `obstacles` | what one refusal says of all that is in the way |
 //! | `anonymous` | which anonymous volumes a new container gets |
 //! | `writers` | whether a service may start beside the other containers that write to its data |
 //! | `edits` | whether the user's edits reach files that containers can write to |
@@ -28,6 +29,7 @@ mod edits;
 mod groups;
 mod home;
 mod images;
+mod obstacles;
 mod placement;
 mod policies;
 mod presence;
@@ -186,39 +188,7 @@ pub fn plan<'a>(
     options: &'a UpOptions,
 ) -> Result<ProjectPlan<'a>, ComposeError> {
     let planner = Planner { project, cluster, options };
-    let mut notes = Vec::from_iter(project.notes(&options.services));
-    let networks = planner.networks_to_create(&mut notes)?;
-    let policies = planner.policies(&mut notes)?;
-    let mut placements = BTreeMap::new();
-    for group in
-        planner.groups()?.iter().filter(|group| group.iter().any(|it| options.services.contains(&it.name)))
-    {
-        placements.extend(planner.place(group)?);
-    }
-    let mut services = Vec::new();
-    let mut unasked = BTreeSet::new();
-    for service in planner.in_order()? {
-        let Some(placement) = placements.remove(service.name.as_str()) else { continue };
-        let planned = planner.service(service, placement, &services)?;
-        let hosts =
-            (0..cluster.hosts.len()).filter(|host| planned.runs_on(*host) || planned.has_spare_on(*host));
-        unasked.extend(hosts.filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked)));
-        services.push(planned);
-    }
-    unasked.extend(planner.check_data(&mut services)?);
-    planner.check_writers(&mut services)?;
-    notes.extend(planner.detached_data());
-    let withheld = planner.withheld_edits(&services);
-    let withholds_edits = !withheld.is_empty();
-    notes.extend(withheld);
-    let folders = planner.folder_states(&services);
-    for (_, host) in planner.hosts() {
-        if let Access::Absent { cause, .. } = &host.access {
-            notes.push(format!("{} is left out: {cause}", host.name()));
-        }
-    }
-    let volumes = Declarations::read(&project.document["volumes"]);
-    Ok(ProjectPlan { networks, policies, services, unasked, notes, withholds_edits, folders, volumes })
+    planner.attempt().map_err(|obstacles| planner.refusal(obstacles))
 }
 
 /// The services that stay together with this one, and itself.
@@ -234,6 +204,55 @@ pub(super) fn group_of<'a>(
 }
 
 impl<'a> Planner<'a> {
+    /// The plan, or its obstacles. It goes on after one as far as that cannot cause others.
+    fn attempt(self) -> Result<ProjectPlan<'a>, Vec<ComposeError>> {
+        let Self { project, cluster, options } = self;
+        let mut obstacles = Vec::new();
+        let mut notes = Vec::from_iter(project.notes(&options.services));
+        let networks = self.networks_to_create(&mut notes)?;
+        let policies = self.policies(&mut notes)?;
+        let mut placements = BTreeMap::new();
+        for group in
+            self.groups()?.iter().filter(|group| group.iter().any(|it| options.services.contains(&it.name)))
+        {
+            match self.place(group) {
+                Ok(placed) => placements.extend(placed),
+                Err(error) => obstacles.push(error),
+            }
+        }
+        let mut services = Vec::new();
+        let mut unasked = BTreeSet::new();
+        for service in self.in_order()? {
+            let Some(placement) = placements.remove(service.name.as_str()) else { continue };
+            let planned = match self.service(service, placement, &services) {
+                Ok(planned) => planned,
+                Err(error) if obstacles.is_empty() => return Err(vec![error]),
+                Err(_) => break,
+            };
+            let hosts =
+                (0..cluster.hosts.len()).filter(|host| planned.runs_on(*host) || planned.has_spare_on(*host));
+            unasked.extend(hosts.filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked)));
+            services.push(planned);
+        }
+        unasked.extend(self.check_data(&mut services, &mut obstacles));
+        if !obstacles.is_empty() {
+            return Err(obstacles);
+        }
+        self.check_writers(&mut services)?;
+        notes.extend(self.detached_data());
+        let withheld = self.withheld_edits(&services);
+        let withholds_edits = !withheld.is_empty();
+        notes.extend(withheld);
+        let folders = self.folder_states(&services);
+        for (_, host) in self.hosts() {
+            if let Access::Absent { cause, .. } = &host.access {
+                notes.push(format!("{} is left out: {cause}", host.name()));
+            }
+        }
+        let volumes = Declarations::read(&project.document["volumes"]);
+        Ok(ProjectPlan { networks, policies, services, unasked, notes, withholds_edits, folders, volumes })
+    }
+
     fn hosts(self) -> impl Iterator<Item = (usize, &'a SurveyedHost)> + Clone {
         self.cluster.hosts.iter().enumerate()
     }
@@ -389,6 +408,14 @@ impl ServicePlan<'_> {
     /// The ports that are open only on the hosts of its containers.
     pub fn own_host_ports(&self) -> Vec<String> {
         self.service.ports.own_host_texts()
+    }
+
+    /// How many of the file's replicas get no host that answers.
+    pub fn unplaced(&self) -> usize {
+        match self.service.deploy.scale {
+            Scale::Replicas(count) => count.saturating_sub(self.hosts.values().map(|it| it.count).sum()),
+            Scale::Global => 0,
+        }
     }
 
     /// Whether it has containers on a host in the end.

@@ -7,7 +7,7 @@ use super::Planner;
 use super::home::narrow;
 use crate::compose::project::{HostConstraint, ProjectNetwork, Scale};
 use crate::compose::survey::Presence;
-use crate::compose::{Access, ComposeError, ComposeService, Store, SurveyedHost};
+use crate::compose::{Absence, Access, ComposeError, ComposeService, Store, SurveyedHost};
 
 /// Where the containers of a service run.
 #[derive(Debug, Default)]
@@ -72,7 +72,9 @@ impl<'a> Planner<'a> {
                     }
                     HostConstraint::Engine { .. } => None,
                 };
-                let hint = hint.unwrap_or_else(|| "`overlayctl node ls` shows the nodes".to_owned());
+                let hint = hint.unwrap_or_else(|| {
+                    "change the constraint; `overlayctl node ls` shows the nodes".to_owned()
+                });
                 require("deploy.placement.constraints", format!("meets {constraint}"), hint, &|host| {
                     constraint.is_met_by(host)
                 })?;
@@ -243,7 +245,10 @@ impl<'a> Planner<'a> {
             host.is_absent() && self.holds(host, service) && !self.options.start_empty.contains(&service.name)
         };
         for (_, host) in self.hosts().filter(|(_, host)| is_awaited(host)) {
-            placement.notes.push(format!("nothing starts in place of its container on {}", host.name()));
+            placement.notes.push(format!(
+                "nothing starts in place of its container on {}, which has its data",
+                host.name()
+            ));
             wanted = wanted.saturating_sub(1);
         }
         let is_exclusive =
@@ -277,19 +282,25 @@ impl<'a> Planner<'a> {
             candidates =
                 allowed.into_iter().filter(|host| candidates.contains(host) || has_own(host)).collect();
         }
-        for _ in total..wanted {
+        for placed in total..wanted {
             let count = |host: &usize| counts.get(host).copied().unwrap_or_default();
             let free = candidates.iter().filter(|host| count(host) < max);
-            let emptiest = free
-                .min_by_key(|host| (count(host), !self.holds(&hosts[**host], service)))
-                .ok_or_else(|| {
-                    let cause = format!(
-                        "{wanted} containers do not fit on {} hosts with {max} each",
-                        candidates.len()
-                    );
-                    let key = if is_exclusive { "ports" } else { "deploy.placement.max_replicas_per_node" };
-                    ComposeError::of_service(&service.name, key, cause, "ask for fewer, or add hosts")
-                })?;
+            let Some(emptiest) = free.min_by_key(|host| (count(host), !self.holds(&hosts[**host], service)))
+            else {
+                // The loss of a host must not keep the rest from being deployed.
+                if self.has_fitted(service, wanted, max) {
+                    placement.notes.push(format!(
+                        "only {placed} of its {wanted} containers fit on the hosts that are left"
+                    ));
+                    break;
+                }
+                let name = &service.name;
+                let cause =
+                    format!("{wanted} containers do not fit on {} hosts with {max} each", candidates.len());
+                let key = if is_exclusive { "ports" } else { "deploy.placement.max_replicas_per_node" };
+                let hint = format!("add hosts, or ask for fewer, as with `--scale {name}={placed}`");
+                return Err(ComposeError::of_service(name, key, cause, hint));
+            };
             *counts.entry(*emptiest).or_default() += 1;
         }
         counts.retain(|_, count| *count > 0);
@@ -309,6 +320,10 @@ impl<'a> Planner<'a> {
         let host = &self.cluster.hosts[host];
         let name = host.name();
         let (cause, hint) = match &host.access {
+            Access::Absent { cause, why: Absence::Down, serves: false, .. } => (
+                format!("cannot be used: {cause}"),
+                format!("bring {name} back, or let the constraints of {} allow another host", service.name),
+            ),
             Access::Absent { cause, hint, .. } => (format!("cannot be used: {cause}"), hint.clone()),
             _ => (
                 format!("has the availability {}", host.node.availability),

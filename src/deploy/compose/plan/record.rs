@@ -5,14 +5,28 @@ use overlay_core::projects::{DataPlace, Lifetime, ProjectRecord, WantedService};
 
 use super::doubts::Doubt;
 use super::{ClusterSurvey, Planner, ProjectPlan, ServicePlan};
-use crate::compose::Project;
 use crate::compose::json::text;
 use crate::compose::project::Scale;
+use crate::compose::{ComposeService, Project};
 
 impl<'a> Planner<'a> {
+    fn record(self) -> ProjectRecord {
+        ProjectRecord::read(&self.project.name, self.hosts().map(|(_, host)| &host.node))
+    }
+
+    /// Whether a service has been deployed on enough hosts for `wanted` containers, with at most `max` on each.
+    pub(super) fn has_fitted(self, service: &ComposeService, wanted: usize, max: usize) -> bool {
+        let record = self.record();
+        // Of a project that 0.3.0 has deployed, a removed node leaves only its data in the record.
+        let with_data = record.data.iter().filter(|it| it.service == service.name).count();
+        record.services.get(&service.name).is_some_and(|it| {
+            (it.homes.len().max(with_data) + usize::from(it.unplaced)).saturating_mul(max) >= wanted
+        })
+    }
+
     /// The data of the project on nodes that are no longer members.
     pub(super) fn removed_data(self) -> Vec<DataPlace> {
-        let mut data = ProjectRecord::read(&self.project.name, self.hosts().map(|(_, host)| &host.node)).data;
+        let mut data = self.record().data;
         data.retain(|place| !self.cluster.has_node(place.node));
         data
     }
@@ -109,7 +123,7 @@ impl ServicePlan<'_> {
         };
         // A host that is left out keeps its container, unless another one has started in its place.
         let mut unplaced = match service.deploy.scale {
-            Scale::Replicas(count) => count.saturating_sub(self.hosts.values().map(|it| it.count).sum()),
+            Scale::Replicas(_) => self.unplaced(),
             Scale::Global => usize::MAX,
         };
         for (index, host) in cluster.hosts.iter().enumerate() {
@@ -121,6 +135,9 @@ impl ServicePlan<'_> {
                 self.hosts.get(&index).map(|it| it.count)
             };
             wanted.homes.extend(count.map(|count| (host.node.id, count.try_into().unwrap_or(u16::MAX))));
+        }
+        if service.deploy.scale != Scale::Global {
+            wanted.unplaced = unplaced.try_into().unwrap_or(u16::MAX);
         }
         wanted
     }

@@ -75,3 +75,40 @@ fn no_service_starts_empty_because_its_node_was_removed() {
         assert_eq!(Vec::from_iter(deploy(&mut stage).data.iter().map(|it| &it.host)), ["host-4"]);
     }
 }
+
+#[test]
+fn one_refusal_names_all_obstacles_after_a_loss() {
+    let mut stage = Stage::new(json!({
+        "db": {"volumes": [volume("data")], "deploy": on(1)},
+        "files": {"volumes": [volume("files")]},
+        "mail": {"deploy": on(1)},
+    }));
+    deploy(&mut stage);
+    let hint = |stage: &Stage| stage.with_plan(|_, _| ()).unwrap_err().hint().to_owned();
+    stage.lose(1, true);
+    assert_eq!(hint(&stage), "start it", "a host that still serves has lost nothing");
+
+    stage.lose(1, false);
+    for part in ["db.volumes: its data", "files.volumes: its data", "mail: it needs", "db: it needs"] {
+        assert!(stage.refusal().contains(part), "{}", stage.refusal());
+    }
+    for command in ["node rm --force host-1`", "compose up --start-empty db --start-empty files`"] {
+        assert_eq!(hint(&stage).matches(command).count(), 1, "{}", hint(&stage));
+    }
+}
+
+#[test]
+fn replicas_that_have_fitted_run_on_the_hosts_that_are_left() {
+    let replicas = |count: u8| json!({"replicas": count, "placement": {"max_replicas_per_node": 1}});
+    for volumes in [json!([]), json!([volume("data")])] {
+        let mut stage = Stage::new(json!({"proxy": {"volumes": volumes, "deploy": replicas(3)}}));
+        deploy(&mut stage);
+        stage.cluster.hosts.pop();
+        for _ in 0..2 {
+            assert!(stage.notes().contains("only 2 of its 3 containers fit"));
+            assert_eq!(deploy(&mut stage).services["proxy"].count(), 3);
+        }
+        stage.set("proxy", "deploy", replicas(4));
+        assert!(stage.refusal().contains("do not fit"));
+    }
+}

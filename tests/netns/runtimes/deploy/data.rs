@@ -107,7 +107,7 @@ fn expect_refusal_without_its_host(stage: &mut Stage) -> Result<()> {
     eventually("n2 is down", 3 * TIMEOUT, || stage.hosts[0].run("overlayctl node ls | grep Down"))?;
     stage.expect(
         "! WHERE=node.platform.os==linux compose up",
-        &["its data is on n2, which does not answer", "node rm n2"],
+        &["its data is on n2, which does not answer", "node rm --force n2"],
     )?;
     ensure!(stage.hosts[0].run("docker ps -aq; docker volume ls -q")?.is_empty());
     stage.hosts[1].switch_on()?;

@@ -150,6 +150,8 @@ impl Comparison<'_> {
             Some(data) => format!("{}, which has its data in {}, {reason}", data.host, data.describe()),
             None => format!("its node {} {reason}", intent.hostname(*node)),
         });
+        let no_room = (self.service.unplaced > 0)
+            .then(|| "the hosts had no room for all at the last deployment".to_owned());
         let place = self.place(nodes().filter(|node| intent.nodes.contains_key(node)));
         let cause = |kind: FindingKind| {
             self.causes
@@ -167,6 +169,9 @@ impl Comparison<'_> {
             (Some(cure), true) => format!("{cure}; if that is impossible, {up} says how to go on"),
             (Some(cure), false) => format!("{cure}, or run {up}"),
             (None, true) if place.nodes.is_empty() => format!("{up} says how to go on"),
+            (None, false) if place.nodes.is_empty() && no_room.is_some() => {
+                format!("add a host or make one active again, and run {up}")
+            }
             (None, false) if place.nodes.is_empty() => format!("run {up}"),
             (None, _) => format!(
                 "`overlayctl compose -p {project} logs {name}` shows why, and {up} starts it; if it shall not run, run \
@@ -174,7 +179,7 @@ impl Comparison<'_> {
             ),
         };
         Finding {
-            evidence: evidence.collect(),
+            evidence: evidence.chain(no_room).collect(),
             seconds: cause.and_then(|it| it.seconds),
             hint,
             ..kind.finding(place)

@@ -284,6 +284,13 @@ pub(super) fn summary(project: &Project, cluster: &ClusterSurvey, plan: &Project
     };
     let mut text = format!("{part}{} {state}: {containers} on {hosts}{spares}.\n", project.name);
     for service in &plan.services {
+        if service.unplaced() > 0 {
+            text += &format!(
+                "But {} lacks {}.\n",
+                printable(&service.service.name),
+                count(service.unplaced(), "container")
+            );
+        }
         if let Some(note) = &service.unused_data {
             text +=
                 &(printable(&format!("But {} has other data, too: {note}.", service.service.name)) + "\n");

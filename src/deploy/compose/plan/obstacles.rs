@@ -1,0 +1,33 @@
+//! Makes one refusal of all that keeps a project from running, so that no hint merely leads to the next refusal.
+
+use std::collections::BTreeSet;
+
+use overlay_api::text::list;
+
+use super::{Planner, UpOptions};
+use crate::compose::ComposeError;
+
+impl Planner<'_> {
+    /// The refusal for the obstacles that a plan has met, and for those that `--start-empty` would then meet.
+    pub(super) fn refusal(self, mut obstacles: Vec<ComposeError>) -> ComposeError {
+        let mut options = UpOptions::clone(self.options);
+        loop {
+            let waivable =
+                BTreeSet::from_iter(obstacles.iter().flat_map(ComposeError::may_start_empty).cloned());
+            if waivable.is_subset(&options.start_empty) {
+                let last_resort = (!waivable.is_empty()).then(|| start_empty_hint(&options.start_empty));
+                return ComposeError::of_all(obstacles, last_resort);
+            }
+            options.start_empty.extend(waivable);
+            obstacles.extend(Planner { options: &options, ..self }.attempt().err().into_iter().flatten());
+        }
+    }
+}
+
+fn start_empty_hint(services: &BTreeSet<String>) -> String {
+    let flags = Vec::from_iter(services.iter().map(|name| format!("--start-empty {name}"))).join(" ");
+    let names = list(&Vec::from_iter(services), 10);
+    format!(
+        "Only if that data is lost or not needed, `overlayctl compose up {flags}` starts {names} without it"
+    )
+}
