@@ -21,6 +21,8 @@ mod labels;
 #[cfg(feature = "runtimes")]
 mod machines;
 #[cfg(feature = "runtimes")]
+mod months;
+#[cfg(feature = "runtimes")]
 mod names;
 #[cfg(feature = "runtimes")]
 mod nomad;
