@@ -33,11 +33,15 @@ pub(super) fn steps(
 /// The steps after which the login's user can run `compose up`, which uses Docker and the agent without `sudo`.
 pub(super) fn access(survey: &Survey) -> Result<Vec<Step>, Hinted> {
     let Some(user) = survey.user() else { return Ok(Vec::new()) };
-    let configured = survey.settings()?.socket_group;
+    let Config { socket_group: configured, socket, .. } = survey.settings()?;
+    let socket = socket.display().to_string();
     let group = configured.clone().unwrap_or_else(|| "docker".to_owned());
     let is_member = ["docker", &group].iter().all(|needed| survey.words("groups").any(|it| it == *needed));
     let grant = (!is_member).then(|| Step::GrantAccess { user: user.to_owned(), group: group.clone() });
-    Ok(grant.into_iter().chain(configured.is_none().then_some(Step::SetSocketGroup { group })).collect())
+    Ok(grant
+        .into_iter()
+        .chain(configured.is_none().then_some(Step::SetSocketGroup { group, socket }))
+        .collect())
 }
 
 fn check_system(survey: &Survey) -> Result<(), Hinted> {

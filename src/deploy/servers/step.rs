@@ -25,7 +25,7 @@ pub enum Step {
     /// Lets a user other than root use Docker and the agent.
     GrantAccess { user: String, group: String },
     /// Lets the members of a group use the agent.
-    SetSocketGroup { group: String },
+    SetSocketGroup { group: String, socket: String },
     /// Adds rules to ufw or firewalld.
     OpenPorts {
         firewall: &'static str,
@@ -48,7 +48,9 @@ impl Step {
             Self::InstallAgent(package) => vec!["install_agent".into(), package.format.word().into()],
             Self::StartWireguardGo { device } => vec!["start_wireguard_go".into(), device.clone()],
             Self::GrantAccess { user, group } => vec!["grant_access".into(), user.clone(), group.clone()],
-            Self::SetSocketGroup { group } => vec!["set_socket_group".into(), group.clone()],
+            Self::SetSocketGroup { group, socket } => {
+                vec!["set_socket_group".into(), group.clone(), socket.clone()]
+            }
             Self::OpenPorts { firewall, device, rules, .. } => {
                 [&[format!("open_{firewall}"), device.clone()], &rules[..]].concat()
             }
@@ -77,7 +79,7 @@ impl fmt::Display for Step {
                 };
                 write!(f, "add {user} to the {groups}, which gives root's power without a password")
             }
-            Self::SetSocketGroup { group } => write!(f, "let the group {group} use the agent"),
+            Self::SetSocketGroup { group, .. } => write!(f, "let the group {group} use the agent"),
             Self::OpenPorts { firewall, ports, sources, .. } => {
                 write!(f, "open {ports} in {firewall}, for {}", list(sources, 5))
             }

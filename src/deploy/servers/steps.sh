@@ -108,11 +108,14 @@ grant_access() {
     done
 }
 
+# set_socket_group GROUP SOCKET: the agent keeps running, because this step runs on all managers at once.
 set_socket_group() {
+    # An agent in a container does not know the host's groups, and would not start again.
+    systemctl --quiet is-active overlayd || { echo "the agent is no service of systemd; log in as root" && return 1; }
+    chgrp "$1" "$2"
     # A key at the end of the file would belong to the file's last table. The new first line also takes a byte order mark along.
     { echo "socket_group = \"$1\"" && sed '1s/^\xef\xbb\xbf//' /etc/overlay/overlayd.toml; } >"$work/settings"
     cat "$work/settings" >/etc/overlay/overlayd.toml
-    systemctl restart overlayd
 }
 
 # open_ufw DEVICE RULE…
