@@ -22,6 +22,7 @@ pub(super) fn steps(
     let results = [
         check_system(survey).map(|()| None),
         check_ports(survey, &settings).map(|()| None),
+        modules(survey),
         docker(survey),
         agent(survey, packages),
         if is_encrypted { wireguard(survey, &settings) } else { Ok(None) },
@@ -93,15 +94,52 @@ fn check_ports(survey: &Survey, settings: &Config) -> Result<(), Hinted> {
     }
 }
 
+/// RHEL 10 and its kin keep the modules for iptables in a package that their cloud images lack. The survey asks for that package
+/// only if they are missing.
+fn modules(survey: &Survey) -> Result<Option<Step>, Hinted> {
+    if survey.words("docker").next().is_some() {
+        return Ok(None);
+    }
+    survey.require("offered_modules", "dnf makecache")?;
+    if survey.lines("offered_modules").next().is_none() {
+        return Ok(None);
+    }
+    let package = format!("kernel-modules-extra-{}", survey.text("kernel"));
+    let cause = format!("Docker needs {package}");
+    if !survey.text("offered_modules").contains("kernel-modules-extra") {
+        let hint = "run `dnf -y upgrade 'kernel*' && dnf -y install kernel-modules-extra` there, and reboot";
+        Err(Hinted::new(format!("{cause}, which its repositories do not have"), hint))
+    } else if survey.has_failed("docker") {
+        Err(Hinted::new(cause, format!("run `dnf -y install {package}` there")))
+    } else {
+        Ok(Some(Step::InstallModules { package }))
+    }
+}
+
 /// A Docker that is there is never replaced, because that would stop its containers.
 fn docker(survey: &Survey) -> Result<Option<Step>, Hinted> {
     let is_recent = |version: &str| numbers(version).first().is_some_and(|major| *major >= OLDEST_DOCKER);
+    let family = dockers_family(survey);
     let by_hand = |cause: String| {
-        Hinted::new(
-            cause,
-            format!("install Docker {OLDEST_DOCKER} or newer there: https://docs.docker.com/engine/install/"),
-        )
+        let install = format!("install Docker {OLDEST_DOCKER} or newer");
+        let hint = if family.is_some() {
+            format!("{install} there: https://docs.docker.com/engine/install/")
+        } else if survey.is_like("amzn") {
+            "Amazon Linux packages Docker 25, and Docker has no packages for it; start the server from an image of Ubuntu, Debian \
+             or AlmaLinux".to_owned()
+        } else {
+            format!(
+                "{install} from the distribution, or else from https://docs.docker.com/engine/install/binaries/"
+            )
+        };
+        Hinted::new(cause, hint)
     };
+    let path = survey.words("docker").nth(2).or_else(|| survey.words("docker_program").next());
+    if path.is_some_and(|path| path.starts_with("/var/snap/") || path.starts_with("/snap/")) {
+        let hint = "run `snap disable docker` there, which stops its containers and keeps their data; this command then installs \
+                    a Docker that starts without them";
+        return Err(Hinted::new("its Docker is a snap, which cannot mount the files of projects", hint));
+    }
     if survey.has_failed("docker") || survey.lines("docker").next().is_some() {
         return match survey.words("docker").next() {
             Some(version) if is_recent(version) => Ok(None),
@@ -120,13 +158,19 @@ fn docker(survey: &Survey) -> Result<Option<Step>, Hinted> {
     if let Some(version) = offered.filter(|version| is_recent(version)).last() {
         return Ok(Some(Step::InstallDocker { format, version: version.to_owned() }));
     }
-    // Ubuntu is like Debian, and RHEL and Amazon Linux are like Fedora.
-    let family = ["ubuntu", "debian", "rhel"].into_iter().find(|family| survey.is_like(family));
-    let family = family.or(survey.words("distribution").next().filter(|id| *id == "fedora"));
     let family =
         family.ok_or_else(|| by_hand("it has no Docker, and no package of it is known".to_owned()))?;
     let repository = format!("{DOCKERS_REPOSITORIES}/{family}");
     Ok(Some(Step::InstallDockersOwn { format, repository, codename: survey.text("codename") }))
+}
+
+/// The directory of Docker's own packages for the distribution.
+fn dockers_family(survey: &Survey) -> Option<&str> {
+    // Ubuntu is like Debian, and RHEL is like Fedora. Amazon Linux claims to be like these two, but has other release numbers.
+    let family = ["ubuntu", "debian", "rhel"].into_iter().find(|family| survey.is_like(family));
+    family
+        .or(survey.words("distribution").next().filter(|id| *id == "fedora"))
+        .filter(|_| !survey.is_like("amzn"))
 }
 
 /// An agent that runs keeps its version. One that has left a state may be in a cluster, which only the agent could tell.

@@ -14,6 +14,8 @@ pub const STEPS_SCRIPT: &str = include_str!("steps.sh");
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the texts below say what the fields are")]
 pub enum Step {
+    /// Installs the modules of the running kernel that Docker's firewall rules need.
+    InstallModules { package: String },
     /// Installs the distribution's Docker.
     InstallDocker { format: PackageFormat, version: String },
     /// Adds Docker's own repository, and installs Docker from it.
@@ -41,6 +43,7 @@ impl Step {
     pub fn words(&self) -> Vec<String> {
         let manager = |format: &PackageFormat| if *format == PackageFormat::Deb { "apt" } else { "dnf" };
         match self {
+            Self::InstallModules { package } => vec!["from_dnf".into(), package.clone()],
             Self::InstallDocker { format, .. } => vec![format!("docker_from_{}", manager(format))],
             Self::InstallDockersOwn { format, repository, codename } => {
                 vec![format!("dockers_own_from_{}", manager(format)), repository.clone(), codename.clone()]
@@ -61,6 +64,7 @@ impl Step {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::InstallModules { package } => write!(f, "install {package}, which Docker needs"),
             Self::InstallDocker { version, .. } => write!(f, "install the distribution's Docker {version}"),
             Self::InstallDockersOwn { repository, .. } => {
                 write!(f, "install Docker from its own repository, {repository}")

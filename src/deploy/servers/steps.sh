@@ -47,6 +47,8 @@ docker_from_apt() {
     systemctl enable --now docker
 }
 
+from_dnf() { dnf -qy install "$1"; }
+
 docker_from_dnf() {
     dnf -qy install moby-engine
     systemctl enable --now docker

@@ -31,6 +31,13 @@ offered_docker() (
     esac
 )
 
+# Prints the package with the further modules of the running kernel. Mirrors drop those of older kernels.
+offered_modules() (
+    lists=$(mktemp -d) || exit
+    trap 'rm -rf "$lists"' EXIT
+    timeout 300 dnf -qy --setopt="cachedir=$lists" repoquery "kernel-modules-extra-$(uname -r)"
+)
+
 # The provider's boot script, or a step of a run that was interrupted, may still be at work.
 if [ -e /run/cloud-init/status.json ] && [ ! -e /run/cloud-init/result.json ]; then
     timeout 300 cloud-init status --wait >/dev/null 2>&1
@@ -71,10 +78,15 @@ fi
 
 if [ -n "${2:-}" ]; then
     if has dockerd || has docker; then
-        tell docker timeout 30 docker --host unix:///var/run/docker.sock info --format '{{.ServerVersion}} {{.Swarm.LocalNodeState}}'
+        tell docker timeout 30 docker --host unix:///var/run/docker.sock info \
+            --format '{{.ServerVersion}} {{.Swarm.LocalNodeState}} {{.DockerRootDir}}'
+        tell docker_program command -v docker
     else
         tell offered_docker offered_docker
     fi
+    case " $ID ${ID_LIKE:-} " in
+    *" rhel "*) modprobe --dry-run --quiet xt_addrtype || tell offered_modules offered_modules ;;
+    esac
 fi
 
 if has ufw; then

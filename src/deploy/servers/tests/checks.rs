@@ -78,6 +78,30 @@ fn a_server_gets_what_its_distribution_and_its_processor_need() {
 }
 
 #[test]
+fn a_docker_that_would_not_work_is_mended_or_refused() {
+    let alma = |changes: &[&str]| {
+        let system =
+            ["distribution almalinux rhel centos fedora", "kernel 6.12.0-55.el10.x86_64", "-offered_docker"];
+        second(&[&system[..], changes].concat())
+    };
+    let offered = "offered_modules kernel-modules-extra-0:6.12.0-55.el10.x86_64";
+    assert!(alma(&[offered])[1].starts_with("n2: install kernel-modules-extra-6.12.0-55.el10.x86_64, which"));
+    assert!(alma(&[offered, "failed docker"])[0].contains("run `dnf -y install kernel-modules-extra-6.12"));
+    assert_refused(&alma(&["offered_modules "]), "and reboot");
+    assert_refused(&alma(&["failed offered_modules"]), "`dnf makecache` fails");
+    assert!(alma(&[])[1].starts_with("n2: install Docker"));
+    assert!(alma(&["offered_modules ", "docker 29.0.0 inactive"])[1].starts_with("n2: install Overlay"));
+
+    assert_refused(&second(&["docker 28.1.1 inactive /var/snap/docker/common/var-lib-docker"]), "is a snap");
+    assert_refused(&second(&["failed docker", "docker_program /snap/bin/docker"]), "is a snap");
+    assert_refused(&second(&["distribution amzn fedora", "docker 25.0.8 inactive"]), "an image of Ubuntu");
+    assert_refused(
+        &second(&["distribution amzn centos rhel fedora", "-offered_docker"]),
+        "an image of Ubuntu",
+    );
+}
+
+#[test]
 fn a_swarm_may_stay_if_overlay_has_other_ports() {
     let swarm =
         ["docker 28.5.2 active", "+listeners tcp LISTEN 0 9 *:2377 *:* users:((\"dockerd\",pid=9,fd=7))"];
