@@ -160,7 +160,8 @@ impl JoinError {
     pub fn hint(&self) -> Option<String> {
         Some(match self {
             Self::Unreachable { addr, .. } => format!(
-                "check that overlayd runs there as a manager and that TCP port {} is open to this node",
+                "check that overlayd runs there as a manager and that TCP port {} is open to this node; by default, nodes \
+                 also need TCP and UDP 7946, and UDP 4789 or, with encryption, UDP 7945",
                 addr.port()
             ),
             Self::Elsewhere { dialled, advertised, listen } if advertised.ip() == *listen && dialled.ip() != *listen => {

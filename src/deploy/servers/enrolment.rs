@@ -5,76 +5,15 @@ use std::net::IpAddr;
 
 use overlay_api::model::{HostAddress, Nat, NodeId, UnderlayFamily};
 use overlay_api::text::{Hinted, list};
-use overlay_api::{EncryptionState, NodeRow};
 
 use super::address::NodeAddress;
 use super::package::Packages;
+use super::prospect::Prospect;
 use super::step::Step;
 use super::survey::Server;
 use super::{firewall, preparation};
 
 const MANAGERS: usize = 3;
-
-/// The cluster that the servers are to be in.
-#[derive(Debug, Clone)]
-pub struct Prospect {
-    /// It has none if the first server creates it.
-    pub nodes: Vec<NodeRow>,
-    /// Whether it encrypts.
-    pub is_encrypted: bool,
-    /// The address of a manager.
-    pub contact: IpAddr,
-}
-
-impl Prospect {
-    /// A cluster that exists.
-    ///
-    /// # Errors
-    /// The list has no manager.
-    pub fn of_nodes(nodes: Vec<NodeRow>, encryption: EncryptionState) -> Result<Self, Hinted> {
-        let manager = nodes.iter().find(|node| node.manager.is_some());
-        let manager =
-            manager.ok_or_else(|| Hinted::new("no manager is known", "`overlayctl status` shows why"))?;
-        let is_encrypted = matches!(encryption, EncryptionState::On | EncryptionState::TurningOn);
-        Ok(Self { contact: manager.addr, nodes, is_encrypted })
-    }
-
-    /// The cluster that the first server creates, or that it has created in an earlier run. `further` are the other servers.
-    ///
-    /// # Errors
-    /// The first server has no address, or is in a cluster that these arguments do not describe.
-    pub fn of_founder(
-        first: &Server,
-        further: &[Server],
-        encrypt: bool,
-        wishes: &[HostAddress],
-    ) -> Result<Self, Hinted> {
-        let Some(agent) = first.survey.agent.as_ref().filter(|_| first.survey.node().is_some()) else {
-            let address = NodeAddress::of_founder(first, wishes).map_err(|error| first.refusal(error))?;
-            return Ok(Self { nodes: Vec::new(), is_encrypted: encrypt, contact: address.advertise });
-        };
-        let refuse = |cause: &str, hint: &str| first.refusal(Hinted::new(cause, hint));
-        let nodes = serde_json::from_str(&first.survey.text("nodes"));
-        let nodes = nodes.map_err(|_| {
-            refuse("its agent does not list the nodes", "`overlayctl status` there shows why")
-        })?;
-        let cluster = Self::of_nodes(nodes, agent.encryption).map_err(|error| first.refusal(error))?;
-        let is_named =
-            |node: &&NodeRow| further.iter().chain([first]).any(|it| it.survey.hostname() == node.hostname);
-        let others = Vec::from_iter(cluster.nodes.iter().filter(|it| !is_named(it)).map(|it| &it.hostname));
-        if !others.is_empty() && further.iter().any(|server| server.survey.node().is_none()) {
-            return Err(refuse(
-                &format!("it is in a cluster with {}", list(&others, 5)),
-                "add servers to that cluster with `overlayctl node add`, or run `overlayctl cluster leave` there",
-            ));
-        }
-        if encrypt && !cluster.is_encrypted {
-            let hint = "leave out --encrypt, and run `overlayctl cluster encryption on` afterwards";
-            return Err(refuse("it is in a cluster that does not encrypt", hint));
-        }
-        Ok(cluster)
-    }
-}
 
 /// How a server gets into the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,13 +80,16 @@ struct FutureNode {
 }
 
 impl FutureNode {
-    /// Why no further server can have this name and this address.
-    fn conflict(&self, hostname: &str, address: IpAddr) -> Hinted {
-        let remove = self.id.map(|id| format!("if that node is lost, run `overlayctl node rm --force {id}`"));
+    /// Why no further server can have this name and this address. `removal` says how to remove this node, if it is down.
+    fn conflict(&self, hostname: &str, address: IpAddr, removal: Option<String>) -> Hinted {
+        let remove = removal.map(|removal| format!("{removal}; then repeat this command"));
         let (cause, cure) = match (self.hostname == hostname, self.address == address) {
-            (true, true) if self.id.is_some() => {
-                ("the cluster has a node with its name and its address".into(), None)
-            }
+            (true, true) if self.id.is_some() => (
+                "it has the name and the address of a manager, but not its state".into(),
+                remove.is_none().then_some(
+                    "that manager is not known to be down: check that the login leads to the right server, or try again in a minute",
+                ),
+            ),
             (true, _) => (
                 "another node has its host name".into(),
                 Some("rename it with `hostnamectl set-hostname NAME`"),
@@ -159,11 +101,11 @@ impl FutureNode {
         };
         Hinted::new(cause, Vec::from_iter(cure.into_iter().chain(remove.as_deref())).join("; "))
     }
+}
 
-    /// Such a node cannot be a manager, and its packets do not come from its address.
-    fn is_behind_nat(&self) -> bool {
-        [UnderlayFamily::V4, UnderlayFamily::V6].iter().any(|it| Nat::subnet(*it).contains(&self.address))
-    }
+/// A node with such an address cannot be a manager, and its packets do not come from that address.
+fn is_behind_nat(address: IpAddr) -> bool {
+    [UnderlayFamily::V4, UnderlayFamily::V6].iter().any(|it| Nat::subnet(*it).contains(&address))
 }
 
 impl Enrolment<'_> {
@@ -210,6 +152,28 @@ impl Enrolment<'_> {
         Ok(plans)
     }
 
+    /// What a firewall outside of the servers must allow, if one of them joins. The first blocked port hides the others.
+    pub fn outer_firewall(self, plans: &[ServerPlan]) -> Option<String> {
+        plans.iter().find(|plan| matches!(plan.admission, Admission::Join(_)))?;
+        let new = plans.iter().filter_map(|plan| match plan.admission {
+            Admission::Member(_) => None,
+            Admission::Init(address) | Admission::Join(address) => Some(address.advertise),
+        });
+        let old = self.cluster.nodes.iter().map(|node| node.addr).filter(|address| !is_behind_nat(*address));
+        let addresses = Vec::from_iter(new.chain(old).collect::<BTreeSet<_>>());
+        let settings = self.servers().filter_map(|server| server.survey.settings().ok());
+        let ports =
+            settings.map(|it| firewall::ports(&it, self.cluster.is_encrypted)).reduce(|mut all, ports| {
+                all.iter_mut().zip(ports).for_each(|((_, all), (_, numbers))| all.extend(numbers));
+                all
+            })?;
+        Some(format!(
+            "a cloud's firewall must allow {} in both directions between {}",
+            firewall::describe(&ports),
+            list(&addresses, 10)
+        ))
+    }
+
     fn servers(&self) -> impl Iterator<Item = &Server> {
         self.named.iter().chain(self.others)
     }
@@ -229,7 +193,13 @@ impl Enrolment<'_> {
         match (row, server.survey.node()) {
             (Some(row), id) if id.is_some() || !is_named => return Ok(Admission::Member(row.id)),
             (_, Some(_)) => {
-                let hint = "leave the server out, or run `overlayctl cluster leave` there, with --force on a last manager";
+                let join = if self.cluster.nodes.is_empty() {
+                    ", or name it first to let the others join it"
+                } else {
+                    ""
+                };
+                let hint =
+                    format!("leave the server out{join}; `{} status` shows its cluster", server.overlayctl());
                 return Err(Hinted::new("it is in another cluster", hint));
             }
             (_, None) => {}
@@ -250,7 +220,9 @@ impl Enrolment<'_> {
         if let Some(node) =
             nodes.iter().find(|node| node.hostname == hostname || node.address == address.advertise)
         {
-            return Err(node.conflict(&hostname, address.advertise));
+            let row = self.cluster.nodes.iter().find(|row| Some(row.id) == node.id);
+            let removal = row.and_then(|row| self.cluster.removal(row, &Vec::from_iter(self.servers())));
+            return Err(node.conflict(&hostname, address.advertise, removal));
         }
         nodes.push(FutureNode { id: None, hostname, address: address.advertise, is_manager: is_founder });
         Ok(if is_founder { Admission::Init(address) } else { Admission::Join(address) })
@@ -279,7 +251,7 @@ impl Enrolment<'_> {
     ) -> Result<Vec<Step>, Hinted> {
         let is_peer = |node: &&FutureNode| {
             node.hostname != plan.hostname
-                && !node.is_behind_nat()
+                && !is_behind_nat(node.address)
                 && (named.contains(&plan.hostname) || named.contains(&node.hostname))
         };
         let mut peers = Vec::from_iter(nodes.iter().filter(is_peer).map(|node| node.address));
@@ -297,9 +269,9 @@ impl Enrolment<'_> {
         let missing = MANAGERS.saturating_sub(nodes.iter().filter(|node| node.is_manager).count());
         let eligible = if nodes.len() == MANAGERS { plans.len() } else { self.named.len() };
         let is_fit = |plan: &&mut ServerPlan| {
-            nodes
-                .iter()
-                .any(|node| node.hostname == plan.hostname && !node.is_manager && !node.is_behind_nat())
+            nodes.iter().any(|node| {
+                node.hostname == plan.hostname && !node.is_manager && !is_behind_nat(node.address)
+            })
         };
         let candidates = Vec::from_iter(plans.iter_mut().take(eligible).filter(is_fit).take(missing));
         if candidates.len() == missing {

@@ -21,6 +21,10 @@ pub(super) fn ports(settings: &Config, is_encrypted: bool) -> [Ports; 2] {
     ]
 }
 
+pub(super) fn describe([(_, tcp), (_, udp)]: &[Ports; 2]) -> String {
+    format!("TCP {} and UDP {}", joined(tcp), joined(udp))
+}
+
 /// The steps that open a server's ports for those `peers` that have no rules yet. `own` is the address on its card.
 pub(super) fn openings(
     survey: &Survey,
@@ -47,8 +51,7 @@ pub(super) fn openings(
             sources.extend((!missing.is_empty()).then_some(*peer));
             rules.extend(missing);
         }
-        let [tcp, udp] = ports.each_ref().map(|(_, numbers)| joined(numbers));
-        let ports = format!("TCP {tcp} and UDP {udp}");
+        let ports = describe(&ports);
         let device = device.unwrap_or_default().to_owned();
         (!rules.is_empty()).then_some(Step::OpenPorts { firewall, device, ports, sources, rules })
     };

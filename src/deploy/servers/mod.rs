@@ -9,6 +9,7 @@
 //! | `step` | one change of a server, and the script that makes it |
 //! | `firewall` | the rules that a server lacks for the other nodes |
 //! | `preparation` | the checks and the steps for a server that is in no cluster |
+//! | `prospect` | the cluster that the servers are to be in |
 //! | `enrolment` | the plan that makes nodes of servers |
 //! | [`upgrade`] | the plan of an upgrade, and the faults that stop it |
 
@@ -17,6 +18,7 @@ mod enrolment;
 mod firewall;
 mod package;
 mod preparation;
+mod prospect;
 mod step;
 mod survey;
 #[cfg(test)]
@@ -24,7 +26,8 @@ mod tests;
 pub mod upgrade;
 
 pub use self::address::{NodeAddress, is_public};
-pub use self::enrolment::{Admission, Enrolment, Prospect, ServerPlan};
+pub use self::enrolment::{Admission, Enrolment, ServerPlan};
 pub use self::package::{Package, PackageFormat, PackageKind, Packages};
+pub use self::prospect::Prospect;
 pub use self::step::{STEPS_SCRIPT, Step};
 pub use self::survey::{SURVEY_SCRIPT, Server, Survey, route_source};

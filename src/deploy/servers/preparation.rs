@@ -73,8 +73,7 @@ fn check_ports(survey: &Survey, settings: &Config) -> Result<(), Hinted> {
     let is_in_swarm = survey.words("docker").nth(1).is_some_and(|state| state != "inactive");
     let other_ports = "set other ports in /etc/overlay/overlayd.toml on all servers";
     if is_in_swarm && shares_ports_with_swarm {
-        let hint =
-            format!("run `docker swarm leave` there, or {other_ports}: api_port, gossip_port and data_port");
+        let hint = format!("{other_ports}: api_port, gossip_port and data_port");
         return Err(Hinted::new("it is in a Docker swarm, which uses Overlay's ports", hint));
     }
     survey.require("listeners", "ss -lntup")?;
@@ -181,7 +180,7 @@ fn agent(survey: &Survey, packages: &Packages) -> Result<Option<Step>, Hinted> {
     if survey.has("state") {
         return Err(Hinted::new(
             "it has the state of an agent that does not answer, so it may be in a cluster",
-            "run `systemctl start overlayd` there; if the agent is gone for good, delete /var/lib/overlay",
+            "run `systemctl start overlayd` there; if its package was removed, install that again",
         ));
     }
     packages.for_server(survey).map(|package| Some(Step::InstallAgent(package)))

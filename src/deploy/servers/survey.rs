@@ -9,6 +9,8 @@ use overlay_api::{EncryptionState, NodeRow};
 use overlay_core::config::{Config, Destination};
 use serde::Deserialize;
 
+use crate::words::overlayctl_on;
+
 /// The script whose output [`Survey::parse`] reads.
 pub const SURVEY_SCRIPT: &str = include_str!("survey.sh");
 
@@ -26,6 +28,11 @@ pub struct Server {
 }
 
 impl Server {
+    /// The start of a command that reaches the server's agent from this machine.
+    pub(super) fn overlayctl(&self) -> String {
+        overlayctl_on(self.login.as_ref())
+    }
+
     /// Names the server in a reason for which nothing is changed.
     pub(super) fn refusal(&self, error: Hinted) -> Hinted {
         let login = self.login.as_ref().map(|login| format!(" ({login})")).unwrap_or_default();

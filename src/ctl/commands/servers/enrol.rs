@@ -96,7 +96,7 @@ pub(in crate::commands) fn create(
         printable(&name)
     )?;
     context::note_rival(rival, progress)?;
-    examine(&manager, &Diagnosis::default(), out, progress)
+    examine(&run, &manager, &Diagnosis::default(), out, progress)
 }
 
 /// A name may pass from a former cluster to a new one on the same server, but not to other servers.
@@ -155,21 +155,25 @@ pub(in crate::commands) fn add(
         contexts.remember(&name, nodes, &run.members());
         contexts.save()?;
     }
-    examine(&manager, &before, out, progress)
+    examine(&run, &manager, &before, out, progress)
 }
 
 /// Ends with `doctor`, once the new nodes have settled.
 fn examine(
+    run: &Run,
     manager: &Client,
     before: &Diagnosis,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    Reporter::show(progress, |reporter| {
+    let is_healthy = Reporter::show(progress, |reporter| {
         reporter.say("cluster", "waiting until all nodes work together");
         // `doctor` prints the faults that stay.
-        await_health(manager, Duration::ZERO, |after| upgrade::new_faults(before, after)).ok();
+        await_health(manager, Duration::ZERO, |after| upgrade::new_faults(before, after)).is_ok()
     });
+    if !is_healthy {
+        warn(run.outer_firewall.as_slice(), progress)?;
+    }
     doctor::run(manager, &doctor::DoctorArgs::default(), out)
 }
 
@@ -180,6 +184,8 @@ struct Run {
     /// How many of the fleet's servers the user has named. They come first.
     named: usize,
     plans: Vec<ServerPlan>,
+    /// All that must be open between the nodes, if a server joins.
+    outer_firewall: Option<String>,
 }
 
 impl Run {
@@ -209,8 +215,12 @@ impl Run {
         };
         let plans = enrolment.plan().map_err(|refusals| refused(refusals, progress))?;
         let hosts = Vec::from_iter(plans.iter().map(|plan| (plan.hostname.as_str(), plan.lines())));
+        let outer_firewall = enrolment.outer_firewall(&plans);
+        if let Some(rule) = &outer_firewall {
+            writeln!(progress, "note: {rule}")?;
+        }
         let is_agreed = args.plan.propose(&hosts, out, progress)?;
-        Ok(is_agreed.then_some(Self { cluster, fleet, named, plans }))
+        Ok(is_agreed.then_some(Self { cluster, fleet, named, plans, outer_firewall }))
     }
 
     /// The nodes that the cluster had before.
@@ -250,7 +260,7 @@ impl Run {
                         join(&login.agent()?, address, &manager)
                     }
                 };
-                ids.push(id.map_err(|error| on_node(plan, &error))?);
+                ids.push(id.map_err(|error| self.on_node(plan, &error))?);
             }
             for (id, plan) in ids.iter().zip(&self.plans).filter(|(_, plan)| plan.is_promoted) {
                 reporter.say(&plan.hostname, "become a manager");
@@ -259,13 +269,23 @@ impl Run {
                         routes::SET_NODE_ROLE.request(&id.to_string(), &NodeRole { role: Role::Manager }),
                     )
                 };
-                patiently(promote).map_err(|error| on_node(plan, &error))?;
+                patiently(promote).map_err(|error| self.on_node(plan, &error))?;
             }
             let logins = self.fleet.logins[..self.named].iter().zip(ids);
             let nodes = logins
                 .filter_map(|(login, id)| Some(KnownNode { id, login: login.destination()?.to_string() }));
             Ok((manager, nodes.collect()))
         })
+    }
+
+    fn on_node(&self, plan: &ServerPlan, error: &Error) -> Error {
+        let cures =
+            self.outer_firewall.clone().filter(|_| error.is_transient()).into_iter().chain(error.hint());
+        let hint = match Vec::from_iter(cures).join("; ").as_str() {
+            "" => "run this command again".to_owned(),
+            cures => format!("{cures}; then run this command again"),
+        };
+        failure(format!("{}: {error}", plan.hostname), hint)
     }
 
     /// The agent of a manager, or of the server that is about to create the cluster.
@@ -310,9 +330,4 @@ fn join(agent: &Client, address: NodeAddress, manager: &Client) -> Result<NodeId
         joined => joined,
     }
     .map(|joined| joined.node)
-}
-
-fn on_node(plan: &ServerPlan, error: &Error) -> Error {
-    let cure = error.hint().map(|hint| format!("{hint}; then ")).unwrap_or_default();
-    failure(format!("{}: {error}", plan.hostname), format!("{cure}run this command again"))
 }

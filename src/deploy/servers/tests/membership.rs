@@ -1,6 +1,6 @@
 //! Second runs, other clusters, and the choice of managers.
 
-use overlay_api::EncryptionState;
+use overlay_api::{EncryptionState, NodeStatus};
 
 use super::*;
 
@@ -44,7 +44,51 @@ fn no_cluster_is_joined_or_extended_by_accident() {
     let in_clear = format!(r#"status {{"node": "{:032x}", "hostname": "n1"}}"#, 1);
     assert_refused(&create(&[node(1, &[row(1, true)], &[&in_clear])]), "does not encrypt");
     assert_refused(&create(&[node(1, &[], &["-nodes", "failed nodes"])]), "does not list the nodes");
-    assert_refused(&add(&[row(1, true), row(2, true)], &[prepared(2)], &[]), "overlayctl node rm --force");
+}
+
+#[test]
+fn a_reinstalled_first_server_is_led_back_into_its_cluster() {
+    let down = |number| NodeRow { status: NodeStatus::Down, ..row(number, true) };
+    let again = |rows: &[NodeRow]| create(&[prepared(1), node(2, rows, &[]), node(3, rows, &[])]);
+    let remove = format!("run `overlayctl -H ssh://192.0.2.2 node rm --force {:032x}`", 1);
+    let rows = [down(1), row(2, true), row(3, true)];
+    assert_refused(&again(&rows), &remove);
+    assert_refused(
+        &create(&[server(1, &["hostname new"]), node(2, &rows, &[]), node(3, &rows, &[])]),
+        &remove,
+    );
+    assert_eq!(again(&rows[1..]), ["n1: join as a manager, with the address 192.0.2.1", "n2: ", "n3: "]);
+
+    let cases: [(&[NodeRow], &str); 3] = [
+        (&[down(1), row(2, true), row(3, true), row(4, false)], "node add ssh://192.0.2.1`"),
+        (&[down(1), row(2, true), row(3, false)], "cluster init --force-new-cluster`"),
+        (&[down(1), row(2, false), row(3, false)], "cluster restore FILE`"),
+    ];
+    for (rows, words) in cases {
+        assert_refused(&again(rows), words);
+        assert_refused(&again(rows), &remove);
+    }
+}
+
+#[test]
+fn no_refusal_advises_giving_up_what_may_be_alive() {
+    let rows = [row(1, true), row(2, true), row(3, true)];
+    let only_forwards = NodeRow { status: NodeStatus::Down, answers: Some(true), ..row(2, false) };
+    for lines in [
+        add(&rows, &[prepared(2)], &[]),
+        add(&rows, &[server(9, &["hostname n2"])], &[]),
+        add(&[row(1, true), only_forwards], &[server(9, &["hostname n2"])], &[]),
+        add(&rows, &[node(9, &[row(9, true)], &[])], &[]),
+        add(&rows, &[server(9, &["+has state"])], &[]),
+        add(&rows, &[server(9, &["docker 28.5.2 active"])], &[]),
+        create(&[node(1, &rows, &[]), prepared(9)]),
+    ] {
+        assert_refused(&lines, "");
+        assert!(
+            !["node rm", "cluster leave", "swarm leave", "delete"].iter().any(|it| lines[0].contains(it)),
+            "{lines:?}"
+        );
+    }
 }
 
 #[test]
