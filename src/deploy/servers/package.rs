@@ -63,10 +63,12 @@ pub(super) struct Installed<'a> {
 
 impl<'a> Installed<'a> {
     pub(super) fn on(survey: &'a Survey) -> Option<Self> {
-        let [format, version, state] = Vec::from_iter(survey.words("package"))[..] else { return None };
+        // rpm lists both versions of an upgrade that was cut off.
+        let words = Vec::from_iter(survey.words("package"));
+        let [ref former @ .., format, version, state] = words[..] else { return None };
         let formats = [PackageFormat::Deb, PackageFormat::Rpm, PackageFormat::Archive];
         let format = formats.into_iter().find(|it| it.word() == format)?;
-        Some(Self { format, version, is_complete: state == "installed" })
+        Some(Self { format, version, is_complete: state == "installed" && former.is_empty() })
     }
 }
 

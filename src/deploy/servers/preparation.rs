@@ -22,6 +22,7 @@ pub(super) fn steps(
     let results = [
         check_system(survey).map(|()| None),
         check_ports(survey, &settings).map(|()| None),
+        Ok(survey.has("unfinished_dpkg").then_some(Step::FinishDpkg)),
         modules(survey),
         docker(survey),
         agent(survey, packages),

@@ -14,6 +14,8 @@ pub const STEPS_SCRIPT: &str = include_str!("steps.sh");
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the texts below say what the fields are")]
 pub enum Step {
+    /// Configures the packages that dpkg has unpacked before a power cut. Until then, apt refuses all work.
+    FinishDpkg,
     /// Installs the modules of the running kernel that Docker's firewall rules need.
     InstallModules { package: String },
     /// Installs the distribution's Docker.
@@ -22,6 +24,8 @@ pub enum Step {
     InstallDockersOwn { format: PackageFormat, repository: String, codename: String },
     /// Installs, upgrades or downgrades the agent.
     InstallAgent(Package),
+    /// Restarts the standby for DNS with the new program and unit. The agent must answer meanwhile.
+    RestartStandby,
     /// Starts WireGuard in user space.
     StartWireguardGo { device: String },
     /// Lets a user other than root use Docker and the agent.
@@ -43,6 +47,8 @@ impl Step {
     pub fn words(&self) -> Vec<String> {
         let manager = |format: &PackageFormat| if *format == PackageFormat::Deb { "apt" } else { "dnf" };
         match self {
+            Self::FinishDpkg => vec!["finish_dpkg".into()],
+            Self::RestartStandby => vec!["restart_standby".into()],
             Self::InstallModules { package } => vec!["from_dnf".into(), package.clone()],
             Self::InstallDocker { format, .. } => vec![format!("docker_from_{}", manager(format))],
             Self::InstallDockersOwn { format, repository, codename } => {
@@ -64,6 +70,8 @@ impl Step {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::FinishDpkg => write!(f, "let dpkg finish the installations that it has begun"),
+            Self::RestartStandby => write!(f, "restart overlayd-dns, once the agent answers in its place"),
             Self::InstallModules { package } => write!(f, "install {package}, which Docker needs"),
             Self::InstallDocker { version, .. } => write!(f, "install the distribution's Docker {version}"),
             Self::InstallDockersOwn { repository, .. } => {

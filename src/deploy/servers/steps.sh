@@ -9,15 +9,20 @@ export LC_ALL=C OVERLAY_HOST='' PATH="$PATH:/usr/local/bin:/usr/sbin:/sbin:/opt/
 export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
 
 # On a new server, unattended upgrades hold apt's locks for minutes.
-apt_get() {
+when_unlocked() {
     for _ in $(seq 300); do
-        if apt-get -qy --no-remove -o Dpkg::Use-Pty=0 -o Dpkg::Options::=--force-confold "$@" >"$work/apt" 2>&1; then return; fi
-        grep -q 'Could not get lock' "$work/apt" || break
+        if "$@" >"$work/apt" 2>&1; then return; fi
+        grep -qE 'Could not get lock|locked by another process' "$work/apt" || break
         sleep 2
     done
     cat "$work/apt"
     return 1
 }
+
+apt_get() { when_unlocked apt-get -qy --no-remove -o Dpkg::Use-Pty=0 -o Dpkg::Options::=--force-confold "$@"; }
+
+# This fails for a package that is half unpacked. If that is ours, install_agent mends it, and otherwise apt names it.
+finish_dpkg() { when_unlocked dpkg --force-confold --configure --pending || true; }
 
 # Prints the package's name, architecture and version, and fails if the file is damaged.
 inspect() {
@@ -82,23 +87,46 @@ dockers_own_from_dnf() {
 
 install_agent() {
     mv "$work/input" "$work/overlayd.$1"
+    # systemd refuses to start a unit that has just failed several times.
+    systemctl reset-failed 'overlayd*'
     case $1 in
     deb)
-        command -v nft || apt_get update
-        apt_get install --allow-downgrades "$work/overlayd.deb"
+        command -v nft >/dev/null || apt_get update
+        # apt does not replace a package whose installation was cut off.
+        if dpkg-query --status overlayd 2>/dev/null | grep -qE '^Status:.* (half-|unpacked)'; then
+            when_unlocked dpkg --force-confold --install "$work/overlayd.deb"
+        else
+            apt_get install --reinstall --allow-downgrades "$work/overlayd.deb"
+        fi
         ;;
-    rpm) dnf -qy install "$work/overlayd.rpm" ;;
+    rpm)
+        # An upgrade that was cut off leaves both versions in rpm's database.
+        if [ "$(rpm --query overlayd | wc -l)" -gt 1 ]; then
+            rpm --upgrade --force --nosignature "$work/overlayd.rpm"
+        else
+            dnf -qy install "$work/overlayd.rpm"
+        fi
+        ;;
     archive)
         tar -xzf "$work/overlayd.archive" -C "$work" --strip-components 1
         "$work/install"
         ;;
     esac
-    if ! systemctl start overlayd; then
-        journalctl --unit overlayd --output cat --no-pager --lines 10
-        return 1
-    fi
+    systemctl reset-failed 'overlayd*'
+    systemctl --quiet start overlayd || { echo "the agent does not start" && return 1; }
+    ! systemctl --quiet is-enabled overlayd-docker.socket || systemctl start overlayd-docker.socket
     overlayctl status
 }
+
+# Prints the last lines of an agent that does not run, each once, and how it has exited. systemd's other lines would displace them.
+agent_log() {
+    ! systemctl --quiet is-active overlayd || return 0
+    set -- journalctl --quiet --unit overlayd --since -5min --output cat --lines 200
+    "$@" --identifier overlayd --reverse | awk '$2 !~ /^(INFO|DEBUG|TRACE)$/ && !seen[$0]++ && ++lines <= 20' | tac
+    "$@" | grep -E '^overlayd.service: (Main process exited|Failed at step)' | tail -n 1
+}
+
+restart_standby() { ! systemctl --quiet is-active overlayd-dns || systemctl restart overlayd-dns; }
 
 start_wireguard_go() { systemctl enable --now "overlayd-wireguard-go@$1"; }
 
@@ -146,7 +174,7 @@ cat >"$work/input" || exit
 [ "$(wc -c <"$work/input")" = "$1" ] || { echo "the upload is incomplete" >&2 && exit 1; }
 shift
 
-if [ "$1" = inspect ]; then
+if [ "$1" = inspect ] || [ "$1" = agent_log ]; then
     set -e
     "$@"
     exit
@@ -159,5 +187,5 @@ flock 9
     "$@"
 ) >"$work/log" 2>&1 </dev/null 9>&-
 status=$?
-[ $status = 0 ] || tail -n 20 "$work/log" >&2
+[ $status = 0 ] || tail -n 20 "$work/log"
 exit $status

@@ -60,6 +60,7 @@ tell listeners ss -Hlntup
 [ ! -d /run/systemd/system ] || echo "has systemd"
 ! { [ -d /sys/module/wireguard ] || modinfo wireguard; } >/dev/null 2>&1 || echo "has wireguard"
 [ ! -e /var/lib/overlay/overlay.redb ] || echo "has state"
+for entry in /var/lib/dpkg/updates/[0-9]*; do [ ! -e "$entry" ] || echo "has unfinished_dpkg"; done
 for program in nft wireguard-go; do ! has $program || echo "has $program"; done
 
 [ ! -e /etc/overlay/overlayd.toml ] || tell settings cat /etc/overlay/overlayd.toml
@@ -67,7 +68,7 @@ if dpkg-query --search /usr/bin/overlayd >/dev/null 2>&1; then
     # shellcheck disable=SC2016  # dpkg-query expands these
     tell package dpkg-query --show --showformat 'deb ${Version} ${db:Status-Status}' overlayd
 elif rpm --query --file /usr/bin/overlayd >/dev/null 2>&1; then
-    tell package rpm --query --queryformat 'rpm %{VERSION}+%{RELEASE} installed' overlayd
+    tell package rpm --query --queryformat 'rpm %{VERSION}+%{RELEASE} installed\n' overlayd
 elif [ -e /etc/systemd/system/overlayd.service ] && has overlayd; then
     echo "package archive $(overlayd --version | cut -d ' ' -f 2) installed"
 fi

@@ -2,10 +2,12 @@
 
 use overlay_api::text::{Hinted, list};
 use overlay_api::{Diagnosis, Finding, ManagerState, NodeRow, Severity};
+use overlay_core::config::Destination;
 
 use super::package::{Installed, Packages};
 use super::step::Step;
 use super::survey::Server;
+use crate::words::{overlayctl_on, quoted};
 
 /// What happens to one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +20,44 @@ pub struct NodeUpgrade {
     pub has_the_package: bool,
     /// What is left to do.
     pub step: Option<Step>,
+    /// What must come before that step.
+    pub repair: Option<Step>,
+}
+
+impl NodeUpgrade {
+    /// The plan in words. It is empty if there is nothing to do.
+    pub fn lines(&self) -> Vec<String> {
+        let Some(step) = &self.step else { return Vec::new() };
+        let install = format!("{step}, in place of {}, and restart the agent", self.version);
+        self.repair.iter().map(Step::to_string).chain([install, Step::RestartStandby.to_string()]).collect()
+    }
+}
+
+/// Why the upgrade has stopped at a node, or else at one of an earlier run. The commands name the login `entry`, since no agent
+/// of a remembered cluster may be left to answer.
+pub fn stopped(
+    entry: Option<&Destination>,
+    at: Option<&NodeUpgrade>,
+    faults: &str,
+    later: &[NodeUpgrade],
+) -> Hinted {
+    let overlayctl = overlayctl_on(entry);
+    let waiting =
+        Vec::from_iter(later.iter().filter(|it| !it.has_the_package).map(|it| quoted(&it.hostname)));
+    let go_on = match waiting.is_empty() {
+        true => String::new(),
+        false => format!("; `{overlayctl} node upgrade {}` goes on in spite of it", waiting.join(" ")),
+    };
+    let place = at.map_or("a node that has the package already", |node| &node.hostname);
+    let node = quoted(at.map_or("NODE", |node| &node.hostname));
+    let version = at.filter(|node| !node.has_the_package).map_or("its former version", |node| &node.version);
+    Hinted::new(
+        format!("the upgrade has stopped at {place}: {faults}"),
+        format!(
+            "`{overlayctl} doctor` names the cure; to take the node back, run `{overlayctl} node upgrade --allow-downgrade \
+             --package FORMER {node}` with the package of {version}{go_on}"
+        ),
+    )
 }
 
 /// The plan for each server.
@@ -60,11 +100,13 @@ fn plan_one(server: &Server, packages: &Packages, allow_downgrade: bool) -> Resu
         ));
     }
     let has_the_package = package.version == installed.version;
+    let is_done = has_the_package && installed.is_complete && server.survey.has_agent();
     Ok(NodeUpgrade {
         hostname: server.survey.hostname(),
         version: installed.version.to_owned(),
         has_the_package,
-        step: (!has_the_package || !installed.is_complete).then_some(Step::InstallAgent(package)),
+        step: (!is_done).then_some(Step::InstallAgent(package)),
+        repair: server.survey.has("unfinished_dpkg").then_some(Step::FinishDpkg),
     })
 }
 

@@ -134,14 +134,32 @@ impl Login {
         let _awaited = steps::awaiting(hostname);
         reporter.say(hostname, step.to_string());
         let upload = if let Step::InstallAgent(package) = step { Some(package.file.as_path()) } else { None };
-        self.step(&step.words(), upload)?.map_err(|cause| {
-            failure(format!("{hostname}: cannot {step}:\n{cause}"), "mend that, and run the command again")
+        self.step(&step.words(), upload)?.map_err(|error| {
+            let cause = match &error {
+                RunError::Failed { output, .. } if !output.trim().is_empty() => output.trim().to_owned(),
+                _ => error.to_string(),
+            };
+            let log = if upload.is_some() { self.agent_log() } else { String::new() };
+            failure(
+                format!("{hostname}: cannot {step}:\n{cause}{log}"),
+                "mend that, and run the command again",
+            )
         })?;
         let mut session = self.session.lock();
         if let (Step::GrantAccess { .. }, Some(old)) = (step, &*session) {
             *session = Some(Arc::new(old.renew().map_err(|failure| failure.at(old.destination()))?));
         }
         Ok(())
+    }
+
+    /// Further lines for an error, with the agent's last messages. There are none if it runs.
+    pub(super) fn agent_log(&self) -> String {
+        match self.step(&["agent_log".into()], None) {
+            Ok(Ok(log)) if !log.trim().is_empty() => {
+                format!("\nthe agent's log ends with:\n  {}", log.trim().replace('\n', "\n  "))
+            }
+            _ => String::new(),
+        }
     }
 
     /// Runs a function of the script of steps. The inner error has its last words.

@@ -7,14 +7,17 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use overlay_api::text::{Hinted, list};
 use overlay_api::{ManagerState, NodeDetail, routes};
+use overlay_core::config::Config;
+use overlay_deploy::servers::Step;
 use overlay_deploy::servers::upgrade::{self, NodeUpgrade};
 
 use super::fleet::Fleet;
+use super::login::Login;
 use super::packages::Candidates;
 use super::plan::{PlanArgs, refused};
 use super::watch::{await_health, diagnose};
 use crate::client::Client;
-use crate::error::{Error, failure};
+use crate::error::Error;
 use crate::output::{printable, warn};
 use crate::steps::Reporter;
 
@@ -49,6 +52,13 @@ pub(in crate::commands) fn upgrade(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let candidates = Candidates::find(&args.plan.packages)?;
+    if let Err(silence) = entry.watchful().call(routes::STATUS.request()) {
+        let fleet = host_without_agent(entry, args)?.ok_or(silence)?;
+        let has_more = args.all || args.nodes.len() > 1;
+        if !revive(entry, &fleet, &candidates, args, out, progress)? || !has_more {
+            return Ok(());
+        }
+    }
     let mut fleet = Fleet::default();
     let unreached = fleet.add_nodes(entry, &select(entry, args)?, progress);
     if !unreached.is_empty() {
@@ -60,15 +70,13 @@ pub(in crate::commands) fn upgrade(
         };
         return Err(refused(unreached.iter().map(with_hint).collect(), progress));
     }
-    let packages = candidates.for_servers(fleet.logins.iter().zip(&fleet.servers), progress)?;
-    let upgrades = upgrade::plan(&fleet.servers, &packages, args.allow_downgrade);
-    let upgrades = upgrades.map_err(|refusals| refused(refusals, progress))?;
+    let upgrades = plan(&fleet, &candidates, args, progress)?;
 
     if args.all && !upgrade::faults_of_upgraded(&upgrades, &diagnose(entry)?).is_empty() {
         // The last node of an interrupted run may only need a moment more.
         writeln!(progress, "waiting for the nodes that have the package already")?;
         await_health(entry, Duration::ZERO, |now| upgrade::faults_of_upgraded(&upgrades, now))
-            .map_err(|faults| stopped("a node that has the package already", &faults, &upgrades))?;
+            .map_err(|faults| stopped(entry, None, &faults.join("; "), &upgrades))?;
     }
     upgrade::check_majority(&upgrades, &entry.call(routes::LIST_NODES.request())?)
         .map_err(|refusal| refused(vec![refusal], progress))?;
@@ -78,22 +86,16 @@ pub(in crate::commands) fn upgrade(
         .iter()
         .map(|it| printable(&format!("this fault does not stop the upgrade: {}", it.summary)));
     warn(&Vec::from_iter(known), progress)?;
-    let hosts = upgrades.iter().map(|node| {
-        let line = node.step.iter().map(|step| format!("{step}, in place of {}", node.version));
-        (node.hostname.as_str(), line.collect())
-    });
+    let hosts = upgrades.iter().map(|node| (node.hostname.as_str(), node.lines()));
     if !args.plan.propose(&Vec::from_iter(hosts), out, progress)? {
         return Ok(());
     }
 
     Reporter::show(progress, |reporter| {
         for (index, (login, node)) in fleet.logins.iter().zip(&upgrades).enumerate() {
-            let Some(step) = &node.step else { continue };
-            let stop = |faults: Vec<String>| stopped(&node.hostname, &faults, &upgrades[index + 1..]);
-            login.apply(&node.hostname, step, reporter).map_err(|error| stop(vec![error.to_string()]))?;
-            login.rest();
-            reporter.say(&node.hostname, "watching for new faults");
-            await_health(entry, QUIET, |after| upgrade::new_faults(&before, after)).map_err(stop)?;
+            let watch = || await_health(entry, QUIET, |after| upgrade::new_faults(&before, after));
+            install(login, node, reporter, watch)
+                .map_err(|faults| stopped(entry, Some(node), &faults, &upgrades[index + 1..]))?;
         }
         Ok::<_, Error>(())
     })?;
@@ -103,6 +105,68 @@ pub(in crate::commands) fn upgrade(
         writeln!(out, "Upgraded without a new fault: {}.", printable(&list(&upgraded, 10)))?;
     }
     Ok(())
+}
+
+fn plan(
+    fleet: &Fleet,
+    candidates: &Candidates,
+    args: &UpgradeArgs,
+    progress: &mut dyn Write,
+) -> Result<Vec<NodeUpgrade>, Error> {
+    let packages = candidates.for_servers(fleet.logins.iter().zip(&fleet.servers), progress)?;
+    upgrade::plan(&fleet.servers, &packages, args.allow_downgrade)
+        .map_err(|refusals| refused(refusals, progress))
+}
+
+/// Carries out the plan of one node, or returns the faults. Until `watch` succeeds, the standby for DNS may be all that answers.
+fn install(
+    login: &Login,
+    node: &NodeUpgrade,
+    reporter: &Reporter,
+    watch: impl Fn() -> Result<(), Vec<String>>,
+) -> Result<(), String> {
+    let Some(step) = &node.step else { return Ok(()) };
+    let apply = |step: &Step| login.apply(&node.hostname, step, reporter).map_err(|error| error.to_string());
+    node.repair.iter().chain([step]).try_for_each(apply)?;
+    reporter.say(&node.hostname, "watching for new faults");
+    watch().map_err(|faults| faults.join("; ") + &login.agent_log())?;
+    apply(&Step::RestartStandby)?;
+    login.rest();
+    Ok(())
+}
+
+/// The host of `entry`, if the user has named it and its agent does not even answer root.
+fn host_without_agent(entry: &Client, args: &UpgradeArgs) -> Result<Option<Fleet>, Error> {
+    let usual = Config::default();
+    if entry.socket() != usual.socket || entry.session().is_none() && !usual.state_dir.exists() {
+        return Ok(None);
+    }
+    let login = Login::beside(entry)?;
+    let server = login.survey(false)?;
+    let is_named = args.all || args.nodes.iter().any(|it| it == "self" || *it == server.survey.hostname());
+    Ok((is_named && !server.survey.has_agent()).then(|| Fleet { logins: vec![login], servers: vec![server] }))
+}
+
+/// Installs the package on that host, and returns whether the user has agreed. No diagnosis exists with which to compare.
+fn revive(
+    entry: &Client,
+    fleet: &Fleet,
+    candidates: &Candidates,
+    args: &UpgradeArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<bool, Error> {
+    let node = plan(fleet, candidates, args, progress)?.remove(0);
+    let name = printable(&node.hostname);
+    warn(&[format!("the agent of {name} does not answer, so this plan is only for that node")], progress)?;
+    if !args.plan.propose(&[(&node.hostname, node.lines())], out, progress)? {
+        return Ok(false);
+    }
+    let watch = || await_health(entry, QUIET, |_| Vec::new());
+    Reporter::show(progress, |reporter| install(&fleet.logins[0], &node, reporter, watch))
+        .map_err(|faults| stopped(entry, Some(&node), &faults, &[]))?;
+    writeln!(out, "The agent of {name} answers again.")?;
+    Ok(true)
 }
 
 /// The nodes in the order of their upgrade.
@@ -133,18 +197,6 @@ fn select(entry: &Client, args: &UpgradeArgs) -> Result<Vec<NodeDetail>, Error> 
     Ok(nodes)
 }
 
-fn stopped(at: &str, faults: &[String], later: &[NodeUpgrade]) -> Error {
-    let waiting =
-        Vec::from_iter(later.iter().filter(|it| !it.has_the_package).map(|it| it.hostname.as_str()));
-    let go_on = match waiting.is_empty() {
-        true => String::new(),
-        false => format!("; `overlayctl node upgrade {}` goes on in spite of it", waiting.join(" ")),
-    };
-    failure(
-        format!("the upgrade has stopped at {at}: {}", faults.join("; ")),
-        format!(
-            "`overlayctl doctor` names the cure; `overlayctl node upgrade --allow-downgrade --package FORMER NODE` takes a \
-             node back{go_on}"
-        ),
-    )
+fn stopped(entry: &Client, at: Option<&NodeUpgrade>, faults: &str, later: &[NodeUpgrade]) -> Error {
+    Error::Step(upgrade::stopped(entry.session().as_ref().map(|it| it.destination()), at, faults, later))
 }

@@ -44,6 +44,22 @@ fn a_node_gets_the_package_in_its_own_format_unless_it_has_it_whole() {
 }
 
 #[test]
+fn what_a_power_cut_has_left_is_finished() {
+    let lines = |changes: &[&str]| {
+        let servers = [node(1, &[], changes)];
+        plan(&servers, &packages(&servers, NEW), false).unwrap()[0].lines()
+    };
+    let [old, new] = [OLD, NEW].map(|version| format!("+package rpm {version} installed"));
+    assert!(lines(&[&new]).is_empty());
+    assert!(lines(&[&old, &new])[0].starts_with("install"));
+    assert!(lines(&[&new, "-status"])[0].starts_with("install"));
+    assert!(
+        lines(&[&format!("package deb {OLD} half-installed"), "+has unfinished_dpkg"])[0]
+            .starts_with("let dpkg")
+    );
+}
+
+#[test]
 fn a_downgrade_needs_its_flag() {
     let installed = [format!("deb {NEW} installed")];
     assert!(upgrade(&installed, OLD, false).unwrap_err().contains("--allow-downgrade"));
