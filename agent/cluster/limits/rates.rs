@@ -118,8 +118,8 @@ impl RateLimits {
             ForeignCluster::is_cause_of(error) || ForeignCluster::was_reported_by_peer(error)
         });
         let cause = if foreign {
-            "it belongs to another cluster, or it joins with another cluster's token: if it should be in this cluster, \
-             run `overlayctl cluster leave --force` there, and join it with a token from here"
+            "it belongs to another cluster, or it joins with another cluster's token: `overlayctl status` there \
+             shows its cluster"
                 .to_owned()
         } else {
             error.to_string()

@@ -29,13 +29,14 @@ impl Exclusion {
                 "run `overlayctl cluster leave --force` on this node; it may then join again, as a new node"
             }
             Self::CertificateExpired => {
-                "check this node's clock; if it is right, run `overlayctl cluster leave --force` on this node, and let \
-                 it join again; if the certificates of all managers have ended, run \
-                 `overlayctl cluster init --force-new-cluster` on one of them instead"
+                "check this node's clock; if the certificates of all managers have ended, run \
+                 `overlayctl cluster init --force-new-cluster` on one of them; if the clock is right and another manager \
+                 works, run `overlayctl cluster leave --force` on this node, and let it join again"
             }
             Self::OtherCluster { .. } => {
-                "if this node shall be in that other cluster, run `overlayctl cluster leave --force` on it, and let it \
-                 join again; if not, start a manager of its own cluster again"
+                "start a manager of this node's own cluster; if all have lost their state, `overlayctl cluster restore` on \
+                 this node brings the cluster back from a backup; only if there is none, run \
+                 `overlayctl cluster leave --force`, which cuts this node's containers off, and let it join again"
             }
         }
     }

@@ -58,7 +58,8 @@ impl StoreError {
         match self {
             Self::Busy { .. } => "stop the other agent, or give this one its own state_dir",
             Self::Damaged { .. } => {
-                "restore the file from a backup, or move it away and let this node join the cluster again"
+                "restore the file from a backup, or move it away and keep it; this node can then join the cluster again, \
+                 but the only manager needs `overlayctl cluster restore`"
             }
             Self::Newer { .. } => NewerFormat::HINT,
             Self::Missing { .. } => NEW_LOG_HINT,

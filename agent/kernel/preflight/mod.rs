@@ -102,10 +102,7 @@ fn check_data_port(config: &Config, devices: &[Device]) -> Option<Hinted> {
     }
     let (holder, hint) = match ports::find_holder(Protocol::Udp, port)? {
         PortHolder::Process(process) => (ports::describe_process(process), how_to_stop(process)),
-        PortHolder::Unknown => (
-            "a tunnel in another network namespace".to_owned(),
-            "if this host is in a Docker swarm, run `docker swarm leave --force`",
-        ),
+        PortHolder::Unknown => ("a tunnel in another network namespace".to_owned(), LEAVE_SWARM),
     };
     Some(Hinted::new(
         format!("UDP port {port} is in use by {holder}"),
@@ -127,10 +124,14 @@ fn check_port(protocol: Protocol, key: &str, port: u16) -> Option<Hinted> {
     ))
 }
 
+/// Without --force, Docker refuses on a manager, and explains what the swarm would lose.
+const LEAVE_SWARM: &str =
+    "if this host is in a Docker swarm that no longer needs it, run `docker swarm leave`";
+
 /// Docker uses the ports of Overlay only while the host is in a swarm.
 fn how_to_stop(process: i32) -> &'static str {
     match ports::program_of(process).as_deref() {
-        Some("dockerd") => "run `docker swarm leave --force`",
+        Some("dockerd") => LEAVE_SWARM,
         _ => "stop it",
     }
 }

@@ -90,7 +90,7 @@ fn the_agent_says_that_docker_swarm_has_its_ports() {
             for text in [
                 "UDP port 4789 is in use by",
                 "TCP port 2377 is in use by",
-                "hint: run `docker swarm leave --force`",
+                "no longer needs it, run `docker swarm leave`",
             ] {
                 ensure!(log.contains(text), "{log}");
             }

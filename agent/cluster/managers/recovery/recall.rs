@@ -65,7 +65,7 @@ impl Recall {
         let name = node.display_name();
         let text = if intent.nodes.contains_key(&node.id) {
             format!(
-                "what only {name} knows: {cause}; if it is lost, run `overlayctl node rm {}`",
+                "what only {name} knows: {cause}; if it is lost for good, run `overlayctl node rm --force {}`",
                 node.id.short()
             )
         } else {

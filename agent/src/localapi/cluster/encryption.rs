@@ -27,7 +27,7 @@ pub(crate) async fn progress(context: Context) -> Result<EncryptionProgress, Api
     let waiting_for = laggards.into_iter().map(|(node, answer)| AwaitedNode {
         hostname: node.hostname,
         cause: answer.map_or_else(
-            |_| "its agent does not answer; start it, or remove the node".to_owned(),
+            |_| "its agent does not answer; start it, or remove the node if it is lost for good".to_owned(),
             String::from,
         ),
     });

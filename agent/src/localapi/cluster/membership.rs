@@ -163,7 +163,7 @@ fn check_can_leave(context: &Context, member: &MemberHandle) -> Result<(), ApiEr
     if member.intent().is_manager(member.node) {
         return conflict(
             "this node is a manager".to_owned(),
-            "demote it first with `overlayctl node demote`, or use --force",
+            "demote it first with `overlayctl node demote self`; the last manager leaves only with --force, which ends the cluster",
         );
     }
     match context.state().attachments.len() {

@@ -49,8 +49,8 @@ pub(crate) async fn join(context: Context, request: ClusterJoin) -> Result<Clust
             "this node is in another cluster than the token's; managers: {}",
             intent.describe_managers()
         );
-        let hint =
-            "to move it, run `overlayctl cluster leave` first; after `cluster ca rotate`, use a new token";
+        let hint = "check the host and the token, which `cluster ca rotate` outdates; if its cluster no longer needs this node, \
+             run `overlayctl cluster leave` first";
         return Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint));
     }
     check(&addresses(&context, &node, request.advertise_addr, request.listen_addr)?)?;
@@ -104,6 +104,6 @@ fn check_options(wanted: ClusterOptions, present: &ClusterOptions) -> Result<(),
 
 fn check(differences: &[Difference]) -> Result<(), ApiError> {
     differs("this node is in a cluster", differences).map_err(|error| {
-        error.hint("give the values that it has, or let it leave with `overlayctl cluster leave` first")
+        error.hint("give the values that it has, or leave them out; `overlayctl cluster set-address` changes its address")
     })
 }

@@ -94,8 +94,8 @@ async fn restore_on_member(
     if clusters.is_some_and(|(own, old)| own.ca_generation > old.ca_generation) {
         return conflict(
             "the cluster's CA was rotated after this backup, so no node would trust the restored manager",
-            "use a newer backup; without one, run `overlayctl cluster leave --force` on every node, restore this one, \
-             and let the others join again",
+            "start a manager, or use a newer backup; only if all of these are lost for good, run \
+             `overlayctl cluster leave --force` on every node, restore this backup, and let the others join again",
         );
     }
     let inquiry = Inquiry::hold(restoration.identity(), &node, restoration.intent(), Some(intent)).await?;

@@ -69,7 +69,8 @@ pub(crate) async fn set(
         return Err(ApiError::new(ErrorCode::Unavailable, text)
             .hint(
                 "the node goes on trying; let the new address through the other nodes' firewalls; if the managers have new \
-                 addresses too, name one with --manager, or on a manager run `overlayctl cluster init --force-new-cluster`",
+                 addresses too, name one with --manager; only if most of them have, run on one of them \
+                 `overlayctl cluster init --force-new-cluster`",
             ));
     }
     Ok(ClusterAddressSet { node: me, addr })

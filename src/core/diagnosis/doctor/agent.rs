@@ -214,7 +214,7 @@ impl AgentObservation {
         let texts = [
             "the last recovery has not brought everything back",
             "the networks, services and nodes that the evidence names",
-            "start the nodes that are away, or remove them; create the services again, and move containers to other networks",
+            "start the nodes that are away, or remove those that are lost for good; create the services again, and move containers to other networks",
         ];
         let evidence = self.unrecovered.iter().map(|what| format!("Not recovered: {what}"));
         shown_by(evidence, symptom(FindingKind::NotRecovered, texts))

@@ -95,7 +95,7 @@ fn ungranted(
         summary: format!("{hostname} announces an endpoint whose address was not granted to it: {endpoint}"),
         evidence: [format!("{endpoint} uses {claim}, which belongs to {owner}")].into_iter().chain(more).collect(),
         affected: "this node exchanges no packets with such endpoints".to_owned(),
-        hint: "if this node follows a manager, attach the endpoint again; if you do not trust its node, run `overlayctl node rm`"
+        hint: "if this node follows a manager, attach the endpoint again; if you do not trust its node, run `overlayctl node rm --force NODE`"
             .to_owned(),
         ..at(FindingKind::EndpointUngranted, endpoint, [hostname])
     }

@@ -31,7 +31,7 @@ pub fn reuse_symptoms(
     let texts = [
         "a container has an address under which another node may still know a former container",
         "the policies on that node may give the container the rights of the former one",
-        "start the agent of that node, and let gossip reach it; if the node is lost for good, run `overlayctl node rm` for it",
+        "start the agent of that node, and let gossip reach it; if the node is lost for good, run `overlayctl node rm --force NODE`",
     ];
     let of_reuse = |Reuse { address: (network, address), endpoint, former, nodes }: Reuse<'_>| {
         let name = attachments.get(&endpoint)?.endpoint.name.to_string();

@@ -182,7 +182,7 @@ pub(in crate::commands) fn cluster_left(left: &ClusterLeft) -> String {
     if let Some(cause) = &left.still_listed {
         text += &format!(
             "The managers still list this node, because it could not notify them: {cause}\n\
-             Run \"overlayctl node rm {}\" on a manager.\n",
+             Run \"overlayctl node rm --force {}\" on a manager.\n",
             left.node
         );
     }

@@ -48,7 +48,9 @@ impl EncryptionError {
                 "the other nodes find it by themselves; for an address of its own, let it leave and join again"
             }
             Self::ChangeUnderWay => "wait until `overlayctl cluster encryption on` has ended, and try again",
-            Self::NoAddressLeft => "remove nodes that are gone with `overlayctl node rm`",
+            Self::NoAddressLeft => {
+                "remove nodes that are lost for good with `overlayctl node rm --force NODE`"
+            }
         }
     }
 }

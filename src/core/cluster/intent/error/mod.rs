@@ -243,7 +243,7 @@ impl IntentError {
             Self::AmbiguousNode { .. } => "give its id; `overlayctl node ls` lists the nodes",
             Self::NoSuchNode { .. } | Self::NodeNotFound { .. } => "`overlayctl node ls` lists the nodes",
             Self::ManagerNotDemoted { .. } => {
-                "demote it first with `overlayctl node demote`, or pass --force if it is lost"
+                "demote it first with `overlayctl node demote`, or if it is lost for good, run `overlayctl node rm --force NODE`"
             }
             Self::LastManager { .. } => "promote another node first with `overlayctl node promote`",
             Self::TooManyManagers { .. } => "demote another manager first with `overlayctl node demote`",
@@ -251,7 +251,8 @@ impl IntentError {
                 "run `overlayctl cluster leave --force` on it; it can then join again, under a new id"
             }
             Self::NodesNeedUpgrade { .. } => {
-                "upgrade them, or remove lost ones with `overlayctl node rm`; `overlayctl node ls` shows the versions"
+                "upgrade them, or remove those that are lost for good with `overlayctl node rm --force NODE`; \
+                 `overlayctl node ls` shows the versions"
             }
             Self::NodeTooOld { .. } => "install the version that `overlayctl node ls` shows for the managers",
             Self::NodeExists { .. } => "join again; each attempt uses a new id",
@@ -274,7 +275,8 @@ impl IntentError {
                 "advertise an address of the other nodes' family with --advertise-addr"
             }
             Self::NodeAddressTaken { .. } => {
-                "give this node another address with --advertise-addr, or remove that node with `overlayctl node rm`"
+                "give this node another address with --advertise-addr; if that node is lost for good, run \
+                 `overlayctl node rm --force NODE`"
             }
             Self::AddressGranted { free, .. } if free.is_empty() => "leave it out to get a free one",
             Self::AddressGranted { free, .. } => {

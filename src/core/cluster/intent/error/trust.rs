@@ -52,7 +52,8 @@ impl TrustError {
             Self::KeyRotationUnderWay => "the rotation ends by itself within a minute",
             Self::CaRotationUnderWay => "`overlayctl cluster ca rotate` shows which nodes it waits for",
             Self::CaStillNeeded { .. } => {
-                "start these nodes again, or remove them with `overlayctl node rm`; the rotation then continues by itself"
+                "start these nodes again, or remove those that are lost for good with `overlayctl node rm --force NODE`; \
+                 the rotation then continues by itself"
             }
             Self::StaleEpoch { .. } => "set this host's clock, and try again",
             Self::EmptyBackup => "give a file that `overlayctl cluster backup` wrote",

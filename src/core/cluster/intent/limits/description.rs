@@ -50,7 +50,7 @@ impl Intent {
             && let Some(other) = self.nodes.values().find(is_named)
         {
             let cause = format!("the name {} stands for the node {}", node.hostname, other.display_name());
-            return Err(refusal(cause, "give this host another name, or remove that node"));
+            return Err(refusal(cause, "give this host another name"));
         }
         self.check_in_place_of(node, None)
     }
