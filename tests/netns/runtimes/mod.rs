@@ -42,6 +42,8 @@ mod quick_starts;
 mod refusals;
 #[cfg(feature = "runtimes")]
 mod removal;
+#[cfg(feature = "runtimes")]
+mod servers;
 mod setup;
 #[cfg(feature = "runtimes")]
 mod stacks;
