@@ -239,12 +239,24 @@ pub struct Engine {
     pub(super) architecture: String,
     pub(super) labels: Option<Vec<String>>,
     server_version: String,
+    docker_root_dir: String,
+    security_options: Option<Vec<String>>,
 }
 
 impl Engine {
     /// The architecture, as images name it.
     pub fn image_architecture(&self) -> &str {
         image_architecture(&self.architecture)
+    }
+
+    /// Whether containers can only use files with a label for them, as with Fedora's Docker.
+    pub fn has_selinux(&self) -> bool {
+        self.security_options.iter().flatten().any(|option| option.starts_with("name=selinux"))
+    }
+
+    /// Whether Docker is a snap, which has a `/var/lib` of its own.
+    pub(super) fn is_snap(&self) -> bool {
+        self.docker_root_dir.starts_with("/var/snap/")
     }
 
     /// Whether a health check can have a `start_interval`.

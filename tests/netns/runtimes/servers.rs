@@ -66,7 +66,8 @@ fn a_single_server_recovers_from_failed_upgrades() {
             r#"test -z "$(dpkg --audit)"; test /proc/{}/exe -ef /usr/bin/overlayd"#,
             standby()?.trim()
         ))?;
-        expect(&laptop, &good, &["No server needs a change."]).map(drop)
+        expect(&laptop, &good, &["No server needs a change."])?;
+        copies_get_labels(&laptop, &server)
     });
 }
 
@@ -104,6 +105,23 @@ fn a_colleague_restarts_no_agent(laptop: &Machine, servers: &[Machine]) -> Resul
     let said = laptop.run_as("ann", &CREATE.replace("root@", "ann@"))?;
     ensure!(said.contains("let the group docker use the agent"), "{said}");
     ensure!(agents()? == before, "an agent has restarted");
+    Ok(())
+}
+
+/// The kernel stores labels although it enforces none, so Docker only has to claim that it does.
+fn copies_get_labels(laptop: &Machine, server: &Machine) -> Result<()> {
+    server.run(
+        r#"printf '#!/bin/sh\n[ "$1" = info ] || exec /usr/bin/docker "$@"\n/usr/bin/docker "$@" | sed s/=seccomp/=selinux/\n' \
+            >/usr/local/bin/docker; chmod +x /usr/local/bin/docker"#,
+    )?;
+    laptop.run(
+        "cd; mkdir -p shop/site; cd shop; echo 1 >motd; echo 2 >token; echo 3 >site/page
+        echo '{services: {web: {image: nginx, init: true, volumes: [./motd:/motd:ro, ./site:/site], secrets: [token]}},
+            secrets: {token: {file: token}}}' >compose.yaml",
+    )?;
+    expect(laptop, "cd shop; overlayctl compose up; echo 4 >site/new; overlayctl compose up", &[])?;
+    let labels = server.run("cd /var/lib/overlay-compose/shop; stat -c %C files/* data/site/*")?;
+    ensure!(labels == "system_u:object_r:container_file_t:s0\n".repeat(4), "{labels}");
     Ok(())
 }
 

@@ -232,6 +232,7 @@ impl<'a> Planner<'a> {
             let hosts =
                 (0..cluster.hosts.len()).filter(|host| planned.runs_on(*host) || planned.has_spare_on(*host));
             unasked.extend(hosts.filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked)));
+            self.check_snaps(&planned)?;
             services.push(planned);
         }
         unasked.extend(self.check_data(&mut services, &mut obstacles));
@@ -255,6 +256,25 @@ impl<'a> Planner<'a> {
 
     fn hosts(self) -> impl Iterator<Item = (usize, &'a SurveyedHost)> + Clone {
         self.cluster.hosts.iter().enumerate()
+    }
+
+    /// Refuses a service with files of the project on a host whose Docker cannot mount them.
+    fn check_snaps(self, plan: &ServicePlan<'_>) -> Result<(), ComposeError> {
+        let service = plan.service;
+        let snaps = self.hosts().filter(|(index, host)| {
+            (plan.runs_on(*index) || plan.has_spare_on(*index))
+                && host.survey().is_some_and(|it| it.engine.is_snap() && it.folder.starts_with("/var/lib"))
+        });
+        let names = Vec::from_iter(snaps.map(|(_, host)| host.name()));
+        if names.is_empty() || service.copies().count() + service.written_paths().count() == 0 {
+            return Ok(());
+        }
+        Err(ComposeError::of_service(
+            &service.name,
+            "",
+            format!("Docker is a snap on {}, and cannot mount the project's files", names.join(", ")),
+            "put the files into the image, or place the service on hosts with the distribution's or Docker's own packages",
+        ))
     }
 
     fn selected(self) -> impl Iterator<Item = &'a ComposeService> {

@@ -315,6 +315,14 @@ impl ComposeService {
         binds.chain(self.files.iter().map(|(path, kind)| (path.as_path(), *kind)))
     }
 
+    /// The paths of the user's machine that it writes to, and that so become data in the project's directory.
+    pub fn written_paths(&self) -> impl Iterator<Item = &Path> {
+        self.binds.values().filter_map(|source| match source {
+            Source::Data(path) => Some(path.as_path()),
+            Source::Copy(_) | Source::Host(_) => None,
+        })
+    }
+
     /// The TCP ports on which the file says that the container listens.
     pub const fn listed_ports(&self) -> &BTreeSet<u16> {
         &self.ports.listed

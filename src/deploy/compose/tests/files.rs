@@ -209,3 +209,17 @@ fn what_may_be_data_is_only_named() {
         assert!(with_copy(record, on_host, own).with_plan(|_, plan| plan.notes.is_empty()).unwrap());
     }
 }
+
+#[test]
+fn a_snap_gets_no_service_with_files_of_the_project() {
+    let mut stage = Stage::new(json!({"web": {"deploy": on(2)}}));
+    let snap = json!({"Architecture": "x86_64", "DockerRootDir": "/var/snap/docker/common/var-lib-docker"});
+    stage.host(2).engine = serde_json::from_value(snap).unwrap();
+    stage.with_plan(|_, _| ()).unwrap();
+    for is_read_only in [false, true] {
+        stage.set("web", "volumes", json!([bind("/home/ann/shop/site", is_read_only)]));
+        assert!(stage.refusal().contains("Docker is a snap on host-2"));
+    }
+    stage.set("web", "deploy", on(1));
+    assert_eq!(stage.up(), "web+1@1");
+}

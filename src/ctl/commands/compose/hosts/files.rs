@@ -24,6 +24,16 @@ impl Host {
         Files { host: self, path: path.as_ref().to_string_lossy().into_owned() }
     }
 
+    /// As [`Host::script`], for files that containers may own.
+    pub(crate) fn script_as_root(
+        &self,
+        doing: &str,
+        script: &str,
+        arguments: &[&str],
+    ) -> Result<String, Error> {
+        self.script(doing, SCRIPT, &[vec!["as_root"], script_words(script, arguments)].concat())
+    }
+
     /// As [`Host::ask`], for paths anywhere on the host. So all accounts see the same, and make the same plan.
     pub(crate) fn ask_as_root(&self, doing: &str, script: &str, arguments: &[&str]) -> Result<String, Error> {
         self.ask(doing, SCRIPT, &[vec!["as_root"], script_words(script, arguments)].concat())

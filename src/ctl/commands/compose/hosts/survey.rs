@@ -169,7 +169,8 @@ fn for_plan(
     mut survey: HostSurvey,
 ) -> Result<HostSurvey, Error> {
     let script = r#"
-        docker info -f '{"Architecture": {{json .Architecture}}, "Labels": {{json .Labels}}, "ServerVersion": {{json .ServerVersion}}}'
+        docker info -f '{"Architecture": {{json .Architecture}}, "Labels": {{json .Labels}}, "ServerVersion": {{json .ServerVersion}},
+            {{- ""}} "DockerRootDir": {{json .DockerRootDir}}, "SecurityOptions": {{json .SecurityOptions}}}'
         docker volume ls --format 'volume {{.Name}}'
         docker network ls --format '{{.Driver}} {{.Name}}'"#;
     let output = host.ask("ask its Docker", script, &[])?;

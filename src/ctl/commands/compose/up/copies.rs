@@ -97,6 +97,18 @@ impl Folder<'_> {
         }
     }
 
+    /// Gives copies or data the label for containers. An edit may have added files without it.
+    pub(super) fn label(&self, paths: impl Iterator<Item = PathBuf>, is_edited: bool) -> Result<(), Error> {
+        let paths = BTreeSet::from_iter(paths.map(|path| path.display().to_string()));
+        if paths.is_empty() {
+            return Ok(());
+        }
+        let is_edited = is_edited.to_string();
+        let arguments =
+            Vec::from_iter(["label", &is_edited].into_iter().chain(paths.iter().map(String::as_str)));
+        self.host.script_as_root("label the project's files for SELinux", SCRIPT, &arguments).map(drop)
+    }
+
     /// Keeps the file from which a container was made.
     pub(super) fn keep_revision(&self, revision: &str, file: &str) -> Result<(), Error> {
         let path = self.path.join(Placing::REVISIONS).join(revision);

@@ -66,6 +66,20 @@ keep() {
     mv "$2.part" "$2"
 }
 
+# label IS_EDITED PATH…: lets containers use these under SELinux, as Docker's option z does, which secrets cannot have. A link
+# leads to the user's own directory. chcon labels the top last, so a labelled one spares the walk through a database.
+label() {
+    is_edited=$1
+    shift
+    for path; do
+        if [ -L "$path" ] || [ ! -e "$path" ]; then continue; fi
+        case $is_edited$(stat -c %C "$path" 2>/dev/null) in
+        false*:container_file_t:*) ;;
+        *) chcon -hR system_u:object_r:container_file_t:s0 "$path" ;;
+        esac
+    done
+}
+
 # tidy DIRECTORY COPIES REVISIONS USED: removes the copies and revisions whose names are not among the words of USED.
 tidy() {
     [ -e "$1" ] || return 0

@@ -87,14 +87,25 @@ impl<'a> Deployment<'a> {
     /// Gives a host the files and the networks of these services.
     pub(super) fn provide(&self, index: usize, services: &[&ServicePlan<'_>]) -> Result<(), Error> {
         let host = self.logins.host(index)?;
-        let folder = Folder { host: &host, path: &self.survey(index)?.folder };
+        let survey = self.survey(index)?;
+        let folder = Folder { host: &host, path: &survey.folder };
         for path in
             BTreeSet::from_iter(services.iter().flat_map(|it| it.service.copies()).map(|(path, _)| path))
         {
             folder.copy(path, self.cluster.copies.get(path).map_or("", String::as_str))?;
         }
         let on_host = services.iter().filter_map(|it| it.hosts.get(&index));
-        on_host.flat_map(|it| &it.folders).try_for_each(|data| folder.begin(data))?;
+        let begun = on_host.flat_map(|it| &it.folders);
+        begun.clone().try_for_each(|data| folder.begin(data))?;
+        if survey.engine.has_selinux() {
+            let copies = services.iter().flat_map(|it| it.service.copies()).filter_map(|(path, _)| {
+                Some(survey.folder.join(Placing::COPIES).join(self.cluster.copies.get(path)?))
+            });
+            let written = services.iter().flat_map(|it| it.service.written_paths());
+            folder
+                .label(copies.chain(written.map(|path| self.project.data_folder_on(survey, path))), false)?;
+            folder.label(begun.filter(|data| data.edit.is_some()).map(|data| data.path.clone()), true)?;
+        }
         // Docker may still have a network of this name that was removed a moment ago.
         let script = r#"for try in $(seq 150); do
             if docker network inspect -f '{{.Options}}' "$1" 2>/dev/null | grep -q "$2"; then exit 0; fi; sleep 0.2; done
