@@ -50,7 +50,8 @@ groups:
               or (
                 max by (job, service) (max_over_time(overlay_service_backends{state="active"}[1d])) > 0
                 unless max by (job, service) (overlay_service_backends{state="drained"}) > 0
-                unless max by (job, service) (overlay_service_wanted_backends)
+                unless max by (job, service) (overlay_service_idle)
+                unless on (job) overlay_omitted_objects{kind="idle_services"} > 0
               )
             )
           )

@@ -35,11 +35,16 @@ pub struct WantedService {
     pub homes: BTreeMap<NodeId, u16>,
     /// How many more the file asks for, which no longer fit on the hosts.
     pub unplaced: u16,
+    /// The nodes that did not answer, and in whose place a deployment has started it elsewhere.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub replaced: BTreeSet<NodeId>,
     /// The services that it cannot do without.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub needs: BTreeSet<String>,
     /// How long its containers should run.
     pub lifetime: Lifetime,
     /// Whether `compose stop` has stopped it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
     /// One of its networks of the cluster. Without any, no agent sees its containers.
     pub network: Option<Name>,
@@ -165,6 +170,7 @@ impl ProjectRecord {
                     .entry(node)
                     .or_insert_with(|| if is_guess { 1 } else { std::mem::take(&mut moved) });
             }
+            service.replaced.retain(|node| service.homes.get(node) == Some(&0));
             !service.homes.is_empty()
         });
         self.follow_data(footprints, members);

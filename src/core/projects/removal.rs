@@ -5,21 +5,19 @@ use std::collections::BTreeMap;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::text::{Hinted, list};
 
-use super::record::{ProjectRecord, WantedService};
+use super::record::ProjectRecord;
 use crate::cluster::intent::{AdmitNode, Command, Intent, NodeChange};
 
 /// Names the current data of all projects on one of the `nodes`, and how to take it off. The old copy of a move does not
 /// count, and neither does data without which the user has started its service elsewhere.
 pub fn data_on<'a>(nodes: impl IntoIterator<Item = &'a Node>, node: NodeId) -> Option<Hinted> {
     let records = ProjectRecord::all(nodes);
-    let is_replaced =
-        |it: &WantedService| it.homes.get(&node) == Some(&0) && it.homes.values().any(|count| *count > 0);
     let (mut host, mut data, mut cures) = (None, Vec::new(), Vec::new());
     for (project, record) in &records {
         for place in record.data.iter().filter(|it| it.node == node) {
             let service = &place.service;
             let wanted = record.services.get(service);
-            if wanted.is_some_and(is_replaced) {
+            if wanted.is_some_and(|it| it.replaced.contains(&node)) {
                 continue;
             }
             host = Some(&place.host);
@@ -28,7 +26,7 @@ pub fn data_on<'a>(nodes: impl IntoIterator<Item = &'a Node>, node: NodeId) -> O
                 if wanted.is_some_and(|it| it.homes.values().filter(|count| **count > 0).count() > 1) {
                     format!("copy what you need of {project}/{service}, which has separate data on each host")
                 } else {
-                    format!("run `overlayctl compose move {service} NODE` in the directory of {project}")
+                    format!("run `overlayctl compose move {service} NODE -p {project}` in that project's directory")
                 },
             );
         }

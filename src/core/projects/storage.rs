@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{Name, Node, NodeId};
+use siphasher::sip::SipHasher13;
 
-use super::PROJECT_LABEL;
 use super::footprint::{FOOTPRINT_PREFIX, FootprintSummary, stamped};
 use super::record::ProjectRecord;
+use super::{PROJECT_LABEL, busy};
 use crate::cluster::intent::{Intent, NodeChange};
 
 const PREFIX: &str = "overlay.project.";
@@ -71,7 +72,9 @@ impl ProjectRecord {
             serde_json::to_string(&self).ok().filter(|_| !self.services.is_empty() || !self.data.is_empty());
         let key = format!("{PREFIX}{project}");
         let mut keepers = Vec::from_iter(nodes.iter().filter(|it| Some(it.id) != leaving));
-        keepers.sort_by_key(|node| (!node.labels.contains_key(&key), !node.manager, node.id));
+        // Each change of a node sends all its labels to all nodes, so the projects use different ones.
+        let rank = |node: &Node| SipHasher13::new_with_key(node.id.as_bytes()).hash(project.as_bytes());
+        keepers.sort_by_cached_key(|node| (!node.labels.contains_key(&key), rank(node)));
         let copies =
             keepers.iter().enumerate().map(|(rank, node)| (node, label.as_ref().filter(|_| rank < COPIES)));
         let copies = copies.filter(|(node, label)| node.labels.get(&key) != *label);
@@ -87,14 +90,18 @@ impl ProjectRecord {
     }
 }
 
-/// How many backends each of the cluster's services that belongs to a project should have. It is 0 if that is unknown.
-pub fn wanted_backends(intent: &Intent) -> BTreeMap<Name, usize> {
+/// How many backends each of the cluster's services that belongs to a project should have. It is 0 if that is unknown, and
+/// while a command changes the project.
+pub fn wanted_backends(intent: &Intent, now: u64) -> BTreeMap<Name, usize> {
     let of_projects = intent.services.values().filter(|it| it.labels.contains_key(PROJECT_LABEL));
     let mut wanted = BTreeMap::from_iter(of_projects.map(|it| (it.name.clone(), 0)));
-    for service in ProjectRecord::all(intent.nodes.values()).values().flat_map(|it| it.services.values()) {
-        if let Some(front) = &service.front {
-            *wanted.entry(front.clone()).or_default() +=
-                if service.may_have_finished(intent) { 0 } else { service.count() };
+    for (project, record) in ProjectRecord::all(intent.nodes.values()) {
+        let is_busy = busy::is_busy(intent, project, now);
+        for service in record.services.values() {
+            let count = if is_busy || service.may_have_finished(intent) { 0 } else { service.count() };
+            if let Some(front) = &service.front {
+                *wanted.entry(front.clone()).or_default() += count;
+            }
         }
     }
     wanted

@@ -113,13 +113,28 @@ fn only_current_data_of_the_host_keeps_a_node() {
     let on = |intent: &Intent, n| data_on(intent.nodes.values(), node_id(n));
     let refusal = on(&intent, 2).unwrap();
     assert_eq!(refusal.cause, "host-2 has the data of shop/db (shop_data)");
-    assert!(refusal.hint.contains("`overlayctl compose move db NODE`") && on(&intent, 1).is_none());
+    assert!(refusal.hint.contains("`overlayctl compose move db NODE -p shop`") && on(&intent, 1).is_none());
 
     set_footprint(&mut intent, 1, &with_db(true));
-    update(&mut intent, |it| drop(it.services.insert("db".to_owned(), wanted(&[(1, 1), (2, 0)]))));
+    assert!(on(&intent, 1).is_some() && on(&intent, 2).is_some(), "the deployment has not ended");
+    let db = WantedService { replaced: [node_id(2)].into(), ..wanted(&[(1, 1), (2, 0)]) };
+    update(&mut intent, |it| drop(it.services.insert("db".to_owned(), db)));
     assert!(on(&intent, 1).is_some() && on(&intent, 2).is_none());
     update(&mut intent, |it| it.shared = ["shop_data".to_owned()].into());
     assert!(on(&intent, 1).is_none());
+}
+
+#[test]
+fn the_records_of_many_projects_spread_over_the_nodes() {
+    let intent = cluster(50);
+    let record = ProjectRecord {
+        services: [("db".to_owned(), wanted(&[(99, 1)]))].into(),
+        ..ProjectRecord::default()
+    };
+    let nodes = Vec::from_iter(intent.nodes.values());
+    let copies = Vec::from_iter((0..50).flat_map(|n| record.clone().store(&format!("p{n}"), &nodes, None)));
+    assert_eq!(copies.len(), 150);
+    assert!(nodes.iter().all(|node| copies.iter().filter(|(id, _)| *id == node.id).count() < 15));
 }
 
 #[test]

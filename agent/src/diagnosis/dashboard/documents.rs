@@ -88,7 +88,7 @@ fn overview(sources: &Sources) -> Result<Vec<u8>> {
     services.sort_by_key(|service| &service.name);
     let snapshot = member.map(|member| member.snapshot()).unwrap_or_default();
     let outlooks = spares::outlooks(&intent, &snapshot.view);
-    let wanted = projects::wanted_backends(&intent);
+    let wanted = projects::wanted_backends(&intent, clock::unix_seconds());
     let service = |service: &Service| {
         let backends = sources.views.backends(&intent, &snapshot.view, &rows, service);
         let backends: Vec<_> = backends.iter().map(|row| backend(service, row, &sums)).collect();

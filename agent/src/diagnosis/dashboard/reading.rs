@@ -13,7 +13,7 @@ use overlay_core::datapath::flows::FlowCount;
 use overlay_core::datapath::traffic::{self, Traffic};
 use overlay_core::projects::wanted_backends;
 use overlayd_cluster::identity;
-use overlayd_kernel::repairs;
+use overlayd_kernel::{clock, repairs};
 
 use super::sources::Sources;
 use crate::containers::gateway::counters;
@@ -56,7 +56,7 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
     reading.endpoint_drops = traffic.of_node.drops.clone();
     let view = Arc::clone(&member.snapshot().view);
     reading.floating = intent.floating.values().map(|it| overview(it, &intent, &view)).collect();
-    let wanted = wanted_backends(&intent);
+    let wanted = wanted_backends(&intent, clock::unix_seconds());
     reading.services = intent
         .services
         .values()
@@ -102,12 +102,13 @@ fn service(
         name: row.name.to_string(),
         node: row.hostname,
     };
+    let is_idle = wanted == Some(0) && backends.iter().all(|row| row.state != BackendState::Active);
     let backends = backends.into_iter().map(backend).collect();
     let ingress = traffic.of_node.ingress.get(&service.id).copied();
     ServiceReading {
         name: service.name.to_string(),
         backends,
-        wanted,
+        is_idle,
         ingress,
         drops: traffic.drops_of(service.id),
     }

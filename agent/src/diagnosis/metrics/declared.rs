@@ -65,8 +65,8 @@ metrics! {
 
     SERVICE_BACKENDS: Gauge "service_backends" ["service", "state"] of cluster, "The backends of a service on all nodes",
         "`state` is `active`, `starting`, `unhealthy` or `drained`, which includes draining.";
-    SERVICE_WANTED: Gauge "service_wanted_backends" ["service"] of cluster,
-        "The backends that a service of overlayctl compose should have", "It is 0 if the service is stopped, may be a job, or was deployed by 0.3.0.";
+    SERVICE_IDLE: Gauge "service_idle" ["service"] of cluster, "A service of overlayctl compose that may be without a backend",
+        "The value is 1 while it has no active backend, and is stopped, is being deployed, may be a job, or was deployed by 0.3.0.";
     BACKEND_UP: Gauge "backend_up" ["service", "backend", "backend_node"] of node,
         "Whether a backend on this node takes new connections", "Only the backend's own node reports it.";
     BACKEND_OPEN: Gauge "backend_open_connections" ["service", "backend", "backend_node"] of node,
@@ -152,7 +152,7 @@ bounds! {
     MAX_FINDINGS: 100 "findings", "errors";
     MAX_PEERS: 128 "peers", "those that do not answer or lose packets, then those whose names follow the node's own";
     MAX_SERVICES: 500 "services", "by name";
-    MAX_WANTED: 100 "wanted_backends", "the services with the fewest backends";
+    MAX_IDLE: 50 "idle_services", "by name";
     MAX_SERVICE_DROPS: 500 "service_drops", "by name; each pair of a service and a reason counts";
     MAX_BACKENDS: 1000 "backends", "the node's own, then those to which it has forwarded traffic";
     MAX_BACKEND_ATTEMPTS: 100 "backend_attempts", "the node's own backends with the most failed attempts, then the busiest";

@@ -121,10 +121,11 @@ fn services(out: &mut Families, reading: &Reading) {
             backends.set([&service.name, state], count as f64);
         }
     }
-    let wanted = out.gauge(&declared::SERVICE_WANTED);
-    let of_projects = reading.services.iter().filter_map(|service| Some((service, service.wanted?)));
-    for (service, count) in out.limit(&declared::MAX_WANTED, of_projects, |(it, _)| it.backends.len()) {
-        wanted.set([&service.name], count as f64);
+    let idle = out.gauge(&declared::SERVICE_IDLE);
+    for service in
+        out.limit(&declared::MAX_IDLE, reading.services.iter().filter(|it| it.is_idle), |it| it.name.as_str())
+    {
+        idle.set([&service.name], 1.0);
     }
     let drops = out.counter(&declared::SERVICE_DROPPED);
     let all =

@@ -46,8 +46,8 @@ pub(crate) struct ServiceReading {
     pub(crate) name: String,
     /// The backends on all nodes, with the traffic that this node has forwarded.
     pub(crate) backends: Vec<BackendReading>,
-    /// How many it should have, if it belongs to a project.
-    pub(crate) wanted: Option<usize>,
+    /// Whether it has no active backend, and its project is not known to want one.
+    pub(crate) is_idle: bool,
     /// The attempts at this node's published ports, if there were any.
     pub(crate) ingress: Option<Outcomes>,
     /// The packets that this node has dropped, by reason.

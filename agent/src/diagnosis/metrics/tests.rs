@@ -41,7 +41,7 @@ fn reading(size: usize) -> Reading {
         ServiceReading {
             name,
             backends,
-            wanted: Some(1),
+            is_idle: true,
             ingress: Some(outcomes),
             drops: [("no_backend".to_owned(), 1)].into(),
         }

@@ -31,7 +31,7 @@ pub(crate) async fn list(context: Context) -> Result<Vec<ListedService>, ApiErro
     let rows = endpoints::rows(&context, &member);
     let members = members(&intent, &rows);
     let snapshot = member.snapshot();
-    let wanted = wanted_backends(&intent);
+    let wanted = wanted_backends(&intent, clock::unix_seconds());
     let row = |service: &Service| {
         let backends = backends::rows(&intent, &snapshot.view, &rows, service);
         let active = backends.iter().filter(|backend| backend.is_serving()).count();

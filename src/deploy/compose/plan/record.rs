@@ -2,11 +2,13 @@
 
 use overlay_api::model::NodeId;
 use overlay_core::projects::{DataPlace, Lifetime, ProjectRecord, WantedService};
+use serde_json::Value;
 
 use super::doubts::Doubt;
 use super::{ClusterSurvey, Planner, ProjectPlan, ServicePlan};
 use crate::compose::json::text;
 use crate::compose::project::Scale;
+use crate::compose::render::has_check;
 use crate::compose::{ComposeService, Project};
 
 impl<'a> Planner<'a> {
@@ -105,6 +107,8 @@ impl ProjectPlan<'_> {
             let is_new = || cluster.hosts.iter().all(|host| !host.footprint.services.contains(name));
             if has_succeeded(index) || is_new() {
                 record.services.insert(name.clone(), plan.wanted(project, cluster));
+            } else if let Some(former) = record.services.get_mut(name) {
+                former.stopped = false;
             }
         }
     }
@@ -130,6 +134,9 @@ impl ServicePlan<'_> {
             let count = if host.survey().is_none() && host.footprint.services.contains(&service.name) {
                 let kept = unplaced.min(1);
                 unplaced -= kept;
+                if kept == 0 && self.hosts.values().any(|it| it.count > 0) {
+                    wanted.replaced.insert(host.node.id);
+                }
                 Some(kept)
             } else {
                 self.hosts.get(&index).map(|it| it.count)
@@ -148,7 +155,8 @@ impl ServicePlan<'_> {
         let policies =
             [service.setting("restart"), &service.setting("deploy")["restart_policy"]["condition"]];
         let is_server = policies.iter().any(|it| ["always", "unless-stopped", "any"].contains(&text(it)))
-            || ["ports", "expose", "healthcheck"].iter().any(|key| !service.setting(key).is_null())
+            || ["ports", "expose"].iter().any(|key| !service.setting(key).is_null())
+            || has_check(service.setting("healthcheck"), &Value::Null)
             || service.spares > 0
             || project.services.values().any(|it| it.dependencies.contains_key(&service.name));
         match (self.is_job, is_server) {

@@ -13,7 +13,7 @@ tests:
       - {series: 'overlay_service_backends{service="drained", state="active"}', values: 1 0x9}
       - {series: 'overlay_service_backends{service="drained", state="drained"}', values: 0 1x9}
       - {series: 'overlay_service_backends{service="stopped", state="active"}', values: 1 0x9}
-      - {series: 'overlay_service_wanted_backends{service="stopped"}', values: 1 0x9}
+      - {series: 'overlay_service_idle{service="stopped"}', values: _ 1x9}
     promql_expr_test:
       - expr: count by (alertname, service) (ALERTS{alertstate="firing"})
         eval_time: 5m

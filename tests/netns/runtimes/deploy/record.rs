@@ -31,6 +31,8 @@ fn doctor_names_what_should_run_and_no_removal_loses_data_silently() {
         stage.expect("WHERE=node.hostname==n2 compose up", &["shop is deployed"])?;
         await_findings(stage, &[])?;
         stop_and_start(stage)?;
+        lose_docker(stage)?;
+        drain(stage)?;
         lose_the_host(stage)?;
         remove_the_host(stage)?;
 
@@ -61,6 +63,22 @@ fn stop_and_start(stage: &Stage) -> Result<()> {
     stage.sh("compose start db").map(drop)
 }
 
+fn lose_docker(stage: &Stage) -> Result<()> {
+    stage.hosts[1].run("systemctl stop docker.socket docker")?;
+    eventually("doctor names the cure", TIMEOUT * 6, || {
+        stage.expect("overlayctl doctor || true", &[DB_IS_DOWN, "start Docker on n2"])
+    })?;
+    stage.hosts[1].run("systemctl start docker")?;
+    await_findings(stage, &[])
+}
+
+fn drain(stage: &Stage) -> Result<()> {
+    // The name of db leads to its container, and that of worker to a virtual address.
+    stage.sh("overlayctl node update n2 --availability drain")?;
+    await_findings(stage, &["worker of the project shop is down"])?;
+    stage.sh("overlayctl node update n2 --availability active").map(drop)
+}
+
 fn lose_the_host(stage: &mut Stage) -> Result<()> {
     stage.hosts[1].switch_off();
     await_findings(stage, &[DB_IS_DOWN, "worker of the project shop is down", "runs 2 of 3 containers"])?;
@@ -78,7 +96,7 @@ fn lose_the_host(stage: &mut Stage) -> Result<()> {
 }
 
 fn remove_the_host(stage: &Stage) -> Result<()> {
-    let told = ["n2 has the data of shop/db (shop_data)", "`overlayctl compose move db NODE`"];
+    let told = ["n2 has the data of shop/db (shop_data)", "`overlayctl compose move db NODE -p shop`"];
     stage.expect("overlayctl node update n2 --availability drain", &told)?;
     stage.expect("! overlayctl node rm n2", &told)?;
     stage.expect("! overlayctl -H ssh://root@n2 cluster leave", &told)?;

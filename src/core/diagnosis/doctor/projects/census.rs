@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{CONTAINER_LABEL, ContainerState, Endpoint, NodeId};
+use overlay_api::model::{Availability, CONTAINER_LABEL, ContainerState, Endpoint, NodeId};
 
+use crate::cluster::intent::Intent;
 use crate::diagnosis::doctor::Examination;
 use crate::diagnosis::doctor::absent::{Absence, Absent};
 use crate::projects::{WantedService, busy};
 use crate::services::backends::{Fitness, fitness};
 use crate::services::outdated::compose_service;
+use crate::services::stand_in::Awaited;
 use crate::spares::Assignment;
 
 /// The endpoints of all projects, by project and service.
@@ -57,7 +59,7 @@ impl<'a> Census<'a> {
             let wanted = service.homes.get(node).copied().map_or(0, usize::from);
             let endpoints = seen.get(node).map_or(&[][..], Vec::as_slice);
             let [running, serving] = containers(endpoints);
-            let is_docker_down = false; // DOCKER
+            let is_docker_down = view.node(*node).is_some_and(|it| it.spares.is_docker_down);
             let (running, serving, reason) = match self.absent.get(node) {
                 _ if !intent.nodes.contains_key(node) => (0, 0, "has been removed from the cluster"),
                 Some((Absence::Down, _)) => (0, 0, "is down or cut off"),
@@ -69,6 +71,7 @@ impl<'a> Census<'a> {
                 }
                 _ if !must_be_seen => (wanted.max(running), wanted.max(serving), ""),
                 _ if running == 0 => (0, 0, "runs no container of it"),
+                _ if endpoints.iter().any(|it| is_drained(intent, *node, it)) => (running, 0, "is drained"),
                 _ if running < wanted => (running, serving, "runs too few containers of it"),
                 _ => (running, serving, "has a container of it that is starting, paused or unhealthy"),
             };
@@ -83,6 +86,15 @@ impl<'a> Census<'a> {
         }
         tally
     }
+}
+
+/// Whether the drain of its node has taken all clients from a server. A worker goes on, and so does a database, whose name leads
+/// to its container.
+fn is_drained(intent: &Intent, node: NodeId, endpoint: &Endpoint) -> bool {
+    let front = endpoint.service.as_ref().and_then(|it| intent.service_named(&it.service));
+    let options = front.map(|it| intent.services.typed(it.id));
+    intent.nodes[&node].availability == Availability::Drain
+        && options.is_some_and(|it| it.takes_aliases && matches!(it.awaited, Some(Awaited::Ports(_))))
 }
 
 /// How many containers run, and how many of them serve. A container has an endpoint in each of its networks.

@@ -5,7 +5,7 @@ mod census;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use overlay_api::model::NodeId;
+use overlay_api::model::{Availability, NodeId};
 use overlay_api::{Finding, Place};
 
 use self::census::{Census, Tally};
@@ -125,7 +125,7 @@ impl Comparison<'_> {
         let place = self.place(tally.surplus.iter().copied());
         let command = match service.count() {
             0 => format!("`overlayctl compose -p {project} down {name}`"),
-            _ => format!("`overlayctl compose up` in the directory of {project}"),
+            _ => format!("`overlayctl compose up -p {project}` in the project's directory"),
         };
         Finding {
             summary: format!(
@@ -158,9 +158,11 @@ impl Comparison<'_> {
                 .iter()
                 .find(|it| kind.is(&it.kind) && it.place.nodes.iter().any(|node| place.nodes.contains(node)))
         };
+        let is_drained =
+            |node| intent.nodes.get(&node).is_some_and(|it| it.availability == Availability::Drain);
         let hosts = list(&place.nodes);
-        let up = format!("`overlayctl compose up` in the directory of {project}");
-        let cause = cause(FindingKind::NodeDown); // DOCKER
+        let up = format!("`overlayctl compose up -p {project}` in the project's directory");
+        let cause = cause(FindingKind::NodeDown).or_else(|| cause(FindingKind::DockerDown));
         let cure = cause.map(|it| match FindingKind::NodeDown.is(&it.kind) {
             true => format!("bring {hosts} back"),
             false => format!("start Docker on {hosts}"),
@@ -168,6 +170,7 @@ impl Comparison<'_> {
         let hint = match (cure, nodes().any(|node| data_on(node).is_some())) {
             (Some(cure), true) => format!("{cure}; if that is impossible, {up} says how to go on"),
             (Some(cure), false) => format!("{cure}, or run {up}"),
+            (None, _) if nodes().any(is_drained) => format!("end the drain, or run {up}"),
             (None, true) if place.nodes.is_empty() => format!("{up} says how to go on"),
             (None, false) if place.nodes.is_empty() && no_room.is_some() => {
                 format!("add a host or make one active again, and run {up}")

@@ -4,7 +4,7 @@ use overlay_api::LockAction;
 use overlay_api::model::{CONTAINER_LABEL, IDENTITY_LABEL};
 use serde_json::json;
 
-use super::{Cluster, NOW};
+use super::{AgentObservation, Cluster, NOW, of_agent};
 use crate::cluster::facts::{Knock, NodeView, SpareState};
 use crate::fixtures::{attachment, create, network, node_id};
 use crate::projects::tests::{lock, remove, set_footprint, update, wanted};
@@ -76,11 +76,24 @@ fn the_database_of_a_lost_host_comes_first_also_after_the_removal() {
             && host.hint.contains("--force")
     );
     assert_eq!(web.summary, "The service web of the project shop runs 2 of 3 containers");
-    assert_eq!(Vec::from_iter(wanted_backends(&cluster.intent).into_values()), [3]);
+    assert_eq!(Vec::from_iter(wanted_backends(&cluster.intent, NOW).into_values()), [3]);
 
     lock(&mut cluster.intent, LockAction::Take, NOW);
     remove(&mut cluster.intent, 2);
     assert!(cluster.findings()[0].evidence[0].ends_with("shop_data, has been removed from the cluster"));
+}
+
+#[test]
+fn a_dead_docker_takes_down_only_the_containers_that_are_gone() {
+    let mut cluster = shop();
+    change(&mut cluster, "db", |db| db.lifetime = Lifetime::MayFinish);
+    cluster.view.node_view_mut(node_id(2)).fact.as_mut().unwrap().spares.is_docker_down = true;
+    cluster.report(2).symptoms =
+        of_agent(&AgentObservation { is_docker_down: true, ..AgentObservation::default() });
+    assert_eq!(cluster.named(), ["docker_down 2"]);
+    run(&mut cluster, 2, &["web", "worker"]);
+    assert_eq!(cluster.named(), ["service_down 2", "docker_down 2"]);
+    assert!(cluster.findings()[0].hint.starts_with("start Docker on host-2"));
 }
 
 #[test]

@@ -212,6 +212,8 @@ fn orphans(source: &Source<'_>, project: &Project, cluster: &ClusterSurvey) -> R
         .iter()
         .flat_map(|host| host.containers().iter().chain(host.spares()))
         .map(|container| container.service());
+    let unseen = cluster.hosts.iter().filter(|host| host.survey().is_none());
+    let running = running.chain(unseen.flat_map(|host| &host.footprint.services).map(String::as_str));
     let mut orphans: BTreeSet<&str> =
         running.filter(|service| !project.services.contains_key(*service)).collect();
     if !orphans.is_empty() {

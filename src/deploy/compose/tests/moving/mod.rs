@@ -131,7 +131,7 @@ fn the_old_copy_is_used_or_deleted_only_on_request() {
         revive_old_copy(&stage.project().unwrap(), &stage.cluster, "db", 0)
             .unwrap_err()
             .hint()
-            .contains("node rm host-2")
+            .contains("node rm --force")
     );
     stage.cluster.hosts.remove(1);
     assert!(stage.refusal().contains("host-1 has only the old copy"));
