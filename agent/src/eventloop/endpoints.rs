@@ -1,7 +1,7 @@
 //! Attaches and detaches endpoints, withdraws those whose network namespace is gone, and restores them when it exists
 //! again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -81,9 +81,13 @@ impl EventLoop {
         };
         let intent = member.intent();
         let snapshot = member.snapshot();
-        let missing = self.attachments.missing().iter().map(|(id, missing)| (*id, missing.clone()));
-        let (replaced, missing): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            missing.partition(|(_, missing)| attach::replaces(&request.endpoint, &missing.endpoint, &intent));
+        let mut missing = Endpoints::clone(self.attachments.missing());
+        let endpoints = missing.values().map(|it| &it.endpoint);
+        let replaced = endpoints.filter(|it| attach::replaces(&request.endpoint, it, &intent));
+        let replaced = Vec::from_iter(replaced.map(|it| it.id));
+        for id in &replaced {
+            missing.remove(id);
+        }
         let mut released = self.unused_grants.pending();
         // Only an endpoint that asks for a held address gets it.
         if request.endpoint.ip.is_none() && request.endpoint.ip6.is_none() {
@@ -111,7 +115,7 @@ impl EventLoop {
             })?;
         drop(quarantine);
         if let AttachDecision::Ready(_) = decision {
-            for id in replaced.into_keys() {
+            for id in replaced {
                 self.attachments.remove(id);
                 self.remove_drain(id);
             }

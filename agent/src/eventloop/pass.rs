@@ -8,6 +8,7 @@ use overlay_api::model::{Attachment, Name, Nat, NodeId};
 use overlay_core::cluster::facts::{MAX_PRIVATE, NodeFact, SpareFacts, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::Peer;
+use overlay_core::cluster::shared::SharedMap;
 use overlay_core::containers::attach;
 use overlay_core::datapath::reconcile::scope;
 use overlay_core::datapath::tunnel::TRIAL;
@@ -240,7 +241,7 @@ impl EventLoop {
         }
         let Some(nodes) = scope::only_endpoints(me, view, &snapshot.view) else { return false };
         let changed = snapshot.view.only(&nodes);
-        let none = BTreeMap::new();
+        let none = SharedMap::default();
         let is_replaced = |it: &Attachment| attach::is_replaced(&it.endpoint, me, intent, &changed, &none);
         let input = ReconcileInput {
             me,

@@ -5,6 +5,7 @@
 //! | [`intent`] | the state that users asked for: commands, `apply()`, address allocation |
 //! | [`facts`] | what each node announces about itself, its encoding and its merge rule |
 //! | [`typed`] | the options that are stored and sent as labels, as typed values |
+//! | [`shared`] | a map whose copies share their entries, and are compared at the cost of their differences |
 //! | [`reachability`] | whether VXLAN packets reach the other nodes |
 //! | [`address`] | whether a host is its node, a clone, or has a new address |
 //! | [`codec`] | the encoding of what nodes store and send to each other |
@@ -14,4 +15,5 @@ pub mod codec;
 pub mod facts;
 pub mod intent;
 pub mod reachability;
+pub mod shared;
 pub mod typed;

@@ -1,6 +1,6 @@
 //! Who has which address, as one node knows it at one moment.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
 use overlay_api::model::{
@@ -9,6 +9,7 @@ use overlay_api::model::{
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::containers::attach::ResolvedEndpoint;
 
 /// The nodes, networks, services and endpoints of a cluster, by their addresses.
@@ -20,7 +21,7 @@ pub struct Roster<'a> {
     /// The facts.
     pub view: &'a View,
     /// The endpoints on this node.
-    pub attachments: &'a BTreeMap<EndpointId, Attachment>,
+    pub attachments: &'a SharedMap<EndpointId, Attachment>,
     networks: HashMap<u32, &'a Network>,
     nodes: HashMap<IpAddr, NodeId>,
     vips: HashMap<(NetworkId, IpAddr), &'a Service>,
@@ -34,7 +35,7 @@ impl<'a> Roster<'a> {
         me: NodeId,
         intent: &'a Intent,
         view: &'a View,
-        attachments: &'a BTreeMap<EndpointId, Attachment>,
+        attachments: &'a SharedMap<EndpointId, Attachment>,
     ) -> Self {
         let mut by_mac = HashMap::new();
         let mut by_address = HashMap::new();

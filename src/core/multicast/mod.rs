@@ -11,6 +11,7 @@ use std::time::Duration;
 use overlay_api::model::{Attachment, EndpointId, NetnsId, NetworkId};
 
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 
 /// How many groups of one endpoint count.
 pub const MAX_GROUPS: usize = 256;
@@ -52,7 +53,7 @@ impl Memberships {
     pub fn due<'a>(
         &mut self,
         intent: &Intent,
-        attachments: &'a BTreeMap<EndpointId, Attachment>,
+        attachments: &'a SharedMap<EndpointId, Attachment>,
         now: Duration,
     ) -> Vec<&'a Attachment> {
         let has_multicast = |it: &Attachment| intent.networks.typed(it.endpoint.network).multicast.is_some();

@@ -14,6 +14,7 @@ use super::identity::Identity;
 use crate::cluster::codec;
 use crate::cluster::facts::{View, fnv1a};
 use crate::cluster::intent::{Intent, Revision};
+use crate::cluster::shared::SharedMap;
 
 /// How many policies a message names.
 const MAX_NAMED: usize = 3;
@@ -72,12 +73,12 @@ pub struct Placement<'a> {
     /// The facts that it has.
     pub view: &'a View,
     /// Its own endpoints.
-    pub attachments: &'a BTreeMap<EndpointId, Attachment>,
+    pub attachments: &'a SharedMap<EndpointId, Attachment>,
 }
 
 impl HeldPolicies {
     /// The answer of a node whose kernel has `intent`, for one that has the revision `asker`.
-    pub fn of(intent: &Intent, attachments: &BTreeMap<EndpointId, Attachment>, asker: Revision) -> Self {
+    pub fn of(intent: &Intent, attachments: &SharedMap<EndpointId, Attachment>, asker: Revision) -> Self {
         let revision = Revision::of(intent);
         if revision == asker {
             return Self { revision, policies: BTreeMap::new() };

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 
 /// The label with which a container's further endpoints name its first one, see [`announced`].
 const SIBLING_LABEL: &str = "overlay.sibling";
@@ -90,7 +91,7 @@ impl Identity {
     /// The container of an endpoint on the node `owner`. `own` are the attachments of the node `me`.
     pub fn of_container(
         (owner, endpoint): (NodeId, &Endpoint),
-        (me, own): (NodeId, &BTreeMap<EndpointId, Attachment>),
+        (me, own): (NodeId, &SharedMap<EndpointId, Attachment>),
         intent: &Intent,
         view: &View,
     ) -> Self {
@@ -208,7 +209,7 @@ impl Identity {
 
 /// A node's endpoints as it announces them. Facts do not tell namespaces, so while there are policies, each further endpoint of a
 /// container has a label with the id of the first.
-pub fn announced(own: &BTreeMap<EndpointId, Attachment>, intent: &Intent) -> Vec<Endpoint> {
+pub fn announced(own: &SharedMap<EndpointId, Attachment>, intent: &Intent) -> Vec<Endpoint> {
     let mut firsts = BTreeMap::new();
     let announce = |Attachment { endpoint, netns, .. }: &Attachment| {
         let first = *firsts.entry(netns.id).or_insert(endpoint.id);

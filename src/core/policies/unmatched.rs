@@ -8,6 +8,7 @@ use overlay_api::model::{Attachment, EndpointId, NodeId, Peer, Policy, Selector,
 use super::identity::Identity;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 
 /// So many warnings are given for one policy.
 const MAX_WARNINGS: usize = 10;
@@ -26,7 +27,11 @@ pub struct Population {
 
 impl Population {
     /// Indexes the endpoints of all nodes. `own` are the attachments of the node `me`.
-    pub fn new((me, own): (NodeId, &BTreeMap<EndpointId, Attachment>), intent: &Intent, view: &View) -> Self {
+    pub fn new(
+        (me, own): (NodeId, &SharedMap<EndpointId, Attachment>),
+        intent: &Intent,
+        view: &View,
+    ) -> Self {
         let others = view.node_views().filter(|(node, _)| *node != me);
         let others = others
             .flat_map(|(_, facts)| Identity::of_node(facts.endpoints.values(), intent))

@@ -9,6 +9,7 @@ use overlay_api::model::{
 };
 
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::services::health::checked_port;
 
 /// How fit a backend is for new flows. They go to the fittest backends.
@@ -78,7 +79,7 @@ pub fn is_published(intent: &Intent, service: &Service, endpoint: &Endpoint) -> 
 pub fn changed_primaries(
     me: NodeId,
     intent: &Intent,
-    attachments: &BTreeMap<EndpointId, Attachment>,
+    attachments: &SharedMap<EndpointId, Attachment>,
 ) -> Vec<(EndpointId, Option<EndpointId>)> {
     let mut containers: BTreeMap<(NetnsId, &Name), Vec<&Endpoint>> = BTreeMap::new();
     for Attachment { endpoint, netns, .. } in attachments.values() {

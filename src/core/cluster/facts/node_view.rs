@@ -25,9 +25,7 @@ pub struct NodeView {
 impl NodeView {
     /// The endpoints that `other` lacks, or has in another state.
     pub fn endpoints_not_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Endpoint> {
-        let differing =
-            self.endpoints.iter().filter(|(id, endpoint)| other.endpoints.get(id) != Some(endpoint));
-        differing.map(|(_, endpoint)| endpoint)
+        self.endpoints.changes_since(&other.endpoints).filter_map(|(_, _, endpoint)| endpoint)
     }
 
     /// Decodes the records of one owner. Tombstones, and records with an unknown type or a malformed body, are skipped.

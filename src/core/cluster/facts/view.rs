@@ -11,6 +11,7 @@ use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId};
 
 use super::shards::Shards;
 use super::{NodeFact, NodeView, Presence};
+use crate::cluster::shared::SharedMap;
 
 /// The facts of all nodes that are alive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,7 +76,7 @@ impl View {
     pub fn endpoints_with<'a>(
         &'a self,
         me: NodeId,
-        attachments: &'a BTreeMap<EndpointId, Attachment>,
+        attachments: &'a SharedMap<EndpointId, Attachment>,
     ) -> impl Iterator<Item = (NodeId, &'a Endpoint)> {
         let local = attachments.values().map(move |attachment| (me, &attachment.endpoint));
         local.chain(self.endpoints().filter(move |(owner, _)| *owner != me))
@@ -90,7 +91,7 @@ impl View {
     pub fn backends_with<'a>(
         &'a self,
         me: NodeId,
-        attachments: &'a BTreeMap<EndpointId, Attachment>,
+        attachments: &'a SharedMap<EndpointId, Attachment>,
     ) -> impl Iterator<Item = (NodeId, &'a Endpoint)> {
         let local = attachments.values().map(move |attachment| (me, &attachment.endpoint));
         let local = local.filter(|(_, endpoint)| endpoint.service.is_some());

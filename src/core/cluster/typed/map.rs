@@ -1,14 +1,16 @@
 //! A map that keeps the typed options of its objects beside them.
 
-use std::collections::{BTreeMap, btree_map};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::OnceLock;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::cluster::shared::SharedMap;
+
 /// An object whose labels store options.
-pub trait Labelled: 'static {
+pub trait Labelled: Clone + 'static {
     /// Those options.
     type Typed: Clone + PartialEq + 'static;
 
@@ -19,45 +21,19 @@ pub trait Labelled: 'static {
     fn parse_labels(&self) -> Self::Typed;
 }
 
-/// Objects by their ids, with their typed options. It reads, compares and serializes as the map `Objects`, and parses the labels of
+/// Objects by their ids, with their typed options. It reads, compares and serializes as a [`SharedMap`], and parses the labels of
 /// each object that enters it. No change can leave outdated options behind.
-#[derive(Clone, Default)]
-pub struct WithOptions<Objects, Cells> {
-    objects: Objects,
+#[derive(Clone)]
+pub struct TypedMap<K, V: Labelled> {
+    objects: SharedMap<K, V>,
     /// An object without options has no entry.
-    cells: Cells,
+    cells: SharedMap<K, OptionsCell<V>>,
 }
 
 /// The options of one object. The cell is empty after its object was borrowed for a change, until somebody asks for them again.
-pub type OptionsCell<V> = OnceLock<<V as Labelled>::Typed>;
+type OptionsCell<V> = OnceLock<<V as Labelled>::Typed>;
 
-/// Objects with their typed options in plain maps, as endpoints are kept.
-pub type TypedMap<K, V> = WithOptions<BTreeMap<K, V>, BTreeMap<K, OptionsCell<V>>>;
-
-/// What [`WithOptions`] needs of the maps that it consists of.
-pub trait IdMap: Default {
-    /// The type of the keys.
-    type Id: Copy;
-    /// The type of the values.
-    type Value;
-
-    /// The keys in order.
-    fn ids(&self) -> impl Iterator<Item = Self::Id>;
-    /// The value of a key.
-    fn get(&self, id: &Self::Id) -> Option<&Self::Value>;
-    /// Borrows a value for a change.
-    fn get_mut(&mut self, id: &Self::Id) -> Option<&mut Self::Value>;
-    /// Adds or replaces a value. Returns the replaced one.
-    fn insert(&mut self, id: Self::Id, value: Self::Value) -> Option<Self::Value>;
-    /// Removes a value, and returns it.
-    fn remove(&mut self, id: &Self::Id) -> Option<Self::Value>;
-}
-
-impl<K: Copy, V: Labelled, Objects, Cells> WithOptions<Objects, Cells>
-where
-    Objects: IdMap<Id = K, Value = V>,
-    Cells: IdMap<Id = K, Value = OptionsCell<V>>,
-{
+impl<K: Ord + Copy, V: Labelled> TypedMap<K, V> {
     /// The options of an object. They are unset if there is no such object.
     pub fn typed(&self, id: K) -> &V::Typed {
         let Some(cell) = self.cells.get(&id) else { return V::UNSET };
@@ -66,7 +42,7 @@ where
 
     /// The objects that may have options, with these. The others cost no time.
     pub fn with_options(&self) -> impl Iterator<Item = (&V, &V::Typed)> {
-        self.cells.ids().filter_map(|id| Some((self.objects.get(&id)?, self.typed(id))))
+        self.cells.keys().copied().filter_map(|id| Some((self.objects.get(&id)?, self.typed(id))))
     }
 
     /// Adds or replaces an object. Returns the replaced one.
@@ -96,17 +72,21 @@ where
         Some(object)
     }
 
-    /// Borrows all objects for a change. The caller must add and remove none.
-    pub(in crate::cluster) fn objects_mut(&mut self) -> &mut Objects {
-        for id in self.objects.ids() {
-            self.cells.insert(id, OnceLock::new());
-        }
-        &mut self.objects
+    /// Removes the object with the lowest id, and returns both.
+    pub fn pop_first(&mut self) -> Option<(K, V)> {
+        let id = *self.objects.keys().next()?;
+        Some((id, self.remove(&id)?))
     }
 
-    /// The objects without their typed options.
-    pub(in crate::cluster) fn into_objects(self) -> Objects {
-        self.objects
+    /// Borrows all objects for a change.
+    pub fn values_mut(&mut self) -> std::vec::IntoIter<&mut V> {
+        self.cells.extend(self.objects.keys().map(|id| (*id, OnceLock::new())));
+        self.objects.values_mut()
+    }
+
+    /// The objects in the order of their ids.
+    pub fn into_values(self) -> impl Iterator<Item = V> {
+        self.objects.into_values()
     }
 }
 
@@ -116,60 +96,23 @@ fn parsed<V: Labelled>(object: &V) -> Option<OptionsCell<V>> {
     (typed != *V::UNSET).then(|| OnceLock::from(typed))
 }
 
-impl<K: Ord + Copy, V: Labelled> TypedMap<K, V> {
-    /// Removes the object with the lowest id, and returns both.
-    pub fn pop_first(&mut self) -> Option<(K, V)> {
-        let id = *self.objects.keys().next()?;
-        Some((id, self.remove(&id)?))
-    }
-
-    /// Borrows all objects for a change.
-    pub fn values_mut(&mut self) -> btree_map::ValuesMut<'_, K, V> {
-        self.objects_mut().values_mut()
-    }
-
-    /// The objects in the order of their ids.
-    pub fn into_values(self) -> btree_map::IntoValues<K, V> {
-        self.objects.into_values()
+impl<K, V: Labelled> Default for TypedMap<K, V> {
+    fn default() -> Self {
+        Self { objects: SharedMap::default(), cells: SharedMap::default() }
     }
 }
 
-impl<K: Ord + Copy, V> IdMap for BTreeMap<K, V> {
-    type Id = K;
-    type Value = V;
+impl<K, V: Labelled> Deref for TypedMap<K, V> {
+    type Target = SharedMap<K, V>;
 
-    fn ids(&self) -> impl Iterator<Item = K> {
-        self.keys().copied()
-    }
-
-    fn get(&self, id: &K) -> Option<&V> {
-        self.get(id)
-    }
-
-    fn get_mut(&mut self, id: &K) -> Option<&mut V> {
-        self.get_mut(id)
-    }
-
-    fn insert(&mut self, id: K, value: V) -> Option<V> {
-        self.insert(id, value)
-    }
-
-    fn remove(&mut self, id: &K) -> Option<V> {
-        self.remove(id)
-    }
-}
-
-impl<Objects, Cells> Deref for WithOptions<Objects, Cells> {
-    type Target = Objects;
-
-    fn deref(&self) -> &Objects {
+    fn deref(&self) -> &Self::Target {
         &self.objects
     }
 }
 
-impl<'a, K, V, Cells> IntoIterator for &'a WithOptions<BTreeMap<K, V>, Cells> {
+impl<'a, K: Ord, V: Labelled> IntoIterator for &'a TypedMap<K, V> {
     type Item = (&'a K, &'a V);
-    type IntoIter = btree_map::Iter<'a, K, V>;
+    type IntoIter = <&'a SharedMap<K, V> as IntoIterator>::IntoIter;
 
     fn into_iter(self) -> Self::IntoIter {
         self.objects.iter()
@@ -178,8 +121,7 @@ impl<'a, K, V, Cells> IntoIterator for &'a WithOptions<BTreeMap<K, V>, Cells> {
 
 impl<K: Ord + Copy, V: Labelled> From<BTreeMap<K, V>> for TypedMap<K, V> {
     fn from(objects: BTreeMap<K, V>) -> Self {
-        let cells = objects.iter().filter_map(|(id, object)| Some((*id, parsed(object)?))).collect();
-        Self { objects, cells }
+        objects.into_iter().collect()
     }
 }
 
@@ -199,21 +141,21 @@ impl<K: Ord + Copy, V: Labelled> FromIterator<(K, V)> for TypedMap<K, V> {
     }
 }
 
-impl<Objects: PartialEq, Cells> PartialEq for WithOptions<Objects, Cells> {
+impl<K: Ord, V: Labelled + Eq> PartialEq for TypedMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
         self.objects == other.objects
     }
 }
 
-impl<Objects: Eq, Cells> Eq for WithOptions<Objects, Cells> {}
+impl<K: Ord, V: Labelled + Eq> Eq for TypedMap<K, V> {}
 
-impl<Objects: fmt::Debug, Cells> fmt::Debug for WithOptions<Objects, Cells> {
+impl<K: Ord + fmt::Debug, V: Labelled + fmt::Debug> fmt::Debug for TypedMap<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.objects.fmt(f)
     }
 }
 
-impl<Objects: Serialize, Cells> Serialize for WithOptions<Objects, Cells> {
+impl<K: Ord + Serialize, V: Labelled + Serialize> Serialize for TypedMap<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.objects.serialize(serializer)
     }

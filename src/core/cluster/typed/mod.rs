@@ -25,5 +25,5 @@ mod tests;
 
 pub use awaited::{AWAIT_LABEL, Awaited};
 pub use egress::Egress;
-pub use map::{IdMap, Labelled, OptionsCell, TypedMap, WithOptions};
+pub use map::{Labelled, TypedMap};
 pub use options::{ALIASES_LABEL, InvalidLabel, TrafficOptions, TypedEndpoint, TypedNetwork, TypedService};

@@ -1,7 +1,6 @@
 //! Missing endpoints, whose network namespace does not exist at the moment. They come back with the namespace, unless
 //! another endpoint has replaced them.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use overlay_api::EndpointAttach;
@@ -9,6 +8,7 @@ use overlay_api::model::{Attachment, Endpoint, EndpointId, Name, NodeId};
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 
 /// Whether a request replaces a missing endpoint. It does if the user chose the endpoint's name, MAC address or IP
 /// address.
@@ -30,7 +30,7 @@ pub fn is_replaced(
     me: NodeId,
     intent: &Intent,
     view: &View,
-    attachments: &BTreeMap<EndpointId, Attachment>,
+    attachments: &SharedMap<EndpointId, Attachment>,
 ) -> bool {
     // Endpoints may share an alias, but not the name of one of them.
     let uses = |endpoint: &Endpoint, name: &Name| endpoint.names().any(|used| used.eq_ignore_case(name));

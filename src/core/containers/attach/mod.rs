@@ -8,7 +8,7 @@ mod names;
 mod resolve;
 mod unused_grants;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use self::names::Names;
 use super::quarantine::Quarantine;
 use crate::cluster::facts::View;
 use crate::cluster::intent::{Command, GrantBlock, GrantMac, Grants, Intent, IntentError};
+use crate::cluster::shared::SharedMap;
 use crate::services::declared::Members;
 use crate::services::health;
 
@@ -41,10 +42,10 @@ pub struct AttachContext<'a> {
     /// The facts of all nodes that are alive. The endpoints of this node are taken from `attachments` instead.
     pub view: &'a View,
     /// This node's endpoints.
-    pub attachments: &'a BTreeMap<EndpointId, Attachment>,
+    pub attachments: &'a SharedMap<EndpointId, Attachment>,
     /// This node's missing endpoints, whose namespace does not exist at the moment. They keep their names and
     /// addresses.
-    pub missing: &'a BTreeMap<EndpointId, Attachment>,
+    pub missing: &'a SharedMap<EndpointId, Attachment>,
     /// Whether the request is for an endpoint that was missing.
     pub comes_back: bool,
     /// The names of the interfaces inside the namespace.

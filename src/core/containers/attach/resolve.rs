@@ -1,12 +1,11 @@
 //! Finds the endpoint or backend that a user names.
 
-use std::collections::BTreeMap;
-
 use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId, Service};
 
 use super::AttachError;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 
 /// An endpoint and its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +26,7 @@ pub fn resolve_endpoint<'a>(
     me: NodeId,
     intent: &Intent,
     view: &'a View,
-    attachments: &'a BTreeMap<EndpointId, Attachment>,
+    attachments: &'a SharedMap<EndpointId, Attachment>,
 ) -> Result<ResolvedEndpoint<'a>, AttachError> {
     let named = |endpoint: &Endpoint| match reference.split_once('/') {
         None => endpoint.name.as_str() == reference,
@@ -71,7 +70,7 @@ pub fn resolve_backend<'a>(
     me: NodeId,
     intent: &'a Intent,
     view: &'a View,
-    attachments: &'a BTreeMap<EndpointId, Attachment>,
+    attachments: &'a SharedMap<EndpointId, Attachment>,
 ) -> Result<(&'a Service, ResolvedEndpoint<'a>), AttachError> {
     let splits: Vec<(&Service, &str)> = reference
         .match_indices('.')

@@ -11,6 +11,7 @@ use overlay_api::model::{
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::services::outdated;
 
 /// The label with the host name of a container's node.
@@ -32,7 +33,7 @@ pub struct CatalogInput<'a> {
     /// The facts of all live nodes.
     pub view: &'a View,
     /// This node's endpoints.
-    pub attachments: &'a BTreeMap<EndpointId, Attachment>,
+    pub attachments: &'a SharedMap<EndpointId, Attachment>,
     /// Which labels of endpoints and networks are shown. For those of a container, its own node has chosen.
     pub prefixes: &'a LabelPrefixes,
 }

@@ -34,7 +34,6 @@ mod start;
 mod tests;
 mod vacated;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use overlay_api::model::{
@@ -44,6 +43,7 @@ use overlay_api::{ApiError, ContainerStep};
 
 use super::attach::{AttachContext, Random};
 use crate::cluster::intent::Command;
+use crate::cluster::shared::SharedMap;
 use crate::services::{declared, outdated};
 
 pub use error::StepError;
@@ -139,8 +139,8 @@ struct Machine<'a> {
     before: AttachContext<'a>,
     input: &'a StepInput,
     vacated: &'a Vacated,
-    present: BTreeMap<EndpointId, Attachment>,
-    missing: BTreeMap<EndpointId, Attachment>,
+    present: SharedMap<EndpointId, Attachment>,
+    missing: SharedMap<EndpointId, Attachment>,
 }
 
 impl<'a> Machine<'a> {

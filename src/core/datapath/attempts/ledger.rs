@@ -9,6 +9,7 @@ use overlay_api::model::{Attachment, EndpointId, Protocol};
 use super::clients::KnownClients;
 use super::{Answers, Attempt, Fate, Harm, Outsiders, Reading, Sample, Spot, Streaks, Subject, Target, Way};
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::datapath::flows::Backend;
 use crate::datapath::traffic::Traffic;
 
@@ -23,7 +24,7 @@ const ANSWER_MEMORY: Duration = Duration::from_hours(1);
 const ROUTINE_DROPS: [&str; 4] =
     ["announcement", "duplicate_probe", "multicast_listener", "router_solicitation"];
 
-type Attachments = BTreeMap<EndpointId, Attachment>;
+type Attachments = SharedMap<EndpointId, Attachment>;
 
 /// What has become of the attempts on one node.
 #[derive(Debug, Default)]

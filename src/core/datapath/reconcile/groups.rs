@@ -9,6 +9,7 @@ use overlay_api::model::{Attachment, EndpointId, MacAddr, Multicast, Network, No
 use super::tables::{Destination, Tables};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::multicast::Memberships;
 
 /// How many endpoints of one node get a packet at most, and how many peers.
@@ -51,7 +52,7 @@ pub struct GroupSources<'a> {
     /// Whether these are complete.
     pub complete: bool,
     /// This node's endpoints.
-    pub attachments: &'a BTreeMap<EndpointId, Attachment>,
+    pub attachments: &'a SharedMap<EndpointId, Attachment>,
     /// Their groups.
     pub memberships: &'a Memberships,
     /// The tables of endpoints, as the kernel has them.

@@ -6,19 +6,18 @@
 //! - addresses that nobody has, which scanners ask for, and which clients outside can make a backend answer;
 //! - faults of a node, a path, an egress IP or a service, which have findings of their own.
 
-use std::collections::BTreeMap;
-
 use overlay_api::model::{Attachment, Endpoint, EndpointId, MacAddr};
 
 use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 
 /// `drops` are the lasting drop reasons of endpoints. An endpoint whose interface has a symptom in `known` gets no further one.
 pub fn drop_symptoms(
     intent: &Intent,
-    attachments: &BTreeMap<EndpointId, Attachment>,
+    attachments: &SharedMap<EndpointId, Attachment>,
     drops: &[(EndpointId, &str)],
     known: &[Symptom],
 ) -> Vec<Symptom> {

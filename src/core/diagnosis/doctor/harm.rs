@@ -11,6 +11,7 @@ use super::symptoms::symptom;
 use super::text::list;
 use crate::cluster::facts::{Symptom, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::datapath::attempts::{Fate, Harm, Subject, Suffering, Way, publisher};
 
 /// What gives names to harm.
@@ -23,7 +24,7 @@ pub struct Scene<'a> {
     /// The facts.
     pub view: &'a View,
     /// The endpoints on this node.
-    pub attachments: &'a std::collections::BTreeMap<EndpointId, Attachment>,
+    pub attachments: &'a SharedMap<EndpointId, Attachment>,
     /// The time of the host's boot, since the Unix epoch.
     pub boot: Duration,
 }

@@ -1,6 +1,6 @@
 //! Makes symptoms of the broadcasts and multicasts that a node does not deliver.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use overlay_api::model::{Attachment, EndpointId};
 
@@ -8,13 +8,14 @@ use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::groups::MAX_RECEIVERS;
 use crate::multicast::MAX_GROUPS;
 
 /// `drops` are the lasting drop reasons of endpoints, and `crowded` the endpoints that have joined too many groups.
 pub fn multicast_symptoms(
     intent: &Intent,
-    attachments: &BTreeMap<EndpointId, Attachment>,
+    attachments: &SharedMap<EndpointId, Attachment>,
     drops: &[(EndpointId, &str)],
     crowded: &BTreeSet<EndpointId>,
 ) -> Vec<Symptom> {

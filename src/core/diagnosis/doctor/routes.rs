@@ -16,6 +16,7 @@ use super::symptoms::symptom;
 use super::text::list;
 use crate::cluster::facts::{Symptom, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::containers::exposure::{self, IFNAME_PREFIX};
 
 /// How many routes of one subnet are checked, and how many of its containers.
@@ -75,7 +76,7 @@ impl SubnetUse {
         me: NodeId,
         intent: &Intent,
         view: &View,
-        attachments: &BTreeMap<EndpointId, Attachment>,
+        attachments: &SharedMap<EndpointId, Attachment>,
         outsiders: &[(NetworkId, IpAddr)],
     ) -> Vec<Self> {
         let mut exposed = BTreeMap::<NetworkId, BTreeSet<IpAddr>>::new();

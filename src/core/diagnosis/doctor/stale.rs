@@ -1,7 +1,5 @@
 //! Makes symptoms of what a node gives away because it, or another one, has missed a change.
 
-use std::collections::BTreeMap;
-
 use overlay_api::model::{Attachment, EndpointId};
 
 use super::kinds::FindingKind;
@@ -9,6 +7,7 @@ use super::symptoms::{shown_by, symptom};
 use super::text::list;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::containers::quarantine::{Quarantine, Reuse};
 use crate::policies::Lag;
 
@@ -26,7 +25,7 @@ pub(super) fn outdated_policies(lag: Option<&Lag>) -> Option<Symptom> {
 pub fn reuse_symptoms(
     quarantine: &Quarantine,
     intent: &Intent,
-    attachments: &BTreeMap<EndpointId, Attachment>,
+    attachments: &SharedMap<EndpointId, Attachment>,
 ) -> Vec<Symptom> {
     let texts = [
         "a container has an address under which another node may still know a former container",

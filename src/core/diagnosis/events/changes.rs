@@ -96,7 +96,7 @@ fn pairs<'a, K: Ord, V>(
     gone.chain(new.iter().map(|(key, value)| (key, old.get(key), Some(value))))
 }
 
-/// The old and the new value of each key at which two maps of the intent differ.
+/// The old and the new value of each key at which two shared maps differ.
 fn changed<'a, K: Ord, V: Eq>(old: &'a SharedMap<K, V>, new: &'a SharedMap<K, V>) -> Vec<Change<'a, K, V>> {
     let mut changes = Vec::from_iter(new.changes_since(old));
     changes.sort_by_key(|(_, _, new)| new.is_some());
@@ -213,8 +213,8 @@ impl Changes<'_> {
     fn facts(&mut self) {
         let old_view = &self.old.view;
         let new_view = &self.new.view;
-        let changed = new_view.only_endpoints_changed(old_view);
-        let [old_nodes, new_nodes] = [old_view, new_view].map(|view| match &changed {
+        let only_these = new_view.only_endpoints_changed(old_view);
+        let [old_nodes, new_nodes] = [old_view, new_view].map(|view| match &only_these {
             Some(nodes) => nodes.iter().filter_map(|node| Some((*node, view.node_view(*node)?))).collect(),
             None => view.node_views().collect::<BTreeMap<_, _>>(),
         });
@@ -236,7 +236,7 @@ impl Changes<'_> {
             };
             let old = old.map_or(&nothing, |facts| facts);
             let new = new.map_or(&nothing, |facts| facts);
-            for (_, old, new) in pairs(&old.endpoints, &new.endpoints) {
+            for (_, old, new) in changed(&old.endpoints, &new.endpoints) {
                 self.endpoint(*node, old, new, why_gone);
             }
             self.ejections(*node, old, new);

@@ -12,6 +12,7 @@ use super::Evidence;
 use super::difference::PolicyDifference;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::policies::identity::Identity;
 use crate::policies::records::seen;
 use crate::policies::selection::{DIRECTIONS, Selection};
@@ -31,7 +32,7 @@ impl<'a> RunningContainer<'a> {
     /// The containers of all nodes. `own` are the attachments of the node `me`.
     pub fn all(
         me: NodeId,
-        own: &'a BTreeMap<EndpointId, Attachment>,
+        own: &'a SharedMap<EndpointId, Attachment>,
         intent: &Intent,
         view: &'a View,
     ) -> Vec<Self> {

@@ -14,6 +14,7 @@ use super::record::{ConnectionRecord, End, Tally};
 use super::table::Table;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::policies::identity::Identity;
 
 /// A workload is long-lived if its records span this time.
@@ -40,7 +41,7 @@ pub(super) struct Tenant<'a> {
 impl<'a> Census<'a> {
     /// `own` are the attachments of the node `me`.
     pub fn new(
-        (me, own): (NodeId, &BTreeMap<EndpointId, Attachment>),
+        (me, own): (NodeId, &SharedMap<EndpointId, Attachment>),
         intent: &'a Intent,
         view: &'a View,
     ) -> Self {

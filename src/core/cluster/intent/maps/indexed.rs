@@ -8,7 +8,7 @@ use imbl::OrdSet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SharedMap;
-use crate::cluster::typed::{IdMap, Labelled, OptionsCell, WithOptions};
+use crate::cluster::typed::{Labelled, TypedMap};
 
 /// An object that an [`IndexedMap`] finds by other things than its id.
 pub trait Indexed: Labelled + Clone {
@@ -23,13 +23,11 @@ pub trait Indexed: Labelled + Clone {
 /// it. No change can leave outdated options or keys behind. The default of `K` must be the lowest id.
 #[derive(Clone)]
 pub struct IndexedMap<K, V: Indexed> {
-    objects: SharedWithOptions<K, V>,
+    objects: TypedMap<K, V>,
     index: OrdSet<(V::Key, K)>,
     /// The objects that were borrowed for a change. They are not in the index until they are inserted again, so each search visits them.
     borrowed: OrdSet<K>,
 }
-
-type SharedWithOptions<K, V> = WithOptions<SharedMap<K, V>, SharedMap<K, OptionsCell<V>>>;
 
 impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
     /// The objects that have this key, in the order of their ids. The others cost no time.
@@ -91,12 +89,12 @@ impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
     /// Borrows all objects for a change. That slows each search down.
     pub fn values_mut(&mut self) -> std::vec::IntoIter<&mut V> {
         SharedMap::clone(&self.objects).keys().for_each(|id| self.lend(*id));
-        self.objects.objects_mut().values_mut()
+        self.objects.values_mut()
     }
 
     /// The objects in the order of their ids.
     pub fn into_values(self) -> impl Iterator<Item = V> {
-        self.objects.into_objects().into_values()
+        self.objects.into_values()
     }
 
     fn lend(&mut self, id: K) {
@@ -114,39 +112,14 @@ impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
     }
 }
 
-impl<K: Ord + Copy, V: Clone> IdMap for SharedMap<K, V> {
-    type Id = K;
-    type Value = V;
-
-    fn ids(&self) -> impl Iterator<Item = K> {
-        self.keys().copied()
-    }
-
-    fn get(&self, id: &K) -> Option<&V> {
-        self.get(id)
-    }
-
-    fn get_mut(&mut self, id: &K) -> Option<&mut V> {
-        self.get_mut(id)
-    }
-
-    fn insert(&mut self, id: K, value: V) -> Option<V> {
-        self.insert(id, value)
-    }
-
-    fn remove(&mut self, id: &K) -> Option<V> {
-        self.remove(id)
-    }
-}
-
 impl<K, V: Indexed> Default for IndexedMap<K, V> {
     fn default() -> Self {
-        Self { objects: WithOptions::default(), index: OrdSet::new(), borrowed: OrdSet::new() }
+        Self { objects: TypedMap::default(), index: OrdSet::new(), borrowed: OrdSet::new() }
     }
 }
 
 impl<K, V: Indexed> Deref for IndexedMap<K, V> {
-    type Target = SharedWithOptions<K, V>;
+    type Target = TypedMap<K, V>;
 
     fn deref(&self) -> &Self::Target {
         &self.objects

@@ -3,16 +3,14 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `shared` | a map that shares its entries with its copies |
-//! | `indexed` | such a map of networks or services, with their typed options and an index |
+//! | `indexed` | a [`SharedMap`] of networks or services, with their typed options and an index |
 //! | `keys` | what that index finds them by |
 
 mod indexed;
 mod keys;
-mod shared;
 #[cfg(test)]
 mod tests;
 
+pub use crate::cluster::shared::{Change, SharedMap};
 pub use indexed::{Indexed, IndexedMap};
 pub use keys::{NetworkKey, ServiceKey};
-pub use shared::{Change, SharedMap};

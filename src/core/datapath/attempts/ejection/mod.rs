@@ -29,6 +29,7 @@ use self::period::{Ejection, Phase};
 use super::{Sample, Subject, Suffering, Target};
 use crate::cluster::facts::{MAX_EJECTED, Trouble, Troubles, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::services::outliers::Siblings;
 
 /// A backend is ejected after so many failures, and after fewer while it is tried again.
@@ -53,7 +54,7 @@ pub struct Surroundings<'a> {
     /// The facts.
     pub view: &'a View,
     /// The endpoints on this node.
-    pub attachments: &'a BTreeMap<EndpointId, Attachment>,
+    pub attachments: &'a SharedMap<EndpointId, Attachment>,
 }
 
 /// What a node announces about its backends.
@@ -101,7 +102,7 @@ impl Detector {
     pub fn record(
         &mut self,
         samples: &[Sample],
-        attachments: &BTreeMap<EndpointId, Attachment>,
+        attachments: &SharedMap<EndpointId, Attachment>,
         now: Duration,
     ) {
         let is_backend = |id| attachments.get(id).is_some_and(|it| it.endpoint.service.is_some());

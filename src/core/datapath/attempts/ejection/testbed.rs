@@ -1,6 +1,6 @@
 //! A service whose backends are each on a node of their own, with the ledger and the detector of each node.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use overlay_api::model::{Attachment, EndpointId, Health, Protocol, Service};
@@ -8,6 +8,7 @@ use overlay_api::model::{Attachment, EndpointId, Health, Protocol, Service};
 use super::{Detector, Surroundings, Verdicts};
 use crate::cluster::facts::{NodeFact, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::datapath::attempts::{Attempt, Fate, Ledger, Reading, Spot, Suffering, Way};
 use crate::fixtures::{
     attachment, bare_service, cluster, create, fact, membership, network, node_id, publish,
@@ -28,7 +29,7 @@ pub(super) struct Testbed {
 }
 
 pub(super) struct Node {
-    attachments: BTreeMap<EndpointId, Attachment>,
+    attachments: SharedMap<EndpointId, Attachment>,
     spot: Spot,
     ledger: Ledger,
     detector: Detector,

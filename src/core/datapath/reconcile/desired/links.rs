@@ -7,6 +7,7 @@ use overlay_api::model::{Attachment, EndpointId, FIRST_LABEL, Network, PortRange
 use super::{Host, effective_mtu};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::links::{
     FarEnd, GatewayDevice, USUAL_GSO_MAX_SIZE, Underlay, VethSpec, Vxlan,
 };
@@ -27,7 +28,7 @@ pub fn links(
     host: &Host<'_>,
     intent: &Intent,
     view: &View,
-    attachments: &BTreeMap<EndpointId, Attachment>,
+    attachments: &SharedMap<EndpointId, Attachment>,
 ) -> DesiredLinks {
     let vxlan = intent.cluster.is_some().then(|| Vxlan {
         name: host.config.vxlan_device.clone(),

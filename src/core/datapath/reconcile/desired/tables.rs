@@ -18,6 +18,7 @@ use super::claims::{Claimant, Claims};
 use super::{Host, NO_DEVICE, effective_mtu};
 use crate::cluster::facts::{NodeFact, NodeView, View};
 use crate::cluster::intent::{IndexedMap, Intent};
+use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::tables::{
     Destination, Keys, NetworkEntry, NodeEntry, Source, Tables, TunnelEntry, VtepEntry,
 };
@@ -71,7 +72,7 @@ impl DesiredTables {
         host: &Host<'_>,
         intent: &Intent,
         view: &View,
-        attachments: &BTreeMap<EndpointId, Attachment>,
+        attachments: &SharedMap<EndpointId, Attachment>,
         ifindexes: &BTreeMap<String, u32>,
     ) -> &Tables {
         let networks: BTreeMap<NetworkId, &Network> = attachments

@@ -7,6 +7,7 @@ use overlay_api::model::{Attachment, EndpointId, NodeId};
 use super::{in_order, steps};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::desired::{DesiredTables, Host};
 use crate::datapath::reconcile::tables::{Keys, TableAction, Tables, differences};
 
@@ -37,7 +38,7 @@ impl Planner {
         host: &Host<'_>,
         intent: &Intent,
         view: &View,
-        attachments: &BTreeMap<EndpointId, Attachment>,
+        attachments: &SharedMap<EndpointId, Attachment>,
         ifindexes: &BTreeMap<String, u32>,
     ) {
         self.desired.update(host, intent, view, attachments, ifindexes);

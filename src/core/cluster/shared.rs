@@ -30,6 +30,11 @@ impl<K: Ord, V> SharedMap<K, V> {
         self.0.get(key).map(|value| &**value)
     }
 
+    /// The stored key, and its value.
+    pub fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
+        self.0.get_key_value(key).map(|(key, value)| (key, &**value))
+    }
+
     /// Whether the key has a value.
     pub fn contains_key(&self, key: &K) -> bool {
         self.0.contains_key(key)
@@ -173,6 +178,12 @@ impl<K: Ord + Clone, V> FromIterator<(K, V)> for SharedMap<K, V> {
         let mut map = Self::default();
         map.extend(entries);
         map
+    }
+}
+
+impl<K: Ord + Clone, V, const N: usize> From<[(K, V); N]> for SharedMap<K, V> {
+    fn from(entries: [(K, V); N]) -> Self {
+        Self::from_iter(entries)
     }
 }
 
