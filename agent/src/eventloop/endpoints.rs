@@ -52,7 +52,8 @@ impl EventLoop {
         reply: Reply<AttachOutcome>,
         changes: &mut EndpointChanges,
     ) {
-        if self.attachments.is_outdated() {
+        // The requests of one batch have all arrived before the first one is planned, so one look serves them all.
+        if changes.attached.is_empty() && self.attachments.is_outdated() {
             // An endpoint whose namespace is gone releases its name and addresses, which this request may need. A
             // missing endpoint may be back, and this request may be for the same endpoint.
             self.reconcile().await;

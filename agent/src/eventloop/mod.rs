@@ -349,7 +349,10 @@ impl EventLoop {
                 Request::Update(id, change, reply) => self.update(id, &change, reply, &mut changes),
                 Request::Detach(id, reply) => self.detach(id, reply, &mut changes),
                 Request::Step(_, reply) if reply.is_closed() => {}
-                Request::Step(request, reply) => changes.steps.extend(self.step(&request, reply).await),
+                Request::Step(request, reply) => {
+                    let is_first = changes.steps.is_empty();
+                    changes.steps.extend(self.step(&request, is_first, reply).await);
+                }
                 Request::Health { endpoint, netns, health } => {
                     changes.health |= self.attachments.set_health(endpoint, netns, health);
                 }

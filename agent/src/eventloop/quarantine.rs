@@ -25,8 +25,9 @@ impl EventLoop {
     /// Notes the endpoints that have begun or ended since the last call.
     pub(super) fn follow_quarantine(&self) {
         let Some(member) = &self.member else { return };
-        let own = self.holds.kept().map(|(_, it)| it).chain(self.attachments.present().values());
-        member.handle().with_knowledge(|known| self.quarantine.lock().follow(known, own));
+        let placeholders = self.holds.kept().map(|(id, it)| (*id, it.clone())).collect();
+        let own = self.attachments.present();
+        member.handle().with_knowledge(|known| self.quarantine.lock().follow(known, own, &placeholders));
     }
 
     /// Notes the endpoints of other nodes that have begun or ended since the last call.

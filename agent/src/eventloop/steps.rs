@@ -53,13 +53,15 @@ impl PendingStep {
 }
 
 impl EventLoop {
-    /// Takes a step in memory. The request is answered at once if the step halts.
+    /// Takes a step in memory. The request is answered at once if the step halts. Only the first step of a batch looks for
+    /// namespaces that are gone.
     pub(super) async fn step(
         &mut self,
         request: &StepRequest,
+        is_first: bool,
         reply: Reply<StepOutcome>,
     ) -> Option<PendingStep> {
-        if self.attachments.is_outdated() {
+        if is_first && self.attachments.is_outdated() {
             // A container whose namespace is gone has stopped, also if the driver could not tell.
             self.reconcile().await;
         }

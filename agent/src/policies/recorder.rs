@@ -143,13 +143,32 @@ impl Recorder {
             !Arc::ptr_eq(&before.intent, &now.intent)
                 || !Arc::ptr_eq(&before.state.local.guarded, &now.state.local.guarded)
         });
-        if has_changed {
+        if has_changed && !self.follow_starts(&now) {
             self.follow(&now);
         }
         // Without guards, nothing is counted that an earlier state would explain.
         self.moments.retain(|it| !it.state.local.guarded.containers.is_empty());
         self.moments.truncate(MAX_MOMENTS);
         self.moments.push_front(now);
+    }
+
+    /// Notes the containers that have started. Returns false if others have changed or ended, or the policies have.
+    fn follow_starts(&self, now: &Moment) -> bool {
+        let Some(before) = self.moments.front().filter(|it| it.intent.policies == now.intent.policies) else {
+            return false;
+        };
+        // Both lists have the same order.
+        let mut known = before.state.local.guarded.containers.iter().peekable();
+        let all = now.state.local.guarded.containers.iter();
+        let started =
+            Vec::from_iter(all.filter(|it| known.next_if(|known| Arc::ptr_eq(known, it)).is_none()));
+        if known.next().is_some() {
+            return false;
+        }
+        for container in started {
+            self.ledger.lock().add_container(&now.intent, &container.identity, clock::unix_seconds());
+        }
+        true
     }
 
     fn follow(&self, now: &Moment) {

@@ -212,3 +212,26 @@ impl<'de, K: Ord + Clone + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'d
         BTreeMap::<K, V>::deserialize(deserializer).map(Self::from_iter)
     }
 }
+
+/// Serializes a map as a list of pairs, for keys that JSON cannot have.
+pub(crate) mod pairs {
+    use super::{Deserialize, Deserializer, Serialize, Serializer, SharedMap};
+
+    pub(crate) fn serialize<S: Serializer>(
+        map: &SharedMap<impl Ord + Serialize, impl Serialize>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(map)
+    }
+
+    pub(crate) fn deserialize<
+        'de,
+        K: Ord + Clone + Deserialize<'de>,
+        V: Deserialize<'de>,
+        D: Deserializer<'de>,
+    >(
+        deserializer: D,
+    ) -> Result<SharedMap<K, V>, D::Error> {
+        Vec::<(K, V)>::deserialize(deserializer).map(SharedMap::from_iter)
+    }
+}

@@ -223,7 +223,7 @@ pub fn announced(own: &SharedMap<EndpointId, Attachment>, intent: &Intent) -> Ve
 }
 
 /// What the announced endpoints of one container have in common.
-fn container_key(endpoint: &Endpoint) -> EndpointId {
+pub(crate) fn container_key(endpoint: &Endpoint) -> EndpointId {
     endpoint.labels.get(SIBLING_LABEL).and_then(|id| id.parse().ok()).unwrap_or(endpoint.id)
 }
 

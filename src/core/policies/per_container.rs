@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Attachment, Name, NetnsId, NetworkId};
+use overlay_api::model::{Attachment, EndpointId, Name, NetnsId, NetworkId};
 
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 
 /// A value for each container. It may depend on the container's endpoints, on their networks and services, on the policies and on the
 /// floating addresses, and on nothing else.
@@ -12,6 +13,7 @@ use crate::cluster::intent::Intent;
 pub struct PerContainer<T> {
     /// Those parts of the intent, as of the last update.
     intent: Intent,
+    attachments: SharedMap<EndpointId, Attachment>,
     containers: BTreeMap<NetnsId, (Vec<Attachment>, T)>,
 }
 
@@ -28,7 +30,7 @@ impl<T> PerContainer<T> {
     /// the order of `attachments`. Returns the values that are replaced or removed, or `None` if all stays as it is.
     pub fn update<'a>(
         &mut self,
-        attachments: impl IntoIterator<Item = &'a Attachment>,
+        attachments: &'a SharedMap<EndpointId, Attachment>,
         intent: &Intent,
         mut compute: impl FnMut(&[&'a Attachment]) -> T,
     ) -> Option<Vec<T>> {
@@ -41,22 +43,27 @@ impl<T> PerContainer<T> {
         };
         let before = std::mem::replace(&mut self.intent, parts);
         let differences = Differences::between(&before, intent);
-        let mut all = Vec::from_iter(attachments);
-        all.sort_by_key(|it| it.netns.id);
-        let gone =
-            self.containers.extract_if(.., |id, _| all.binary_search_by_key(id, |it| it.netns.id).is_err());
-        let mut outdated = Vec::from_iter(gone.map(|(_, (_, value))| value));
-        let mut has_changed = !outdated.is_empty();
-        for endpoints in all.chunk_by(|one, other| one.netns.id == other.netns.id) {
-            let netns = endpoints[0].netns.id;
-            let is_known = self
-                .containers
-                .get(&netns)
-                .is_some_and(|(known, _)| known.iter().eq(endpoints.iter().copied()));
-            if !is_known || endpoints.iter().any(|it| differences.concern(it)) {
-                let new = (endpoints.iter().copied().cloned().collect(), compute(endpoints));
-                outdated.extend(self.containers.insert(netns, new).map(|(_, value)| value));
-                has_changed = true;
+        let former = std::mem::replace(&mut self.attachments, attachments.clone());
+        let changes = attachments.changes_since(&former).flat_map(|(_, old, new)| [old, new]).flatten();
+        let mut changed = Vec::from_iter(changes);
+        if !differences.is_empty() {
+            changed.extend(attachments.values().filter(|it| differences.concern(it)));
+        }
+        let has_changed = !changed.is_empty();
+        changed.sort_by_key(|it| it.netns.id);
+        let mut outdated = Vec::new();
+        for changed in changed.chunk_by(|one, other| one.netns.id == other.netns.id) {
+            let netns = changed[0].netns.id;
+            let mut ids = BTreeSet::from_iter(changed.iter().map(|it| it.endpoint.id));
+            if let Some((known, value)) = self.containers.remove(&netns) {
+                ids.extend(known.iter().map(|it| it.endpoint.id));
+                outdated.push(value);
+            }
+            let current = ids.iter().filter_map(|id| attachments.get(id));
+            let endpoints = Vec::from_iter(current.filter(|it| it.netns.id == netns));
+            if !endpoints.is_empty() {
+                self.containers
+                    .insert(netns, (endpoints.iter().copied().cloned().collect(), compute(&endpoints)));
             }
         }
         has_changed.then_some(outdated)
@@ -75,7 +82,7 @@ impl<T> PerContainer<T> {
 
 impl<T> Default for PerContainer<T> {
     fn default() -> Self {
-        Self { intent: Intent::default(), containers: BTreeMap::new() }
+        Self { intent: Intent::default(), attachments: SharedMap::default(), containers: BTreeMap::new() }
     }
 }
 
@@ -89,6 +96,10 @@ impl<'a> Differences<'a> {
         }
     }
 
+    fn is_empty(&self) -> bool {
+        !self.concern_all && self.networks.is_empty() && self.services.is_empty()
+    }
+
     fn concern(&self, Attachment { endpoint, .. }: &Attachment) -> bool {
         let member = endpoint.service.as_ref().map(|it| &it.service);
         let mut services = member.into_iter().chain(endpoint.declaration().map(|it| &it.service));
@@ -100,7 +111,7 @@ impl<'a> Differences<'a> {
 
 #[cfg(test)]
 mod tests {
-    use overlay_api::model::{EndpointId, Policy, PolicyMode};
+    use overlay_api::model::{Policy, PolicyMode};
 
     use super::*;
     use crate::fixtures::{World, attachment, bare_service, create, membership, netns, network};
@@ -112,8 +123,8 @@ mod tests {
         let mynet = world.network("mynet");
         let mut computed = |world: &World| {
             let mut computed = Vec::new();
-            let outdated = values
-                .update(world.attachments.values(), &world.intent, |it| computed.push(it[0].netns.id.ino));
+            let outdated =
+                values.update(&world.attachments, &world.intent, |it| computed.push(it[0].netns.id.ino));
             (computed, outdated.map(|all| all.len()))
         };
         (1..=3).for_each(|n| world.add_local(attachment(n, &mynet, [10, 1, 0, n])));
@@ -137,5 +148,8 @@ mod tests {
         let policy = Policy::new("p".parse().unwrap(), "all".parse().unwrap(), PolicyMode::Learn);
         world.intent.policies.insert(policy.name.clone(), policy);
         assert_eq!(computed(&world), (vec![2, 3], Some(2)));
+        world.attachments.get_mut(&EndpointId::from_bytes([4; 16])).unwrap().netns = netns(3);
+        assert_eq!(computed(&world), (vec![2, 3], Some(2)));
+        assert!(values.iter().map(|(endpoints, ())| endpoints.len()).eq([1, 2]));
     }
 }

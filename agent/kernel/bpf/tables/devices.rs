@@ -10,12 +10,17 @@ use super::policies::trie;
 use crate::bpf::DataPath;
 
 impl DataPath {
-    /// Sets the ids of these namespaces and of no others, by the indexes of the endpoints' host devices.
+    /// Sets the ids of these namespaces and of no others, by the indexes of the endpoints' host devices. The map is read
+    /// unless its content is `known`.
     ///
     /// # Errors
     /// The map cannot be read or written.
-    pub fn set_namespaces(&mut self, ids: &BTreeMap<u32, u32>) -> Result<()> {
-        self.set_by_device(NAMESPACES, ids)
+    pub fn set_namespaces(
+        &mut self,
+        ids: &BTreeMap<u32, u32>,
+        known: Option<BTreeMap<u32, u32>>,
+    ) -> Result<()> {
+        self.set_by_device(NAMESPACES, ids, known)
     }
 
     /// Sets the indexes of the bridges.
@@ -23,16 +28,20 @@ impl DataPath {
     /// # Errors
     /// The map cannot be read or written.
     pub fn set_bridges(&mut self, bridges: &BTreeSet<u32>) -> Result<()> {
-        self.set_by_device(BRIDGES, &bridges.iter().map(|index| (*index, 0)).collect())
+        self.set_by_device(BRIDGES, &bridges.iter().map(|index| (*index, 0)).collect(), None)
     }
 
-    fn set_by_device(&mut self, map: &'static str, wanted: &BTreeMap<u32, u32>) -> Result<()> {
+    fn set_by_device(
+        &mut self,
+        map: &'static str,
+        wanted: &BTreeMap<u32, u32>,
+        known: Option<BTreeMap<u32, u32>>,
+    ) -> Result<()> {
         let mut ebpf = self.ebpf.change();
         let mut trie = trie::<u32, u32>(&mut ebpf, map)?;
         let key = |device| Key::new(u32::BITS, device);
-        let present: Result<BTreeMap<u32, u32>, _> =
-            trie.iter().map(|entry| entry.map(|(key, value)| (key.data(), value))).collect();
-        let present = present.with_context(|| format!("reading the BPF map {map}"))?;
+        let read = || trie.iter().map(|entry| entry.map(|(key, value)| (key.data(), value))).collect();
+        let present = known.map_or_else(read, Ok).with_context(|| format!("reading the BPF map {map}"))?;
         for device in present.keys().filter(|device| !wanted.contains_key(device)) {
             trie.remove(&key(*device)).with_context(|| format!("removing from the BPF map {map}"))?;
         }

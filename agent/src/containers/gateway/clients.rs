@@ -123,9 +123,10 @@ impl Clients {
         {
             return;
         }
-        if !Arc::ptr_eq(&self.attachments, attachments) {
-            let endpoints = attachments.values().map(|it| (it.endpoint.id, it.endpoint.clone()));
-            self.facts = Arc::new(NodeView { endpoints: endpoints.collect(), ..NodeView::default() });
+        for (id, _, new) in attachments.changes_since(&self.attachments) {
+            let endpoints = &mut Arc::make_mut(&mut self.facts).endpoints;
+            endpoints.remove(id);
+            endpoints.extend(new.map(|it| (*id, it.endpoint.clone())));
         }
         // A container also knows the names of the others on its bridges.
         let is_same_docker = Arc::ptr_eq(&self.docker, docker);
@@ -134,7 +135,7 @@ impl Clients {
         self.attachments = Arc::clone(attachments);
         self.intent = Arc::clone(intent);
         self.docker = Arc::clone(docker);
-        let outdated = containers.update(attachments.values(), intent, |all| self.clients_in(me, all));
+        let outdated = containers.update(attachments, intent, |all| self.clients_in(me, all));
         if outdated.is_some() || !is_same_docker {
             self.clients = containers.iter().flat_map(|(_, clients)| clients.iter().cloned()).collect();
         }

@@ -63,7 +63,9 @@ impl Reconciler {
         let Some(interfaces) = &self.interfaces else { return };
         let ids = interfaces.endpoint_namespaces(&self.config);
         if self.namespaces.as_ref() != Some(&ids) {
-            let result = self.data_path.set_namespaces(&ids);
+            let known = self.namespaces.take().filter(|_| self.left.has_namespaces);
+            let result = self.data_path.set_namespaces(&ids, known);
+            self.left.has_namespaces = true;
             self.namespaces = result.is_ok().then_some(ids);
             pass.record(&"write the endpoints' namespaces", result);
         }

@@ -168,6 +168,8 @@ pub struct Reconciler {
 struct Left {
     /// The devices that were wanted, if all steps have succeeded.
     links: Option<desired::DesiredLinks>,
+    /// Whether the endpoints' namespaces were written since the last resync. Otherwise their next change reads the map first.
+    has_namespaces: bool,
     tables: Option<Tables>,
     services: Option<ServiceTables>,
     hooks: BTreeMap<(Program, String), u32>,
@@ -229,6 +231,7 @@ impl Reconciler {
 
     fn forget_all_but_policies(&mut self) {
         (self.to_nodes, self.local_addresses) = Default::default();
+        self.left.has_namespaces = false;
         self.left.tables = self.tables.take();
         self.left.services = self.services.take();
         self.left.hooks = self.hooks.take().unwrap_or_default();

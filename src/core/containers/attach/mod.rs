@@ -441,13 +441,14 @@ impl<'a> AttachContext<'a> {
         let grants: &Grants = self.intent.grants.get(&network.id)?;
         let released = self.released.iter().filter(|(id, _)| *id == network.id).map(|(_, address)| *address);
         let used = self.in_network(network).flat_map(|(_, endpoint)| endpoint.addresses());
-        let used: BTreeSet<_> = used.chain(released).collect();
+        let used = Vec::from_iter(used.chain(released));
         let quarantined = || self.quarantine.addresses_in(network.id);
         let avoided = quarantined().map(|(address, _)| address).chain(used.iter().copied()).collect();
         let clean = grants.pick(self.me, subnet, &avoided, random);
         if clean.is_some() || !self.exhausted.contains(&subnet.net) {
             return clean;
         }
+        let used = BTreeSet::from_iter(used);
         let is_free = |address: IpAddr| {
             subnet.net.contains(&address) && self.is_granted(network, address) && !used.contains(&address)
         };

@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 pub use self::review::{Answer, Question, Review};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::policies::{Identity, PerContainer};
 
 /// How long the addresses of other nodes stay noted while all agents are there, and how many at most.
@@ -38,12 +39,15 @@ const MAX_FOREIGN: usize = 1024;
 /// An address in its network.
 pub type Address = (NetworkId, IpAddr);
 
+type Attachments = SharedMap<EndpointId, Attachment>;
+
 /// The addresses in quarantine, and those that will be when their endpoints end.
 #[derive(Debug, Clone, Default)]
 pub struct Quarantine {
-    occupants: BTreeMap<Address, Occupant>,
-    entries: BTreeMap<Address, Entry>,
+    occupants: SharedMap<Address, Occupant>,
+    entries: SharedMap<Address, Entry>,
     identities: PerContainer<Identity>,
+    placeholders: PerContainer<Identity>,
     /// Counts the calls of [`Quarantine::follow`]. It orders events, whatever the clock does.
     step: u64,
     /// The nodes whose agents are away, each with the step since which.
@@ -55,7 +59,7 @@ pub struct Quarantine {
 
 /// An endpoint of this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Occupant {
+pub struct Occupant {
     id: EndpointId,
     identity: Identity,
     /// The step in which it got the address; 0 if that was before this agent's start.
@@ -63,8 +67,9 @@ struct Occupant {
     since: u64,
 }
 
+/// Why an address is in quarantine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Entry {
+pub struct Entry {
     /// Who had the address.
     former: Identity,
     /// When it was left, as the time since the Unix epoch.
@@ -83,8 +88,12 @@ struct Entry {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoredQuarantine {
-    occupants: Vec<(Address, Occupant)>,
-    entries: Vec<(Address, Entry)>,
+    /// The addresses in use.
+    #[serde(with = "crate::cluster::shared::pairs")]
+    pub occupants: SharedMap<Address, Occupant>,
+    /// The addresses in quarantine.
+    #[serde(with = "crate::cluster::shared::pairs")]
+    pub entries: SharedMap<Address, Entry>,
 }
 
 /// What a node knows at one moment.
@@ -116,8 +125,8 @@ pub struct Reuse<'a> {
 }
 
 impl Quarantine {
-    /// Follows this node's endpoints and all facts. Call it before an address is chosen.
-    pub fn follow<'a>(&mut self, known: &Knowledge<'_>, own: impl IntoIterator<Item = &'a Attachment>) {
+    /// Follows this node's endpoints, the placeholders of its holds, and all facts. Call it before an address is chosen.
+    pub fn follow(&mut self, known: &Knowledge<'_>, own: &Attachments, placeholders: &Attachments) {
         if !known.intent.policies.values().any(|policy| policy.mode == PolicyMode::Enforce) {
             let has_news = self.has_news || !self.occupants.is_empty() || !self.entries.is_empty();
             *self = Self { has_news, ..Self::default() };
@@ -128,7 +137,7 @@ impl Quarantine {
         for node in known.intent.nodes.keys().filter(|node| known.is_absent(**node)) {
             self.absent.entry(*node).or_insert(self.step);
         }
-        self.follow_own(known, own);
+        self.follow_own(known, own, placeholders);
         self.follow_facts(known);
     }
 
@@ -139,9 +148,10 @@ impl Quarantine {
         }
         let before = std::mem::replace(&mut self.view, Arc::clone(known.view));
         for node in known.view.changed_nodes(&before).into_iter().filter(|node| *node != known.me) {
-            let remaining = known.view.node_view(node);
-            let has_ended = |it: &&Endpoint| remaining.is_none_or(|now| !now.endpoints.contains_key(&it.id));
-            for endpoint in before.endpoints_of(node).filter(has_ended) {
+            let [old, new] =
+                [&before, known.view].map(|view| view.node_view(node).cloned().unwrap_or_default());
+            let changes = new.endpoints.changes_since(&old.endpoints);
+            for endpoint in changes.filter_map(|(_, old, new)| old.filter(|_| new.is_none())) {
                 let former = Identity::of([endpoint], known.intent);
                 let entry =
                     Entry { former, left: known.now, is_foreign: true, known_since: 0, awaited: None };
@@ -152,21 +162,39 @@ impl Quarantine {
         }
     }
 
-    fn follow_own<'a>(&mut self, known: &Knowledge<'_>, own: impl IntoIterator<Item = &'a Attachment>) {
+    fn follow_own(&mut self, known: &Knowledge<'_>, own: &Attachments, placeholders: &Attachments) {
         let identify = |all: &[&Attachment]| Identity::of(all.iter().map(|it| &it.endpoint), known.intent);
+        let mut new = Vec::new();
+        let outdated = self.identities.update(own, known.intent, |all| {
+            let identity = identify(all);
+            for Attachment { endpoint, .. } in all {
+                let occupant = Occupant { id: endpoint.id, identity: identity.clone(), since: self.step };
+                new.extend(addresses(endpoint).map(|address| (address, occupant.clone())));
+            }
+            identity
+        });
+        let is_addition = self.placeholders.update(placeholders, known.intent, identify).is_none()
+            && outdated.is_none_or(|outdated| outdated.is_empty())
+            && !new.iter().any(|(address, _)| self.occupants.contains_key(address));
         // In the first step, the occupants are those that an earlier run has stored.
-        if self.identities.update(own, known.intent, identify).is_none() && self.step > 1 {
-            return;
+        if is_addition && self.step > 1 {
+            self.has_news |= !new.is_empty();
+            return self.occupants.extend(new);
         }
         let mut current = BTreeMap::new();
-        for (attachments, identity) in self.identities.iter() {
+        for (attachments, identity) in self.placeholders.iter().chain(self.identities.iter()) {
             for Attachment { endpoint, .. } in attachments {
                 current.extend(addresses(endpoint).map(|address| (address, (endpoint.id, identity))));
             }
         }
-        let has_left =
-            |address: &Address, it: &mut Occupant| current.get(address).is_none_or(|(id, _)| *id != it.id);
-        let left = Vec::from_iter(self.occupants.extract_if(.., has_left));
+        let mut left = Vec::new();
+        self.occupants.retain(|address, it| {
+            let stays = current.get(address).is_some_and(|(id, _)| *id == it.id);
+            if !stays {
+                left.push((*address, it.clone()));
+            }
+            stays
+        });
         for (address, (id, identity)) in current {
             let same = self.occupants.get(&address);
             if same.is_none_or(|it| it.identity != *identity) {
@@ -233,20 +261,18 @@ impl Quarantine {
 
     /// What there is to store, if that has changed since the last call.
     pub fn take_news(&mut self) -> Option<StoredQuarantine> {
-        std::mem::take(&mut self.has_news).then(|| StoredQuarantine {
-            occupants: self.occupants.clone().into_iter().collect(),
-            entries: self.entries.clone().into_iter().collect(),
-        })
+        std::mem::take(&mut self.has_news).then(|| self.to_store())
+    }
+
+    /// What there is to store.
+    pub fn to_store(&self) -> StoredQuarantine {
+        StoredQuarantine { occupants: self.occupants.clone(), entries: self.entries.clone() }
     }
 }
 
 impl From<StoredQuarantine> for Quarantine {
     fn from(StoredQuarantine { occupants, entries }: StoredQuarantine) -> Self {
-        Self {
-            occupants: occupants.into_iter().collect(),
-            entries: entries.into_iter().collect(),
-            ..Self::default()
-        }
+        Self { occupants, entries, ..Self::default() }
     }
 }
 

@@ -51,7 +51,7 @@ impl Scene {
 
     fn follow(&mut self) {
         let own = self.world.attachments.clone();
-        self.with(|quarantine, known| quarantine.follow(known, own.values()));
+        self.with(|quarantine, known| quarantine.follow(known, &own, &Default::default()));
     }
 
     fn set_away(&mut self, node: u8) {

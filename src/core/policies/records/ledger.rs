@@ -83,6 +83,15 @@ impl ConnectionLedger {
         self.measure();
     }
 
+    /// Takes the place of [`ConnectionLedger::follow`] if nothing has happened but that this container has started.
+    pub fn add_container(&mut self, intent: &Intent, container: &Identity, now: u64) {
+        if Selection::of(container, intent).is_watched() {
+            let identity = without_own_names(container, intent);
+            self.has_news |= !self.containers.contains_key(&identity);
+            self.workload(&identity, now).has_ended = false;
+        }
+    }
+
     /// Counts connections of a container.
     pub fn add(&mut self, intent: &Intent, container: &Identity, sighting: &Sighting<'_>, now: u64) {
         self.count(intent, container, sighting.record(intent), sighting.tally(now));

@@ -10,7 +10,9 @@ use overlay_api::model::NetnsRef;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::containers::names::DockerContainers;
 use overlay_core::datapath::reconcile::desired::container_id;
-use overlay_core::policies::{Answer, Answers, NameRules, Question, Selection, Upkeep, Upstream};
+use overlay_core::policies::{
+    Answer, Answers, NameRules, Question, Selection, Upkeep, Upstream, has_exact_names,
+};
 use overlayd_kernel::bpf::NamedAddresses;
 use overlayd_kernel::clock;
 use tokio::sync::watch;
@@ -123,9 +125,12 @@ impl Renewal {
             Some(identity) => NameRules::of(&Selection::of(identity, intent), upstream(client)),
             None => NameRules::default(),
         };
-        let containers =
-            BTreeMap::from_iter(self.clients.all().map(|it| (container_id(&it.netns), rules(it))));
         let observed = self.named.observe();
+        // Without exact names, a container has only the addresses that it has looked up.
+        let concerns_all = has_exact_names(intent);
+        let clients = self.clients.all().map(|it| (container_id(&it.netns), it));
+        let concerned = clients.filter(|(id, _)| concerns_all || observed.contains_key(id));
+        let containers = BTreeMap::from_iter(concerned.map(|(id, it)| (id, rules(it))));
         let upkeep =
             Upkeep { containers: &containers, observed: &observed, intent, now: now.as_secs() as u32 };
         self.answers.want(upkeep.questions(), now);

@@ -72,6 +72,10 @@ impl GrantedView {
         if changed_nodes.is_empty() && Arc::ptr_eq(announced, &self.announced) {
             return Arc::clone(&self.view);
         }
+        // With other grants, no earlier check of a node's endpoints counts.
+        for node in &changed_nodes {
+            self.nodes.remove(node);
+        }
         changed_nodes.extend(announced.changed_nodes(&self.announced));
         for node in changed_nodes {
             self.filtered.remove(&node);
@@ -79,7 +83,7 @@ impl GrantedView {
                 self.nodes.remove(&node);
                 continue;
             };
-            let checked = CheckedNode::new(node, facts, intent);
+            let checked = CheckedNode::new(node, facts, intent, self.nodes.get(&node));
             if !Arc::ptr_eq(&checked.granted, facts) {
                 self.filtered.insert(node);
             }
@@ -100,12 +104,14 @@ impl GrantedView {
 }
 
 impl CheckedNode {
-    fn new(node: NodeId, announced: &Arc<NodeView>, intent: &Intent) -> Self {
+    /// Checks the endpoints that have not passed the check `before`.
+    fn new(node: NodeId, announced: &Arc<NodeView>, intent: &Intent, before: Option<&Self>) -> Self {
         let closed = closed_to(node, &constrained_networks(intent), intent);
         let mut granted = Arc::clone(announced);
         let mut ungranted = None;
         let mut moving = 0;
-        for (id, endpoint) in &announced.endpoints {
+        let passed = before.filter(|it| it.moving == 0).map(|it| Arc::clone(&it.granted)).unwrap_or_default();
+        for endpoint @ Endpoint { id, .. } in announced.endpoints_not_in(&passed) {
             let claims = || intent.ungranted_claims(node, endpoint);
             if closed.contains(&endpoint.network) {
                 Arc::make_mut(&mut granted).ignored.insert(*id, endpoint.clone());

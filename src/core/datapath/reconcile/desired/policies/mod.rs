@@ -1,6 +1,6 @@
 //! Computes the tables of policies that a node should have. Only the policies of its own containers count, and only the endpoints in
-//! the networks of those. What was computed is kept: an update judges only the containers that a change concerns, and the endpoints of
-//! nodes whose facts have changed.
+//! the networks of those. What was computed is kept: an update judges only the containers that a change concerns, on this node
+//! and on others.
 //!
 //! | module | does |
 //! |---|---|
@@ -82,8 +82,8 @@ impl DesiredPolicies {
         found: PolicyHost<'_>,
     ) {
         let mut containers = std::mem::take(&mut self.containers);
-        let outdated = containers
-            .update(attachments.values(), intent, |all| Container::of(host, all, attachments, intent));
+        let outdated =
+            containers.update(attachments, intent, |all| Container::of(host, all, attachments, intent));
         containers.iter_mut().for_each(|(all, container)| container.find_devices(all, &found));
         let guarded = || containers.iter().filter_map(|(_, container)| container.guarded());
         // Containers with the same policies in force have the same rules, so one stands for all of them.

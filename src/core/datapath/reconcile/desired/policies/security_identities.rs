@@ -1,16 +1,16 @@
 //! The security identities of addresses in one epoch. A cluster may have 100,000 endpoints, so a change of one writes only the
-//! entries of its node.
+//! entries of its container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, Endpoint, Multicast, NetworkId, NodeId, Vni};
+use overlay_api::model::{Attachment, Endpoint, EndpointId, Multicast, NetworkId, NodeId, Vni};
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::datapath::reconcile::desired::claims::{Claimant, Claims};
-use crate::policies::{Identity, Rulebook, SecurityIdentity};
+use crate::policies::{Identity, Rulebook, SecurityIdentity, container_key};
 
 /// The epoch, the network, and the addresses.
 type Key = (u32, Option<Vni>, IpNet);
@@ -34,8 +34,10 @@ pub(super) struct SecurityIdentities {
     /// `None` before the first epoch.
     scope: Option<Scope>,
     claims: Claims<Key, SecurityIdentity>,
-    /// The claims of the other nodes, and the facts that they were computed from.
-    remote: BTreeMap<NodeId, Vec<SecurityIdentityClaim>>,
+    /// The claims of the other nodes' containers by their [`container_key`], and the facts that they were computed from.
+    remote: BTreeMap<(NodeId, EndpointId), Vec<SecurityIdentityClaim>>,
+    /// The endpoints of those nodes, each after its node and its container.
+    members: BTreeSet<(NodeId, EndpointId, EndpointId)>,
     view: View,
 }
 
@@ -82,27 +84,44 @@ impl SecurityIdentities {
     ) -> Vec<SecurityIdentityClaim> {
         let Some(me) = self.scope.as_ref().map(|scope| scope.me) else { return Vec::new() };
         let endpoints = Vec::from_iter(all.iter().map(|it| &it.endpoint));
-        let identity = Identity::of(endpoints.iter().copied(), intent);
-        self.add(me, [(identity, endpoints)].into_iter(), intent, book)
+        self.add(me, &endpoints, intent, book)
     }
 
     pub(super) fn remove<'a>(&mut self, claims: impl Iterator<Item = &'a SecurityIdentityClaim>) {
         claims.for_each(|(key, claimant, _)| self.claims.remove(*key, *claimant));
     }
 
-    /// Replaces the claims of the other nodes whose facts have changed.
+    /// Replaces the claims of the other nodes' containers whose endpoints have changed.
     pub(super) fn follow_facts(&mut self, intent: &Intent, view: &View, book: &mut Rulebook) {
         let Some(me) = self.scope.as_ref().filter(|it| !it.networks.is_empty()).map(|it| it.me) else {
             return;
         };
         let before = std::mem::replace(&mut self.view, view.clone());
         for node in view.changed_nodes(&before).into_iter().filter(|node| *node != me) {
-            let former = self.remote.remove(&node);
-            self.remove(former.iter().flatten());
-            if let Some(facts) = view.node_view(node) {
-                let claims =
-                    self.add(node, Identity::of_node(facts.endpoints.values(), intent), intent, book);
-                self.remote.insert(node, claims);
+            let [old, new] = [&before, view].map(|view| view.node_view(node).cloned().unwrap_or_default());
+            let mut containers = BTreeSet::new();
+            for (id, old, new) in new.endpoints.changes_since(&old.endpoints) {
+                let [old, new] = [old, new].map(|endpoint| endpoint.map(container_key));
+                if let Some(container) = old {
+                    self.members.remove(&(node, container, *id));
+                }
+                self.members.extend(new.map(|container| (node, container, *id)));
+                containers.extend(old.into_iter().chain(new));
+            }
+            // All go first, because an endpoint may have moved from one container to another.
+            for container in &containers {
+                let former = self.remote.remove(&(node, *container));
+                self.remove(former.iter().flatten());
+            }
+            for container in containers {
+                let [first, last] =
+                    [0, u8::MAX].map(|byte| (node, container, EndpointId::from_bytes([byte; 16])));
+                let members = self.members.range(first..=last);
+                let endpoints = Vec::from_iter(members.filter_map(|(.., id)| new.endpoints.get(id)));
+                let claims = self.add(node, &endpoints, intent, book);
+                if !claims.is_empty() {
+                    self.remote.insert((node, container), claims);
+                }
             }
         }
     }
@@ -114,34 +133,35 @@ impl SecurityIdentities {
         changed
     }
 
-    fn add<'a>(
+    /// Adds the claims of the container with these endpoints, and returns them.
+    fn add(
         &mut self,
         node: NodeId,
-        containers: impl Iterator<Item = (Identity, Vec<&'a Endpoint>)>,
+        endpoints: &[&Endpoint],
         intent: &Intent,
         book: &mut Rulebook,
     ) -> Vec<SecurityIdentityClaim> {
         let mut added = Vec::new();
-        for (container, endpoints) in containers {
-            for endpoint in endpoints {
-                let network = self.scope.as_ref().and_then(|scope| scope.networks.get(&endpoint.network));
-                let Some((vni, multicast)) = network else { continue };
-                let identity = container.clone().through(endpoint, intent);
-                let further = multicast.iter().flat_map(|it| it.further_addresses(endpoint));
-                for address in endpoint.addresses().chain(further) {
-                    let security_identity = if endpoint.is_of_host() {
-                        book.identify_host(address)
-                    } else {
-                        book.identify_endpoint(&identity, address)
-                    };
-                    added.push((
-                        (book.epoch(), Some(*vni), address.into()),
-                        Claimant::Endpoint(node, endpoint.id),
-                        security_identity,
-                    ));
-                }
+        let container = Identity::of(endpoints.iter().copied(), intent);
+        for endpoint in endpoints {
+            let network = self.scope.as_ref().and_then(|scope| scope.networks.get(&endpoint.network));
+            let Some((vni, multicast)) = network else { continue };
+            let identity = container.clone().through(endpoint, intent);
+            let further = multicast.iter().flat_map(|it| it.further_addresses(endpoint));
+            for address in endpoint.addresses().chain(further) {
+                let security_identity = if endpoint.is_of_host() {
+                    book.identify_host(address)
+                } else {
+                    book.identify_endpoint(&identity, address)
+                };
+                added.push((
+                    (book.epoch(), Some(*vni), address.into()),
+                    Claimant::Endpoint(node, endpoint.id),
+                    security_identity,
+                ));
             }
         }
+        added.shrink_to_fit();
         for (key, claimant, security_identity) in &added {
             self.claims.add(*key, *claimant, *security_identity);
         }
