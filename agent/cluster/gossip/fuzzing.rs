@@ -15,7 +15,7 @@ use super::exchange::{NodeHandle, initiate, respond};
 use super::hearsay::MemberIdentity;
 use super::messages::{Command, Offer};
 use super::node::{Input, Node};
-use super::samples::{addr, endpoint, fact, keys, node, peer, signature, signer};
+use super::samples::{addr, by_id, endpoint, fact, keys, node, peer, signature, signer};
 use super::snapshot::Snapshot;
 
 /// When exchanges take place. By then, a node has published everything that it knew before.
@@ -87,7 +87,7 @@ pub(super) fn sample_node(number: u8) -> Node {
     for input in [
         Input::Peers(peers.to_vec()),
         Input::Members(members.map(foca::Member::alive).to_vec()),
-        Input::Announce(Box::new(fact(number)), vec![endpoint(number * 10)]),
+        Input::Announce(Box::new(fact(number)), by_id([endpoint(number * 10)])),
         Input::Merge(Offer { deltas: deltas.into_iter().flatten().collect(), settled: false }),
     ] {
         sample.handle(input, Duration::ZERO);

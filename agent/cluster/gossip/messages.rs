@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use overlay_api::model::{Endpoint, NodeId};
-use overlay_core::cluster::facts::{Delta, NodeFact, Version};
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{Delta, NodeFact, OwnEndpoints, Version};
 use overlay_core::cluster::reachability::Liveness;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -16,7 +16,7 @@ use super::signing::FactsSignature;
 /// A message to the task that owns the node's state.
 pub(super) enum Command {
     /// Announces all facts of this node.
-    Announce(Box<NodeFact>, Vec<Endpoint>),
+    Announce(Box<NodeFact>, OwnEndpoints),
     /// Announces that this node stops, and will be back within this time.
     Leave(Duration),
     /// Tells whether the other nodes' data paths answer.

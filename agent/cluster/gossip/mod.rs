@@ -83,8 +83,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Endpoint, NodeId};
-use overlay_core::cluster::facts::NodeFact;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{NodeFact, OwnEndpoints};
 use overlay_core::cluster::reachability::Liveness;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -133,7 +133,7 @@ impl Gossip {
     ///
     /// The first call after a start must pass everything that still holds. The other nodes remember the facts of the
     /// previous boot, and withdraw those that this call does not repeat.
-    pub fn announce(&self, node: NodeFact, endpoints: Vec<Endpoint>) {
+    pub fn announce(&self, node: NodeFact, endpoints: OwnEndpoints) {
         // The driver ends before its handle only if it has panicked, and `stop` reports that.
         let _ = self.commands.send(Command::Announce(Box::new(node), endpoints));
     }

@@ -82,3 +82,10 @@ pub(super) fn endpoint(number: u8) -> Endpoint {
 pub(super) fn endpoints_in(snapshot: &Snapshot, owner: u8) -> Vec<u8> {
     snapshot.view.endpoints_of(node(owner)).map(|endpoint| endpoint.id.as_bytes()[0]).collect()
 }
+
+/// These endpoints as a node announces them.
+pub(super) fn by_id(
+    endpoints: impl IntoIterator<Item = Endpoint>,
+) -> overlay_core::cluster::facts::OwnEndpoints {
+    endpoints.into_iter().map(|endpoint| (endpoint.id, endpoint)).collect()
+}

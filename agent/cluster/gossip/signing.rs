@@ -11,7 +11,7 @@
 //!   which facts the owner has after the change, and accepts them only if their digest is the signed one. So nothing
 //!   can be added, altered or left out.
 //!
-//! The cost does not depend on the number of facts: an owner signs once for each push, and the receiver verifies one
+//! Only the second digest takes longer with more facts. An owner signs once for each push, and the receiver verifies one
 //! signature for each push and for each owner in an exchange. The public keys are in the intent, where a node can
 //! change only its own.
 

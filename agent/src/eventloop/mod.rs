@@ -29,6 +29,7 @@ use overlay_core::containers::life::Vacated;
 use overlay_core::containers::quarantine::{Address, Quarantine, Question};
 use overlay_core::datapath::attempts::Verdicts;
 use overlay_core::datapath::reconcile::links::Underlay;
+use overlay_core::policies::Announced;
 use overlayd_cluster::peers::Answers;
 use overlayd_cluster::store::Store;
 use overlayd_kernel::docker_dns::DockerDns;
@@ -188,6 +189,7 @@ pub struct EventLoop {
     holds: Holds,
     /// The endpoints as the last pass has shown them.
     shown: Shown,
+    announced: Announced,
     proposals: JoinSet<()>,
     /// The running check whether a majority of the managers answers.
     majority_check: JoinSet<bool>,
@@ -241,6 +243,7 @@ impl EventLoop {
             vacated: Vacated::default(),
             holds: Holds::default(),
             shown: Shown::default(),
+            announced: Announced::default(),
             proposals: JoinSet::default(),
             majority_check: JoinSet::default(),
             reclaims: JoinSet::default(),

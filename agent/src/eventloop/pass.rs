@@ -12,7 +12,6 @@ use overlay_core::cluster::shared::SharedMap;
 use overlay_core::containers::attach;
 use overlay_core::datapath::reconcile::scope;
 use overlay_core::datapath::tunnel::TRIAL;
-use overlay_core::policies;
 use overlay_core::services::preference;
 use overlayd_kernel::clock;
 use tokio::time::Instant;
@@ -271,11 +270,10 @@ impl EventLoop {
     }
 
     /// Announces this node's facts to the other nodes: the node itself, and its endpoints in networks that exist.
-    fn announce(&self, intent: &Intent) {
+    fn announce(&mut self, intent: &Intent) {
         let Some(member) = &self.member else { return };
         let Some(underlay) = &self.underlay else { return };
-        let mut endpoints = policies::announced(&self.shown.endpoints, intent);
-        endpoints.retain(|endpoint| intent.networks.contains_key(&endpoint.network));
+        let endpoints = self.announced.update(&self.shown.endpoints, intent);
         let private = self.reconciler.private_addresses(underlay).into_iter().map(|net| net.addr());
         let fact = NodeFact {
             shuts_down: self.shuts_down,

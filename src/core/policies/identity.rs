@@ -8,11 +8,12 @@ use overlay_api::model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::facts::View;
+use super::per_container::PerContainer;
+use crate::cluster::facts::{OwnEndpoints, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 
-/// The label with which a container's further endpoints name its first one, see [`announced`].
+/// The label with which a container's further endpoints name its first one, see [`Announced`].
 const SIBLING_LABEL: &str = "overlay.sibling";
 
 /// What selectors see of an endpoint, or of a container with all its endpoints.
@@ -107,7 +108,7 @@ impl Identity {
         }
     }
 
-    /// The containers of one node's [announced] endpoints, each with its endpoints.
+    /// The containers of one node's [announced](Announced) endpoints, each with its endpoints.
     pub fn of_node<'a>(
         endpoints: impl IntoIterator<Item = &'a Endpoint>,
         intent: &Intent,
@@ -209,17 +210,33 @@ impl Identity {
 
 /// A node's endpoints as it announces them. Facts do not tell namespaces, so while there are policies, each further endpoint of a
 /// container has a label with the id of the first.
-pub fn announced(own: &SharedMap<EndpointId, Attachment>, intent: &Intent) -> Vec<Endpoint> {
-    let mut firsts = BTreeMap::new();
-    let announce = |Attachment { endpoint, netns, .. }: &Attachment| {
-        let first = *firsts.entry(netns.id).or_insert(endpoint.id);
-        let mut endpoint = endpoint.clone();
-        if !intent.policies.is_empty() && first != endpoint.id {
-            endpoint.labels.insert(SIBLING_LABEL.to_owned(), first.to_string());
+#[derive(Debug, Default)]
+pub struct Announced {
+    containers: PerContainer<Vec<EndpointId>>,
+    endpoints: OwnEndpoints,
+}
+
+impl Announced {
+    /// Returns the endpoints in networks that exist. The map shares those of unchanged containers with the last one.
+    pub fn update(&mut self, own: &SharedMap<EndpointId, Attachment>, intent: &Intent) -> OwnEndpoints {
+        let mut new = Vec::new();
+        let outdated = self.containers.update(own, intent, |all| {
+            let first = all[0].endpoint.id;
+            for attachment in all.iter().filter(|it| intent.networks.contains_key(&it.endpoint.network)) {
+                let mut endpoint = attachment.endpoint.clone();
+                if !intent.policies.is_empty() && first != endpoint.id {
+                    endpoint.labels.insert(SIBLING_LABEL.to_owned(), first.to_string());
+                }
+                new.push((endpoint.id, endpoint));
+            }
+            all.iter().map(|it| it.endpoint.id).collect()
+        });
+        for id in outdated.iter().flatten().flatten() {
+            self.endpoints.remove(id);
         }
-        endpoint
-    };
-    own.values().map(announce).collect()
+        self.endpoints.extend(new);
+        self.endpoints.clone()
+    }
 }
 
 /// What the announced endpoints of one container have in common.

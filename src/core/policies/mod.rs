@@ -32,7 +32,7 @@ mod unmatched;
 pub use self::delivery::{Delivery, HeldPolicies, Lag, Pending, Placement};
 pub use self::edits::{EditPlan, check_opening, spelling_warnings};
 pub(crate) use self::identity::container_key;
-pub use self::identity::{Identity, announced};
+pub use self::identity::{Announced, Identity};
 pub use self::impact::{Evidence, OpenConnection, OpenReport, PolicyDifference, RunningContainer, impact};
 pub(crate) use self::names::METADATA;
 pub use self::names::{

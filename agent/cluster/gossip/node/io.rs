@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Endpoint, NodeId};
-use overlay_core::cluster::facts::NodeFact;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{NodeFact, OwnEndpoints};
 use overlay_core::cluster::reachability::Liveness;
 
 use crate::gossip::config::GossipPeer;
@@ -21,7 +21,7 @@ pub(in crate::gossip) enum Input {
     /// A datagram, and the address that it came from.
     Datagram(Vec<u8>, SocketAddr),
     /// All facts of this node.
-    Announce(Box<NodeFact>, Vec<Endpoint>),
+    Announce(Box<NodeFact>, OwnEndpoints),
     /// This node's agent stops, but its data path keeps running. The agent will be back within this time.
     Leave(Duration),
     /// Whether the other nodes' data paths answer.

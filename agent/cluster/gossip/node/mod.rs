@@ -266,7 +266,7 @@ impl Node {
         match input {
             Input::Datagram(datagram, from) => self.receive(datagram, from, now),
             Input::Announce(fact, endpoints) => {
-                if self.store.announce(&fact, &endpoints).is_some() {
+                if self.store.announce_shared(&fact, endpoints).is_some() {
                     self.sign_facts();
                     self.changed_owners.insert(self.me);
                     if !std::mem::replace(&mut self.push_scheduled, true) {

@@ -14,7 +14,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::size::signed_facts;
 use super::world::{World, addr, id, index_of};
 use crate::gossip::node::Input;
-use crate::gossip::samples::{endpoint, fact};
+use crate::gossip::samples::{by_id, endpoint, fact};
 
 /// The resolution of time.
 const STEP: Duration = Duration::from_millis(10);
@@ -177,7 +177,7 @@ impl Hosts {
         let unreached: BTreeMap<NodeId, u64> =
             unreached.map(|(node, since)| (*node, since.as_secs())).collect();
         let fact = NodeFact { unreached, ..own_fact(index) };
-        self.world.input(index, Input::Announce(Box::new(fact), vec![endpoint(1)]));
+        self.world.input(index, Input::Announce(Box::new(fact), by_id([endpoint(1)])));
     }
 }
 

@@ -12,7 +12,7 @@ use crate::gossip::exchange::{NodeHandle, initiate, respond};
 use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::messages::Command;
 use crate::gossip::node::{Input, Node};
-use crate::gossip::samples::{fact, keys, peer, signer};
+use crate::gossip::samples::{by_id, fact, keys, peer, signer};
 use crate::gossip::snapshot::Snapshot;
 
 const NODES: usize = if cfg!(debug_assertions) { 50 } else { 1000 };
@@ -24,7 +24,7 @@ async fn one_exchange_delivers_all_facts_to_a_joining_node() {
     let (facts, signatures) = all_facts(NODES);
     let mut member = node(0);
     member.load(&facts, &signatures);
-    member.handle(Input::Announce(Box::new(fact(0)), endpoints(0).collect()), Duration::ZERO);
+    member.handle(Input::Announce(Box::new(fact(0)), by_id(endpoints(0))), Duration::ZERO);
     let members = (0..NODES).map(|index| foca::Member::alive(MemberIdentity::new(id(index), addr(index), 1)));
     member.handle(Input::Members(members.collect()), Duration::ZERO);
 

@@ -17,7 +17,7 @@ use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::keys::Keys;
 use crate::gossip::node::push_pull::PUSH_DURATION;
 use crate::gossip::node::{Input, Node, Output, SignatureMap};
-use crate::gossip::samples::{endpoint, endpoints_in, fact, keys, peer, signer};
+use crate::gossip::samples::{by_id, endpoint, endpoints_in, fact, keys, peer, signer};
 use crate::gossip::signing::FactsSignature;
 use crate::gossip::snapshot::Snapshot;
 
@@ -109,7 +109,7 @@ impl World {
     }
 
     pub(super) fn announce_endpoints(&mut self, index: usize, endpoints: Vec<Endpoint>) {
-        self.input(index, Input::Announce(Box::new(fact(index as u8)), endpoints));
+        self.input(index, Input::Announce(Box::new(fact(index as u8)), by_id(endpoints)));
     }
 
     /// Gives a node new gossip keys.

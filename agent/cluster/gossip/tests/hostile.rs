@@ -11,7 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::gossip::fuzzing::{RESULT_AT, Side, exchange, exchange_seeds, run_side, sample_node, snapshot_at};
 use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::node::{Input, Node};
-use crate::gossip::samples::{addr, endpoint, endpoints_in, fact, keys, node, peer, signer};
+use crate::gossip::samples::{addr, by_id, endpoint, endpoints_in, fact, keys, node, peer, signer};
 use crate::gossip::seal::{MAX_PAYLOAD, Sealer};
 use crate::gossip::signing::Push;
 use crate::gossip::wire::Payload;
@@ -31,7 +31,7 @@ fn damaged_payloads_of_a_member_cause_no_panic() {
     let mut target = Node::new(&MemberIdentity::new(node(1), addr(1), 1), keys(), signer(node(1)), 7);
     let peers = [2, 3].map(|number| peer(node(number), addr(number)));
     target.handle(Input::Peers(peers.to_vec()), Duration::ZERO);
-    target.handle(Input::Announce(Box::new(fact(1)), vec![endpoint(10)]), Duration::ZERO);
+    target.handle(Input::Announce(Box::new(fact(1)), by_id([endpoint(10)])), Duration::ZERO);
     let mut insider = Sealer::new(&keys(), node(3), 1);
     for payload in payloads() {
         for _ in 0..2000 {

@@ -9,7 +9,7 @@ use overlay_core::cluster::facts::{Delta, Record, RecordKey};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use super::samples::{endpoint, endpoints_in, fact, keys, node, peer, signer};
+use super::samples::{by_id, endpoint, endpoints_in, fact, keys, node, peer, signer};
 use super::seal::Sealer;
 use super::signing::Push;
 use super::wire::Payload;
@@ -74,7 +74,7 @@ impl Cluster {
 
 impl Member {
     fn announce(&self, node: u8, endpoints: impl IntoIterator<Item = u8>) {
-        self.gossip.announce(fact(node), endpoints.into_iter().map(endpoint).collect());
+        self.gossip.announce(fact(node), by_id(endpoints.into_iter().map(endpoint)));
     }
 
     /// Waits for a snapshot that meets a condition. `what` describes the condition in the error.

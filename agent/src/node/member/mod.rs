@@ -212,7 +212,7 @@ impl Member {
         let (_keys_sender, keys_receiver) = watch::channel(gossip_keys(&intent)?);
         let gossip =
             start_gossip(config, store, credentials, addresses, peers_receiver, keys_receiver).await?;
-        gossip.announce(node_fact(&underlay, BTreeMap::new()), Vec::new());
+        gossip.announce(node_fact(&underlay, BTreeMap::new()), Default::default());
         let has_all = |snapshot: &Snapshot| snapshot.synced && snapshot.alive.len() >= intent.nodes.len();
         drop(tokio::time::timeout(WITHDRAW_TIMEOUT, gossip.watch().wait_for(|now| has_all(now))).await);
         gossip.wait_until_pushed().await;

@@ -4,7 +4,8 @@
 //! longer and a connection from each node. So the annex is split into records that fit. It also stays as it is when the
 //! endpoint's record changes, as it does with the container's health.
 //!
-//! The endpoint's record has the digest of its annex. A node uses an annex only when it has all parts.
+//! The endpoint's record has the digest of its annex. A node uses an annex only when it has all parts, and then keeps it
+//! until the endpoint's record changes.
 
 use std::hash::Hasher as _;
 
@@ -14,7 +15,7 @@ use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
 use super::RecordKey;
 
-const KIND: u8 = 4;
+pub(super) const KIND: u8 = 4;
 
 /// The size of a part in bytes. With its envelope, it fits into a datagram of gossip.
 const PART_SIZE: usize = 1000;

@@ -44,6 +44,11 @@ impl GenerationRecords {
         self.records.iter().map(|(key, record)| (key, record.body.as_deref()))
     }
 
+    /// The body of a record, unless it is a tombstone.
+    pub(super) fn body(&self, key: &RecordKey) -> Option<&[u8]> {
+        self.records.get(key)?.body.as_deref()
+    }
+
     /// The first gap, as the range `(from, to]`.
     pub(super) fn gap(&self) -> Option<(u64, u64)> {
         let end = self.ranges_ahead.first().map_or(self.head, |range| range.0);
@@ -104,17 +109,17 @@ impl GenerationRecords {
         self.is_complete |= self.floor > 0 || (self.watermark > 0 && self.watermark == self.head);
     }
 
-    /// For the owner: replaces all records with `wanted`, and numbers each change. Returns whether anything changed.
-    pub(super) fn replace_all(&mut self, wanted: BTreeMap<RecordKey, Vec<u8>>) -> bool {
+    /// For the owner: replaces the records `former` with `wanted`, and numbers each change. Returns whether anything changed.
+    pub(super) fn replace(
+        &mut self,
+        former: BTreeSet<RecordKey>,
+        wanted: BTreeMap<RecordKey, Vec<u8>>,
+    ) -> bool {
         let before = self.watermark;
-        let removed: Vec<RecordKey> = self
-            .records
-            .iter()
-            .filter(|(key, stored)| stored.body.is_some() && !wanted.contains_key(key))
-            .map(|(key, _)| *key)
-            .collect();
-        for key in removed {
-            self.change(key, None);
+        for key in former {
+            if self.body(&key).is_some() && !wanted.contains_key(&key) {
+                self.change(key, None);
+            }
         }
         for (key, body) in wanted {
             if self.records.get(&key).is_none_or(|stored| stored.body.as_ref() != Some(&body)) {

@@ -88,7 +88,7 @@ pub use record::{Delta, Pull, Record, RecordKey};
 pub use report::{Knock, MAX_ANNOUNCED, Path, Report, Symptom};
 pub use self_test::{Ability, Card, HookReport, SelfTest};
 pub use spare::{SpareFacts, SpareState};
-pub use store::{FactStore, MergeOutcome, RETENTION};
+pub use store::{FactStore, MergeOutcome, OwnEndpoints, RETENTION};
 pub use view::View;
 pub use vteps::CheckedVteps;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Endpoint, EndpointId};
 
-use super::{NodeFact, RecordKey, endpoint, group, node, report, restart, self_test, spare};
+use super::{NodeFact, RecordKey, group, node, report, restart, self_test, spare};
 use crate::cluster::typed::TypedMap;
 
 /// The facts of one node.
@@ -28,16 +28,13 @@ impl NodeView {
         self.endpoints.changes_since(&other.endpoints).filter_map(|(_, _, endpoint)| endpoint)
     }
 
-    /// Decodes the records of one owner. Tombstones, and records with an unknown type or a malformed body, are skipped.
-    pub(super) fn decode(records: &BTreeMap<&RecordKey, Option<&[u8]>>) -> Self {
+    /// Decodes the records of one owner, but not its endpoints. Tombstones, and records with an unknown type or a malformed body,
+    /// are skipped.
+    pub(super) fn decode<'a>(records: impl Iterator<Item = (&'a RecordKey, Option<&'a [u8]>)>) -> Self {
         let mut view = Self::default();
-        for (key, body) in records.iter().filter_map(|(key, body)| Some((*key, (*body)?))) {
+        for (key, body) in records.filter_map(|(key, body)| Some((key, body?))) {
             match key.kind {
                 node::KIND => view.fact = node::decode(body).or(view.fact.take()),
-                endpoint::KIND => {
-                    let endpoint = endpoint::decode(key, body, |other| *records.get(other)?);
-                    view.endpoints.extend(endpoint.map(|endpoint| (endpoint.id, endpoint)));
-                }
                 restart::KIND => view.restart_hold = restart::decode(body),
                 // The node's own record has a lower type, so it has been read.
                 kind @ (report::SYMPTOM | report::PATH) => {

@@ -4,7 +4,7 @@
 //! changes from release to release is in the records' bodies, which [`crate::cluster::codec`] encodes.
 
 use overlay_api::model::NodeId;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// The key of a record among its owner's records. Nodes store and forward records of unknown types too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -23,7 +23,19 @@ pub struct Record {
     /// The number of the record's last change.
     pub version: u64,
     /// The encoded fact, or `None` for a tombstone.
+    #[serde(serialize_with = "serialize_body")]
     pub body: Option<Vec<u8>>,
+}
+
+/// Gives the same bytes as the derived code, which writes them one by one. An empty body is a list there.
+fn serialize_body<S: Serializer>(body: &Option<Vec<u8>>, serializer: S) -> Result<S::Ok, S::Error> {
+    struct Bytes<'a>(&'a [u8]);
+    impl Serialize for Bytes<'_> {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            if self.0.is_empty() { self.0.serialize(serializer) } else { serializer.serialize_bytes(self.0) }
+        }
+    }
+    body.as_deref().map(Bytes).serialize(serializer)
 }
 
 impl Record {

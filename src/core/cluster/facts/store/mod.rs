@@ -1,15 +1,19 @@
 //! The store of all facts that a node knows: its own, which it announces, and those of other nodes, which it merges.
 
+mod decoded;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use overlay_api::model::{Endpoint, NodeId};
+use overlay_api::model::{Endpoint, EndpointId, NodeId};
 
+use self::decoded::DecodedFacts;
 use super::digest::{self, Version};
 use super::generation::GenerationRecords;
-use super::{Delta, NodeFact, NodeView, Pull, View, endpoint, group, node, report, restart};
+use super::{Delta, NodeFact, NodeView, Pull, RecordKey, View, endpoint, group, node, report, restart};
+use crate::cluster::shared::SharedMap;
 
 /// How long a node keeps tombstones, and the facts of nodes that are not alive.
 pub const RETENTION: Duration = Duration::from_secs(3600);
@@ -17,6 +21,9 @@ pub const RETENTION: Duration = Duration::from_secs(3600);
 /// The largest number of incomplete generations that are kept of one owner. It bounds the memory for an owner whose
 /// agent restarts again and again.
 const MAX_INCOMPLETE_GENERATIONS: usize = 16;
+
+/// The endpoints that a node announces.
+pub type OwnEndpoints = SharedMap<EndpointId, Endpoint>;
 
 /// The result of a merge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,6 +39,9 @@ pub struct MergeOutcome {
 pub struct FactStore {
     me: NodeId,
     generation: u64,
+    /// What this node has last announced: its endpoints, and the keys of its other records.
+    own_endpoints: OwnEndpoints,
+    own_keys: BTreeSet<RecordKey>,
     owners: BTreeMap<NodeId, OwnerFacts>,
     /// For each owner that is not alive: when [`FactStore::expire`] first noticed it.
     absent_since: BTreeMap<NodeId, Duration>,
@@ -42,8 +52,8 @@ pub struct FactStore {
 struct OwnerFacts {
     /// The records by generation. Lower generations are kept only until a higher one is complete.
     generations: Arc<BTreeMap<u64, GenerationRecords>>,
-    /// The decoded facts. They are computed when they are first needed after a change.
-    view: OnceLock<Arc<NodeView>>,
+    /// The decoded facts. They are computed when they are first needed, and then follow the changes of a complete generation.
+    view: OnceLock<DecodedFacts>,
 }
 
 impl OwnerFacts {
@@ -60,41 +70,71 @@ impl OwnerFacts {
     }
 
     fn view(&self) -> &Arc<NodeView> {
-        self.view.get_or_init(|| {
+        let decoded = self.view.get_or_init(|| {
             // Readers take what a node's facts lack for gone.
             if !self.is_complete() {
-                return Arc::default();
+                return DecodedFacts::default();
             }
             // Higher generations come later and replace the records of lower ones.
             let newest: BTreeMap<_, _> =
                 self.generations.values().flat_map(GenerationRecords::records).collect();
-            Arc::new(NodeView::decode(&newest))
-        })
+            DecodedFacts::of(&newest)
+        });
+        &decoded.view
+    }
+
+    /// Whether this generation is complete, and the only one.
+    fn has_only(&self, generation: u64) -> bool {
+        self.generations.keys().eq([&generation]) && self.is_complete()
+    }
+
+    /// Updates the view after a change. `keys` are given if it has touched only these records of the only generation.
+    fn follow(&mut self, keys: Option<BTreeSet<RecordKey>>) {
+        match (self.view.get_mut(), keys, self.generations.values().next()) {
+            (Some(decoded), Some(keys), Some(records)) => decoded.follow(keys, records),
+            _ => self.view = OnceLock::new(),
+        }
     }
 }
 
 impl FactStore {
     /// Creates an empty store for the node `me`. `generation` must be higher at every start of the node's agent.
     pub fn new(me: NodeId, generation: u64) -> Self {
-        Self { me, generation, owners: BTreeMap::new(), absent_since: BTreeMap::new() }
+        Self {
+            me,
+            generation,
+            own_endpoints: OwnEndpoints::default(),
+            own_keys: BTreeSet::new(),
+            owners: BTreeMap::new(),
+            absent_since: BTreeMap::new(),
+        }
     }
 
     /// Sets the facts that this node announces, and returns the changes since the last call.
     pub fn announce(&mut self, fact: &NodeFact, endpoints: &[Endpoint]) -> Option<Delta> {
+        self.announce_shared(fact, endpoints.iter().map(|it| (it.id, it.clone())).collect())
+    }
+
+    /// As [`FactStore::announce`]. What `endpoints` shares with the map of the last call is neither compared nor encoded.
+    pub fn announce_shared(&mut self, fact: &NodeFact, endpoints: OwnEndpoints) -> Option<Delta> {
         let mut wanted = BTreeMap::from([(node::KEY, node::encode(fact))]);
         wanted.extend(report::encode(&fact.report));
         wanted.extend(group::encode(&fact.groups));
         wanted.extend(fact.encode_self_tests());
         wanted.extend(fact.spares.encode());
-        wanted.extend(endpoints.iter().flat_map(endpoint::encode));
+        let mut former = std::mem::replace(&mut self.own_keys, wanted.keys().copied().collect());
+        former.insert(restart::KEY);
+        for (_, old, new) in endpoints.changes_since(&self.own_endpoints) {
+            former.extend(old.into_iter().flat_map(endpoint::encode).map(|(key, _)| key));
+            wanted.extend(new.into_iter().flat_map(endpoint::encode));
+        }
+        self.own_endpoints = endpoints;
         let owner = self.owners.entry(self.me).or_default();
         let own = owner.generations_mut().entry(self.generation).or_default();
         let before = own.watermark();
-        let delta = own.replace_all(wanted).then(|| own.delta_since(self.me, self.generation, before));
-        if delta.is_some() {
-            owner.view.take();
-        }
-        delta
+        let delta = own.replace(former, wanted).then(|| own.delta_since(self.me, self.generation, before))?;
+        owner.follow(Some(keys_of(&delta)));
+        Some(delta)
     }
 
     /// Announces that this node's agent stops now and will start again within `hold`. The facts that it announced
@@ -148,6 +188,8 @@ impl FactStore {
         if facts.generations.get(&generation).is_some_and(|records| !records.is_news(&delta)) {
             return MergeOutcome { changed: false, pull: self.gap(owner) };
         }
+        // A full state also deletes records that it does not name.
+        let keys = (facts.has_only(generation) && delta.floor == 0).then(|| keys_of(&delta));
         let generations = facts.generations_mut();
         let records = generations.entry(generation).or_default();
         let was_complete = records.is_complete();
@@ -165,7 +207,7 @@ impl FactStore {
             changed = true;
         }
         if changed {
-            facts.view.take();
+            facts.follow(keys);
         }
         MergeOutcome { changed, pull: self.gap(owner) }
     }
@@ -306,6 +348,10 @@ impl FactStore {
             self.owners.remove(&owner);
         }
     }
+}
+
+fn keys_of(delta: &Delta) -> BTreeSet<RecordKey> {
+    delta.records.iter().map(|record| record.key).collect()
 }
 
 fn statement(owner: NodeId, generation: u64, records: &GenerationRecords) -> Option<(Version, Vec<u8>)> {

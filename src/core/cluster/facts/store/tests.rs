@@ -1,4 +1,7 @@
+use overlay_api::model::ContainerInfo;
+
 use super::*;
+use crate::fixtures::{World, attachment, fact};
 
 const OWNER: NodeId = NodeId::from_bytes([1; 16]);
 const HOLDER: NodeId = NodeId::from_bytes([2; 16]);
@@ -65,4 +68,49 @@ fn the_signed_statement_is_stable() {
         b"\xa7version\x01\xa4body\xc4\x01\x09",
     ];
     assert_eq!(statement, expected.concat());
+}
+
+fn numbered(count: u128) -> Vec<Endpoint> {
+    let sample = attachment(1, &World::new().network("mynet"), [10, 1, 0, 1]).endpoint;
+    (0..count).map(|n| Endpoint { id: EndpointId::from_bytes(n.to_le_bytes()), ..sample.clone() }).collect()
+}
+
+#[test]
+fn one_more_endpoint_is_the_only_one_that_is_sent_and_decoded() {
+    for count in [40, 400, 4000] {
+        let endpoints = numbered(count);
+        let mut stores = [OWNER, HOLDER].map(|node| FactStore::new(node, 1));
+        let [(_, before), (sent, after)] = [&endpoints[1..], &endpoints[..]].map(|endpoints| {
+            let delta = stores[0].announce(&fact(1, 1500), endpoints).unwrap();
+            let sent = delta.records.len();
+            stores[1].merge(delta);
+            (sent, stores.each_ref().map(|store| Arc::clone(store.owners[&OWNER].view())))
+        });
+        for (before, after) in before.iter().zip(&after) {
+            let is_new =
+                |it: &&Endpoint| !before.endpoints.get(&it.id).is_some_and(|old| std::ptr::eq(old, *it));
+            assert_eq!((sent, after.endpoints.values().filter(is_new).count()), (1, 1), "of {count}");
+        }
+    }
+}
+
+#[test]
+fn labels_follow_their_endpoint_whichever_datagram_is_late() {
+    let [mut owner, mut holder] = [OWNER, HOLDER].map(|node| FactStore::new(node, 1));
+    let mut endpoints = numbered(3);
+    holder.merge(owner.announce(&fact(1, 1500), &endpoints).unwrap());
+    for round in 0..8 {
+        let labels = [("traefik.rule".to_owned(), round.to_string().repeat(2500))].into();
+        endpoints[1].container_info = Some(ContainerInfo { labels, ..ContainerInfo::default() });
+        let delta = owner.announce(&fact(1, 1500), &endpoints).unwrap();
+        let mut chunks = owner.own_chunks(delta.from, delta.to, 1200);
+        let late = chunks.remove(round % chunks.len());
+        for chunk in chunks.into_iter().chain([late]) {
+            assert_eq!(holder.owners[&OWNER].view().endpoints.len(), 3);
+            holder.merge(chunk);
+        }
+        assert!(holder.owners[&OWNER].view().endpoints.values().eq(&endpoints));
+        let live = owner.own().unwrap().records().filter(|(_, body)| body.is_some());
+        assert_eq!(live.count(), 1 + 3 + 3, "the parts of former labels must go");
+    }
 }
