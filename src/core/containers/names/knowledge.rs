@@ -11,7 +11,7 @@ use super::DockerContainers;
 use crate::cluster::facts::{NodeFact, NodeView, Presence, Report, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::RoundTrips;
-use crate::cluster::typed::TypedMap;
+use crate::cluster::typed::{Labelled, TypedMap};
 
 /// What one node knows about names at one moment.
 #[derive(Debug, Clone)]
@@ -46,6 +46,12 @@ pub struct Update {
     nodes: Vec<NodeNames>,
     /// The nodes that are not simply present.
     doubts: Vec<(NodeId, Presence)>,
+    /// Whether the lists of attachments and endpoints have only those that are new or changed.
+    #[serde(default)]
+    is_partial: bool,
+    /// The attachments that are changed or gone, if the update is partial.
+    #[serde(default)]
+    outdated: Vec<EndpointId>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -53,11 +59,14 @@ struct NodeNames {
     node: NodeId,
     endpoints: Vec<Endpoint>,
     ejected: BTreeSet<EndpointId>,
+    /// The endpoints that are changed or gone, if the update is partial.
+    #[serde(default)]
+    outdated: Vec<EndpointId>,
 }
 
 impl Knowledge {
-    /// The update for somebody who has `before`, unless nothing has changed.
-    pub fn update_since(&self, before: Option<&Self>) -> Option<Update> {
+    /// The update for somebody who has `before`, unless nothing has changed. Up to 0.3.0, a receiver takes no partial update.
+    pub fn update_since(&self, before: Option<&Self>, takes_partial: bool) -> Option<Update> {
         fn changed<'a, T>(now: &'a Arc<T>, before: Option<&Arc<T>>) -> Option<&'a T> {
             before.is_none_or(|before| !Arc::ptr_eq(before, now)).then_some(&**now)
         }
@@ -67,16 +76,20 @@ impl Knowledge {
         if has_other_networks {
             nodes.extend(self.view.node_views().map(|(node, _)| node));
         }
-        let names = |node| NodeNames {
-            node,
-            endpoints: self
-                .view
-                .endpoints_of(node)
-                .filter(|it| networks.contains(&it.network))
-                .map(names_of)
-                .collect(),
-            ejected: self.view.node(node).map(|fact| fact.ejected.clone()).unwrap_or_default(),
+        let base = before.filter(|_| takes_partial && !has_other_networks);
+        let names = |node| {
+            let [old, new] = [base, Some(self)]
+                .map(|it| it.and_then(|it| it.view.node_view(node)).cloned().unwrap_or_default());
+            let endpoints = new.endpoints_not_in(&old).filter(|it| networks.contains(&it.network));
+            NodeNames {
+                node,
+                endpoints: endpoints.map(names_of).collect(),
+                ejected: self.view.node(node).map(|fact| fact.ejected.clone()).unwrap_or_default(),
+                outdated: old.endpoints_not_in(&new).map(|it| it.id).collect(),
+            }
         };
+        let known = base.map(|it| Arc::clone(&it.attachments)).unwrap_or_default();
+        let changes = || self.attachments.changes_since(&known);
         let has_other_intent = has_other_networks
             || before.is_none_or(|before| names_differ(&before.intent, &self.intent, &networks));
         let presences = self.view.node_views().map(|(node, _)| (node, self.view.presence(node)));
@@ -85,7 +98,9 @@ impl Knowledge {
             me: self.me,
             host: self.host,
             intent: has_other_intent.then(|| names_in(&self.intent, &networks)),
-            attachments: attachments.map(|all| all.values().cloned().collect()),
+            attachments: attachments.map(|_| changes().filter_map(|(_, _, new)| new.cloned()).collect()),
+            is_partial: base.is_some(),
+            outdated: changes().filter_map(|(id, old, _)| old.and(Some(*id))).collect(),
             docker: changed(&self.docker, before.map(|it| &it.docker)).cloned(),
             round_trips: before
                 .is_none_or(|it| it.round_trips != self.round_trips)
@@ -109,12 +124,13 @@ impl Knowledge {
 impl Update {
     /// The knowledge of somebody who had `before`.
     pub fn apply(self, before: Option<Knowledge>) -> Knowledge {
-        let Self { me, host, intent, attachments, docker, round_trips, nodes, doubts } = self;
+        let Self { me, host, intent, attachments, docker, round_trips, nodes, doubts, is_partial, outdated } =
+            self;
         let had = before
             .map(|it| (it.intent, it.view, it.attachments, it.docker, it.round_trips))
             .unwrap_or_default();
         let mut view = Arc::unwrap_or_clone(had.1);
-        for NodeNames { node, endpoints, ejected } in nodes {
+        for NodeNames { node, endpoints, ejected, outdated } in nodes {
             let report = Report::default();
             let fact = NodeFact {
                 vtep: host,
@@ -130,23 +146,39 @@ impl Update {
                 spares: Default::default(),
                 report,
             };
-            let endpoints = endpoints.into_iter().map(|endpoint| (endpoint.id, endpoint)).collect();
+            let known = view.node_view(node).filter(|_| is_partial).map(|it| &it.endpoints);
+            let endpoints = patched(known, &outdated, endpoints.into_iter().map(|it| (it.id, it)));
             *view.node_view_mut(node) = NodeView { fact: Some(fact), endpoints, ..NodeView::default() };
         }
         let present = Vec::from_iter(view.node_views().map(|(node, _)| (node, Presence::Present)));
         present.into_iter().chain(doubts).for_each(|(node, presence)| view.set_presence(node, presence));
-        let by_id = |all: Vec<Attachment>| Arc::new(all.into_iter().map(|it| (it.endpoint.id, it)).collect());
+        let attachments = attachments.map(|new| {
+            patched(is_partial.then_some(&*had.2), &outdated, new.into_iter().map(|it| (it.endpoint.id, it)))
+        });
         Knowledge {
             me,
             host,
             intent: intent.map_or(had.0, Arc::new),
             view: Arc::new(view),
             lacks_facts: false,
-            attachments: attachments.map_or(had.2, by_id),
+            attachments: attachments.map_or(had.2, Arc::new),
             docker: docker.map_or(had.3, Arc::new),
             round_trips: round_trips.map_or(had.4, Arc::new),
         }
     }
+}
+
+fn patched<V: Labelled>(
+    known: Option<&TypedMap<EndpointId, V>>,
+    outdated: &[EndpointId],
+    new: impl Iterator<Item = (EndpointId, V)>,
+) -> TypedMap<EndpointId, V> {
+    let mut map = known.cloned().unwrap_or_default();
+    for id in outdated {
+        map.remove(id);
+    }
+    map.extend(new);
+    map
 }
 
 /// The part of the intent on which the names in these networks depend.
@@ -206,10 +238,10 @@ mod tests {
         let mut copy = None;
         let mut resolves = |world: &World| {
             let now = knowledge(world);
-            let bytes = codec::encode(&now.update_since(before.as_ref()).unwrap()).unwrap();
+            let bytes = codec::encode(&now.update_since(before.as_ref(), true).unwrap()).unwrap();
             let updated = codec::decode::<Update>(&bytes).unwrap().apply(copy.take());
             let Knowledge { intent, view, .. } = &*copy.insert(updated);
-            assert!(now.update_since(Some(&now)).is_none() && intent.cluster.is_none());
+            assert!(now.update_since(Some(&now), true).is_none() && intent.cluster.is_none());
             before = Some(now);
             let mut directory = Directory::default();
             directory.update(intent, view, world.me, &Arc::default());
@@ -226,6 +258,29 @@ mod tests {
     }
 
     #[test]
+    fn an_update_has_only_the_changed_endpoints_unless_its_receiver_needs_all() {
+        let mut world = World::new();
+        let network = world.network("mynet");
+        let add = |world: &mut World, n| {
+            world.add_local(attachment(n, &network, [10, 1, 0, n]));
+            world.add_remote(2, attachment(100 + n, &network, [10, 1, 0, 100 + n]));
+        };
+        (1..=50).for_each(|n| add(&mut world, n));
+        let before = knowledge(&world);
+        add(&mut world, 51);
+        world.attachments.pop_first();
+        world.view.node_view_mut(node_id(2)).endpoints.pop_first();
+        for (takes_partial, sent) in [(true, 1), (false, 50)] {
+            let update = knowledge(&world).update_since(Some(&before), takes_partial).unwrap();
+            assert_eq!(update.attachments.as_ref().unwrap().len(), sent);
+            assert_eq!(update.nodes[0].endpoints.len(), sent);
+            let copy = update.apply(Some(before.clone()));
+            assert_eq!(*copy.attachments, world.attachments);
+            assert!(copy.view.endpoints().eq(world.view.endpoints()));
+        }
+    }
+
+    #[test]
     fn an_update_has_only_the_services_of_the_nodes_networks() {
         let mut world = World::new();
         let networks = [world.network("mynet"), network(&mut world.intent, create(2, "far", &[])).unwrap()];
@@ -233,7 +288,7 @@ mod tests {
         let mut known = knowledge(&world);
         let mut sent_after = |world: &World| {
             let before = std::mem::replace(&mut known, knowledge(world));
-            known.update_since(Some(&before)).unwrap().intent.map(|intent| intent.services.len())
+            known.update_since(Some(&before), true).unwrap().intent.map(|intent| intent.services.len())
         };
         for (n, network, sent) in [(1, 1, None), (2, 0, Some(1))] {
             let service = bare_service(n, &[&networks[network]]);

@@ -255,7 +255,7 @@ impl Task {
             bail!("it has another version");
         }
         let mut sent = None;
-        self.update(&mut writer, &mut sent).await?;
+        self.update(&mut writer, hello, &mut sent).await?;
         info!(version = hello.version, "a standby for DNS has the names");
         serving.mark_changed();
         let mut due = Instant::now();
@@ -264,17 +264,22 @@ impl Task {
                 Ok(()) = serving.changed() => link::send(&mut writer, &ToStandby::Serving).await?,
                 () = async { sleep_until(due).await; live.changed().await } => {
                     let start = Instant::now();
-                    self.update(&mut writer, &mut sent).await?;
+                    self.update(&mut writer, hello, &mut sent).await?;
                     due = start + (start.elapsed() * REST).min(TIMEOUT);
                 }
-                _ = stop.clone() => return self.update(&mut writer, &mut sent).await,
+                _ = stop.clone() => return self.update(&mut writer, hello, &mut sent).await,
             }
         }
     }
 
-    async fn update(&self, writer: &mut WriteHalf<'_>, sent: &mut Option<Knowledge>) -> Result<()> {
+    async fn update(
+        &self,
+        writer: &mut WriteHalf<'_>,
+        hello: &Hello,
+        sent: &mut Option<Knowledge>,
+    ) -> Result<()> {
         let Some(now) = self.live.knowledge().filter(|it| !it.lacks_facts) else { return Ok(()) };
-        if let Some(update) = now.update_since(sent.as_ref()) {
+        if let Some(update) = now.update_since(sent.as_ref(), hello.takes_partial) {
             link::send(writer, &ToStandby::Names(Box::new(update))).await?;
         }
         *sent = Some(now);
