@@ -5,6 +5,7 @@
 //! `spawn_blocking`, except while the agent starts. This module does not know what the values mean.
 
 mod copy_on_write;
+mod edits;
 mod error;
 mod file;
 pub(crate) mod format;
@@ -21,11 +22,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use overlay_api::model::Level;
 use parking_lot::RwLock;
-use redb::{Database, ReadableDatabase as _, ReadableTable as _};
+use redb::{Database, ReadableDatabase as _, ReadableTable, ReadableTableMetadata as _, TableError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::copy_on_write::CopyOnWrite;
+pub use self::edits::Edit;
+use self::edits::{EDITED_FORMAT, EDITS};
 pub use self::error::{NEW_LOG_HINT, StoreError};
 pub(crate) use self::file::{
     begin_write, checked_database, open_private, redb_error, redb_open_error, remove_if_exists,
@@ -161,7 +164,8 @@ impl Store {
         };
         let database = Arc::new(RwLock::new(Some(open()?)));
         let store = Self { database, open: Arc::new(open), path: path.as_path().into() };
-        NewerFormat::check(store.get(Key::Format)?.unwrap_or_default(), store.get(Key::Writer)?)
+        let format: u32 = store.get(Key::Format)?.unwrap_or_default();
+        NewerFormat::check(format % EDITED_FORMAT, store.get(Key::Writer)?)
             .map_err(|newer| StoreError::Newer { path, newer })?;
         Ok(store)
     }
@@ -173,10 +177,16 @@ impl Store {
         let database = Arc::new(RwLock::new(Some(open()?)));
         let store = Self { database, open: Arc::new(open), path: path.into() };
         store.write(|batch| {
-            let format = batch.get(Key::Format)?.unwrap_or(Level::BASE.format());
+            let format = batch.get(Key::Format)?.unwrap_or(u32::from(Level::BASE.format()));
             batch.put(Key::Format, &format)?;
             batch.put(Key::Writer, &version::current())
         })?;
+        // After a crash, this lets the node go back, even if the rest of this start fails.
+        for key in [Key::Attachments, Key::Quarantine].into_iter().filter(|key| store.has_edits(*key)) {
+            if let Err(error) = store.get::<serde_json::Value>(key).and_then(|whole| store.put(key, &whole)) {
+                tracing::warn!(%error, key = key.name(), "cannot store the whole value");
+            }
+        }
         Ok(store)
     }
 
@@ -211,12 +221,36 @@ impl Store {
     /// # Errors
     /// Every kind of [`StoreError`]; [`StoreError::Damaged`] also if the value cannot be decoded as a `T`.
     pub fn get<T: DeserializeOwned>(&self, key: Key) -> Result<Option<T>, StoreError> {
-        let value = self.with_database(|database| {
-            let table = database.begin_read()?.open_table(VALUES)?;
+        self.with_database(|database| {
+            let transaction = database.begin_read()?;
+            let edits = match transaction.open_table(EDITS) {
+                Err(TableError::TableDoesNotExist(_)) => Vec::new(),
+                table => edits_of(&table?, key)?,
+            };
+            let table = transaction.open_table(VALUES)?;
             let value = table.get(key.name())?;
-            Ok::<_, redb::Error>(value.map(|value| self.decode(key, value.value())))
-        })?;
-        value.transpose()
+            Ok::<_, redb::Error>(value.map(|value| self.decode(key, value.value(), &edits)).transpose())
+        })?
+    }
+
+    /// Changes items of the lists in a stored value. The caller should [`put`](Store::put) it within seconds, and before the agent stops.
+    ///
+    /// # Errors
+    /// The same as [`Store::put`].
+    pub fn edit(&self, key: Key, edits: &[Edit]) -> Result<(), StoreError> {
+        self.write(|batch| {
+            for edit in edits {
+                let json = self.encode(key, edit)?;
+                batch.edits.insert(&*edit.row(key.name()), &*json).map_err(|error| self.error(error))?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Whether the value is known to have been [edited](Store::edit) since it was written whole.
+    pub fn has_edits(&self, key: Key) -> bool {
+        let edits = self.with_database(|database| edits_of(&database.begin_read()?.open_table(EDITS)?, key));
+        edits.is_ok_and(|edits| !edits.is_empty())
     }
 
     /// Writes the value of a key and replaces the previous one.
@@ -246,7 +280,11 @@ impl Store {
         let transaction = self.with_database(begin_write)?;
         let outcome = {
             let table = transaction.open_table(VALUES).map_err(|error| self.error(error))?;
-            change(&mut WriteBatch { store: self, table })?
+            let edits = transaction.open_table(EDITS).map_err(|error| self.error(error))?;
+            let mut batch = WriteBatch { store: self, table, edits };
+            let outcome = change(&mut batch)?;
+            batch.mark_format()?;
+            outcome
         };
         transaction.commit().map_err(|error| self.error(error))?;
         Ok(outcome)
@@ -266,8 +304,26 @@ impl Store {
         })
     }
 
-    fn decode<T: DeserializeOwned>(&self, key: Key, bytes: &[u8]) -> Result<T, StoreError> {
-        serde_json::from_slice(bytes).map_err(|error| self.damaged(key, error))
+    fn encode(&self, key: Key, value: &impl Serialize) -> Result<Vec<u8>, StoreError> {
+        serde_json::to_vec(value).map_err(|error| StoreError::Io {
+            path: self.path.to_path_buf(),
+            cause: format!("the value of {}: {error}", key.name()),
+        })
+    }
+
+    fn decode<T: DeserializeOwned>(
+        &self,
+        key: Key,
+        bytes: &[u8],
+        edits: &[Vec<u8>],
+    ) -> Result<T, StoreError> {
+        if edits.is_empty() {
+            return serde_json::from_slice(bytes).map_err(|error| self.damaged(key, error));
+        }
+        let edits: Result<Vec<Edit>, _> = edits.iter().map(|edit| self.decode(key, edit, &[])).collect();
+        let value = edits::apply(self.decode(key, bytes, &[])?, &edits?);
+        let value = value.ok_or_else(|| self.damaged(key, "it lacks a list that was edited"))?;
+        self.decode(key, &self.encode(key, &value)?, &[])
     }
 
     /// The error for a value that was read, but makes no sense to its reader.
@@ -281,10 +337,19 @@ impl Store {
     }
 }
 
+fn edits_of(
+    table: &impl ReadableTable<&'static str, &'static [u8]>,
+    key: Key,
+) -> Result<Vec<Vec<u8>>, redb::Error> {
+    let rows = edits::rows(key.name());
+    table.range(&*rows.start..&*rows.end)?.map(|row| Ok(row?.1.value().to_vec())).collect()
+}
+
 /// Changes that take effect together; see [`Store::write`].
 pub struct WriteBatch<'a> {
     store: &'a Store,
     table: redb::Table<'a, &'static str, &'static [u8]>,
+    edits: redb::Table<'a, &'static str, &'static [u8]>,
 }
 
 impl WriteBatch<'_> {
@@ -294,7 +359,8 @@ impl WriteBatch<'_> {
     /// The same as [`Store::get`].
     pub fn get<T: DeserializeOwned>(&self, key: Key) -> Result<Option<T>, StoreError> {
         let value = self.table.get(key.name()).map_err(|error| self.store.error(error))?;
-        value.map(|value| self.store.decode(key, value.value())).transpose()
+        let edits = edits_of(&self.edits, key).map_err(|error| self.store.error(error))?;
+        value.map(|value| self.store.decode(key, value.value(), &edits)).transpose()
     }
 
     /// Writes the value of a key and replaces the previous one.
@@ -302,10 +368,8 @@ impl WriteBatch<'_> {
     /// # Errors
     /// The same as [`Store::put`].
     pub fn put<T: Serialize>(&mut self, key: Key, value: &T) -> Result<(), StoreError> {
-        let json = serde_json::to_vec(value).map_err(|error| StoreError::Io {
-            path: self.store.path.to_path_buf(),
-            cause: format!("the value of {}: {error}", key.name()),
-        })?;
+        let json = self.store.encode(key, value)?;
+        self.remove_edits(key)?;
         if json.len() > CACHE_SIZE {
             // redb would hold the former value in memory beside the new one. A removal would merge its page with those of
             // other keys, and each use of these would then copy the large value.
@@ -321,7 +385,20 @@ impl WriteBatch<'_> {
     /// The same as [`Store::put`].
     pub fn remove(&mut self, key: Key) -> Result<(), StoreError> {
         self.table.remove(key.name()).map_err(|error| self.store.error(error))?;
-        Ok(())
+        self.remove_edits(key)
+    }
+
+    fn remove_edits(&mut self, key: Key) -> Result<(), StoreError> {
+        let rows = edits::rows(key.name());
+        self.edits.retain_in(&*rows.start..&*rows.end, |_, _| false).map_err(|error| self.store.error(error))
+    }
+
+    /// Makes the number of the format tell whether the file has edits.
+    fn mark_format(&mut self) -> Result<(), StoreError> {
+        let format: u32 = self.get(Key::Format)?.unwrap_or_default();
+        let is_whole = self.edits.is_empty().map_err(|error| self.store.error(error))?;
+        let marked = format % EDITED_FORMAT + if is_whole { 0 } else { EDITED_FORMAT };
+        if marked == format { Ok(()) } else { self.put(Key::Format, &marked) }
     }
 }
 

@@ -222,3 +222,28 @@ fn the_store_opens_after_a_failed_sync() {
     filler.set_len(0).unwrap();
     assert!(Store::open(disk.path()).unwrap().get::<String>(Key::Identity).unwrap().unwrap() == "before");
 }
+
+fn edit(id: u32, text: Option<&str>) -> Edit {
+    Edit::new("", "/0", id, text.map(|text| (id, text))).unwrap()
+}
+
+#[test]
+fn edits_survive_a_crash_and_keep_earlier_releases_out_until_the_list_is_whole() {
+    let dir = temp_dir();
+    let read = |store: &Store| {
+        let list: serde_json::Value = store.get(Key::Attachments).unwrap().unwrap();
+        format!("{} {list}", store.get::<u32>(Key::Format).unwrap().unwrap())
+    };
+    let store = Store::open(dir.path()).unwrap();
+    store.put(Key::Attachments, &[(1, "a"), (2, "b"), (3, "c")]).unwrap();
+    store.edit(Key::Attachments, &[edit(2, None), edit(3, Some("x")), edit(4, Some("d"))]).unwrap();
+    store.edit(Key::Attachments, &[edit(4, None), edit(5, Some("e"))]).unwrap();
+    store.put(Key::Format, &3).unwrap();
+    drop(store);
+    assert_eq!(read(&Store::inspect(dir.path()).unwrap()), r#"1003 [[1,"a"],[3,"x"],[5,"e"]]"#);
+    let store = Store::open(dir.path()).unwrap();
+    assert_eq!(read(&store), r#"3 [[1,"a"],[3,"x"],[5,"e"]]"#);
+    store.edit(Key::Attachments, &[edit(6, Some("f"))]).unwrap();
+    store.put(Key::Attachments, &[(7, "g")]).unwrap();
+    assert_eq!(read(&store), r#"3 [[7,"g"]]"#);
+}

@@ -26,7 +26,7 @@ use overlay_core::config::Config;
 use overlay_core::containers::attach;
 use overlay_core::containers::holds::{Holds, Shown};
 use overlay_core::containers::life::Vacated;
-use overlay_core::containers::quarantine::{Address, Quarantine, Question};
+use overlay_core::containers::quarantine::{Address, Quarantine, Question, StoredQuarantine};
 use overlay_core::datapath::attempts::Verdicts;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::policies::Announced;
@@ -186,6 +186,8 @@ pub struct EventLoop {
     unused_grants: attach::UnusedGrants,
     vacated: Vacated,
     quarantine: Arc<Mutex<Quarantine>>,
+    /// The quarantine as the store has it, if that is known.
+    saved_quarantine: Option<StoredQuarantine>,
     holds: Holds,
     /// The endpoints as the last pass has shown them.
     shown: Shown,
@@ -229,6 +231,7 @@ impl EventLoop {
             config,
             addresses: Addresses::new(store.clone()),
             quarantine: Arc::new(Mutex::new(quarantine::load(&store))),
+            saved_quarantine: None,
             groups: Groups::default(),
             names: Names::default(),
             store,
@@ -329,14 +332,22 @@ impl EventLoop {
                     self.reconciler.resync();
                     self.find_unused_grants();
                     self.expire_quarantine();
+                    self.compact_store();
                 }
             }
             self.reconcile().await;
         }
+        self.compact_store();
         if let Some(member) = self.member.take() {
             let hold = if self.shuts_down { 0 } else { self.config.restart_hold.into() };
             member.stop(Duration::from_secs(hold)).await;
         }
+    }
+
+    /// Writes the lists whole that were edited, so that an earlier release can read them.
+    fn compact_store(&mut self) {
+        self.attachments.compact();
+        self.compact_quarantine();
     }
 
     /// Handles the waiting requests. Endpoints that are attached and detached at the same time share one pass, because

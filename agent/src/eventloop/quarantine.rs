@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{EndpointId, NodeId};
 use overlay_api::{ApiError, ErrorCode};
+use overlay_core::cluster::shared::SharedMap;
 use overlay_core::containers::quarantine::{Address, Quarantine, Question, StoredQuarantine};
-use overlayd_cluster::store::{Key, Store};
+use overlayd_cluster::store::{Edit, Key, Store};
+use serde::Serialize;
 use tracing::warn;
 
 use super::EventLoop;
@@ -44,10 +46,33 @@ impl EventLoop {
     }
 
     /// Call this before other nodes hear of a new endpoint.
-    pub(super) fn save_quarantine(&self) {
-        let news = self.quarantine.lock().take_news();
-        if let Some(Err(error)) = news.map(|stored| self.store.put(Key::Quarantine, &stored)) {
-            warn!(%error, "cannot store the quarantine of addresses");
+    pub(super) fn save_quarantine(&mut self) {
+        let Some(news) = self.quarantine.lock().take_news() else { return };
+        self.write_quarantine(news);
+    }
+
+    /// Replaces the stored edits with the whole quarantine.
+    pub(super) fn compact_quarantine(&mut self) {
+        if self.store.has_edits(Key::Quarantine) {
+            self.saved_quarantine = None;
+            let whole = self.quarantine.lock().to_store();
+            self.write_quarantine(whole);
+        }
+    }
+
+    fn write_quarantine(&mut self, new: StoredQuarantine) {
+        let is_long = new.occupants.len() > Edit::SHORT_LIST;
+        let edits: Option<Vec<_>> = self.saved_quarantine.take().filter(|_| is_long).and_then(|old| {
+            let occupants = edits("/occupants", &old.occupants, &new.occupants);
+            occupants.chain(edits("/entries", &old.entries, &new.entries)).collect()
+        });
+        let written = match edits {
+            Some(edits) => self.store.edit(Key::Quarantine, &edits),
+            None => self.store.put(Key::Quarantine, &new),
+        };
+        match written {
+            Ok(()) => self.saved_quarantine = Some(new),
+            Err(error) => warn!(%error, "cannot store the quarantine of addresses"),
         }
     }
 
@@ -73,4 +98,13 @@ impl EventLoop {
         };
         Ok(questions.iter().filter(is_remembered).map(|question| question.address).collect())
     }
+}
+
+fn edits<'a, V: Eq + Serialize>(
+    list: &str,
+    old: &'a SharedMap<Address, V>,
+    new: &'a SharedMap<Address, V>,
+) -> impl Iterator<Item = Option<Edit>> {
+    new.changes_since(old)
+        .map(move |(address, _, new)| Edit::new(list, "/0", address, new.map(|it| (address, it))))
 }

@@ -15,7 +15,7 @@ use overlay_api::model::{
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::typed::TypedMap;
 use overlay_core::services::backends;
-use overlayd_cluster::store::{Key, Store, StoreError};
+use overlayd_cluster::store::{Edit, Key, Store, StoreError};
 use overlayd_kernel::clock;
 use overlayd_kernel::netns::{self, MountWatch, ProcessWatch};
 use tracing::{info, warn};
@@ -28,6 +28,8 @@ pub struct Attachments {
     store: Store,
     present: Arc<Endpoints>,
     missing: Arc<Endpoints>,
+    /// The present and the missing endpoints as the store has them, if that is known.
+    saved: Option<[Arc<Endpoints>; 2]>,
     mounts: MountWatch,
     /// The processes that lead to the endpoints' namespaces, for namespaces that were given by a process id.
     processes: BTreeMap<EndpointId, ProcessWatch>,
@@ -56,6 +58,7 @@ impl Attachments {
             store,
             present: Arc::new(present),
             missing: Arc::default(),
+            saved: None,
             mounts: MountWatch::new()?,
             processes,
         })
@@ -145,13 +148,32 @@ impl Attachments {
         self.processes.clear();
     }
 
-    /// Stores the endpoints for the next run of the agent.
+    /// Stores the endpoints for the next run of the agent. Of many, it writes only those that have changed.
     ///
     /// # Errors
     /// As [`Store::put`].
-    pub fn save(&self) -> Result<(), StoreError> {
-        let all: Vec<&Attachment> = self.present.values().chain(self.missing.values()).collect();
-        self.store.put(Key::Attachments, &all)
+    pub fn save(&mut self) -> Result<(), StoreError> {
+        let is_long = self.present.len() + self.missing.len() > Edit::SHORT_LIST;
+        let edits: Option<Vec<_>> = self.saved.take().filter(|_| is_long).and_then(|[present, missing]| {
+            let changes = self.present.changes_since(&present).chain(self.missing.changes_since(&missing));
+            changes.map(|(id, ..)| Edit::new("", "/endpoint/id", id, self.get(*id))).collect()
+        });
+        if let Some(edits) = edits {
+            self.store.edit(Key::Attachments, &edits)?;
+        } else {
+            let all: Vec<&Attachment> = self.present.values().chain(self.missing.values()).collect();
+            self.store.put(Key::Attachments, &all)?;
+        }
+        self.saved = Some([&self.present, &self.missing].map(Arc::clone));
+        Ok(())
+    }
+
+    /// Replaces the stored edits with the whole list.
+    pub fn compact(&mut self) {
+        if self.store.has_edits(Key::Attachments) {
+            self.saved = None;
+            self.save_or_warn();
+        }
     }
 
     /// Waits until the namespace of an endpoint may have gone, or that of a missing endpoint may have come back.
@@ -265,7 +287,7 @@ impl Attachments {
     }
 
     /// Calls [`Attachments::save`], and logs a failure.
-    pub fn save_or_warn(&self) {
+    pub fn save_or_warn(&mut self) {
         if let Err(error) = self.save() {
             warn!(%error, "cannot store the endpoints");
         }

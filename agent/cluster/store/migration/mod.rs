@@ -22,6 +22,7 @@ use overlay_core::cluster::codec;
 use tracing::{error, info};
 
 use self::contents::{Contents, Original};
+use super::edits::EDITED_FORMAT;
 use super::error::StoreError;
 use super::file::{open_private, remove_if_exists};
 use super::format::{FILE, FORMAT_KEY, LOG_FILE, NewerFormat, WRITER_KEY};
@@ -87,9 +88,9 @@ fn check_format(
     decode: fn(&[u8]) -> Option<serde_json::Value>,
 ) -> Result<Option<u32>, StoreError> {
     let value = |key| decode(file.contents.values.get(key)?);
-    let format = value(FORMAT_KEY).and_then(|format| serde_json::from_value(format).ok());
+    let format: Option<u32> = value(FORMAT_KEY).and_then(|format| serde_json::from_value(format).ok());
     let writer = value(WRITER_KEY).and_then(|writer| serde_json::from_value(writer).ok());
-    NewerFormat::check(format.unwrap_or_default(), writer)
+    NewerFormat::check(format.unwrap_or_default() % EDITED_FORMAT, writer)
         .map_err(|newer| StoreError::Newer { path: file.path.clone(), newer })?;
     Ok(format)
 }
