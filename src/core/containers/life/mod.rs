@@ -186,11 +186,12 @@ impl<'a> Machine<'a> {
 
     fn transition(self, subject: Option<EndpointId>) -> Transition {
         let Self { before, present, missing, .. } = self;
-        let is_gone = |id: &&EndpointId| !present.contains_key(id) && !missing.contains_key(id);
-        let removed =
-            before.attachments.keys().chain(before.missing.keys()).filter(is_gone).copied().collect();
+        let changes =
+            || present.changes_since(before.attachments).chain(missing.changes_since(before.missing));
+        let is_gone = |id: &EndpointId| !present.contains_key(id) && !missing.contains_key(id);
+        let removed = changes().map(|(id, ..)| *id).filter(is_gone).collect();
         let former = |id| before.attachments.get(&id).or_else(|| before.missing.get(&id));
-        let all = present.into_values().chain(missing.into_values());
-        Transition { removed, stored: all.filter(|it| former(it.endpoint.id) != Some(it)).collect(), subject }
+        let stored = changes().filter_map(|(_, _, new)| new).filter(|it| former(it.endpoint.id) != Some(*it));
+        Transition { removed, stored: stored.cloned().collect(), subject }
     }
 }
