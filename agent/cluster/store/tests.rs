@@ -3,7 +3,7 @@
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use redb::StorageBackend;
 
@@ -48,6 +48,7 @@ fn a_directory_with_files_of_others_keeps_its_mode() {
 struct Disk {
     bytes: Arc<Mutex<Vec<u8>>>,
     full: Arc<AtomicBool>,
+    written: Arc<AtomicUsize>,
 }
 
 impl StorageBackend for Disk {
@@ -76,6 +77,7 @@ impl StorageBackend for Disk {
         }
         let offset = offset as usize;
         self.bytes.lock().unwrap()[offset..offset + data.len()].copy_from_slice(data);
+        self.written.fetch_add(data.len(), Ordering::Relaxed);
         Ok(())
     }
 }
@@ -246,4 +248,24 @@ fn edits_survive_a_crash_and_keep_earlier_releases_out_until_the_list_is_whole()
     store.edit(Key::Attachments, &[edit(6, Some("f"))]).unwrap();
     store.put(Key::Attachments, &[(7, "g")]).unwrap();
     assert_eq!(read(&store), r#"3 [[7,"g"]]"#);
+}
+
+#[test]
+fn an_edit_writes_no_more_bytes_for_a_longer_list() {
+    let text = "x".repeat(400);
+    let [short, long] = [400, 4000].map(|count| {
+        let disk = Disk::default();
+        let written = Arc::clone(&disk.written);
+        let open = move || {
+            checked_database(Path::new("disk"), || Database::builder().create_with_backend(disk.clone()))
+        };
+        let store = Store::open_with(open, Path::new("disk")).unwrap();
+        store.put(Key::Attachments, &Vec::from_iter((0..count).map(|id| (id, &text)))).unwrap();
+        written.store(0, Ordering::Relaxed);
+        for id in count..count + 10 {
+            store.edit(Key::Attachments, &[edit(id, Some(&text))]).unwrap();
+        }
+        written.load(Ordering::Relaxed)
+    });
+    assert!(long <= short * 11 / 10, "{short} bytes beside 400 items, and {long} beside 4,000");
 }

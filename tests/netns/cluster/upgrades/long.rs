@@ -13,6 +13,7 @@ use overlay_harness::{
     EchoServer, ExternalNetwork, Lab, Node, ProbeMesh, Topology, Tunnel, binaries, command, eventually,
     release,
 };
+use overlayd_cluster::store::{Edit, Key, Store};
 use serde_json::Value;
 
 use super::agreed_state;
@@ -111,6 +112,75 @@ fn a_node_that_goes_back_to_0b44f1c_keeps_its_flows() {
         change_to(&old)?;
         ensure!(established()? == 1, "the flow is lost");
         connection.ask(b"after").map(drop)
+    });
+}
+
+#[test]
+fn nodes_of_9dd4d0e_understand_what_was_stored_and_sent_one_endpoint_at_a_time() {
+    Lab::run(Topology::of(3), |lab| {
+        let [manager, busy, late] = lab.nodes();
+        let (old, new) = (release("9dd4d0e")?.join("overlayd"), binaries::overlayd()?);
+        manager.install(old.clone());
+        late.install(old.clone());
+        let token = lab.form_cluster_of(&[manager, busy])?;
+        create_network(manager, "blue", &[], &[manager, busy])?;
+        // With a policy, the node also stores a quarantine.
+        manager.ctl(&["policy", "create", "open", "--for", "all", "--in", "all"])?;
+        let client = lab.attach(manager, "blue", "client", &[])?;
+        let attach = |number: usize| lab.attach(busy, "blue", &format!("c{number}"), &[]);
+        let mut endpoints = (0..Edit::SHORT_LIST + 4).map(attach).collect::<anyhow::Result<Vec<_>>>()?;
+        let knows = |node: &Node, names: &[String]| {
+            eventually(&format!("{} knows the endpoints", node.name()), READY_TIMEOUT, || {
+                let known = node.endpoints()?;
+                ensure!(known == names, "{known:?}");
+                Ok(())
+            })
+        };
+
+        // A resync may come between the attach and the crash.
+        let names = eventually("the agent crashes with edits in its store", READY_TIMEOUT, || {
+            endpoints.push(attach(endpoints.len())?);
+            let names = busy.endpoints()?;
+            busy.kill()?;
+            let store = Store::inspect(&busy.state_dir())?;
+            if !(store.has_edits(Key::Attachments) && store.has_edits(Key::Quarantine)) {
+                busy.start()?;
+                busy.wait_ready(READY_TIMEOUT)?;
+                anyhow::bail!("it has none");
+            }
+            Ok(names)
+        })?;
+        busy.install(old.clone());
+        let (has_run, said) = busy.run_agent(&[])?;
+        ensure!(!has_run && said.contains("install that version"), "{said}");
+        wait_for_ping(&client, &endpoints[0])?;
+        busy.install(new);
+        busy.start()?;
+        busy.wait_ready(READY_TIMEOUT)?;
+        knows(busy, &names)?;
+        late.start()?;
+        late.join_cluster(&token, manager)?;
+        late.wait_ready(READY_TIMEOUT)?;
+        knows(late, &names)?;
+
+        busy.ctl(&["endpoint", "detach", "blue/c0"])?;
+        let last = attach(endpoints.len())?;
+        let names = busy.endpoints()?;
+        busy.stop()?;
+        knows(manager, &names)?;
+        // The owner is away, so the manager passes its facts on, with the signature of its last push.
+        late.stop()?;
+        late.start()?;
+        knows(late, &names)?;
+
+        busy.install(old);
+        busy.start()?;
+        busy.wait_ready(READY_TIMEOUT)?;
+        for node in [busy, manager, late] {
+            knows(node, &names)?;
+        }
+        ensure!(!busy.log().contains("the quarantine of addresses is lost"));
+        wait_for_ping(&client, &last)
     });
 }
 
