@@ -15,6 +15,7 @@ use crate::datapath::reconcile::links::BridgePort;
 use crate::datapath::reconcile::plan::{PolicyPlanner, plan_policies};
 use crate::datapath::reconcile::tables::PolicyTables;
 use crate::fixtures::{World, attachment, bare_service, membership, netns, node_id};
+use crate::policies::Announced;
 
 #[derive(Debug, Clone)]
 enum Event {
@@ -73,6 +74,10 @@ impl Node {
                     Attachment { netns: netns(container.into()), ..attachment(n, &network, address) };
                 new.endpoint.labels.insert("overlay.tag.t0".to_owned(), format!("v{tag}"));
                 new.endpoint.service = membership(1, 1).filter(|_| is_backend);
+                if node != 1 && container > 0 {
+                    let first = EndpointId::from_bytes([container; 16]);
+                    new.endpoint.labels.insert("overlay.sibling".to_owned(), first.to_string());
+                }
                 detach(world, n);
                 if node == 1 { world.add_local(new) } else { world.add_remote(node, new) }
             }
@@ -138,6 +143,7 @@ proptest! {
         let mut node = Node::new();
         let (mut desired, mut planner, mut kernel) = (DesiredPolicies::default(), PolicyPlanner::default(), PolicyTables::default());
         node.update(&mut desired);
+        let mut announced = Announced::default();
         for (event, complete, steps) in passes {
             let attachments = node.world.attachments.clone();
             node.take(&event);
@@ -149,6 +155,9 @@ proptest! {
             if !is_remote || !desired.update_endpoints(&node.world.intent, &node.world.view) {
                 node.update(&mut desired);
             }
+
+            let (own, intent) = (&node.world.attachments, &node.world.intent);
+            prop_assert_eq!(announced.update(own, intent), Announced::default().update(own, intent));
 
             let mut fresh = DesiredPolicies::default();
             node.update(&mut fresh);
