@@ -18,3 +18,5 @@ pub mod servers;
 pub mod stack;
 mod variables;
 mod words;
+
+pub use self::words::quoted;

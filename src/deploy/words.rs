@@ -11,7 +11,7 @@ pub(crate) fn overlayctl_on(login: Option<&Destination>) -> String {
 }
 
 /// Writes a word of a command so that a shell does not change it.
-pub(crate) fn quoted(word: &str) -> String {
+pub fn quoted(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {
         return word.to_owned();

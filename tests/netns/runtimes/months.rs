@@ -82,7 +82,10 @@ impl Team {
         self.enter("root", &format!("{add} --yes"))?;
         self.follow("ci", BACKUP, "## Load a dump")?;
         self.expect_first_finding("files of the project shop is down")?;
-        self.enter("ci", hinted(&self.enter("ci", &format!("! {up}"))?, "--start-empty")?)?;
+        // The hint must keep the options of the command.
+        let refusal =
+            self.enter("ci", &format!("cd; ! {}", up.replace(" up", " -f shop/compose.yaml up")))?;
+        self.enter("ci", &format!("cd; {}", hinted(&refusal, "--start-empty")?))?;
         self.expect_no_finding()
     }
 

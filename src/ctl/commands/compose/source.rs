@@ -12,6 +12,7 @@ use clap::Args;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, Project};
 use overlay_deploy::policy_files::{self, Surroundings};
+use overlay_deploy::quoted;
 use serde::de::IgnoredAny;
 
 use super::hosts::DOCKER;
@@ -57,6 +58,22 @@ fn project_name(text: &str) -> Result<String, String> {
 }
 
 impl SourceArgs {
+    /// Gives the `compose` commands of a hint these options. Without them, they would act on another file or project.
+    fn repeated_in(&self, hint: &str) -> String {
+        let options = (self.files.iter().map(|it| option("file", it)))
+            .chain(self.project_name.iter().map(|it| option("project-name", it)))
+            .chain(self.project_directory.iter().map(|it| option("project-directory", it)))
+            .chain(self.env_file.iter().map(|it| option("env-file", it)))
+            .chain(self.profile.iter().map(|it| option("profile", it)));
+        let options = String::from_iter(options.map(|it| quoted(&it.to_string_lossy()) + " "));
+        ["up", "move", "down"].iter().fold(hint.to_owned(), |hint, verb| {
+            hint.replace(
+                &format!("`overlayctl compose {verb}"),
+                &format!("`overlayctl compose {options}{verb}"),
+            )
+        })
+    }
+
     /// Adds the options that follow the subcommand.
     pub(super) fn merge(&mut self, later: Self) {
         self.files.extend(later.files);
@@ -250,7 +267,10 @@ impl<'a> Source<'a> {
         let file = self.files.iter().max_by_key(|(_, content)| error.depth_in(content));
         let line = file.and_then(|(_, content)| error.line_in(content));
         let line = line.map(|line| format!(" line {line}:")).unwrap_or_default();
-        failure(format!("{}:{line} {error}", file.map_or("the Compose file", |(name, _)| name)), error.hint())
+        failure(
+            format!("{}:{line} {error}", file.map_or("the Compose file", |(name, _)| name)),
+            self.args.repeated_in(error.hint()),
+        )
     }
 
     /// Compose for a file of ours on its standard input. It still finds the variables of the user's secrets.

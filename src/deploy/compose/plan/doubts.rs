@@ -9,7 +9,7 @@ use overlay_api::text::list;
 use super::{Planner, ServicePlan};
 use crate::compose::project::{Scale, Source};
 use crate::compose::survey::Presence;
-use crate::compose::{Access, ComposeError, ComposeService, Store, SurveyedHost};
+use crate::compose::{Absence, Access, ComposeError, ComposeService, Store, SurveyedHost};
 use crate::words::quoted;
 
 /// A reason to think that the data of a service is not where the service is to start.
@@ -17,6 +17,8 @@ use crate::words::quoted;
 pub(super) enum Doubt {
     /// The host at this place must be asked first.
     Unasked(usize),
+    /// The host is up, but has not answered. Nothing is lost there, so only `cure` is advised.
+    Unanswered { cause: String, cure: String },
     /// `cause` names a place, and `cure` says how the service gets the data that may be there.
     Elsewhere { cause: String, cure: String },
 }
@@ -36,13 +38,15 @@ impl<'a> Planner<'a> {
             let mut causes = Vec::new();
             let mut cures = Vec::new();
             let mut starts = BTreeSet::new();
+            let mut may_be_lost = true;
             let starting = plan.hosts.iter().filter(|(_, it)| it.starts()).map(|(index, _)| *index);
             for index in Vec::from_iter(starting) {
                 let gone = self.on_removed_nodes(plan, index, &removed);
                 for doubt in [gone, self.doubts(plan, index), self.pass_on_volumes(plan, index)].concat() {
+                    may_be_lost &= !matches!(doubt, Doubt::Unanswered { .. });
                     match doubt {
                         Doubt::Unasked(host) => _ = unasked.insert(host),
-                        Doubt::Elsewhere { cause, cure } => {
+                        Doubt::Elsewhere { cause, cure } | Doubt::Unanswered { cause, cure } => {
                             causes.extend((!causes.contains(&cause)).then_some(cause));
                             cures.push(cure);
                             starts.insert(index);
@@ -64,7 +68,11 @@ impl<'a> Planner<'a> {
                     format!("it would start {cause}"),
                     cure,
                 );
-                obstacles.push(error.or_start_empty(vec![service.name.clone()]));
+                obstacles.push(if may_be_lost {
+                    error.or_start_empty(vec![service.name.clone()])
+                } else {
+                    error
+                });
             }
         }
         unasked
@@ -356,10 +364,15 @@ fn silence(index: usize, host: &SurveyedHost) -> Option<Doubt> {
     match &host.access {
         Access::Answered(_) => None,
         Access::Unasked => Some(Doubt::Unasked(index)),
-        Access::Absent { cause, hint, .. } => Some(Doubt::Elsewhere {
-            cause: format!("{name} does not answer ({cause})"),
-            cure: if hint.is_empty() { format!("bring {name} back") } else { hint.clone() },
-        }),
+        Access::Absent { cause, hint, why, .. } => {
+            let cause = format!("{name} does not answer ({cause})");
+            let cure = if hint.is_empty() { format!("bring {name} back") } else { hint.clone() };
+            Some(if *why == Absence::Down {
+                Doubt::Elsewhere { cause, cure }
+            } else {
+                Doubt::Unanswered { cause, cure }
+            })
+        }
     }
 }
 

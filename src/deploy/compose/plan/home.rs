@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Planner;
+use crate::compose::project::Scale;
 use crate::compose::{
     Absence, Access, ComposeError, ComposeService, CopyState, MoveMark, Store, SurveyedHost,
 };
@@ -39,12 +40,12 @@ impl<'a> Planner<'a> {
                 && group.iter().any(|it| self.holds(&hosts[*host], it))
                 && (is_sure(*host) || is_usable(*host))
         }));
-        for host in holders.iter().map(|host| &hosts[*host]) {
-            if let Access::Absent { cause, hint, serves, why } = &host.access
+        for holder in holders.iter().map(|host| &hosts[*host]) {
+            if let Access::Absent { cause, hint, serves, why } = &holder.access
                 && !may_start_empty
                 && !holders.iter().any(|host| has_containers(*host))
             {
-                let host = host.name();
+                let host = holder.name();
                 let cause = format!("its data is on {host}, which does not answer: {cause}");
                 // The cluster still hears from such a host, so its data is not lost.
                 if *why != Absence::Down || *serves {
@@ -54,7 +55,12 @@ impl<'a> Planner<'a> {
                     "bring {host} back; until then, `overlayctl compose up --no-deps NAME` deploys other services. If you know \
                      that {host} is lost for good, run `overlayctl node rm --force {host}`"
                 );
-                return refuse("volumes", cause, hint).map_err(or_start_empty);
+                // Its removal also ends the wait for the replicas that have data of their own there.
+                let lost = self
+                    .selected()
+                    .filter(|it| it.deploy.scale != Scale::Global && self.surely_holds(holder, it));
+                let lost = lost.chain(group.iter().filter(has_data).copied()).map(|it| it.name.clone());
+                return refuse("volumes", cause, hint).map_err(|error| error.or_start_empty(lost.collect()));
             }
         }
         holders.retain(|host| !hosts[*host].is_absent());

@@ -204,7 +204,7 @@ pub(super) fn group_of<'a>(
 }
 
 impl<'a> Planner<'a> {
-    /// The plan, or its obstacles. It goes on after one as far as that cannot cause others.
+    /// The plan, or its obstacles. Each service has its own.
     fn attempt(self) -> Result<ProjectPlan<'a>, Vec<ComposeError>> {
         let Self { project, cluster, options } = self;
         let mut obstacles = Vec::new();
@@ -226,13 +226,15 @@ impl<'a> Planner<'a> {
             let Some(placement) = placements.remove(service.name.as_str()) else { continue };
             let planned = match self.service(service, placement, &services) {
                 Ok(planned) => planned,
-                Err(error) if obstacles.is_empty() => return Err(vec![error]),
-                Err(_) => break,
+                Err(error) => {
+                    obstacles.push(error);
+                    continue;
+                }
             };
             let hosts =
                 (0..cluster.hosts.len()).filter(|host| planned.runs_on(*host) || planned.has_spare_on(*host));
             unasked.extend(hosts.filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked)));
-            self.check_snaps(&planned)?;
+            obstacles.extend(self.check_snaps(&planned).err());
             services.push(planned);
         }
         unasked.extend(self.check_data(&mut services, &mut obstacles));

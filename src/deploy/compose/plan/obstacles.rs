@@ -15,19 +15,24 @@ impl Planner<'_> {
             let waivable =
                 BTreeSet::from_iter(obstacles.iter().flat_map(ComposeError::may_start_empty).cloned());
             if waivable.is_subset(&options.start_empty) {
-                let last_resort = (!waivable.is_empty()).then(|| start_empty_hint(&options.start_empty));
+                let last_resort = (!waivable.is_empty()).then(|| self.start_empty_hint(&options.start_empty));
                 return ComposeError::of_all(obstacles, last_resort);
             }
             options.start_empty.extend(waivable);
             obstacles.extend(Planner { options: &options, ..self }.attempt().err().into_iter().flatten());
         }
     }
-}
 
-fn start_empty_hint(services: &BTreeSet<String>) -> String {
-    let flags = Vec::from_iter(services.iter().map(|name| format!("--start-empty {name}"))).join(" ");
-    let names = list(&Vec::from_iter(services), 10);
-    format!(
-        "Only if that data is lost or not needed, `overlayctl compose up {flags}` starts {names} without it"
-    )
+    fn start_empty_hint(self, services: &BTreeSet<String>) -> String {
+        let mut words = Vec::from_iter(services.iter().map(|name| format!("--start-empty {name}")));
+        if self.selected().count() < self.project.services.len() {
+            words.push("--no-deps".to_owned());
+            words.extend(self.options.services.iter().cloned());
+        }
+        let flags = words.join(" ");
+        let names = list(&Vec::from_iter(services), 10);
+        format!(
+            "Only if that data is lost or not needed, `overlayctl compose up {flags}` starts {names} without it"
+        )
+    }
 }

@@ -288,7 +288,7 @@ impl<'a> Planner<'a> {
             let Some(emptiest) = free.min_by_key(|host| (count(host), !self.holds(&hosts[**host], service)))
             else {
                 // The loss of a host must not keep the rest from being deployed.
-                if self.has_fitted(service, wanted, max) {
+                if wanted - placed <= self.lost_room(service) {
                     placement.notes.push(format!(
                         "only {placed} of its {wanted} containers fit on the hosts that are left"
                     ));
@@ -327,7 +327,9 @@ impl<'a> Planner<'a> {
             Access::Absent { cause, hint, .. } => (format!("cannot be used: {cause}"), hint.clone()),
             _ => (
                 format!("has the availability {}", host.node.availability),
-                format!("run `overlayctl node update {name} --availability active`"),
+                format!(
+                    "run `overlayctl node update {name} --availability active`, or take what has data there away with `overlayctl compose move SERVICE NODE`"
+                ),
             ),
         };
         ComposeError::of_service(&service.name, "", format!("it needs {name}, which {cause}"), hint)

@@ -16,14 +16,17 @@ impl<'a> Planner<'a> {
         ProjectRecord::read(&self.project.name, self.hosts().map(|(_, host)| &host.node))
     }
 
-    /// Whether a service has been deployed on enough hosts for `wanted` containers, with at most `max` on each.
-    pub(super) fn has_fitted(self, service: &ComposeService, wanted: usize, max: usize) -> bool {
-        let record = self.record();
+    /// For how many containers of a service the cluster has had room on hosts that are now lost, drained or removed.
+    pub(super) fn lost_room(self, service: &ComposeService) -> usize {
+        let mut record = self.record();
+        let WantedService { mut homes, unplaced, .. } =
+            record.services.remove(&service.name).unwrap_or_default();
         // Of a project that 0.3.0 has deployed, a removed node leaves only its data in the record.
-        let with_data = record.data.iter().filter(|it| it.service == service.name).count();
-        record.services.get(&service.name).is_some_and(|it| {
-            (it.homes.len().max(with_data) + usize::from(it.unplaced)).saturating_mul(max) >= wanted
-        })
+        for place in record.data.iter().filter(|it| it.service == service.name) {
+            homes.entry(place.node).or_insert(1);
+        }
+        homes.retain(|node, _| !self.hosts().any(|(_, it)| it.node.id == *node && it.takes_containers()));
+        homes.into_values().chain([unplaced]).map(usize::from).sum()
     }
 
     /// The data of the project on nodes that are no longer members.

@@ -103,6 +103,10 @@ fn replicas_that_have_fitted_run_on_the_hosts_that_are_left() {
     for volumes in [json!([]), json!([volume("data")])] {
         let mut stage = Stage::new(json!({"proxy": {"volumes": volumes, "deploy": replicas(3)}}));
         deploy(&mut stage);
+        stage.document["services"]["proxy"]["deploy"]["placement"]["constraints"] =
+            json!(["node.hostname==host-1"]);
+        assert!(stage.refusal().contains("do not fit"), "no host is lost");
+        stage.set("proxy", "deploy", replicas(3));
         stage.cluster.hosts.pop();
         for _ in 0..2 {
             assert!(stage.notes().contains("only 2 of its 3 containers fit"));
