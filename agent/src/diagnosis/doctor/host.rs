@@ -126,9 +126,10 @@ impl Host {
         before: &Report,
         depth: Depth,
     ) -> (Vec<(IpAddr, Option<Duration>)>, Option<Symptom>) {
-        let was_dead = before.symptoms.iter().any(|symptom| FindingKind::ResolverDead.is(&symptom.kind));
+        let kinds = [FindingKind::ResolverDead, FindingKind::ResolverSlow];
+        let was_faulty = before.symptoms.iter().any(|symptom| kinds.iter().any(|it| it.is(&symptom.kind)));
         let suspects = gateway::suspect_lookups();
-        let is_calm = depth == Depth::Routine && !was_dead && suspects.is_empty();
+        let is_calm = depth == Depth::Routine && !was_faulty && suspects.is_empty();
         if is_calm && self.resolvers_asked.elapsed() < RESOLVER_INTERVAL {
             return (Vec::new(), None);
         }

@@ -130,7 +130,8 @@ kinds! {
         CertificateExpires = "certificate_expires", Error, "The node's certificate is not renewed in time.",
             mild if "the certificate has not ended yet", hides [CertificateRefused];
         HostStalls = "host_stalls", Error,
-            "For a fifth of the time, the host's programs all wait for memory, or the agent cannot run.", hides [ResolverSlow];
+            "For a fifth of the time, the host's programs all wait for memory, or the agent cannot run.",
+            mild if "the agent runs in time", hides [ResolverSlow];
         ResolverDead = "resolver_dead", Error, "A resolver in the host's `resolv.conf` gives no reply.",
             mild if "another resolver replies";
         ResolverSlow = "resolver_slow", Error, "A resolver in the host's `resolv.conf` takes 2 seconds or more to reply.",
@@ -269,7 +270,8 @@ kinds! {
             "The data of open connections does not arrive or is rejected, although the other end is there.",
             mild if "one connection stalls, most clients outside are served, or a server outside may hang";
         KernelDrops = "kernel_drops", Error,
-            "The kernel [keeps dropping](../internals/diagnosis.md#the-kernels-counters) 2 % of what arrives in a container or a host, as when a socket's buffer overflows.";
+            "The kernel [keeps dropping](../internals/diagnosis.md#the-kernels-counters) 2 % of what arrives in a container or a host, as when a socket's buffer overflows.",
+            mild if "the container is no backend of a service";
     }
 }
 
@@ -361,7 +363,6 @@ pub(super) fn costs_connections(code: &str) -> bool {
                 | PacketLoss
                 | NodeDown
                 | NodeCutOff
-                | HostStalls
                 | TableFull
                 | EgressPortsExhausted
                 | KernelDiffers

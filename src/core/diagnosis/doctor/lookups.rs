@@ -19,6 +19,8 @@ pub const SLOW_REPLY: Duration = Duration::from_secs(2);
 /// How long a look-up is remembered, and how many are.
 const MEMORY: Duration = Duration::from_mins(2);
 const MAX_REMEMBERED: usize = 1024;
+/// A repeated look-up may be answered from a cache, so it does not show that delays have ended. They count for this long.
+const LATE_MEMORY: Duration = Duration::from_secs(30);
 /// How many failed look-ups an examination repeats.
 const MAX_REPEATED: usize = 16;
 /// A resolver is at fault if so many names fail, and one in so many. A domain that fails as a whole counts as one name.
@@ -94,6 +96,10 @@ impl ResolverTrial {
     pub fn replies(&self) -> bool {
         self.repeated.iter().chain([&self.root]).any(|it| *it != Some(LookupFailure::Timeout))
     }
+
+    fn is_prompt(&self) -> bool {
+        self.replies() && self.delay < SLOW_REPLY
+    }
 }
 
 impl LookupLog {
@@ -117,7 +123,9 @@ impl LookupLog {
     /// The look-ups that show whether a fault still lasts: the latest that have failed, and one that has not. There are none
     /// without a suspicion.
     pub fn to_repeat(&mut self, now: Duration) -> Vec<PastLookup> {
-        self.0.retain(|_, it| now < it.at + MEMORY);
+        self.0.retain(|_, it| {
+            now < it.at + if it.failure == Some(LookupFailure::Late) { LATE_MEMORY } else { MEMORY }
+        });
         let tally = self.tally();
         if !tally.blames_resolver(true) && !tally.blames_domains() {
             return Vec::new();
@@ -134,7 +142,9 @@ impl LookupLog {
     pub fn judge(&mut self, repeated: &[PastLookup], trials: &[ResolverTrial]) -> Option<Symptom> {
         let mut still_fails = false;
         for (index, lookup) in repeated.iter().enumerate().filter(|(_, it)| it.failure.is_some()) {
-            if !trials.iter().any(|trial| trial.repeated.get(index) == Some(&None)) {
+            let may_be_cached =
+                lookup.failure == Some(LookupFailure::Late) && trials.iter().all(ResolverTrial::is_prompt);
+            if may_be_cached || !trials.iter().any(|trial| trial.repeated.get(index) == Some(&None)) {
                 still_fails = true;
             } else if let Some(known) = self.0.get_mut(&(lookup.name.clone(), lookup.record_type)) {
                 known.failure = None;
@@ -144,7 +154,7 @@ impl LookupLog {
             self.0.retain(|_, it| repeated.is_empty() || it.failure.is_none());
             return None;
         }
-        let alive = Vec::from_iter(trials.iter().filter(|trial| trial.replies() && trial.delay < SLOW_REPLY));
+        let alive = Vec::from_iter(trials.iter().filter(|trial| trial.is_prompt()));
         let root_fails = alive.iter().all(|trial| trial.root == Some(LookupFailure::ServFail));
         let resolvers = Vec::from_iter(alive.iter().map(|trial| trial.address));
         self.tally().symptom(&resolvers, root_fails).filter(|_| !alive.is_empty())

@@ -67,8 +67,11 @@ impl Watches {
         let start = Instant::now();
         let scene = scene(state, member, &intent, &snapshot.view);
         let mut containers = Container::all(&scene);
-        // A crowded node may not get to all of them.
-        containers.sort_by_cached_key(|it| (!it.is_due(before, Depth::Routine), it.service.is_none()));
+        // A crowded node may not get to all of them, so the next examination begins with the others.
+        containers.sort_by_cached_key(|it| {
+            let read_at = self.0.get(&it.netns.id).and_then(|watch| watch.lock().trend.read_at());
+            (!it.is_due(before, Depth::Routine), it.service.is_none(), read_at)
+        });
         let present = BTreeSet::from_iter(containers.iter().map(|it| it.netns.id));
         self.0.retain(|id, _| present.contains(id));
         let all = Vec::from_iter(containers.into_iter().map(|container| {

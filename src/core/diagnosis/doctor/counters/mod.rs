@@ -13,8 +13,7 @@ use self::table::{ROWS, Row, Scope};
 use super::symptoms::symptom;
 use crate::cluster::facts::Symptom;
 
-/// For how long a reading counts, and the shortest time between two.
-const WINDOW: Duration = Duration::from_secs(60);
+/// The shortest time between two readings.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// A fault has ended after a calm in which so many failures were due, or after this time.
 const MISSED_FAILURES: u32 = 6;
@@ -51,7 +50,7 @@ impl Trend {
                 && samples.last().is_none_or(|last| now >= last.time + MIN_INTERVAL)
             {
                 // The reading before this one stays at any age, to show whether a closer look is worthwhile.
-                let old = samples.len() - recent(samples, now).len();
+                let old = samples.len() - row.recent(samples, now).len();
                 samples.drain(..old.min(samples.len().saturating_sub(1)));
                 samples.push(Sample { time: now, failed, all });
             }
@@ -91,10 +90,6 @@ impl Trend {
     }
 }
 
-fn recent(samples: &[Sample], now: Duration) -> &[Sample] {
-    &samples[samples.partition_point(|it| it.time + WINDOW < now)..]
-}
-
 impl Sample {
     const fn since(self, earlier: Self) -> Self {
         Self {
@@ -110,6 +105,10 @@ impl Sample {
 }
 
 impl Row {
+    fn recent<'a>(&self, samples: &'a [Sample], now: Duration) -> &'a [Sample] {
+        &samples[samples.partition_point(|it| it.time + self.window < now)..]
+    }
+
     fn is_exceeded(&self, growth: Sample) -> bool {
         growth.percent() >= self.min_percent
     }
@@ -117,12 +116,17 @@ impl Row {
     /// The growth since a fault has begun, if it lasts. What shows in only one interval is a burst, and no fault.
     fn fault(&self, samples: &[Sample], now: Duration) -> Option<Sample> {
         let latest = *samples.last()?;
-        let mut bad = recent(samples, now).windows(2).filter(|it| self.is_exceeded(it[1].since(it[0])));
-        let end = bad.next_back()?[1];
-        let mut spans = bad.map(|interval| end.since(interval[0]));
-        let growth = spans.find(|it| it.failed >= self.min_count && self.is_exceeded(*it))?;
+        let intervals = self.recent(samples, now).windows(2);
+        let bad = Vec::from_iter(intervals.filter(|it| self.is_exceeded(it[1].since(it[0]))));
+        let [.., previous, last] = bad[..] else { return None };
+        let worst = bad.iter().map(|it| it[1].since(it[0]).failed).max()?;
+        let min_count = self.min_count.max(worst + self.min_count / 2);
+        let mut spans = bad.iter().map(|interval| last[1].since(interval[0]));
+        let growth = spans.find(|it| it.failed >= min_count && self.is_exceeded(*it))?;
         let calm = growth.time * MISSED_FAILURES / u32::try_from(growth.failed).unwrap_or(u32::MAX);
-        (latest.since(end).time < calm.clamp(self.min_calm, MAX_CALM)).then_some(growth)
+        // A fault that comes in waves lasts until the next one is overdue.
+        let calm = calm.clamp(self.min_calm, MAX_CALM).max(last[0].since(previous[1]).time * 3 / 2);
+        (latest.since(last[1]).time < calm).then_some(growth)
     }
 
     fn symptom(&self, place: &str, growth: Sample) -> Symptom {
@@ -134,7 +138,7 @@ impl Row {
         };
         let seconds = growth.time.as_secs();
         Symptom {
-            severity: kind.severity_unless(self.scope == Scope::Confirmed),
+            severity: kind.severity_unless(self.is_mild),
             evidence: vec![format!("at {place}, {amount} in {seconds} s, by {}", self.failed.join(" + "))],
             ..symptom(kind, [text, "the programs there, and their clients", hint])
         }

@@ -22,6 +22,10 @@ pub(super) struct Row {
     /// A fault takes at least so many, and such a share.
     pub(super) min_count: u64,
     pub(super) min_percent: u64,
+    /// For how long a reading counts.
+    pub(super) window: Duration,
+    /// Whether it is only a warning.
+    pub(super) is_mild: bool,
     /// A shorter time without failures does not end it.
     pub(super) min_calm: Duration,
     pub(super) text: &'static str,
@@ -46,6 +50,8 @@ const DROPS: Row = Row {
     unit: "packets",
     min_count: 10,
     min_percent: 2,
+    window: Duration::from_mins(1),
+    is_mild: false,
     min_calm: Duration::from_secs(3),
     text: "",
     hint: "",
@@ -59,6 +65,8 @@ const STALLS: Row = Row {
     unit: "microseconds",
     min_count: 2_000_000,
     min_percent: 20,
+    window: Duration::from_mins(5),
+    is_mild: false,
     min_calm: Duration::from_secs(12),
     text: "the host stalls",
     hint: "`vmstat 1` there shows whether it swaps (si, so), waits for a disk (wa), or loses its CPUs to a hypervisor (st); free \
@@ -91,6 +99,7 @@ pub(super) const ROWS: [Row; 9] = [
         all: &["TcpPassiveOpens"],
         unit: "connections",
         min_count: 3,
+        is_mild: true,
         text: "a program resets some of its clients' connections",
         hint: "unless it turns them away on purpose, look at its log for workers that crash, and at its limits",
         ..DROPS
@@ -121,6 +130,12 @@ pub(super) const ROWS: [Row; 9] = [
         hint: "the container's route to their senders uses another interface; set net.ipv4.conf.all.rp_filter=2 in it",
         ..DROPS
     },
-    Row { failed: &["MemoryPressureFull"], ..STALLS },
+    // On a quiet host, one container at its own limit is enough for this.
+    Row {
+        failed: &["MemoryPressureFull"],
+        is_mild: true,
+        text: "programs stall for lack of memory",
+        ..STALLS
+    },
     Row { failed: &[AGENT_STALLED], ..STALLS },
 ];

@@ -39,6 +39,7 @@ fn each_counter_of_the_table_makes_its_symptom() {
 fn the_past_a_burst_and_a_small_share_are_no_fault() {
     assert!(!is_fault(UDP, &[(2, 0, 100); 3]));
     assert!(!is_fault(UDP, &[(15, 0, 100), (15, 5000, 6000), (2, 0, 10)]));
+    assert!(!is_fault(UDP, &[(15, 5000, 6000), (2, 1, 50)]));
     assert!(!is_fault(UDP, &[(3600, 5000, 6000), (2, 50, 100)]));
     assert!(!is_fault(UDP, &[(2, 1000, 100_000); 9]));
     assert!(!is_fault(UDP, &[(15, 1, 2); 9]));
@@ -57,6 +58,9 @@ fn a_host_that_has_paused_once_does_not_stall() {
     let [pause, calm] = [(8, 6_000_000, 8_000_000), (4, 0, 4_000_000)];
     assert!(!is_fault([AGENT_STALLED, UPTIME], &[calm, pause, calm]));
     assert!(is_fault([AGENT_STALLED, UPTIME], &[pause, calm, pause, calm]));
+    let [pause, calm] = [(30, 20_000_000, 30_000_000), (30, 0, 30_000_000)];
+    assert!(is_fault([AGENT_STALLED, UPTIME], &[pause, calm, pause, calm]));
+    assert!(!is_fault([AGENT_STALLED, UPTIME], &[pause, calm, pause, calm, calm]));
 }
 
 #[test]

@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use overlay_api::model::{
-    Attachment, ContainerState, Endpoint, EndpointId, Name, NetnsId, NetnsRef, NetworkId, NodeId, Subnet,
+    Attachment, ContainerState, Endpoint, EndpointId, Name, NetnsId, NetnsRef, NetworkId, NodeId, Severity,
+    Subnet,
 };
 
 use super::Watch;
@@ -119,6 +120,9 @@ impl Container {
     pub fn counted_symptoms(&self, watch: &Watch, now: Duration) -> Vec<Symptom> {
         let mut symptoms = watch.trend.of_container(self.name.as_str(), watch.serving.resets_some(now), now);
         for symptom in &mut symptoms {
+            if self.service.is_none() {
+                symptom.severity = Severity::Warning;
+            }
             symptom.endpoints = vec![self.name.to_string()];
             symptom.service = self.service.as_ref().map(Name::to_string);
         }

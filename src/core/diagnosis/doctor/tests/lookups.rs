@@ -132,3 +132,10 @@ fn a_flood_of_names_leaves_the_latest() {
     let remembered: usize = found.evidence[0].split(' ').next().unwrap().parse().unwrap();
     assert!((500..=1024).contains(&remembered), "{found:?}");
 }
+
+#[test]
+fn late_answers_count_for_a_while_although_a_cache_repeats_them_at_once() {
+    let mut log = log(&names(&[(4, "www.site#.test")]), &|_| Some(LookupFailure::Late));
+    assert!(examine(&mut log, 5, &|_| None).is_some());
+    assert!(examine(&mut log, 31, &|_| None).is_none());
+}
