@@ -3,6 +3,7 @@
 use overlay_api::text::{Hinted, list};
 use overlay_api::{Diagnosis, Finding, ManagerState, NodeRow, Severity};
 use overlay_core::config::Destination;
+use overlay_core::diagnosis::doctor::FindingKind;
 
 use super::package::{Installed, Packages};
 use super::step::Step;
@@ -163,10 +164,19 @@ fn faults(
     counts: impl Fn(&Finding) -> bool,
     node_counts: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let findings = diagnosis.findings.iter().filter(|finding| counts(finding));
+    let findings = diagnosis.findings.iter().filter(|finding| counts(finding) && !comes_from_load(finding));
     let unexamined = diagnosis.unexamined.iter().filter(|node| node_counts(&node.hostname));
     findings
         .map(|finding| finding.summary.clone())
         .chain(unexamined.map(|node| format!("{} cannot be examined: {}", node.hostname, node.cause)))
         .collect()
+}
+
+/// Such faults come and go whatever the agent's version is, and an agent of 0.3.0 could not report them before its upgrade.
+fn comes_from_load(finding: &Finding) -> bool {
+    match FindingKind::of(&finding.kind) {
+        Some(FindingKind::KernelDrops | FindingKind::HostStalls | FindingKind::ResolverSlow) => true,
+        Some(FindingKind::RequestsUnanswered) => finding.severity == Severity::Warning,
+        _ => false,
+    }
 }

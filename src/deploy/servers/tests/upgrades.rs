@@ -111,3 +111,9 @@ fn no_manager_restarts_while_the_majority_depends_on_it() {
     assert!(!is_allowed(3, &[2]));
     assert!(is_allowed(3, &[4]) && is_allowed(3, &[1, 2]) && is_allowed(5, &[2]));
 }
+
+#[test]
+fn an_overloaded_program_stops_no_upgrade() {
+    let after = diagnosis(&[finding(FindingKind::KernelDrops, "n1")], &[]);
+    assert!(new_faults(&diagnosis(&[], &[]), &after).is_empty());
+}
