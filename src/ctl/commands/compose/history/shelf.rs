@@ -11,7 +11,7 @@ use crate::commands::compose::hosts::Host;
 use crate::commands::compose::up::images::ImageStore;
 use crate::error::Error;
 
-const SCRIPT: &str = include_str!("shelf.sh");
+const SCRIPT: &str = concat!(include_str!("../up/sums.sh"), include_str!("shelf.sh"));
 
 /// Where the project's folder has the copies of its releases, and the files that edits have replaced.
 pub(in crate::commands::compose) const KEPT_FILES: &str = "releases/files";

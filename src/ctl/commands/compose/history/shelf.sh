@@ -1,5 +1,5 @@
 #!/bin/sh
-# Reads and writes what a host keeps of a project's releases. FOLDER is the project's directory there.
+# Reads and writes what a host keeps of a project's releases. FOLDER is the project's directory there. sums.sh comes before this.
 set -e
 
 # show FOLDER: prints a line with the names of the kept files, and then the history.
@@ -56,6 +56,7 @@ receive() {
     discard releases/part
     mkdir releases/part
     tar -x -p --numeric-owner -C releases/part -f -
+    hand_over releases/part .
 }
 
 # accept FOLDER NAME: keeps the copy that was received.

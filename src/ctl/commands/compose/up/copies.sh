@@ -34,6 +34,7 @@ unpack() {
     trap 'exit 1' HUP PIPE TERM
     tar -x -p --numeric-owner -C "$part" -f -
     rm "$part/end"
+    hand_over "$part/content" "$1"
     if [ -n "$3" ]; then
         mkdir -p "${3%/*}"
         sums "$part/content" >"$3" || rm "$3"
@@ -49,6 +50,7 @@ make_empty() {
         : >"$3"
     fi
     mkdir "$2"
+    hand_over "$2" "$1"
 }
 
 # adopt DIRECTORY TARGET EXISTING: makes the target a link to data that the host has already.

@@ -36,6 +36,7 @@ edit() {
     tar -x -p --numeric-owner -C "$new" -f -
     # An archive that was cut short lacks its last entry.
     [ -f "$new/record" ]
+    hand_over "$new/content" "$(dirname "$2")/.."
     if [ "$(cat "$new/record")" = "$(cat "$2")" ]; then return; fi
     each keep_file <"$new/replaced"
     each stage_file <"$new/files"

@@ -11,3 +11,9 @@ sums() (
         sum=$(${SHA256SUM:-sha256sum} <"$1") && echo "${sum%% *}  ."
     fi
 )
+
+# hand_over PATH DIRECTORY: if an account other than root has made DIRECTORY, the new files at PATH become its own. So a container
+# finds the same owner, whoever deploys.
+hand_over() {
+    if [ -e "$1" ] && [ "$(id -u)" = 0 ] && [ "$(stat -L -c %u "$2")" != 0 ]; then chown -hR "$(stat -L -c %u:%g "$2")" "$1"; fi
+}
