@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::context::{Contexts, KnownNode};
 use crate::error::{Error, failure};
 use crate::output::{printable, warn};
-use crate::ssh::{Session, refusal_hint};
+use crate::ssh::{Session, is_refusal};
 use crate::{node_login, steps};
 
 /// A host without power must not hold a command up for long.
@@ -96,10 +96,7 @@ fn find_login(entry: &Client, node: &NodeDetail, is_tried: bool) -> Option<Known
     let first = logins.clone().next();
     let leads_there = |login: &KnownNode| match log_in(login, &node_login::GUESS.map(str::to_owned)) {
         Ok(_) | Err(Error::OnHost { .. }) => true,
-        Err(Error::Ssh { destination, failure }) => {
-            refusal_hint(&failure.to_string(), &destination, &[]).is_some()
-        }
-        Err(_) => false,
+        Err(error) => is_refusal(&error.to_string()),
     };
     logins.find(|login| is_tried && leads_there(login)).or(first)
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::client::Client;
 use crate::context::Contexts;
 use crate::error::{Error, failure};
-use crate::ssh::{Destination, refusal_hint};
+use crate::ssh::{Destination, is_refusal, refusal_hint};
 
 /// The label by which an operator says how to log in on a node.
 const SSH_LABEL: &str = "overlay.ssh";
@@ -35,7 +35,7 @@ pub(crate) fn log_in<T>(
             Err(error @ Error::OnHost { .. }) => return Err(error),
             Err(error) => error.to_string(),
         };
-        if refusal_hint(&cause, &destination, &options).is_some() {
+        if is_refusal(&cause) {
             with_question.get_or_insert((destination, options, cause.clone()));
         }
         causes.extend((!causes.contains(&cause)).then_some(cause));

@@ -106,7 +106,10 @@ fn create(name: &str, servers: &[Destination], progress: &mut dyn Write) -> Resu
     }
     let Some(entry) = entry else { return Err(Error::Several(errors)) };
     warn(&Error::Several(errors).causes(), progress)?;
-    let nodes = membership::members(&named, &entry, true)?;
+    let mut known = Contexts::load()?.clusters.remove(name).unwrap_or_default();
+    known.retain(|old| named.iter().all(|new| new.id != old.id));
+    known.extend(named.iter().cloned());
+    let nodes = membership::members(&known, &entry, true)?;
     let is_member = |node: &KnownNode| nodes.iter().any(|it| it.id == node.id);
     if let Some(stranger) = named.iter().find(|node| !is_member(node)) {
         let cause = format!("{} is in another cluster than {}", stranger.login, entry.hostname());

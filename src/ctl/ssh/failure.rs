@@ -20,6 +20,8 @@ const MAX_LINE: u64 = 500;
 /// How long after the end of its output `ssh` may take to say why.
 const LAST_WORDS_TIMEOUT: Duration = Duration::from_millis(500);
 
+const UNKNOWN_HOST: &str = "Host key verification failed";
+
 /// A failure of SSH, which says nothing about the agent behind it.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -65,16 +67,21 @@ impl Failure {
     }
 }
 
-/// What to do if `ssh` has reached a host with these options, and one side has not accepted the other's key.
+/// Whether `ssh` has reached a host, and one side has not accepted the other's key.
+pub(crate) fn is_refusal(said: &str) -> bool {
+    said.contains(UNKNOWN_HOST) || said.contains("Permission denied")
+}
+
+/// What to do if a login with these options was refused.
 pub(crate) fn refusal_hint(said: &str, destination: &Destination, options: &[String]) -> Option<String> {
     let login = [&[destination.login_command()], options].concat().join(" ");
-    if said.contains("Host key verification failed") {
+    if said.contains(UNKNOWN_HOST) {
         Some(format!(
             "put the host's key into ~/.ssh/known_hosts; `{login} -oStrictHostKeyChecking=accept-new true` trusts the key \
              that it shows now, or tells how to remove a former one"
         ))
     } else {
-        said.contains("Permission denied").then(|| {
+        is_refusal(said).then(|| {
             format!("add your public key to ~/.ssh/authorized_keys of that user on the host, so that `{login} true` works")
         })
     }

@@ -22,11 +22,11 @@ pub enum Absence {
 }
 
 impl Absence {
-    /// What a failed login means, by what the cluster knows of the node.
-    pub fn after_failed_login(row: &NodeRow) -> Self {
+    /// What a failed login means, by what the cluster knows of the node, and by whether its sshd has answered.
+    pub fn after_failed_login(row: &NodeRow, has_sshd: bool) -> Self {
         // The data path falls silent before gossip gives a node up.
         let is_up = match row.status {
-            NodeStatus::Ready => row.answers != Some(false),
+            NodeStatus::Ready => has_sshd || row.answers != Some(false),
             NodeStatus::Restarting => row.answers == Some(true),
             NodeStatus::Down => false,
         };
@@ -65,23 +65,32 @@ impl SurveyedHost {
         }
     }
 
-    /// The refusal of a change, if the host is inaccessible, and has a part of the project or could get one of `deployed`.
-    pub fn access_refusal(&self, deployed: Option<&Project>) -> Option<Hinted> {
+    /// The refusal of a change of these services, or of all, if the host is inaccessible, and has one of them or could get one
+    /// from `deployed`.
+    pub fn access_refusal(&self, deployed: Option<&Project>, services: &[String]) -> Option<Hinted> {
         let Access::Absent { cause, hint, why: Absence::Inaccessible, .. } = &self.access else {
             return None;
         };
         let name = self.name();
-        let cause = format!("{name} is up, but this user has no access: {cause}");
-        if !self.footprint.is_empty() {
+        let cause = format!("{name} is up, but this login cannot use it: {cause}");
+        let is_meant = |service: &String| services.is_empty() || services.contains(service);
+        let is_whole = services.is_empty() || deployed.is_some_and(|it| it.services.keys().all(is_meant));
+        let footprint = &self.footprint;
+        let mut own = footprint.services.iter().chain(&footprint.spares).chain(footprint.data.keys());
+        if is_whole && !footprint.is_empty() || own.any(is_meant) {
             return Some(Hinted::new(cause, hint));
         }
         let fits = |service: &ComposeService| {
             service.deploy.constraints.iter().chain(&service.deploy.pin).all(|it| it.is_met_by(self))
         };
-        let hint =
-            format!("{hint}. To deploy without it, give the services the constraint node.hostname!={name}");
-        let is_candidate =
-            self.node.availability == Availability::Active && deployed?.services.values().any(fits);
-        is_candidate.then(|| Hinted::new(cause, hint))
+        let mut meant = deployed?.services.values().filter(|it| is_meant(&it.name));
+        // A constraint does not rule out that the host has data.
+        let hint = match meant.clone().all(|it| it.data.is_empty()) {
+            true => format!(
+                "{hint}. To deploy without it, give the services the constraint node.hostname!={name}"
+            ),
+            false => hint.clone(),
+        };
+        (self.node.availability == Availability::Active && meant.any(fits)).then(|| Hinted::new(cause, hint))
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn run(
     let missed = hosts.iter().filter(|_| is_inward && args.index.is_none() || number == 0);
     let mut errors = Vec::new();
     for (host, error) in missed.filter_map(|host| Some((host, absence(host, service, args)?))) {
-        check_access(std::slice::from_ref(host), None)?;
+        check_access(std::slice::from_ref(host), None, &[])?;
         errors.push(error);
     }
     if placed.is_empty() && errors.is_empty() {

@@ -14,6 +14,7 @@ use overlay_deploy::compose::{
 
 use super::clients::Clients;
 use super::history::{Archive, Renames, attempt};
+use super::hosts::check_access;
 use super::lock::ProjectLock;
 use super::policies;
 use super::source::{Source, SourceArgs};
@@ -61,6 +62,7 @@ pub(super) fn run(
     })?;
     let deployer = &Deployer::open(client, name, !args.dry_run, progress)?;
     let mut hosts = Reporter::show(progress, |_| deployer.logins.survey(name, None))?;
+    check_access(&hosts, None, &[])?;
     deployer.logins.warn_if_unknown(name, &hosts, progress)?;
     let archive = &Reporter::show(progress, |_| Archive::read(&deployer.logins, name, &hosts));
     archive.check_complete(&hosts)?;

@@ -51,7 +51,7 @@ pub(super) fn run(
     let lock = ProjectLock::take(&manager, &project, progress)?;
     logins.refresh()?;
     let mut hosts = logins.find(&project)?;
-    check_access(&hosts, None)?;
+    check_access(&hosts, None, names)?;
     if verb != Verb::Start {
         hosts.iter_mut().for_each(SurveyedHost::enlist_running_spares);
     }

@@ -18,14 +18,17 @@ fn the_cluster_tells_a_failed_login_from_a_host_that_is_down() {
             "version": "0.3.0", "status": status, "answers": answers, "shuts_down": shuts_down,
         });
         let row = serde_json::from_value(row).unwrap();
-        assert_eq!(Absence::after_failed_login(&row), expected, "{row:?}");
+        assert_eq!(Absence::after_failed_login(&row, false), expected, "{row:?}");
+        let is_up = expected == Absence::Inaccessible || status == "ready" && !shuts_down;
+        assert_eq!(Absence::after_failed_login(&row, true) == Absence::Inaccessible, is_up, "{row:?}");
     }
 }
 
 #[test]
 fn an_inaccessible_host_stops_only_the_changes_that_concern_it() {
     let refuses = |stage: &Stage| {
-        [Some(&stage.project().unwrap()), None].map(|it| stage.cluster.hosts[1].access_refusal(it).is_some())
+        [Some(&stage.project().unwrap()), None]
+            .map(|it| stage.cluster.hosts[1].access_refusal(it, &[]).is_some())
     };
     let mut stage = Stage::new(json!({"web": {}}));
     stage.lose(2, false);
@@ -44,4 +47,18 @@ fn an_inaccessible_host_stops_only_the_changes_that_concern_it() {
     assert_eq!(refuses(&stage), [false, false]);
     stage.cluster.hosts[1].footprint.services.insert("web".into());
     assert_eq!(refuses(&stage), [true, true]);
+    let concerns = |service: &str| stage.cluster.hosts[1].access_refusal(None, &[service.into()]).is_some();
+    assert!(concerns("web") && !concerns("db"));
+}
+
+#[test]
+fn no_hint_gives_up_the_data_that_a_living_host_may_have() {
+    let mut stage =
+        Stage::new(json!({"db": {"volumes": [{"type": "volume", "source": "data", "target": "/data"}]}}));
+    for why in [Absence::Down, Absence::Docker, Absence::Inaccessible] {
+        stage.cluster.hosts[1].access =
+            Access::Absent { cause: "no".into(), hint: "mend it".into(), serves: false, why };
+        let error = stage.with_plan(|_, _| ()).unwrap_err();
+        assert_eq!(error.hint().contains("--start-empty"), why == Absence::Down, "{why:?}");
+    }
 }

@@ -53,16 +53,19 @@ fn nothing_starts_without_the_data_of_plain_compose() {
         second.run("mv /root/.ssh/authorized_keys /root/keys")?;
         for data in ["data", "/srv/rows", "./data"] {
             let line = format!("! DATA={data} compose -p blog -f blog.yaml up");
-            stage.expect(&line, &["its data may be elsewhere: n2 does not answer", "--start-empty db"])?;
+            stage.expect(&line, &["n2 is up, but this login cannot use it", "authorized_keys"])?;
         }
         ensure!(
             first
                 .run("docker ps -aq; docker volume ls -q; overlayctl network ls | grep blog || true")?
                 .is_empty()
         );
+        stage.sh("overlayctl node update n2 --availability pause")?;
+        stage.expect("! compose -p wiki -f blog.yaml up db", &["its data may be elsewhere: n2"])?;
         stage.expect("compose -p wiki -f blog.yaml up db --start-empty", &["New data begins on n1"])?;
         stage.expect("compose -p wiki -f blog.yaml up db", &["is up to date"])?;
         second.run("mv /root/keys /root/.ssh/authorized_keys")?;
+        stage.sh("overlayctl node update n2 --availability active")?;
         stage.expect("compose -p wiki -f blog.yaml up db", &["what is on n2 stays there unused"])?;
 
         stage.expect(

@@ -76,7 +76,7 @@ fn refusals_name_their_cure(stage: &Stage) -> Result<()> {
     let before = stage.containers("")?;
     let refused = |line: &str| {
         let said =
-            expect(stage, "ci", &format!("! compose {line}"), &["n2 is up, but this user has no access"])?;
+            expect(stage, "ci", &format!("! compose {line}"), &["n2 is up, but this login cannot use it"])?;
         ensure!(!said.contains("node rm") && !said.contains("--start-empty"), "{said}");
         Ok(said.split('`').nth(1).context("the hint has no command")?.to_owned())
     };
@@ -114,6 +114,14 @@ fn all_deploy_after_a_colleague(stage: &Stage) -> Result<()> {
     let back = "compose -p blog rollback; compose -p blog exec web cat /run/secrets/token";
     expect(stage, "ann", back, &["secret-of-ann"])?;
     expect(stage, "ci", back, &["secret-of-root"])?;
+
+    let owner = stage.hosts[0].run("id -u ann")?;
+    expect(
+        stage,
+        "ci",
+        "compose -p wiki up; compose -p wiki exec --node n1 web stat -c %u /run/secrets/token",
+        &[&format!("\n{owner}")],
+    )?;
 
     let search =
         "grep -rls secret-of /var/lib/overlay-compose /home/ann/.local/state/overlay-compose || true";

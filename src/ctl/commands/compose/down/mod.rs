@@ -19,7 +19,7 @@ use overlay_deploy::compose::{
 
 use self::cluster::ClusterTeardown;
 use super::clients::Clients;
-use super::hosts::{Host, Logins, containers, inventory};
+use super::hosts::{Host, Logins, check_access, containers, inventory};
 use super::lock::ProjectLock;
 use super::source::SourceArgs;
 use super::up::{Folder, hooks};
@@ -67,6 +67,7 @@ pub(super) fn run(
     let lock = (!args.dry_run).then(|| ProjectLock::take(&manager, &project, progress)).transpose()?;
     logins.refresh()?;
     let mut hosts = logins.survey(&project, None)?;
+    check_access(&hosts, None, &args.services)?;
     let mut runs = runs(&logins, &hosts, &project)?;
     for (host, runs) in hosts.iter_mut().zip(&mut runs).filter(|_| args.remove_orphans) {
         if let Access::Answered(survey) = &mut host.access {

@@ -17,7 +17,7 @@ use super::watch::LIMITS;
 use crate::client::{Client, V0_2_0};
 use crate::error::{Error, failure};
 use crate::node_login;
-use crate::ssh::{Destination, Session};
+use crate::ssh::{Destination, Session, is_refusal};
 use crate::steps;
 
 /// After this time, the user is told of a login that goes on.
@@ -73,7 +73,7 @@ impl<'a> Logins<'a> {
         if let Some((_, name, error)) =
             errors.iter().find(|(index, ..)| self.absence(*index) == Absence::Inaccessible)
         {
-            let cause = format!("the manager {name} is up, but this user has no access: {error}");
+            let cause = format!("the manager {name} is up, but this login cannot use it: {error}");
             return Err(failure(cause, error.hint().unwrap_or_default()));
         }
         let Some((_, name, error)) = errors.first() else {
@@ -126,7 +126,7 @@ impl<'a> Logins<'a> {
     /// Why a question has failed on a host on which the login has worked.
     pub(super) fn absence_after_login(&self, index: usize, host: &Host) -> Absence {
         if host.agent().session().is_some_and(|session| session.has_ended()) {
-            self.ask_cluster_about(&self.nodes[index].row)
+            self.ask_cluster_about(&self.nodes[index].row, false)
         } else if host.has_docker() {
             Absence::Inaccessible
         } else {
@@ -135,10 +135,10 @@ impl<'a> Logins<'a> {
     }
 
     /// Asks again, because the host may have gone down just before the command began.
-    fn ask_cluster_about(&self, row: &NodeRow) -> Absence {
+    fn ask_cluster_about(&self, row: &NodeRow, has_sshd: bool) -> Absence {
         let request = routes::INSPECT_NODE.request(&row.id.to_string());
         let now = self.entry.with_silence_limit(LIMITS.later_answer).call(request);
-        Absence::after_failed_login(now.as_ref().map_or(row, |node| &node.row))
+        Absence::after_failed_login(now.as_ref().map_or(row, |node| &node.row), has_sshd)
     }
 
     /// Ends a login, so that a large cluster does not take a process for each host.
@@ -171,8 +171,10 @@ impl<'a> Logins<'a> {
                 Error::OnHost { error, .. } if matches!(**error, Error::PermissionDenied { .. }) => {
                     Absence::Inaccessible
                 }
+                // The agent of a node that is ready may have another socket.
+                Error::OnHost { .. } if row.status == NodeStatus::Ready => self.ask_cluster_about(row, true),
                 Error::OnHost { .. } => Absence::Down,
-                _ => self.ask_cluster_about(row),
+                _ => self.ask_cluster_about(row, is_refusal(&error.to_string())),
             };
             let error = Hinted::new(error.to_string(), error.hint().unwrap_or_default());
             self.failures.lock().insert(row.id, (Instant::now(), error, why));

@@ -28,11 +28,9 @@ const DRIVER: &str = "overlayd";
 pub(in crate::commands::compose) type Placed = (Arc<Host>, ComposeContainer);
 
 impl Logins<'_> {
-    /// Asks the hosts that matter. With `project`, it also asks for all that a plan needs. It fails if a record cannot be read,
-    /// and as [`check_access`] does.
+    /// Asks the hosts that matter. With `project`, it also asks for all that a plan needs. It fails if a record cannot be read.
     pub(crate) fn survey(&self, name: &str, project: Option<&Project>) -> Result<Vec<SurveyedHost>, Error> {
         let hosts = self.ask_relevant(name, project)?;
-        check_access(&hosts, project)?;
         let damage = hosts.iter().find_map(|host| host.record.damage.clone());
         damage.map_or(Ok(hosts), |damage| Err(Error::Step(damage)))
     }
@@ -135,13 +133,15 @@ impl Logins<'_> {
     }
 }
 
-/// Refuses a change that concerns hosts which are up, but which this user cannot get into. It names all of them.
+/// Refuses a change of these services, or of all, if it concerns hosts that are up but inaccessible. It names all of them.
 pub(in crate::commands::compose) fn check_access(
     hosts: &[SurveyedHost],
     deployed: Option<&Project>,
+    services: &[String],
 ) -> Result<(), Error> {
-    let refusals =
-        Vec::from_iter(hosts.iter().filter_map(|host| host.access_refusal(deployed)).map(Error::Step));
+    let refusals = Vec::from_iter(
+        hosts.iter().filter_map(|host| host.access_refusal(deployed, services)).map(Error::Step),
+    );
     if refusals.is_empty() { Ok(()) } else { Err(Error::Several(refusals)) }
 }
 
@@ -207,7 +207,7 @@ pub(in crate::commands::compose) fn containers(
         {
             let services = list(&Vec::from_iter(&host.footprint.services), 5);
             let state = match why {
-                Absence::Inaccessible => "is up, but this user has no access",
+                Absence::Inaccessible => "is up, but this login cannot use it",
                 _ => "does not answer",
             };
             warn(&[format!("{} has containers of {services}, and {state}: {cause}", host.name())], progress)?;

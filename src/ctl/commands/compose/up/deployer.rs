@@ -98,7 +98,9 @@ impl<'a> Deployer<'a> {
         options: &UpOptions,
         cluster: &mut ClusterSurvey,
     ) -> Result<(), Error> {
+        let services = Vec::from_iter(options.services.iter().cloned());
         loop {
+            check_access(&cluster.hosts, Some(project), &services)?;
             let unasked = (0..cluster.hosts.len())
                 .filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked));
             let needed: Vec<usize> = plan(project, cluster, options)
@@ -107,7 +109,6 @@ impl<'a> Deployer<'a> {
                 return Ok(());
             }
             self.logins.ask(&project.name, Some(project), &mut cluster.hosts, &needed);
-            check_access(&cluster.hosts, Some(project))?;
         }
     }
 
