@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{CopyState, DataCopy, MoveMark, MovePlan, MoveStep};
 use crate::compose::survey::is_anonymous;
-use crate::compose::{ClusterSurvey, ComposeError, Footprint, Project, SurveyedHost};
+use crate::compose::{Absence, Access, ClusterSurvey, ComposeError, Footprint, Project, SurveyedHost};
 
 impl MovePlan {
     /// The host whose footprint a step changes, if it changes one.
@@ -138,10 +138,14 @@ pub fn revive_old_copy(
             mark.stores.iter().any(|store| !is_a_volume(store) || survey.volumes.contains(store))
         })
     }) {
+        let may_be_lost = matches!(holder.access, Access::Absent { why: Absence::Down, serves: false, .. });
         let holder = holder.name();
-        let hint = format!(
-            "--replace-old-copy brings that data to {name}. If {holder} is lost with it, run `overlayctl node rm --force {holder}` first"
-        );
+        let mut hint = format!("--replace-old-copy brings that data to {name}");
+        if may_be_lost {
+            hint = format!(
+                "{hint}. If {holder} is lost with it, run `overlayctl node rm --force {holder}` first"
+            );
+        }
         return refuse(format!("{holder} has newer data than the old copy on {name}"), hint);
     }
     footprint
