@@ -36,9 +36,8 @@ impl Machine {
     /// [`Machine::let_log_in_on`] was not called.
     pub fn add_account(&self, user: &str, hosts: &[Self]) -> Result<()> {
         let create = format!(
-            "id {user} >/dev/null 2>&1 || useradd --create-home --shell /bin/bash --password '*' {user}
-            if getent group docker >/dev/null; then usermod -aG docker {user}; fi
-            chmod 700 ~{user}; install -d -o {user} ~{user}/.ssh"
+            "systemd-sysusers --inline 'u {user} - - /home/{user} /bin/bash' 'm {user} docker'
+            install -d -m 700 -o {user} /home/{user} /home/{user}/.ssh"
         );
         self.run(&format!(
             "{create}; install -o {user} -m 600 ~/.ssh/config ~/.ssh/known_hosts ~{user}/.ssh"

@@ -8,6 +8,14 @@ use super::{Stage, write};
 
 const PAGE: &str = include_str!("../../../../docs/how-to/ci.md");
 
+/// The machines have neither `useradd` nor `usermod`.
+const ADD_CI: &str =
+    r#"systemd-sysusers --inline "u ci - - /home/ci /bin/sh" "m ci docker" && install -d -o ci /home/ci"#;
+
+fn leave_docker(user: &str) -> String {
+    format!("sed -Ei '/^docker:/s/,{user}|{user},//' /etc/group")
+}
+
 const FILE: &str = r#"
 x-server: &server {image: busybox, init: true, command: httpd -f}
 services:
@@ -54,6 +62,7 @@ fn a_job_deploys_after_root(stage: &Stage) -> Result<()> {
     let [n1, n2] = stage.hosts.each_ref().map(|host| host.address().to_string());
     let page = PAGE.replace(" ci@192.0.2.3", "").replace(" 192.0.2.3", "");
     let page = page.replace("192.0.2.2", &n2).replace("192.0.2.1 ", &format!("{n1} "));
+    let page = page.replace("useradd --create-home --groups docker ci", ADD_CI);
     let blocks = Vec::from_iter(page.split("```sh\n").skip(1).filter_map(|it| it.split("```").next()));
     stage.sh(&format!(
         "former compose up; {} install -o ci ci-key ci-known-hosts ~ci; rm -r ~ci/.ssh",
@@ -85,8 +94,9 @@ fn refusals_name_their_cure(stage: &Stage) -> Result<()> {
         refused(line)?;
     }
     stage.laptop.run_as("ci", &refused("up")?)?;
-    stage.hosts[1].run("gpasswd -d ci docker")?;
-    stage.hosts[1].run(&refused("up")?)?;
+    stage.hosts[1].run(&leave_docker("ci"))?;
+    ensure!(refused("up")? == "usermod -aG docker ci");
+    stage.hosts[1].run(ADD_CI)?;
     stage.hosts[1].run("chmod g-rw /run/docker.sock")?;
     ensure!(refused("up")? == "usermod -aG docker ci");
     stage.hosts[1].run("chmod g+rw /run/docker.sock")?;
@@ -125,7 +135,8 @@ fn all_deploy_after_a_colleague(stage: &Stage) -> Result<()> {
 
     let search =
         "grep -rls secret-of /var/lib/overlay-compose /home/ann/.local/state/overlay-compose || true";
-    stage.hosts[0].run("useradd --create-home guest; chmod 755 ~ann; gpasswd -d ann docker")?;
+    stage.hosts[0]
+        .run(&format!("systemd-sysusers --inline 'u guest'; chmod 755 ~ann; {}", leave_docker("ann")))?;
     ensure!(!stage.hosts[0].run(search)?.is_empty() && stage.hosts[0].run_as("guest", search)?.is_empty());
     stage.hosts[0].run_as("guest", "! overlayctl node ls")?;
     stage.hosts[0].run_as("ann", "! ls /var/lib/overlay-compose/wiki")?;
