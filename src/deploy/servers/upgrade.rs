@@ -17,7 +17,7 @@ pub struct NodeUpgrade {
     pub hostname: String,
     /// The version that it has.
     pub version: String,
-    /// Whether that is the package's. A package manager may have failed after it has unpacked the files.
+    /// Whether that is the package's, and the package manager has finished its work.
     pub has_the_package: bool,
     /// What is left to do.
     pub step: Option<Step>,
@@ -47,16 +47,17 @@ pub fn stopped(
         Vec::from_iter(later.iter().filter(|it| !it.has_the_package).map(|it| quoted(&it.hostname)));
     let go_on = match waiting.is_empty() {
         true => String::new(),
-        false => format!("; `{overlayctl} node upgrade {}` goes on in spite of it", waiting.join(" ")),
+        false => format!("; to go on in spite of the fault, name the other nodes: {}", waiting.join(" ")),
     };
     let place = at.map_or("a node that has the package already", |node| &node.hostname);
     let node = quoted(at.map_or("NODE", |node| &node.hostname));
-    let version = at.filter(|node| !node.has_the_package).map_or("its former version", |node| &node.version);
+    let is_changed = |node: &&NodeUpgrade| matches!(&node.step, Some(Step::InstallAgent(new)) if new.version != node.version);
+    let version = at.filter(is_changed).map_or("its former version", |node| &node.version);
     Hinted::new(
         format!("the upgrade has stopped at {place}: {faults}"),
         format!(
-            "`{overlayctl} doctor` names the cure; to take the node back, run `{overlayctl} node upgrade --allow-downgrade \
-             --package FORMER {node}` with the package of {version}{go_on}"
+            "`{overlayctl} doctor` names the cure; to try again, name only that node in this command; to take the node back, \
+             run `{overlayctl} node upgrade --allow-downgrade --package FORMER {node}` with the package of {version}{go_on}"
         ),
     )
 }
@@ -100,8 +101,8 @@ fn plan_one(server: &Server, packages: &Packages, allow_downgrade: bool) -> Resu
             "name a newer package with --package, or add --allow-downgrade",
         ));
     }
-    let has_the_package = package.version == installed.version;
-    let is_done = has_the_package && installed.is_complete && server.survey.has_agent();
+    let has_the_package = package.version == installed.version && installed.is_complete;
+    let is_done = has_the_package && server.survey.has_agent();
     Ok(NodeUpgrade {
         hostname: server.survey.hostname(),
         version: installed.version.to_owned(),

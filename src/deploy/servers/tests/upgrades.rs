@@ -95,6 +95,8 @@ fn a_second_run_does_not_spread_the_fault_that_stopped_the_first() {
         )
     };
     assert_eq!(stop([NEW, OLD]), ["AgentAway on n1"]);
+    let cut_off = [format!("deb {NEW} unpacked"), format!("deb {OLD} installed")];
+    assert!(faults_of_upgraded(&upgrade(&cut_off, NEW, false).unwrap(), &faults).is_empty());
     assert!(stop([OLD, OLD]).is_empty() && stop([NEW, NEW]).is_empty());
 }
 
