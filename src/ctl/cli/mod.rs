@@ -19,7 +19,7 @@ use crate::commands::{
     address, capture, cluster, compose, context, convert_stack, dashboard, doctor, endpoint, flow, manifest,
     monitor, network, node, policy, proxy, service, status, support, trace, version,
 };
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::output::warn;
 
 /// Manage overlay networks, which connect containers on different Linux hosts
@@ -203,6 +203,12 @@ pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> R
 
 fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
     match &cli.command {
+        Command::Cluster(cluster::ClusterCommand::Create(_)) if cli.target.context_flag.is_some() => {
+            Err(failure(
+                "`cluster create` acts on the servers that it names, and takes no --context",
+                "leave the flag out; --name names the context",
+            ))
+        }
         Command::Cluster(args) => cluster::run(client, args, cli.target.rival(), out, progress),
         Command::Node(args) => node::run(client, args, out, progress),
         Command::Network(args) => network::run(client, args, out, progress),

@@ -215,7 +215,7 @@ fn dockers_spellings_are_understood() {
 
 #[test]
 fn a_hint_keeps_the_context_of_its_command() {
-    let error = crate::error::failure("n2 is lost", "run `overlayctl node rm n2`");
+    let error = failure("n2 is lost", "run `overlayctl node rm n2`");
     let report = |flag| Cli::parse_from(["overlayctl", flag, "status"]).report(&error);
     assert!(report("--context=test").ends_with("with --context test too\n"));
     assert_eq!(report("--host="), error.report());

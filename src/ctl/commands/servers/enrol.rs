@@ -87,12 +87,19 @@ pub(in crate::commands) fn create(
     let (manager, nodes) = run.carry_out(None, progress)?;
 
     let mut contexts = Contexts::load()?;
+    // The repair of a known cluster must not redirect the commands of other terminals.
+    if contexts.current().is_none() || !contexts.clusters.contains_key(&name) || run.members().is_empty() {
+        contexts.choose(&name);
+    }
     contexts.remember(&name, nodes, &run.members());
-    contexts.choose(&name);
     contexts.save()?;
+    let further = match contexts.current() {
+        Some(current) if current != name => format!("still go to {}", printable(&current)),
+        _ => "go there".to_owned(),
+    };
     writeln!(
         progress,
-        "This machine remembers the cluster as {}, and further commands go there.",
+        "This machine remembers the cluster as {}, and further commands {further}.",
         printable(&name)
     )?;
     context::note_rival(rival, progress)?;
