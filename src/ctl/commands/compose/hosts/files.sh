@@ -29,7 +29,8 @@ create() {
 
 # as_root COMMAND...: the container's image is empty, and it borrows the host's programs.
 as_root() {
-    if [ "$(id -u)" = 0 ]; then exec "$@"; fi
+    # A snap would mount its own root directory, so the login's rights must do there.
+    if [ "$(id -u)" = 0 ] || [ "$(command -v docker)" = /snap/bin/docker ]; then exec "$@"; fi
     docker image inspect "$IMAGE" >/dev/null 2>&1 || head -c 1024 /dev/zero | docker import - "$IMAGE" >/dev/null
     set -- "$IMAGE" chroot /host "$@"
     for path in /bin /lib /lib64 /usr /etc/ld.so.cache; do

@@ -7,7 +7,12 @@ set -e
 # which is no valid record.
 read_all() {
     former=$HOME/.local/state/overlay-compose/$2
-    if [ -d "$former" ]; then echo "$former"; else echo "$1/$2"; fi
+    # Docker as a snap cannot open BASE to this user.
+    if [ -d "$former" ] || { [ "$(id -u)" != 0 ] && [ "$(command -v docker)" = /snap/bin/docker ]; }; then
+        echo "$former"
+    else
+        echo "$1/$2"
+    fi
     for file in "$1"/*.json; do
         if [ -e "$file" ]; then printf '%s\t%s\n' "$file" "$(tr -d '\n' <"$file")"; fi
     done
