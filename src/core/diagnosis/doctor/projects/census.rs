@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{Availability, CONTAINER_LABEL, ContainerState, Endpoint, NodeId};
 
+use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::Intent;
 use crate::diagnosis::doctor::Examination;
 use crate::diagnosis::doctor::absent::{Absence, Absent};
@@ -63,6 +64,7 @@ impl<'a> Census<'a> {
             let (running, serving, reason) = match self.absent.get(node) {
                 _ if !intent.nodes.contains_key(node) => (0, 0, "has been removed from the cluster"),
                 Some((Absence::Down, _)) => (0, 0, "is down or cut off"),
+                Some(_) if has_lost_data_path(view, *node) => (0, 0, "has no agent, and passes no packets"),
                 absence if absence.is_some() || view.node(*node).is_none() => {
                     (wanted.max(running), wanted.max(serving), "")
                 }
@@ -86,6 +88,11 @@ impl<'a> Census<'a> {
         }
         tally
     }
+}
+
+/// Containers outlive their agent, but not a reboot after which it does not start.
+fn has_lost_data_path(view: &View, node: NodeId) -> bool {
+    view.presence(node) == Presence::Lost || view.departed().any(|(other, _)| other == node)
 }
 
 /// Whether the drain of its node has taken all clients from a server. A worker goes on, and so does a database, whose name leads

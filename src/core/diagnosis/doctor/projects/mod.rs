@@ -162,10 +162,12 @@ impl Comparison<'_> {
             |node| intent.nodes.get(&node).is_some_and(|it| it.availability == Availability::Drain);
         let hosts = list(&place.nodes);
         let up = format!("`overlayctl compose up -p {project}` in the project's directory");
-        let cause = cause(FindingKind::NodeDown).or_else(|| cause(FindingKind::DockerDown));
-        let cure = cause.map(|it| match FindingKind::NodeDown.is(&it.kind) {
-            true => format!("bring {hosts} back"),
-            false => format!("start Docker on {hosts}"),
+        let cause = [FindingKind::NodeDown, FindingKind::AgentAway, FindingKind::DockerDown]
+            .into_iter()
+            .find_map(cause);
+        let cure = cause.map(|it| match FindingKind::DockerDown.is(&it.kind) {
+            true => format!("start Docker on {hosts}"),
+            false => format!("bring {hosts} back"),
         });
         let hint = match (cure, nodes().any(|node| data_on(node).is_some())) {
             (Some(cure), true) => format!("{cure}; if that is impossible, {up} says how to go on"),

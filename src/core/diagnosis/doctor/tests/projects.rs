@@ -5,7 +5,7 @@ use overlay_api::model::{CONTAINER_LABEL, IDENTITY_LABEL};
 use serde_json::json;
 
 use super::{AgentObservation, Cluster, NOW, of_agent};
-use crate::cluster::facts::{Knock, NodeView, SpareState};
+use crate::cluster::facts::{Knock, NodeView, Presence, SpareState};
 use crate::fixtures::{attachment, create, network, node_id};
 use crate::projects::tests::{lock, remove, set_footprint, update, wanted};
 use crate::projects::{Lifetime, WantedService, wanted_backends};
@@ -131,7 +131,7 @@ fn a_container_that_is_gone_is_a_finding_unless_that_is_wanted_or_unknown() {
 }
 
 #[test]
-fn a_stopped_agent_and_a_node_that_is_cut_off_call_no_service_down() {
+fn a_service_is_down_only_if_its_host_is_known_to_pass_no_packets() {
     let mut cluster = shop().without_report(2).with_paths(
         |_, to| to == 2,
         |it| {
@@ -140,6 +140,8 @@ fn a_stopped_agent_and_a_node_that_is_cut_off_call_no_service_down() {
     );
     run(&mut cluster, 2, &[]);
     assert_eq!(cluster.named(), ["agent_away 2"]);
+    cluster.view.set_presence(node_id(2), Presence::Lost);
+    assert_eq!(cluster.findings()[0].summary, DB_IS_DOWN);
     assert_eq!(without_host(without_host(shop(), 2), 3).named(), ["node_cut_off 1"]);
 }
 
