@@ -166,9 +166,10 @@ fn a_spare_stands_in_for_a_dead_docker_only_if_the_container_is_gone() {
         await_output("overlayctl doctor", "shop/db on n1 and shop/web on n1")?;
 
         let [n1, n2, n3] = &stage.hosts;
-        let interval =
-            n2.run(&format!("docker inspect -f '{{{{.Config.Healthcheck.StartInterval}}}}' {SPARE}"))?;
-        ensure!(interval.trim() == "500ms", "{interval}");
+        let checks_early = || {
+            n2.run("docker inspect -f '{{.Config.Healthcheck.StartInterval}}' $(docker ps -aq -f name=shop-web) | grep -x 500ms")
+        };
+        checks_early()?;
         let process = n1.run("docker inspect -f '{{.State.Pid}}' shop-web-1")?;
         n1.run(r#"mkdir -p /etc/docker; echo '{"live-restore": true}' >/etc/docker/daemon.json; systemctl reload docker"#)?;
         eventually("live-restore is on", TIMEOUT, || {
@@ -194,14 +195,13 @@ fn a_spare_stands_in_for_a_dead_docker_only_if_the_container_is_gone() {
         await_page(&stage.external, n3.address(), "one")?;
         println!("the spare serves {:.1?} after the stop of Docker", start.elapsed());
         let refusal = stage.sh("! compose up")?;
-        println!("{refusal}");
         stage
             .expect("compose up --no-deps web", &["n1 is left out: its Docker is down", "(it is a spare)"])?;
         ensure!(
             refusal.contains("systemctl restart docker") && !refusal.contains("--start-empty"),
             "{refusal}"
         );
-        Ok(())
+        checks_early().map(drop)
     });
 }
 

@@ -134,12 +134,18 @@ impl<'a> Deployment<'a> {
             );
         }
         let image = survey.images.get(&service.image).map(|image| image.fingerprint()).unwrap_or_default();
+        // Clients also wait for the containers that replace those of a failed host.
+        let is_failover = self
+            .cluster
+            .hosts
+            .iter()
+            .any(|it| it.survey().is_none() && it.footprint.services.contains(&service.name));
         let placing = Placing {
             folder: &survey.folder,
             image: &image,
             copies: &self.cluster.copies,
             joined: &joined,
-            held_on: is_held.then_some(survey),
+            held_on: (is_held || is_failover).then_some(survey),
         };
         Ok(render(self.project, plan, &placing))
     }
