@@ -41,7 +41,8 @@ pub(crate) fn connect(name: &str, nodes: &[KnownNode], ssh_options: &[String]) -
         return Err(failure(
             format!("cannot use any node of the remembered cluster {name}"),
             format!(
-                "{cure}If it has other servers by now, run `overlayctl context rm {name}` and `overlayctl context create {name} USER@HOST`"
+                "{cure}With `-H ssh://USER@HOST`, `doctor` and `node upgrade` need no running agent. \
+                 If the cluster has other servers by now, run `overlayctl context rm {name}` and `overlayctl context create {name} USER@HOST`"
             ),
         ));
     };
