@@ -46,9 +46,8 @@ fn two_people_replace_a_lost_and_a_healthy_server_and_keep_their_database() {
         team.retire_a_server()?;
         team.laptop.run(MAKE_LATER_PACKAGE)?;
         team.enter("root", "overlayctl node upgrade --all --yes")?;
-        team.expect_first_finding("proxy of the project shop runs 2 of 3")?;
         ensure!(team.sql("SELECT count(*) FROM orders")?.trim() == "100001");
-        Ok(())
+        team.expect_first_finding("proxy of the project shop runs 2 of 3")
     });
 }
 
@@ -77,7 +76,7 @@ impl Team {
         ensure!(hinted(&refusal, "node rm")? == remove);
         self.enter("ci", &remove)?;
         self.expect_first_finding(DB_IS_DOWN)?;
-        ensure!(self.enter("ci", "overlayctl compose up proxy")?.contains("only 2 of its 3 containers"));
+        ensure!(self.enter("ci", "overlayctl compose up proxy")?.contains("But proxy lacks 1 container"));
 
         self.enter("root", &format!("{add} --yes"))?;
         self.follow("ci", BACKUP, "## Load a dump")?;
@@ -89,12 +88,14 @@ impl Team {
         self.expect_no_finding()
     }
 
-    fn retire_a_server(&self) -> Result<()> {
+    fn retire_a_server(&mut self) -> Result<()> {
+        // The manual retires the second server, and moves its data to the fourth.
+        let home = self.servers.iter().position(|it| it.run("docker inspect shop-db-1").is_ok());
+        self.servers.swap(1, home.context("db runs nowhere")?);
         let [move_db, drain, up, demote, leave] = self.commands(REPLACE, "## Retire a healthy server")?;
-        self.servers[1].run("docker exec shop-db-1 true").context("the manual retires n2")?;
         self.enter("ci", &move_db)?;
         let warning = self.enter("root", &drain)?;
-        self.enter("root", &hinted(&warning, "compose move files")?.replace("NODE", "n4"))?;
+        self.enter("root", &hinted(&warning, "compose move files")?.replace("NODE", self.servers[3].name()))?;
         self.enter("ci", &up)?;
         self.enter("root", &demote)?;
         let refusal = self.enter("root", &format!("! {leave}"))?;
@@ -118,7 +119,18 @@ impl Team {
     fn commands<const N: usize>(&self, page: &str, heading: &str) -> Result<[String; N]> {
         let logins = self.servers.each_ref().map(|server| ("root", server.address().to_owned()));
         let commands = QuickStart::read(page, heading)?.laptop_commands(&logins);
-        commands.try_into().ok().with_context(|| format!("{heading} has other commands"))
+        let renamed = |command: &String| {
+            let words = command.split(' ').map(|word| match word {
+                "n2" => self.servers[1].name(),
+                "n4" => self.servers[3].name(),
+                _ => word,
+            });
+            Vec::from_iter(words).join(" ")
+        };
+        Vec::from_iter(commands.iter().map(renamed))
+            .try_into()
+            .ok()
+            .with_context(|| format!("{heading} has other commands"))
     }
 
     /// The statement goes from `web` to `db`, over the network.
