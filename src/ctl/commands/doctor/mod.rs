@@ -47,6 +47,11 @@ Examples:
   overlayctl doctor -o json | jq -r '.findings[].summary'";
 
 pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Result<(), Error> {
+    outcome(&print(client, args, out)?)
+}
+
+/// Examines the cluster, and prints the findings.
+pub(crate) fn print(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Result<Diagnosis, Error> {
     let diagnosis =
         match client.watchful().call(routes::DOCTOR.request(&DoctorRequest { repair: args.repair })) {
             Ok(diagnosis) => diagnosis,
@@ -61,6 +66,11 @@ pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Re
     };
     out.write_all(text.as_bytes())?;
     out.flush()?;
+    Ok(diagnosis)
+}
+
+/// The error that gives the exit code for a diagnosis.
+pub(crate) fn outcome(diagnosis: &Diagnosis) -> Result<(), Error> {
     let worst = diagnosis.findings.iter().map(|finding| finding.severity).max();
     match worst.or((!diagnosis.unexamined.is_empty()).then_some(Severity::Warning)) {
         Some(severity) => Err(Error::Unhealthy(severity)),

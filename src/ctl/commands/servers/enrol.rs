@@ -7,6 +7,7 @@ use clap::Args;
 use overlay_api::http::Extended;
 use overlay_api::model::{ClusterOptions, HostAddress, Name, NodeId, Role};
 use overlay_api::{ClusterInit, ClusterJoin, Diagnosis, JoinTokenQuery, ManagerState, NodeRole, routes};
+use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_deploy::servers::{Admission, Enrolment, NodeAddress, Prospect, ServerPlan, upgrade};
 
 use super::fleet::{Fleet, all_or_errors};
@@ -176,12 +177,24 @@ fn examine(
     let is_healthy = Reporter::show(progress, |reporter| {
         reporter.say("cluster", "waiting until all nodes work together");
         // `doctor` prints the faults that stay.
-        await_health(manager, Duration::ZERO, |after| upgrade::new_faults(before, after)).is_ok()
+        await_health(manager, Duration::ZERO, |after| {
+            upgrade::new_faults(before, &without_projects(after.clone()))
+        })
+        .is_ok()
     });
     if !is_healthy {
         warn(run.outer_firewall.as_slice(), progress)?;
     }
-    doctor::run(manager, &doctor::DoctorArgs::default(), out)
+    doctor::outcome(&without_projects(doctor::print(manager, &doctor::DoctorArgs::default(), out)?))
+}
+
+/// A server that replaces a lost one has joined well, although the projects lack containers until they are deployed again.
+fn without_projects(mut diagnosis: Diagnosis) -> Diagnosis {
+    let kinds = [FindingKind::ServiceDown, FindingKind::ReplicasMissing, FindingKind::ReplicasSurplus];
+    diagnosis
+        .findings
+        .retain(|finding| FindingKind::of(&finding.kind).is_none_or(|kind| !kinds.contains(&kind)));
+    diagnosis
 }
 
 /// A plan to which the user has agreed.
