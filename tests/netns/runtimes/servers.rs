@@ -119,7 +119,9 @@ fn copies_get_labels(laptop: &Machine, server: &Machine) -> Result<()> {
         echo '{services: {web: {image: nginx, init: true, volumes: [./motd:/motd:ro, ./site:/site], secrets: [token]}},
             secrets: {token: {file: token}}}' >compose.yaml",
     )?;
-    expect(laptop, "cd shop; overlayctl compose up; echo 4 >site/new; overlayctl compose up", &[])?;
+    let said =
+        expect(laptop, "cd shop; overlayctl compose up; echo 4 >site/new; overlayctl compose up", &[])?;
+    ensure!(!said.contains("secret file"), "{said}");
     let labels = server.run("cd /var/lib/overlay-compose/shop; stat -c %C files/* data/site/*")?;
     ensure!(labels == "system_u:object_r:container_file_t:s0\n".repeat(4), "{labels}");
     Ok(())

@@ -212,6 +212,10 @@ pub(super) fn compose_up(
     let output = capture_both(&mut command, &mut |input| input.write_all(file.as_bytes()));
     let output = output.map_err(|cause| host.error(&format!("start {name}"), &cause))?;
     for line in output.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty()) {
+        // Compose looks for the host's copy of a secret on this machine.
+        if line.contains("secret file ") && line.contains(" does not exist") {
+            continue;
+        }
         // Compose gets no answer to this question, and so keeps the volume.
         let line = line.replace("Recreate (data will be lost)?", "It stays as it is.");
         deployment.clients.reporter.warn(format!("{}: {}", host.name, source::message(&line)));
