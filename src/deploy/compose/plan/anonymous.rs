@@ -49,8 +49,13 @@ impl<'a> Planner<'a> {
                     doubts.push(unused(host, volume, ", which only a single container can get again"));
                 }
             } else if has_content && !volume.is_left {
+                let is_covered =
+                    service.mount_targets().contains(&path.as_str()) && !on_host.new_data.is_empty();
                 match new_paths.first() {
                     Some(new) => doubts.push(unused(host, volume, &format!(", but its volume is now at {new}"))),
+                    None if is_covered && !self.options.is_rollback => {
+                        doubts.push(unused(host, volume, ", where the file now has another mount"));
+                    }
                     None if !is_single && !self.options.is_rollback => doubts.push(unused(host, volume, ", where it now has none")),
                     None => plan.notes.push(format!(
                         "it starts WITHOUT its data at {path}: the anonymous volume {id} stays unused on {name}"

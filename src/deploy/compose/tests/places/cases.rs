@@ -122,6 +122,9 @@ fn an_anonymous_volume_that_cannot_come_back_stops_the_start() {
     assert!(stage.refusal().ends_with("and no longer has it"));
     stage.host(1).volumes.insert(name.clone());
     assert!(stage.notes().contains("it gets its anonymous volume at /data on host-1 again"));
+    stage.set("db", "volumes", json!([{"type": "volume", "source": "data", "target": "/data"}]));
+    assert!(stage.refusal().ends_with("where the file now has another mount"));
+    stage.set("db", "volumes", json!([]));
     stage.document["services"]["db"]["deploy"]["replicas"] = 2.into();
     assert!(stage.refusal().contains("only a single container"));
     stage.host(1).empty_volumes.insert(name);
