@@ -89,22 +89,38 @@ impl<'a> Planner<'a> {
             }
             // The flag must not choose among data that the project has surely written.
             [one, ..] if may_start_empty && !is_sure(one) => one,
-            [one, ..] => {
+            [_, ..] => {
+                let choices = homes.iter().map(|host| format!("node.hostname=={}", hosts[*host].name()));
                 let hint = format!(
-                    "choose the right one in deploy.placement.constraints, as in node.hostname=={}",
-                    hosts[one].name()
+                    "compare the copies, and choose one in deploy.placement.constraints: {}. The others stay unused",
+                    Vec::from_iter(choices).join(" or ")
                 );
                 return refuse("volumes", format!("{} each have data of it", self.names(homes)), hint);
             }
         };
         let is_lacking =
             |store: &&Store| !self.has(&hosts[home], store) && !self.has_content(&hosts[home], store);
+        let lacks_all =
+            stores.iter().all(is_lacking) && group.iter().all(|it| self.anonymous_volume(it).is_none());
         for store in stores.into_iter().filter(is_lacking).filter(|_| !may_start_empty) {
             let mut others = holders.iter().map(|host| &hosts[*host]);
             if let Some(other) = others.find(|it| self.has_content(it, store) && !self.is_seed(it, store)) {
                 let store = self.project.describe(store);
                 let home = hosts[home].name();
-                let cause = format!("{store} is on {}, and the rest of its data on {home}", other.name());
+                let other = other.name();
+                if lacks_all {
+                    let hint = format!(
+                        "give {name} the constraint node.hostname=={other}; for a rollback, first run \
+                         `overlayctl compose move {name} {other}` with the current file"
+                    );
+                    return refuse(
+                        "volumes",
+                        format!("{store} is on {other}, but {name} has run on {home}"),
+                        hint,
+                    )
+                    .map_err(or_start_empty);
+                }
+                let cause = format!("{store} is on {other}, and the rest of its data on {home}");
                 let hint = format!(
                     "before the services share it, `overlayctl compose move SERVICE {home}` moves the one that has \
                      {store}"

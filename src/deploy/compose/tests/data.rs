@@ -96,6 +96,19 @@ fn volumes_on_two_hosts_cannot_come_together() {
 }
 
 #[test]
+fn a_constraint_leads_back_to_a_former_volume() {
+    let mut stage = Stage::new(json!({"db": {"volumes": [volume("files")], "deploy": on(2)}}));
+    stage.up();
+    let mount = json!([{"Type": "volume", "Name": "shop_files", "Destination": "/files", "RW": true}]);
+    stage.host(2).containers[0].mounts = serde_json::from_value(mount).unwrap();
+    stage.host(1).volumes.insert("shop_data".into());
+    stage.document["services"]["db"] = json!({"volumes": [volume("data")]});
+    assert!(stage.with_plan(|_, _| ()).unwrap_err().hint().contains("node.hostname==host-1"));
+    stage.set("db", "deploy", on(1));
+    assert_eq!(stage.up(), "db+1@1 db-@2");
+}
+
+#[test]
 fn data_on_each_host_takes_the_files_word_and_a_lost_host_is_not_replaced() {
     let deploy = json!({"replicas": 2, "placement": {"max_replicas_per_node": 1}});
     let mut stage = Stage::new(json!({"db": {"volumes": [volume("data")], "deploy": deploy}}));
