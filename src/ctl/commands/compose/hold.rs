@@ -154,7 +154,7 @@ impl Hold {
             }
             Ok(_) => self.warn_of_end(clients),
             Err(error) => {
-                self.warn_of_gap(clients, &format!("it is not known whether they have waited: {error}"))
+                self.warn_of_gap(clients, &format!("it is not known whether they have waited: {error}"));
             }
         }
         Ok(())

@@ -105,7 +105,8 @@ impl<'a> Transfer<'a> {
                 _ => self.perform(moving, step),
             };
             let is_signalled = interrupt::signal() != signal;
-            let is_cut = (result.is_err() || is_signalled) && (self.reconnect(moving, step) || is_signalled);
+            let has_reconnected = (result.is_err() || is_signalled) && self.reconnect(moving, step);
+            let is_cut = has_reconnected || is_signalled;
             if result.is_ok() && matches!(step, MoveStep::Start | MoveStep::Restart) {
                 pause = None;
             }
