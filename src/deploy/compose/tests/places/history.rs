@@ -76,11 +76,11 @@ impl History {
                     _ = self.up(
                         File { database: if good.database == "db" { "postgres" } else { "db" }, ..good },
                         host > 0,
-                    )?
+                    )?;
                 }
                 4 | 5 => _ = self.up(File { image: IMAGES[host].0, ..good }, true)?,
                 6 if can_share => {
-                    _ = self.up(File { project: "blog", host: Some(host + 1), ..good }, true)?
+                    _ = self.up(File { project: "blog", host: Some(host + 1), ..good }, true)?;
                 }
                 6 | 7 => self.down(if host > 0 { "shop" } else { "blog" }),
                 8 => self.run_tool(),
@@ -243,11 +243,11 @@ impl History {
     ) -> Answer {
         match operation {
             Operation::Host(host, HostAction::Record(footprint)) => {
-                self.world.record(&project.name, *host, footprint)
+                self.world.record(&project.name, *host, footprint);
             }
             Operation::Host(host, HostAction::RemoveOrphans(gone))
             | Operation::Containers { host, action: ContainerAction::Remove(gone), .. } => {
-                self.world.hosts[*host].remove(gone)
+                self.world.hosts[*host].remove(gone);
             }
             Operation::Containers { service, host, action } => {
                 return self.on_containers(project, cluster, &plan.services[*service], *host, action);
