@@ -12,6 +12,10 @@ use crate::compose::{FileSums, Project, ProjectPlan, Seed};
 pub struct EditedFiles(BTreeMap<String, FileSums>);
 
 impl EditedFiles {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// What stands for the user's files in a rollback.
     pub fn seeds(&self, project: &Project) -> BTreeMap<PathBuf, Seed> {
         let seed =

@@ -29,6 +29,7 @@ pub struct History {
     /// The services that a command has begun to change since the current release, without success.
     unfinished: BTreeSet<String>,
     /// The services whose containers may have got other secrets or mounted images since then. Their labels do not tell.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     with_other_inputs: BTreeSet<String>,
     /// Whether a rollback to the previous release has begun.
     is_going_back: bool,

@@ -24,6 +24,7 @@ pub struct Release {
     /// The services that ran too, and of which nothing is recorded.
     unrecorded: BTreeSet<String>,
     /// Its files in writable mounts.
+    #[serde(skip_serializing_if = "EditedFiles::is_empty")]
     pub edited: EditedFiles,
 }
 
@@ -60,6 +61,7 @@ struct DeployedService {
     /// The images of its hooks and mounts.
     other_images: BTreeSet<KeptImage>,
     /// The names of the variables of its secrets and configs.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     variables: BTreeSet<String>,
 }
 
