@@ -60,7 +60,7 @@ lab_up() {
     local program node
     for program in overlayd overlayctl; do
         [ -x "$OVERLAY_BIN_DIR/$program" ] || die "$OVERLAY_BIN_DIR/$program is not there" \
-            "run make build, or set OVERLAY_BIN_DIR to the folder with overlayd and overlayctl"
+            "run make build, or set OVERLAY_BIN_DIR to the directory with overlayd and overlayctl"
     done
     [ ! -e "$DIR" ] || die "the lab $LAB is up already" "OVERLAY_LAB=$LAB netns-scripts/lab.sh down"
     mkdir -p "$DIR"

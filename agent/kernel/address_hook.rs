@@ -47,6 +47,6 @@ pub fn run(program: &Path, verb: HookVerb, address: IpAddr) -> Result<(), HookFa
     let said = String::from_iter(said.trim().lines().last().unwrap_or_default().chars().take(MAX_MESSAGE));
     Err(HookFailure {
         answer,
-        message: format!("`{program} {verb} {address}` has ended with {}: {said}", output.status),
+        message: format!("`{program} {verb} {address}` has failed with {}: {said}", output.status),
     })
 }

@@ -10,7 +10,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.kind }}: {{ $labels.at }} {{ $labels.network }} {{ $labels.service }}"
-          description: Traffic is lost, or the cluster cannot be changed. "overlayctl doctor" on any node tells the cause and the cure.
+          description: Traffic is lost, or the cluster cannot be changed. "overlayctl doctor" on any node names the cause and the fix.
 
       - alert: OverlayWarning
         expr: max by (job, kind, at, network, service) (overlay_finding{severity="warning"})
@@ -19,7 +19,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.kind }}: {{ $labels.at }} {{ $labels.network }} {{ $labels.service }}"
-          description: Little or nothing is lost so far. "overlayctl doctor" on any node tells the cause and the cure.
+          description: Little or nothing is lost so far. "overlayctl doctor" on any node names the cause and the fix.
 
       - alert: OverlayAgentDown
         expr: up{job="overlay"} == 0

@@ -44,7 +44,7 @@ impl Contexts {
     /// Replaces the file at once, so that no other command reads half of it.
     pub(crate) fn save(&self) -> Result<(), Error> {
         let path =
-            path().ok_or_else(|| failure("there is no folder for the cluster's context", "set HOME"))?;
+            path().ok_or_else(|| failure("there is no directory for the cluster's context", "set HOME"))?;
         let write = || {
             let temporary = path.with_extension(process::id().to_string());
             fs::create_dir_all(path.parent().unwrap_or(&path))?;

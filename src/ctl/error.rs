@@ -86,7 +86,7 @@ pub(crate) enum Error {
     #[error("{}", .0.cause)]
     Step(Hinted),
     /// The command of `compose exec` or `compose run` has ended with this code.
-    #[error("the command has ended with the code {0}")]
+    #[error("the command has exited with code {0}")]
     Exit(u8),
     /// The agent has closed the connection of a capture, or has sent nothing for too long.
     #[error("the capture has ended, because overlayd has stopped or hangs")]
@@ -197,7 +197,7 @@ impl Error {
                 "make room, or choose a file on another disk"
             }
             Self::File { source, .. } if source.kind() == io::ErrorKind::BrokenPipe => {
-                "the next program in the pipe has ended before it had read everything; look at its error"
+                "the next program in the pipe has exited before it had read everything; look at its error"
             }
             Self::EventsEnded => "run the command again when it is back",
             Self::Terminal(_) => "name a file, or send the output through a pipe",

@@ -29,7 +29,7 @@ impl Exclusion {
                 "run `overlayctl cluster leave --force` on this node; it may then join again, as a new node"
             }
             Self::CertificateExpired => {
-                "check this node's clock; if the certificates of all managers have ended, run \
+                "check this node's clock; if the certificates of all managers have expired, run \
                  `overlayctl cluster init --force-new-cluster` on one of them; if the clock is right and another manager \
                  works, run `overlayctl cluster leave --force` on this node, and let it join again"
             }
@@ -52,7 +52,7 @@ impl fmt::Display for Exclusion {
             Self::Unknown => {
                 "the managers do not know this node: it may have joined after the backup that they were restored from"
             }
-            Self::CertificateExpired => "this node's certificate ended before it could be renewed",
+            Self::CertificateExpired => "this node's certificate expired before it could be renewed",
         })
     }
 }

@@ -150,7 +150,7 @@ impl Interfaces {
         // Hosts with several equal ways to the others have their address on none of these.
         let device = if device.leads_nowhere() {
             cards.first().copied().or(vpns.first().map(|(vpn, _)| *vpn)).with_context(|| {
-                format!("{address} is on {}, and no network card or VPN leads to other nodes", device.name)
+                format!("{address} is on {}, and no NIC or VPN leads to other nodes", device.name)
             })?
         } else {
             device
@@ -168,7 +168,7 @@ impl Interfaces {
                     "{address} is on {}, whose headers are not Ethernet's, so it cannot be the underlay",
                     device.name
                 ),
-                "use an address of a network card, or of a VPN such as WireGuard",
+                "use an address of a NIC, or of a VPN such as WireGuard",
             )
             .into());
         }

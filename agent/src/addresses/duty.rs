@@ -80,7 +80,7 @@ impl Worker {
                 Duty::Announce(lans, _) => shared.announce(&lans).await,
             };
             if let Err(error) = done {
-                warn!(error = format!("{error:#}"), "cannot look after a floating address");
+                warn!(error = format!("{error:#}"), "cannot look after a floating IP");
             }
         });
     }

@@ -50,11 +50,11 @@ impl HookCalls {
             return TestResult::Yes;
         };
         match (verb, answer) {
-            (HookVerb::Claim, _) => warn!(error = message, "cannot move a floating address to this host"),
+            (HookVerb::Claim, _) => warn!(error = message, "cannot move a floating IP to this host"),
             (HookVerb::Check, TestResult::No) => {
-                debug!(said = message, "a floating address may lead to another host");
+                debug!(said = message, "a floating IP may lead to another host");
             }
-            (HookVerb::Check, _) => warn!(error = message, "cannot tell where a floating address leads"),
+            (HookVerb::Check, _) => warn!(error = message, "cannot tell where a floating IP leads"),
         }
         answer
     }

@@ -77,9 +77,9 @@ pub(crate) async fn check(member: &MemberHandle, address: &FloatingAddress) -> R
     }
     let which = if address.constraints.is_empty() { "answers" } else { "meets the constraints and answers" };
     let lacks = if strange.is_empty() {
-        format!("cards in the subnets of both {}", list(&Vec::from_iter(ips), 2))
+        format!("NICs in the subnets of both {}", list(&Vec::from_iter(ips), 2))
     } else {
-        format!("a card in the subnet of {}", list(&strange, 2))
+        format!("a NIC in the subnet of {}", list(&strange, 2))
     };
     let error = ApiError::new(ErrorCode::Invalid, format!("no node that {which} has {lacks}"));
     Err(error.hint("choose an address of the nodes' LAN; in a cloud use --announce hook, and behind routers --announce bgp"))

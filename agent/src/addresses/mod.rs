@@ -126,7 +126,7 @@ impl Addresses {
             let saved = claims.clone();
             tokio::task::spawn_blocking(move || {
                 if let Err(error) = store.put(Key::Claims, &saved) {
-                    warn!(%error, "cannot store who has the floating addresses");
+                    warn!(%error, "cannot store who has the floating IPs");
                 }
             });
             self.stored = claims;

@@ -170,7 +170,7 @@ impl Shared {
     fn report(&self, ipv6: bool, state: RouteState) {
         let family = &mut self.routes.lock().0[usize::from(ipv6)];
         if family.has_worked && family.state.works() != state.works() {
-            info!(ipv6, works = state.works(), "the way out for floating addresses has changed");
+            info!(ipv6, works = state.works(), "the way out for floating IPs has changed");
         }
         family.state = state;
         family.has_worked |= state.works();

@@ -235,7 +235,7 @@ impl Tended {
         let holder = claim.map(|it| intent.hostname(it.holder));
         let reason = claim.map(|it| it.reason.as_str());
         let announces = self.election.announces();
-        info!(address = %self.address.name, holder, reason, announces, "a floating address has changed");
+        info!(address = %self.address.name, holder, reason, announces, "a floating IP has changed");
     }
 
     fn advertise(

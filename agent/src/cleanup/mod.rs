@@ -73,7 +73,7 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
         report.step("the routes into the tunnel", Err(error));
     }
     if let Err(error) = netlink.set_floating(&DesiredFloating::default()).await {
-        report.step("the routes of floating addresses", Err(error));
+        report.step("the routes of floating IPs", Err(error));
     }
     let interfaces = netlink.interfaces().await?;
     report.step(

@@ -145,9 +145,9 @@ reasons! {
     Bandwidth = 58, "bandwidth",
         "A container sent or got more than its limit on bandwidth allows; this is how the limit works, and TCP slows down.";
     NoExit = 59, "no_exit",
-        "A container must leave from a floating address that does not exist, that lacks the packet's address family, or that no node has at the moment; see `overlayctl address ls`.";
+        "A container must leave from a floating IP that does not exist, that lacks the packet's address family, or that no node has at the moment; see `overlayctl address ls`.";
     BesideExit = 60, "beside_exit",
-        "A container must leave from a floating address, but its route to the outside leads over a bridge; take it out of that network, or give its network of Overlay the highest `gw_priority`.";
+        "A container must leave from a floating IP, but its route to the outside leads over a bridge; take it out of that network, or give its network of Overlay the highest `gw_priority`.";
     MulticastRate = 61, "multicast_rate",
         "A container's broadcasts and multicasts needed more copies on this node than the setting `multicast_rate` allows; find the program that sends so much, or raise the setting.";
     TooManyReceivers = 62, "too_many_receivers",

@@ -31,7 +31,7 @@ pub struct FloatingAddress {
 }
 
 text_enum! {
-    /// How the network learns where a floating address is.
+    /// How the network learns where a floating IP is.
     "way to announce an address",
     pub enum Announcement {
         /// One node answers ARP and Neighbour Discovery for it.
@@ -45,7 +45,7 @@ text_enum! {
 }
 
 text_enum! {
-    /// Why a node has taken a floating address.
+    /// Why a node has taken a floating IP.
     "reason for a move",
     pub enum MoveReason {
         /// Nobody had it.
@@ -74,9 +74,7 @@ impl FloatingAddress {
     pub fn check(&self) -> Result<(), Invalid> {
         let families = BTreeSet::from_iter(self.ips.iter().map(IpAddr::is_ipv4));
         if self.ips.is_empty() || families.len() < self.ips.len() {
-            return Err(Invalid::new(
-                "a floating address has one IPv4 address, one IPv6 address, or one of each",
-            ));
+            return Err(Invalid::new("a floating IP has one IPv4 address, one IPv6 address, or one of each"));
         }
         let is_special = |ip: &&IpAddr| match ip {
             IpAddr::V4(ip) => matches!(ip.octets()[0], 0 | 127 | 224..) || ip.is_link_local(),

@@ -33,7 +33,7 @@ pub struct Diagnosis {
     pub repaired: Vec<String>,
 }
 
-/// One fault, with its place, its effect and its cure. All texts may contain users' names.
+/// One fault, with its place, its effect and its fix. All texts may contain users' names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
     /// The kind of fault, such as `data_port_blocked`. Programs may rely on it; later versions add kinds.

@@ -10,21 +10,21 @@ use crate::http::routes;
 use crate::model::{Announcement, Constraint, FloatingAddress, Labels, MoveReason};
 
 routes! {
-    /// Lists the floating addresses.
+    /// Lists the floating IPs.
     LIST_FLOATING: GET "/v1/floating-addresses", gives Json<Vec<FloatingRow>>;
-    /// Creates a floating address. It is no error if it exists exactly like this.
+    /// Creates a floating IP. It is no error if it exists exactly like this.
     CREATE_FLOATING: POST "/v1/floating-addresses", takes Json<FloatingAddress>, gives Json<FloatingRow>;
-    /// Returns a floating address.
+    /// Returns a floating IP.
     INSPECT_FLOATING: GET "/v1/floating-addresses/{reference}", gives Json<FloatingRow>;
-    /// Changes a floating address.
+    /// Changes a floating IP.
     UPDATE_FLOATING: POST "/v1/floating-addresses/{reference}", takes Json<FloatingUpdate>, gives Json<FloatingRow>;
-    /// Moves a floating address to a node, and waits until that node announces it. Workers may ask, too.
+    /// Moves a floating IP to a node, and waits until that node announces it. Workers may ask, too.
     MOVE_FLOATING: POST "/v1/floating-addresses/{reference}/move", takes Json<FloatingMove>, gives Json<FloatingRow>;
-    /// Removes a floating address.
+    /// Removes a floating IP.
     REMOVE_FLOATING: DELETE "/v1/floating-addresses/{reference}", gives Json<FloatingRow>;
 }
 
-/// A floating address, and where it is.
+/// A floating IP, and where it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct FloatingRow {
@@ -49,7 +49,7 @@ pub struct FloatingRow {
     pub is_leaving: bool,
 }
 
-/// Changes a floating address. Removals come before additions, and fields that are left out do not change.
+/// Changes a floating IP. Removals come before additions, and fields that are left out do not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
@@ -70,7 +70,7 @@ pub struct FloatingUpdate {
     pub labels_add: Labels,
 }
 
-/// Asks to move a floating address.
+/// Asks to move a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct FloatingMove {

@@ -53,7 +53,7 @@ pub struct AppliedManifest {
     /// The policies of the manifest, and then those that were removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<AppliedChange>,
-    /// The floating addresses of the manifest, and then those that were removed.
+    /// The floating IPs of the manifest, and then those that were removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<AppliedChange>,
     /// What the change of policies does. There is none if no policy changes.

@@ -128,7 +128,7 @@ pub struct ListedService {
     /// The service, and the numbers of its backends.
     #[serde(flatten)]
     pub row: ServiceRow,
-    /// The floating address from which its backends reach the outside, if they have one in common.
+    /// The floating IP from which its backends reach the outside, if they have one in common.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub egress: Option<super::EgressAddress>,
     /// For a service of `overlayctl compose`: how many backends are known to be wanted.

@@ -16,15 +16,15 @@ routes! {
     STATUS: GET "/v1/status", gives Json<Status, StatusReport>;
 }
 
-/// The status of the node that responds, and of its network cards.
+/// The status of the node that responds, and of its NICs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct StatusReport {
     /// The status of the node.
     #[serde(flatten)]
     pub status: Status,
-    /// The network cards that send VXLAN packets to other nodes. There are none if a tunnel or a VPN carries these packets, or if
-    /// the cards are not known.
+    /// The NICs that send VXLAN packets to other nodes. There are none if a tunnel or a VPN carries these packets, or if
+    /// the NICs are not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cards: Vec<CardStatus>,
 }
@@ -35,11 +35,11 @@ impl From<Status> for StatusReport {
     }
 }
 
-/// Which large frames a network card cuts into packets by itself. The CPU cuts all others.
+/// Which large frames a NIC cuts into packets by itself. The CPU cuts all others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct CardStatus {
-    /// The card's name.
+    /// The NIC's name.
     pub device: String,
     /// Frames of TCP: `tx-tcp-segmentation` in `ethtool -k`.
     pub tcp_segmentation: Offload,
@@ -54,7 +54,7 @@ impl CardStatus {
     }
 }
 
-/// Whether a network card does some work in place of the CPU.
+/// Whether a NIC does some work in place of the CPU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

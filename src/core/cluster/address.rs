@@ -155,9 +155,9 @@ impl Standing {
             ),
             Self::OtherMachine => (
                 format!(
-                    "this host may be a clone: the node had the address {listen} on another machine or network card"
+                    "this host may be a clone: the node had the address {listen} on another machine or NIC"
                 ),
-                format!("wait if that card comes late; {}", either()),
+                format!("wait if that NIC comes late; {}", either()),
             ),
             Self::Clone(original) => (
                 format!("this host is a clone of the node that runs at {original}"),

@@ -34,7 +34,7 @@ settings_with_flags! {
         label_prefixes: LabelPrefixes = LabelPrefixes::default();
         /// The directory for pinned BPF programs, links and maps. It is on a mounted bpffs, and the agent creates it if it is
         /// missing.
-        bpf_dir: PathBuf = "/sys/fs/bpf/overlay".into(), flag("DIR", "A folder on bpffs for the pinned data path");
+        bpf_dir: PathBuf = "/sys/fs/bpf/overlay".into(), flag("DIR", "A directory on bpffs for the pinned data path");
         /// The port for VXLAN packets, UDP. Give it the same value on all nodes.
         data_port: u16 = 4789, flag("PORT", "The VXLAN port, UDP");
         /// The port of the gossip protocol, UDP and TCP.

@@ -62,8 +62,8 @@ impl Spare {
 }
 
 fn condition(roster: Roster<'_>, node: NodeId, assignment: &Assignment) -> Condition {
-    const UP: &str = "run `overlayctl compose up` in the project's folder, which creates a spare that can";
-    const LOGS: &str = "`overlayctl compose logs` in the project's folder shows what it has printed, and the log of \
+    const UP: &str = "run `overlayctl compose up` in the project's directory, which creates a spare that can";
+    const LOGS: &str = "`overlayctl compose logs` in the project's directory shows what it has printed, and the log of \
                         overlayd on its node why it has not started";
     let unusable = |cause, hint| Condition::Unusable { cause, hint };
     let Some(fact) = roster.view.node(node).filter(|_| roster.view.presence(node).answers()) else {
@@ -78,7 +78,7 @@ fn condition(roster: Roster<'_>, node: NodeId, assignment: &Assignment) -> Condi
         _ if roster.leaves(node) => unusable("its node is drained, or shuts down", UP),
         Some(SpareState::Ready) => Condition::Ready,
         Some(SpareState::Missing) => unusable("its container is gone, as after `docker system prune`", UP),
-        Some(SpareState::Failed) => unusable("it has not started, or has ended by itself", LOGS),
+        Some(SpareState::Failed) => unusable("it has not started, or has exited by itself", LOGS),
         Some(SpareState::Late) => unusable("it runs, and does not serve", LOGS),
         Some(SpareState::Unknown) => unusable("its host's Docker does not answer", "start Docker there"),
         Some(SpareState::Starting | SpareState::Serving | SpareState::Draining) | None => Condition::Changing,

@@ -13,7 +13,7 @@ const DEPLOY: &str = "`overlayctl compose up` deploys a Compose file, and `overl
      file; `overlayctl compose --help` lists ps, logs and down";
 const SCALE: &str = "run `overlayctl compose up --scale web=3`, or set deploy.replicas in the Compose file";
 const CHANGE_FILE: &str = "a service only balances among containers; describe these in a Compose file, and run `overlayctl compose up`";
-const LOGS: &str = "run `overlayctl compose logs SERVICE` in the folder of the Compose file";
+const LOGS: &str = "run `overlayctl compose logs SERVICE` in the directory of the Compose file";
 const EVENTS: &str = "`overlayctl monitor` shows the events of the cluster as they happen";
 const INFO: &str = "`overlayctl status` shows this node, and `overlayctl doctor` examines the cluster";
 const LIST: &str = "`overlayctl compose ps` lists a project's containers, and `overlayctl endpoint ls` those in all networks";
@@ -32,7 +32,7 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["info", "system"], INFO),
     ("", &["ps", "container"], LIST),
     ("", &["logs"], LOGS),
-    ("", &["exec"], "run `overlayctl compose exec SERVICE COMMAND` in the folder of the Compose file"),
+    ("", &["exec"], "run `overlayctl compose exec SERVICE COMMAND` in the directory of the Compose file"),
     ("", &["run"], "run `docker run --network NETWORK` on a host, or `overlayctl compose run SERVICE`"),
     ("", &["secret", "config"], FILES),
     ("", &["stats", "top"], "`overlayctl service stats` shows the traffic of services"),
@@ -44,7 +44,7 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("compose", &["rm", "kill"], "run `overlayctl compose stop` or `overlayctl compose down`"),
     ("service", &["scale"], SCALE),
     ("service", &["logs"], LOGS),
-    ("service", &["rollback"], "run `overlayctl compose rollback` in the folder of the Compose file"),
+    ("service", &["rollback"], "run `overlayctl compose rollback` in the directory of the Compose file"),
     (
         "service create",
         &["--replicas", "--mode", "--env", "-e", "--mount", "--secret", "--config"],
@@ -56,7 +56,7 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     (
         "service update",
         &["--rollback"],
-        "run `overlayctl compose rollback` in the folder of the Compose file",
+        "run `overlayctl compose rollback` in the directory of the Compose file",
     ),
     (
         "service inspect",

@@ -130,7 +130,7 @@ enum Command {
     /// Find out what is wrong in the cluster, and where
     ///
     /// Run this on any node. All nodes examine themselves and their paths to each other. Each fault is named once, with its
-    /// evidence and its cure.
+    /// evidence and its fix.
     Doctor(doctor::DoctorArgs),
     /// Print the address of a page that shows the cluster
     ///
@@ -138,12 +138,12 @@ enum Command {
     /// Prometheus are at /metrics. The command serves both until you stop it, unless the agent's setting dashboard_listen
     /// keeps them open.
     Dashboard(dashboard::DashboardArgs),
-    /// Make networks, services, policies and floating addresses as a file says
+    /// Make networks, services, policies and floating IPs as a file says
     ///
     /// Run this on a manager. It makes all changes or none, and prints for each of them whether it was
     /// created, changed or unchanged. A setting that the file leaves out gets its default.
     Apply(manifest::ApplyArgs),
-    /// Print the networks, services, policies and floating addresses as a file for "apply"
+    /// Print the networks, services, policies and floating IPs as a file for "apply"
     ///
     /// Services that the labels of containers describe completely are left out.
     Export(manifest::ExportArgs),

@@ -96,7 +96,7 @@ static FEATURES: &[Feature] = &[
         Route(CREATE_POLICY.info), Route(INSPECT_POLICY.info), Route(UPDATE_POLICY.info), Route(REMOVE_POLICY.info),
         Route(CHECK_POLICIES.info), Route(SUGGEST_POLICIES.info), Key("policies"),
     ]),
-    row(V0_2_0, "floating addresses", &[
+    row(V0_2_0, "floating IPs", &[
         Route(CREATE_FLOATING.info), Route(INSPECT_FLOATING.info), Route(REMOVE_FLOATING.info), Key("addresses"),
     ]),
     row(V0_2_0, "--image-labels", &[

@@ -20,29 +20,29 @@ use crate::parse::{self, words};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AddressCommand {
-    /// Create a floating address
+    /// Create a floating IP
     ///
     /// All published ports answer there. If the node that announces it fails, another one takes over.
     #[command(after_help = CREATE_EXAMPLES)]
     Create(CreateArgs),
-    /// List floating addresses, with who has each and why it last moved
+    /// List floating IPs, with who has each and why it last moved
     #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
     Ls(LsArgs<FloatingRow>),
-    /// Show the details of floating addresses, as a JSON array
+    /// Show the details of floating IPs, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(AddressInspectArgs),
-    /// Change a floating address
+    /// Change a floating IP
     ///
     /// It stays on its node, as long as that node can have it.
     #[command(after_help = UPDATE_EXAMPLES)]
     Update(UpdateArgs),
-    /// Move a floating address to a node, and wait until that node has it
+    /// Move a floating IP to a node, and wait until that node has it
     ///
     /// This works on any node, and without a manager. The address stays there until that node fails, is drained, or can do less than
     /// another. To keep it on certain nodes, give it constraints.
     #[command(after_help = MOVE_EXAMPLES)]
     Move(MoveArgs),
-    /// Remove floating addresses
+    /// Remove floating IPs
     #[command(visible_alias = "remove", after_help = RM_EXAMPLES)]
     Rm(RmArgs),
 }
@@ -147,7 +147,7 @@ fn warnings(row: &FloatingRow) -> Vec<String> {
 
 #[derive(Debug, Args)]
 pub(crate) struct UpdateArgs {
-    /// Floating address: its name, or one of its IP addresses
+    /// Floating IP: its name, or one of its IP addresses
     #[arg(value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
     address: String,
     #[command(flatten)]
@@ -160,7 +160,7 @@ pub(crate) struct UpdateArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 struct AddressChangeArgs {
-    /// IP address to add; a floating address has at most one of each family
+    /// IP address to add; a floating IP has at most one of each family
     #[arg(long = "ip-add", value_name = "IP")]
     ips_add: Vec<IpAddr>,
     /// IP address to remove; its connections end
@@ -210,7 +210,7 @@ fn update(
 
 #[derive(Debug, Args)]
 pub(crate) struct MoveArgs {
-    /// Floating address: its name, or one of its IP addresses
+    /// Floating IP: its name, or one of its IP addresses
     #[arg(value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
     address: String,
     /// Node: a host name, an id, an id prefix, or "self"
@@ -270,7 +270,7 @@ fn cells(FloatingRow { address, nodes, reason, moved_at, .. }: &FloatingRow) -> 
 
 #[derive(Debug, Args)]
 pub(crate) struct AddressInspectArgs {
-    /// Floating address: its name, or one of its IP addresses
+    /// Floating IP: its name, or one of its IP addresses
     #[arg(required_unless_present = "filter", value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
     addresses: Vec<String>,
     #[command(flatten)]
@@ -298,7 +298,7 @@ impl Inspected for FloatingRow {
 
 #[derive(Debug, Args)]
 pub(crate) struct RmArgs {
-    /// Floating address: its name, or one of its IP addresses
+    /// Floating IP: its name, or one of its IP addresses
     #[arg(required = true, value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
     addresses: Vec<String>,
 }

@@ -19,7 +19,7 @@ pub(crate) struct ConvertStackArgs {
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Name that the stack had in Swarm; its services, networks and volumes are named after it [default: the file's "name",
-    /// or else its folder]
+    /// or else its directory]
     #[arg(long, value_name = "STACK")]
     name: Option<Name>,
 }

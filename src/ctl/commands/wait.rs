@@ -65,7 +65,7 @@ pub(super) fn wait_for_handover(
     loop {
         let mut held = address::all(client)?;
         held.retain(|row| row.nodes.contains(&hostname));
-        let still_has = |name| format!("{hostname} still has the floating address {name}");
+        let still_has = |name| format!("{hostname} still has the floating IP {name}");
         let Some(leaving) = held.iter().find(|row| row.is_leaving) else {
             return warn(&Vec::from_iter(held.iter().map(|row| still_has(&row.address.name))), progress);
         };

@@ -29,7 +29,7 @@ impl RunError {
     pub(super) fn exited(program: &str, status: ExitStatus, output: String, errors: &str) -> Self {
         let lines = Vec::from_iter(errors.lines().map(str::trim).filter(|line| !line.is_empty()));
         let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
-        let cause = if last.is_empty() { format!("{program} has ended with {status}") } else { last };
+        let cause = if last.is_empty() { format!("{program} has failed with {status}") } else { last };
         Self::Failed { code: status.code(), output, cause }
     }
 

@@ -27,7 +27,7 @@ const UNKNOWN_HOST: &str = "Host key verification failed";
 pub(crate) enum Failure {
     #[error("cannot run ssh: {0}")]
     Program(io::Error),
-    #[error("cannot use the folder {folder}: {source}")]
+    #[error("cannot use the directory {folder}: {source}")]
     Folder { folder: String, source: io::Error },
     #[error("the login has failed: {0}")]
     Login(String),
@@ -51,7 +51,7 @@ impl Failure {
             Self::Program(_) => {
                 "install the client of OpenSSH; Debian's package is openssh-client".to_owned()
             }
-            Self::Folder { .. } => "remove it, or set XDG_RUNTIME_DIR to a folder of your own".to_owned(),
+            Self::Folder { .. } => "remove it, or set XDG_RUNTIME_DIR to a directory of your own".to_owned(),
             Self::Login(said) | Self::Lost(said) => {
                 refusal_hint(said, destination, &[]).unwrap_or_else(|| {
                     format!("check that `{login} true` works; overlayctl uses the same keys and settings")
@@ -131,6 +131,6 @@ impl Messages {
     pub(crate) fn last_words(&self) -> String {
         self.have_ended();
         let lines = self.lines.lock();
-        if lines.is_empty() { "ssh has ended without a message".to_owned() } else { lines.join(" ") }
+        if lines.is_empty() { "ssh has exited without a message".to_owned() } else { lines.join(" ") }
     }
 }

@@ -61,7 +61,7 @@ fn a_manifest_with_such_an_option_is_not_sent() {
         ("x-common: &common {networks: [a], egress: front}\nservices: {web: *common}", "services.egress"),
         ("services: {web: {networks: [a], labels: {overlay.vip: 10.1.0.99}}}", "overlay.vip"),
         ("policies: {db: {for: service=db, in: []}}", "policies"),
-        ("addresses: {}", "floating addresses"),
+        ("addresses: {}", "floating IPs"),
     ] {
         std::fs::write(&file, manifest).unwrap();
         assert_refused(&format!("apply --dry-run -f {}", file.path().display()), option);

@@ -268,7 +268,7 @@ impl Condition {
     pub fn is_met_by(self, container: &ComposeContainer) -> Result<bool, String> {
         match (container.status(), container.health()) {
             ("exited", _) if self.is_completed && container.exit_code() == 0 => Ok(true),
-            ("exited" | "dead", _) => Err(format!("has ended with the code {}", container.exit_code())),
+            ("exited" | "dead", _) => Err(format!("has exited with code {}", container.exit_code())),
             (_, Some("unhealthy")) if self.is_healthy => Err("is unhealthy".to_owned()),
             (_, health) => Ok(!(self.is_completed || self.is_healthy && health == Some("starting"))),
         }

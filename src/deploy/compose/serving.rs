@@ -72,7 +72,7 @@ impl Patience {
     pub fn judge(&self, seen: &Observation<'_>, waited: Duration, restarts: u32) -> Progress {
         let progress = match self.state(seen) {
             Progress::Waiting(_) if self.replaces && restarts >= MAX_RESTARTS => {
-                return Progress::Failed(format!("it has ended and started again {restarts} times"));
+                return Progress::Failed(format!("it has exited and restarted {restarts} times"));
             }
             Progress::TimedOut(why) if self.may_write => Progress::Waiting(why),
             progress => progress,
@@ -98,16 +98,16 @@ impl Patience {
         match container.status() {
             "running" => {}
             "exited" if code == 0 && (self.must_complete || !self.replaces) => return Progress::Completed,
-            "exited" => return Progress::Failed(format!("it has ended with the code {code}")),
+            "exited" => return Progress::Failed(format!("it has exited with code {code}")),
             "restarting" if CANNOT_RUN.contains(&code) => {
-                return Progress::Failed(format!("it keeps ending with the code {code}"));
+                return Progress::Failed(format!("it keeps exiting with code {code}"));
             }
-            "restarting" => return waiting(&format!("it keeps ending with the code {code}")),
+            "restarting" => return waiting(&format!("it keeps exiting with code {code}")),
             _ if !container.state.error.is_empty() => return Progress::Failed(container.state.error.clone()),
             status => return Progress::Failed(format!("it is {status}")),
         }
         let lack = match container.health() {
-            _ if self.must_complete => Some("it has not ended".to_owned()),
+            _ if self.must_complete => Some("it has not exited".to_owned()),
             Some("healthy") => None,
             Some("starting") => Some("its health check has not passed".to_owned()),
             Some(_) => return Progress::TimedOut(failed_check(container)),

@@ -125,7 +125,7 @@ impl Survey {
 
     pub(super) fn settings(&self) -> Result<Config, Hinted> {
         let refuse = |cause: String| {
-            let hint = "mend the file, or use an overlayctl that is as new as the agent";
+            let hint = "fix the file, or use an overlayctl that is as new as the agent";
             Hinted::new(format!("cannot read /etc/overlay/overlayd.toml: {cause}"), hint)
         };
         if self.has_failed("settings") {
@@ -150,7 +150,7 @@ impl Survey {
     /// Refuses to go on without the answer that `command` gives.
     pub(super) fn require(&self, key: &str, command: &str) -> Result<(), Hinted> {
         if self.has_failed(key) {
-            let hint = format!("run `{command}` there as root, and mend what it reports");
+            let hint = format!("run `{command}` there as root, and fix what it reports");
             return Err(Hinted::new(format!("`{command}` fails"), hint));
         }
         Ok(())

@@ -56,7 +56,7 @@ pub fn stopped(
     Hinted::new(
         format!("the upgrade has stopped at {place}: {faults}"),
         format!(
-            "`{overlayctl} doctor` names the cure; to try again, name only that node in this command; to take the node back, \
+            "`{overlayctl} doctor` names the fix; to try again, name only that node in this command; to take the node back, \
              run `{overlayctl} node upgrade --allow-downgrade --package FORMER {node}` with the package of {version}{go_on}"
         ),
     )

@@ -106,7 +106,7 @@ pub fn convert_files(files: Files<'_>, deployment: &Deployment) -> Result<Conver
     [
         (in_file.clone(), "comes from the file"),
         (project_name(&in_file), "comes from the file"),
-        (project_name(&deployment.folder), "comes from the file's folder"),
+        (project_name(&deployment.folder), "comes from the file's directory"),
         (project_name(files.stem), "comes from the file's name"),
     ]
     .iter()

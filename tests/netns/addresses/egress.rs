@@ -100,7 +100,7 @@ fn a_partner_sees_one_address_from_a_containers_first_packet_and_across_a_failov
     Lab::run(Topology::of(3), |lab| {
         let ([n1, ..], site) = (lab.nodes::<3>(), Site::start(lab)?);
         let partner = Partner::start(lab, &site.external, IPS)?;
-        expect_error(n1, &["service", "update", "web", "--egress", "front"], &["no floating address"])?;
+        expect_error(n1, &["service", "update", "web", "--egress", "front"], &["no floating IP"])?;
         n1.ctl(&CREATE)?;
         let holder = wait_for_holder(lab, n1, "new", None)?;
         let [one, other] = others(lab, holder)[..] else { unreachable!() };

@@ -119,7 +119,7 @@ fn an_address_that_cannot_work_is_refused_or_named() {
             ("198.51.100.254", "is in use"),
             ("2001:db8::fe", "is in use"),
             ("198.51.100.255", "the subnet itself"),
-            ("203.0.113.9", "has a card in the subnet"),
+            ("203.0.113.9", "has a NIC in the subnet"),
             ("198.51.100.2", "belongs to the node n2"),
             ("10.77.0.9", "belongs to the network blue"),
             ("224.0.0.1", "no address of a host"),

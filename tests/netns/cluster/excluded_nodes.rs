@@ -103,7 +103,7 @@ fn a_node_reports_that_its_certificate_expired_while_it_was_stopped() {
             Ok(())
         })?;
         n2.start()?;
-        expect_reported(n2, "certificate ended")?;
+        expect_reported(n2, "certificate expired")?;
         probes.wait_for_traffic()?;
         probes.stop_without_loss()?;
 

@@ -128,7 +128,7 @@ const IGNORED_BY_0B44F1C: [(&str, &str); 7] = [
 
 /// Commands that it refuses by itself.
 const REFUSED_BY_0B44F1C: [(&str, &str); 5] = [
-    ("address create front 203.0.113.9 --announce bgp", "floating addresses"),
+    ("address create front 203.0.113.9 --announce bgp", "floating IPs"),
     ("network update blue --multicast", "network update"),
     ("network expose blue", "network expose"),
     ("cluster update --image-labels use", "--image-labels"),

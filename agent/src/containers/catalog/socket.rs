@@ -39,7 +39,7 @@ fn is_socket(path: &Path) -> bool {
 
 fn bind(path: &Path) -> Result<UnixListener> {
     if let Some(folder) = path.parent().filter(|folder| !folder.exists()) {
-        fs::create_dir_all(folder).context("cannot make its folder")?;
+        fs::create_dir_all(folder).context("cannot make its directory")?;
         fs::set_permissions(folder, Permissions::from_mode(0o755))?;
     }
     // Docker makes an empty folder if a container mounts a file that does not exist.

@@ -91,7 +91,7 @@ impl Reconciler {
         tokio::spawn(async move {
             rules_written.await;
             if let Ok(Err(error)) = spawn_blocking(move || conntrack::forget(&lost)).await {
-                warn!(%error, "cannot remove the connections of a floating address; they may hang if it comes back");
+                warn!(%error, "cannot remove the connections of a floating IP; they may hang if it comes back");
             }
         });
     }

@@ -9,7 +9,7 @@ use overlay_core::datapath::reconcile::floating::{DesiredFloating, FloatingEntry
 
 use super::{Pass, ReconcileInput, Reconciler};
 
-const ROUTES_STEP: &str = "set the routes of the floating addresses";
+const ROUTES_STEP: &str = "set the routes of the floating IPs";
 
 /// What the host has, as far as floating addresses depend on it.
 #[derive(Default)]
@@ -64,10 +64,7 @@ impl Reconciler {
             let wanted =
                 desired.entries.get(ip).map(|wanted| FloatingEntry { rival: rival(wanted), ..*wanted });
             if before != wanted.as_ref() {
-                pass.record(
-                    &format!("write the floating address {ip}"),
-                    self.data_path.set_floating(*ip, wanted),
-                );
+                pass.record(&format!("write the floating IP {ip}"), self.data_path.set_floating(*ip, wanted));
             }
         }
         pass.record(&"write the egress IPs", self.data_path.set_egress_ips(&desired.egress_ips));

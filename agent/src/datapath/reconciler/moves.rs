@@ -86,7 +86,7 @@ impl Reconciler {
             match read.await {
                 Ok(Ok(affected)) => look_after(affected, &backends, &introducer, is_certain).await,
                 Ok(Err(error)) => {
-                    warn!(%error, "cannot read the flows of a floating address; idle clients may hang");
+                    warn!(%error, "cannot read the flows of a floating IP; idle clients may hang");
                 }
                 Err(_) => {}
             }

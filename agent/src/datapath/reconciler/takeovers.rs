@@ -33,9 +33,9 @@ impl Reconciler {
         if self.takeovers.candidates_of != basis {
             let written = self.data_path.set_candidates(&input.floating.candidates(input.intent, input.me));
             self.takeovers.candidates_of = basis.filter(|_| written.is_ok());
-            pass.record(&"write the candidates for the floating addresses", written);
+            pass.record(&"write the candidates for the floating IPs", written);
         }
-        pass.record(&"tell nodes without an agent of the floating addresses", self.send_notices(input));
+        pass.record(&"tell nodes without an agent of the floating IPs", self.send_notices(input));
     }
 
     fn send_notices(&mut self, input: &ReconcileInput<'_>) -> Result<()> {
@@ -56,7 +56,7 @@ impl Reconciler {
             loop {
                 for (peer, notice) in &notices {
                     if let Err(error) = client.notify(&underlay, data_port, mark, *peer, *notice) {
-                        debug!(%peer, error = format!("{error:#}"), "cannot tell a node of a floating address");
+                        debug!(%peer, error = format!("{error:#}"), "cannot tell a node of a floating IP");
                     }
                 }
                 tokio::time::sleep(NOTICE_INTERVAL).await;

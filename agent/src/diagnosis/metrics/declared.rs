@@ -51,9 +51,9 @@ metrics! {
     ENCRYPTED: Gauge "encrypted" [] of cluster, "Whether all nodes encrypt their packets";
     ENDPOINTS: Gauge "endpoints" [] of node, "Endpoints on this node";
 
-    FLOATING_ANNOUNCED: Gauge "floating_address_announced" ["address"] of node, "Whether this node announces a floating address";
+    FLOATING_ANNOUNCED: Gauge "floating_address_announced" ["address"] of node, "Whether this node announces a floating IP";
     FLOATING_MOVED: Gauge "floating_address_moved_timestamp_seconds" ["address", "reason"] of cluster,
-        "When a floating address has last moved", "The reason is `new`, `handed-over`, `node-failed` or `agent-away`.";
+        "When a floating IP has last moved", "The reason is `new`, `handed-over`, `node-failed` or `agent-away`.";
 
     PEER_UP: Gauge "peer_up" ["peer"] of node, "Whether a peer's data path answers";
     PEER_ROUND_TRIP: Gauge "peer_round_trip_seconds" ["peer"] of node, "The latest round trip to a peer",
@@ -123,7 +123,7 @@ metrics! {
     RAFT_LEADER: Gauge "raft_leader" [] of node, "Whether this manager is the leader", "Only managers report it.";
     RAFT_TERM: Gauge "raft_term" [] of node, "The Raft term, which rises with each election", "Only managers report it.";
     RAFT_VOTERS: Gauge "raft_voters" [] of node, "Managers that vote", "Only managers report it.";
-    CERTIFICATE_EXPIRY: Gauge "certificate_expiry_timestamp_seconds" ["certificate"] of node, "When a certificate ends",
+    CERTIFICATE_EXPIRY: Gauge "certificate_expiry_timestamp_seconds" ["certificate"] of node, "When a certificate expires",
         "`certificate` is `node` or `ca`.";
     OMITTED: Gauge "omitted_objects" ["kind"] of node, "Objects that have no series, because there are too many of their kind",
         "See [the bound](#the-bound).";

@@ -51,7 +51,7 @@ impl<'a> Overview<'a> {
             Some(format!("{lack}, so {} would take the address", fitter.node.hostname))
         };
         match self.obstacle(target).or_else(fitter) {
-            Some(cause) => refusal(format!("it {cause}"), "mend that, or choose another node".to_owned()),
+            Some(cause) => refusal(format!("it {cause}"), "fix that, or choose another node".to_owned()),
             None => Ok(()),
         }
     }

@@ -56,7 +56,7 @@ pub enum Obstacle {
     Drained,
     #[error("is shutting down")]
     ShuttingDown,
-    #[error("has no card in the address's subnet")]
+    #[error("has no NIC in the address's subnet")]
     NoLan,
     #[error("has no link in the address's subnet")]
     NoLink,

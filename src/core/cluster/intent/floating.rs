@@ -92,8 +92,7 @@ impl Intent {
     ) -> Result<FloatingAddress, ApiError> {
         let name = &before.name;
         let lacks = |what: String| {
-            let error =
-                ApiError::new(ErrorCode::Invalid, format!("the floating address {name} has no {what}"));
+            let error = ApiError::new(ErrorCode::Invalid, format!("the floating IP {name} has no {what}"));
             Err(error.hint(format!("`overlayctl address inspect {name}` shows what it has")))
         };
         let mut address = before.clone();
@@ -172,8 +171,7 @@ fn check(intent: &Intent, address: &FloatingAddress) -> Result<(), FloatingError
             .values()
             .find(|it| it.subnet_of(ip).is_some())
             .map(|it| format!("the network {}", it.name));
-        let other =
-            others().find(|it| it.ips.contains(&ip)).map(|it| format!("the floating address {}", it.name));
+        let other = others().find(|it| it.ips.contains(&ip)).map(|it| format!("the floating IP {}", it.name));
         if let Some(holder) = node.or(network).or(other) {
             return Err(FloatingError::Taken { ip, holder });
         }

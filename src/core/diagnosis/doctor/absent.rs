@@ -127,7 +127,7 @@ fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
         evidence: vec!["neither the agent nor the data path answers".to_owned()],
         affected: "the containers there, and clients that connect to that host".to_owned(),
         hint: format!(
-            "start the host or mend its network{}; if it is gone for good, run `overlayctl node rm {force}{id}` on a manager",
+            "start the host or fix its network{}; if it is gone for good, run `overlayctl node rm {force}{id}` on a manager",
             behind_nat.unwrap_or_default()
         ),
         ..FindingKind::NodeDown.finding(place)
@@ -164,7 +164,7 @@ fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeI
             FindingKind::AgentAway,
             "does not run",
             "the host answers, but the agent's ports are closed",
-            "run `systemctl start overlayd` there; `journalctl -u overlayd` says why it has ended",
+            "run `systemctl start overlayd` there; `journalctl -u overlayd` says why it has exited",
         ),
         Absence::Unheard | Absence::Down | Absence::NeverArrived => (
             FindingKind::AgentAway,

@@ -116,7 +116,7 @@ impl AgentObservation {
         let texts = [
             "the manager role does not run",
             "the cluster has one manager less",
-            "mend the cause; the agent tries again every few seconds",
+            "fix the cause; the agent tries again every few seconds",
         ];
         shown_by(self.manager_error.clone(), symptom(FindingKind::ManagerStopped, texts))
     }
@@ -125,13 +125,13 @@ impl AgentObservation {
     fn certificate(&self) -> Option<Symptom> {
         let Certificate { left, lifetime } = self.certificate?;
         let text = if left.is_zero() {
-            "the node's certificate has ended"
+            "the node's certificate has expired"
         } else if left < lifetime / 10 || self.renewal_error.is_some() && left < lifetime / 2 {
-            "the node's certificate is near its end"
+            "the node's certificate expires soon"
         } else {
             return None;
         };
-        let hint = "check the clock, and let the node reach a manager; after the end, it must leave and join again, but the \
+        let hint = "check the clock, and let the node reach a manager; once expired, it must leave and join again, but the \
              last manager runs `overlayctl cluster init --force-new-cluster`";
         let texts = [text, "without a certificate, the other nodes refuse this one", hint];
         let kind = FindingKind::CertificateExpires;
@@ -173,7 +173,7 @@ impl AgentObservation {
         let texts = [
             "the tunnel's WireGuard device does not work",
             "once the cluster encrypts, containers there reach no other host",
-            "mend the cause; if the host uses wireguard-go, start that",
+            "fix the cause; if the host uses wireguard-go, start that",
         ];
         shown_by(failed, symptom(FindingKind::TunnelMissing, texts))
     }
@@ -226,7 +226,7 @@ pub(super) fn kernel_differs(evidence: impl IntoIterator<Item = String>) -> Opti
     let texts = [
         "the kernel does not hold what it should",
         "the containers and services that the evidence names",
-        "run `overlayctl doctor --repair`; if a change keeps failing, mend its cause",
+        "run `overlayctl doctor --repair`; if a change keeps failing, fix its cause",
     ];
     shown_by(evidence, symptom(FindingKind::KernelDiffers, texts))
 }

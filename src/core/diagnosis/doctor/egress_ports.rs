@@ -48,7 +48,7 @@ pub fn lack_of_ports(in_use: &BTreeMap<PortPool, u64>, access: &HostAccess) -> O
     let texts = [
         &format!("the egress ports of {source} towards {server}/{protocol} {state}"),
         "new connections of containers to that server fail or are late; closed ones keep their ports for two minutes",
-        "let the programs reuse their connections, or spread them over several floating addresses with `--egress`; \
+        "let the programs reuse their connections, or spread them over several floating IPs with `--egress`; \
          the ports are the largest range that no service publishes, so `overlayctl service ls` may show what narrows it",
     ];
     let evidence = scarce.iter().take(MAX_SHOWN).map(|pool| {

@@ -147,7 +147,7 @@ pub fn without_egress_ip(
         wanted_egress_ip(&[endpoint], attachments, intent).filter(|it| intent.egress_address(it).is_err())?;
     let name = &egress.reference;
     let texts = [
-        &format!("a container is to leave from the floating address {name:?}, which does not exist"),
+        &format!("a container is to leave from the floating IP {name:?}, which does not exist"),
         "that container reaches nothing outside the cluster",
         "create it with `overlayctl address create`, or correct the label overlay.egress",
     ];

@@ -16,7 +16,7 @@ pub(super) fn findings(Examination { intent, view, is_settled, .. }: &Examinatio
 }
 
 fn of_address(address: &FloatingAddress, overview: &Overview<'_>) -> Vec<Finding> {
-    let what = format!("the floating address {} ({})", address.name, list(&Vec::from_iter(&address.ips)));
+    let what = format!("the floating IP {} ({})", address.name, list(&Vec::from_iter(&address.ips)));
     let row = overview.row();
     let place = Place { nodes: row.nodes, ..Place::default() };
     let of_fault = |fault: AddressFault| {
@@ -44,17 +44,17 @@ fn finding(AddressFault { kind, causes }: AddressFault, what: &str, place: Place
         AddressFaultKind::Unannounced => (
             FindingKind::AddressUnannounced,
             "clients do not reach the published ports there",
-            "mend what the evidence names on one node, and let most nodes reach each other",
+            "fix what the evidence names on one node, and let most nodes reach each other",
         ),
         AddressFaultKind::Broken | AddressFaultKind::Impaired => (
             FindingKind::AddressImpaired,
             "the address's clients, and the containers that leave from it, as far as they need that",
-            "mend what the evidence names, on the holder or on another node; `overlayctl address move` moves the address",
+            "fix what the evidence names, on the holder or on another node; `overlayctl address move` moves the address",
         ),
         AddressFaultKind::WithoutStandby => (
             FindingKind::AddressWithoutStandby,
             "nobody yet; if its node fails, the address stops working, wholly or in part",
-            "mend what the evidence names, so that a second node can do all that the holder does",
+            "fix what the evidence names, so that a second node can do all that the holder does",
         ),
     };
     Finding {

@@ -238,7 +238,7 @@ impl HostObservation {
                 ))
             }
             DockerStatus::Incomplete(cause) => {
-                let hint = "mend the cause; `journalctl -u overlayd-docker` has more";
+                let hint = "fix the cause; `journalctl -u overlayd-docker` has more";
                 let texts = ["Docker lacks some of the cluster's networks", affected, hint];
                 shown_by([cause.clone()], symptom(FindingKind::DockerIncomplete, texts))
             }

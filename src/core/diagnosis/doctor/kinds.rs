@@ -128,7 +128,7 @@ kinds! {
             mild if "at least 1 MiB is free", hides [ManagerStopped];
         DiskReadOnly = "disk_read_only", Error, "The disk of the state directory is read-only.", hides [ManagerStopped];
         CertificateExpires = "certificate_expires", Error, "The node's certificate is not renewed in time.",
-            mild if "the certificate has not ended yet", hides [CertificateRefused];
+            mild if "the certificate has not expired yet", hides [CertificateRefused];
         HostStalls = "host_stalls", Error,
             "For a fifth of the time, the host's programs all wait for memory, or the agent cannot run.",
             mild if "the agent runs in time", hides [ResolverSlow];
@@ -142,7 +142,7 @@ kinds! {
         TableFull = "table_full", Error,
             "The kernel's table of tracked connections is 95 % full, or the flow table forgets flows in use or refuses new ones.";
         EgressPortsExhausted = "egress_ports_exhausted", Error,
-            "Containers' connections to one server outside use 90 % of the source ports of a floating address or of the host.",
+            "Containers' connections to one server outside use 90 % of the source ports of a floating IP or of the host.",
             mild if "fewer than 97 % are in use";
         KernelDiffers = "kernel_differs", Error,
             "A change to the kernel fails, for example because a map is full, or somebody has changed a table.";
@@ -194,13 +194,13 @@ kinds! {
         BackendWrongPort = "backend_wrong_port", Error, "A backend's program listens on another port than the target.";
         BackendUnhealthy = "backend_unhealthy", Error,
             "A backend that is not drained fails its checks for another reason, or nothing listens on its port.";
-        AddressUnannounced = "address_unannounced", Error, "No node announces a floating address.";
+        AddressUnannounced = "address_unannounced", Error, "No node announces a floating IP.";
         AddressImpaired = "address_impaired", Error,
-            "A floating address is on a node that is drained, or that lacks its link, its way out, a backend for a port with `mode=host`, or a working hook.",
+            "A floating IP is on a node that is drained, or that lacks its link, its way out, a backend for a port with `mode=host`, or a working hook.",
             mild if "the node has its link and its route for IPv4";
         AddressWithoutStandby = "address_without_standby", Warning,
-            "No other node could take over a floating address, and do all that its holder does.";
-        AddressContested = "address_contested", Error, "A machine outside the cluster answers for a floating address.";
+            "No other node could take over a floating IP, and do all that its holder does.";
+        AddressContested = "address_contested", Error, "A machine outside the cluster answers for a floating IP.";
         VrrpDenied = "vrrp_denied", Error,
             "A policy denies the [VRRP advertisements](../how-to/multicast.md#with-policies) between backends that share an address.";
         PortHeld = "port_held", Warning, "A process of a host listens on a published port.";
@@ -216,7 +216,7 @@ kinds! {
             "A container that a policy selects has an interface of macvlan or ipvlan. An enforced policy closes that.";
         AddressReused = "address_reused", Warning,
             "A container has an address under which a node that enforces policies [may still know another one](policies.md#nodes-that-miss-a-change).";
-        EgressMissing = "egress_missing", Error, "A container is to leave from a floating address that does not exist.";
+        EgressMissing = "egress_missing", Error, "A container is to leave from a floating IP that does not exist.";
         PacketsDropped = "packets_dropped", Error,
             "A container keeps sending packets that are [dropped](drop-reasons.md), such as from an address that is not its own.",
             mild if "the packets are too big, too many, invalid, or for a port or protocol that is not served";

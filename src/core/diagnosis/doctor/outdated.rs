@@ -35,7 +35,7 @@ pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
                 list(&names)
             )],
             affected: "clients get the earlier release whenever no current container serves".to_owned(),
-            hint: format!("run `overlayctl compose up` in the folder of the project {project}"),
+            hint: format!("run `overlayctl compose up` in the directory of the project {project}"),
             ..FindingKind::ContainerOutdated.finding(Place {
                 service: endpoints.iter().find_map(|it| Some(it.service.as_ref()?.service.to_string())),
                 endpoints: names,

@@ -33,7 +33,7 @@ pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
                     false => format!("{service} has no spare for the failure of another host"),
                 },
                 hint: "the spare stops when those containers serve again; if they will not, run `overlayctl compose up` in \
-                       the project's folder"
+                       the project's directory"
                     .to_owned(),
                 ..FindingKind::SpareStandsIn.finding(place)
             },

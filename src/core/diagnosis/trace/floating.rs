@@ -31,10 +31,9 @@ impl<'a> Report<'a> {
         if self.announcer(address).is_none() {
             let hint =
                 format!("`overlayctl address inspect {name}` says what keeps each node from holding it");
-            return Some(Fault::new(format!("no node announces the floating address {name}"), hint));
+            return Some(Fault::new(format!("no node announces the floating IP {name}"), hint));
         }
-        let message =
-            format!("{ip} is the floating address {name}, which {} announces", self.hostname(plan.node));
+        let message = format!("{ip} is the floating IP {name}, which {} announces", self.hostname(plan.node));
         self.step(TraceStage::Node, plan.node, None, message);
         None
     }

@@ -100,12 +100,12 @@ fn a_client_of_a_floating_address_arrives_at_its_holder() {
     let front = FloatingAddress::new(Name::fit("front"), [ip], Announcement::Arp);
     case.world.intent.floating.insert(front.name.clone(), front);
     let ends = ("203.0.113.9", "198.51.100.50:443");
-    case.expect(ends, TraceVerdict::Failed, "no node announces the floating address front");
+    case.expect(ends, TraceVerdict::Failed, "no node announces the floating IP front");
 
     let advertisements = [(ip, Advertisement { announces: true, ..Advertisement::default() })].into();
     case.world.view.node_view_mut(node_id(2)).fact = Some(NodeFact { advertisements, ..fact(2, 1500) });
     let steps = case.trace(ends.0, ends.1).steps;
-    assert_eq!(steps[0].message, "198.51.100.50 is the floating address front, which host-2 announces");
+    assert_eq!(steps[0].message, "198.51.100.50 is the floating IP front, which host-2 announces");
     assert_eq!((steps[1].stage, steps[1].hostname.as_str()), (TraceStage::Send, "host-2"));
 }
 

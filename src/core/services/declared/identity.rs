@@ -49,7 +49,7 @@ pub fn check_identity(labels: &Labels) -> Result<(), Hinted> {
         return Err(Hinted::new(invalid.cause, invalid.hint));
     }
     if let Some(text) = labels.get(EGRESS_LABEL) {
-        let hint = "give it the name of a floating address, as `overlayctl address ls` shows it";
+        let hint = "give it the name of a floating IP, as `overlayctl address ls` shows it";
         let choice = LabelledOption::EGRESS.choose(text);
         choice.map_err(|error| Hinted::new(format!("the label {EGRESS_LABEL}: {error}"), hint))?;
     }

@@ -613,7 +613,7 @@ fn a_chosen_virtual_address_is_checked_and_two_services_can_swap_theirs() {
         ("vip: [10.1.0.8, 10.1.0.9]", "the second in one"),
         ("vip: 10.1.0.9, endpoint_mode: dnsrr", "has no virtual address"),
         ("vip: ten", "not an IP address"),
-        ("egress: front", "no floating address is called"),
+        ("egress: front", "no floating IP is called"),
     ] {
         let error = cluster.apply(&file(web, "vip: 10.1.0.127")).unwrap_err();
         assert!(error.contains(words), "{web}: {error}");

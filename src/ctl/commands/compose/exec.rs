@@ -34,8 +34,8 @@ pub(super) struct ExecArgs {
     /// Run the command as this user
     #[arg(short, long)]
     user: Option<String>,
-    /// Run the command in this folder
-    #[arg(short, long, value_name = "FOLDER")]
+    /// Run the command in this directory
+    #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
     /// Service of the Compose file, and the command with its arguments
     #[arg(value_names = ["NAME", "COMMAND"], num_args = 2.., required = true, trailing_var_arg = true)]

@@ -57,7 +57,7 @@ fn read(
     // Version 0.2.0 has kept the file only for a service that stops before its successor starts.
     let missing =
         |cause: &str| Hook::is_in(container).map_or(Ok(Vec::new()), |_| Err(host.error(&doing, cause)));
-    let Some(folder) = folder else { return missing("the project's folder is not recorded") };
+    let Some(folder) = folder else { return missing("the project's directory is not recorded") };
     let path = Path::new(&folder).join(Placing::REVISIONS).join(container.revision());
     let file =
         host.files(&folder).script(&doing, r#"[ ! -f "$1" ] || cat -- "$1""#, &[&path.to_string_lossy()])?;

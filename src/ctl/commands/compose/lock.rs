@@ -48,7 +48,7 @@ impl ProjectLock {
             if Instant::now() > deadline {
                 return Err(failure(
                     format!("another command changes {project}: {other}"),
-                    "run this again when it has ended",
+                    "run this again when it has finished",
                 ));
             }
             if !std::mem::replace(&mut has_told, true) {
@@ -84,7 +84,7 @@ impl ProjectLock {
     pub(super) fn check(&self) -> Result<(), Error> {
         self.claim.change(LockAction::Renew)?.map_or(Ok(()), |other| {
             let cause = format!("another command has begun to change {}: {other}", self.claim.project);
-            Err(failure(cause, "run this again when it has ended"))
+            Err(failure(cause, "run this again when it has finished"))
         })
     }
 

@@ -99,7 +99,7 @@ enum ComposeCommand {
     Rollback(rollback::RollbackArgs),
     /// Move a service to another host, with its data
     ///
-    /// Prints its plan, stops the service, copies its volumes and folders, compares both sides, and starts it on the new
+    /// Prints its plan, stops the service, copies its volumes and directories, compares both sides, and starts it on the new
     /// host. New connections wait meanwhile. Services that share data with it move too. The old copy stays, and is never
     /// used again by itself. If the command is interrupted, run it again.
     Move(moving::MoveArgs),

@@ -30,7 +30,7 @@ pub(super) struct RestartArgs {
     /// Leave out the services that depend on the named ones with "restart: true"
     #[arg(long)]
     no_deps: bool,
-    /// How long a container may take to end, before it is killed [default: its stop_grace_period]
+    /// How long a container may take to exit before it is killed [default: its stop_grace_period]
     #[arg(short, long, value_name = "TIME", value_parser = parse::seconds)]
     timeout: Option<Duration>,
     /// How long a container may take until it serves [default: 60, or until its health check fails]

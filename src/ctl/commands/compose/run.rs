@@ -40,7 +40,7 @@ const MAX_SIGNALS: usize = 2;
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
-    /// Remove the container when it ends
+    /// Remove the container when it exits
     #[arg(long)]
     rm: bool,
     /// Run the container in the background
@@ -76,8 +76,8 @@ pub(super) struct RunArgs {
     /// Run the command as this user
     #[arg(short, long)]
     user: Option<String>,
-    /// Run the command in this folder
-    #[arg(short, long, value_name = "FOLDER")]
+    /// Run the command in this directory
+    #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
     /// Run this program in place of the image's entrypoint
     #[arg(long, value_name = "COMMAND")]
@@ -144,8 +144,9 @@ pub(super) fn run(
         Reporter::show(progress, |_| deployer.ask(project, &options, &mut cluster))?;
     }
 
-    let file =
-        PrivateFile(ssh::private_socket().map_err(|error| failure(error.to_string(), "check that folder"))?);
+    let file = PrivateFile(
+        ssh::private_socket().map_err(|error| failure(error.to_string(), "check that directory"))?,
+    );
     let id = file.0.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let input = one_off.input(project, &cluster).map_err(blame)?;
     let Site { host, file: text, mounts } = Reporter::show(progress, |reporter| {

@@ -35,8 +35,8 @@ pub(super) struct SourceArgs {
     /// Name of the project; with it, only "up", "run", "pull", "build" and "move" need a file
     #[arg(short, long, value_name = "NAME", value_parser = project_name)]
     pub(super) project_name: Option<String>,
-    /// Folder from which relative paths start [default: that of the first file]
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory from which relative paths start [default: that of the first file]
+    #[arg(long, value_name = "DIR")]
     project_directory: Option<PathBuf>,
     /// File with variables, in place of .env; may be repeated
     #[arg(long, value_name = "FILE")]
@@ -326,7 +326,7 @@ impl<'a> Source<'a> {
     fn run(&self, command: &mut Command) -> Result<[String; 2], Error> {
         capture_both(command, &mut |input| input.write_all(&self.input)).map_err(|cause| {
             let hint = match self.files.is_empty() {
-                true => "run this in the project's folder, or name the file with --file",
+                true => "run this in the project's directory, or name the file with --file",
                 false => "`docker compose config` shows the same error",
             };
             failure(format!("Compose cannot read the project: {cause}"), hint)

@@ -19,7 +19,7 @@ pub(super) struct StopArgs {
     /// Services of the Compose file [default: all]
     #[arg(value_name = "NAME")]
     services: Vec<String>,
-    /// How long a container may take to end, before it is killed [default: its stop_grace_period]
+    /// How long a container may take to exit before it is killed [default: its stop_grace_period]
     #[arg(short, long, value_name = "TIME", value_parser = parse::seconds)]
     timeout: Option<Duration>,
 }

@@ -158,7 +158,7 @@ impl Switching<'_> {
     ) -> Result<Progress, Error> {
         match self.clients.await_start(host, &container.id, patience)? {
             Progress::Failed(why) => {
-                Err(Clients::failed(host, container, &why, "mend that, and run the command again"))
+                Err(Clients::failed(host, container, &why, "fix that, and run the command again"))
             }
             Progress::TimedOut(why) => {
                 let hint =

@@ -142,7 +142,7 @@ impl Login {
             let log = if upload.is_some() { self.agent_log() } else { String::new() };
             failure(
                 format!("{hostname}: cannot {step}:\n{cause}{log}"),
-                "mend that, and run the command again",
+                "fix that, and run the command again",
             )
         })?;
         let mut session = self.session.lock();

@@ -12,8 +12,8 @@ use crate::output::{list, printable};
 /// The flags of all commands that change servers.
 #[derive(Debug, Args)]
 pub(super) struct PlanArgs {
-    /// Package of Overlay, or a folder with packages; may be repeated [default: the current folder, its target/package,
-    /// target/package-ARCH and target/release-page, and the folder of overlayctl]
+    /// Package of Overlay, or a directory with packages; may be repeated [default: the current directory, its target/package,
+    /// target/package-ARCH and target/release-page, and the directory of overlayctl]
     #[arg(long = "package", value_name = "PATH")]
     pub(super) packages: Vec<PathBuf>,
     /// Do not ask

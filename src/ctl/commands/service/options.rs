@@ -54,7 +54,7 @@ pub(crate) struct OptionArgs {
     /// Most bits per second that each backend sends, or "none" (the default). It is stored as the label overlay.bandwidth.out
     #[arg(long, value_name = "RATE", value_parser = |text: &str| LabelledOption::BANDWIDTH_OUT.choose(text))]
     bandwidth_out: Option<Choice>,
-    /// Floating address from which the backends reach the outside, or "none" (the default) for the addresses of their hosts. It is
+    /// Floating IP from which the backends reach the outside, or "none" (the default) for the addresses of their hosts. It is
     /// stored as the label overlay.egress
     #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| LabelledOption::EGRESS.choose(text))]
     egress: Option<Choice>,

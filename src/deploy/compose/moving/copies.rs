@@ -167,7 +167,7 @@ impl MovePlan {
         let mut devices: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (((copy, ours), theirs), free) in self.copies.iter().zip(on_source).zip(on_target).zip(free) {
             if ours.kind == CopyKind::Other {
-                let cause = format!("{} on {source} is neither a folder nor a file", copy.title);
+                let cause = format!("{} on {source} is neither a directory nor a file", copy.title);
                 return Err(self.refusal(
                     "volumes",
                     cause,

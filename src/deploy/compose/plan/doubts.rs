@@ -285,7 +285,7 @@ impl<'a> Planner<'a> {
     fn places_on(self, host: &SurveyedHost, store: &Store) -> Vec<Doubt> {
         let name = host.name();
         let cure = format!(
-            "run the first `overlayctl compose up` on {name}, in the folder in which Compose has run"
+            "run the first `overlayctl compose up` on {name}, in the directory in which Compose has run"
         );
         let hidden = |path: &Path| Doubt::Elsewhere {
             cause: format!("root cannot look into {} on {name}", path.display()),
@@ -304,7 +304,7 @@ impl<'a> Planner<'a> {
         if let Some(volume) = self.volume_without_folder(host, store) {
             let store = self.project.describe(store);
             let cause = format!(
-                "Compose has made {volume} on {name}, and has had {store} in an unknown folder there"
+                "Compose has made {volume} on {name}, and has had {store} in an unknown directory there"
             );
             doubts.push(Doubt::Elsewhere { cause, cure });
         }

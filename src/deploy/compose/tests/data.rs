@@ -290,7 +290,10 @@ fn data_may_be_where_this_user_or_this_file_does_not_look() {
     let mut unknown = stage();
     unknown.set("cache", "volumes", json!([volume("files")]));
     unknown.host(2).volumes.insert("shop_files".into());
-    expect_doubt(&unknown, "Compose has made shop_files on host-2, and has had ./data in an unknown folder");
+    expect_doubt(
+        &unknown,
+        "Compose has made shop_files on host-2, and has had ./data in an unknown directory",
+    );
 
     let mut at_home = Stage::new(json!({"db": {"volumes": [bind("/home/ann/data", false)]}}));
     at_home.host(2).containers.push(plain("db", "/root/data", "/mnt/home/ann/data", true));

@@ -64,7 +64,7 @@ fn an_end_is_a_success_only_for_a_job_or_without_a_container_before_it() {
         (Patience { must_complete: true, ..replacing() }, Patience { replaces: false, ..replacing() });
     assert_eq!([&job, &first].map(|patience| judge(patience, &ended(0), &[], 1)), ["Completed"; 2]);
     assert!(judge(&replacing(), &ended(0), &[], 1).starts_with("Failed"));
-    assert!(judge(&job, &ended(3), &[], 1).contains("the code 3"));
+    assert!(judge(&job, &ended(3), &[], 1).contains("with code 3"));
     assert!(judge(&job, &json!({"Status": "running"}), &[80], 600).starts_with("Waiting"));
 }
 

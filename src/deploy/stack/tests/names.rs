@@ -23,7 +23,7 @@ fn no_stack_needs_to_be_given_a_name() {
     for (start, folder, stem, name, origin) in [
         ("name: ${N:-blog}", "My Shop", "", "blog", "comes from the file."),
         ("name: My Blog", "My Shop", "", "myblog", "comes from the file."),
-        ("", "My Shop", "", "myshop", "comes from the file's folder"),
+        ("", "My Shop", "", "myshop", "comes from the file's directory"),
         ("", "", "wiki", "wiki", "comes from the file's name"),
         ("", &long, "wiki", "wiki", "comes from the file's name"),
         ("name: Ёж", "Проект", "", "stack", "is the default"),

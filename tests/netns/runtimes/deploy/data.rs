@@ -76,7 +76,7 @@ fn data_stays_on_its_host_and_files_and_images_are_copied() {
         stage.sh("compose exec db sh -c 'for place in data state anonymous; do echo kept >>/$place/file; done'; echo other >state/file")?;
         let failed = [
             "db: the old container stops before",
-            "ended with the code 3",
+            "exited with code 3",
             "  oops",
             "the container before it runs again",
         ];

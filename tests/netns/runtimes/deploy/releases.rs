@@ -85,7 +85,7 @@ fn a_rollback_brings_back_images_files_and_secrets_without_the_sources() {
         stage.expect("compose rollback", &["shop is rolled back"])?;
         expect_release(stage, "two")?;
         write_release(stage, "broken")?;
-        stage.expect("! compose up --build", &["ended with the code 1"])?;
+        stage.expect("! compose up --build", &["exited with code 1"])?;
         stage.expect("compose exec db cat /version", &["code-two"])?;
         stage.expect("echo : >>compose.yaml; compose -p shop rollback", &["known to have succeeded"])?;
         expect_release(stage, "two")?;

@@ -72,7 +72,7 @@ fn hooks_profiles_and_dependencies_work_as_with_compose() {
         ensure!(journal == format!("pre_start db\n{start}{stop}{start}{stop}{start}"), "{journal}");
 
         let serving = stage.containers("web-[0-9]")?;
-        stage.expect("! RELEASE=bad compose up", &["pre_start", "ended with the code 9"])?;
+        stage.expect("! RELEASE=bad compose up", &["pre_start", "exited with code 9"])?;
         ensure!(stage.containers("web-[0-9]")? == serving);
         stage.expect(
             "compose --profile load down --volumes",

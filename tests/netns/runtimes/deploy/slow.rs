@@ -35,7 +35,7 @@ fn only_a_container_that_writes_nothing_is_removed_for_being_late() {
             stage.expect("DB='sleep 1; ' compose up db", &["shop-db-1 serves"])?;
             stage.expect(
                 "! DB='exit 3; ' compose up db",
-                &["ended with the code 3", "the container before it runs again"],
+                &["exited with code 3", "the container before it runs again"],
             )
         })?;
         page(stage, 10)?;

@@ -95,7 +95,7 @@ impl Port {
 }
 
 fn bind(path: &Path) -> Result<UnixListener> {
-    fs::create_dir_all(path.parent().context("it is in no folder")?)?;
+    fs::create_dir_all(path.parent().context("it is in no directory")?)?;
     ensure!(listen::remove_unused_socket(path)?, "the path is in use");
     let listener = UnixListener::bind(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;

@@ -1,4 +1,4 @@
-// The floating addresses: who announces each, and why it last moved.
+// The floating IPs: who announces each, and why it last moved.
 
 import { html } from './dom.js';
 import { duration, label } from './format.js';
@@ -9,7 +9,7 @@ export function addresses(overview, view) {
   const shown = overview.addresses.filter(it => matches(view, [it.name, ...it.ips, ...it.nodes]));
   if (!shown.length) return [];
   return [
-    heading('Floating addresses'),
+    heading('Floating IPs'),
     table(['Name', 'Addresses', 'By', 'Announced by', 'Last move'], shown.map(({ name, ips, announce, nodes, move }) =>
       html('tr', {}, cell(name), cell(ips.join(', ')), cell(announce),
         nodes.length ? cell(nodes.flatMap((node, place) => [place ? ', ' : '', link(node)])) : cell(state('error', 'Nobody')),

@@ -36,7 +36,7 @@ pub(crate) async fn report(context: Context) -> Result<StatusReport, ApiError> {
     if let Some(underlay) = &context.state().local.underlay {
         match async { Netlink::open()?.cards(underlay.devices_with_vxlan()).await }.await {
             Ok(cards) => report.cards = cards,
-            Err(error) => debug!("cannot read the network cards: {error:#}"),
+            Err(error) => debug!("cannot read the NICs: {error:#}"),
         }
     }
     Ok(report)

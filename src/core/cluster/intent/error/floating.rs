@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 #[allow(missing_docs, reason = "the error messages explain the fields")]
 pub enum FloatingError {
     /// No floating address has that name.
-    #[error("no floating address is called {name:?}")]
+    #[error("no floating IP is called {name:?}")]
     NoSuchAddress { name: String },
     /// Another one has that name.
-    #[error("a floating address called {name} exists already")]
+    #[error("a floating IP called {name} exists already")]
     Exists { name: Name },
     /// The address makes no sense.
     #[error("{what}")]
@@ -23,10 +23,10 @@ pub enum FloatingError {
     #[error("{ip} belongs to {holder}")]
     Taken { ip: IpAddr, holder: String },
     /// A service leaves from it.
-    #[error("the service {service} leaves from the floating address {name}")]
+    #[error("the service {service} leaves from the floating IP {name}")]
     InUse { name: Name, service: Name },
     /// The cluster would have too many.
-    #[error("a cluster has at most {max} floating addresses")]
+    #[error("a cluster has at most {max} floating IPs")]
     TooMany { max: usize },
 }
 

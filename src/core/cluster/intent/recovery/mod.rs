@@ -61,7 +61,7 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     grants::recover(&mut intent, &sources, &services, &mut report);
     recover_services(&mut intent, &sources, &services, &mut report);
     recover_whole(&mut intent.policies, |it| &it.policies, "policies", &sources, &mut report);
-    recover_whole(&mut intent.floating, |it| &it.floating, "floating addresses", &sources, &mut report);
+    recover_whole(&mut intent.floating, |it| &it.floating, "floating IPs", &sources, &mut report);
     constraints::raise_level(&mut intent, &sources);
     constraints::recover_labels(&mut intent, &sources, &mut report);
     recover_gossip_keys(&mut intent, &sources);

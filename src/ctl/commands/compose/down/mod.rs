@@ -33,7 +33,7 @@ pub(super) struct DownArgs {
     /// Remove only the containers of these services
     #[arg(value_name = "NAME")]
     services: Vec<String>,
-    /// Also delete the project's volumes with their data; external volumes and the folders of bind mounts stay
+    /// Also delete the project's volumes with their data; external volumes and the directories of bind mounts stay
     #[arg(short, long, conflicts_with = "services")]
     volumes: bool,
     /// Print the plan, and change nothing

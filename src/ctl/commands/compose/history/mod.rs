@@ -96,7 +96,7 @@ impl<'a> Archive<'a> {
     }
 
     fn shelf(&self, host: usize) -> Result<&Shelf, Error> {
-        let hint = "mend that, and run the command again";
+        let hint = "fix that, and run the command again";
         self.shelves[host].as_ref().map_err(|cause| failure(cause, hint))
     }
 }

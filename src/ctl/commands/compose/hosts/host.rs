@@ -212,7 +212,7 @@ impl Host {
                 Some(session) if cause.contains("docker.sock") || cause.contains("not found") => {
                     format!("check that `{} docker ps` works", session.destination().login_command())
                 }
-                _ => "mend that, and run the command again; it goes on where it has stopped".to_owned(),
+                _ => "fix that, and run the command again; it goes on where it has stopped".to_owned(),
             };
             failure(format!("{}: cannot {doing}: {cause}", self.name), hint)
         })

@@ -34,7 +34,7 @@ pub(super) fn check_apart(from: &Helper, to: &Helper, copies: &[DataCopy]) -> Re
     to.script(doing, SCRIPT, &call("remove_probe", &all))?;
     seen?.lines().find_map(|line| copies.get(line.parse::<usize>().ok()?)).map_or(Ok(()), |copy| {
         let cause =
-            format!("{} is the same folder on {} and on {}", copy.title, from.host.name, to.host.name);
+            format!("{} is the same directory on {} and on {}", copy.title, from.host.name, to.host.name);
         Err(failure(
             cause,
             "declare it as a volume with the driver_opts of its file server, which needs no copy",

@@ -99,7 +99,7 @@ sorted() {
 }
 
 loudly() {
-    "$@" || echo "$1 has ended with the code $?" >&2
+    "$@" || echo "$1 has exited with code $?" >&2
 }
 
 fail() {

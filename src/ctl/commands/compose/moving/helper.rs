@@ -55,7 +55,7 @@ impl Helper {
         while host.run(DOING, &["docker", "exec", &name, "true"]).is_err() {
             if waiter.is_finished() {
                 let error = waiter.join().ok().flatten();
-                return Err(error.unwrap_or_else(|| host.error(DOING, "it has ended at once")));
+                return Err(error.unwrap_or_else(|| host.error(DOING, "it has exited at once")));
             }
             thread::sleep(POLL_INTERVAL);
         }

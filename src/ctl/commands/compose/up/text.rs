@@ -189,7 +189,7 @@ fn data(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> V
     for (host, stores) in new.into_iter().filter(|(_, stores)| !stores.is_empty()) {
         let host = &cluster.hosts[host];
         let place = host.survey().filter(|_| stores.iter().any(|store| matches!(store, Store::Folder(_))));
-        let place = place.map(|it| format!(" The project's folders are below {}.", it.folder.display()));
+        let place = place.map(|it| format!(" The project's directories are below {}.", it.folder.display()));
         lines.push(format!(
             "New data begins on {}: {}.{}",
             host.name(),
