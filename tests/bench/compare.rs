@@ -134,8 +134,18 @@ impl Figure {
         Self { warms_up: true, ..self }
     }
 
-    /// Calls `turn` with the index of each label in each round, and prints the result.
+    /// [Measures](Self::measure), and prints the result.
     pub(crate) fn compare(
+        self,
+        labels: &[Label],
+        rounds: usize,
+        turn: impl FnMut(usize) -> Result<f64>,
+    ) -> Result<Comparison> {
+        self.measure(labels, rounds, turn).inspect(Comparison::print)
+    }
+
+    /// Calls `turn` with the index of each label in each round.
+    pub(crate) fn measure(
         self,
         labels: &[Label],
         rounds: usize,
@@ -157,14 +167,12 @@ impl Figure {
             }
         }
         progress("");
-        let comparison = Comparison { figure: self, paths };
-        comparison.print();
-        Ok(comparison)
+        Ok(Comparison { figure: self, paths })
     }
 
     /// Whether lower is better.
     fn is_time(&self) -> bool {
-        ["us", "ms"].contains(&self.unit)
+        ["ns", "us", "ms"].contains(&self.unit)
     }
 }
 
@@ -175,10 +183,29 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    /// How fast this version's path is beside the first path. More is better, also for times.
-    pub(crate) fn speed(&self, name: &'static str) -> Option<f64> {
-        let ratio = median(&ratios(self.values(Label { name, is_beside: false })?, &self.paths[0].1));
+    /// How fast a path is beside the first path. More is better, also for times.
+    pub(crate) fn speed(&self, label: Label) -> Option<f64> {
+        let ratio = median(&ratios(self.values(label)?, &self.paths[0].1));
         Some(if self.figure.is_time() { ratio.recip() } else { ratio })
+    }
+
+    pub(crate) fn median(&self, label: Label) -> Option<f64> {
+        self.values(label).map(median)
+    }
+
+    /// The ratio of this version's path to the other version's, with its error.
+    pub(crate) fn change(&self, label: Label) -> Option<String> {
+        let other = self.values(Label { is_beside: true, ..label }).filter(|_| !label.is_beside)?;
+        Some(with_error(&ratios(self.values(label)?, other)))
+    }
+
+    /// Removes the last path, and subtracts its value in each round from those of the others.
+    pub(crate) fn minus_last_path(mut self) -> Self {
+        let overheads = self.paths.pop().map(|(_, values)| values).unwrap_or_default();
+        for (_, values) in &mut self.paths {
+            values.iter_mut().zip(&overheads).for_each(|(value, overhead)| *value -= overhead);
+        }
+        self
     }
 
     fn values(&self, wanted: Label) -> Option<&[f64]> {

@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result};
-use aya::programs::{SchedClassifier, TcAttachType};
+use aya::programs::{SchedClassifier, TcAttachType, Xdp, XdpMode};
 use aya::{Ebpf, EbpfLoader};
 use nix::net::if_::if_nametoindex;
 use overlay_api::model::MacAddr;
@@ -74,7 +74,7 @@ impl FloorConfig {
     }
 }
 
-fn underlay_mac(node: &Netns) -> Result<[u8; 6]> {
+pub(crate) fn underlay_mac(node: &Netns) -> Result<[u8; 6]> {
     let shown: serde_json::Value = serde_json::from_str(&node.ip(&format!("-json link show {UNDERLAY}"))?)?;
     Ok(shown[0]["address"].as_str().context("the underlay has no MAC address")?.parse::<MacAddr>()?.bytes())
 }
@@ -115,6 +115,16 @@ pub(crate) fn attach(ebpf: &mut Ebpf, programs: &[(&str, &str)]) -> Result<()> {
     for (name, device) in programs {
         let program = load_program(ebpf, name)?;
         program.attach(device, TcAttachType::Ingress).with_context(|| format!("attaching {name}"))?;
+    }
+    Ok(())
+}
+
+/// The same for one XDP program.
+pub(crate) fn attach_xdp(ebpf: &mut Ebpf, name: &str, devices: &[&str]) -> Result<()> {
+    let program: &mut Xdp = ebpf.program_mut(name).context("a program is missing")?.try_into()?;
+    program.load().with_context(|| format!("loading {name}"))?;
+    for device in devices {
+        program.attach(device, XdpMode::Driver).with_context(|| format!("attaching {name} to {device}"))?;
     }
     Ok(())
 }

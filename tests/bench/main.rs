@@ -9,6 +9,7 @@ mod attaching;
 mod bandwidth;
 mod beside;
 mod big_tcp;
+mod chart;
 mod compare;
 mod crowd;
 mod docker;
@@ -17,6 +18,7 @@ mod floor_programs;
 mod guarded;
 mod host;
 mod idle;
+mod ingress;
 mod intent;
 mod managers;
 mod measure;
@@ -51,6 +53,7 @@ const PARTS: &[(&str, Part)] = &[
     ("big", |effort, _| big_tcp::print(effort)),
     ("packets", |effort, filter| packets::print(effort.packet_rounds, filter)),
     ("published", published::print),
+    ("ingress", ingress::print),
     ("outside", |effort, _| outside::print(effort)),
     ("policies", |effort, _| policies::print(effort)),
     ("bandwidth", |effort, _| bandwidth::print(effort)),
@@ -69,6 +72,7 @@ const PARTS_BY_NAME: &[(&str, Part)] = &[
     ("services", |_, _| services::print()),
     ("intent", |_, _| intent::print()),
     ("netkit", |effort, _| netkit::print(effort)),
+    ("ingress-instructions", |_, filter| ingress::print_instructions(filter)),
     ("crowd", |effort, _| crowd::print(effort)),
 ];
 

@@ -81,7 +81,7 @@ impl NetworkPath {
 pub(crate) fn limit_frames_to_wire_size(paths: &[NetworkPath]) -> Result<()> {
     for path in paths {
         for node in &path.nodes {
-            node.output(Command::new("ethtool").args(["-K", UNDERLAY, "tso", "off", "gro", "on"]))?;
+            ethtool(node, UNDERLAY, "tso off gro on")?;
         }
         ensure_wire_sized_frames(&path.ends, &path.nodes[1]).context(path.name)?;
     }
@@ -265,11 +265,35 @@ pub(crate) fn endpoint_mac(index: usize) -> [u8; 6] {
     [2, 0, 0, 0, 1, 1 + u8::from(index == 1)]
 }
 
-fn format_mac(mac: [u8; 6]) -> String {
+pub(crate) fn format_mac(mac: [u8; 6]) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
 /// An address that RFC 5737 reserves for documentation, so nobody uses it.
 pub(crate) fn underlay_address(index: usize) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, 1 + u8::from(index == 1))
+}
+
+pub(crate) fn ethtool(netns: &Netns, device: &str, features: &str) -> Result<()> {
+    let mut ethtool = Command::new("ethtool");
+    netns.output(ethtool.args(["-K", device]).args(features.split_whitespace())).map(drop)
+}
+
+pub(crate) fn to_ipv4(address: IpAddr) -> Result<Ipv4Addr> {
+    match address {
+        IpAddr::V4(address) => Ok(address),
+        IpAddr::V6(address) => anyhow::bail!("{address} is not an IPv4 address"),
+    }
+}
+
+/// The number of packets on a node's underlay device to which XDP has given one of these verdicts, by veth's names for them.
+pub(crate) fn xdp_count(node: &Netns, verdicts: &[&str]) -> Result<u64> {
+    let listed = node.output(Command::new("ethtool").args(["-S", UNDERLAY]))?;
+    let counters = listed.lines().filter_map(|line| line.split_once("_xdp_")?.1.split_once(": "));
+    counters.filter(|(name, _)| verdicts.contains(name)).map(|(_, count)| Ok(count.parse::<u64>()?)).sum()
+}
+
+pub(crate) fn has_ipvs(netns: &Netns) -> bool {
+    // The kernel loads the module when somebody asks for its family of netlink messages.
+    netns.output(Command::new("genl").args(["ctrl", "get", "name", "IPVS"])).is_ok()
 }

@@ -2,17 +2,15 @@
 //! and encrypted. The results become README's chart.
 
 mod applications;
-mod chart;
 mod cluster;
 
-use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use overlay_harness::{Lab, Netns, Topology, binaries};
 
-use self::chart::Bar;
 use self::cluster::{Cluster, NETWORK};
+use crate::chart::{Bar, Chart, Scale};
 use crate::compare::Goal::ToFirstPath;
 use crate::compare::{self, CONNECTIONS, Figure, Label, Measurement, PACKETS, ROUND_TRIP, STREAM};
 use crate::paths::{self, NetworkPath, OVERLAY};
@@ -44,7 +42,13 @@ const ON_WIRE: Measurement =
     STREAM.named("one stream, 1,500-byte frames").with_goals(&[(OVERLAY, ToFirstPath(0.95))]);
 
 /// The chart that README shows.
-const CHART: &str = "docs/swarm.svg";
+const CHART: Chart = Chart {
+    file: "docs/swarm.svg",
+    title: "Speed between Docker containers on two hosts",
+    subtitle: "Longer is faster. Overlay and Swarm each have hosts of their own.",
+    scale: Scale::PercentOf("bare hosts"),
+    bars: &BARS,
+};
 
 /// The containers that one turn of `docker run` starts.
 const STARTS: u32 = 2;
@@ -104,8 +108,7 @@ impl Kernel {
         let ends = "src 192.0.2.1 dst 192.0.2.2 proto esp spi 1";
         let key = format!("0x{}", "01".repeat(20));
         Self {
-            // The kernel loads the module when somebody asks for its family of netlink messages.
-            has_ipvs: netns.output(Command::new("genl").args(["ctrl", "get", "name", "IPVS"])).is_ok(),
+            has_ipvs: paths::has_ipvs(netns),
             has_esp: netns.ip(&format!("xfrm state add {ends} aead rfc4106(gcm(aes)) {key} 128")).is_ok(),
         }
     }
@@ -138,8 +141,7 @@ fn print_and_draw(paths: &[NetworkPath], notes: &[&str], effort: &Effort) -> Res
     if effort.is_rough {
         return Ok(());
     }
-    let file = binaries::workspace().join(CHART);
-    std::fs::write(&file, chart::draw(&results, &BARS, notes)).with_context(|| file.display().to_string())
+    CHART.write(&results, notes)
 }
 
 /// Prints how long `docker run` takes: until the container runs, and until one that does nothing is removed.

@@ -6,6 +6,7 @@
 #![no_std]
 #![no_main]
 
+mod ingress;
 mod published;
 mod switch;
 
@@ -137,8 +138,14 @@ fn wire_length(skb: &__sk_buff, headers: usize) -> u16 {
 /// Reads a value at an offset from the start of the frame, without calling a helper.
 #[inline(always)]
 fn read<T: Copy>(ctx: &TcContext, offset: usize) -> Option<T> {
-    let start = ctx.data() + offset;
-    if start + size_of::<T>() > ctx.data_end() {
+    read_between([ctx.data(), ctx.data_end()], offset)
+}
+
+/// The same in the frame with this start and end.
+#[inline(always)]
+fn read_between<T: Copy>([start, end]: [usize; 2], offset: usize) -> Option<T> {
+    let start = start + offset;
+    if start + size_of::<T>() > end {
         return None;
     }
     // SAFETY: the comparison above shows that the value lies within the packet's linear data.

@@ -6,9 +6,9 @@ use anyhow::Result;
 use aya::Ebpf;
 use overlay_harness::{Lab, Netns, Node};
 
-use super::layouts::{BACKEND_PORT, PUBLISHED_PORT, to_ipv4};
+use super::layouts::{BACKEND_PORT, PUBLISHED_PORT};
 use crate::floor_programs::{self, FloorConfig, HOST_END};
-use crate::paths::{self, UNDERLAY};
+use crate::paths::{self, UNDERLAY, to_ipv4};
 
 /// Makes the first node forward the client's packets to a container on the second node.
 pub(super) fn attach(lab: &Lab, client: &Netns, container: &Netns) -> Result<[Ebpf; 2]> {

@@ -1,17 +1,17 @@
 //! The ways to the backend that the benchmark compares. Each has a lab of its own, so that no layout is slowed down by
 //! what another one needs.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use overlay_harness::{ExternalNetwork, Lab, Netns, Node, Topology};
 
 use super::{floor, switch};
 
 use crate::measure::ClientServer;
-use crate::paths::{self, BRIDGE, NetworkPath, UNDERLAY};
+use crate::paths::{self, BRIDGE, NetworkPath, UNDERLAY, ethtool, to_ipv4};
 
 /// The port on which the backend listens.
 pub(super) const BACKEND_PORT: u16 = 80;
@@ -147,23 +147,9 @@ impl LayoutLab {
         let [ingress, _] = self.lab.nodes();
         let mesh = ingress.status()?.mesh.context("the node's status has no mesh")?;
         ensure!(mesh.hook.eq_ignore_ascii_case(hook), "{mesh:?}");
-        let counters = ingress.netns().output(Command::new("ethtool").args(["-S", UNDERLAY]))?;
-        let sent = counters.lines().filter_map(|line| line.trim().split_once("_xdp_redirect: "));
-        let sent: u64 = sent.filter_map(|(_, count)| count.parse::<u64>().ok()).sum();
+        let sent = paths::xdp_count(ingress.netns(), &["redirect"])?;
         ensure!((sent > 0) == (hook == "xdp"), "XDP sent {sent} packets");
         Ok(())
-    }
-}
-
-fn ethtool(netns: &Netns, device: &str, features: &str) -> Result<()> {
-    let mut ethtool = Command::new("ethtool");
-    netns.output(ethtool.args(["-K", device]).args(features.split_whitespace())).map(drop)
-}
-
-pub(super) fn to_ipv4(address: IpAddr) -> Result<Ipv4Addr> {
-    match address {
-        IpAddr::V4(address) => Ok(address),
-        IpAddr::V6(address) => bail!("{address} is not an IPv4 address"),
     }
 }
 
