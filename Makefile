@@ -163,6 +163,7 @@ bench: ## Measures the overlay beside bare hosts, as ratios in one run (ONLY=PAR
 	@scripts/setup bench
 	cargo build --release -p overlay -p overlayd -p overlay-bench --bins
 	$(BENCH) $(ONLY)
+	case "$$(uname -m):$(ONLY)" in x86_64: | x86_64:ingress) scripts/kernels 6.12:ingress ;; esac
 	[ -n '$(ONLY)' ] || for part in reconcile services intent; do $(BENCH) $$part; done
 	[ -n '$(ONLY)' ] || cargo test --quiet --release -p overlayd-cluster --lib -- --nocapture --test-threads 1 \
 	  managers::tests::fanout gossip::simulation::joiner
