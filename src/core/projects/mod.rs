@@ -6,10 +6,12 @@
 //! | `record` | a project's record, which outlives its nodes |
 //! | `storage` | the labels that keep the record |
 //! | `removal` | what must be said and stored before a node is removed |
+//! | `former_client` | what the record no longer knows after a command of 0.3.0 |
 //! | [`busy`] | whether a command is changing a project |
 
 pub mod busy;
 mod footprint;
+mod former_client;
 mod record;
 mod removal;
 mod storage;
@@ -17,6 +19,7 @@ mod storage;
 pub(crate) mod tests;
 
 pub use self::footprint::{FOOTPRINT_PREFIX, stamped};
+pub use self::former_client::after_former_client;
 pub use self::record::{DataPlace, Lifetime, ProjectRecord, WantedService};
 pub use self::removal::{before_removal, data_on};
 pub use self::storage::wanted_backends;

@@ -46,6 +46,9 @@ pub struct WantedService {
     /// Whether `compose stop` has stopped it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
+    /// Whether that is unknown, because an `overlayctl` of 0.3.0 has had the project's lock since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_stopped: bool,
     /// One of its networks of the cluster. Without any, no agent sees its containers.
     pub network: Option<Name>,
     /// The cluster's service of which its containers are backends.
@@ -90,12 +93,13 @@ impl WantedService {
         self.homes.values().copied().chain([self.unplaced]).map(usize::from).sum()
     }
 
-    /// Whether a container that is gone may have done its work. One that a deployment has seen listening is a server.
+    /// Whether a container that is gone may have been stopped, or have done its work. One that a deployment has seen
+    /// listening is a server.
     pub fn may_have_finished(&self, intent: &Intent) -> bool {
         let front = self.front.as_ref().and_then(|name| intent.service_named(name));
         let listens =
             front.is_some_and(|it| matches!(intent.services.typed(it.id).awaited, Some(Awaited::Ports(_))));
-        self.lifetime != Lifetime::Permanent && !listens
+        self.may_be_stopped || self.lifetime != Lifetime::Permanent && !listens
     }
 }
 

@@ -108,6 +108,27 @@ fn the_numbers_follow_a_move_and_lapse_with_a_client_that_keeps_no_record() {
 }
 
 #[test]
+fn after_a_former_client_only_what_is_stopped_is_unknown() {
+    let after = |intent: &Intent, project: &str, holder: &str| {
+        let request = LockRequest::new(busy::lock_name(project), holder.to_owned(), LockAction::Take);
+        after_former_client(intent, &request)
+    };
+    let former = "process 7 on laptop, since 12:00:00.000 UTC";
+    for stopped in [false, true] {
+        let mut intent = deployed();
+        update(&mut intent, |it| it.services.get_mut("db").unwrap().stopped = stopped);
+        assert!(after(&intent, "blog", former).is_none() && after(&intent, "shop", "ann").is_none());
+        let (node, change) = after(&intent, "shop", former).unwrap();
+        apply(&mut intent, &Command::UpdateNode { node, change, at: 0 }).unwrap();
+        let db = WantedService { may_be_stopped: true, ..wanted(&[(2, 2)]) };
+        assert_eq!(read(&intent).services["db"], db);
+        assert!(after(&intent, "shop", former).is_none(), "a renewal writes again");
+        set_footprint(&mut intent, 2, &with_db(false));
+        assert!(after(&intent, "shop", former).is_none(), "the client's footprint is overwritten");
+    }
+}
+
+#[test]
 fn only_current_data_of_the_host_keeps_a_node() {
     let mut intent = deployed();
     let on = |intent: &Intent, n| data_on(intent.nodes.values(), node_id(n));

@@ -8,11 +8,11 @@ use overlay_api::{
     LockResponse, UnconfirmedNode,
 };
 use overlay_core::cluster::intent::Command;
-use overlay_core::projects::busy;
+use overlay_core::projects::{after_former_client, busy};
 use overlayd_cluster::peers::PeerError;
 use overlayd_cluster::peers::table::{KNOWS_ENDPOINTS, LOCK};
 use overlayd_kernel::{clock, netns};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::{endpoints, ports};
 use crate::error::{internal, not_local};
@@ -92,8 +92,10 @@ pub(crate) async fn change_lock(context: Context, request: LockRequest) -> Resul
 async fn announce_lock(member: &MemberHandle, request: &LockRequest) {
     let (node, at) = (member.node, clock::unix_seconds());
     let change = member.intent().nodes.get(&node).and_then(|it| busy::after_request(&it.labels, request, at));
-    if let Some(change) = change {
-        drop(timeout(ANNOUNCE_TIMEOUT, member.log.propose(Command::UpdateNode { node, change, at })).await);
+    let changes = [change.map(|it| (node, it)), after_former_client(&member.intent(), request)];
+    let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
+    for (node, change) in changes.into_iter().flatten() {
+        drop(timeout_at(deadline, member.log.propose(Command::UpdateNode { node, change, at })).await);
     }
 }
 

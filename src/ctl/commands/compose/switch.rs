@@ -85,7 +85,7 @@ pub(super) fn run(
         lock.record(|record| {
             for (name, service) in &mut record.services {
                 if names.is_empty() || names.contains(name) || is_concerned(name) {
-                    service.stopped = stopped;
+                    (service.stopped, service.may_be_stopped) = (stopped, false);
                 }
             }
         })?;

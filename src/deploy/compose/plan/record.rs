@@ -111,7 +111,7 @@ impl ProjectPlan<'_> {
             if has_succeeded(index) || is_new() {
                 record.services.insert(name.clone(), plan.wanted(project, cluster));
             } else if let Some(former) = record.services.get_mut(name) {
-                former.stopped = false;
+                (former.stopped, former.may_be_stopped) = (false, false);
             }
         }
     }

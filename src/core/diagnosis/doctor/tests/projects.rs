@@ -112,7 +112,8 @@ fn spares_count_and_are_one_finding() {
 
 #[test]
 fn a_container_that_is_gone_is_a_finding_unless_that_is_wanted_or_unknown() {
-    let excuses: [fn(&mut Cluster); 7] = [
+    let excuses: [fn(&mut Cluster); 8] = [
+        |it| change(it, "db", |db| db.may_be_stopped = true),
         |it| change(it, "db", |db| db.stopped = true),
         |it| change(it, "db", |db| db.lifetime = Lifetime::Job),
         |it| change(it, "db", |db| db.lifetime = Lifetime::MayFinish),

@@ -1,0 +1,32 @@
+//! An `overlayctl` up to 0.3.0 stops and starts services without a trace in the record or the footprints. The cluster sees only
+//! that it takes the project's lock.
+
+use overlay_api::LockRequest;
+use overlay_api::model::NodeId;
+
+use super::busy::lock_name;
+use super::record::{Lifetime, ProjectRecord};
+use crate::cluster::intent::{Intent, NodeChange};
+
+/// How those releases begin the name of a lock's holder. Later ones must not. Agents of 0.3.0 would refuse a new field.
+const FORMER_HOLDER: &str = "process ";
+
+/// The change that a manager makes after it has granted such a client's request: the record no longer claims to know which
+/// services are stopped. One copy is enough, since the newest counts.
+pub fn after_former_client(intent: &Intent, request: &LockRequest) -> Option<(NodeId, NodeChange)> {
+    if !request.holder.starts_with(FORMER_HOLDER) {
+        return None;
+    }
+    let records = ProjectRecord::all(intent.nodes.values());
+    let (project, known) = records.iter().find(|(project, _)| lock_name(project) == request.name)?;
+    let mut record = known.clone();
+    for service in record.services.values_mut() {
+        if matches!(service.lifetime, Lifetime::Permanent | Lifetime::MayFinish) {
+            (service.stopped, service.may_be_stopped) = (false, true);
+        }
+    }
+    if record == *known {
+        return None;
+    }
+    record.store(project, &Vec::from_iter(intent.nodes.values()), None).into_iter().next()
+}
