@@ -34,9 +34,15 @@ impl Build {
             Self::Current => format!("apt install --yes ./{file}"),
         };
         progress(&format!("  {}# {command}", host.name()));
-        host.copy(&self.package()?, &format!("/root/{file}"))?;
+        self.copy_to(host)?;
         host.run(&format!("cd /root; {command}"))?;
         self.expect_on(host)
+    }
+
+    /// Puts the package on a machine, and returns its path there.
+    pub(crate) fn copy_to(self, machine: &Machine) -> Result<String> {
+        let path = format!("/root/{}", self.file());
+        machine.copy(&self.package()?, &path).map(|()| path)
     }
 
     /// Gives a laptop this build's `overlayctl`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, eventually};
 
 use crate::application::{self, Application, BLOG, CHAT, ORDERS, SHOP, STORE};
@@ -26,6 +26,9 @@ pub(crate) const OWN_SETTING: &str = "restart_hold = 150";
 /// A free address of the hosts' LAN.
 pub(crate) const FLOATING_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 50));
 
+/// The host to which the database of a project with a past has moved.
+pub(crate) const MOVED_TO: &str = "n2";
+
 /// The cluster with which steps begin.
 pub(crate) struct Scene {
     build: Build,
@@ -35,7 +38,8 @@ pub(crate) struct Scene {
     /// Whether clients and a partner know only a floating address.
     is_floating: bool,
     is_encrypted: bool,
-    has_bystanders: bool,
+    /// Whether the project has a spare, a database that has moved, and bystanders.
+    has_past: bool,
 }
 
 pub(crate) static FORMER: Scene = Scene {
@@ -44,11 +48,11 @@ pub(crate) static FORMER: Scene = Scene {
     applications: &[&SHOP],
     is_floating: false,
     is_encrypted: false,
-    has_bystanders: false,
+    has_past: false,
 };
 pub(crate) static FORMER_ENCRYPTED: Scene = Scene { is_encrypted: true, ..FORMER };
 pub(crate) static FORMER_PROJECT: Scene =
-    Scene { applications: &[&STORE], is_floating: true, has_bystanders: true, ..FORMER };
+    Scene { applications: &[&STORE], is_floating: true, has_past: true, ..FORMER_ENCRYPTED };
 pub(crate) static UPGRADED: Scene = Scene { build: Build::Current, ..FORMER };
 pub(crate) static FLOATING: Scene = Scene { is_floating: true, ..UPGRADED };
 pub(crate) static SIDE_BY_SIDE: Scene = Scene { managers: 1, applications: &[&BLOG, &CHAT], ..UPGRADED };
@@ -69,6 +73,8 @@ pub(crate) struct Stage<'a> {
     pub(crate) partner: Option<Partner>,
     pub(crate) bystanders: Option<Arc<Bystanders>>,
     applications: &'static [&'static Application],
+    /// How many old copies of its volume the database has left on other hosts.
+    pub(crate) old_copies: usize,
     /// How often steps have changed the cluster.
     pub(crate) changes: u16,
 }
@@ -106,20 +112,29 @@ impl<'a> Stage<'a> {
         for application in scene.applications {
             progress(&format!("deploying {}", application.name));
             match laptop.as_ref().filter(|_| application.needs_laptop()) {
-                Some(laptop) => application.deploy_from(laptop)?,
+                Some(laptop) => application.deploy_from(laptop, scene.has_past)?,
                 None => application.deploy(&hosts)?,
             }
             wait_for_port(&outside, &hosts, application.port, |address| ask_for_page(application, address))?;
         }
+        if let Some(laptop) = laptop.as_ref().filter(|_| scene.has_past) {
+            ensure!(STORE.database(&hosts)?.0.name() != MOVED_TO, "the database is on {MOVED_TO} already");
+            STORE.on_laptop(laptop, &format!("overlayctl compose move db {MOVED_TO}"))?;
+        }
         let partner =
             scene.is_floating.then(|| float(lab, &hosts, scene.applications[0], &outside)).transpose()?;
-        let bystanders = scene.has_bystanders.then(|| Bystanders::start(lab, &hosts)).transpose()?;
-        let load = Load::start(
+        let bystanders = scene.has_past.then(|| Bystanders::start(lab, &hosts)).transpose()?;
+        let mut load = Load::start(
             outside.client(),
             &hosts,
             scene.is_floating.then_some(FLOATING_ADDRESS),
             scene.applications,
         )?;
+        if scene.has_past {
+            // The pause of the move belongs to no step. The rows from before it must outlast all steps.
+            let lost = load.finish_step(&hosts)?.lost_rows;
+            ensure!(lost.is_empty(), "the move has lost {lost:?}");
+        }
         let applications = scene.applications;
         Ok(Self {
             lab,
@@ -132,6 +147,7 @@ impl<'a> Stage<'a> {
             partner,
             bystanders: bystanders.map(Arc::new),
             applications,
+            old_copies: scene.has_past.into(),
             changes: 0,
         })
     }

@@ -38,7 +38,7 @@ impl Application {
     /// Waits until the database answers, and each host knows it as a backend.
     pub(crate) fn wait_for_database(&self, hosts: &[Machine]) -> Result<()> {
         eventually("the database has started", TIMEOUT, || self.stored_rows(hosts))?;
-        wait_for_backends(hosts, self.db_service, 1)
+        if self.db_service.is_empty() { Ok(()) } else { wait_for_backends(hosts, self.db_service, 1) }
     }
 
     /// Removes the containers, first on the writers' hosts.

@@ -10,9 +10,12 @@ use crate::progress;
 pub(crate) const NGINX: &str = "exec nginx -c /app/nginx.conf";
 
 impl Application {
-    pub(crate) fn deploy_from(&self, laptop: &Machine) -> Result<()> {
+    pub(crate) fn deploy_from(&self, laptop: &Machine, with_spare: bool) -> Result<()> {
         import_image(laptop)?;
         self.copy_to(laptop)?;
+        if with_spare {
+            self.write(laptop, "compose.override.yaml", "services: {web: {labels: {overlay.spares: 1}}}")?;
+        }
         self.build_web(laptop, NGINX)?;
         if self.app_port.is_some() {
             self.build_release(laptop, 1)?;

@@ -70,11 +70,11 @@ fn webs(stage: &Stage) -> Result<Vec<String>> {
     Ok(stage.hosts.iter().map(|host| STORE.web_containers(host)).collect::<Result<Vec<_>>>()?.concat())
 }
 
-/// So many web servers get clients, and there is one database with one volume.
+/// So many web servers get clients, and there is one database with one current volume.
 fn expect_whole(stage: &Stage, webs: usize) -> Result<()> {
     wait_for_webs(stage, &STORE, webs)?;
     let list = "docker ps --all --quiet --filter name=store-db; docker volume ls --quiet";
     let found = stage.hosts.iter().map(|host| host.run(list)).collect::<Result<String>>()?;
-    ensure!(found.lines().count() == 2, "these databases and volumes exist: {found}");
+    ensure!(found.lines().count() == 2 + stage.old_copies, "these databases and volumes exist: {found}");
     Ok(())
 }

@@ -16,13 +16,23 @@ const OUTAGE: Duration = Duration::from_secs(10);
 /// Takes the power of the host that has the floating address, and gives it back.
 pub(super) fn power_off(stage: &mut Stage) -> Result<()> {
     let holder = stage.holder()?;
-    let [host, other] = stage.hosts.get_disjoint_mut([holder, (holder + 1) % 3])?;
-    let node = &stage.lab.all_nodes()[holder];
+    without_power(stage, holder, |Stage { hosts, .. }| {
+        doctor::expect_finding(&hosts[(holder + 1) % 3], "node_down", &[hosts[holder].name()])
+    })
+}
+
+/// Takes the power of the host in this place, and gives it back after the check.
+pub(super) fn without_power(
+    stage: &mut Stage,
+    place: usize,
+    check: impl FnOnce(&Stage) -> Result<()>,
+) -> Result<()> {
+    let (host, node) = (&mut stage.hosts[place], &stage.lab.all_nodes()[place]);
     progress(&format!("  switching {} off for {OUTAGE:?}", host.name()));
     stage.load.suffer(OUTAGE, || stage.lab.disconnect(node).map(|()| host.switch_off()))?;
-    doctor::expect_finding(other, "node_down", &[host.name()])?;
+    check(stage)?;
     stage.lab.reconnect(node)?;
-    host.switch_on()?;
+    stage.hosts[place].switch_on()?;
     stage.wait_until_whole()
 }
 
