@@ -8,7 +8,7 @@ use overlay_harness::{Lab, Topology, binaries};
 
 use super::laptop::{Laptop, PACKAGES};
 use super::provider::{Daemon, INSTALL_DOCKER, Image, Order, Provider, Server, User};
-use crate::runtimes::quick_start::{QuickStart, expect_page};
+use crate::runtimes::readme;
 
 const FEDORA: &str = "echo ID=fedora >/etc/os-release";
 
@@ -53,8 +53,7 @@ fn fedora_an_old_debian_and_an_unknown_system_form_a_cluster() {
         fedora.run("rpm --query moby-engine overlayd")?;
         bookworm.run("dpkg --status docker-ce overlayd")?;
         other.run("test -x /usr/local/bin/overlayd")?;
-        QuickStart::read("README.md", "## Set up three servers")?.save_files(&laptop)?;
-        laptop.expect("overlayctl compose up", &["shop is deployed: 3 containers on 3 hosts."])?;
+        readme::deploy_shop(&laptop, |command| laptop.enter(command))?;
 
         // The archive's version is that of its program, so its node has the later build already.
         let version = laptop.repack(PACKAGES, "")?;
@@ -67,7 +66,7 @@ fn fedora_an_old_debian_and_an_unknown_system_form_a_cluster() {
             "{shown}"
         );
         ensure!(agent()? != before && bookworm.agent()?.0 == version, "{shown}");
-        servers.iter().try_for_each(|server| expect_page(&provider.external, server))
+        servers.iter().try_for_each(|server| readme::expect_shop(&provider.external, server))
     });
 }
 

@@ -7,7 +7,7 @@ use super::laptop::{Laptop, PACKAGES};
 use super::provider::{Image, Order, Provider, Server, User};
 use super::upkeep;
 use crate::runtimes::https::Site;
-use crate::runtimes::quick_start::{PAGE, QuickStart, expect_page};
+use crate::runtimes::readme;
 use crate::steps::TIMEOUT;
 
 const SERVERS: [(Image, User); 4] = [
@@ -29,7 +29,7 @@ fn three_empty_servers_follow_the_readme() {
         lab.stop_flooding()?;
         let laptop = Laptop::boot(lab, &provider)?;
         let site = Site::prepare(lab, &provider.external, &laptop)?;
-        laptop.hand_over(&["nginx", "caddy:2"])?;
+        laptop.hand_over(&["nginx", "busybox", "caddy:2"])?;
         let orders = SERVERS.map(|(image, user)| Order::of(image, user));
         let mut servers = provider.rent(0, &orders[..3])?;
         for server in &servers {
@@ -37,23 +37,28 @@ fn three_empty_servers_follow_the_readme() {
         }
         laptop.note("the servers run");
 
-        let readme = QuickStart::read("README.md", "## Set up three servers")?;
-        readme.save_files(&laptop)?;
         let logins = SERVERS
             .iter()
             .zip(lab.all_nodes())
             .map(|((_, user), node)| (user.name(), node.addr().to_string()));
-        let [create, deploy, fetch, add, upgrade] = &readme.laptop_commands(&Vec::from_iter(logins))[..]
-        else {
+        let logins = Vec::from_iter(logins);
+        let [add, upgrade] = &readme::deployment()?.1.laptop_commands(&logins)[..] else {
             bail!("README has other commands than this test knows");
         };
-        laptop
-            .expect(create, &["install the distribution's Docker", "No faults found (3 nodes examined)."])?;
+        laptop.expect(
+            &readme::create_command(&logins)?,
+            &["install the distribution's Docker", "No faults found (3 nodes examined)."],
+        )?;
         ensure!(laptop.nodes()? == "n1* n2* n3*", "{:?}", laptop.nodes());
         laptop.expect("overlayctl status", &["encrypted (WireGuard"])?;
         servers[1].run("ufw status | grep -x 'Status: inactive'; ! ufw show added | grep 2377")?;
-        laptop.expect(deploy, &["shop is deployed: 3 containers on 3 hosts."])?;
-        laptop.expect(fetch, &[PAGE])?;
+        readme::connect_containers(&laptop, [0, 1, 2].map(|index| &servers[index].machine))?;
+        readme::deploy_shop(&laptop, |command| laptop.enter(command))?;
+        readme::expect_shop(&provider.external, &servers[0])?;
+        // Without a restart policy, these containers would not come back after the power cuts.
+        servers[0].run("docker rm --force web1")?;
+        servers[1].run("docker rm --force web2")?;
+        eventually("their service is removed", TIMEOUT, || laptop.run("overlayctl service rm web"))?;
 
         laptop.run(ONE_WEB)?;
         site.follow("Give the site an address")?;
@@ -68,7 +73,7 @@ fn three_empty_servers_follow_the_readme() {
         servers.extend(provider.rent(3, &orders[3..])?);
         site.under_load(|| laptop.expect(add, &["No faults found (4 nodes examined)."]))?;
         ensure!(laptop.nodes()? == "n1* n2* n3* n4", "{:?}", laptop.nodes());
-        expect_page(&provider.external, &servers[3])?;
+        readme::expect_shop(&provider.external, &servers[3])?;
 
         let version = laptop.repack(PACKAGES, "")?;
         let before = servers.iter().map(Server::agent).collect::<Result<Vec<_>>>()?;

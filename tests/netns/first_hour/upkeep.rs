@@ -9,7 +9,6 @@ use overlay_harness::{ExternalNetwork, eventually};
 use super::laptop::Laptop;
 use super::provider::{Image, OUTSIDE, Provider, Server};
 use crate::runtimes::cures::hint_for;
-use crate::runtimes::quick_start::wait_for_network;
 use crate::steps::TIMEOUT;
 
 const DOWNLOAD: u64 = 50_000_000;
@@ -18,17 +17,13 @@ const PORT: u16 = 8081;
 /// What systemd and Docker log when they wait in vain.
 const TIME_OUTS: &str = "'(scope|service|socket): .*timed out|Unable to connect to plugin'";
 
-/// Gives all servers but the first a container `files`, and checks after each event that all is well.
+/// Gives all servers but the first a container `files` in README's `mynet`, and checks after each event that all is well.
 pub(super) fn go_through(provider: &Provider<'_>, laptop: &Laptop, servers: &mut [Server<'_>]) -> Result<()> {
     let check = |step: &str, servers: &[Server<'_>]| {
         expect_all_well(&provider.external, servers).with_context(|| format!("after the step \"{step}\""))?;
         laptop.note(step);
         anyhow::Ok(())
     };
-    laptop.enter("overlayctl network create mynet")?;
-    for server in &*servers {
-        wait_for_network(std::slice::from_ref(&server.machine), "mynet")?;
-    }
     for server in &servers[1..] {
         server.run(&format!(
             "docker run -d --name files-$HOSTNAME --restart always --network mynet \

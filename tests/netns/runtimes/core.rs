@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::ensure;
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, Topology, binaries, eventually};
 
-use super::quick_start::{AGREE, PAGE, QuickStart, expect_page, wait_for_network, write};
+use super::quick_start::{AGREE, QuickStart, expect_page, wait_for_network, write};
+use super::readme;
 use crate::steps::TIMEOUT;
 
 #[test]
@@ -19,17 +20,16 @@ fn the_quick_start_works_as_written() {
             // The machines share a kernel that may have no WireGuard.
             server.copy(Path::new("/usr/bin/wireguard-go"), "/usr/bin/wireguard-go")?;
         }
-        let (readme, _) = QuickStart::read("README.md", "## Set up three servers")?.split("Later, add")?;
-        readme.save_files(laptop)?;
         let logins = servers.each_ref().map(|server| ("root", server.address().to_owned()));
-        let enter = |command: &String| laptop.converse(&format!("cd; {command}"), &[AGREE]);
-        let shown = readme.laptop_commands(&logins).iter().map(enter).collect::<Result<String>>()?;
-        for part in
-            ["No faults found (3 nodes examined).", "shop is deployed: 3 containers on 3 hosts.", PAGE]
-        {
-            ensure!(shown.contains(part), "{shown}");
-        }
-        servers.iter().try_for_each(|server| expect_page(&external, server))
+        let enter = |command: &str| laptop.converse(&format!("cd; {command}"), &[AGREE]);
+        let shown = enter(&readme::create_command(&logins)?)?;
+        ensure!(shown.contains("No faults found (3 nodes examined)."), "{shown}");
+        readme::connect_containers(laptop, servers.each_ref())?;
+        readme::deploy_shop(laptop, enter)?;
+        servers.iter().try_for_each(|server| {
+            expect_page(&external, server)?;
+            readme::expect_shop(&external, server)
+        })
     });
 }
 

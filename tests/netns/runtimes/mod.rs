@@ -38,6 +38,7 @@ mod proxy;
 pub(crate) mod quick_start;
 #[cfg(feature = "runtimes")]
 mod quick_starts;
+pub(crate) mod readme;
 #[cfg(feature = "runtimes")]
 mod refusals;
 #[cfg(feature = "runtimes")]

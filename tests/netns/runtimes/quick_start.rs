@@ -52,6 +52,19 @@ impl QuickStart {
         text.lines().filter_map(|line| line.strip_prefix(LAPTOP)).map(str::to_owned).collect()
     }
 
+    /// The commands after the machine's prompt, such as `n1#`.
+    pub(crate) fn script_of(&self, machine: &Machine) -> String {
+        let prompt = format!("{}# ", machine.name());
+        Vec::from_iter(self.0.lines().filter_map(|line| line.strip_prefix(&prompt))).join("\n")
+    }
+
+    /// Runs only the laptop's commands, on the first machine, which may log in on all.
+    #[cfg(feature = "runtimes")]
+    pub(crate) fn run_as_laptop(&self, machines: &[Machine]) -> Result<String> {
+        machines[0].let_log_in_on(machines)?;
+        Self(format!("```console\nn1# {}\n```", self.laptop_commands(&[]).join("\nn1# "))).run(machines)
+    }
+
     /// Saves each YAML block whose first line is its name in /root.
     pub(crate) fn save_files(&self, machine: &Machine) -> Result<()> {
         for block in self.blocks("yaml") {
@@ -131,7 +144,12 @@ pub(crate) fn write(machine: &Machine, path: &str, text: &str) -> Result<()> {
 
 /// A client outside gets the page from port 8080 of the host.
 pub(crate) fn expect_page(external: &ExternalNetwork, host: &Machine) -> Result<()> {
-    let url = format!("http://{}:8080/", host.address());
+    expect_page_on(external, host, 8080)
+}
+
+/// The same for any port.
+pub(crate) fn expect_page_on(external: &ExternalNetwork, host: &Machine, port: u16) -> Result<()> {
+    let url = format!("http://{}:{port}/", host.address());
     eventually(&format!("{url} shows the page"), TIMEOUT, || {
         let page = external.client().output(Command::new("curl").args(["-sf", "-m", "5", &url]))?;
         ensure!(page == PAGE, "{page}");
