@@ -1,4 +1,4 @@
-# The voting application on three Docker hosts. Each host starts the services that it shall have; see examples/README.md.
+# The voting application for Docker hosts. examples/README.md says how to deploy it.
 name: voting
 
 x-program: &program

@@ -44,6 +44,19 @@ fn traefik_and_prometheus_find_the_containers_of_all_hosts() {
     });
 }
 
+#[test]
+fn compose_up_deploys_traefik_with_two_web_servers() {
+    Lab::run(Topology::of(2), |lab| {
+        let machines = Machine::cluster::<2>(lab, System::Sid)?;
+        let document = QuickStart::read("docs/how-to/proxy.md", "## Traefik")?;
+        machines[0].import_traefik()?;
+        write(&machines[0], "/root/compose.yaml", document.blocks("yaml")[0])?;
+        let printed = document.run_as_laptop(&machines)?;
+        ensure!(printed.contains("3 containers on 2 hosts") && printed.contains(PAGE), "{printed}");
+        Ok(())
+    });
+}
+
 /// The containers of a node that has gone back are offered without labels, and its own mounts work again after the upgrade.
 #[test]
 fn a_node_goes_back_to_98b5dfd_and_is_upgraded_again() -> Result<()> {
