@@ -66,8 +66,10 @@ mod info {
     pub(super) const LAST_ACK_RECV: usize = 56;
     pub(super) const BYTES_ACKED: usize = 120;
     pub(super) const BYTES_RECEIVED: usize = 128;
+    pub(super) const NOTSENT_BYTES: usize = 144;
     pub(super) const DATA_SEGS_IN: usize = 152;
     pub(super) const DATA_SEGS_OUT: usize = 156;
+    pub(super) const DELIVERY_RATE: usize = 160;
     pub(super) const BYTES_SENT: usize = 200;
     pub(super) const BYTES_RETRANS: usize = 208;
     pub(super) const RCV_OOOPACK: usize = 224;
@@ -104,13 +106,13 @@ pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
         CLOSE => Phase::Ended,
         _ => return None,
     };
-    let since_sent = tcp_info.map_or(Some(0), |it| word(it, info::LAST_DATA_SENT))?;
-    let since_sent = Duration::from_millis(since_sent.into());
-    let tcp_info: &[u8] = tcp_info.filter(|_| phase != Phase::Aborted).unwrap_or(&[0; info::LEN]);
+    let is_aborted = phase == Phase::Aborted;
+    let tcp_info: &[u8] = tcp_info.unwrap_or(&[0; info::LEN]);
     let number = |at| word(tcp_info, at);
     let count = |at| bytes(tcp_info, at).map(u64::from_ne_bytes);
     let since = |at| number(at).map(|millis| Duration::from_millis(millis.into()));
 
+    let since_sent = since(info::LAST_DATA_SENT)?;
     let all_sent = count(info::BYTES_SENT)?;
     let retransmitted = count(info::BYTES_RETRANS)?;
     let sent = all_sent.saturating_sub(retransmitted);
@@ -119,6 +121,9 @@ pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
     let unread = word(message, header::RECEIVE_QUEUE)?;
     let pending = match phase {
         Phase::Ended => sent.saturating_sub(acked),
+        Phase::Aborted => {
+            word(message, header::SEND_QUEUE)?.saturating_sub(number(info::NOTSENT_BYTES)?).into()
+        }
         _ => word(message, header::SEND_QUEUE)?.into(),
     };
     let rto = Duration::from_micros(number(info::RTO)?.into());
@@ -142,7 +147,7 @@ pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
         other,
         phase,
         has_owner: word(message, header::INODE)? != 0,
-        sent,
+        sent: if is_aborted { count(info::DELIVERY_RATE)?.min(1) + pending } else { sent },
         acked,
         pending,
         received: count(info::BYTES_RECEIVED)?,
@@ -158,11 +163,12 @@ pub(super) fn socket(message: &[u8], now: Duration) -> Option<TcpSocket> {
         timeouts,
         stalled_for: if timeouts > 0 { since_sent + earlier_waits } else { Duration::ZERO },
         since_sent,
-        since_received: since(info::LAST_DATA_RECV)?,
+        since_received: since(if is_aborted { info::LAST_ACK_RECV } else { info::LAST_DATA_RECV })?,
         since_heard: match phase {
             Phase::Unclosed => {
                 FIN_TIMEOUT.saturating_sub(Duration::from_millis(word(message, header::EXPIRES)?.into()))
             }
+            Phase::Aborted => Duration::ZERO,
             _ => since(info::LAST_ACK_RECV)?.min(since(info::LAST_DATA_RECV)?),
         },
     })

@@ -223,6 +223,21 @@ mod tests {
             assert_eq!((ended.id, ended.sent), (queued.id, 2));
             let counters = crate::counters::read().unwrap().0;
             assert_eq!((counters["TcpPassiveOpens"], counters["TcpExtTCPAbortOnClose"]), (1, 1));
+
+            for answer in ["", "yes"] {
+                let mut client = TcpStream::connect("127.0.0.1:80").unwrap();
+                let (mut server, _) = listener.accept().unwrap();
+                server.write_all(answer.as_bytes()).unwrap();
+                client.read_exact(&mut vec![0; answer.len()]).unwrap();
+                client.write_all(b"?").unwrap();
+                server.read_exact(&mut [0]).unwrap();
+                let open = wait_for(|it| it.phase == Phase::Open).await;
+                socket2::SockRef::from(&server).set_linger(Some(Duration::ZERO)).unwrap();
+                drop(server);
+                let aborted = wait_for(|it| it.phase == Phase::Aborted).await;
+                assert_eq!((aborted.id, aborted.sent == 0, aborted.pending), (open.id, answer.is_empty(), 0));
+                assert!(aborted.since_received <= aborted.since_sent);
+            }
         });
     }
 }

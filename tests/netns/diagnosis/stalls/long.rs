@@ -1,7 +1,7 @@
 //! The other ways in which connections stall, and networks that are only slow or lose a client.
 
-use std::io;
-use std::net::SocketAddr;
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use overlay_harness::{Lab, Netns, Topology, eventually};
 
-use super::programs::{Clients, DOWNLOAD, ENDLESS, Manner, NOTHING, SMALL, Server, open};
+use super::programs::{Clients, DOWNLOAD, ENDLESS, Manner, NOTHING, SMALL, Server, Threads, open};
 use super::{Site, wait_until_served, waiting_clients};
 use crate::diagnosis::doctor::{examine, expect_finding, expect_quiet};
 use crate::steps::TIMEOUT;
@@ -95,6 +95,34 @@ fn each_way_to_neglect_clients_is_found() {
                 .with_context(|| format!("{manner:?}"))?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn resets_of_kept_alive_connections_are_found() {
+    Lab::run(Topology::of(2).without_capture(), |lab| {
+        let site = Site::start(lab)?;
+        let to = SocketAddr::new(site.web2().ip(), 9000);
+        let listener = site.webs[1].0.netns.run(|| Ok(TcpListener::bind(to)?))?;
+        let reset_tenth_request = move || -> io::Result<()> {
+            let mut client = TcpStream::connect(to)?;
+            let (mut server, _) = listener.accept()?;
+            for request in 1..=10 {
+                sleep(Duration::from_millis(20));
+                client.write_all(&[SMALL])?;
+                server.read_exact(&mut [0])?;
+                if request < 10 {
+                    server.write_all(&[SMALL])?;
+                    client.read_exact(&mut [0])?;
+                }
+            }
+            socket2::SockRef::from(&server).set_linger(Some(Duration::ZERO))
+        };
+        let mut threads = Threads::default();
+        threads.repeat(&site.app.netns, move || drop(reset_tenth_request()));
+        expect_finding(site.n1, "requests_unanswered", &[site.n2], &["web2", "resets some"])?;
+        drop(threads);
+        expect_quiet(site.n1)
     });
 }
 

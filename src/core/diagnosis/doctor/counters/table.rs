@@ -101,7 +101,7 @@ pub(super) const ROWS: [Row; 9] = [
         min_count: 3,
         is_mild: true,
         text: "a program resets some of its clients' connections",
-        hint: "unless it turns them away on purpose, look at its log for workers that crash, and at its limits",
+        hint: "unless it does so on purpose, look at its log for workers that crash, and at its limits",
         ..DROPS
     },
     Row {

@@ -114,6 +114,7 @@ impl Watch {
 
     /// Ends a look, and frees what the next one does not need.
     pub fn end(&mut self) {
+        self.serving.in_use.clear();
         self.transfers.end();
     }
 }

@@ -15,6 +15,13 @@ use crate::diagnosis::doctor::counters::Counters;
 /// A program that works accepts, reads and answers an ordinary request within this time.
 const PROMPT: Duration = Duration::from_secs(2);
 
+/// What comes sooner after an answer may be its ACK or a FIN. And no program ends an idle connection sooner than the timeout.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_millis(750);
+
+/// The sizes of unread data that is no request: nothing, or the `close_notify` of TLS 1.3 or 1.2, each also with a FIN.
+const NO_REQUEST: [u64; 6] = [0, 1, 24, 25, 31, 32];
+
 /// Requests that were never read count for this long after the program has answered others.
 const UNREAD_LASTS: Duration = Duration::from_secs(5);
 
@@ -25,7 +32,7 @@ const SIBLING_LASTS: Duration = Duration::from_secs(60);
 const MAX_REQUEST_BYTES: u64 = 32 << 10;
 const MAX_REQUEST_SEGMENTS: u32 = 24;
 
-/// How many failures of one port are kept.
+/// How many failures of one port are kept, and how many connections in use.
 const MAX_FAILURES: usize = 1000;
 
 /// What a program does to its clients.
@@ -67,6 +74,8 @@ pub(super) struct Serving {
     segments_sent: u64,
     /// The connections that have ended with a reset since then. Only the counters show which end has sent it.
     reset: Vec<TcpSocket>,
+    /// The connections that had got a request lately when this look listed them.
+    pub(super) in_use: BTreeMap<u64, TcpSocket>,
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +102,10 @@ struct Outcomes {
     answered: u64,
     reset: u64,
     reset_at: Option<Duration>,
+    /// The resets of listed connections that have followed a request, less those that may have followed an answer.
+    interruptions: i64,
+    /// Whether clients send more than once, as with TLS. Otherwise the first data that they get is their answer.
+    has_dialogues: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -166,15 +179,16 @@ impl Serving {
             return true;
         }
         port.accepts |= port.queued.remove(&socket.id).is_some() || socket.phase == Phase::Aborted;
+        let listed = self.in_use.remove(&socket.id);
+        let has_request = socket.received > 0 && socket.since_received <= MAX_PATIENCE;
+        if matches!(socket.phase, Phase::Ended | Phase::Aborted) {
+            port.count(socket, is_reset, listed.as_ref());
+        } else if socket.phase == Phase::Open && has_request && self.in_use.len() < MAX_FAILURES {
+            self.in_use.insert(socket.id, *socket);
+        }
         if is_reset && (socket.phase == Phase::Aborted || socket.since_received < MIN_PATIENCE) {
             self.reset.push(*socket);
-            // Some servers reset the connections that have been idle.
-            if socket.since_sent < PROMPT {
-                port.outcomes.reset += 1;
-                port.outcomes.reset_at = Some(socket.seen_at);
-            }
         } else {
-            port.outcomes.answered += u64::from(socket.phase == Phase::Ended && socket.sent > 0);
             port.see(socket);
         }
         true
@@ -197,11 +211,12 @@ impl Serving {
         !self.ports.is_empty()
     }
 
-    /// Whether 2 to 80 % of a port's connections end with a reset. A server that resets all of them may have answered before.
+    /// Whether 2 % of a port's connections are reset. A server that resets over 80 % may always close so, unless it interrupts its clients.
     pub(super) fn resets_some(&self, now: Duration) -> bool {
         self.ports.values().any(|port| {
-            let Outcomes { answered, reset, reset_at } = port.outcomes;
-            reset_at.is_some_and(|at| now < at + RECENT) && answered < 50 * reset && reset <= 4 * answered
+            let Outcomes { answered, reset, reset_at, interruptions, .. } = port.outcomes;
+            let is_fault = answered < 50 * reset && (interruptions > 0 || reset <= 4 * answered);
+            is_fault && reset_at.is_some_and(|at| now < at + RECENT)
         })
     }
 
@@ -237,6 +252,29 @@ impl Serving {
 }
 
 impl Port {
+    /// Counts a connection that has ended. `listed` is the same connection in an earlier listing.
+    fn count(&mut self, socket: &TcpSocket, is_reset: bool, listed: Option<&TcpSocket>) {
+        let TcpSocket { sent, since_sent, since_received, .. } = *socket;
+        if !is_reset && (sent == 0 || NO_REQUEST.contains(&socket.unread)) {
+            self.outcomes.answered += u64::from(sent > 0);
+            self.outcomes.has_dialogues |= socket.segments_received > 1;
+            return;
+        }
+        let is_prompt = since_sent < PROMPT && (sent == 0 || since_received < MIN_IDLE_TIMEOUT);
+        let waits = |it: &TcpSocket| it.sent == 0 || it.since_received < it.since_sent;
+        let has_waited = listed.is_some_and(|it| waits(it) && socket.at(since_sent) < it.seen_at);
+        let is_reused = listed.is_some_and(|it| it.sent > 0 && it.segments_received > 1);
+        let was_in_use = has_waited && since_received <= MAX_PATIENCE || is_reused && is_prompt;
+        let is_due = was_in_use || is_prompt && (sent == 0 || self.outcomes.has_dialogues);
+        // A request acknowledges all earlier answers.
+        if is_due && socket.pending == 0 && since_received <= since_sent {
+            self.outcomes.reset += 1;
+            self.outcomes.reset_at = Some(socket.seen_at);
+            let is_request = has_waited || socket.unread > 0 || since_sent >= since_received + MIN_PAUSE;
+            self.outcomes.interruptions += i64::from(was_in_use) * if is_request { 1 } else { -1 };
+        }
+    }
+
     fn see(&mut self, socket: &TcpSocket) {
         if socket.sent > 0 || socket.pending > 1 {
             let at = Some(socket.at(socket.since_sent));

@@ -20,7 +20,8 @@ pub enum Phase {
     Unclosed,
     /// It has just ended.
     Ended,
-    /// The program has just reset it with `SO_LINGER`. The kernel knows only the own port, the other address and `since_sent`.
+    /// The program has just reset it with `SO_LINGER`. The kernel knows only the own port, the other address, `pending`,
+    /// `since_sent`, and whether `sent` is 0. `since_received` counts from the last ACK, with or without data.
     Aborted,
 }
 

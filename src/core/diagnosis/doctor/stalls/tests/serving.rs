@@ -169,3 +169,38 @@ fn counted_resets_are_a_fault_if_they_take_the_place_of_some_answers() {
     assert!(!is_found(0, 20, 0), "a server that ends all connections so");
     assert!(!is_found(18, 2, 30_000), "an idle timeout");
 }
+
+#[test]
+fn a_reset_counts_only_if_a_request_may_be_open() {
+    let case = Case::new();
+    let once = case.answered(0);
+    let reused = TcpSocket { segments_received: 5, ..once };
+    let aborted = |sent, pending, age| TcpSocket {
+        phase: Phase::Aborted,
+        sent,
+        pending,
+        seen_at: case.now + ms(age),
+        ..case.request(age)
+    };
+    let closed = |socket, unread| TcpSocket { phase: Phase::Ended, unread, ..socket };
+    let late = |sent| TcpSocket { seen_at: case.now + ms(1000), ..aborted(sent, 0, 5000) };
+    for (what, before, end, is_fault) in [
+        ("keep-alive", reused, TcpSocket { since_received: ms(0), ..aborted(1, 0, 100) }, true),
+        ("after the ACK of the last answer", reused, aborted(1, 0, 0), false),
+        ("keep-alive, with the request unread", reused, closed(reused, 80), true),
+        ("after long work", case.request(4000), late(0), true),
+        ("after long work on a later request", TcpSocket { since_sent: ms(4000), ..reused }, late(1), true),
+        ("after a TLS handshake", closed(reused, 0), aborted(1, 0, 0), true),
+        ("after the only answer", closed(once, 0), aborted(1, 0, 0), false),
+        ("after a late answer", case.request(4000), aborted(1, 0, 0), false),
+        ("after the last answer", reused, aborted(201, 200, 0), false),
+        ("with close_notify unread", reused, closed(reused, 25), false),
+        ("an idle timeout", reused, aborted(1, 0, 1000), false),
+        ("a client that never asks", case.from(CLIENT), late(0), false),
+    ] {
+        let mut case = Case::new();
+        case.watch.see(&before);
+        case.watch.see(&end);
+        assert_eq!(case.watch.serving.resets_some(end.seen_at), is_fault, "{what}");
+    }
+}
