@@ -145,6 +145,9 @@ fn add_harms(
         match findings.iter_mut().find(explains) {
             Some(cause) => {
                 cause.severity = cause.severity.max(harm.severity);
+                if is_at_server && FindingKind::ClientsUnanswered.is(&cause.kind) {
+                    cause.hint = format!("{}; otherwise {}", harm.hint, cause.hint);
+                }
                 let figures = harm.evidence.first().map(|figures| format!("; {figures}"));
                 cause.evidence.push(harm.summary + &figures.unwrap_or_default());
             }

@@ -73,7 +73,7 @@ const STALLS: Row = Row {
            some memory, raise the limits of its cgroups, or move containers to other hosts",
 };
 
-pub(super) const ROWS: [Row; 9] = [
+pub(super) const ROWS: [Row; 10] = [
     Row {
         failed: &["UdpRcvbufErrors", "Udp6RcvbufErrors", "UdpMemErrors", "Udp6MemErrors"],
         all: &["UdpInDatagrams", "Udp6InDatagrams", "UdpInErrors", "Udp6InErrors"],
@@ -88,7 +88,7 @@ pub(super) const ROWS: [Row; 9] = [
         all: &["TcpExtListenOverflows", "TcpExtTCPReqQFullDrop", "TcpPassiveOpens"],
         unit: "attempts to connect",
         text: "the queue of a listening socket overflows",
-        hint: "the program accepts too slowly, and `ss -ltn` in the container shows on which port; add workers or replicas, or \
+        hint: "the program accepts too slowly, and `ss -ltn` in the container shows on which port; add CPU, workers or replicas, or \
                for bursts raise its backlog and net.core.somaxconn",
         ..DROPS
     },
@@ -128,6 +128,16 @@ pub(super) const ROWS: [Row; 9] = [
         failed: &["TcpExtIPReversePathFilter"],
         text: "the reverse path filter drops packets",
         hint: "the container's route to their senders uses another interface; set net.ipv4.conf.all.rp_filter=2 in it",
+        ..DROPS
+    },
+    // A program that does not block may try again, and then loses nothing.
+    Row {
+        failed: &["UdpSndbufErrors", "Udp6SndbufErrors"],
+        all: &["UdpSndbufErrors", "Udp6SndbufErrors", "UdpOutDatagrams", "Udp6OutDatagrams"],
+        min_percent: 10,
+        is_mild: true,
+        text: "outgoing UDP datagrams overflow a queue",
+        hint: "look for drops in `tc -s qdisc` in the container; or raise the program's SO_SNDBUF, or let it send more slowly",
         ..DROPS
     },
     // On a quiet host, one container at its own limit is enough for this.

@@ -136,8 +136,8 @@ impl Container {
         let (does, seen, hint) = match how {
             Neglect::Unaccepted => (
                 "does not accept connections",
-                "wait in the accept queue, which does not move",
-                "the program is stopped or hangs, or all its workers or file descriptors are in use: look at `ps` and at its log, or restart the container",
+                "wait too long in the accept queue",
+                "the program is stopped, hangs or lacks CPU, or all its workers or file descriptors are in use: look at `ps`, its CPU limit and its log, or restart the container",
             ),
             Neglect::Unread => (
                 "accepts connections and never answers",

@@ -200,6 +200,7 @@ impl Serving {
             let can_compare = self.is_backend || port.answered_at.is_some();
             !port.accepts
                 && port.queued.values().any(|it| is_silent(port) || it.since_received >= MIN_PATIENCE)
+                || port.unaccepted().is_some()
                 || port.failures(now).any(|failure| can_compare || failure.how != Neglect::Closed)
                 || can_compare && is_silent(port) && !port.waiting.is_empty() && !port.has_patient_clients
         };
@@ -335,16 +336,16 @@ impl Port {
         })
     }
 
-    /// A queue that moves belongs to a busy program, and not to one that hangs.
+    /// A queue that moves belongs to a busy program, which is no fault until its clients give up there.
     fn unaccepted(&self) -> Option<(Neglect, Vec<IpAddr>, bool)> {
         let longest = self.queued.values().map(|it| it.since_received).max()?;
         let has_given_up = |it: &TcpSocket| it.phase == Phase::PeerClosed && patience(it) >= MIN_PATIENCE;
-        let is_certain =
-            self.is_queue_full || longest > MAX_PATIENCE || self.queued.values().any(has_given_up);
+        let given_up = self.queued.values().filter(|it| has_given_up(it)).count();
+        let is_certain = self.is_queue_full || longest > MAX_PATIENCE || given_up > 0;
         let clients = Vec::from_iter(self.queued.values().map(|it| it.other.ip()));
         let is_stuck =
             !self.accepts && longest >= PROMPT && (self.is_queue_full || clients.len() >= MIN_VICTIMS);
-        is_stuck.then_some((Neglect::Unaccepted, clients, is_certain))
+        (is_stuck || given_up >= MIN_VICTIMS).then_some((Neglect::Unaccepted, clients, is_certain))
     }
 
     fn unanswered(&self, now: Duration) -> Option<(Neglect, Vec<IpAddr>, bool)> {

@@ -47,3 +47,11 @@ fn a_fault_on_the_way_explains_stalls_but_no_program_that_hangs() {
     assert_eq!(named(lossy(), [towards_node_3(ConnectionsStall)]), ["packet_loss 2,3"]);
     assert_eq!(named(lossy(), [at("web", RequestsUnanswered)]).len(), 2);
 }
+
+#[test]
+fn an_overflow_gives_the_first_hint_for_unanswered_clients() {
+    let mut cluster = Cluster::healthy(3);
+    let overflow = Symptom { hint: "raise the backlog".to_owned(), ..at("web", KernelDrops) };
+    cluster.report(2).symptoms = vec![overflow, at("web", ClientsUnanswered)];
+    assert!(matches!(&cluster.findings()[..], [it] if it.hint.starts_with("raise the backlog")));
+}

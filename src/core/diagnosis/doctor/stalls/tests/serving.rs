@@ -120,7 +120,7 @@ fn a_late_answer_of_another_backend_may_be_that_of_a_long_poll() {
 }
 
 #[test]
-fn an_accept_queue_is_a_fault_only_while_it_stands_still() {
+fn an_accept_queue_is_a_fault_only_while_it_stands_still_or_clients_give_up() {
     let mut case = Case::new();
     case.see(3, TcpSocket { has_owner: false, ..case.request(3000) });
     assert_eq!(case.found(), format!("Warning: {DOES_NOT_ACCEPT}"));
@@ -128,6 +128,8 @@ fn an_accept_queue_is_a_fault_only_while_it_stands_still() {
     assert_eq!(case.found(), format!("Error: {DOES_NOT_ACCEPT}"));
     case.watch.see(&TcpSocket { id: 1, ..case.request(3000) });
     assert_eq!(case.found(), "");
+    case.see(2, TcpSocket { has_owner: false, ..case.given_up(1000) });
+    assert_eq!(case.found(), format!("Error: {DOES_NOT_ACCEPT}"));
 
     case.queue.is_full = true;
     case.look_again(ms(0));
