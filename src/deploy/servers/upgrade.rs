@@ -175,8 +175,9 @@ fn faults(
 
 /// Such faults come and go whatever the agent's version is, and an agent of 0.3.0 could not report them before its upgrade.
 fn comes_from_load(finding: &Finding) -> bool {
+    use FindingKind::{ContainersUnexamined, HostStalls, KernelDrops, ResolverSlow};
     match FindingKind::of(&finding.kind) {
-        Some(FindingKind::KernelDrops | FindingKind::HostStalls | FindingKind::ResolverSlow) => true,
+        Some(KernelDrops | HostStalls | ResolverSlow | ContainersUnexamined) => true,
         Some(FindingKind::RequestsUnanswered) => finding.severity == Severity::Warning,
         _ => false,
     }

@@ -223,6 +223,7 @@ kinds! {
         MulticastOff = "multicast_off", Warning,
             "A container keeps sending broadcasts or multicasts in a network without [`--multicast`](../how-to/multicast.md).";
         MulticastLimit = "multicast_limit", Warning, "Broadcasts or multicasts exceed a [limit](../how-to/multicast.md#limits).";
+        ContainersUnexamined = "containers_unexamined", Warning, "A node had no time to look into some of its containers, or could not read their sockets and counters.";
         NamespaceMissing = "namespace_missing", Warning, "An endpoint waits for its network namespace.";
         EndpointRejected = "endpoint_rejected", Error,
             "An endpoint has an address that is reserved or not granted to its node, so the other nodes ignore it.",

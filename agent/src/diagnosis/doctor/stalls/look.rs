@@ -43,7 +43,7 @@ impl Look {
             Ok(Self { container, watch, endings })
         };
         let failed =
-            |error: &anyhow::Error| tracing::debug!(error = format!("{error:#}"), "cannot list sockets");
+            |error: &anyhow::Error| tracing::info!(error = format!("{error:#}"), "cannot list sockets");
         netns::run_in(&netns, begin).await.inspect_err(failed).ok()
     }
 
@@ -82,5 +82,7 @@ fn list(tables: &Tables, watch: &Mutex<Watch>) -> Result<()> {
     let counters = counters::read()?;
     let mut watch = watch.lock();
     watch.list(&tables.queues, &counters, clock::since_boot());
-    Ok(tables.connections(|socket| watch.see(socket))?)
+    tables.connections(|socket| watch.see(socket))?;
+    watch.listed_at = Some(clock::since_boot());
+    Ok(())
 }

@@ -69,8 +69,8 @@ impl Watches {
         let mut containers = Container::all(&scene);
         // A crowded node may not get to all of them, so the next examination begins with the others.
         containers.sort_by_cached_key(|it| {
-            let read_at = self.0.get(&it.netns.id).and_then(|watch| watch.lock().trend.read_at());
-            (!it.is_due(before, Depth::Routine), it.service.is_none(), read_at)
+            let listed_at = self.0.get(&it.netns.id).and_then(|watch| watch.lock().listed_at);
+            (!it.is_due(before, Depth::Routine), listed_at, it.service.is_none())
         });
         let present = BTreeSet::from_iter(containers.iter().map(|it| it.netns.id));
         self.0.retain(|id, _| present.contains(id));
@@ -102,6 +102,9 @@ impl Watches {
         let mut symptoms = Vec::new();
         for (container, watch) in &all {
             let watch = watch.lock();
+            if depth == Depth::Thorough && netns::exists(&container.netns) {
+                symptoms.extend(container.unexamined(&watch, now));
+            }
             let is_judged = looks.iter().any(|look| look.container.netns.id == container.netns.id);
             let stalls =
                 if is_judged { container.symptoms(&scene, &watch, &reaches, now) } else { Vec::new() };

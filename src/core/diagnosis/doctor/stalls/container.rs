@@ -116,6 +116,15 @@ impl Container {
         all.map(|symptom| Symptom { endpoints: vec![self.name.to_string()], ..symptom }).collect()
     }
 
+    /// A warning unless its sockets were listed in the last minute. So several runs can cover a crowded node.
+    pub fn unexamined(&self, watch: &Watch, now: Duration) -> Option<Symptom> {
+        let hint = "run `overlayctl doctor` again, which begins with these; if they remain, look for \"cannot list sockets\" in the agent's log";
+        let texts = ["some containers were not examined", "their faults are unknown", hint];
+        let symptom = symptom(FindingKind::ContainersUnexamined, texts);
+        let is_unknown = watch.listed_at.is_none_or(|at| now >= at + Duration::from_mins(1));
+        is_unknown.then(|| Symptom { endpoints: vec![self.name.to_string()], ..symptom })
+    }
+
     /// What its counters show.
     pub fn counted_symptoms(&self, watch: &Watch, now: Duration) -> Vec<Symptom> {
         let mut symptoms = watch.trend.of_container(self.name.as_str(), watch.serving.resets_some(now), now);

@@ -47,6 +47,8 @@ const MAX_PATIENCE: Duration = Duration::from_secs(12);
 pub struct Watch {
     /// The readings of its counters, also from between the looks.
     pub trend: Trend,
+    /// When all its sockets were last listed.
+    pub listed_at: Option<Duration>,
     gateways: Vec<IpAddr>,
     serving: Serving,
     transfers: Transfers,

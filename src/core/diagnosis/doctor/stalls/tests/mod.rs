@@ -171,3 +171,13 @@ fn a_suspect_is_compared_with_the_other_backends() {
     let siblings = Container::siblings(&case.scene(), &service.unwrap(), &endpoints);
     assert_eq!(Vec::from_iter(siblings.keys().copied()), [node_id(2)]);
 }
+
+#[test]
+fn a_container_without_a_whole_recent_listing_is_unexamined() {
+    let mut case = Case::new();
+    let container = case.container();
+    assert_eq!(container.unexamined(&case.watch, case.now).unwrap().endpoints, ["c1"]);
+    case.watch.listed_at = Some(case.now);
+    assert!(container.unexamined(&case.watch, case.now + ms(10_000)).is_none());
+    assert!(container.unexamined(&case.watch, case.now + ms(60_000)).is_some());
+}
