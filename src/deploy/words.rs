@@ -10,11 +10,14 @@ pub(crate) fn overlayctl_on(login: Option<&Destination>) -> String {
     )
 }
 
-/// Writes a word of a command so that a shell does not change it.
+/// Writes a word of a command so that a shell does not change it. Backslashes stand outside of the quotes, where fish reads
+/// them as `sh` does.
 pub fn quoted(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
+    // zsh expands `=ls`, and fish `%self`.
+    if !word.is_empty() && !word.starts_with(['=', '%']) && word.bytes().all(is_plain) {
         return word.to_owned();
     }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    let escaped = word.chars().map(|it| if "'\\".contains(it) { format!("'\\{it}'") } else { it.into() });
+    format!("'{}'", escaped.collect::<String>())
 }

@@ -7,4 +7,4 @@ mod session;
 pub(crate) use overlay_core::config::Destination;
 
 pub(crate) use self::failure::{Failure, Messages, is_refusal, refusal_hint};
-pub(crate) use self::session::{Session, private_socket, quote, read_marked_line};
+pub(crate) use self::session::{Session, private_socket, read_marked_line};

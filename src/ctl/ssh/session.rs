@@ -13,6 +13,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use overlay_deploy::quoted;
 use parking_lot::Mutex;
 
 use super::{Destination, Failure, Messages};
@@ -171,7 +172,7 @@ impl Session {
     pub(crate) fn command(&self, words: &[&str]) -> Command {
         let flags = ["-T", "-oControlMaster=no", "-oLogLevel=ERROR"];
         let mut command = ssh(&flags, &self.latest().options, &self.destination);
-        command.arg(Vec::from_iter(words.iter().map(|word| quote(word))).join(" "));
+        command.arg(Vec::from_iter(words.iter().map(|word| quoted(word))).join(" "));
         command
     }
 
@@ -236,15 +237,6 @@ fn ssh(flags: &[&str], options: &[String], destination: &Destination) -> Command
     command
 }
 
-/// Quotes a word for the host's shell. Backslashes stand outside of the quotes, where fish reads them as `sh` does.
-pub(crate) fn quote(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:,+".contains(it)) {
-        return word.to_owned();
-    }
-    let escaped = word.chars().map(|it| if "'\\".contains(it) { format!("'\\{it}'") } else { it.into() });
-    format!("'{}'", escaped.collect::<String>())
-}
-
 /// Skips what the host's shell prints when it starts, and returns what follows `mark` on its line. It reads no byte more.
 pub(crate) fn read_marked_line(output: &mut impl Read, mark: &str) -> io::Result<Option<String>> {
     let mut line = Vec::new();
@@ -269,7 +261,9 @@ pub(crate) fn private_socket() -> Result<PathBuf, Failure> {
         path.symlink_metadata().is_ok_and(|it| it.is_dir() && it.uid() == user && it.mode() & 0o077 == 0)
     };
     // `ssh` expands some characters in the path, and a socket's path has at most 107 bytes.
-    let is_plain = |path: &OsString| path.to_str().is_some_and(|it| it.len() < 50 && quote(it) == it);
+    let is_plain = |path: &OsString| {
+        path.to_str().is_some_and(|it| it.len() < 50 && !it.contains('%') && quoted(it) == it)
+    };
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").filter(is_plain).map(PathBuf::from);
     let parent = runtime.filter(|path| is_private(path)).unwrap_or_else(|| "/tmp".into());
     let folder = parent.join(format!("overlayctl-{user}"));
@@ -291,7 +285,7 @@ mod tests {
     fn a_shell_reads_each_quoted_word_as_it_was() {
         let words =
             ["plain", "", "a b", "it's", "$HOME `id` \"x\"", "back\\slash\\", "two\nlines", "*", "~", "a=b"];
-        let line = format!("printf '%s|' {}", words.map(quote).join(" "));
+        let line = format!("printf '%s|' {}", words.map(quoted).join(" "));
         let output = Command::new("sh").args(["-c", &line]).output().unwrap();
         assert_eq!(String::from_utf8(output.stdout).unwrap(), words.join("|") + "|");
     }

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use overlay_api::{DirectedRule, PolicyEdits};
+use overlay_deploy::quoted;
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::files;
 use crate::output::json;
-use crate::ssh::quote;
 
 /// The former policies go into a file if the command would have more bytes.
 const MAX_LENGTH: usize = 2000;
@@ -22,7 +22,7 @@ pub(super) fn command(
     is_dry_run: bool,
 ) -> Result<Option<String>, Error> {
     let line = |words: Vec<String>| {
-        let words = Vec::from_iter(words.into_iter().chain(target(client)).map(|word| quote(&word)));
+        let words = Vec::from_iter(words.into_iter().chain(target(client)).map(|word| quoted(&word)));
         format!("overlayctl policy {}", words.join(" "))
     };
     let whole = line(words(edits).map_err(io::Error::from)?);
