@@ -8,7 +8,7 @@ use overlay_deploy::compose::{
 };
 
 use super::Archive;
-use crate::commands::compose::up::images::ImageStore;
+use crate::commands::compose::hosts::ImageStore;
 use crate::error::{Error, failure};
 use crate::steps::{self, Reporter};
 

@@ -7,8 +7,7 @@ use std::path::Path;
 
 use overlay_deploy::compose::{History, Image, ImageTags, Placing};
 
-use crate::commands::compose::hosts::Host;
-use crate::commands::compose::up::images::ImageStore;
+use crate::commands::compose::hosts::{Host, ImageStore};
 use crate::error::Error;
 
 const SCRIPT: &str = concat!(include_str!("../up/sums.sh"), include_str!("shelf.sh"));

@@ -7,6 +7,7 @@
 //! | `watch` | ends the work on a host whose Docker shows no life |
 //! | `docker` | lets this machine's Docker and Compose work on a host |
 //! | `files` | reaches a project's files, whichever account has deployed them |
+//! | `images` | pulls, names and keeps a project's images on a host |
 //! | `places` | asks a host what it has where a project's data may be |
 //! | `survey` | asks the hosts |
 //! | `record` | stores what a project has on a host |
@@ -14,6 +15,7 @@
 mod docker;
 mod files;
 mod host;
+mod images;
 mod logins;
 mod places;
 mod record;
@@ -23,6 +25,7 @@ mod watch;
 pub(super) use self::docker::DOCKER;
 pub(super) use self::files::Files;
 pub(super) use self::host::Host;
+pub(super) use self::images::ImageStore;
 pub(super) use self::logins::{Logins, with_recovery};
 pub(super) use self::places::all_containers;
 pub(super) use self::survey::{Placed, check_access, containers, foreign_note, inventory};

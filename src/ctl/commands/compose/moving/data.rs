@@ -6,8 +6,8 @@ use overlay_api::text::list;
 use overlay_deploy::compose::{CopyContent, DataCopy};
 
 use super::helper::Helper;
-use super::text::size;
 use crate::error::{Error, failure};
+use crate::output::size;
 use crate::steps::{self, Reporter};
 
 /// The time between two reports of the copy.

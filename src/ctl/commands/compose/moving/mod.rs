@@ -27,7 +27,6 @@ use overlay_deploy::compose::{
 
 use self::helper::Helper;
 use self::places::Origin;
-pub(super) use self::text::size;
 use self::transfer::{Transfer, arrival};
 use super::clients::Clients;
 use super::source::{Source, SourceArgs};

@@ -6,7 +6,7 @@ use overlay_api::HOLD_TIME;
 use overlay_api::text::list;
 use overlay_deploy::compose::{CopyContent, CopyState, ImageSource, MovePlan, MoveStep, ProjectPlan};
 
-use crate::output::{printable, table};
+use crate::output::{printable, size, table};
 
 /// How many names a line lists.
 const MAX_NAMES: usize = 10;
@@ -97,11 +97,4 @@ pub(super) fn revival(service: &str, node: &str, is_dry_run: bool) -> String {
         "The old copy on {node} {verb} again, without what was written since the move. `overlayctl compose up` starts {service} on it."
     );
     printable(&line) + "\n"
-}
-
-pub(in crate::commands::compose) fn size(bytes: u64) -> String {
-    match bytes {
-        ..1_000_000 => format!("{} kB", bytes.div_ceil(1000)),
-        _ => format!("{} MB", bytes / 1_000_000),
-    }
 }

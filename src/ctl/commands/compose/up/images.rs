@@ -1,100 +1,22 @@
-//! Pulls images, and brings them to the hosts that lack them. Before a name moves, its image gets a tag of ours: the containerd
-//! store may drop an image without a name, also while a container runs it.
+//! Pulls images, and brings them to the hosts that lack them.
 
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::{Arc, Weak};
 
 use overlay_deploy::compose::{
-    Access, ClusterSurvey, ComposeService, Delivery, Holder, Image, ImageSource, ImageTags, Pull, PullGroup,
+    Access, ClusterSurvey, ComposeService, Delivery, Holder, Image, ImageSource, Pull, PullGroup,
 };
 use parking_lot::Mutex;
 
 use super::saved::SavedImage;
 use super::workshop::Workshop;
-use crate::commands::compose::hosts::{DOCKER, Host, Logins};
-use crate::error::{Error, failure};
-use crate::shell::process::capture;
+use crate::commands::compose::hosts::{DOCKER, ImageStore, Logins};
+use crate::error::Error;
 use crate::steps::{self, Reporter};
 
 /// The hosts that have pulled an image, with what they have got, and why an architecture has not got it.
 pub(in crate::commands::compose) type PullOutcome = (Vec<(usize, Image)>, Option<Error>);
-
-/// The images that a project has on one host.
-pub(in crate::commands::compose) struct ImageStore<'a> {
-    pub(crate) host: &'a Host,
-    pub(crate) project: &'a str,
-}
-
-impl ImageStore<'_> {
-    /// Keeps an image for a failed release and for a rollback. Each new tag makes an image look newer, so it gets only one.
-    pub(crate) fn keep(&self, image: &Image) -> Result<(), Error> {
-        let tags = ImageTags::of(self.project);
-        let fingerprint = image.fingerprint();
-        let first = tags.kept(&fingerprint);
-        let twin = tags.twin(&fingerprint, &image.id);
-        if image.has_tag(&first) || image.has_tag(&twin) {
-            return Ok(());
-        }
-        let script = r#"if docker image inspect "$2" >/dev/null 2>&1; then tag=$3; else tag=$2; fi; docker tag "$1" "$tag""#;
-        self.host.script("keep an image", script, &[&image.id, &first, &twin]).map(drop)
-    }
-
-    /// Keeps the image that has a name, if there is one.
-    pub(crate) fn keep_named(&self, name: &str) -> Result<(), Error> {
-        self.host.image(name)?.map_or(Ok(()), |image| self.keep(&image))
-    }
-
-    /// Gives an image a name. A name with a digest cannot be given.
-    pub(crate) fn tag(&self, image: &str, name: &str) -> Result<(), Error> {
-        if name.contains('@') {
-            return Ok(());
-        }
-        self.host.run(&format!("name an image {name}"), &["docker", "tag", "--", image, name]).map(drop)
-    }
-
-    /// Pulls an image with this machine's credentials. `name` is what messages call it.
-    pub(crate) fn pull(
-        &self,
-        reference: &str,
-        name: &str,
-        platform: Option<&str>,
-        reporter: &Reporter,
-    ) -> Result<Image, Error> {
-        let host = self.host;
-        reporter.say(&host.name, format!("pulling {name}"));
-        let mut command = Command::new(DOCKER);
-        host.lend_docker(&mut command)?.env_remove("DOCKER_DEFAULT_PLATFORM").args(["pull", "--quiet"]);
-        command.args(platform.map(|platform| format!("--platform={platform}"))).args(["--", reference]);
-        capture(&mut command, &mut |_| Ok(())).map_err(|cause| {
-            let hint = "check the name; run `docker login` on this machine; or pull, build or load the image here, and it is copied";
-            host.silence().unwrap_or_else(|| failure(format!("{}: cannot pull {name}: {cause}", host.name), hint))
-        })?;
-        let image = self.arrived(reference)?;
-        self.mark_pulled(&image).map(|()| image)
-    }
-
-    fn mark_pulled(&self, image: &Image) -> Result<(), Error> {
-        self.tag(&image.id, &ImageTags::of(self.project).pulled(&image.fingerprint()))
-    }
-
-    /// Pulls an image, and makes it the newest one of its name.
-    fn pull_as(
-        &self,
-        reference: &str,
-        name: &str,
-        platform: Option<&str>,
-        reporter: &Reporter,
-    ) -> Result<Image, Error> {
-        let image = self.pull(reference, name, platform, reporter)?;
-        self.tag(&image.id, name)?;
-        self.arrived(name)
-    }
-
-    fn arrived(&self, name: &str) -> Result<Image, Error> {
-        self.host.image(name)?.ok_or_else(|| self.host.error(&format!("find {name}"), "it has not arrived"))
-    }
-}
 
 /// Keeps the images that the containers of these services run, before a build. Any host may be the machine that builds.
 pub(in crate::commands::compose) fn keep_all(

@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::commands::compose::hosts::{DOCKER, Host};
-use crate::commands::compose::moving::size;
 use crate::error::{Error, failure};
+use crate::output::size;
 use crate::steps::Reporter;
 
 /// Prints the layers of the images that have the layer `$1`. An answer that lacks an image only makes a copy larger.

@@ -1,0 +1,88 @@
+//! Pulls, names and keeps the images of one host. Before a name moves, its image gets a tag of ours: the containerd store may
+//! drop an image without a name, also while a container runs it.
+
+use std::process::Command;
+
+use overlay_deploy::compose::{Image, ImageTags};
+
+use super::docker::DOCKER;
+use super::host::Host;
+use crate::error::{Error, failure};
+use crate::shell::process::capture;
+use crate::steps::Reporter;
+
+/// The images that a project has on one host.
+pub(in crate::commands::compose) struct ImageStore<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) project: &'a str,
+}
+
+impl ImageStore<'_> {
+    /// Keeps an image for a failed release and for a rollback. Each new tag makes an image look newer, so it gets only one.
+    pub(crate) fn keep(&self, image: &Image) -> Result<(), Error> {
+        let tags = ImageTags::of(self.project);
+        let fingerprint = image.fingerprint();
+        let first = tags.kept(&fingerprint);
+        let twin = tags.twin(&fingerprint, &image.id);
+        if image.has_tag(&first) || image.has_tag(&twin) {
+            return Ok(());
+        }
+        let script = r#"if docker image inspect "$2" >/dev/null 2>&1; then tag=$3; else tag=$2; fi; docker tag "$1" "$tag""#;
+        self.host.script("keep an image", script, &[&image.id, &first, &twin]).map(drop)
+    }
+
+    /// Keeps the image that has a name, if there is one.
+    pub(crate) fn keep_named(&self, name: &str) -> Result<(), Error> {
+        self.host.image(name)?.map_or(Ok(()), |image| self.keep(&image))
+    }
+
+    /// Gives an image a name. A name with a digest cannot be given.
+    pub(crate) fn tag(&self, image: &str, name: &str) -> Result<(), Error> {
+        if name.contains('@') {
+            return Ok(());
+        }
+        self.host.run(&format!("name an image {name}"), &["docker", "tag", "--", image, name]).map(drop)
+    }
+
+    /// Pulls an image with this machine's credentials. `name` is what messages call it.
+    pub(crate) fn pull(
+        &self,
+        reference: &str,
+        name: &str,
+        platform: Option<&str>,
+        reporter: &Reporter,
+    ) -> Result<Image, Error> {
+        let host = self.host;
+        reporter.say(&host.name, format!("pulling {name}"));
+        let mut command = Command::new(DOCKER);
+        host.lend_docker(&mut command)?.env_remove("DOCKER_DEFAULT_PLATFORM").args(["pull", "--quiet"]);
+        command.args(platform.map(|platform| format!("--platform={platform}"))).args(["--", reference]);
+        capture(&mut command, &mut |_| Ok(())).map_err(|cause| {
+            let hint = "check the name; run `docker login` on this machine; or pull, build or load the image here, and it is copied";
+            host.silence().unwrap_or_else(|| failure(format!("{}: cannot pull {name}: {cause}", host.name), hint))
+        })?;
+        let image = self.arrived(reference)?;
+        self.mark_pulled(&image).map(|()| image)
+    }
+
+    pub(crate) fn mark_pulled(&self, image: &Image) -> Result<(), Error> {
+        self.tag(&image.id, &ImageTags::of(self.project).pulled(&image.fingerprint()))
+    }
+
+    /// Pulls an image, and makes it the newest one of its name.
+    pub(crate) fn pull_as(
+        &self,
+        reference: &str,
+        name: &str,
+        platform: Option<&str>,
+        reporter: &Reporter,
+    ) -> Result<Image, Error> {
+        let image = self.pull(reference, name, platform, reporter)?;
+        self.tag(&image.id, name)?;
+        self.arrived(name)
+    }
+
+    pub(crate) fn arrived(&self, name: &str) -> Result<Image, Error> {
+        self.host.image(name)?.ok_or_else(|| self.host.error(&format!("find {name}"), "it has not arrived"))
+    }
+}
