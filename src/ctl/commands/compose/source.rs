@@ -145,6 +145,8 @@ pub(super) struct Source<'a> {
     folder: PathBuf,
     /// For an earlier release, the variables of its secrets and configs. The user's files of variables then do not count.
     variables: Option<BTreeMap<String, String>>,
+    /// The options of `up` that a hint repeats, each after a space.
+    pub(super) up_flags: String,
 }
 
 impl<'a> Source<'a> {
@@ -157,8 +159,14 @@ impl<'a> Source<'a> {
         };
         let parent = paths.first().filter(|path| !files::is_stdin(path)).and_then(|path| path.parent());
         let folder = args.project_directory.as_deref().or(parent).unwrap_or(Path::new("."));
-        let mut source =
-            Self { args, files: Vec::new(), input: Vec::new(), folder: absolute(folder), variables: None };
+        let mut source = Self {
+            args,
+            files: Vec::new(),
+            input: Vec::new(),
+            folder: absolute(folder),
+            variables: None,
+            up_flags: String::new(),
+        };
         for path in &paths {
             let name = files::name(path);
             let content = files::read(path, MAX_FILE_BYTES)?;
@@ -182,6 +190,7 @@ impl<'a> Source<'a> {
             input: Vec::new(),
             folder: PathBuf::from("/"),
             variables: Some(variables),
+            up_flags: String::new(),
         }
     }
 
@@ -267,9 +276,10 @@ impl<'a> Source<'a> {
         let file = self.files.iter().max_by_key(|(_, content)| error.depth_in(content));
         let line = file.and_then(|(_, content)| error.line_in(content));
         let line = line.map(|line| format!(" line {line}:")).unwrap_or_default();
+        let up = "`overlayctl compose up";
         failure(
             format!("{}:{line} {error}", file.map_or("the Compose file", |(name, _)| name)),
-            self.args.repeated_in(error.hint()),
+            self.args.repeated_in(&error.hint().replace(up, &format!("{up}{}", self.up_flags))),
         )
     }
 

@@ -47,8 +47,9 @@ fn nothing_starts_without_the_data_of_plain_compose() {
         )?;
         let plan = |data: &str| format!("DATA={data} compose -p blog -f blog.yaml up --dry-run | tr -s ' '");
         stage.expect(&plan("/srv/rows"), &["db n2 start", "streaming n2 start"])?;
-        let in_other_folder = ["n2 has /var/tmp/apps/blog/data", "--start-empty db"];
-        stage.expect("! DATA=./data compose -p blog -f blog.yaml up", &in_other_folder)?;
+        let up = "up --build --scale streaming=0 --wait-timeout 90";
+        let in_other_folder = ["n2 has /var/tmp/apps/blog/data", &format!("{up} --start-empty db")];
+        stage.expect(&format!("! DATA=./data compose -p blog -f blog.yaml {up}"), &in_other_folder)?;
 
         second.run("mv /root/.ssh/authorized_keys /root/keys")?;
         for data in ["data", "/srv/rows", "./data"] {

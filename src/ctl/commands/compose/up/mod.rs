@@ -41,6 +41,7 @@ use std::time::Duration;
 use clap::Args;
 use overlay_api::model::NodeId;
 use overlay_deploy::compose::{ClusterSurvey, ComposeError, ImageRequest, Project, UpOptions, plan};
+use overlay_deploy::quoted;
 
 pub(super) use self::copies::Folder;
 pub(super) use self::deployer::Deployer;
@@ -94,6 +95,22 @@ pub(super) struct UpArgs {
     wait: bool,
 }
 
+impl UpArgs {
+    /// The options without which the `up` of a hint would deploy something else. The hint chooses the services.
+    fn repeated(&self) -> String {
+        let switches = [
+            (self.build, " --build"),
+            (self.pull == "always", " --pull always"),
+            (self.force_recreate, " --force-recreate"),
+            (self.remove_orphans, " --remove-orphans"),
+        ];
+        let switches = switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
+        let scales = self.scale.iter().map(|(name, count)| format!(" --scale {}={count}", quoted(name)));
+        let timeout = self.wait_timeout.map(|time| format!(" --wait-timeout {}", time.as_secs()));
+        switches.chain(scales).chain(timeout).collect()
+    }
+}
+
 fn scale(text: &str) -> Result<(String, usize), String> {
     let parsed =
         text.split_once('=').and_then(|(service, count)| Some((service.to_owned(), count.parse().ok()?)));
@@ -133,7 +150,8 @@ pub(super) fn run(
 }
 
 fn read<'a>(source: &'a SourceArgs, args: &UpArgs, progress: &mut dyn Write) -> Result<Input<'a>, Error> {
-    let source = Source::find(source)?;
+    let mut source = Source::find(source)?;
+    source.up_flags = args.repeated();
     let blame = |error: ComposeError| source.blame(&error);
     let mut project = source.read_for(&args.services, progress)?;
     args.scale.iter().try_for_each(|(service, count)| project.scale(service, *count)).map_err(blame)?;
