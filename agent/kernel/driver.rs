@@ -13,11 +13,12 @@ nix::ioctl_readwrite_bad!(
     libc::ifreq
 );
 
-/// The numbers of the commands: to describe the driver, to count and to list a set of names, and to read the features.
+/// The numbers of the commands: to describe the driver, to count and to list a set of names, and to read the features and queues.
 const GET_DRIVER: u32 = 0x03;
 const COUNT_NAMES: u32 = 0x37;
 const GET_NAMES: u32 = 0x1b;
 const GET_FEATURES: u32 = 0x3a;
+const GET_CHANNELS: u32 = 0x3c;
 
 /// The set with the names of the features. Their bits differ between kernels.
 const FEATURE_NAMES: u32 = 4;
@@ -27,12 +28,21 @@ const NAME: usize = 32;
 const DRIVER_INFO: usize = 192;
 /// The length of `struct ethtool_get_features_block`, which has four words about 32 features.
 const BLOCK: usize = 16;
+/// The length of `struct ethtool_channels` after the command. It ends with the number of combined queues.
+const CHANNELS: usize = 32;
 
 /// Returns the name of a device's driver, as `ethtool -i` shows it. `None` if the kernel does not tell.
 pub(super) fn driver(device: &str) -> Option<String> {
     // SAFETY: the kernel writes one `struct ethtool_drvinfo`.
     let info = unsafe { ask(device, &[GET_DRIVER], DRIVER_INFO) }?;
     name(&info[..NAME]).map(str::to_owned)
+}
+
+/// Returns whether a device has a combined queue for the number of each CPU. `None` if the kernel does not tell.
+pub(super) fn has_queue_per_cpu(device: &str) -> Option<bool> {
+    // SAFETY: the kernel writes one `struct ethtool_channels`.
+    let queues = u32::from_ne_bytes(*unsafe { ask(device, &[GET_CHANNELS], CHANNELS) }?.last_chunk()?);
+    Some(aya::util::online_cpus().ok()?.iter().all(|cpu| *cpu < queues))
 }
 
 /// Returns the states of a device's features, which have these names in `ethtool -k`.
@@ -104,6 +114,7 @@ mod tests {
             ip("link add v1 type veth peer name v2");
             assert_eq!(driver("v1").as_deref(), Some("veth"));
             assert_eq!(driver("v3"), None);
+            assert_eq!(["v1", "v3"].map(has_queue_per_cpu), [Some(false), None]);
             let features = ["tx-tcp-segmentation", "rx-gro", "rx-lro", "no-such-feature"];
             let expected = [Offload::On, Offload::Off, Offload::Unavailable, Offload::Unknown];
             assert_eq!(offloads("v1", features), expected);

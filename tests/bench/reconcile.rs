@@ -196,6 +196,7 @@ impl Agent {
             vtep: vtep(0),
             advertised: vtep(0),
             mtu: 1500,
+            bond: None,
             has_vlans: false,
             gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,

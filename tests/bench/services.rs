@@ -161,6 +161,7 @@ impl ServiceCluster {
             vtep: IpAddr::from([192, 0, 2, 1]),
             advertised: IpAddr::from([192, 0, 2, 1]),
             mtu: 1500,
+            bond: None,
             has_vlans: false,
             gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,

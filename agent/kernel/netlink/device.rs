@@ -1,9 +1,10 @@
 //! Reads the kernel's description of a device.
 
 use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
+    InfoBond, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
 };
 use overlay_api::text::Hinted;
+use overlay_core::datapath::reconcile::bond::Bond;
 use overlay_core::datapath::reconcile::links::{TunnelDevice, USUAL_GSO_MAX_SIZE};
 
 /// A network device.
@@ -36,6 +37,8 @@ pub(crate) struct Device {
     kind: Option<InfoKind>,
     /// The settings of a VXLAN device; `None` for other devices.
     pub(crate) vxlan: Option<VxlanDevice>,
+    /// The settings of a bond, without its members; `None` for other devices.
+    pub(crate) bond: Option<Bond>,
 }
 
 /// The settings of a VXLAN device.
@@ -174,10 +177,23 @@ impl Device {
             match info {
                 LinkInfo::Kind(kind) => self.kind = Some(kind),
                 LinkInfo::Data(InfoData::Vxlan(data)) => self.vxlan = Some(VxlanDevice::from(data)),
+                LinkInfo::Data(InfoData::Bond(data)) => self.bond = Some(read_bond(data)),
                 _ => {}
             }
         }
     }
+}
+
+fn read_bond(data: Vec<InfoBond>) -> Bond {
+    let mut bond = Bond::default();
+    for info in data {
+        match info {
+            InfoBond::Mode(mode) => bond.mode = mode.to_string(),
+            InfoBond::XmitHashPolicy(policy) => bond.hash_policy = policy.to_string(),
+            _ => {}
+        }
+    }
+    bond
 }
 
 impl From<Vec<InfoVxlan>> for VxlanDevice {

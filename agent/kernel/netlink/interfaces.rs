@@ -12,6 +12,7 @@ use overlay_api::model::{Attachment, TunnelStage};
 use overlay_api::text::Hinted;
 use overlay_core::config::Config;
 use overlay_core::containers::exposure;
+use overlay_core::datapath::reconcile::bond::{Bond, BondMember};
 use overlay_core::datapath::reconcile::floating::Lan;
 use overlay_core::datapath::reconcile::links::{
     BridgePort, GatewayDevice, HostDevice, Links, TunnelDevice, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth,
@@ -175,6 +176,9 @@ impl Interfaces {
         let others = cards.iter().filter(|other| other.index != device.index);
         let all = cards.iter().copied().chain(vpns.iter().map(|(vpn, _)| *vpn));
         let kind = device.kind();
+        let members =
+            self.devices.values().filter(|it| device.bond.is_some() && it.controller == Some(device.index));
+        let has_vlans = |device: &Device| self.devices.values().any(|other| other.is_vlan_on(device));
         Ok(Underlay {
             mtu: all.clone().map(Device::mtu16).fold(device.mtu16(), u16::min),
             gso_max_size: all
@@ -191,7 +195,11 @@ impl Interfaces {
                 })
                 .collect(),
             others: others.map(|other| Uplink { device: other.name.clone(), ifindex: other.index }).collect(),
-            has_vlans: self.devices.values().any(|other| other.is_vlan_on(device)),
+            has_vlans: members.clone().chain([device]).any(has_vlans),
+            bond: device
+                .bond
+                .clone()
+                .map(|bond| Bond { members: members.map(bond_member).collect(), ..bond }),
             driver: if kind.is_none() { driver::driver(&device.name) } else { None },
             kind,
             device: device.name.clone(),
@@ -392,6 +400,14 @@ impl Interfaces {
     /// All addresses of this machine, on any device.
     pub fn addresses(&self) -> BTreeSet<IpAddr> {
         self.addresses.iter().map(|held| held.net.addr()).collect()
+    }
+}
+
+fn bond_member(Device { name, .. }: &Device) -> BondMember {
+    BondMember {
+        device: name.clone(),
+        driver: driver::driver(name),
+        has_queue_per_cpu: driver::has_queue_per_cpu(name) == Some(true),
     }
 }
 

@@ -99,6 +99,8 @@ settings_with_flags! {
         /// The hook that forwards clients' packets for published ports: `xdp`, `tc`, or `auto`.
         mesh_hook: MeshHook = MeshHook::Auto,
             flag("HOOK", "The hook that forwards clients' packets for published ports: auto, xdp or tc");
+        /// Whether `mesh_hook = "auto"` uses [XDP on a bond](../how-to/tuning.md#xdp-on-a-bond). Linux then refuses some changes of the bond.
+        xdp_on_bonds: bool = false;
         /// The devices behind which clients cannot use published ports: names, or starts of names such as `docker*`.
         unpublished_devices: Vec<String> = Vec::new();
         /// The log level: `error`, `warn`, `info`, `debug`, `trace` or `off`, also as syslog spells them. Or a filter such as

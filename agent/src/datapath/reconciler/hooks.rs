@@ -108,8 +108,10 @@ impl Reconciler {
         let underlay_is_awaited = input.underlay_is_awaited();
         let xdp_hook = input.underlay.map(|underlay| (Program::XdpEntry, underlay.device.clone()));
         let xdp_runs = xdp_hook.as_ref().is_some_and(|hook @ (program, device)| match &self.hooks {
-            Some(hooks) => hooks.contains_key(hook),
-            None => {
+            Some(hooks) if !hooks.contains_key(hook) => false,
+            // A device that was created again under its name has lost the program.
+            Some(hooks) if hooks.get(hook) == ifindex.as_ref() => true,
+            _ => {
                 self.data_path.attached(*program, device).unwrap_or(false)
                     || self.data_path.runs_earlier_program(*program, device).unwrap_or(false)
             }

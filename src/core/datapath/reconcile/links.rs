@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use overlay_api::model::{DefaultRoute, MacAddr, NetnsRef, PortRange, TunnelStage, UnderlayFamily};
 
+use super::bond::Bond;
 use crate::datapath::tunnel;
 
 /// The size in bytes up to which the kernel keeps TCP's segments in one frame, unless a device allows more (BIG TCP).
@@ -237,7 +238,9 @@ pub struct Underlay {
     pub kind: Option<String>,
     /// The driver of a physical device, if it is known.
     pub driver: Option<String>,
-    /// Whether the host has VLANs on the device.
+    /// The settings and members of a bond; `None` for other devices.
+    pub bond: Option<Bond>,
+    /// Whether the host has VLANs on the device, or on a member of it.
     pub has_vlans: bool,
     /// The VTEP's address, which this host has.
     pub vtep: IpAddr,
@@ -260,6 +263,12 @@ impl Underlay {
     /// Whether `device` is a VPN. Then only VPNs lead to other nodes.
     pub fn is_vpn(&self) -> bool {
         self.vpns.iter().any(|vpn| vpn.ifindex == self.ifindex)
+    }
+
+    /// Whether XDP sends with `XDP_TX`, whose packets the other end of a veth does not take. A bond chooses the member for them.
+    pub fn takes_xdp_tx(&self) -> bool {
+        let has_no_veth = |bond: &Bond| bond.members.iter().all(|it| it.driver.as_deref() != Some("veth"));
+        self.kind.is_none() || self.bond.as_ref().is_some_and(has_no_veth)
     }
 
     /// The VPN that leads to a VTEP, if one does.

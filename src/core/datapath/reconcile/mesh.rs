@@ -16,6 +16,8 @@ const FIT_DRIVERS: &[&str] =
     &["bnxt_en", "ena", "i40e", "ice", "igb", "igc", "ixgbe", "mlx4_en", "mlx5_core", "sfc"];
 /// The largest MTU whose packets fit into one page. Several drivers mishandle larger ones in XDP.
 const MAX_MTU: u16 = 3498;
+/// The kernel's errors for most of these do not name XDP. That is why `auto` needs `xdp_on_bonds`.
+const BOND_REFUSALS: &str = "Linux may refuse jumbo frames, a new member, or another mode or hash policy";
 
 /// The hook at which the routing mesh runs, and the reason for the choice.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -93,6 +95,17 @@ impl Mesh {
     /// Chooses the hook.
     pub fn decide(config: &Config, published: bool, underlay: Option<&Underlay>, xdp: XdpState<'_>) -> Self {
         let Some(underlay) = underlay.filter(|_| published) else { return Self::Idle };
+        let mut mesh = Self::choose(config, underlay, xdp);
+        if underlay.bond.is_some()
+            && (mesh.is_xdp() || mesh.keeps_xdp(config, xdp))
+            && let Self::Xdp { why } | Self::Tc { why } = &mut mesh
+        {
+            *why = format!("{why}; {BOND_REFUSALS} for the bond until mesh_hook = \"tc\" removes XDP");
+        }
+        mesh
+    }
+
+    fn choose(config: &Config, underlay: &Underlay, xdp: XdpState<'_>) -> Self {
         let device = &underlay.device;
         let in_tc = |why: String| Self::Tc { why };
         if config.is_unpublished(device) {
@@ -119,27 +132,15 @@ impl Mesh {
                 "XDP could not tell the packets of {device} from those of the VLANs on it"
             ));
         }
-        match (config.mesh_hook, &underlay.kind, &underlay.driver) {
-            (MeshHook::Tc, ..) => in_tc("mesh_hook is set to tc".to_owned()),
-            (MeshHook::Xdp, ..) if let Some(error) = xdp.error => in_tc(format!("{device} {error}")),
-            (MeshHook::Xdp, ..) => Self::Xdp { why: "mesh_hook is set to xdp".to_owned() },
-            (MeshHook::Auto, Some(kind), _) => in_tc(format!(
-                "{device} is a {kind} device, where native XDP would slow down other traffic more than it helps"
-            )),
-            (MeshHook::Auto, None, _) if !underlay.others.is_empty() => {
-                in_tc(format!("{} leads to other nodes as well", underlay.others[0].device))
-            }
-            (MeshHook::Auto, None, driver) => match (driver.as_deref().unwrap_or("unknown"), xdp) {
-                (driver, _) if !FIT_DRIVERS.contains(&driver) => in_tc(format!(
-                    "the driver of {device}, {driver}, is not known to work well with native XDP"
-                )),
-                _ if underlay.mtu > MAX_MTU => {
-                    in_tc(format!("{device} has jumbo frames, which several drivers mishandle in XDP"))
-                }
-                (_, XdpState { error: Some(error), .. }) => in_tc(format!("{device} {error}")),
-                (_, XdpState { attached: false, busy: Some(busy), .. }) => in_tc(busy.explain(device)),
-                _ => Self::Xdp { why: format!("{device} is a physical device") },
-            },
+        let in_xdp = |why: String| Self::Xdp { why };
+        match (config.mesh_hook, xdp) {
+            (MeshHook::Tc, _) => in_tc("mesh_hook is set to tc".to_owned()),
+            (MeshHook::Auto, _) if let Some(why) = obstacle_to_auto(config, underlay) => in_tc(why),
+            (_, XdpState { error: Some(error), .. }) => in_tc(format!("{device} {error}")),
+            (MeshHook::Xdp, _) => in_xdp("mesh_hook is set to xdp".to_owned()),
+            (_, XdpState { attached: false, busy: Some(busy), .. }) => in_tc(busy.explain(device)),
+            _ if underlay.bond.is_some() => in_xdp(format!("{device} is a bond of physical devices")),
+            _ => in_xdp(format!("{device} is a physical device")),
         }
     }
 
@@ -151,9 +152,45 @@ impl Mesh {
     /// Whether the card keeps its program although the mesh does not need it. That program then passes all packets on.
     pub fn keeps_xdp(&self, config: &Config, xdp: XdpState<'_>) -> bool {
         // Services come and go.
-        let may_be_needed = *self == Self::Idle && !xdp.encryption.sends();
+        let may_be_needed =
+            *self == Self::Idle && !xdp.encryption.sends() && config.mesh_hook != MeshHook::Tc;
         xdp.attached && (may_be_needed || config.mesh_hook == MeshHook::Auto && xdp.busy.is_some())
     }
+}
+
+/// Why `auto` gives this underlay no XDP, even after a boot.
+fn obstacle_to_auto(config: &Config, underlay: &Underlay) -> Option<String> {
+    let device = &underlay.device;
+    let of_device = match (&underlay.bond, underlay.kind.as_deref()) {
+        (Some(bond), _) => {
+            let of_member = bond.members.iter().find_map(|it| unfit_driver(&it.device, it.driver.as_deref()));
+            of_member.or_else(|| bond.obstacle_to_xdp(device))
+        }
+        (None, Some("vlan")) => Some(format!("{device} is a VLAN, whose tag the NIC removes before XDP")),
+        (None, Some("veth")) => Some(format!(
+            "{device} is a veth device, where native XDP would slow down other traffic more than it helps"
+        )),
+        (None, Some(kind)) => Some(format!("{device} is a {kind} device, and XDP needs a NIC or a bond")),
+        (None, None) => unfit_driver(device, underlay.driver.as_deref()),
+    };
+    if of_device.is_some() {
+        return of_device;
+    }
+    if let Some(other) = underlay.others.first() {
+        return Some(format!("{} leads to other nodes as well", other.device));
+    }
+    if underlay.mtu > MAX_MTU {
+        return Some(format!("{device} has jumbo frames, which several drivers mishandle in XDP"));
+    }
+    (underlay.bond.is_some() && !config.xdp_on_bonds).then(|| {
+        format!("{device} gets XDP with the setting xdp_on_bonds = true, but Linux then refuses some changes of the bond")
+    })
+}
+
+fn unfit_driver(device: &str, driver: Option<&str>) -> Option<String> {
+    let driver = driver.unwrap_or("unknown");
+    (!FIT_DRIVERS.contains(&driver))
+        .then(|| format!("the driver of {device}, {driver}, is not known to work well with native XDP"))
 }
 
 #[cfg(test)]
@@ -161,6 +198,7 @@ mod tests {
     use overlay_api::model::TunnelStage;
 
     use super::*;
+    use crate::datapath::reconcile::bond::{Bond, BondMember};
     use crate::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Vpn};
     use crate::fixtures::{self, node_id};
 
@@ -172,6 +210,7 @@ mod tests {
             vpns: vec![],
             kind: kind.map(str::to_owned),
             driver: Some(driver.to_owned()),
+            bond: None,
             has_vlans: false,
             vtep: [192, 0, 2, 1].into(),
             advertised: [192, 0, 2, 1].into(),
@@ -215,6 +254,8 @@ mod tests {
         assert_eq!(decide(None, "igb", XdpState { attached: true, busy: ACTIVE, ..READY }), "");
         for (kind, driver, xdp, why) in [
             (Some("veth"), "veth", READY, "eth0 is a veth device"),
+            (Some("vlan"), "igb", READY, "eth0 is a VLAN, whose tag"),
+            (Some("bridge"), "igb", READY, "XDP needs a NIC or a bond"),
             (None, "virtio_net", READY, "virtio_net, is not known to work well"),
             (None, "hv_netvsc", READY, "hv_netvsc, is not known to work well"),
             (None, "vmxnet3", READY, "vmxnet3, is not known to work well"),
@@ -272,6 +313,71 @@ mod tests {
         let igb = underlay(None, "igb");
         for underlay in [Underlay { has_vlans: true, ..igb.clone() }, Underlay { mtu: 9000, ..igb }] {
             assert!(!Mesh::decide(&Config::default(), true, Some(&underlay), READY).is_xdp());
+        }
+    }
+
+    /// A bond whose first member has a queue for each CPU.
+    fn bond(mode: &str, hash_policy: &str, drivers: &[&str]) -> Underlay {
+        let members = drivers.iter().enumerate().map(|(n, driver)| BondMember {
+            device: format!("eth{n}"),
+            driver: Some((*driver).to_owned()),
+            has_queue_per_cpu: n == 0,
+        });
+        let bond = Bond { mode: mode.into(), hash_policy: hash_policy.into(), members: members.collect() };
+        Underlay { device: "bond0".to_owned(), bond: Some(bond), driver: None, ..underlay(Some("bond"), "") }
+    }
+
+    fn describe(xdp_on_bonds: bool, underlay: &Underlay, xdp: XdpState<'_>) -> String {
+        match Mesh::decide(&Config { xdp_on_bonds, ..Config::default() }, true, Some(underlay), xdp) {
+            Mesh::Xdp { why } => format!("xdp: {why}"),
+            Mesh::Tc { why } => format!("tc: {why}"),
+            Mesh::Idle => String::new(),
+        }
+    }
+
+    #[test]
+    fn a_bond_gets_xdp_if_it_is_fit_and_the_setting_allows_it() {
+        let lacp = |drivers: &[&str]| bond("802.3ad", "layer3+4", drivers);
+        for (underlay, expected) in [
+            (lacp(&["igb", "ixgbe"]), "xdp"),
+            (lacp(&["i40e", "ice"]), "xdp"),
+            (bond("active-backup", "vlan+srcmac", &["i40e", "i40e"]), "xdp"),
+            (lacp(&["i40e", "i40e"]), "tc: eth1 needs a queue for each CPU"),
+            (lacp(&["igb", "tg3"]), "tc: the driver of eth1, tg3,"),
+            (lacp(&["igb", "mlx4_en"]), "tc: the driver of eth1, mlx4_en,"),
+            (lacp(&[]), "tc: bond0 has no members"),
+            (bond("balance-alb", "layer2", &["igb"]), "tc: bond0 has the mode balance-alb"),
+            (bond("balance-xor", "vlan+srcmac", &["igb"]), "tc: bond0 has the hash policy"),
+            (Underlay { mtu: 9000, ..lacp(&["igb"]) }, "tc: bond0 has jumbo frames"),
+            (Underlay { has_vlans: true, ..lacp(&["igb"]) }, "tc: XDP could not tell"),
+        ] {
+            let [with, without] = [true, false].map(|setting| describe(setting, &underlay, READY));
+            assert!(with.starts_with(expected) && without.starts_with("tc"), "{with}\n{without}");
+            // The setting is only suggested where it helps.
+            assert_eq!(without.contains("xdp_on_bonds"), expected == "xdp", "{without}");
+        }
+        assert!(lacp(&["igb"]).takes_xdp_tx() && !lacp(&["igb", "veth"]).takes_xdp_tx());
+    }
+
+    #[test]
+    fn the_refusals_are_named_as_long_as_a_bond_has_the_program() {
+        for (driver, attached, busy, expected, has_program) in [
+            ("igb", false, ACTIVE, "tc: bond0 may restart", false),
+            ("igb", false, None, "xdp", true),
+            ("igb", true, ACTIVE, "xdp", true),
+            ("virtio_net", true, ACTIVE, "tc: the driver", true),
+            ("virtio_net", true, None, "tc: the driver", false),
+        ] {
+            let underlay = bond("802.3ad", "layer2", &["igb", driver]);
+            let text = describe(true, &underlay, XdpState { attached, busy, ..READY });
+            assert!(text.starts_with(expected) && text.contains(BOND_REFUSALS) == has_program, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_hook_tc_removes_xdp_with_or_without_published_ports() {
+        for published in [false, true] {
+            assert!(!has_xdp(MeshHook::Tc, published, XdpState { attached: true, busy: ACTIVE, ..READY }));
         }
     }
 

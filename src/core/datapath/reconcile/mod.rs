@@ -4,6 +4,7 @@
 //!
 //! Devices are planned first ([`links`]), because the BPF maps refer to them by interface index ([`tables`]).
 
+pub mod bond;
 pub mod desired;
 mod display;
 pub mod floating;

@@ -5,6 +5,8 @@ mod affinity;
 mod allow_from;
 mod anycast;
 mod balancing;
+#[cfg(feature = "kernels")]
+mod bonds;
 mod connection_errors;
 mod containers;
 mod endpoint_clients;

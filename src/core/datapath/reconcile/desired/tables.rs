@@ -303,7 +303,7 @@ fn node(host: &Host<'_>, ifindexes: &BTreeMap<String, u32>) -> Option<NodeEntry>
         vtep: underlay.vtep,
         data_port: host.config.data_port,
         mark: host.mark,
-        xdp_tx: underlay.kind.is_none(),
+        xdp_tx: underlay.takes_xdp_tx(),
         ipsec: underlay.ipsec && underlay.tunnel < TunnelStage::Sending,
         idle: host.config.idle,
         tunnel: (underlay.tunnel != TunnelStage::Off).then(|| TunnelEntry {

@@ -268,6 +268,7 @@ fn two_networks() -> (World, Underlay) {
         vpns: vec![],
         kind: None,
         driver: None,
+        bond: None,
         has_vlans: false,
         vtep: IpAddr::from([192, 0, 2, 1]),
         advertised: IpAddr::from([192, 0, 2, 1]),

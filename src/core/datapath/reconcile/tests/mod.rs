@@ -27,6 +27,7 @@ fn underlay(mtu: u16) -> Underlay {
         vpns: vec![],
         kind,
         driver,
+        bond: None,
         has_vlans: false,
         vtep,
         advertised: vtep,
