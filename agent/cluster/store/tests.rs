@@ -269,3 +269,23 @@ fn an_edit_writes_no_more_bytes_for_a_longer_list() {
     });
     assert!(long <= short * 11 / 10, "{short} bytes beside 400 items, and {long} beside 4,000");
 }
+
+#[test]
+fn the_edits_that_a_killed_agent_has_left_are_read_whole() {
+    use overlay_api::model::Attachment;
+    use overlay_core::containers::quarantine::StoredQuarantine;
+
+    let fixture = testing::fixture("edits");
+    let dir = fixture.path().join("n1/state");
+    for has_edits in [true, false] {
+        let store = if has_edits { Store::inspect(&dir) } else { Store::open(&dir) }.unwrap();
+        assert_eq!([Key::Attachments, Key::Quarantine].map(|key| store.has_edits(key)), [has_edits; 2]);
+        let attachments: Vec<Attachment> = store.get(Key::Attachments).unwrap().unwrap();
+        let quarantine: StoredQuarantine = store.get(Key::Quarantine).unwrap().unwrap();
+        assert_eq!((attachments.len(), quarantine.occupants.len()), (67, 67));
+        for name in (2..=68).map(|number| format!("c{number}")) {
+            let endpoint = &attachments.iter().find(|it| it.endpoint.name.as_str() == name).unwrap().endpoint;
+            assert!(quarantine.occupants.contains_key(&(endpoint.network, endpoint.ip4.unwrap().into())));
+        }
+    }
+}
