@@ -11,7 +11,7 @@ use overlay_harness::{Lab, Netns, Node, Topology, eventually};
 
 use crate::Effort;
 use crate::agent::cpu_time;
-use crate::report::{median, progress};
+use crate::report::progress;
 
 /// The numbers of endpoints. A rough run leaves out the last.
 const COUNTS: [usize; 3] = [40, 400, 4000];
@@ -90,7 +90,9 @@ fn measure(effort: &Effort, count: usize) -> Result<Vec<f64>> {
         node.ctl(&["endpoint", "detach", "bench/probe"])?;
         std::thread::sleep(SETTLE_TIME);
     }
-    let one_more = [0, 1].map(|side| median(&Vec::from_iter(rounds.iter().map(|it| it[side] * 1e3))));
+    // A median would leave out the periodic work.
+    let one_more =
+        [0, 1].map(|side| rounds.iter().map(|it| it[side] * 1e3).sum::<f64>() / rounds.len() as f64);
     progress("watching idle agents");
     let idle =
         cpu_seconds(nodes, effort.idle, || Ok(()))?.map(|used| used / effort.idle.as_secs_f64() * 100.0);

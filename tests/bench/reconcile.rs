@@ -277,7 +277,7 @@ impl Agent {
                 bridge_subnets,
                 bridges_beside: &|_| Vec::new(),
             };
-            desired.update(host, &intent, &view, &self.attachments, found);
+            desired.update(host, &intent, &view, &self.attachments, found, None);
         });
         let (mut tables, mut times) = (PolicyTables::default(), Vec::new());
         let new = endpoint(1, ENDPOINTS);
@@ -302,7 +302,7 @@ impl Agent {
         let plan = on_host(config, underlay, ifindexes, services, |host, found| {
             black_box(view.peers_to_check(host.me, underlay.vtep, underlay.mtu));
             black_box(desired::links(host, intent, view, attachments));
-            planner.update(host, intent, view, attachments, ifindexes);
+            planner.update(host, intent, view, attachments, ifindexes, None);
             plan_services(
                 &desired::services(ServiceInput { host, intent, view, attachments, found }, true),
                 services,

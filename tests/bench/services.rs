@@ -135,7 +135,7 @@ impl ServiceCluster {
             let new = service(self.intent.services.len().try_into()?, NetworkId::from_bytes(bytes(1)))?;
             self.intent.services.insert(new.id, new);
             let started = Instant::now();
-            let part = self.on_host(tables, |input| index.follow(input));
+            let part = self.on_host(tables, |input| index.follow(input, None));
             let (desired, observed) = part.context("the new service concerns others")?;
             let plan = plan_services(&desired, &observed);
             times.push(started.elapsed().as_secs_f64() * 1e3);

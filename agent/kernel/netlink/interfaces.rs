@@ -1,6 +1,6 @@
 //! The devices and addresses of the agent's network namespace, as they were last read.
 //!
-//! A host with hundreds of endpoints has as many devices, and every pass of the reconciler compares them all. So the
+//! A host with hundreds of endpoints has as many devices. So the
 //! agent reads the whole list rarely, and otherwise only the parts that the kernel reports as changed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use overlay_api::model::{Attachment, TunnelStage};
 use overlay_api::text::Hinted;
+use overlay_core::cluster::shared::SharedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::exposure;
 use overlay_core::datapath::reconcile::bond::{Bond, BondMember};
@@ -29,7 +30,10 @@ const MAC_LENGTH: usize = 6;
 /// The devices and addresses of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Interfaces {
-    devices: BTreeMap<u32, Device>,
+    devices: SharedMap<u32, Device>,
+    by_name: SharedMap<String, u32>,
+    /// The veth devices by the namespaces that they lead into, and all other devices under `None`.
+    by_netns: SharedMap<Option<i32>, BTreeSet<u32>>,
     /// Sorted: the addresses that the kernel prefers as source addresses come first.
     addresses: Vec<Address>,
 }
@@ -49,8 +53,9 @@ impl Netlink {
     /// # Errors
     /// The kernel fails.
     pub async fn interfaces(&self) -> Result<Interfaces> {
-        let devices = self.devices().await?.into_iter().map(|device| (device.index, device)).collect();
-        Ok(Interfaces { devices, addresses: self.addresses().await? })
+        let mut interfaces = Interfaces::default();
+        self.devices().await?.into_iter().for_each(|device| interfaces.replace(None, Some(device)));
+        Ok(Interfaces { addresses: self.addresses().await?, ..interfaces })
     }
 
     /// Reads again what may have changed, and returns whether anything differs.
@@ -64,8 +69,7 @@ impl Netlink {
                 NetlinkEvent::Device(index) => {
                     let now = self.find_by_index(*index).await?;
                     differs |= interfaces.devices.get(index) != now.as_ref();
-                    interfaces.devices.remove(index);
-                    interfaces.devices.extend(now.map(|device| (*index, device)));
+                    interfaces.replace(Some(*index), now);
                 }
                 NetlinkEvent::Addresses => {
                     let now = self.addresses().await?;
@@ -86,20 +90,63 @@ impl Netlink {
     /// # Errors
     /// The kernel fails.
     pub async fn update_named(&self, interfaces: &mut Interfaces, name: &str) -> Result<()> {
-        interfaces.devices.retain(|_, device| device.name != name);
-        interfaces.devices.extend(self.find(name).await?.map(|device| (device.index, device)));
+        let now = self.find(name).await?;
+        interfaces.replace(interfaces.index_of(name), now);
         Ok(())
     }
 }
 
 impl Interfaces {
+    /// Removes the device with the index `old`, and adds or replaces the `new` one.
+    fn replace(&mut self, old: Option<u32>, new: Option<Device>) {
+        for index in old.into_iter().chain(new.as_ref().map(|it| it.index)) {
+            let Some(old) = self.devices.remove(&index) else { continue };
+            if self.index_of(&old.name) == Some(index) {
+                self.by_name.remove(&old.name);
+            }
+            let mut others = self.by_netns.remove(&far_netns(&old)).unwrap_or_default();
+            others.remove(&index);
+            self.by_netns.extend((!others.is_empty()).then_some((far_netns(&old), others)));
+        }
+        if let Some(new) = new {
+            self.by_name.insert(new.name.clone(), new.index);
+            self.by_netns.entry(far_netns(&new)).or_default().insert(new.index);
+            self.devices.insert(new.index, new);
+        }
+    }
+
+    fn leading_into(&self, netns: Option<i32>) -> impl Iterator<Item = &Device> {
+        self.by_netns.get(&netns).into_iter().flatten().map(|index| &self.devices[index])
+    }
+
+    /// The veth devices that lead into the same namespace as this one.
+    fn beside<'a>(&'a self, device: &'a Device) -> impl Iterator<Item = &'a Device> {
+        far_netns(device).into_iter().flat_map(move |netns| self.leading_into(Some(netns)))
+    }
+
+    /// The devices with these names, or all.
+    fn named(&self, only: Option<&BTreeSet<String>>) -> Vec<&Device> {
+        let Some(names) = only else { return self.devices.values().collect() };
+        names.iter().filter_map(|name| self.devices.get(self.by_name.get(name)?)).collect()
+    }
+
+    /// The names of the devices that differ from those `before`, and of all that lead into the same namespaces.
+    pub fn changed_since(&self, before: &Self) -> BTreeSet<String> {
+        let changed = self.devices.changes_since(&before.devices).flat_map(|(_, old, new)| [old, new]);
+        changed.flatten().flat_map(|it| self.beside(it).chain([it])).map(|it| it.name.clone()).collect()
+    }
+
     /// Selects Overlay's devices: the endpoints' veth devices by their prefix, and the others by their names.
     ///
     /// # Errors
     /// A device that does not belong to Overlay has one of these names.
-    pub fn overlay_devices(&self, config: &Config) -> Result<OverlayDevices> {
+    pub fn overlay_devices(
+        &self,
+        config: &Config,
+        only: Option<&BTreeSet<String>>,
+    ) -> Result<OverlayDevices> {
         let mut observed = OverlayDevices::default();
-        for device in self.devices.values() {
+        for device in self.named(only) {
             if device.name == config.vxlan_device {
                 let port = device.overlay_vxlan_port()?;
                 observed.links.vxlan = Some(Vxlan { name: device.name.clone(), port, up: device.up });
@@ -176,9 +223,9 @@ impl Interfaces {
         let others = cards.iter().filter(|other| other.index != device.index);
         let all = cards.iter().copied().chain(vpns.iter().map(|(vpn, _)| *vpn));
         let kind = device.kind();
-        let members =
-            self.devices.values().filter(|it| device.bond.is_some() && it.controller == Some(device.index));
-        let has_vlans = |device: &Device| self.devices.values().any(|other| other.is_vlan_on(device));
+        let candidates = self.devices.values().take_while(|_| device.bond.is_some());
+        let members = Vec::from_iter(candidates.filter(|it| it.controller == Some(device.index))).into_iter();
+        let has_vlans = |device: &Device| self.leading_into(None).any(|other| other.is_vlan_on(device));
         Ok(Underlay {
             mtu: all.clone().map(Device::mtu16).fold(device.mtu16(), u16::min),
             gso_max_size: all
@@ -212,27 +259,23 @@ impl Interfaces {
     }
 
     /// Finds the veth pairs of others that lead into the same namespace as the one with an index.
-    pub fn bridges_beside(&self, config: &Config) -> impl Fn(u32) -> Vec<BridgePort> + Sync {
-        let mut by_netns: BTreeMap<i32, Vec<BridgePort>> = BTreeMap::new();
-        for it in self.devices.values().filter(|it| it.is_veth() && !is_overlays(&it.name, config)) {
-            if let Some((netns, far_index)) = it.peer_netns.zip(it.peer) {
-                by_netns.entry(netns).or_default().push(BridgePort {
-                    name: it.name.clone(),
-                    ifindex: it.index,
-                    far_index,
-                });
-            }
-        }
-        move |index| {
-            let netns = self.devices.get(&index).and_then(|device| device.peer_netns);
-            netns.and_then(|netns| by_netns.get(&netns)).cloned().unwrap_or_default()
-        }
+    pub fn bridges_beside(&self, index: u32, config: &Config) -> Vec<BridgePort> {
+        let port =
+            |it: &Device| Some(BridgePort { name: it.name.clone(), ifindex: it.index, far_index: it.peer? });
+        let beside = self.devices.get(&index).into_iter().flat_map(|device| self.beside(device));
+        beside.filter(|it| !is_overlays(&it.name, config)).filter_map(port).collect()
     }
 
     /// The ids of the namespaces that the endpoints' veth pairs lead into, by the indexes of their host ends. The host's own has none.
-    pub fn endpoint_namespaces(&self, config: &Config) -> BTreeMap<u32, u32> {
-        let veths =
-            self.devices.values().filter(|it| Attachment::is_host_ifname(&it.name, &config.veth_prefix));
+    pub fn endpoint_namespaces(
+        &self,
+        config: &Config,
+        only: Option<&BTreeSet<String>>,
+    ) -> BTreeMap<u32, u32> {
+        let veths = self
+            .named(only)
+            .into_iter()
+            .filter(|it| Attachment::is_host_ifname(&it.name, &config.veth_prefix));
         veths.filter_map(|it| Some((it.index, it.peer_netns?.try_into().ok()?))).collect()
     }
 
@@ -241,7 +284,13 @@ impl Interfaces {
         let is_concerned = move |device: &&Device| {
             device.peer_netns.zip(device.peer).is_some_and(|(netns, index)| change.concerns(netns, index))
         };
-        self.devices.values().filter(is_concerned).map(|it| it.name.as_str())
+        let devices = match change {
+            InsideChange::Device { netns, .. } | InsideChange::LostRoute(netns) => {
+                self.leading_into(Some(netns)).collect()
+            }
+            InsideChange::Unknown => self.named(None),
+        };
+        devices.into_iter().filter(is_concerned).map(|it| it.name.as_str())
     }
 
     /// The index of the other end of a veth pair, in that end's namespace.
@@ -295,13 +344,14 @@ impl Interfaces {
 
     /// The largest frame that the kernel can carry in VXLAN. Its VXLAN devices tell.
     fn largest_vxlan_frame(&self) -> u32 {
-        let vxlans = self.devices.values().filter(|device| device.vxlan.is_some_and(|vxlan| vxlan.external));
+        let vxlans =
+            self.leading_into(None).filter(|device| device.vxlan.is_some_and(|vxlan| vxlan.external));
         vxlans.map(|device| device.tso_max_size).min().unwrap_or(USUAL_GSO_MAX_SIZE)
     }
 
     /// The WireGuard device with this name, and its index.
     pub fn tunnel(&self, name: &str) -> Option<(TunnelDevice, u32)> {
-        let device = self.devices.values().find(|device| device.name == name)?;
+        let device = self.devices.get(&self.index_of(name)?)?;
         Some((device.as_tunnel()?, device.index))
     }
 
@@ -387,7 +437,7 @@ impl Interfaces {
 
     /// Finds a device's index by its name.
     pub fn index_of(&self, name: &str) -> Option<u32> {
-        self.devices.values().find(|device| device.name == name).map(|device| device.index)
+        self.by_name.get(&name.to_owned()).copied()
     }
 
     /// The addresses of the device with this name, without secondary and temporary ones.
@@ -409,6 +459,10 @@ fn bond_member(Device { name, .. }: &Device) -> BondMember {
         driver: driver::driver(name),
         has_queue_per_cpu: driver::has_queue_per_cpu(name) == Some(true),
     }
+}
+
+fn far_netns(device: &Device) -> Option<i32> {
+    device.peer_netns.filter(|_| device.is_veth())
 }
 
 fn is_overlays(name: &str, config: &Config) -> bool {

@@ -117,7 +117,7 @@ impl Netlink {
     /// # Errors
     /// A device that does not belong to Overlay has the name of one of them, or the kernel fails.
     pub async fn observe(&self, config: &Config) -> Result<OverlayDevices> {
-        self.interfaces().await?.overlay_devices(config)
+        self.interfaces().await?.overlay_devices(config, None)
     }
 
     /// Finds the device that has `address`. The other nodes know it as `advertised`.

@@ -1,13 +1,14 @@
 //! Keeps rules in the network namespaces of containers as they are wanted. That runs a program for each, so a task does it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{NetnsId, NetnsRef};
+use overlay_core::cluster::shared::SharedMap;
 use tokio::sync::watch;
 use tracing::warn;
 
 /// Rules for one namespace.
-pub trait NetnsRules: Clone + PartialEq + Send + Sync + 'static {
+pub trait NetnsRules: Clone + Eq + Send + Sync + 'static {
     /// What cannot be done if they fail, for the log.
     const PURPOSE: &str;
 
@@ -26,29 +27,35 @@ pub type RulesByNetns<R> = BTreeMap<NetnsId, R>;
 
 /// A handle to the task.
 pub struct Follower<R> {
-    wanted: watch::Sender<RulesByNetns<R>>,
-    applied: watch::Receiver<RulesByNetns<R>>,
+    wanted: watch::Sender<SharedMap<NetnsId, R>>,
+    applied: watch::Receiver<SharedMap<NetnsId, R>>,
 }
 
 impl<R: NetnsRules> Follower<R> {
     /// Starts the task. It must be called within a runtime.
     pub fn start() -> Self {
-        let (wanted, to_apply) = watch::channel(BTreeMap::new());
-        let (done, applied) = watch::channel(BTreeMap::new());
+        let (wanted, to_apply) = watch::channel(SharedMap::default());
+        let (done, applied) = watch::channel(SharedMap::default());
         tokio::spawn(follow(to_apply, done));
         Self { wanted, applied }
     }
 
-    /// Changes the rules of the namespaces in which they differ.
-    pub fn update(&self, all: RulesByNetns<R>) {
-        self.wanted.send_if_modified(|current| std::mem::replace(current, all) != *current);
+    /// Replaces the rules of these namespaces, or of all.
+    pub fn update(&self, only: Option<&BTreeSet<NetnsId>>, new: RulesByNetns<R>) {
+        self.wanted.send_if_modified(|current| {
+            let before = current.clone();
+            let visited = only.cloned().unwrap_or_else(|| before.keys().copied().collect());
+            visited.iter().filter(|id| !new.contains_key(id)).for_each(|id| drop(current.remove(id)));
+            current.extend(new.into_iter().filter(|(id, rules)| before.get(id) != Some(rules)));
+            before != *current
+        });
     }
 
     /// Waits until the rules of a namespace are as the last update wants them.
     pub fn wait_for(&self, netns: NetnsId) -> impl Future<Output = ()> + use<R> {
         let (wanted, mut applied) = (self.wanted.subscribe(), self.applied.clone());
         async move {
-            let is_done = |applied: &RulesByNetns<R>| {
+            let is_done = |applied: &SharedMap<NetnsId, R>| {
                 wanted.borrow().get(&netns).is_none_or(|rules| applied.get(&netns) == Some(rules))
             };
             drop(applied.wait_for(is_done).await);
@@ -57,16 +64,18 @@ impl<R: NetnsRules> Follower<R> {
 }
 
 async fn follow<R: NetnsRules>(
-    mut wanted: watch::Receiver<RulesByNetns<R>>,
-    applied: watch::Sender<RulesByNetns<R>>,
+    mut wanted: watch::Receiver<SharedMap<NetnsId, R>>,
+    applied: watch::Sender<SharedMap<NetnsId, R>>,
 ) {
     while wanted.changed().await.is_ok() {
         let (current, new) = (applied.borrow().clone(), wanted.borrow_and_update().clone());
-        for (_, rules) in current.iter().filter(|(id, _)| !new.contains_key(id)) {
-            log_failure(rules, rules.remove().await);
-        }
-        for (_, rules) in new.iter().filter(|(id, rules)| current.get(id) != Some(rules)) {
-            log_failure(rules, rules.apply().await);
+        let changes = Vec::from_iter(new.changes_since(&current));
+        for change in changes {
+            match change {
+                (_, _, Some(rules)) => log_failure(rules, rules.apply().await),
+                (_, Some(rules), None) => log_failure(rules, rules.remove().await),
+                (_, None, None) => {}
+            }
         }
         applied.send_replace(new);
     }

@@ -101,6 +101,12 @@ pub fn exists(netns: &NetnsRef) -> bool {
     netns.is_host() || fs::metadata(&netns.path).is_ok_and(|metadata| id_of(&metadata) == netns.id)
 }
 
+/// Whether the namespace is mounted at its path, where a [`MountWatch`] reports its end.
+pub fn is_mounted(netns: &NetnsRef) -> bool {
+    (netns.path.starts_with(HOST_ROOT) || !netns.path.starts_with("/proc"))
+        && fs::symlink_metadata(&netns.path).is_ok_and(|metadata| id_of(&metadata) == netns.id)
+}
+
 /// Returns the namespace that a path leads to, unless that is the agent's own.
 pub fn find(path: &Path) -> Option<NetnsRef> {
     resolve(path.to_str()?).ok()

@@ -6,16 +6,21 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{AsFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::path::Path;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// Reports mounts, and so the names that namespaces get and lose. `ip netns` and container runtimes mount a namespace
 /// at its name, and the kernel reports changes of the mount table (proc_pid_mounts(5)). The table of process 1 has the
 /// host's mounts, also when the agent itself runs in a container.
-pub struct MountWatch(AsyncFd<OwnedFd>);
+pub struct MountWatch {
+    events: AsyncFd<OwnedFd>,
+    /// The host's table and the agent's, for [`MountWatch::take_change`]. Each open file reports a change once.
+    tables: [File; 2],
+}
 
 impl MountWatch {
     /// Starts to watch. It must be called within a runtime.
@@ -23,12 +28,19 @@ impl MountWatch {
     /// # Errors
     /// The mount table cannot be read.
     pub fn new() -> io::Result<Self> {
-        register(File::open("/proc/1/mounts")?.into(), Interest::PRIORITY).map(Self)
+        let events = register(File::open("/proc/1/mounts")?.into(), Interest::PRIORITY)?;
+        Ok(Self { events, tables: [File::open("/proc/1/mounts")?, File::open("/proc/self/mounts")?] })
+    }
+
+    /// Whether something may have been mounted or unmounted since the last call. It never lags behind the kernel.
+    pub fn take_change(&self) -> bool {
+        let mut tables = self.tables.each_ref().map(|table| PollFd::new(table.as_fd(), PollFlags::POLLPRI));
+        poll(&mut tables, PollTimeout::ZERO) != Ok(0)
     }
 
     /// Waits until something was mounted or unmounted since the last call.
     pub async fn changed(&self) {
-        match self.0.ready(Interest::PRIORITY).await {
+        match self.events.ready(Interest::PRIORITY).await {
             Ok(mut ready) => ready.clear_ready(),
             Err(_) => wait_for_runtime_end().await,
         }

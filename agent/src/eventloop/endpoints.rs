@@ -17,7 +17,7 @@ use super::{AttachOutcome, AttachRequest, DRAIN_REMOVAL_DELAY, EventLoop, Reply}
 use crate::error;
 use crate::node::attachments::Endpoints;
 use crate::node::member::Member;
-use crate::node::resolv_conf::Resolvers;
+use crate::node::resolv_conf::gateways;
 
 /// What has changed about endpoints since the last pass. The requests are answered after the next pass.
 #[derive(Default)]
@@ -291,32 +291,22 @@ impl EventLoop {
     /// Makes the gateways the resolvers of the endpoints' network namespaces.
     pub(super) fn update_resolvers(&mut self) {
         let intent = self.member.as_ref().map(Member::intent).unwrap_or_default();
-        let gateways = |endpoint: &Endpoint| {
-            let network = intent.networks.get(&endpoint.network);
-            network.into_iter().flat_map(|network| network.subnets.iter().map(|subnet| subnet.gateway))
-        };
-        let present = self.attachments.present().values();
-        let missing = self.attachments.missing().values();
-        let mut resolvers = Resolvers::new();
-        for Attachment { endpoint, netns, .. } in present.clone().chain(missing) {
-            resolvers.entry(netns.path.clone()).or_default().extend(gateways(endpoint));
-        }
-        self.resolv_conf.update(resolvers, &self.config);
+        let (present, missing) = (&**self.attachments.present(), &**self.attachments.missing());
+        self.resolv_conf.update([present, missing], &intent, &self.config);
 
+        let route = |Attachment { endpoint, netns, ifname, .. }: &Attachment| {
+            let IpAddr::V4(gateway) = gateways(endpoint, &intent).find(IpAddr::is_ipv4)? else { return None };
+            let (address, ifname) = (endpoint.ip4?, ifname.clone());
+            Some((netns.id, docker_dns::Route { netns: netns.clone(), ifname, address, gateway }))
+        };
         let mut routes = docker_dns::Routes::new();
-        for Attachment { endpoint, netns, ifname, .. } in
-            present.filter(|it| !it.awaits_handover && !it.endpoint.is_of_host())
-        {
+        let outdated = self.with_docker_dns.update(present, &intent, |all| {
             // Any gateway of a container answers for all of its networks.
-            if let (Some(address), Some(IpAddr::V4(gateway))) =
-                (endpoint.ip4, gateways(endpoint).find(IpAddr::is_ipv4))
-            {
-                let route =
-                    || docker_dns::Route { netns: netns.clone(), ifname: ifname.clone(), address, gateway };
-                routes.entry(netns.id).or_insert_with(route);
-            }
-        }
-        self.docker_dns.update(routes);
+            let mut ready = all.iter().copied().filter(|it| !it.awaits_handover && !it.endpoint.is_of_host());
+            routes.extend(ready.find_map(route));
+            all[0].netns.id
+        });
+        self.docker_dns.update(Some(&outdated.into_iter().flatten().collect()), routes);
     }
 
     /// Removes the drain of a backend that is gone for good.

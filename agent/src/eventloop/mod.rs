@@ -29,7 +29,7 @@ use overlay_core::containers::life::Vacated;
 use overlay_core::containers::quarantine::{Address, Quarantine, Question, StoredQuarantine};
 use overlay_core::datapath::attempts::Verdicts;
 use overlay_core::datapath::reconcile::links::Underlay;
-use overlay_core::policies::Announced;
+use overlay_core::policies::{Announced, PerContainer};
 use overlayd_cluster::peers::Answers;
 use overlayd_cluster::store::Store;
 use overlayd_kernel::docker_dns::DockerDns;
@@ -43,7 +43,7 @@ use crate::addresses::Addresses;
 use crate::datapath::reachability::Monitor;
 use crate::datapath::reconciler::{Audit, Reconciler};
 use crate::multicast::{Groups, Reports};
-use crate::node::attachments::Attachments;
+use crate::node::attachments::{Attachments, Endpoints};
 use crate::node::member::Member;
 use crate::node::resolv_conf::NetnsFiles;
 use crate::node::state::{AgentState, Examinations};
@@ -182,6 +182,8 @@ pub struct EventLoop {
     answers: Answers,
     resolv_conf: NetnsFiles,
     docker_dns: DockerDns,
+    /// The containers whose routes it has.
+    with_docker_dns: PerContainer<NetnsId>,
     /// Granted addresses that no endpoint uses any more, until they are returned to the managers.
     unused_grants: attach::UnusedGrants,
     vacated: Vacated,
@@ -197,6 +199,8 @@ pub struct EventLoop {
     majority_check: JoinSet<bool>,
     /// Running requests for what local endpoints already use.
     reclaims: JoinSet<()>,
+    /// The version of the intent and the endpoints with which no such request was needed.
+    reclaimed: Option<(u64, Arc<Endpoints>)>,
     underlay: Option<Underlay>,
     /// Why no underlay device was found.
     underlay_error: Option<String>,
@@ -242,6 +246,7 @@ impl EventLoop {
             answers,
             resolv_conf: NetnsFiles::default(),
             docker_dns: DockerDns::start(),
+            with_docker_dns: PerContainer::default(),
             unused_grants: attach::UnusedGrants::default(),
             vacated: Vacated::default(),
             holds: Holds::default(),
@@ -250,6 +255,7 @@ impl EventLoop {
             proposals: JoinSet::default(),
             majority_check: JoinSet::default(),
             reclaims: JoinSet::default(),
+            reclaimed: None,
             underlay: None,
             underlay_error: None,
             next_pass: None,
@@ -329,10 +335,12 @@ impl EventLoop {
                 () = self.reconciler.firewall_changed() => {}
                 () = sleep_until(self.next_pass) => {}
                 _ = tick.tick() => {
-                    self.reconciler.resync();
+                    if self.reconciler.resync() {
+                        self.attachments.resync();
+                        self.compact_store();
+                    }
                     self.find_unused_grants();
                     self.expire_quarantine();
-                    self.compact_store();
                 }
             }
             self.reconcile().await;

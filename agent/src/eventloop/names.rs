@@ -108,11 +108,11 @@ impl Names {
 
     fn has_new_container(&self, attachments: &Endpoints) -> bool {
         let input = self.input.borrow();
-        let is_known = |attachment: &Attachment| {
-            let known = input.as_ref().and_then(|input| input.attachments.get(&attachment.endpoint.id));
-            known.is_some_and(|known| known.netns.id == attachment.netns.id)
-        };
-        !attachments.values().all(is_known)
+        let known = input.as_ref().map(|input| Arc::clone(&input.attachments)).unwrap_or_default();
+        let netns = |attachment: &Attachment| attachment.netns.id;
+        attachments
+            .changes_since(&known)
+            .any(|(_, old, new)| new.is_some() && old.map(netns) != new.map(netns))
     }
 
     /// Wakes the gateway only if policies are involved.

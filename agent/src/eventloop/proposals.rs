@@ -1,7 +1,9 @@
 //! What the agent asks of the managers by itself: it returns unused addresses, and claims what its endpoints use.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_api::model::{Attachment, EndpointId};
 use overlay_core::cluster::intent::{Command, Intent};
 use overlay_core::containers::attach;
 use overlay_core::services::declared;
@@ -47,11 +49,21 @@ impl EventLoop {
         while self.reclaims.try_join_next().is_some() {}
         let Some(member) = self.member.as_ref().filter(|_| self.reclaims.is_empty()) else { return };
         let present = self.attachments.present();
-        let endpoints = present.values().map(|attachment| &attachment.endpoint);
-        let declared =
-            declared::missing(intent, endpoints.filter(|it| intent.why_ignored(member.node(), it).is_none()));
-        let grants = attach::reclaim(member.node(), intent, present.iter().chain(self.holds.kept()));
-        for command in grants.into_iter().chain(declared) {
+        let requests = |visited: &[(&EndpointId, &Attachment)]| {
+            let endpoints = visited.iter().map(|(_, attachment)| &attachment.endpoint);
+            let counted = endpoints.filter(|it| intent.why_ignored(member.node(), it).is_none());
+            let mut commands =
+                attach::reclaim(member.node(), intent, visited.iter().copied().chain(self.holds.kept()));
+            commands.extend(declared::missing(intent, counted));
+            commands
+        };
+        let needs_none = self.reclaimed.take().is_some_and(|(version, before)| {
+            let new = present.changes_since(&before).filter_map(|(id, _, new)| Some((id, new?)));
+            version == intent.version && requests(&Vec::from_iter(new)).is_empty()
+        });
+        let commands = if needs_none { Vec::new() } else { requests(&Vec::from_iter(present.iter())) };
+        self.reclaimed = commands.is_empty().then(|| (intent.version, Arc::clone(present)));
+        for command in commands {
             let log = member.handle().log;
             self.reclaims.spawn(async move {
                 let outcome = log.propose(command.clone()).await;
@@ -64,6 +76,7 @@ impl EventLoop {
     pub(super) fn abandon_proposals(&mut self) {
         self.proposals.abort_all();
         self.reclaims.abort_all();
+        self.reclaimed = None;
         self.majority_check.abort_all();
         self.unused_grants = attach::UnusedGrants::default();
     }

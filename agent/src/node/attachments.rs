@@ -4,7 +4,7 @@
 //! new namespace, as after `ip netns add` or a boot, the endpoint becomes *missing*: it keeps its name and addresses,
 //! and is attached again when the namespace exists again. All other endpoints are forgotten.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -18,6 +18,7 @@ use overlay_core::services::backends;
 use overlayd_cluster::store::{Edit, Key, Store, StoreError};
 use overlayd_kernel::clock;
 use overlayd_kernel::netns::{self, MountWatch, ProcessWatch};
+use parking_lot::Mutex;
 use tracing::{info, warn};
 
 /// The attachments of local endpoints, by endpoint id.
@@ -31,6 +32,8 @@ pub struct Attachments {
     /// The present and the missing endpoints as the store has them, if that is known.
     saved: Option<[Arc<Endpoints>; 2]>,
     mounts: MountWatch,
+    /// The endpoints whose namespaces may go without a change of the mount table, or have not been looked at since one. `None` is all.
+    unverified: Mutex<Option<BTreeSet<EndpointId>>>,
     /// The processes that lead to the endpoints' namespaces, for namespaces that were given by a process id.
     processes: BTreeMap<EndpointId, ProcessWatch>,
 }
@@ -60,6 +63,7 @@ impl Attachments {
             missing: Arc::default(),
             saved: None,
             mounts: MountWatch::new()?,
+            unverified: Mutex::default(),
             processes,
         })
     }
@@ -92,6 +96,7 @@ impl Attachments {
             return;
         }
         self.processes.extend(watch_process(&attachment));
+        self.unverified.get_mut().iter_mut().for_each(|ids| ids.extend([attachment.endpoint.id]));
         Arc::make_mut(&mut self.present).insert(attachment.endpoint.id, attachment);
     }
 
@@ -197,14 +202,28 @@ impl Attachments {
 
     /// Returns whether a namespace of these endpoints has gone or come back since the last update.
     pub fn is_outdated(&self) -> bool {
-        self.present.values().any(|attachment| !netns::exists(&attachment.netns))
+        !self.gone().is_empty()
             || self.missing.values().any(|attachment| netns::find(&attachment.netns.path).is_some())
+    }
+
+    /// Makes the next look visit all namespaces.
+    pub fn resync(&mut self) {
+        *self.unverified.get_mut() = None;
+    }
+
+    fn gone(&self) -> Vec<Attachment> {
+        let mut unverified = self.unverified.lock();
+        if self.mounts.take_change() {
+            *unverified = None;
+        }
+        let ids = unverified.get_or_insert_with(|| self.present.keys().copied().collect());
+        ids.retain(|id| self.present.get(id).is_some_and(|it| !netns::is_mounted(&it.netns)));
+        ids.iter().map(|id| &self.present[id]).filter(|it| !netns::exists(&it.netns)).cloned().collect()
     }
 
     /// Withdraws the endpoints whose namespace is gone, and returns them.
     pub fn withdraw(&mut self) -> Vec<Attachment> {
-        let gone = self.present.values().filter(|attachment| !netns::exists(&attachment.netns));
-        let gone: Vec<Attachment> = gone.cloned().collect();
+        let gone = self.gone();
         if gone.is_empty() {
             return Vec::new();
         }

@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use overlay_api::model::{Endpoint, EndpointId, Network, NetworkId};
+use overlay_core::cluster::intent::{IndexedMap, Intent};
 use overlay_core::config::Config;
 use overlay_core::config::SizeLimit;
 use overlay_core::containers::names::ResolvConf;
@@ -15,6 +17,7 @@ use overlayd_kernel::netns;
 use tracing::warn;
 
 use crate::files;
+use crate::node::attachments::Endpoints;
 
 /// The first line of the files that the agent writes. It never changes a file without this line.
 const MARK: &str = "# overlayd wrote this file, and removes it with the last endpoint.";
@@ -35,28 +38,47 @@ pub fn of_host(path: &Path) -> ResolvConf {
 pub struct NetnsFiles {
     /// The lines that all files have.
     settings: String,
-    resolvers: Resolvers,
+    networks: IndexedMap<NetworkId, Network>,
+    endpoints: [Endpoints; 2],
+    /// The endpoints in each network namespace, by its path.
+    by_path: BTreeMap<PathBuf, BTreeSet<EndpointId>>,
 }
 
-/// The resolvers of each network namespace, by its path.
-pub type Resolvers = BTreeMap<PathBuf, BTreeSet<IpAddr>>;
-
 impl NetnsFiles {
-    /// Changes the files of the namespaces whose resolvers have changed, or all if the host's search domains have.
-    pub fn update(&mut self, resolvers: Resolvers, config: &Config) {
-        let settings = settings(config);
-        let is_current =
-            |netns: &PathBuf, new| self.settings == settings && self.resolvers.get(netns) == Some(new);
-        let gone = self.resolvers.keys().filter(|netns| !resolvers.contains_key(*netns));
-        let changed = resolvers.iter().filter(|(netns, new)| !is_current(netns, *new));
-        let none = BTreeSet::new();
-        for (netns, resolvers) in gone.map(|netns| (netns, &none)).chain(changed) {
-            if let Err(error) = write(netns, resolvers, &settings) {
-                warn!(netns = %netns.display(), %error, "cannot write the resolv.conf of a network namespace");
+    /// Changes the files of the namespaces whose endpoints, present or missing, have changed; or all, if the host's search domains or the
+    /// networks have.
+    pub fn update(&mut self, endpoints: [&Endpoints; 2], intent: &Intent, config: &Config) {
+        let before = std::mem::replace(&mut self.endpoints, endpoints.map(Endpoints::clone));
+        let mut paths = BTreeSet::new();
+        for (id, old, new) in endpoints.iter().zip(&before).flat_map(|(new, old)| new.changes_since(old)) {
+            paths.extend(old.into_iter().chain(new).map(|it| it.netns.path.clone()));
+            if let Some(new) = new {
+                self.by_path.entry(new.netns.path.clone()).or_default().insert(*id);
             }
         }
-        *self = Self { settings, resolvers };
+        let basis = (settings(config), intent.networks.clone());
+        if (&basis.0, &basis.1) != (&self.settings, &self.networks) {
+            paths.extend(self.by_path.keys().cloned());
+        }
+        (self.settings, self.networks) = basis;
+        for path in paths {
+            let find = |id: &EndpointId| {
+                endpoints.iter().find_map(|all| all.get(id).filter(|it| it.netns.path == path))
+            };
+            let mut ids = self.by_path.remove(&path).unwrap_or_default();
+            ids.retain(|id| find(id).is_some());
+            let resolvers = ids.iter().filter_map(find).flat_map(|it| gateways(&it.endpoint, intent));
+            if let Err(error) = write(&path, &resolvers.collect(), &self.settings) {
+                warn!(netns = %path.display(), %error, "cannot write the resolv.conf of a network namespace");
+            }
+            self.by_path.extend((!ids.is_empty()).then_some((path, ids)));
+        }
     }
+}
+
+/// The resolvers of an endpoint.
+pub fn gateways(endpoint: &Endpoint, intent: &Intent) -> impl Iterator<Item = IpAddr> {
+    intent.networks.get(&endpoint.network).into_iter().flat_map(|it| &it.subnets).map(|it| it.gateway)
 }
 
 /// Programs search a short name in the cluster's zone, and then where the host does. With these times, look-ups survive a

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use overlay_abi::DropReason;
-use overlay_api::model::{EndpointId, NodeId, TunnelKey};
+use overlay_api::model::{EndpointId, NetnsId, NodeId, TunnelKey};
 use overlay_api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
 use overlay_core::cluster::address::{Addresses, Standing};
 use overlay_core::cluster::intent::{Encryption, Intent, Revision};
 use overlay_core::cluster::reachability::ReachabilityReport;
+use overlay_core::cluster::shared::SharedMap;
 use overlay_core::containers::holds::Holds;
 use overlay_core::containers::quarantine::{Knowledge, Quarantine};
 use overlay_core::datapath::reconcile::desired::GuardedContainer;
@@ -123,7 +124,7 @@ pub struct LocalState {
 #[derive(Default)]
 pub struct Guarded {
     /// The containers.
-    pub containers: Vec<Arc<GuardedContainer>>,
+    pub containers: SharedMap<NetnsId, Arc<GuardedContainer>>,
     /// The subnets of the host's bridges, in which a container has another address after each start.
     pub bridge_subnets: Vec<IpNet>,
 }

@@ -89,7 +89,7 @@ impl<'a> Ends<'a> {
 
 impl Moment {
     fn container(&self, device: u32) -> Option<(&GuardedContainer, &Endpoint)> {
-        self.state.local.guarded.containers.iter().find_map(|container| {
+        self.state.local.guarded.containers.values().find_map(|container| {
             let is_on_bridge = container.bridges.iter().any(|port| port.ifindex == device);
             let attachment = container.endpoints.get(&device).or(container
                 .endpoints

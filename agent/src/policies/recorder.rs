@@ -39,6 +39,8 @@ const SAVE_RATE: usize = 512 << 10;
 const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 /// How often open connections are looked for, and old records are forgotten.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// The end of a container costs a look at so many others, on average.
+const CONTAINERS_PER_END: usize = 64;
 
 /// Who has talked to whom, of the containers that policies select. The recorder fills and stores it, the gateway adds the
 /// lookups of names, and managers read it.
@@ -58,6 +60,8 @@ pub(crate) struct Recorder {
     swept: Instant,
     saved: Instant,
     next_eviction: Instant,
+    /// The containers that have changed or ended, and were not noted at once.
+    ends: usize,
 }
 
 /// What the recorder reads in the kernel.
@@ -85,6 +89,7 @@ impl Recorder {
             moments: VecDeque::new(),
             swept: now,
             saved: now,
+            ends: 0,
             next_eviction: now,
         }
     }
@@ -152,27 +157,28 @@ impl Recorder {
         self.moments.push_front(now);
     }
 
-    /// Notes the containers that have started. Returns false if others have changed or ended, or the policies have.
-    fn follow_starts(&self, now: &Moment) -> bool {
+    /// Notes the containers that have started. Returns false if the policies have changed, or enough containers have changed or
+    /// ended for a look at all. The next sweep notes fewer.
+    fn follow_starts(&mut self, now: &Moment) -> bool {
         let Some(before) = self.moments.front().filter(|it| it.intent.policies == now.intent.policies) else {
             return false;
         };
-        // Both lists have the same order.
-        let mut known = before.state.local.guarded.containers.iter().peekable();
-        let all = now.state.local.guarded.containers.iter();
-        let started =
-            Vec::from_iter(all.filter(|it| known.next_if(|known| Arc::ptr_eq(known, it)).is_none()));
-        if known.next().is_some() {
-            return false;
-        }
-        for container in started {
-            self.ledger.lock().add_container(&now.intent, &container.identity, clock::unix_seconds());
+        let running = &now.state.local.guarded.containers;
+        for (_, old, new) in running.changes_since(&before.state.local.guarded.containers) {
+            self.ends += usize::from(old.is_some());
+            if self.ends * CONTAINERS_PER_END > running.len() {
+                self.ends = 0;
+                return false;
+            }
+            if let Some(new) = new {
+                self.ledger.lock().add_container(&now.intent, &new.identity, clock::unix_seconds());
+            }
         }
         true
     }
 
     fn follow(&self, now: &Moment) {
-        let running = now.state.local.guarded.containers.iter().map(|container| container.identity.clone());
+        let running = now.state.local.guarded.containers.values().map(|container| container.identity.clone());
         self.ledger.lock().follow(&now.intent, running, clock::unix_seconds());
     }
 

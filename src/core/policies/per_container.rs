@@ -74,9 +74,19 @@ impl<T> PerContainer<T> {
         self.containers.values().map(|(endpoints, value)| (endpoints.as_slice(), value))
     }
 
-    /// The endpoints of each container, with its value borrowed for a change.
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&[Attachment], &mut T)> {
-        self.containers.values_mut().map(|(endpoints, value)| (endpoints.as_slice(), value))
+    /// The value of a container.
+    pub fn get(&self, netns: NetnsId) -> Option<&T> {
+        self.containers.get(&netns).map(|(_, value)| value)
+    }
+
+    /// Calls `visit` with the endpoints and the value of these containers, or of all.
+    pub fn visit(&mut self, only: Option<&BTreeSet<NetnsId>>, mut visit: impl FnMut(&[Attachment], &mut T)) {
+        let Some(only) = only else {
+            return self.containers.values_mut().for_each(|(all, value)| visit(all, value));
+        };
+        for netns in only {
+            self.containers.entry(*netns).and_modify(|(all, value)| visit(all, value));
+        }
     }
 }
 

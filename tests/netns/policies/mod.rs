@@ -17,6 +17,7 @@ mod long_names;
 mod long_stale;
 mod memory;
 mod names;
+mod passes;
 mod paths;
 mod slips;
 mod stale;

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use overlay_api::model::{Attachment, EndpointId};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::egress::{self, EgressFilter, EgressPaths, PathChange, Probing, ROUND_INTERVAL};
+use overlay_core::datapath::reconcile::scope::Changed;
 use overlayd_kernel::keepalive::Connections;
 use overlayd_kernel::{clock, conntrack};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -36,10 +37,16 @@ pub(super) struct Egress {
 
 impl Reconciler {
     /// Runs when the data path has the new ways.
-    pub(super) async fn egress(&mut self, input: &ReconcileInput<'_>) -> Result<()> {
+    pub(super) async fn egress(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        changed: Option<&Changed>,
+    ) -> Result<()> {
         self.forget_former_egress_clients(input);
         let ReconcileInput { me, intent, view, attachments, floating, .. } = *input;
         self.egress.keepalives.retain(|id, _| attachments.contains_key(id));
+        self.egress.paths.forget_gone(changed.map(|it| &it.endpoints), attachments);
+        let attachments = changed.map_or(attachments, |it| &it.attachments);
         let changes = self.egress.paths.update(attachments, intent, &floating.egress_ips, (me, view));
         if changes.is_empty() {
             return Ok(());

@@ -7,6 +7,7 @@ use overlay_core::config::MeshHook;
 use overlay_core::datapath::reconcile::desired;
 use overlay_core::datapath::reconcile::links::{HostDevice, Links};
 use overlay_core::datapath::reconcile::mesh::{Busy, Mesh, XdpState};
+use overlay_core::datapath::reconcile::scope::Changed;
 use overlay_core::datapath::reconcile::tables::Program;
 use overlayd_kernel::netlink::OverlayDevices;
 use overlayd_kernel::repairs;
@@ -31,6 +32,7 @@ impl Reconciler {
     pub(super) fn programs(
         &mut self,
         input: &ReconcileInput<'_>,
+        changed: Option<&Changed>,
         observed: &OverlayDevices,
         pass: &mut Pass,
     ) -> anyhow::Result<()> {
@@ -39,7 +41,7 @@ impl Reconciler {
         }
         let is_resync = self.is_resync();
         self.data_path.begin_handover(&self.config.idle);
-        let earlier_programs_run = self.hooks(input, observed, pass);
+        let earlier_programs_run = self.hooks(input, changed, observed, pass);
         self.data_path.finish_handover(&self.config.idle);
         if earlier_programs_run? {
             return Ok(());
@@ -99,6 +101,7 @@ impl Reconciler {
     fn hooks(
         &mut self,
         input: &ReconcileInput<'_>,
+        changed: Option<&Changed>,
         observed: &OverlayDevices,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
@@ -143,7 +146,7 @@ impl Reconciler {
         }
         let host = input.host(&self.config, self.mark);
         let mut desired = desired::hooks(&host, &observed.links, &others, &self.mesh);
-        desired.extend(self.policies.hooks());
+        desired.extend(self.policies.hooks(changed));
         if self.mesh.keeps_xdp(&self.config, xdp) {
             desired.extend(xdp_hook);
         }
@@ -197,7 +200,11 @@ impl Reconciler {
             Some(known) => known,
             None => {
                 let links = self.data_path.links().context("cannot list the pinned links")?;
-                links.into_iter().map(|hook| (hook, 0)).collect()
+                links
+                    .into_iter()
+                    .filter(|it| !self.visits.other_hooks.contains_key(it))
+                    .map(|hook| (hook, 0))
+                    .collect()
             }
         };
         for ((program, ifname), index) in pinned {

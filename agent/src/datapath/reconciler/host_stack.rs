@@ -48,7 +48,7 @@ impl Reconciler {
             pass.record(&"let the host use published ports", host_settings::accept_own_addresses());
         }
         let egress_ips = &input.floating.sources;
-        let attachments = input.attachments.values();
+        let attachments = self.visits.of_host.iter();
         let Some(access) = HostAccess::new(&vxlan.name, (tables, services), egress_ips, attachments) else {
             // Without an endpoint, what is there does no harm.
             return self.firewall.want_egress(None, std::iter::empty());
@@ -72,8 +72,8 @@ impl Reconciler {
             let index = self.interfaces.as_ref()?.index_of(&attachment.ifname)?;
             Some((index, Forwarding::of(network, &self.config.dns_zone)?))
         };
-        let links = input.attachments.values().filter(|it| it.netns.is_host()).filter_map(link).collect();
-        self.resolved.update(resolved::Links::wanted(links));
+        let links = self.visits.of_host.iter().filter_map(link).collect();
+        self.resolved.update(None, resolved::Links::wanted(links));
     }
 
     /// Keeps the host's Docker, if it has one, from choosing the subnet of a network for a bridge.

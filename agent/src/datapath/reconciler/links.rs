@@ -1,7 +1,10 @@
 //! The reconciler's step that creates, changes and removes devices.
 
+use std::collections::BTreeSet;
+
 use overlay_core::datapath::reconcile::desired::DesiredLinks;
 use overlay_core::datapath::reconcile::links::LinkAction;
+use overlay_core::datapath::reconcile::scope::{self, Changed};
 use overlay_core::datapath::reconcile::{desired, plan};
 use overlayd_kernel::netlink::OverlayDevices;
 use overlayd_kernel::repairs;
@@ -13,24 +16,36 @@ impl Reconciler {
     pub(super) async fn links(
         &mut self,
         input: &ReconcileInput<'_>,
+        changed: Option<&Changed>,
         pass: &mut Pass,
     ) -> anyhow::Result<OverlayDevices> {
         self.interfaces().await?;
         let Some(interfaces) = &self.interfaces else { return Ok(OverlayDevices::default()) };
-        let observed = interfaces.overlay_devices(&self.config)?;
+        let only = changed.map(|it| &it.devices);
+        let observed = interfaces.overlay_devices(&self.config, only)?;
         let host = input.host(&self.config, self.mark);
-        let desired = desired::links(&host, input.intent, input.view, input.attachments);
+        let desired = desired::links(
+            &host,
+            input.intent,
+            input.view,
+            changed.map_or(input.attachments, |it| &it.attachments),
+        );
         let mut actions = plan::plan_links(&desired, &observed.links, input.complete);
         actions.extend(plan::plan_far_ends(&desired, &observed.links, &self.far_ends));
         actions.extend(plan::plan_repairs(&desired, &observed.links, &self.repaired));
-        self.repaired.retain(|name, _| observed.links.veths.contains_key(name));
-        self.far_ends.retain(|name, _| desired.veths.contains_key(name));
+        let (repaired, far_ends) =
+            (scope::take(&mut self.repaired, only), scope::take(&mut self.far_ends, only));
+        self.repaired
+            .extend(repaired.into_iter().filter(|(name, _)| observed.links.veths.contains_key(name)));
+        self.far_ends.extend(far_ends.into_iter().filter(|(name, _)| desired.veths.contains_key(name)));
         // An earlier run may have made the pair.
         let waiting = desired.veths.iter().filter(|(_, spec)| spec.far_end.handover_ifname.is_some());
         self.far_ends.extend(waiting.map(|(name, spec)| (name.clone(), spec.far_end.clone())));
         self.audit_interfaces(input, &desired, pass).await;
-        let was_complete = self.left.links.take().is_some_and(|left| left == desired);
-        self.left.links = input.complete.then_some(desired);
+        let DesiredLinks { vxlan, gateway, mut veths } = self.left.links.take().unwrap_or_default();
+        let was_complete = desired == DesiredLinks { vxlan, gateway, veths: scope::take(&mut veths, only) };
+        veths.extend(desired.veths);
+        self.left.links = input.complete.then_some(DesiredLinks { veths, ..desired });
         let Some(interfaces) = self.interfaces.as_mut().filter(|_| !actions.is_empty()) else {
             return Ok(observed);
         };
@@ -55,20 +70,28 @@ impl Reconciler {
             pass.record(action, result);
             self.netlink.update_named(interfaces, action.device()).await?;
         }
-        interfaces.overlay_devices(&self.config)
+        interfaces.overlay_devices(&self.config, only)
     }
 
-    /// Tells the programs where the endpoints' sockets are.
-    pub(super) fn namespaces(&mut self, pass: &mut Pass) {
+    /// Tells the programs where the endpoints' sockets are. The visited devices had the `former` indexes.
+    pub(super) fn namespaces(
+        &mut self,
+        only: Option<&BTreeSet<String>>,
+        former: &BTreeSet<u32>,
+        pass: &mut Pass,
+    ) {
         let Some(interfaces) = &self.interfaces else { return };
-        let ids = interfaces.endpoint_namespaces(&self.config);
-        if self.namespaces.as_ref() != Some(&ids) {
-            let known = self.namespaces.take().filter(|_| self.left.has_namespaces);
-            let result = self.data_path.set_namespaces(&ids, known);
-            self.left.has_namespaces = true;
-            self.namespaces = result.is_ok().then_some(ids);
-            pass.record(&"write the endpoints' namespaces", result);
+        let ids = interfaces.endpoint_namespaces(&self.config, only);
+        let reads = only.is_none() && self.is_resync() && std::mem::take(&mut self.left.has_new_namespaces);
+        let mut all = self.namespaces.take().filter(|_| !reads);
+        let known = all.as_mut().map(|all| scope::take(all, only.map(|_| former)));
+        if known.as_ref() != Some(&ids) {
+            self.left.has_new_namespaces = known.is_some();
+            if let Err(error) = self.data_path.set_namespaces(&ids, known) {
+                return pass.record_failure("write the endpoints' namespaces", &error);
+            }
         }
+        self.namespaces.insert(all.unwrap_or_default()).extend(ids);
     }
 
     /// Tells the programs on which devices the kernel may have reassembled a client's fragments.

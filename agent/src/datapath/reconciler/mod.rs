@@ -19,6 +19,7 @@ mod policies;
 mod tables;
 mod takeovers;
 mod tunnel;
+mod visits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -40,7 +41,7 @@ use overlay_core::datapath::reconcile::groups::GroupTables;
 use overlay_core::datapath::reconcile::links::{FarEnd, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::datapath::reconcile::plan::Planner;
-use overlay_core::datapath::reconcile::scope::Resyncs;
+use overlay_core::datapath::reconcile::scope::{self, Resyncs};
 use overlay_core::datapath::reconcile::tables::{Program, ServiceTables, Tables};
 use overlay_core::datapath::tunnel::SecretKey;
 use overlay_core::multicast::Memberships;
@@ -59,6 +60,7 @@ use self::observation::ToNodes;
 use self::policies::Policies;
 use self::takeovers::Takeovers;
 use self::tunnel::Tunnel;
+use self::visits::Visits;
 
 /// The input of one pass.
 pub struct ReconcileInput<'a> {
@@ -125,8 +127,9 @@ pub struct Reconciler {
     services: Option<ServiceTables>,
     /// The attached programs, with the name and index of the device.
     hooks: Option<BTreeMap<(Program, String), u32>>,
-    /// The index of the service tables, if the last pass has completed them. With it come the devices' indexes.
-    service_index: Option<(desired::ServiceIndex, BTreeMap<String, u32>)>,
+    /// The index of the service tables, if the last pass has completed them.
+    service_index: Option<desired::ServiceIndex>,
+    visits: Visits,
     resyncs: Resyncs,
     policies: Policies,
     /// The floating addresses whose routes are there.
@@ -168,8 +171,8 @@ pub struct Reconciler {
 struct Left {
     /// The devices that were wanted, if all steps have succeeded.
     links: Option<desired::DesiredLinks>,
-    /// Whether the endpoints' namespaces were written since the last resync. Otherwise their next change reads the map first.
-    has_namespaces: bool,
+    /// Whether the endpoints' namespaces were written since their map was last read.
+    has_new_namespaces: bool,
     tables: Option<Tables>,
     services: Option<ServiceTables>,
     hooks: BTreeMap<(Program, String), u32>,
@@ -191,6 +194,7 @@ impl Reconciler {
             services: None,
             hooks: None,
             service_index: None,
+            visits: Visits::default(),
             resyncs: Resyncs::default(),
             policies: Policies::start(),
             floating: None,
@@ -225,13 +229,14 @@ impl Reconciler {
     /// Makes the next pass read the tables and hooks again, so that it finds changes that others made. The kernel
     /// reports no such changes.
     pub fn forget(&mut self) {
+        self.visits.interfaces = None;
         self.policies.forget();
         self.forget_all_but_policies();
     }
 
     fn forget_all_but_policies(&mut self) {
         (self.to_nodes, self.local_addresses) = Default::default();
-        self.left.has_namespaces = false;
+
         self.left.tables = self.tables.take();
         self.left.services = self.services.take();
         self.left.hooks = self.hooks.take().unwrap_or_default();
@@ -239,8 +244,11 @@ impl Reconciler {
         self.tunnel.forget();
     }
 
-    /// Does the same periodically, but keeps large tables of endpoints until it is their turn.
-    pub fn resync(&mut self) {
+    /// Does the same periodically, but keeps large tables, and what it knows of many containers, until it is their turn. Returns whether
+    /// it is that of the containers.
+    pub fn resync(&mut self) -> bool {
+        let visits_all = self.visits.resyncs.next_visits(self.veths.len());
+        self.visits.interfaces.take_if(|_| visits_all);
         let kept = self
             .tables
             .take()
@@ -248,6 +256,7 @@ impl Reconciler {
         self.policies.resync();
         self.forget_all_but_policies();
         self.tables = kept;
+        visits_all
     }
 
     /// The failed steps, which the next pass tries again.
@@ -292,6 +301,7 @@ impl Reconciler {
     /// afterwards.
     pub async fn run(&mut self, input: &ReconcileInput<'_>) -> bool {
         self.device_failures.clear();
+        let is_routine = self.is_routine(input);
         let mut pass = Pass { previous: std::mem::take(&mut self.failures), current: BTreeMap::new() };
         let complete = self.run_steps(input, &mut pass).await.unwrap_or_else(|error| {
             pass.record_failure("read the kernel's state", &error);
@@ -299,6 +309,9 @@ impl Reconciler {
             self.interfaces = None;
             false
         });
+        if complete && pass.current.is_empty() && is_routine {
+            self.visits.interfaces.clone_from(&self.interfaces);
+        }
         self.failures = pass.current;
         complete
     }
@@ -308,17 +321,28 @@ impl Reconciler {
         self.tunnel_device(input, pass).await?;
         self.tunnel_routes(input, pass).await?;
         self.tunnel_firewall(input, pass);
-        let observed = self.links(input, pass).await?;
-        self.pins()?;
-        self.namespaces(pass);
+        let pinned = self.pins();
+        let changed = self.changed_containers(input);
+        let changed = changed.as_ref();
+        let devices = changed.map(|it| &it.devices);
+        self.set_other_hooks_aside(changed);
+        let observed = self.links(input, changed, pass).await?;
+        let former = scope::take(&mut self.visits.ifindexes, devices);
+        self.visits.ifindexes.extend(observed.ifindexes.clone());
+        pinned?;
+        self.namespaces(devices, &former.values().copied().collect(), pass);
         self.bridges(pass);
-        let (mut complete, usable) = self.policy_tables(input, &observed.ifindexes, pass).await?;
-        complete &= self.tables(input, &usable, pass)?;
+        let mut complete = self.policy_tables(input, changed, &observed.ifindexes, pass).await?;
+        complete &= self.tables(input, changed, pass)?;
         // A full map of groups must not keep the node from serving.
         self.groups(input, pass);
         self.attach_new_endpoints(input, &observed.links, pass);
-        self.veths = observed.links.veths.keys().cloned().collect();
-        complete &= self.services(input, &usable, pass).await.unwrap_or_else(|error| {
+        match devices {
+            Some(names) => names.iter().for_each(|name| drop(self.veths.take(name))),
+            None => self.veths.clear(),
+        }
+        self.veths.extend(observed.links.veths.keys().cloned());
+        complete &= self.services(input, changed, pass).await.unwrap_or_else(|error| {
             pass.record_failure("read the service tables", &error);
             false
         });
@@ -327,11 +351,11 @@ impl Reconciler {
         self.host_stack(input, &observed.links, pass).await?;
         self.host_names(input);
         self.translations(input, &observed, pass);
-        self.programs(input, &observed, pass)?;
-        self.default_deny();
+        self.programs(input, changed, &observed, pass)?;
+        self.default_deny(changed);
         self.tunnel_peers(input, &observed, pass);
         self.translations(input, &observed, pass);
-        self.egress(input).await?;
+        self.egress(input, changed).await?;
         Ok(complete)
     }
 }

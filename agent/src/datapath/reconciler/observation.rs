@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_core::datapath::reconcile::links::Underlay;
+use overlay_core::datapath::reconcile::links::{FarEnd, Underlay};
 use overlay_core::datapath::reconcile::tables::AddressEntry;
 use overlayd_kernel::ipsec;
 use overlayd_kernel::netlink::{Interfaces, NetlinkEvent, RoutedDevices};
@@ -47,10 +47,14 @@ impl Reconciler {
         let mut has_forgotten = false;
         for event in events {
             let NetlinkEvent::Inside(change) = *event else { continue };
-            let names = self.interfaces.as_ref().map(|it| BTreeSet::from_iter(it.concerned_by(change)));
-            for (name, far_end) in &mut self.far_ends {
-                if names.as_ref().is_none_or(|names| names.contains(name.as_str())) {
-                    has_forgotten |= far_end.forget_rules();
+            let names: Vec<String> = match &self.interfaces {
+                Some(interfaces) => interfaces.concerned_by(change).map(str::to_owned).collect(),
+                None => self.far_ends.keys().cloned().collect(),
+            };
+            for name in names {
+                if self.far_ends.get_mut(&name).is_some_and(FarEnd::forget_rules) {
+                    has_forgotten = true;
+                    self.visits.touched.insert(name);
                 }
             }
         }

@@ -13,7 +13,7 @@ use overlay_core::datapath::reconcile::desired::{
 };
 use overlay_core::datapath::reconcile::links::BridgePort;
 use overlay_core::datapath::reconcile::plan::PolicyPlanner;
-use overlay_core::datapath::reconcile::scope::Resyncs;
+use overlay_core::datapath::reconcile::scope::{self, Changed, Resyncs};
 use overlay_core::datapath::reconcile::tables::{PolicyAction, PolicyTables, Program};
 use overlayd_kernel::firewall::default_deny::{self, DefaultDeny};
 use overlayd_kernel::netns::{self, Follower};
@@ -72,9 +72,16 @@ impl Policies {
         }
     }
 
-    /// The hooks on the bridges of guarded containers.
-    pub(super) fn hooks(&self) -> impl Iterator<Item = (Program, String)> {
-        let ports = self.desired.containers().iter().flat_map(|container| &container.bridges);
+    /// The guarded containers that a pass visits.
+    fn visited(&self, changed: Option<&Changed>) -> Vec<&Arc<GuardedContainer>> {
+        let all = self.desired.containers();
+        let Some(changed) = changed else { return all.values().collect() };
+        changed.containers.iter().filter_map(|netns| all.get(netns)).collect()
+    }
+
+    /// The hooks on their bridges.
+    pub(super) fn hooks(&self, changed: Option<&Changed>) -> impl Iterator<Item = (Program, String)> {
+        let ports = self.visited(changed).into_iter().flat_map(|container| &container.bridges);
         ports.flat_map(|port| ON_BRIDGES.map(|program| (program, port.name.clone())))
     }
 
@@ -120,14 +127,15 @@ impl Reconciler {
         self.policies.default_deny.wait_for(netns)
     }
 
-    /// Writes the tables of policies. Returns whether they are complete, and the devices that may carry traffic: an endpoint whose
+    /// Writes the tables of policies. Returns whether they are complete, and notes which of the visited devices may carry traffic: an endpoint whose
     /// guard could not be written is not among them.
     pub(super) async fn policy_tables(
         &mut self,
         input: &ReconcileInput<'_>,
+        changed: Option<&Changed>,
         ifindexes: &BTreeMap<String, u32>,
         pass: &mut Pass,
-    ) -> Result<(bool, BTreeMap<String, u32>)> {
+    ) -> Result<bool> {
         let mut observed = match self.policies.observed.take() {
             Some(tables) => tables,
             None => {
@@ -138,11 +146,11 @@ impl Reconciler {
         if self.policies.left.take().is_some_and(|left| left != observed) {
             repairs::report("the BPF maps of policies");
         }
-        let bridge_subnets = self.want_policies(input, ifindexes).await?;
+        let bridge_subnets = self.want_policies(input, changed).await?;
         if std::mem::take(&mut self.policies.is_first_pass) {
             self.remove_former_default_deny(input, &observed).await;
         }
-        let open = self.open_connections(&observed).await;
+        let open = self.open_connections(&observed, changed).await;
         let is_written = self.write_policies(&mut observed, input.complete, pass);
         // A connection that is not adopted is judged by its next packet.
         let _ = open.iter().try_for_each(|(device, connection)| self.data_path.adopt(*device, connection));
@@ -159,11 +167,12 @@ impl Reconciler {
             pass.record_failure("compile the policies", &cause);
         }
         if (desired.containers(), &bridge_subnets) != (&guarded.containers, &guarded.bridge_subnets) {
-            *guarded = Arc::new(Guarded { containers: desired.containers().to_vec(), bridge_subnets });
+            *guarded = Arc::new(Guarded { containers: desired.containers().clone(), bridge_subnets });
         }
-        let mut usable = ifindexes.clone();
-        usable.retain(|_, device| self.policies.is_covered(*device));
-        Ok((is_written, usable))
+        scope::take(&mut self.visits.usable, changed.map(|it| &it.devices));
+        let covered = ifindexes.clone().into_iter().filter(|(_, device)| self.policies.is_covered(*device));
+        self.visits.usable.extend(covered);
+        Ok(is_written)
     }
 
     /// The short pass. Returns false if a whole one is needed.
@@ -182,22 +191,27 @@ impl Reconciler {
     async fn want_policies(
         &mut self,
         input: &ReconcileInput<'_>,
-        ifindexes: &BTreeMap<String, u32>,
+        changed: Option<&Changed>,
     ) -> Result<Vec<IpNet>> {
-        if !DesiredPolicies::are_needed(input.intent, input.attachments) {
+        // Without any guard, only the changed containers can need one.
+        let candidates = changed.filter(|_| !self.policies.desired.tables().is_on);
+        if !DesiredPolicies::are_needed(
+            input.intent,
+            candidates.map_or(input.attachments, |it| &it.attachments),
+        ) {
             self.policies.desired = DesiredPolicies::default();
             return Ok(Vec::new());
         }
         let addresses = self.host_addresses().await?.into_keys().collect();
         let interfaces = self.interfaces.as_ref().context("the interfaces are unknown")?;
         let found = PolicyHost {
-            ifindexes,
+            ifindexes: &self.visits.ifindexes,
             addresses,
             bridge_subnets: interfaces.bridge_subnets(),
-            bridges_beside: &interfaces.bridges_beside(&self.config),
+            bridges_beside: &|index| interfaces.bridges_beside(index, &self.config),
         };
         let host = input.host(&self.config, self.mark);
-        self.policies.desired.update(&host, input.intent, input.view, &input.shown.endpoints, found);
+        self.policies.desired.update(&host, input.intent, input.view, &input.shown.endpoints, found, changed);
         Ok(interfaces.bridge_subnets())
     }
 
@@ -225,11 +239,15 @@ impl Reconciler {
 
     /// The connections of running containers that no policy has watched so far, with their devices. No packet would tell who has
     /// opened them.
-    async fn open_connections(&self, observed: &PolicyTables) -> Vec<(u32, ports::Connected)> {
+    async fn open_connections(
+        &self,
+        observed: &PolicyTables,
+        changed: Option<&Changed>,
+    ) -> Vec<(u32, ports::Connected)> {
         let is_watched =
             |tables: &PolicyTables, device| tables.guards.get(device).is_some_and(|it| it.is_watched);
         let mut all = Vec::new();
-        for container in self.policies.desired.containers() {
+        for container in self.policies.visited(changed) {
             let GuardedContainer { netns, endpoints, bridges, .. } = &**container;
             let is_running = |attachment: &Attachment| {
                 let ifname = attachment.host_ifname(&self.config.veth_prefix);
@@ -256,7 +274,7 @@ impl Reconciler {
     }
 
     /// Lets each container with an enforced policy or an egress IP use the interfaces that are guarded by now, and no others.
-    pub(super) fn default_deny(&self) {
+    pub(super) fn default_deny(&self, changed: Option<&Changed>) {
         let Policies { desired, default_deny: follower, .. } = &self.policies;
         let Some(interfaces) = &self.interfaces else {
             return;
@@ -274,7 +292,8 @@ impl Reconciler {
             let indexes = own.chain(bridges.iter().filter(is_guarded).map(|port| port.far_index)).collect();
             Some((netns.id, DefaultDeny { netns: netns.clone(), indexes }))
         };
-        follower.update(desired.containers().iter().filter_map(|it| rules_of(it)).collect());
+        let rules = self.policies.visited(changed).into_iter().filter_map(|it| rules_of(it));
+        follower.update(changed.map(|it| &it.containers), rules.collect());
     }
 
     /// Removes the default-deny rules of containers whose policies have gone while no agent ran.

@@ -10,6 +10,7 @@ use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::MeshHook;
+use overlay_core::datapath::reconcile::scope::Changed;
 use overlay_core::datapath::reconcile::tables::{
     AddressEntry, Program, ServiceAction, ServiceTables, Tables,
 };
@@ -52,6 +53,7 @@ impl Reconciler {
     pub(super) fn pins(&mut self) -> anyhow::Result<()> {
         if self.is_resync() && !self.data_path.repair_pins()?.is_empty() {
             repairs::report(format!("the pins or the mount of {}", self.config.bpf_dir.display()));
+            self.visits.interfaces = None;
         }
         Ok(())
     }
@@ -59,7 +61,7 @@ impl Reconciler {
     pub(super) fn tables(
         &mut self,
         input: &ReconcileInput<'_>,
-        ifindexes: &BTreeMap<String, u32>,
+        changed: Option<&Changed>,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
         let mut observed = match self.tables.take() {
@@ -74,7 +76,14 @@ impl Reconciler {
             }
         };
         let host = input.host(&self.config, self.mark);
-        self.planner.update(&host, input.intent, input.view, &input.shown.endpoints, ifindexes);
+        self.planner.update(
+            &host,
+            input.intent,
+            input.view,
+            &input.shown.endpoints,
+            &self.visits.usable,
+            changed,
+        );
         let is_written = self.write_tables(&mut observed, input.intent, input.view, input.complete, pass);
         self.tables = Some(observed);
         Ok(input.complete && is_written)
@@ -97,16 +106,16 @@ impl Reconciler {
     }
 
     fn follow_backends(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Option<()> {
-        let (mut index, ifindexes) = self.service_index.take()?;
+        let mut index = self.service_index.take()?;
         let addresses = BTreeMap::new();
         let lost_for = input.lost_for();
-        let found = input.observed_host(&ifindexes, &addresses, self.services.as_ref()?, &lost_for);
+        let found = input.observed_host(&self.visits.usable, &addresses, self.services.as_ref()?, &lost_for);
         let host = input.host(&self.config, self.mark);
         let (desired, observed) = index.follow_backends(input.for_services(&host, found))?;
         let mut all = self.services.take()?;
         let is_written = self.write_services(plan::plan_services(&desired, &observed), &mut all, pass);
         self.services = Some(all);
-        is_written.then(|| self.service_index = Some((index, ifindexes)))
+        is_written.then(|| self.service_index = Some(index))
     }
 
     /// Returns whether all steps have succeeded. Later entries refer to earlier ones, so the first failure ends the step, and the next
@@ -157,7 +166,7 @@ impl Reconciler {
     pub(super) async fn services(
         &mut self,
         input: &ReconcileInput<'_>,
-        ifindexes: &BTreeMap<String, u32>,
+        changed: Option<&Changed>,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
         let may_follow = self.services.is_some() && self.audit.is_none() && input.complete;
@@ -175,9 +184,9 @@ impl Reconciler {
         }
         let host = input.host(&self.config, self.mark);
         let lost_for = input.lost_for();
-        let found = input.observed_host(ifindexes, &addresses, &now, &lost_for);
+        let found = input.observed_host(&self.visits.usable, &addresses, &now, &lost_for);
         let service_input = input.for_services(&host, found);
-        let part = index.and_then(|(mut index, _)| Some((index.follow(service_input)?, index)));
+        let part = index.and_then(|mut index| Some((index.follow(service_input, changed)?, index)));
         let (part, index) = part.unzip();
         let (desired, observed) = match part {
             Some((desired, observed)) => (desired, Some(observed)),
@@ -201,9 +210,9 @@ impl Reconciler {
         );
         if complete && input.complete && desired.shortages.is_empty() {
             let host = input.host(&self.config, self.mark);
-            let found = input.observed_host(ifindexes, &addresses, &now, &lost_for);
+            let found = input.observed_host(&self.visits.usable, &addresses, &now, &lost_for);
             let index = index.unwrap_or_else(|| desired::ServiceIndex::of(input.for_services(&host, found)));
-            self.service_index = Some((index, ifindexes.clone()));
+            self.service_index = Some(index);
         }
         self.services = Some(now);
         if complete {

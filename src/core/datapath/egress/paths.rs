@@ -55,8 +55,6 @@ impl EgressPaths {
         egress_ips.retain(|_, egress_ip| {
             intent.nodes.values().any(|it| it.addr == egress_ip.holder && answers(it.id))
         });
-        self.paths.retain(|id, _| attachments.contains_key(id));
-        self.egress_ips.retain(|id, _| attachments.contains_key(id));
         let mut changes = Vec::new();
         for container in containers(attachments) {
             let endpoints = Vec::from_iter(container.iter().map(|it| &it.endpoint));
@@ -65,6 +63,19 @@ impl EgressPaths {
             }
         }
         changes
+    }
+
+    /// Forgets these endpoints or any, unless they are among the `attachments`.
+    pub fn forget_gone(
+        &mut self,
+        only: Option<&BTreeSet<EndpointId>>,
+        attachments: &TypedMap<EndpointId, Attachment>,
+    ) {
+        let ids = only.cloned().unwrap_or_else(|| self.paths.keys().copied().collect());
+        for id in ids.iter().filter(|id| !attachments.contains_key(id)) {
+            self.paths.remove(id);
+            self.egress_ips.remove(id);
+        }
     }
 
     fn set<'a>(&mut self, attachment: &'a Attachment, path: &Path) -> Option<PathChange<'a>> {

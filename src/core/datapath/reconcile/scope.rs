@@ -1,8 +1,15 @@
-//! Decides how much of a pass new facts and the passing of time need.
+//! Decides how much of a pass new facts, changes of local containers and the passing of time need.
 
-use overlay_api::model::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::{Attachment, EndpointId, NetnsId, NodeId};
+
+use super::links::Underlay;
 use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
+use crate::cluster::typed::TypedMap;
+use crate::policies::PerContainer;
 
 /// So many entries are read from the kernel and compared for each resync, on average. That takes some milliseconds.
 const ENTRIES_PER_RESYNC: usize = 5_000;
@@ -13,6 +20,69 @@ pub fn only_endpoints(me: NodeId, before: &View, view: &View) -> Option<Vec<Node
     // A node takes its own endpoints from its attachments.
     nodes.retain(|node| *node != me);
     Some(nodes)
+}
+
+/// The local containers that a pass visits, because something about them has changed. Where it is an `Option`, `None` stands for all.
+#[derive(Debug, Default)]
+pub struct Changed {
+    /// Their network namespaces.
+    pub containers: BTreeSet<NetnsId>,
+    /// All endpoints that they have now.
+    pub attachments: TypedMap<EndpointId, Attachment>,
+    /// The ids of those, and of the endpoints that they had in the last pass.
+    pub endpoints: BTreeSet<EndpointId>,
+    /// The names of the host devices of both.
+    pub devices: BTreeSet<String>,
+}
+
+/// Finds what has [`Changed`] from one pass to the next.
+#[derive(Debug, Default)]
+pub struct ChangeTracker {
+    containers: PerContainer<Vec<EndpointId>>,
+    attachments: SharedMap<EndpointId, Attachment>,
+    /// What bears on all containers.
+    common: Option<((Intent, Option<Underlay>), View)>,
+}
+
+impl ChangeTracker {
+    /// Begins a pass. The devices of the `touched` containers have changed in the kernel.
+    pub fn next(
+        &mut self,
+        (intent, view, underlay): (&Intent, &View, Option<&Underlay>),
+        attachments: &SharedMap<EndpointId, Attachment>,
+        veth_prefix: &str,
+        touched: impl Iterator<Item = NetnsId>,
+    ) -> Option<Changed> {
+        let mut changed = Changed { containers: touched.collect(), ..Changed::default() };
+        let outdated = self.containers.update(attachments, intent, |all| {
+            changed.containers.insert(all[0].netns.id);
+            all.iter().map(|it| it.endpoint.id).collect()
+        });
+        let before = std::mem::replace(&mut self.attachments, attachments.clone());
+        let (nodes, policies) = (intent.nodes.clone(), intent.policies.clone());
+        let common = (Intent { nodes, policies, ..Intent::default() }, underlay.cloned());
+        let (_, former_view) =
+            self.common.replace((common.clone(), view.clone())).filter(|(former, _)| *former == common)?;
+        view.only_endpoints_changed(&former_view)?;
+        let ids = changed.containers.iter().filter_map(|netns| self.containers.get(*netns)).flatten();
+        changed.attachments = ids.map(|id| (*id, attachments[id].clone())).collect();
+        let former = outdated.iter().flatten().flatten().map(|id| &before[id]);
+        for attachment in former.chain(changed.attachments.values()) {
+            if attachment.netns.is_host() || attachment.endpoint.is_of_host() {
+                return None;
+            }
+            changed.containers.insert(attachment.netns.id);
+            changed.endpoints.insert(attachment.endpoint.id);
+            changed.devices.insert(attachment.host_ifname(veth_prefix));
+        }
+        Some(changed)
+    }
+}
+
+/// Takes the entries with these keys out of a map, or all.
+pub fn take<K: Ord, V>(map: &mut BTreeMap<K, V>, keys: Option<&BTreeSet<K>>) -> BTreeMap<K, V> {
+    let Some(keys) = keys else { return std::mem::take(map) };
+    keys.iter().filter_map(|key| map.remove_entry(key)).collect()
 }
 
 /// Counts the periodic resyncs, so that a node with large tables reads them less often, and costs as little at rest as others.
@@ -30,6 +100,11 @@ impl Resyncs {
             self.without_reading = 0;
         }
         is_due
+    }
+
+    /// The same for work on all of so many local endpoints. Each costs what ten entries cost.
+    pub const fn next_visits(&mut self, endpoints: usize) -> bool {
+        self.next_reads(endpoints * 10)
     }
 }
 

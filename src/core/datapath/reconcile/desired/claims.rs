@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{EndpointId, NodeId};
 
-use crate::datapath::reconcile::tables::differences;
-
 /// Who claims a key. If there are several, the first one in this order gets the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Claimant {
@@ -43,20 +41,6 @@ impl<K: Ord + Copy, V: Copy + PartialEq> Claims<K, V> {
     pub(super) fn remove(&mut self, key: K, claimant: Claimant) {
         self.claims.remove(&(key, claimant));
         self.changed_keys.insert(key);
-    }
-
-    /// Replaces the claims `before` by those `after`. What both have costs only a comparison.
-    pub(super) fn replace(
-        &mut self,
-        before: &BTreeMap<(K, Claimant), V>,
-        after: &BTreeMap<(K, Claimant), V>,
-    ) {
-        for claim @ (key, claimant) in differences(after, before) {
-            match after.get(&claim) {
-                Some(value) => self.add(key, claimant, *value),
-                None => self.remove(key, claimant),
-            }
-        }
     }
 
     /// Updates `table`: each key whose claims have changed gets the value of its first claimant. Adds the keys to `changes`

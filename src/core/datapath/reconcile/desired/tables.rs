@@ -4,7 +4,7 @@
 //! neighbour table are kept between updates, together with all claims on their keys. An update only visits the
 //! endpoints of nodes whose facts have changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use super::{Host, NO_DEVICE, effective_mtu};
 use crate::cluster::facts::{NodeFact, NodeView, View};
 use crate::cluster::intent::{IndexedMap, Intent};
 use crate::cluster::shared::SharedMap;
+use crate::datapath::reconcile::scope::{self, Changed};
 use crate::datapath::reconcile::tables::{
     Destination, Keys, NetworkEntry, NodeEntry, Source, Tables, TunnelEntry, VtepEntry,
 };
@@ -27,14 +28,16 @@ use crate::datapath::reconcile::tables::{
 #[derive(Debug, Clone, Default)]
 pub struct DesiredTables {
     tables: Tables,
-    me: NodeId,
     fdb: Claims<(Vni, MacAddr), Destination>,
     neighbours: Claims<(Vni, IpAddr), MacAddr>,
     /// The networks that have a local endpoint. Only endpoints in these have claims.
     networks: Vnis,
     /// The services whose virtual addresses have claims in these networks.
     services: IndexedMap<ServiceId, Service>,
-    local_claims: LocalClaims,
+    local: BTreeMap<EndpointId, LocalEndpoint>,
+    /// How many of them each network has.
+    local_counts: BTreeMap<NetworkId, usize>,
+    gateways: BTreeSet<(Vni, IpAddr)>,
     peers: BTreeMap<NodeId, Peer>,
     /// What has changed since [`DesiredTables::take_changes`].
     changes: Keys,
@@ -42,11 +45,13 @@ pub struct DesiredTables {
 
 type Vnis = BTreeMap<NetworkId, Vni>;
 
-/// The claims of this node: those of its endpoints, and those of its networks' gateways.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct LocalClaims {
-    fdb: BTreeMap<((Vni, MacAddr), Claimant), Destination>,
-    neighbours: BTreeMap<((Vni, IpAddr), Claimant), MacAddr>,
+/// An endpoint of this node. It has no interface index until its device exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct LocalEndpoint {
+    claimant: Claimant,
+    network: NetworkId,
+    source: Source,
+    ifindex: Option<u32>,
 }
 
 /// The state of another node from which its claims are computed.
@@ -75,32 +80,36 @@ impl DesiredTables {
         attachments: &SharedMap<EndpointId, Attachment>,
         ifindexes: &BTreeMap<String, u32>,
     ) -> &Tables {
-        let networks: BTreeMap<NetworkId, &Network> = attachments
-            .values()
-            .filter_map(|attachment| intent.networks.get(&attachment.endpoint.network))
-            .map(|network| (network.id, network))
-            .collect();
-        let local_endpoints: Vec<LocalEndpoint<'_>> = attachments
-            .values()
-            .filter_map(|attachment| {
-                let network = *networks.get(&attachment.endpoint.network)?;
-                let ifindex = host.device_of(attachment, ifindexes);
-                Some(LocalEndpoint {
-                    network,
-                    endpoint: &attachment.endpoint,
-                    ifindex,
-                    serves: attachment.serves(),
-                    is_host: attachment.netns.is_host(),
-                })
-            })
-            .collect();
+        self.update_changed(host, intent, view, attachments, ifindexes, None)
+    }
+
+    /// Does the same as [`DesiredTables::update`], but visits only the local endpoints that have `changed`.
+    pub fn update_changed(
+        &mut self,
+        host: &Host<'_>,
+        intent: &Intent,
+        view: &View,
+        attachments: &SharedMap<EndpointId, Attachment>,
+        ifindexes: &BTreeMap<String, u32>,
+        changed: Option<&Changed>,
+    ) -> &Tables {
         let peers = peers(host, view);
-        // A node that becomes a peer, or stops being one, has the same claimants in both roles.
-        if std::mem::replace(&mut self.me, host.me) != host.me {
-            self.update_local_claims(LocalClaims::default());
-            self.update_peer(host.me, None);
+        // A node that has been a peer has the same claimants in both roles.
+        self.update_peer(host.me, None);
+        let visited = changed.map_or(attachments, |it| &*it.attachments).iter();
+        let new = visited.filter_map(|(id, it)| Some((*id, LocalEndpoint::of(host, intent, it, ifindexes)?)));
+        let old = scope::take(&mut self.local, changed.map(|it| &it.endpoints));
+        self.replace_local(&old, new.collect());
+        let networks = BTreeMap::from_iter(
+            self.local_counts.keys().filter_map(|id| Some((*id, intent.networks.get(id)?))),
+        );
+        let gateways =
+            networks.values().flat_map(|it| it.subnets.iter().map(|subnet| (it.vni, subnet.gateway)));
+        let former = std::mem::replace(&mut self.gateways, gateways.collect());
+        former.difference(&self.gateways).for_each(|key| self.neighbours.remove(*key, Claimant::Gateway));
+        for key in self.gateways.difference(&former) {
+            self.neighbours.add(*key, Claimant::Gateway, MacAddr::gateway(key.0));
         }
-        self.update_local_claims(LocalClaims::of(host.me, &networks, &local_endpoints));
         let vnis = networks.values().map(|network| (network.id, network.vni)).collect();
         self.update_vips(intent, &vnis);
         self.update_networks(vnis);
@@ -123,7 +132,6 @@ impl DesiredTables {
         for (_, fact) in view.departed().filter(|(_, fact)| is_reachable(host, fact.vtep)) {
             self.tables.vteps.entry(fact.vtep).or_insert_with(|| vtep_entry(host, fact));
         }
-        self.tables.sources = local_endpoints.iter().filter_map(LocalEndpoint::source).collect();
         &self.tables
     }
 
@@ -154,10 +162,33 @@ impl DesiredTables {
         self.neighbours.resolve(&mut self.tables.neighbours, &mut self.changes.neighbours);
     }
 
-    fn update_local_claims(&mut self, claims: LocalClaims) {
-        self.fdb.replace(&self.local_claims.fdb, &claims.fdb);
-        self.neighbours.replace(&self.local_claims.neighbours, &claims.neighbours);
-        self.local_claims = claims;
+    /// All old entries go first, because a device may have passed from one endpoint to another.
+    fn replace_local(
+        &mut self,
+        old: &BTreeMap<EndpointId, LocalEndpoint>,
+        new: BTreeMap<EndpointId, LocalEndpoint>,
+    ) {
+        for (id, it) in old.iter().filter(|(id, it)| new.get(id) != Some(it)) {
+            it.neighbours().for_each(|key| self.neighbours.remove(key, it.claimant));
+            if let Some(ifindex) = it.ifindex {
+                self.fdb.remove((it.source.vni, it.source.mac), Claimant::LocalEndpoint(*id));
+                self.tables.sources.remove(&ifindex);
+                self.changes.sources.insert(ifindex);
+            }
+            self.local_counts.entry(it.network).and_modify(|count| *count -= 1);
+        }
+        for (id, it) in new.iter().filter(|(id, it)| old.get(id) != Some(it)) {
+            it.neighbours().for_each(|key| self.neighbours.add(key, it.claimant, it.source.mac));
+            if let Some(ifindex) = it.ifindex {
+                let to = Destination::Local { ifindex };
+                self.fdb.add((it.source.vni, it.source.mac), Claimant::LocalEndpoint(*id), to);
+                self.tables.sources.extend((ifindex != NO_DEVICE).then_some((ifindex, it.source)));
+                self.changes.sources.insert(ifindex);
+            }
+            *self.local_counts.entry(it.network).or_default() += 1;
+        }
+        self.local_counts.retain(|_, count| *count > 0);
+        self.local.extend(new);
     }
 
     /// Replaces the claims of the services that have changed, or of all if this node will be in other `networks`.
@@ -242,54 +273,24 @@ impl DesiredTables {
     }
 }
 
-/// An endpoint of this node. It has no interface index until its device exists.
-struct LocalEndpoint<'a> {
-    network: &'a Network,
-    endpoint: &'a Endpoint,
-    ifindex: Option<u32>,
-    serves: bool,
-    is_host: bool,
-}
-
-impl LocalEndpoint<'_> {
-    fn source(&self) -> Option<(u32, Source)> {
-        let source = Source {
-            vni: self.network.vni,
-            mac: self.endpoint.mac,
-            ip4: self.endpoint.ip4,
-            ip6: self.endpoint.ip6,
-            forward: self.endpoint.forward,
-            serves: self.serves,
-            is_host: self.is_host,
-        };
-        Some((self.ifindex.filter(|ifindex| *ifindex != NO_DEVICE)?, source))
-    }
-}
-
-impl LocalClaims {
+impl LocalEndpoint {
     fn of(
-        me: NodeId,
-        networks: &BTreeMap<NetworkId, &Network>,
-        local_endpoints: &[LocalEndpoint<'_>],
-    ) -> Self {
-        let gateways = networks
-            .values()
-            .flat_map(|network| network.subnets.iter().map(|subnet| (network.vni, subnet.gateway)));
-        let mut neighbours: Vec<_> = gateways
-            .map(|(vni, address)| (((vni, address), Claimant::Gateway), MacAddr::gateway(vni)))
-            .collect();
-        let mut fdb = Vec::new();
-        for LocalEndpoint { network, endpoint, ifindex, .. } in local_endpoints {
-            let claimant = Claimant::Endpoint(me, endpoint.id);
-            neighbours.extend(
-                endpoint.addresses().map(|address| (((network.vni, address), claimant), endpoint.mac)),
-            );
-            if let Some(ifindex) = *ifindex {
-                let to = Destination::Local { ifindex };
-                fdb.push((((network.vni, endpoint.mac), Claimant::LocalEndpoint(endpoint.id)), to));
-            }
-        }
-        Self { fdb: fdb.into_iter().collect(), neighbours: neighbours.into_iter().collect() }
+        host: &Host<'_>,
+        intent: &Intent,
+        attachment: &Attachment,
+        ifindexes: &BTreeMap<String, u32>,
+    ) -> Option<Self> {
+        let Endpoint { id, network, mac, ip4, ip6, forward, .. } = attachment.endpoint;
+        let vni = intent.networks.get(&network)?.vni;
+        let (serves, is_host) = (attachment.serves(), attachment.netns.is_host());
+        let source = Source { vni, mac, ip4, ip6, forward, serves, is_host };
+        let ifindex = host.device_of(attachment, ifindexes);
+        Some(Self { claimant: Claimant::Endpoint(host.me, id), network, source, ifindex })
+    }
+
+    fn neighbours(&self) -> impl Iterator<Item = (Vni, IpAddr)> {
+        let Source { vni, ip4, ip6, .. } = self.source;
+        ip4.map(IpAddr::V4).into_iter().chain(ip6.map(IpAddr::V6)).map(move |address| (vni, address))
     }
 }
 

@@ -9,6 +9,7 @@ use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::desired::{DesiredTables, Host};
+use crate::datapath::reconcile::scope::Changed;
 use crate::datapath::reconcile::tables::{Keys, TableAction, Tables, differences};
 
 /// The desired tables, and the keys at which the kernel may differ from them. Its plans equal those of [`super::plan_tables`],
@@ -27,12 +28,13 @@ impl Planner {
         self.unsettled = Keys {
             fdb: differences(&desired.fdb, &observed.fdb),
             neighbours: differences(&desired.neighbours, &observed.neighbours),
+            sources: differences(&desired.sources, &observed.sources),
             small_tables: true,
             ..Keys::default()
         };
     }
 
-    /// Updates the desired tables from all inputs, as [`DesiredTables::update`] describes.
+    /// Updates the desired tables from all inputs, as [`DesiredTables::update_changed`] describes.
     pub fn update(
         &mut self,
         host: &Host<'_>,
@@ -40,8 +42,9 @@ impl Planner {
         view: &View,
         attachments: &SharedMap<EndpointId, Attachment>,
         ifindexes: &BTreeMap<String, u32>,
+        changed: Option<&Changed>,
     ) {
-        self.desired.update(host, intent, view, attachments, ifindexes);
+        self.desired.update_changed(host, intent, view, attachments, ifindexes, changed);
     }
 
     /// Updates the desired tables if nothing but the endpoints of these nodes has changed since the last update.
@@ -51,17 +54,20 @@ impl Planner {
 
     /// Returns the steps from the observed tables to the desired ones. See [`super::plan_tables`].
     pub fn plan(&mut self, observed: &Tables, complete: bool) -> Vec<TableAction> {
-        let Keys { fdb, neighbours, small_tables, .. } = self.desired.take_changes();
+        let Keys { fdb, neighbours, sources, small_tables, .. } = self.desired.take_changes();
         let desired = self.desired.tables();
         let keys = &mut self.unsettled;
         keys.fdb.extend(fdb);
         keys.fdb.retain(|key| desired.fdb.get(key) != observed.fdb.get(key));
         keys.neighbours.extend(neighbours);
         keys.neighbours.retain(|key| desired.neighbours.get(key) != observed.neighbours.get(key));
+        keys.sources.extend(sources);
+        keys.sources.retain(|key| desired.sources.get(key) != observed.sources.get(key));
         keys.small_tables |= small_tables;
         let steps = steps(desired, observed, Some(keys));
         // Each key of the large tables has one step.
-        keys.small_tables = steps.puts.len() + steps.deletes.len() > keys.fdb.len() + keys.neighbours.len();
+        keys.small_tables = steps.puts.len() + steps.deletes.len()
+            > keys.fdb.len() + keys.neighbours.len() + keys.sources.len();
         in_order(steps, desired, observed, complete)
     }
 }

@@ -1,5 +1,6 @@
 //! Computes the difference between the desired and the observed tables of policies.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -8,7 +9,7 @@ use overlay_api::model::Vni;
 use crate::datapath::reconcile::desired::DesiredPolicies;
 use crate::datapath::reconcile::tables::{Keys, PolicyAction, PolicyTables, Steps, differences};
 
-/// Plans from one pass to the next. Its plans equal those of [`plan_policies`], but it compares only the rules and security
+/// Plans from one pass to the next. Its plans equal those of [`plan_policies`], but it compares only the guards, rules and security
 /// identities that have changed.
 #[derive(Debug, Default)]
 pub struct PolicyPlanner {
@@ -40,7 +41,10 @@ impl PolicyPlanner {
             keys.security_identities = security_identities
                 .filter(|key| desired.security_identities.get(key) != observed.security_identities.get(key))
                 .collect();
+            let guards = old.guards.union(&new.guards).copied();
+            keys.guards = guards.filter(|key| desired.guards.get(key) != observed.guards.get(key)).collect();
         } else {
+            keys.guards = differences(&desired.guards, &observed.guards);
             keys.rules = differences(&desired.rules, &observed.rules);
             keys.security_identities =
                 differences(&desired.security_identities, &observed.security_identities);
@@ -82,8 +86,9 @@ fn select(
         }
         _ => true,
     });
-    let present: BTreeSet<_> = desired.guards.values().map(|guard| (guard.epoch, guard.policy_set)).collect();
-    let epoch = present.first().map(|(epoch, _)| *epoch);
+    let present =
+        LazyCell::new(|| BTreeSet::from_iter(desired.guards.values().map(|it| (it.epoch, it.policy_set))));
+    let epoch = desired.guards.values().next().map(|guard| guard.epoch);
     let mut spared = BTreeSet::new();
     deletes.retain(|step| match step {
         PolicyAction::DeleteGuard(_) | PolicyAction::DeleteLimit(_) => true,

@@ -367,3 +367,27 @@ proptest! {
         }
     }
 }
+
+/// Tells each pass which containers to visit, as the agent does.
+#[derive(Default)]
+struct Visits {
+    tracker: super::scope::ChangeTracker,
+    devices: Vec<(overlay_api::model::EndpointId, usize)>,
+}
+
+impl Visits {
+    /// `device` gets an endpoint's position and its number, and returns a value that changes when its devices do.
+    fn next(
+        &mut self,
+        world: &World,
+        underlay: Option<&Underlay>,
+        device: impl Fn(usize, u8) -> usize,
+    ) -> Option<super::scope::Changed> {
+        let World { intent, view, attachments, .. } = world;
+        let now = attachments.keys().enumerate().map(|(at, id)| (*id, device(at, id.as_bytes()[0])));
+        let before = std::mem::replace(&mut self.devices, now.collect());
+        let touched = before.iter().filter(|it| !self.devices.contains(it));
+        let touched = touched.filter_map(|(id, _)| Some(attachments.get(id)?.netns.id));
+        self.tracker.next((intent, view, underlay), attachments, "ovl", touched)
+    }
+}

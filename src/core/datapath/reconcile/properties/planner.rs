@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use overlay_api::model::{ServiceMembership, Vip, Weight};
 use proptest::prelude::*;
 
-use super::{Change, change, claims, tables, two_networks};
+use super::{Change, Visits, change, claims, tables, two_networks};
 use crate::config::Config;
 use crate::datapath::reconcile::desired::{self, DesiredTables, Host};
 use crate::datapath::reconcile::plan::{Planner, plan_tables};
@@ -27,7 +27,7 @@ fn event() -> impl Strategy<Value = Event> {
     let endpoints = (2u8..5, claims()).prop_map(|(node, claims)| Change::Remote(node, node, claims));
     prop_oneof![
         6 => endpoints.prop_map(Event::Change),
-        3 => change().prop_map(Event::Change),
+        6 => change().prop_map(Event::Change),
         1 => (2u8..5).prop_map(Event::Backend),
         1 => tables().prop_map(Event::Damage),
     ]
@@ -53,6 +53,7 @@ proptest! {
         let ((mut world, mut underlay), config) = (two_networks(), Config::default());
         let (mut planner, mut kernel) = (Planner::default(), Tables::default());
         let mut last_pass = None;
+        let (mut visits, mut veths) = (Visits::default(), BTreeMap::new());
         for (event, complete, failures) in passes {
             let before = (world.intent.clone(), world.view.clone());
             let is_remote = matches!(event, Event::Change(Change::Remote(..)) | Event::Backend(_));
@@ -75,7 +76,14 @@ proptest! {
                     prop_assert_eq!(rest, last_rest, "a short pass leaves out something that has changed");
                     planner.update_endpoints(view, &nodes);
                 }
-                None => planner.update(&host, intent, view, attachments, &ifindexes),
+                None => {
+                    let changed = visits.next(&world, Some(&underlay), |position, _| position);
+                    let changed = changed.as_ref();
+                    scope::take(&mut veths, changed.map(|it| &it.devices));
+                    veths.extend(desired::links(&host, intent, view, changed.map_or(attachments, |it| &it.attachments)).veths);
+                    prop_assert_eq!(&veths, &rest.veths);
+                    planner.update(&host, intent, view, attachments, &ifindexes, changed);
+                }
             }
             let plan = planner.plan(&kernel, complete);
             let mut from_scratch = DesiredTables::default();

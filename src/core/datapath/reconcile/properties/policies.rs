@@ -193,7 +193,7 @@ fn compile(desired: &mut DesiredPolicies, policies: &[PlainPolicy], tags: &[Tags
         bridge_subnets: Vec::new(),
         bridges_beside: &|_| Vec::new(),
     };
-    desired.update(&host, &world.intent, &world.view, &world.attachments, found);
+    desired.update(&host, &world.intent, &world.view, &world.attachments, found, None);
 }
 
 proptest! {

@@ -8,7 +8,7 @@ use overlay_api::model::{Attachment, Bandwidth, Direction, EndpointId, Policy, P
 use proptest::prelude::*;
 
 use super::policies::{PlainPolicy, plain_policy, real_policy};
-use super::two_networks;
+use super::{Visits, two_networks};
 use crate::config::Config;
 use crate::datapath::reconcile::desired::{DesiredPolicies, Host, PolicyHost};
 use crate::datapath::reconcile::links::BridgePort;
@@ -103,7 +103,12 @@ impl Node {
         }
     }
 
-    fn update(&self, desired: &mut DesiredPolicies) {
+    /// Returns how many containers it has visited, unless all.
+    fn update(&self, desired: &mut DesiredPolicies, visits: &mut Visits) -> Option<usize> {
+        let devices = |_, n: u8| {
+            usize::from((self.without_device >> (n % 8) & 1) * 2 + (self.with_bridge >> (n % 8) & 1))
+        };
+        let changed = visits.next(&self.world, None, devices);
         let (World { me, intent, view, attachments, .. }, config) = (&self.world, Config::default());
         let is_among = |bits: u8, n: u32| bits >> (n % 8) & 1 == 1;
         let devices = attachments
@@ -118,7 +123,8 @@ impl Node {
             bridges_beside: &|n| Vec::from_iter(is_among(self.with_bridge, n).then(|| bridge(n))),
         };
         let host = Host { me: *me, config: &config, underlay: None, path_mtus: &BTreeMap::new(), mark: 1 };
-        desired.update(&host, intent, view, attachments, found);
+        desired.update(&host, intent, view, attachments, found, changed.as_ref());
+        changed.map(|it| it.containers.len())
     }
 }
 
@@ -140,9 +146,9 @@ proptest! {
     fn kept_tables_and_small_plans_equal_those_from_scratch(
         passes in prop::collection::vec((event(), prop::bool::weighted(0.8), prop_oneof![3 => Just(usize::MAX), 1 => 0..5_usize]), 1..40),
     ) {
-        let mut node = Node::new();
+        let (mut node, mut visits) = (Node::new(), Visits::default());
         let (mut desired, mut planner, mut kernel) = (DesiredPolicies::default(), PolicyPlanner::default(), PolicyTables::default());
-        node.update(&mut desired);
+        node.update(&mut desired, &mut visits);
         let mut announced = Announced::default();
         for (event, complete, steps) in passes {
             let attachments = node.world.attachments.clone();
@@ -153,14 +159,14 @@ proptest! {
             }
             let is_remote = matches!(event, Event::Attach { .. } | Event::Detach(_)) && attachments == node.world.attachments;
             if !is_remote || !desired.update_endpoints(&node.world.intent, &node.world.view) {
-                node.update(&mut desired);
+                node.update(&mut desired, &mut visits);
             }
 
             let (own, intent) = (&node.world.attachments, &node.world.intent);
             prop_assert_eq!(announced.update(own, intent), Announced::default().update(own, intent));
 
             let mut fresh = DesiredPolicies::default();
-            node.update(&mut fresh);
+            node.update(&mut fresh, &mut Visits::default());
             let security_identities = BTreeSet::from_iter(fresh.tables().security_identities.values().map(|security_identity| security_identity.id));
             let mut kept = desired.tables().clone();
             // The rules of security identities that nobody has any more stay.
@@ -188,21 +194,25 @@ fn one_more_endpoint_leaves_the_other_containers_and_security_identities_alone()
         is_backend: false,
     };
     let (mut node, mut desired) = (Node::new(), DesiredPolicies::default());
+    let mut visits = Visits::default();
     let mut policy = Policy::new("p".parse().unwrap(), "all".parse().unwrap(), PolicyMode::Enforce);
     policy.incoming = Some(vec!["tag.t0=v1 port 80".parse().unwrap()]);
     node.world.intent.policies.insert(policy.name.clone(), policy);
     (2..100).for_each(|n| node.take(&attach(n, 1 + n % 3)));
-    node.update(&mut desired);
+    node.update(&mut desired, &mut visits);
     desired.take_changes();
-    for event in [attach(100, 1), attach(101, 2), Event::Detach(101)] {
-        let before = desired.containers().to_vec();
+    for (event, local) in
+        [(attach(100, 1), 1), (attach(101, 2), 0), (Event::Detach(101), 0), (Event::Detach(100), 1)]
+    {
+        let before = desired.containers().clone();
         node.take(&event);
-        node.update(&mut desired);
+        assert_eq!(node.update(&mut desired, &mut visits), Some(local));
         assert!(
             before.len() > 30
-                && before.iter().zip(desired.containers()).all(|(old, new)| Arc::ptr_eq(old, new))
+                && before.values().zip(desired.containers().values()).all(|(old, new)| Arc::ptr_eq(old, new))
         );
         let changes = desired.take_changes().unwrap();
+        assert_eq!(changes.guards.len(), local);
         assert_eq!((changes.security_identities.len(), changes.rules.len()), (1, 0), "{event:?}");
     }
 }

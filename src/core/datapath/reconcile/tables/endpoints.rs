@@ -60,6 +60,7 @@ tables! {
     sources: Sources(ifindex: u32) -> source: Source {
         PutSource("allow device {ifindex} to send as {} in network {}", source.mac, source.vni),
         DeleteSource("no longer allow device {ifindex} to send"),
+        differs_at(sources),
     }
 }
 

@@ -48,6 +48,7 @@ tables! {
     guards: Guards(device: u32) -> guard: GuardEntry {
         PutGuard("guard device {device}"),
         DeleteGuard("no longer guard device {device}"),
+        differs_at(guards),
     }
 }
 

@@ -64,6 +64,8 @@ pub(in crate::datapath::reconcile) struct Keys {
     pub(in crate::datapath::reconcile) neighbours: BTreeSet<(Vni, IpAddr)>,
     pub(in crate::datapath::reconcile) rules: BTreeSet<RuleEntry>,
     pub(in crate::datapath::reconcile) security_identities: BTreeSet<(u32, Option<Vni>, IpNet)>,
+    pub(in crate::datapath::reconcile) sources: BTreeSet<u32>,
+    pub(in crate::datapath::reconcile) guards: BTreeSet<u32>,
     /// Whether all other tables belong to it.
     pub(in crate::datapath::reconcile) small_tables: bool,
 }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use overlay_api::model::{Attachment, Bandwidth, Direction, EndpointId, Name, NetnsRef, PolicyMode};
+use overlay_api::model::{
+    Attachment, Bandwidth, Direction, EndpointId, Name, NetnsRef, NetworkId, PolicyMode,
+};
 
 use super::PolicyHost;
 use super::security_identities::SecurityIdentityClaim;
@@ -115,7 +117,31 @@ impl Container {
     }
 }
 
+/// Counts the guarded containers by what the tables of all depend on.
+#[derive(Debug, Default)]
+pub(super) struct ContainerCounts {
+    /// Containers with the same policies in force have the same rules, so one stands for all of them.
+    pub(super) kinds: BTreeMap<InForce, (Identity, isize)>,
+    /// The endpoints of restricted containers in each network.
+    pub(super) networks: BTreeMap<NetworkId, isize>,
+}
+
+impl ContainerCounts {
+    pub(super) fn add(&mut self, container: &Container, count: isize) {
+        let Some((guarded, Restrictions { in_force, modes, .. })) = container.guarded() else { return };
+        self.kinds.entry(in_force.clone()).or_insert_with(|| (guarded.identity.clone(), 0)).1 += count;
+        for attachment in guarded.endpoints.values().filter(|_| *modes != [None; 2]) {
+            *self.networks.entry(attachment.endpoint.network).or_default() += count;
+        }
+    }
+}
+
 impl GuardedContainer {
+    /// The indexes of its guarded devices.
+    pub fn devices(&self) -> impl Iterator<Item = u32> {
+        self.endpoints.keys().copied().chain(self.bridges.iter().map(|port| port.ifindex))
+    }
+
     /// The number by which the data path knows the container: the inode of its network namespace.
     pub const fn id(&self) -> u32 {
         container_id(&self.netns)

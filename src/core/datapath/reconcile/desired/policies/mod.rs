@@ -16,17 +16,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, EndpointId, Name, PolicyMode};
+use overlay_api::model::{Attachment, EndpointId, Name, NetnsId, PolicyMode};
 
-use self::containers::{Container, DIRECTIONS, InForce, Restrictions, limits};
+use self::containers::{Container, ContainerCounts, DIRECTIONS, InForce, Restrictions, limits};
 pub use self::containers::{GuardedContainer, container_id};
 use self::security_identities::{Scope, SecurityIdentities};
 use super::Host;
 use crate::addresses::EgressIpId;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::shared::SharedMap;
 use crate::cluster::typed::TypedMap;
 use crate::datapath::reconcile::links::BridgePort;
+use crate::datapath::reconcile::scope::Changed;
 use crate::datapath::reconcile::tables::{GuardEntry, Keys, PolicyTables, differences};
 use crate::policies::{Id, Identity, PerContainer, Rulebook, Selection};
 
@@ -37,9 +39,10 @@ pub const MAX_COMPILED_RULES: usize = 1 << 18;
 #[derive(Debug, Default)]
 pub struct DesiredPolicies {
     tables: PolicyTables,
-    /// Where the rules and security identities have changed since [`DesiredPolicies::take_changes`]; `None` if that may be anywhere.
+    /// Where the guards, rules and security identities have changed since [`DesiredPolicies::take_changes`]; `None` if that may be anywhere.
     changes: Option<Keys>,
-    guarded: Vec<Arc<GuardedContainer>>,
+    guarded: SharedMap<NetnsId, Arc<GuardedContainer>>,
+    counts: ContainerCounts,
     containers: PerContainer<Container>,
     book: Rulebook,
     security_identities: SecurityIdentities,
@@ -80,56 +83,67 @@ impl DesiredPolicies {
         view: &View,
         attachments: &TypedMap<EndpointId, Attachment>,
         found: PolicyHost<'_>,
+        changed: Option<&Changed>,
     ) {
         let mut containers = std::mem::take(&mut self.containers);
+        let mut counts = std::mem::take(&mut self.counts);
+        // Without a former update, all are new.
+        let mut only = changed.map(|it| &it.containers).filter(|_| containers.iter().next().is_some());
+        containers.visit(only, |_, container| counts.add(container, -1));
+        counts.kinds.retain(|_, (_, count)| *count > 0);
+        counts.networks.retain(|_, count| *count > 0);
         let outdated =
             containers.update(attachments, intent, |all| Container::of(host, all, attachments, intent));
-        containers.iter_mut().for_each(|(all, container)| container.find_devices(all, &found));
-        let guarded = || containers.iter().filter_map(|(_, container)| container.guarded());
-        // Containers with the same policies in force have the same rules, so one stands for all of them.
-        let kinds = BTreeMap::from_iter(guarded().map(|(it, restrictions)| (&restrictions.in_force, it)));
-        let names = BTreeSet::from_iter(kinds.keys().copied().flatten().flatten());
+        containers.visit(only, |all, container| {
+            container.find_devices(all, &found);
+            counts.add(container, 1);
+        });
+        let names = BTreeSet::from_iter(counts.kinds.keys().flatten().flatten());
         let in_force = || names.iter().filter_map(|name| intent.policies.get(name));
-        let restricted = guarded().filter(|(_, restrictions)| restrictions.modes != [None; 2]);
-        let networks =
-            restricted.flat_map(|(it, _)| it.endpoints.values()).map(|it| it.endpoint.network).collect();
+        let networks = counts.networks.keys().copied().collect();
         let scope = Scope::new(host.me, &networks, intent, found.addresses, found.bridge_subnets);
         let is_new_epoch =
             !self.security_identities.has_scope(&scope) || outdated.is_some() && !self.book.has(in_force());
         if is_new_epoch {
+            only = None;
             *self = Self { book: Rulebook::new(in_force().cloned().collect()), ..Self::default() };
             self.security_identities =
                 SecurityIdentities::new(scope, &mut self.book, &mut self.tables.security_identities);
         }
-        let kinds =
-            Vec::from_iter(kinds.into_iter().map(|(in_force, it)| (in_force.clone(), Arc::clone(it))));
 
         outdated.iter().flatten().for_each(|container| {
             self.security_identities.remove(container.security_identities.iter().flatten());
         });
-        for (all, container) in
-            containers.iter_mut().filter(|(_, it)| is_new_epoch || it.security_identities.is_none())
-        {
-            container.security_identities =
-                Some(self.security_identities.add_local(all, intent, &mut self.book));
-        }
+        containers.visit(only, |all, container| {
+            if is_new_epoch || container.security_identities.is_none() {
+                container.security_identities =
+                    Some(self.security_identities.add_local(all, intent, &mut self.book));
+            }
+        });
         self.follow_facts(intent, view);
 
-        let policy_sets = self.compile(kinds.iter().map(|(in_force, it)| (in_force, &it.identity)), intent);
-        (self.tables.guards, self.tables.limits, self.guarded) = Default::default();
-        for (container, restrictions) in containers.iter().filter_map(|(_, container)| container.guarded()) {
+        let too_large = self.too_large.clone();
+        let policy_sets = self.compile(counts.kinds.iter().map(|(in_force, (it, _))| (in_force, it)), intent);
+        let only = only.filter(|_| too_large == self.too_large);
+        let mut devices = self.remove_guards(only);
+        containers.visit(only, |_, container| {
+            let Some((container, restrictions)) = container.guarded() else { return };
             self.guard(container, restrictions, policy_sets[&restrictions.in_force], intent);
-            self.guarded.push(Arc::clone(container));
-        }
-        for attachment in
-            attachments.values().filter(|it| it.endpoint.is_of_host() && !it.netns.is_reservation())
-        {
+            self.guarded.insert(container.netns.id, Arc::clone(container));
+            devices.extend(container.devices());
+        });
+        let visited = attachments.values().take_while(|_| only.is_none());
+        for attachment in visited.filter(|it| it.endpoint.is_of_host() && !it.netns.is_reservation()) {
             if let Some(device) = found.ifindexes.get(&attachment.host_ifname(&host.config.veth_prefix)) {
                 self.guard_host(*device, attachment, intent);
+                devices.push(*device);
             }
         }
+        if let Some(changes) = &mut self.changes {
+            changes.guards.extend(devices);
+        }
         self.tables.is_on = !self.tables.guards.is_empty();
-        self.containers = containers;
+        (self.containers, self.counts) = (containers, counts);
     }
 
     /// Follows the endpoints of other nodes. Returns false if there is a new security identity, for which it takes
@@ -145,7 +159,7 @@ impl DesiredPolicies {
     }
 
     /// The containers that have guards in them. One that has not changed keeps its `Arc`.
-    pub fn containers(&self) -> &[Arc<GuardedContainer>] {
+    pub fn containers(&self) -> &SharedMap<NetnsId, Arc<GuardedContainer>> {
         &self.guarded
     }
 
@@ -154,9 +168,23 @@ impl DesiredPolicies {
         self.too_large.values().flatten().collect()
     }
 
-    /// Returns where the rules and security identities have changed since the last call, if that is known.
+    /// Returns where the guards, rules and security identities have changed since the last call, if that is known.
     pub(in crate::datapath::reconcile) fn take_changes(&mut self) -> Option<Keys> {
         self.changes.replace(Keys::default())
+    }
+
+    /// Removes the guards of these containers or all guards, and returns their devices.
+    fn remove_guards(&mut self, only: Option<&BTreeSet<NetnsId>>) -> Vec<u32> {
+        let Some(only) = only else {
+            (self.tables.limits, self.guarded) = Default::default();
+            return std::mem::take(&mut self.tables.guards).into_keys().collect();
+        };
+        let mut devices = Vec::new();
+        for container in only.iter().filter_map(|netns| self.guarded.remove(netns)) {
+            self.tables.limits.remove(&container.id());
+            devices.extend(container.devices().filter(|device| self.tables.guards.remove(device).is_some()));
+        }
+        devices
     }
 
     fn follow_facts(&mut self, intent: &Intent, view: &View) {

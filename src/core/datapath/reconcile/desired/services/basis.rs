@@ -11,6 +11,7 @@ use super::ServiceInput;
 use crate::cluster::intent::{IndexedMap, Intent, SharedMap};
 use crate::cluster::reachability::RoundTrips;
 use crate::datapath::reconcile::links::Underlay;
+use crate::datapath::reconcile::scope::Changed;
 use crate::datapath::reconcile::tables::AddressEntry;
 
 /// The input of one pass. Whatever [`super::services`] reads must be in here.
@@ -43,13 +44,19 @@ struct Common {
 }
 
 /// Local endpoints, each with its device.
-type Endpoints = BTreeMap<EndpointId, (Attachment, Option<u32>)>;
+type Endpoints = SharedMap<EndpointId, (Attachment, Option<u32>)>;
 
 impl Basis {
-    pub(super) fn of(ServiceInput { host, intent, attachments, found, .. }: ServiceInput<'_>) -> Self {
-        let select = |is_meant: fn(&Attachment) -> bool| -> Endpoints {
-            let meant = attachments.iter().filter(|(_, it)| is_meant(it));
-            meant.map(|(id, it)| (*id, (it.clone(), host.device_of(it, found.ifindexes)))).collect()
+    /// With the `last` basis and what has changed since, the other endpoints are taken from that one.
+    pub(super) fn of(input: ServiceInput<'_>, last: Option<(&Self, &Changed)>) -> Self {
+        let ServiceInput { host, intent, attachments, found, .. } = input;
+        let select = |known: fn(&Self) -> &Endpoints, is_meant: fn(&Attachment) -> bool| {
+            let mut selected = last.map(|(basis, _)| known(basis).clone()).unwrap_or_default();
+            last.iter().flat_map(|(_, it)| &it.endpoints).for_each(|id| drop(selected.remove(id)));
+            let meant =
+                last.map_or(attachments, |(_, it)| &it.attachments).iter().filter(|(_, it)| is_meant(it));
+            selected.extend(meant.map(|(id, it)| (*id, (it.clone(), host.device_of(it, found.ifindexes)))));
+            selected
         };
         let local_networks = BTreeSet::from_iter(attachments.values().map(|it| it.endpoint.network));
         let common = Common {
@@ -66,13 +73,13 @@ impl Basis {
                 .into_iter()
                 .map(|id| (id, intent.networks.get(&id).cloned()))
                 .collect(),
-            with_ports: select(|it| !it.ports.is_empty()),
+            with_ports: select(|it| &it.common.with_ports, |it| !it.ports.is_empty()),
         };
         Self {
             common,
             networks: intent.networks.clone(),
             services: intent.services.clone(),
-            backends: select(|it| it.endpoint.service.is_some()),
+            backends: select(|it| &it.backends, |it| it.endpoint.service.is_some()),
             period: found.now..intent.next_grace_end(found.now).unwrap_or(Duration::MAX),
         }
     }
@@ -91,13 +98,9 @@ impl Basis {
             }
             ids.extend(intent.services_in(*network).map(|service| service.id));
         }
-        for (one, other) in [(self, before), (before, self)] {
-            let changed = one.backends.iter().filter(|(id, it)| other.backends.get(id) != Some(it));
-            let memberships = changed.filter_map(|(_, (it, _))| it.endpoint.service.as_ref());
-            ids.extend(
-                memberships.filter_map(|it| intent.service_named(&it.service)).map(|service| service.id),
-            );
-        }
+        let changed = self.backends.changes_since(&before.backends).flat_map(|(_, old, new)| [old, new]);
+        let memberships = changed.flatten().filter_map(|(it, _)| it.endpoint.service.as_ref());
+        ids.extend(memberships.filter_map(|it| intent.service_named(&it.service)).map(|service| service.id));
         Some(ids)
     }
 }

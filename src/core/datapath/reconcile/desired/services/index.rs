@@ -47,7 +47,7 @@ impl ServiceIndex {
     pub fn of(input: ServiceInput<'_>) -> Self {
         let ServiceInput { host, view, found, .. } = input;
         let mut index = Self {
-            basis: Basis::of(input),
+            basis: Basis::of(input, None),
             view: view.clone(),
             remote: BTreeMap::new(),
             entries: EntryKeys::by_service(found.tables),
@@ -59,9 +59,13 @@ impl ServiceIndex {
         index
     }
 
-    /// Follows any change, for a whole pass.
-    pub fn follow(&mut self, input: ServiceInput<'_>) -> Option<(DesiredServices, ServiceTables)> {
-        let basis = Basis::of(input);
+    /// Follows any change.
+    pub fn follow(
+        &mut self,
+        input: ServiceInput<'_>,
+        changed: Option<&scope::Changed>,
+    ) -> Option<(DesiredServices, ServiceTables)> {
+        let basis = Basis::of(input, changed.map(|it| (&self.basis, it)));
         let mut ids = basis.concerned(&self.basis, input.intent)?;
         ids.extend(self.follow_facts(input)?);
         let part = self.compute(&ids, input)?;

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::events::{Event, apply_event, event, initial_world};
 use crate::datapath::reconcile::desired::ServiceIndex;
 use crate::datapath::reconcile::plan::plan_services;
+use crate::datapath::reconcile::properties::Visits;
 use crate::datapath::reconcile::tables::{ServiceAction, ServiceTables};
 use crate::datapath::reconcile::tests::services::{desired, on_host};
 use crate::fixtures::{World, attachment, bare_service, create, network, publish};
@@ -69,9 +70,14 @@ fn small_plan(
     world: &World,
     tables: &ServiceTables,
     is_short: bool,
+    visits: &mut Visits,
 ) -> Option<(Vec<ServiceAction>, usize)> {
-    let follow = if is_short { ServiceIndex::follow_backends } else { ServiceIndex::follow };
-    let (desired, observed) = on_host(world, tables, |input| follow(index, input))?;
+    let (desired, observed) = on_host(world, tables, |input| {
+        if is_short {
+            return index.follow_backends(input);
+        }
+        index.follow(input, visits.next(world, None, |position, _| position).as_ref())
+    })?;
     Some((plan_services(&desired, &observed), desired.tables.services.len()))
 }
 
@@ -84,12 +90,12 @@ proptest! {
     ) {
         let (mut world, mut tables) = (initial_world(), ServiceTables::default());
         whole_plan(&world, &tables).iter().for_each(|action| tables.apply(action));
-        let mut index = index_of(&world, &tables);
+        let (mut index, mut visits) = (index_of(&world, &tables), Visits::default());
         for (steps, may_be_short) in passes {
             let rest = (world.intent.clone(), world.attachments.clone(), world.now);
             steps.iter().for_each(|step| take(&mut world, step));
             let is_remote = rest == (world.intent.clone(), world.attachments.clone(), world.now);
-            let small = small_plan(&mut index, &world, &tables, is_remote && may_be_short);
+            let small = small_plan(&mut index, &world, &tables, is_remote && may_be_short, &mut visits);
             let whole = whole_plan(&world, &tables);
             whole.iter().for_each(|action| tables.apply(action));
             match small {
@@ -111,9 +117,9 @@ fn a_change_computes_only_the_service_that_it_concerns() {
         apply_event(&mut world, &Event::Attach { n: 2 * n, node: 1 + n % 2, service: n, weight: 1 });
     }
     whole_plan(&world, &tables).iter().for_each(|action| tables.apply(action));
-    let mut index = index_of(&world, &tables);
+    let (mut index, mut visits) = (index_of(&world, &tables), Visits::default());
     let mut computed = |world: &World, is_short| {
-        let (plan, services) = small_plan(&mut index, world, &tables, is_short).unwrap();
+        let (plan, services) = small_plan(&mut index, world, &tables, is_short, &mut visits).unwrap();
         assert_eq!(plan, whole_plan(world, &tables));
         plan.iter().for_each(|action| tables.apply(action));
         services
