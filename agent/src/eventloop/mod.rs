@@ -190,6 +190,7 @@ pub struct EventLoop {
     quarantine: Arc<Mutex<Quarantine>>,
     /// The quarantine as the store has it, if that is known.
     saved_quarantine: Option<StoredQuarantine>,
+    failed_quarantine_writes: u64,
     holds: Holds,
     /// The endpoints as the last pass has shown them.
     shown: Shown,
@@ -236,6 +237,7 @@ impl EventLoop {
             addresses: Addresses::new(store.clone()),
             quarantine: Arc::new(Mutex::new(quarantine::load(&store))),
             saved_quarantine: None,
+            failed_quarantine_writes: 0,
             groups: Groups::default(),
             names: Names::default(),
             store,

@@ -51,12 +51,12 @@ impl EventLoop {
         self.write_quarantine(news);
     }
 
-    /// Replaces the stored edits with the whole quarantine.
+    /// Replaces the stored edits with the whole quarantine, or repeats a write that has failed.
     pub(super) fn compact_quarantine(&mut self) {
-        if self.store.has_edits(Key::Quarantine) {
+        if self.failed_quarantine_writes > 0 || self.store.has_edits(Key::Quarantine) {
             self.saved_quarantine = None;
-            let whole = self.quarantine.lock().to_store();
-            self.write_quarantine(whole);
+            self.quarantine.lock().mark_unsaved();
+            self.save_quarantine();
         }
     }
 
@@ -70,8 +70,10 @@ impl EventLoop {
             Some(edits) => self.store.edit(Key::Quarantine, &edits),
             None => self.store.put(Key::Quarantine, &new),
         };
+        self.failed_quarantine_writes = if written.is_ok() { 0 } else { self.failed_quarantine_writes + 1 };
         match written {
             Ok(()) => self.saved_quarantine = Some(new),
+            Err(_) if self.failed_quarantine_writes > 1 => {}
             Err(error) => warn!(%error, "cannot store the quarantine of addresses"),
         }
     }

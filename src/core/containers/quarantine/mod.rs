@@ -41,13 +41,16 @@ pub type Address = (NetworkId, IpAddr);
 
 type Attachments = SharedMap<EndpointId, Attachment>;
 
+/// The identity of a container, and the addresses of its endpoints.
+type Occupants = (Identity, Vec<(Address, EndpointId)>);
+
 /// The addresses in quarantine, and those that will be when their endpoints end.
 #[derive(Debug, Clone, Default)]
 pub struct Quarantine {
     occupants: SharedMap<Address, Occupant>,
     entries: SharedMap<Address, Entry>,
-    identities: PerContainer<Identity>,
-    placeholders: PerContainer<Identity>,
+    identities: PerContainer<Occupants>,
+    placeholders: PerContainer<Occupants>,
     /// Counts the calls of [`Quarantine::follow`]. It orders events, whatever the clock does.
     step: u64,
     /// The nodes whose agents are away, each with the step since which.
@@ -163,38 +166,34 @@ impl Quarantine {
     }
 
     fn follow_own(&mut self, known: &Knowledge<'_>, own: &Attachments, placeholders: &Attachments) {
-        let identify = |all: &[&Attachment]| Identity::of(all.iter().map(|it| &it.endpoint), known.intent);
+        let identify = |all: &[&Attachment]| -> Occupants {
+            let endpoints = || all.iter().map(|it| &it.endpoint);
+            let used = endpoints().flat_map(|it| addresses(it).map(|address| (address, it.id)));
+            (Identity::of(endpoints(), known.intent), used.collect())
+        };
         let mut new = Vec::new();
         let outdated = self.identities.update(own, known.intent, |all| {
-            let identity = identify(all);
-            for Attachment { endpoint, .. } in all {
-                let occupant = Occupant { id: endpoint.id, identity: identity.clone(), since: self.step };
-                new.extend(addresses(endpoint).map(|address| (address, occupant.clone())));
-            }
-            identity
+            new.push(all[0].netns.id);
+            identify(all)
         });
-        let is_addition = self.placeholders.update(placeholders, known.intent, identify).is_none()
-            && outdated.is_none_or(|outdated| outdated.is_empty())
-            && !new.iter().any(|(address, _)| self.occupants.contains_key(address));
-        // In the first step, the occupants are those that an earlier run has stored.
-        if is_addition && self.step > 1 {
-            self.has_news |= !new.is_empty();
-            return self.occupants.extend(new);
-        }
+        // A placeholder shares its address with an endpoint. In the first step, the occupants are those that an earlier run has stored.
+        let visits_all = self.placeholders.update(placeholders, known.intent, identify).is_some()
+            || outdated.is_some() && !placeholders.is_empty()
+            || self.step == 1;
+        let (mut visited, containers): (BTreeSet<Address>, Vec<&Occupants>) = if visits_all {
+            let all = self.placeholders.iter().chain(self.identities.iter());
+            (self.occupants.keys().copied().collect(), all.map(|(_, it)| it).collect())
+        } else {
+            let former = outdated.iter().flatten().flat_map(|(_, used)| used).map(|(address, _)| *address);
+            (former.collect(), new.iter().filter_map(|netns| self.identities.get(*netns)).collect())
+        };
         let mut current = BTreeMap::new();
-        for (attachments, identity) in self.placeholders.iter().chain(self.identities.iter()) {
-            for Attachment { endpoint, .. } in attachments {
-                current.extend(addresses(endpoint).map(|address| (address, (endpoint.id, identity))));
-            }
+        for (identity, used) in containers {
+            current.extend(used.iter().map(|(address, id)| (*address, (*id, identity))));
         }
-        let mut left = Vec::new();
-        self.occupants.retain(|address, it| {
-            let stays = current.get(address).is_some_and(|(id, _)| *id == it.id);
-            if !stays {
-                left.push((*address, it.clone()));
-            }
-            stays
-        });
+        visited.extend(current.keys());
+        visited.retain(|it| self.occupants.get(it).map(|old| old.id) != current.get(it).map(|(id, _)| *id));
+        let left = Vec::from_iter(visited.iter().filter_map(|it| Some((*it, self.occupants.remove(it)?))));
         for (address, (id, identity)) in current {
             let same = self.occupants.get(&address);
             if same.is_none_or(|it| it.identity != *identity) {
@@ -262,6 +261,11 @@ impl Quarantine {
     /// What there is to store, if that has changed since the last call.
     pub fn take_news(&mut self) -> Option<StoredQuarantine> {
         std::mem::take(&mut self.has_news).then(|| self.to_store())
+    }
+
+    /// Makes the next [`Quarantine::take_news`] return all again, because it was not stored.
+    pub const fn mark_unsaved(&mut self) {
+        self.has_news = true;
     }
 
     /// What there is to store.

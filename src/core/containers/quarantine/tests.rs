@@ -202,3 +202,13 @@ fn an_older_agent_counts_after_gossip_has_had_its_time() {
     scene.world.now += Duration::from_secs(10);
     assert!(scene.review(&Answer::TooOld));
 }
+
+#[test]
+fn what_could_not_be_stored_is_offered_again() {
+    let mut scene = Scene::new();
+    scene.start(11, 11);
+    let quarantine = &mut scene.world.quarantine;
+    assert!(quarantine.take_news().is_some() && quarantine.take_news().is_none());
+    quarantine.mark_unsaved();
+    assert_eq!(quarantine.take_news().unwrap().occupants.len(), 1);
+}
