@@ -39,6 +39,8 @@ pub(super) struct Attempts<'a> {
     deadline: Instant,
     grant_lock: Option<GrantLock<'a>>,
     grants: usize,
+    /// Whether it has given its turn away once.
+    has_yielded: bool,
     quarantine_deadline: Instant,
     /// The subnets in which this node gets no other address than those in quarantine.
     pub(super) exhausted: BTreeSet<IpNet>,
@@ -53,6 +55,7 @@ impl<'a> Attempts<'a> {
             deadline: now + RETRY_TIMEOUT,
             grant_lock: None,
             grants: 0,
+            has_yielded: false,
             quarantine_deadline: now + QUARANTINE_TIMEOUT,
             exhausted: BTreeSet::new(),
         }
@@ -104,7 +107,14 @@ impl<'a> Attempts<'a> {
     /// The first call only waits for its turn, because another request may be getting the same grant.
     async fn ask_managers(&mut self, command: Command) -> Result<(), ApiError> {
         match &mut self.grant_lock {
-            None => self.grant_lock = Some(lock_grants(self.context).await?),
+            None => {
+                let before = self.member.intent();
+                let turn = lock_grants(self.context).await?;
+                // A new block serves many requests. If each kept its turn until it is done, they would attach one by one.
+                let yields = self.member.intent().grants != before.grants
+                    && !std::mem::replace(&mut self.has_yielded, true);
+                self.grant_lock = (!yields).then_some(turn);
+            }
             Some(grant_lock) if self.grants < MAX_GRANTS => {
                 request_grant(self.member, command, grant_lock).await?;
                 self.grants += 1;
