@@ -42,6 +42,8 @@ pub struct FactStore {
     /// What this node has last announced: its endpoints, and the keys of its other records.
     own_endpoints: OwnEndpoints,
     own_keys: BTreeSet<RecordKey>,
+    /// Its records as its statement has them, which it signs after each change.
+    own_encoded: BTreeMap<RecordKey, Vec<u8>>,
     owners: BTreeMap<NodeId, OwnerFacts>,
     /// For each owner that is not alive: when [`FactStore::expire`] first noticed it.
     absent_since: BTreeMap<NodeId, Duration>,
@@ -105,6 +107,7 @@ impl FactStore {
             generation,
             own_endpoints: OwnEndpoints::default(),
             own_keys: BTreeSet::new(),
+            own_encoded: BTreeMap::new(),
             owners: BTreeMap::new(),
             absent_since: BTreeMap::new(),
         }
@@ -134,6 +137,7 @@ impl FactStore {
         let before = own.watermark();
         let delta = own.replace(former, wanted).then(|| own.delta_since(self.me, self.generation, before))?;
         owner.follow(Some(keys_of(&delta)));
+        self.encode_own(&delta);
         Some(delta)
     }
 
@@ -143,7 +147,16 @@ impl FactStore {
         let Some(owner) = self.owners.get_mut(&self.me) else { return };
         if let Some(own) = owner.generations_mut().get_mut(&self.generation) {
             own.put(restart::KEY, restart::encode(hold));
+            let delta = own.delta_since(self.me, self.generation, own.watermark() - 1);
             owner.view.take();
+            self.encode_own(&delta);
+        }
+    }
+
+    fn encode_own(&mut self, delta: &Delta) {
+        for record in &delta.records {
+            self.own_encoded.remove(&record.key);
+            self.own_encoded.extend(record.body.is_some().then(|| (record.key, super::encode(record))));
         }
     }
 
@@ -228,7 +241,17 @@ impl FactStore {
     /// there is a gap.
     pub fn statement(&self, owner: NodeId) -> Option<(Version, Vec<u8>)> {
         let (generation, records) = self.owners.get(&owner)?.newest()?;
-        statement(owner, *generation, records)
+        if owner != self.me {
+            return statement(owner, *generation, records);
+        }
+        let (generation, to) = (*generation, records.watermark());
+        let empty = Delta { owner, generation, head: to, floor: 0, from: 0, to, records: Vec::new() };
+        // The last byte is the empty list. A list of units has the header for its length, and then one byte for each.
+        let count = self.own_encoded.len();
+        let (start, units) = (super::encode(&empty), super::encode(&vec![(); count]));
+        let mut parts = vec![&start[..start.len() - 1], &units[..units.len() - count]];
+        parts.extend(self.own_encoded.values().map(Vec::as_slice));
+        Some((Version { owner, generation, watermark: to }, parts.concat()))
     }
 
     /// The [`statement`](Self::statement) that the owner of a valid delta would have after a merge of the delta. The

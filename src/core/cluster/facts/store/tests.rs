@@ -95,6 +95,19 @@ fn one_more_endpoint_is_the_only_one_that_is_sent_and_decoded() {
 }
 
 #[test]
+fn an_owner_signs_the_bytes_that_others_compute() {
+    let mut owner = FactStore::new(OWNER, 1);
+    let check =
+        |owner: &FactStore| assert_eq!(owner.statement(OWNER), statement(OWNER, 1, owner.own().unwrap()));
+    for count in [0, 14, 15, 300, 3] {
+        owner.announce(&fact(1, 1500), &numbered(count));
+        check(&owner);
+        owner.announce_restart(Duration::from_secs(9));
+        check(&owner);
+    }
+}
+
+#[test]
 fn labels_follow_their_endpoint_whichever_datagram_is_late() {
     let [mut owner, mut holder] = [OWNER, HOLDER].map(|node| FactStore::new(node, 1));
     let mut endpoints = numbered(3);
