@@ -48,6 +48,11 @@ fn needs_membership(group: &IpAddr) -> bool {
         }
 }
 
+/// Whether any network has multicast.
+pub fn is_used(intent: &Intent) -> bool {
+    intent.networks.keys().any(|id| intent.networks.typed(*id).multicast.is_some())
+}
+
 impl Memberships {
     /// Follows the node's endpoints, and returns those whose kernels must be asked now.
     pub fn due<'a>(
@@ -63,7 +68,8 @@ impl Memberships {
         });
         let is_due =
             |it: &Attachment| self.endpoints.get(&it.endpoint.id).is_none_or(|member| member.due <= now);
-        attachments.values().filter(|it| counts(it) && is_due(it)).collect()
+        let has_any = is_used(intent);
+        attachments.values().take_while(|_| has_any).filter(|it| counts(it) && is_due(it)).collect()
     }
 
     /// Notes that an endpoint has sent a report of IGMP or MLD.

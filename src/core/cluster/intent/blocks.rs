@@ -128,7 +128,7 @@ impl Grants {
         &self,
         node: NodeId,
         subnet: &Subnet,
-        used: &BTreeSet<IpAddr>,
+        used: impl IntoIterator<Item = IpAddr>,
         random: [u8; 16],
     ) -> Option<IpAddr> {
         let own: Vec<&Block> = self
@@ -138,11 +138,20 @@ impl Grants {
             .collect();
         let total: u128 = own.iter().map(|block| u128::from(block.count)).sum();
         let start = u128::from_be_bytes(random).checked_rem(total)?;
-        let addresses = || own.iter().flat_map(|block| block.addresses());
-        let is_free = |address: &IpAddr| subnet.is_endpoint(*address) && !used.contains(address);
+        let mut is_used = Vec::from_iter(own.iter().map(|block| vec![false; block.count as usize]));
+        for address in used {
+            let at = own.partition_point(|block| block.first <= address).saturating_sub(1);
+            if own[at].contains(address) {
+                is_used[at][(number(address) - own[at].start()) as usize] = true;
+            }
+        }
+        let addresses = || own.iter().flat_map(|block| block.addresses()).zip(is_used.iter().flatten());
+        let free = |(address, is_used): (IpAddr, &bool)| {
+            (!is_used && subnet.is_endpoint(address)).then_some(address)
+        };
         // `start` is less than the number of the node's addresses, which always fits a usize.
         let start = usize::try_from(start).ok()?;
-        addresses().skip(start).find(is_free).or_else(|| addresses().take(start).find(is_free))
+        addresses().skip(start).chain(addresses().take(start)).find_map(free)
     }
 
     /// Grants `node` a new block in `subnet` that contains none of `vips`. It has at most `size` addresses.

@@ -100,22 +100,26 @@ pub fn plan(
         context.intent.check_in_network(context.me, network).map_err(IntentError::from)?;
     }
     let service = context.membership(network, request)?;
-    if let Some(attachment) = context.find_existing(network, &netns, request, service.as_ref()) {
+    let siblings = context.attachments.iter().filter(|(_, it)| it.netns.id == netns.id);
+    let siblings: SharedMap<_, _> = siblings.map(|(id, it)| (*id, it.clone())).collect();
+    let inside = AttachContext { attachments: &siblings, ..*context };
+    if let Some(attachment) = inside.find_existing(network, &netns, request, service.as_ref()) {
         return Ok(AttachDecision::Ready(attachment.clone()));
     }
-    let is_exposure =
-        |it: &&Attachment| netns.is_host() && it.netns == netns && it.endpoint.network == network.id;
-    if let Some(mut attachment) = context.attachments.values().find(is_exposure).cloned() {
+    let is_exposure = |it: &&Attachment| it.netns == netns && it.endpoint.network == network.id;
+    if netns.is_host()
+        && let Some(mut attachment) = inside.attachments.values().find(is_exposure).cloned()
+    {
         attachment.endpoint.labels.clone_from(&request.labels);
         return Ok(AttachDecision::Ready(attachment));
     }
     if !context.comes_back && !keeps_address && !request.labels.contains_key(HOST_LABEL) {
         context.check_node()?;
     }
-    context.check_netns(network, &netns)?;
+    inside.check_netns(network, &netns)?;
     let Names { name, aliases, container_info } = context.names(network, request)?;
     context.check_ports(network, request, &netns)?;
-    let ifname = context.ifname(request, &netns)?;
+    let ifname = inside.ifname(request, &netns)?;
 
     let mut addresses = Vec::new();
     let wanted = [request.ip.map(IpAddr::V4), request.ip6.map(IpAddr::V6)];
@@ -363,7 +367,7 @@ impl<'a> AttachContext<'a> {
         }
         // A container may want a port in each of its networks.
         let others = self.attachments.values().chain(self.missing.values());
-        let mut others = others.filter(|other| other.netns.id != netns.id);
+        let mut others = others.take_while(|_| !wanted.is_empty()).filter(|other| other.netns.id != netns.id);
         let taken = others.find_map(|other| {
             let port = Publish::first_shared(&wanted, &other.ports)?;
             Some(AttachError::PortTaken { port, endpoint: other.endpoint.name.clone() })
@@ -443,8 +447,8 @@ impl<'a> AttachContext<'a> {
         let used = self.in_network(network).flat_map(|(_, endpoint)| endpoint.addresses());
         let used = Vec::from_iter(used.chain(released));
         let quarantined = || self.quarantine.addresses_in(network.id);
-        let avoided = quarantined().map(|(address, _)| address).chain(used.iter().copied()).collect();
-        let clean = grants.pick(self.me, subnet, &avoided, random);
+        let avoided = quarantined().map(|(address, _)| address).chain(used.iter().copied());
+        let clean = grants.pick(self.me, subnet, avoided, random);
         if clean.is_some() || !self.exhausted.contains(&subnet.net) {
             return clean;
         }

@@ -10,7 +10,7 @@ use super::tables::{Destination, Tables};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
-use crate::multicast::Memberships;
+use crate::multicast::{self, Memberships};
 
 /// How many endpoints of one node get a packet at most, and how many peers.
 pub const MAX_RECEIVERS: usize = 256;
@@ -65,7 +65,10 @@ impl GroupSources<'_> {
     /// The tables that the node should have. A peer whose facts are unknown keeps what it has in the `observed` ones.
     pub fn desired(&self, observed: &GroupTables) -> GroupTables {
         let mut desired = GroupTables::default();
-        let local = BTreeSet::from_iter(self.attachments.values().map(|it| it.endpoint.network));
+        let has_multicast = multicast::is_used(self.intent);
+        let local = BTreeSet::from_iter(
+            self.attachments.values().take_while(|_| has_multicast).map(|it| it.endpoint.network),
+        );
         for network in local.iter().filter_map(|id| self.intent.networks.get(id)) {
             if let Some(multicast) = &self.intent.networks.typed(network.id).multicast {
                 self.add_network(network, multicast, observed, &mut desired);

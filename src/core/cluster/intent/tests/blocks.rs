@@ -10,8 +10,11 @@ use crate::fixtures::{cluster, create, network, node, node_id};
 /// whether the endpoint got an address.
 fn assign_address(intent: &mut Intent, network: &Network, node: NodeId, used: &mut BTreeSet<IpAddr>) -> bool {
     let subnet = network.subnets[0];
-    let pick = |intent: &Intent, used| {
-        intent.grants.get(&network.id).and_then(|grants| grants.pick(node, &subnet, used, [0; 16]))
+    let pick = |intent: &Intent, used: &BTreeSet<IpAddr>| {
+        intent
+            .grants
+            .get(&network.id)
+            .and_then(|grants| grants.pick(node, &subnet, used.iter().copied(), [0; 16]))
     };
     let address = pick(intent, used).or_else(|| {
         let grant = GrantBlock { network: network.id, node, subnet: subnet.net, address: None };

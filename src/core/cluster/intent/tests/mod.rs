@@ -255,7 +255,7 @@ fn pick_returns_the_first_free_address_from_a_random_start() {
     let pick = |used: &[&str], random: u128| {
         let used = used.iter().map(|address| address.parse().unwrap()).collect();
         grants
-            .pick(node_id(1), &mynet.subnets[0], &used, random.to_be_bytes())
+            .pick(node_id(1), &mynet.subnets[0], BTreeSet::clone(&used), random.to_be_bytes())
             .map(|address| address.to_string())
     };
     assert_eq!(pick(&[], 5).unwrap(), "10.1.8.5");
@@ -263,7 +263,7 @@ fn pick_returns_the_first_free_address_from_a_random_start() {
     assert_eq!(pick(&["10.1.8.63"], 63).unwrap(), "10.1.8.0");
     let all: Vec<String> = (0..64).map(|last| format!("10.1.8.{last}")).collect();
     assert_eq!(pick(&all.iter().map(String::as_str).collect::<Vec<_>>(), 9), None);
-    assert_eq!(grants.pick(node_id(2), &mynet.subnets[0], &Default::default(), [0; 16]), None);
+    assert_eq!(grants.pick(node_id(2), &mynet.subnets[0], [], [0; 16]), None);
 }
 
 #[test]
