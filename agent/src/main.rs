@@ -50,6 +50,9 @@ enum Command {
         #[arg(long)]
         keep_state: bool,
     },
+    /// Make the state of a killed agent readable for earlier releases. The systemd unit runs this.
+    #[command(hide = true)]
+    CompactState,
     /// Print as JSON what the other nodes find wrong. Only `overlayctl doctor` runs this, while the agent does not answer.
     #[command(hide = true)]
     Examine {
@@ -180,6 +183,7 @@ fn start(cli: Cli) -> anyhow::Result<()> {
         Some(Command::Cleanup { keep_state }) => {
             runtime()?.block_on(overlayd::cleanup::run(&config, keep_state))
         }
+        Some(Command::CompactState) => Ok(overlayd_cluster::store::Store::compact(&config.state_dir)?),
         Some(Command::Examine { for_socket, frozen }) => {
             anyhow::ensure!(
                 for_socket == config.socket,

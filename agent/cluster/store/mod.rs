@@ -170,6 +170,15 @@ impl Store {
         Ok(store)
     }
 
+    /// Writes the lists whole that a killed agent has left with edits, so that an earlier release can read them.
+    ///
+    /// # Errors
+    /// As [`Store::inspect`] and [`Store::open`].
+    pub fn compact(state_dir: &Path) -> Result<(), StoreError> {
+        let format: Option<u32> = Self::inspect(state_dir)?.get(Key::Format)?;
+        if format > Some(EDITED_FORMAT) { Self::open(state_dir).map(drop) } else { Ok(()) }
+    }
+
     fn open_with(
         open: impl Fn() -> Result<Database, StoreError> + Send + Sync + 'static,
         path: &Path,
@@ -233,7 +242,7 @@ impl Store {
         })?
     }
 
-    /// Changes items of the lists in a stored value. The caller should [`put`](Store::put) it within seconds, and before the agent stops.
+    /// Changes items of the lists in a stored value. The caller should [`put`](Store::put) it soon, and before the agent stops.
     ///
     /// # Errors
     /// The same as [`Store::put`].

@@ -154,10 +154,18 @@ fn nodes_of_9dd4d0e_understand_what_was_stored_and_sent_one_endpoint_at_a_time()
         let (has_run, said) = busy.run_agent(&[])?;
         ensure!(!has_run && said.contains("install that version"), "{said}");
         wait_for_ping(&client, &endpoints[0])?;
-        busy.install(new);
-        busy.start()?;
-        busy.wait_ready(READY_TIMEOUT)?;
-        knows(busy, &names)?;
+        busy.install(new.clone());
+        let (has_run, said) = busy.run_agent(&["compact-state"])?;
+        ensure!(has_run, "{said}");
+        for program in [old.clone(), new] {
+            busy.install(program.clone());
+            busy.start()?;
+            busy.wait_ready(READY_TIMEOUT)?;
+            knows(busy, &names)?;
+            if program == old {
+                busy.stop()?;
+            }
+        }
         late.start()?;
         late.join_cluster(&token, manager)?;
         late.wait_ready(READY_TIMEOUT)?;
