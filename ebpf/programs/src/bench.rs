@@ -44,17 +44,6 @@ pub fn measured_pass(ctx: XdpContext) -> u32 {
     measured(&ctx, |_| xdp_action::XDP_PASS)
 }
 
-#[xdp(frags)]
-pub fn measured_tx(ctx: XdpContext) -> u32 {
-    measured(&ctx, |_| xdp_action::XDP_TX)
-}
-
-/// The minimum for sending a packet to another node: constant headers, and the packet is not read.
-#[xdp(frags)]
-pub fn measured_encapsulation(ctx: XdpContext) -> u32 {
-    measured(&ctx, |ctx| encapsulate(ctx).unwrap_or(xdp_action::XDP_ABORTED))
-}
-
 /// The program of the data path.
 #[xdp(frags)]
 pub fn measured_underlay(ctx: XdpContext) -> u32 {
@@ -65,22 +54,6 @@ pub fn measured_underlay(ctx: XdpContext) -> u32 {
 #[xdp(frags)]
 pub fn measured_without_reports(ctx: XdpContext) -> u32 {
     measured(&ctx, |ctx| follow_up::after(xdp_underlay::forward(ctx)))
-}
-
-/// The minimum for a program that knows its flows: one lookup.
-#[xdp(frags)]
-pub fn measured_lookup(ctx: XdpContext) -> u32 {
-    measured(&ctx, |ctx| {
-        let send = || {
-            let now = clock::now();
-            if let Some(found) = flow_table::find(&flow_key(ctx)?, now) {
-                found.flow.seen = now;
-                found.save();
-            }
-            encapsulate(ctx)
-        };
-        send().unwrap_or(xdp_action::XDP_ABORTED)
-    })
 }
 
 /// The minimum for a new flow in a full table: it is stored in the slot of an old one.

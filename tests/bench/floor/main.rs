@@ -7,7 +7,6 @@
 #![no_main]
 
 mod ingress;
-mod published;
 mod switch;
 
 use aya_ebpf::Global;

@@ -65,20 +65,16 @@ const KNOWN_FLOW: Case = case("packet of a known flow: 1 flow", SMALL_TABLES, kn
 const UNPUBLISHED: PacketSequence = PacketSequence { published: false, ..known_flows(1000) };
 const LARGE_FLOW_TABLE: TableSize = TableSize { flows: 1 << 21, ..SMALL_TABLES };
 
-const CASES: [Case; 21] = [
+const CASES: [Case; 17] = [
     reference("XDP_PASS", "measured_pass", known_flows(1)),
-    reference("XDP_TX", "measured_tx", known_flows(1)),
-    reference("encapsulation without lookups", "measured_encapsulation", known_flows(1)),
     KNOWN_FLOW,
     reference("1 flow, without the code of monitor and trace", "measured_without_reports", known_flows(1)),
     case("1,000 flows", SMALL_TABLES, known_flows(1000), None),
     case("32,000 flows", SMALL_TABLES, known_flows(32_000), Some(2.0)),
-    reference("32,000 flows, floor: one lookup", "measured_lookup", known_flows(32_000)),
     case("1,000,000 flows", LARGE_FLOW_TABLE, known_flows(1_000_000), None),
     case("new UDP flow, which is stored", SMALL_TABLES, new_flows(PacketType::Udp), Some(3.1)),
     reference("new UDP flow, floor: one store", "measured_store", new_flows(PacketType::Udp)),
     case("SYN, which stores no flow", SMALL_TABLES, new_flows(PacketType::Syn), None),
-    reference("SYN, floor: one lookup", "measured_lookup", new_flows(PacketType::Syn)),
     case("packet for an unpublished port, passed", SMALL_TABLES, UNPUBLISHED, None),
     case("1,000 flows: 10 services", TableSize { services: 10, ..SMALL_TABLES }, known_flows(1000), None),
     case("100 services", TableSize { services: 100, ..SMALL_TABLES }, known_flows(1000), None),
@@ -137,7 +133,6 @@ fn time(loaded: &mut LoadedPrograms, case: &Case) -> Result<f64> {
 fn round(loaded: &mut LoadedPrograms, case: &Case) -> Result<f64> {
     let expected = match case.program {
         BASELINE => tables::XDP_PASS,
-        "measured_tx" => tables::XDP_TX,
         _ if case.packets.published => tables::XDP_REDIRECT,
         _ => tables::XDP_PASS,
     };

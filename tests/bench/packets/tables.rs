@@ -23,7 +23,6 @@ pub(super) const FIRST_PORT: u16 = 20_000;
 pub(super) const UNPUBLISHED_PORT: u16 = 9;
 
 pub(super) const XDP_PASS: u32 = 2;
-pub(super) const XDP_TX: u32 = 3;
 pub(super) const XDP_REDIRECT: u32 = 4;
 
 const MARK: u32 = 0x6f76;

@@ -8,15 +8,15 @@ use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use overlay_harness::{ExternalNetwork, Lab, Netns, Node, Topology};
 
-use super::{floor, switch};
+use super::switch;
 
 use crate::measure::ClientServer;
 use crate::paths::{self, BRIDGE, NetworkPath, UNDERLAY, ethtool, to_ipv4};
 
 /// The port on which the backend listens.
-pub(super) const BACKEND_PORT: u16 = 80;
+const BACKEND_PORT: u16 = 80;
 /// The first published port. Each way to treat the client's address has its own port.
-pub(super) const PUBLISHED_PORT: u16 = 8080;
+const PUBLISHED_PORT: u16 = 8080;
 
 /// A hook for the routing mesh.
 pub(super) struct Hook {
@@ -44,8 +44,6 @@ pub(super) struct LayoutLab {
     lab: Lab,
     /// The switch between the machines. It forwards until this value is dropped.
     _switch: Ebpf,
-    /// The floor's programs. They stay attached until this value is dropped.
-    _floor: Vec<Ebpf>,
 }
 
 impl LayoutLab {
@@ -69,21 +67,6 @@ impl LayoutLab {
                 .through((ingress.addr(), PUBLISHED_PORT));
             Ok(vec![Layout { name: "nftables", ends }])
         })
-    }
-
-    /// The floor: tc programs that know all addresses in advance, and use SNAT.
-    pub(super) fn floor() -> Result<Self> {
-        let mut programs = Vec::new();
-        let layout_lab = Self::new("", None, |lab, client| {
-            let container = lab.namespace("container")?;
-            programs = floor::attach(lab, &client, &container)?.into();
-            let [ingress, _] = lab.nodes();
-            let ends =
-                ClientServer::new(client, container, (paths::endpoint_address(1), BACKEND_PORT).into())
-                    .through((ingress.addr(), PUBLISHED_PORT));
-            Ok(vec![Layout { name: "floor, SNAT", ends }])
-        })?;
-        Ok(Self { _floor: programs, ..layout_lab })
     }
 
     /// The routing mesh in one hook, with one service that preserves the client's address and one that uses SNAT.
@@ -138,7 +121,7 @@ impl LayoutLab {
             paths::ensure_wire_sized_frames(&path.ends, two).context(name)?;
             paths.push(path);
         }
-        Ok(Self { paths, hook, lab, _switch, _floor: Vec::new() })
+        Ok(Self { paths, hook, lab, _switch })
     }
 
     /// Checks that the routing mesh ran in the hook that the layout's name says.

@@ -1,10 +1,8 @@
 //! A published port of one node, with a backend on another node and a client outside of the cluster.
 //!
 //! The benchmark runs the routing mesh in tc and in XDP. It compares both with a direct connection to the backend's
-//! node, with nftables over the classic layout, and with the floor: the least work that tc programs can do with SNAT
-//! (`floor/published.rs`).
+//! node, and with nftables over the classic layout. [Another part](crate::ingress) measures the ingress node alone.
 
-mod floor;
 mod layouts;
 mod switch;
 
@@ -23,13 +21,7 @@ const MEASUREMENTS: [Measurement; 4] =
 pub(crate) fn print(effort: &Effort, filter: &str) -> Result<()> {
     compare::check_filter(filter, &MEASUREMENTS.map(|measurement| measurement.figure.name))?;
     progress("making the labs of a published port");
-    let labs = [
-        LayoutLab::nftables()?,
-        LayoutLab::bare()?,
-        LayoutLab::floor()?,
-        LayoutLab::mesh(&TC)?,
-        LayoutLab::mesh(&XDP)?,
-    ];
+    let labs = [LayoutLab::nftables()?, LayoutLab::bare()?, LayoutLab::mesh(&TC)?, LayoutLab::mesh(&XDP)?];
     let paths: Vec<_> = labs.iter().flat_map(|lab| lab.paths.clone()).collect();
     compare::heading("a published port on one node, its backend on another");
     compare::measure_all(&MEASUREMENTS, filter, &paths, effort)?;
