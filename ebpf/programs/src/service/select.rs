@@ -166,7 +166,7 @@ extern "C" fn choose_backend(key: *const FlowKey, port: *const Port, is_syn: boo
     // SAFETY: the caller passes references. The verifier demands the checks for null.
     let (Some(key), Some(port)) = (unsafe { (key.as_ref(), port.as_ref()) }) else { return 0 };
     let Some(service) = maps::service(port.tables()) else { return 0 };
-    let hash = choice::hash(key, service);
+    let hash = choice::hash_faster(key, service);
     // With session affinity, a client has one hash for all ports.
     let handshake = hash ^ u32::from(key.destination_port);
     if !is_syn && key.protocol == ip::protocol::TCP {

@@ -1,5 +1,6 @@
 //! The backend that a client of a published port gets without a flow.
 
+use overlay_abi::Address;
 use overlay_abi::services::{AffinityKey, Flow, FlowKey, Port, Service, port_flag, scope};
 use overlay_packet::ip;
 use overlay_packet::transport::{client_hash, flow_hash};
@@ -13,14 +14,33 @@ pub fn hash(key: &FlowKey, service: &Service) -> u32 {
     if service.affinity != 0 {
         return client_hash(&key.source);
     }
-    let ports = u32::from(key.source_port) << 16 | u32::from(key.destination_port);
-    flow_hash(&key.source, &key.destination, ports, key.protocol)
+    flow_hash(&key.source, &key.destination, ports(key), key.protocol)
+}
+
+/// The same [`hash`], from more code. For TCP over IPv4, the compiler knows two thirds of the input, and computes their part.
+#[inline(always)]
+pub fn hash_faster(key: &FlowKey, service: &Service) -> u32 {
+    if service.affinity != 0
+        || key.protocol != ip::protocol::TCP
+        || !key.source.is_v4()
+        || !key.destination.is_v4()
+    {
+        return hash(key, service);
+    }
+    let v4 = |address: &Address| Address::from_v4_word(address.as_words()[3]);
+    flow_hash(&v4(&key.source), &v4(&key.destination), ports(key), ip::protocol::TCP)
+}
+
+#[inline(always)]
+fn ports(key: &FlowKey) -> u32 {
+    u32::from(key.source_port) << 16 | u32::from(key.destination_port)
 }
 
 /// The slot of the backend, or 0. `service` has the port's tables.
 #[inline(always)]
 pub fn backend(key: &FlowKey, port: &Port, service: &Service, hash: u32) -> u32 {
-    let usual = match affinity::backend(&client(key, port)) {
+    let kept = if service.affinity == 0 { 0 } else { affinity::backend(&client(key, port)) };
+    let usual = match kept {
         0 => by_maglev(key, port, service, hash),
         slot => slot,
     };
