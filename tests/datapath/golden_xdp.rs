@@ -1,21 +1,21 @@
 //! Golden packets for the routing mesh in XDP. `xdp_underlay` forwards clients' packets to remote backends, and passes
 //! all other packets to tc unchanged. `tc_guard` learns the next hops from outgoing packets.
 
-use overlay_abi::gateway_mac;
-use overlay_abi::services::Counter;
+use overlay_abi::services::{Counter, state};
+use overlay_abi::{DropReason, gateway_mac};
 use overlay_api::model::TunnelStage;
-use overlay_core::datapath::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
+use overlay_core::datapath::reconcile::tables::{NodeEntry, Program, ServiceAction, TableAction, VtepEntry};
 
 use crate::frames::{self, IpPacket, Mac, frame, vxlan};
 use crate::golden_mesh::{
-    FIRST_PORT, L4Protocol, PORT_WITHOUT_BACKEND, PROTOCOLS, UNPUBLISHED_PORT, VNI, case, client,
-    from_router, node_ip, services,
+    FIRST_PORT, L4Protocol, PORT_WITHOUT_BACKEND, PROTOCOLS, TARGET_PORT, UNPUBLISHED_PORT, VNI, case,
+    client, from_router, node_ip, services,
 };
 use crate::golden_tunnel::set_stage;
 use crate::lab::{DATA_PORT, ip};
 use crate::netns::eventually;
-use crate::node::{Case, Expect, MARK, PASS, REDIRECT, SENT_BACK, TestNode, mac, vtep};
-use crate::services::{TestServices, backend_slot};
+use crate::node::{Case, DROP, Expect, MARK, PASS, REDIRECT, SENT_BACK, TestNode, mac, vtep};
+use crate::services::{TestServices, backend_slot, service_slot};
 use crate::truncation;
 
 /// The MAC address of the underlay device.
@@ -25,6 +25,7 @@ pub(crate) const NEXT_HOP_MAC: Mac = [2, 0xbb, 0, 0, 0, 2];
 
 /// The published port whose only backend is on VTEP 2.
 const REMOTE_PORT: u16 = FIRST_PORT + 2;
+const REMOTE_SERVICE: u8 = 3;
 
 /// `inner` as the node sends it to VTEP 2.
 pub(crate) fn encap_frame(inner: &[u8], ecn: u8, underlay6: bool, next_hop: Mac) -> Vec<u8> {
@@ -261,4 +262,77 @@ fn nothing_is_sent_to_a_known_next_hop_past_the_tunnel() {
     teach_next_hop(&mut services.node, false, NEXT_HOP_MAC, MARK);
     let output = services.node.run(Program::XdpUnderlay, &case, &case.packet);
     assert_eq!((output.verdict, output.packet), (PASS, case.packet));
+}
+
+#[test]
+fn excluded_clients_are_dropped_and_counted_as_in_tc() {
+    let mut services = services(false);
+    services.restricted = true;
+    services.publish(REMOTE_SERVICE, &[2], REMOTE_PORT, TARGET_PORT);
+    for (protocol, v6) in PROTOCOLS {
+        let [own, routed] = [1, 3].map(|node| {
+            let packet = protocol.packet(client(v6), (node_ip(node, v6), REMOTE_PORT));
+            case("excluded client", from_router(&packet), Expect::Pass)
+        });
+        for program in [Program::TcUnderlay, Program::XdpUnderlay] {
+            let output = services.node.run(program, &own, &own.packet);
+            assert_eq!((output.verdict, output.dropped), (DROP, [(DropReason::NotAllowed, 1)].into()));
+            services.node.check_case(program, &routed);
+        }
+    }
+    let slot = service_slot(REMOTE_SERVICE);
+    let drops = services.node.data_path.observer().service_drops().unwrap();
+    assert_eq!(Vec::from_iter(drops), [((slot, DropReason::NotAllowed), 2 * PROTOCOLS.len() as u64)]);
+
+    services.apply(&ServiceAction::PutClients(slot, "203.0.113.8/30".parse().unwrap()));
+    run_until_redirected(&mut services.node, &request(), false);
+}
+
+/// A node with one established connection to endpoint 2, which new clients no longer get, and an ACK of that connection.
+fn outdated_connection(v6: bool) -> (TestServices, Case) {
+    let mut services = services(false);
+    let ack = segment(v6, |header| (header.syn, header.ack) = (false, true));
+    run_until_redirected(&mut services.node, &ack, false);
+    services.publish(REMOTE_SERVICE, &[], REMOTE_PORT, TARGET_PORT);
+    (services, ack)
+}
+
+fn segment(v6: bool, flags: fn(&mut etherparse::TcpHeader)) -> Case {
+    let packet = IpPacket::segment(client(v6), (node_ip(1, v6), REMOTE_PORT), b"", flags);
+    case("segment", from_router(&packet), Expect::Pass)
+}
+
+#[test]
+fn a_busy_connection_keeps_its_backend_and_its_flow_stays_current() {
+    for v6 in [false, true] {
+        let (mut services, ack) = outdated_connection(v6);
+        let node = &mut services.node;
+        let flow = |node: &TestNode| node.data_path.flows().unwrap()[0].1;
+        node.set_times_of_flows(|seen| seen - 400_000_000);
+        let before = flow(node).seen;
+        node.run(Program::XdpUnderlay, &ack, &ack.packet);
+        assert!(flow(node).seen > before);
+
+        for (case, state) in [
+            (segment(v6, |header| (header.syn, header.ack) = (true, false)), state::SYN),
+            (ack, state::ESTABLISHED),
+            (segment(v6, |header| (header.syn, header.ack, header.fin) = (false, true, true)), state::FIN),
+        ] {
+            run_until_redirected(node, &case, false);
+            assert_eq!(flow(node).state, state);
+        }
+    }
+}
+
+#[test]
+fn a_flow_that_has_expired_or_lost_its_backend_forwards_nothing() {
+    let endings: [fn(&mut TestServices); 2] =
+        [|services| services.node.age_flows(30 * 24 * 3600), |services| services.set_backend(1, 2)];
+    for end in endings {
+        let (mut services, ack) = outdated_connection(false);
+        run_until_redirected(&mut services.node, &ack, false);
+        end(&mut services);
+        teach_next_hop(&mut services.node, false, NEXT_HOP_MAC, MARK);
+        services.node.check_case(Program::XdpUnderlay, &ack);
+    }
 }

@@ -230,6 +230,13 @@ impl Stamp {
         Self(flow.seen >> Self::STEP_BITS << Self::SEEN_SHIFT | self.0 & Self::VERSION | resets | state)
     }
 
+    /// The same stamp with another time.
+    #[inline(always)]
+    #[must_use]
+    pub const fn seen_at(self, time: u64) -> Self {
+        Self(time >> Self::STEP_BITS << Self::SEEN_SHIFT | self.without_time() as u64)
+    }
+
     /// The stamp of this version after the flow was deleted.
     #[inline(always)]
     #[must_use]

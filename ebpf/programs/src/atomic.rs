@@ -74,3 +74,10 @@ pub fn checked<T>(mut pointer: *mut T) -> *mut T {
     unsafe { asm!("{0} = {0}", inout(reg) pointer, options(nostack, readonly)) };
     pointer
 }
+
+/// Makes the compiler read a value's fields again. It would otherwise keep a second copy of each on the stack.
+#[inline(always)]
+pub fn opaque<T>(value: &T) -> &T {
+    // SAFETY: it is the same pointer.
+    unsafe { &*checked(core::ptr::from_ref(value).cast_mut()) }
+}

@@ -1,5 +1,5 @@
 //! Published ports in XDP, before the kernel allocates memory for the packet: sends a client's packet to a backend on a peer, and
-//! a peer's reply to a client ([`super::xdp_snat_reply`]).
+//! a peer's reply to a client ([`super::xdp_snat_reply`]). It drops the packets of clients that may not use the port.
 //!
 //! Only plain packets in common cases are handled here. All others pass to [`super::tc_underlay`], which handles every case, and
 //! which also delivers to backends on this node.
@@ -18,7 +18,7 @@ use crate::packet::xdp::{self, OldEnd, PlainIp};
 use crate::service::select;
 use crate::state::next_hop::{self, XDP_RENEWAL_INTERVAL};
 use crate::state::{attempts, events, flow, follow_up};
-use crate::{clock, maps};
+use crate::{atomic, clock, maps};
 
 /// The offset of the IP header.
 const IP_AT: usize = ethernet::LEN;
@@ -81,6 +81,9 @@ fn send_to_backend6(ctx: &XdpContext) -> xdp_action::Type {
 
 #[inline(always)]
 fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action::Type> {
+    if !select::is_allowed(packet.port, &packet.key.source) {
+        return Some(exclude(ctx, packet));
+    }
     let Selected { slot, backend, snat_port } = select_backend(packet)?;
     let length = usize::from(packet.length);
     if backend.ifindex != 0 || length > usize::from(backend.mtu) || !xdp::has_length(ctx, IP_AT + length) {
@@ -112,12 +115,31 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     Some(next_hop::transmit_from_xdp(node, next_hop.device))
 }
 
+/// Drops the packet of a client that may not use the port, unless the host only forwards it.
+#[inline(never)]
+fn exclude(ctx: &XdpContext, packet: &ClientPacket) -> xdp_action::Type {
+    if !maps::is_host_address(packet.key.destination)
+        || !xdp::has_length(ctx, IP_AT + usize::from(packet.length))
+    {
+        return xdp_action::XDP_PASS;
+    }
+    maps::count_service_drop(packet.port.service, DropReason::NotAllowed);
+    events::count_drop(DropReason::NotAllowed);
+    xdp_action::XDP_DROP
+}
+
 #[inline(always)]
 fn note_attempt(ctx: &XdpContext, packet: &ClientPacket, slot: u32) -> Option<u32> {
     let start = IP_AT + if packet.v4 { ip::V4_LEN } else { ip::V6_LEN };
     let header_length: u8 = xdp::load(ctx, start + tcp::FLAGS_AT - 1)?;
     let [sequence, _] = packet.transport.numbers;
-    Some(attempts::client_asks(&raw const packet.key, sequence, header_length.into(), slot))
+    Some(attempts::client_asks(
+        &raw const packet.key,
+        sequence,
+        header_length.into(),
+        slot,
+        packet.transport.now,
+    ))
 }
 
 /// Reads a plain TCP or UDP packet to a published port.
@@ -155,12 +177,15 @@ fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize) -> Option<Client
 /// The backend that the flow already has, or a new one.
 #[inline(always)]
 fn select_backend(packet: &ClientPacket) -> Option<Selected> {
-    // tc drops the packets of clients that may not use the port, and counts them.
-    if !select::is_allowed(packet.port, &packet.key.source) {
-        return None;
-    }
     let snat = select::has_snat(packet.port);
-    let (slot, snat_port) = match select::known_backend(&packet.key, &packet.transport, packet.port, snat) {
+    let known =
+        if !snat && let Some(slot) = select::known_at_a_glance(&packet.key, &packet.transport, packet.port) {
+            (slot, 0)
+        } else {
+            let packet = atomic::opaque(packet);
+            select::known_backend(&packet.key, &packet.transport, packet.port, snat)
+        };
+    let (slot, snat_port) = match known {
         // tc finds the port for a new flow with SNAT.
         (0, _) if !snat && maps::is_host_address(packet.key.destination) => {
             (select::new_backend(&packet.key, &packet.transport, packet.port, false), 0)

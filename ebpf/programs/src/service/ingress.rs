@@ -106,6 +106,7 @@ fn note_attempt(ctx: &TcContext, packet: &PacketContext, slot: u32) {
         u32::from_ne_bytes([a, b, c, d]),
         header_length.into(),
         slot,
+        packet.transport.now,
     );
     if select::backend(slot).is_none() {
         attempts::client_knows(&raw const packet.key, attempt_state::REFUSED.into());

@@ -13,7 +13,7 @@ use super::floating;
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
-use crate::state::flow_table::{self, Found};
+use crate::state::flow_table::{self, Found, glance};
 use crate::state::{attempts, choice, detour, events, flow, handshake};
 
 /// In place of a slot: the flow's backend is gone. No backend has this slot, so XDP leaves the packet to tc, which rejects it.
@@ -62,6 +62,17 @@ pub fn known_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bo
         return (0, 0);
     }
     (known_by_snat_entry(key, transport, snat), key.source_port)
+}
+
+/// The result of [`known_backend`] for a port without SNAT, if a [`glance`] shows it.
+#[inline(always)]
+pub fn known_at_a_glance(key: &FlowKey, transport: &Transport, port: &Port) -> Option<u32> {
+    if transport.flags & (tcp::SYN | tcp::FIN | tcp::RST) != 0 {
+        let is_new = transport.opens() && glance::is_missing(key, || attempts::prefetch(key));
+        return (is_new && never_had_snat(port)).then_some(0);
+    }
+    let (slot, generation) = glance::steady_backend(key, transport.now)?;
+    (maps::backend(slot)?.generation == generation && !detour::moves(slot, key, transport)).then_some(slot)
 }
 
 #[inline(always)]

@@ -20,7 +20,7 @@ use crate::clock::{self, MILLISECOND, SECOND, since};
 use crate::packet::extension::UpperLayer;
 use crate::packet::headers::Headers;
 use crate::packet::skb;
-use crate::scratch;
+use crate::{atomic, scratch};
 
 const MICROSECOND: u64 = 1000;
 /// How long an attempt that waits keeps its slot.
@@ -137,10 +137,21 @@ fn load_address(ctx: &TcContext, offset: usize, v4: bool, to: &mut Address) -> R
 /// This and the next one are [global](crate::packet::global) functions, so the kernel verifies each only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn client_asks(key: *const FlowKey, sequence: u32, header_length: u32, backend: u32) -> u32 {
+pub extern "C" fn client_asks(
+    key: *const FlowKey,
+    sequence: u32,
+    header_length: u32,
+    backend: u32,
+    now: u64,
+) -> u32 {
     // SAFETY: the caller passes a reference. The verifier demands the check for null.
-    let Some(ends) = unsafe { key.as_ref() }.and_then(ends_of) else { return 0 };
-    open(ends, Way::Ingress as u8, (sequence, header_length as u8), backend, clock::now());
+    let Some(key) = (unsafe { key.as_ref() }) else { return 0 };
+    // In a flood, nearly every SYN ends here.
+    if slot_of_client(key).is_none_or(|it| it.ends.client_port != key.source_port && keeps_slot(it, now)) {
+        return 0;
+    }
+    let Some(ends) = ends_of(key) else { return 0 };
+    open(ends, Way::Ingress as u8, (sequence, header_length as u8), backend, now);
     1
 }
 
@@ -169,6 +180,20 @@ pub extern "C" fn reset_is_held(key: *const FlowKey, replies: *const Flow) -> u3
     1
 }
 
+/// Brings the slot that [`client_asks`] will read into the CPU's cache.
+#[inline(always)]
+pub fn prefetch(key: &FlowKey) {
+    if let Some(attempt) = slot_of_client(key) {
+        atomic::load(&attempt.began);
+    }
+}
+
+#[inline(always)]
+fn slot_of_client(key: &FlowKey) -> Option<&'static mut Attempt> {
+    let (client, server) = ((&key.source, key.source_port), (&key.destination, key.destination_port));
+    slot_between(client, server, key.destination_port.into(), Way::Ingress as u8)
+}
+
 #[inline(always)]
 fn ends_of(key: &FlowKey) -> Option<&'static Ends> {
     let ends = present_ends()?;
@@ -186,11 +211,26 @@ fn present_ends() -> Option<&'static mut Ends> {
 
 #[inline(always)]
 fn slot(ends: &Ends, way: u8) -> Option<&'static mut Attempt> {
-    let ports = u32::from(ends.server_port) << 16 | u32::from(ends.client_port);
-    let hash = quick_hash(&ends.client, &ends.server, ports ^ ends.at.rotate_left(20));
+    slot_between((&ends.client, ends.client_port), (&ends.server, ends.server_port), ends.at, way)
+}
+
+#[inline(always)]
+fn slot_between(
+    (client, client_port): (&Address, u16),
+    (server, server_port): (&Address, u16),
+    at: u32,
+    way: u8,
+) -> Option<&'static mut Attempt> {
+    let ports = u32::from(server_port) << 16 | u32::from(client_port);
+    let hash = quick_hash(client, server, ports ^ at.rotate_left(20));
     let index = Way::part(way) << PART_BITS | hash >> (u32::BITS - PART_BITS);
     // SAFETY: the memory is the map's, and any bytes are a valid attempt.
     ATTEMPTS.get_ptr_mut(index).map(|attempt| unsafe { &mut *attempt })
+}
+
+#[inline(always)]
+fn keeps_slot(attempt: &Attempt, now: u64) -> bool {
+    attempt.state == state::WAITING && since(attempt.began, now) < KEPT
 }
 
 #[inline(always)]
@@ -209,7 +249,7 @@ fn open(ends: &Ends, way: u8, (sequence, header_length): (u32, u8), backend: u32
     if has_same_ends && attempt.sequence == sequence {
         return repeat(attempt, age);
     }
-    if attempt.state == state::WAITING && age < KEPT {
+    if keeps_slot(attempt, now) {
         return;
     }
     (attempt.ends.client, attempt.ends.server) = (ends.client.copy_by_words(), ends.server.copy_by_words());

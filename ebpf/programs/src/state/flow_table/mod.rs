@@ -3,6 +3,7 @@
 //! | module | does |
 //! |---|---|
 //! | `lookup` | finds a flow, and gives the caller a copy |
+//! | `glance` | does that faster in the commonest cases, for XDP |
 //! | `store` | stores a flow |
 //! | `eviction` | chooses the slot of a new flow, and knows who may keep how many |
 //! | `partner` | tells the flow of a client's packets what that of its replies knows |
@@ -15,6 +16,7 @@
 
 mod arrays;
 mod eviction;
+pub mod glance;
 mod lookup;
 mod partner;
 mod store;
