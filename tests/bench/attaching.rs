@@ -63,7 +63,9 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
 /// Returns the values of the [`ROWS`] for so many endpoints.
 fn measure(effort: &Effort, count: usize) -> Result<Vec<f64>> {
     let lab = Lab::new(Topology::of(2).without_capture())?;
-    let nodes @ [node, peer] = lab.nodes::<2>();
+    // The peer is the manager.
+    let [peer, node] = lab.nodes();
+    let nodes = [node, peer];
     progress(&format!("making {count} namespaces"));
     let netns = (0..count).map(|number| lab.namespace(&format!("c{number}"))).collect::<Result<Vec<_>>>()?;
     let probe = lab.namespace("probe")?;
