@@ -25,10 +25,11 @@ pub(crate) fn create_command(logins: &[(&str, String)]) -> Result<String> {
 pub(crate) fn connect_containers(laptop: &Machine, servers: [&Machine; 3]) -> Result<()> {
     let (_, part) = setup()?;
     let logins = servers.map(|server| ("root", server.address().to_owned()));
-    let [create, fetch] = &part.laptop_commands(&logins)[..] else {
+    let [create, publish, fetch] = &part.laptop_commands(&logins)[..] else {
         bail!("README has other commands than this test knows");
     };
     laptop.run(create)?;
+    laptop.run(publish)?;
     for server in servers {
         wait_for_network(std::slice::from_ref(server), "mynet")?;
     }
