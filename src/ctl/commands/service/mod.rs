@@ -54,7 +54,7 @@ pub(crate) enum ServiceCommand {
     Inspect(lists::ServiceInspectArgs),
     /// Change a service, which keeps its id and its virtual addresses
     ///
-    /// Settings that you do not give stay unchanged. Existing flows continue.
+    /// Settings that you do not give stay unchanged. Existing flows continue, unless --allow-from now excludes their client.
     #[command(after_help = UPDATE_EXAMPLES)]
     Update(ServiceUpdateArgs),
     /// Remove services
