@@ -81,13 +81,13 @@ settings_with_flags! {
         /// The file that names the resolvers for all domains other than `dns_zone`.
         resolv_conf: PathBuf = "/etc/resolv.conf".into();
         /// The seconds for which the other nodes show this node as `Restarting` after its agent was stopped properly. A node whose
-        /// agent is away for so long loses its floating addresses.
+        /// agent is away for so long loses its floating IPs.
         #[serde(deserialize_with = "time::seconds")]
         restart_hold: u16 = 120;
         /// How many copies of [broadcasts and multicasts](../how-to/multicast.md#limits) one container may cause on this node in a
         /// second. 0 is no limit.
         multicast_rate: u32 = 100_000;
-        /// The program that moves [floating addresses](../how-to/floating-address.md#in-a-cloud) to this host.
+        /// The program that moves [floating IPs](../how-to/floating-address.md#in-a-cloud) to this host.
         address_hook: PathBuf;
         /// The address and port of the [health check for load balancers](../how-to/load-balancer.md), such as `"0.0.0.0:7947"`.
         health_listen: SocketAddr;
