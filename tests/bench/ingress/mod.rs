@@ -76,7 +76,18 @@ pub(crate) fn print_instructions(filter: &str) -> Result<()> {
     print_table(&ROWS.map(|row| Row { goal: None, ..row }), filter, "instructions", 3).map(drop)
 }
 
+/// The agents get the feeder's core too. A packet from another core would move a veth's polling there, and the feeder would
+/// overflow its ring. The thread keeps later parts from being pinned.
 fn print_table(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<Vec<Comparison>> {
+    let pinned = || {
+        measure::pin_to_first_core()?;
+        print_rows(rows, filter, unit, rounds)
+    };
+    std::thread::scope(|scope| scope.spawn(pinned).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn print_rows(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<Vec<Comparison>> {
     compare::check_filter(filter, &ROWS.map(|row| row.name))?;
     let rows = Vec::from_iter(rows.iter().filter(|row| row.name.contains(filter)));
     progress("making the lab of the ingress nodes");
@@ -86,17 +97,12 @@ fn print_table(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<
     println!("\nthe ingress node alone: {unit} for a packet, and the packets as a multiple of nftables'");
     let heads = columns.iter().map(|label| if label.is_beside { "beside" } else { label.name }.to_owned());
     print_line("", heads.chain(rows.iter().find_map(|row| row.goal).map(|_| "goal for XDP".to_owned())));
-    // This gives the measurements a thread of their own, so later parts are not pinned.
-    let results = labs.own().switch()?.run(|| {
-        measure::pin_to_first_core()?;
-        let mut results = Vec::new();
-        for row in &rows {
-            let result = measure_row(row, &nodes, rounds).context(row.name)?;
-            print_row(row, &columns, &result);
-            results.push(result);
-        }
-        Ok(results)
-    })?;
+    let mut results = Vec::new();
+    for row in &rows {
+        let result = measure_row(row, &nodes, rounds).context(row.name)?;
+        print_row(row, &columns, &result);
+        results.push(result);
+    }
     println!("{CAVEAT}");
     Ok(results)
 }
