@@ -1,6 +1,5 @@
 //! Reads an endpoint's interface inside its network namespace.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
@@ -61,18 +60,6 @@ impl Netlink {
             has_default_route: routes().any(|route| route.header.destination_prefix_length == 0),
             unguardable,
         }))
-    }
-
-    /// The names of the veth devices whose other end is down.
-    ///
-    /// # Errors
-    /// The kernel refuses.
-    pub async fn veths_without_link(&self) -> Result<BTreeSet<String>> {
-        let devices = self.devices().await?.into_iter();
-        Ok(devices
-            .filter(|device| device.is_veth() && !device.operational)
-            .map(|device| device.name)
-            .collect())
     }
 }
 

@@ -1,7 +1,7 @@
 //! The devices and addresses of the agent's network namespace, as they were last read.
 //!
-//! A host with hundreds of endpoints has as many devices. So the
-//! agent reads the whole list rarely, and otherwise only the parts that the kernel reports as changed.
+//! A host with hundreds of endpoints has as many devices, and for each veth device that the kernel lists, it searches all
+//! namespaces. So the agent reads the whole list rarely, and otherwise only the parts that the kernel reports as changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -56,6 +56,22 @@ impl Netlink {
         let mut interfaces = Interfaces::default();
         self.devices().await?.into_iter().for_each(|device| interfaces.replace(None, Some(device)));
         Ok(Interfaces { addresses: self.addresses().await?, ..interfaces })
+    }
+
+    /// The subnets of this machine's interfaces, sorted. Subnets of loopback and of Overlay's own devices are left out,
+    /// and so are link-local ones.
+    ///
+    /// # Errors
+    /// The kernel fails.
+    pub async fn subnets(&self, config: &Config) -> Result<Vec<IpNet>> {
+        let mut subnets = BTreeSet::new();
+        for held in self.addresses().await?.iter().filter(|held| !is_link_local(held.net.addr())) {
+            let device = self.find_by_index(held.index).await?;
+            if device.is_some_and(|it| !it.loopback && !is_overlays(&it.name, config)) {
+                subnets.insert(held.net.trunc());
+            }
+        }
+        Ok(subnets.into_iter().collect())
     }
 
     /// Reads again what may have changed, and returns whether anything differs.
@@ -365,18 +381,9 @@ impl Interfaces {
         self.holder(address).and_then(|held| self.devices.get(&held.index)).is_some_and(Device::leads_nowhere)
     }
 
-    /// The subnets of this machine's interfaces, sorted. Subnets of loopback and of Overlay's own devices are left out,
-    /// and so are link-local ones.
-    pub fn subnets(&self, config: &Config) -> Vec<IpNet> {
-        let is_foreign = |index: &u32| {
-            self.devices
-                .get(index)
-                .is_some_and(|device| !device.loopback && !is_overlays(&device.name, config))
-        };
-        let of_foreign = self.addresses.iter().filter(|held| is_foreign(&held.index)).map(|held| held.net);
-        let subnets: BTreeSet<IpNet> =
-            of_foreign.filter(|net| !is_link_local(net.addr())).map(|net| net.trunc()).collect();
-        subnets.into_iter().collect()
+    /// Whether the device with this name exists, and has no link. For a veth device, one of its ends is down.
+    pub fn lacks_link(&self, name: &str) -> bool {
+        self.index_of(name).is_some_and(|index| !self.devices[&index].operational)
     }
 
     /// This machine's addresses in private networks of a family, with their prefix lengths and the MTUs of their devices. The

@@ -522,7 +522,7 @@ fn subnets_of_overlays_own_devices_are_left_out() {
         create_uplink();
         ip("link add ovl00000000001 type bridge");
         ip("address add 10.1.0.1/24 dev ovl00000000001");
-        let subnets = Netlink::open().unwrap().interfaces().await.unwrap().subnets(&Config::default());
+        let subnets = Netlink::open().unwrap().subnets(&Config::default()).await.unwrap();
         let expected: Vec<ipnet::IpNet> =
             vec!["192.0.2.0/24".parse().unwrap(), "2001:db8::/64".parse().unwrap()];
         assert_eq!(subnets, expected);

@@ -23,9 +23,10 @@ const AT_ONCE: usize = 16;
 
 /// What this node finds of the addresses on its LAN.
 pub(crate) async fn inspect_lan(ips: &BTreeSet<IpAddr>) -> Result<LanFinding> {
-    let interfaces = Netlink::open()?.interfaces().await?;
+    let netlink = Netlink::open()?;
+    let interfaces = netlink.interfaces().await?;
     // The settings could only rename devices that have no address in a LAN.
-    let subnets = interfaces.subnets(&Config::default());
+    let subnets = netlink.subnets(&Config::default()).await?;
     let look = async |ip: &IpAddr| match interfaces.lan_of(*ip, &Config::default()) {
         _ if subnets.iter().any(|net| is_reserved(net, *ip)) => {
             LanFinding::InUse(*ip, "the subnet itself".to_owned())

@@ -302,6 +302,7 @@ impl EventLoop {
             holds: self.holds.clone(),
             quarantine: Arc::clone(&self.quarantine),
             local: LocalState {
+                interfaces: self.reconciler.known_interfaces(),
                 underlay: self.underlay.clone(),
                 underlay_error: self.underlay_error.clone(),
                 failures: self.reconciler.failures(),

@@ -29,6 +29,7 @@ use overlayd_cluster::granted::GrantedFacts;
 use overlayd_cluster::managers::ManagerRole;
 use overlayd_cluster::peers::Peers;
 use overlayd_kernel::clock;
+use overlayd_kernel::netlink::Interfaces;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -82,6 +83,8 @@ impl AgentState {
 /// State of this node that it does not share with others.
 #[derive(Default)]
 pub struct LocalState {
+    /// The host's devices, as far as the reconciler knows them.
+    pub interfaces: Interfaces,
     /// The underlay device, if this host has the node's address.
     pub underlay: Option<Underlay>,
     /// Why no underlay device was found.

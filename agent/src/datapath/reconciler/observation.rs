@@ -107,6 +107,11 @@ impl Reconciler {
         Ok(Underlay { vtep: granted, advertised: granted, ..self.underlay(private, private, vteps).await? })
     }
 
+    /// The devices and addresses as they were last read, or none.
+    pub fn known_interfaces(&self) -> Interfaces {
+        self.interfaces.clone().unwrap_or_default()
+    }
+
     pub(super) async fn interfaces(&mut self) -> anyhow::Result<&mut Interfaces> {
         let interfaces = match self.interfaces.take() {
             Some(interfaces) => interfaces,

@@ -35,13 +35,12 @@ pub(super) async fn observe(
     let Some(netlink) = (!state.attachments.is_empty()).then(Netlink::open).and_then(Result::ok) else {
         return observed;
     };
-    let without_link = netlink.veths_without_link().await.unwrap_or_default();
     let named: BTreeSet<&String> = before.symptoms.iter().flat_map(|symptom| &symptom.endpoints).collect();
     let intent = state.member.as_ref().map(MemberHandle::intent).unwrap_or_default();
     let is_suspect = |attachment: &Attachment| {
         let health = attachment.endpoint.service.as_ref().and_then(|membership| membership.health.as_ref());
         health.is_some_and(|health| health.state != HealthState::Healthy || health.error.is_some())
-            || without_link.contains(&attachment.host_ifname(&config.veth_prefix))
+            || state.local.interfaces.lacks_link(&attachment.host_ifname(&config.veth_prefix))
             || without_egress_ip(&intent, &state.attachments, &attachment.endpoint).is_some()
             || named.contains(&attachment.endpoint.name.to_string())
     };

@@ -112,7 +112,7 @@ impl Host {
     ) -> Option<Vec<(Name, IpNet)>> {
         let had_any = before.symptoms.iter().any(|symptom| FindingKind::SubnetOverlap.is(&symptom.kind));
         let intent = state.member.as_ref().filter(|_| had_any || depth == Depth::Thorough)?.intent();
-        let own = Netlink::open().ok()?.interfaces().await.ok()?.subnets(&self.config);
+        let own = Netlink::open().ok()?.subnets(&self.config).await.ok()?;
         let overlap = |network: &Network| {
             let net = own.iter().find(|net| network.subnets.iter().any(|subnet| subnet.overlaps(net)))?;
             Some((network.name.clone(), *net))

@@ -35,7 +35,7 @@ pub async fn describe_node(
         api_port: config.api_port,
         data_port: config.data_port,
         manager,
-        underlay: netlink.interfaces().await?.subnets(config),
+        underlay: netlink.subnets(config).await?,
         version: version::current().to_owned(),
         facts_key: hex::encode(facts_key),
         availability: Availability::Active,
