@@ -35,8 +35,8 @@ pub(super) struct Clients {
     docker: Arc<DockerContainers>,
     /// The endpoints as other nodes see them.
     pub(super) facts: Arc<NodeView>,
-    containers: PerContainer<Vec<(ClientId, Arc<Client>)>>,
-    clients: HashMap<ClientId, Arc<Client>>,
+    containers: PerContainer<Vec<ClientId>>,
+    clients: HashMap<ClientId, Client>,
     extra_queries: Arc<Semaphore>,
 }
 
@@ -88,11 +88,11 @@ impl Clients {
     }
 
     pub(super) fn get(&self, id: ClientId) -> Option<&Client> {
-        self.clients.get(&id).map(Arc::as_ref)
+        self.clients.get(&id)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Client> {
-        self.clients.values().map(Arc::as_ref)
+        self.clients.values()
     }
 
     pub(super) fn are_introduced(&self) -> bool {
@@ -135,22 +135,34 @@ impl Clients {
         self.attachments = Arc::clone(attachments);
         self.intent = Arc::clone(intent);
         self.docker = Arc::clone(docker);
-        let outdated = containers.update(attachments, intent, |all| self.clients_in(me, all));
-        if outdated.is_some() || !is_same_docker {
-            self.clients = containers.iter().flat_map(|(_, clients)| clients.iter().cloned()).collect();
+        let renews_all = containers.iter().next().is_none();
+        let mut renewed = Vec::new();
+        let outdated = containers.update(attachments, intent, |all| {
+            let clients = self.clients_in(me, all);
+            let ids = clients.iter().map(|(id, _)| *id).collect();
+            renewed.extend(clients);
+            ids
+        });
+        if renews_all {
+            self.clients.clear();
         }
+        for id in outdated.iter().flatten().flatten() {
+            self.clients.remove(id);
+        }
+        self.clients.extend(renewed);
         self.containers = containers;
     }
 
     /// The clients in the container with `all` these endpoints.
-    fn clients_in(&self, me: NodeId, all: &[&Attachment]) -> Vec<(ClientId, Arc<Client>)> {
+    fn clients_in(&self, me: NodeId, all: &[&Attachment]) -> Vec<(ClientId, Client)> {
         let client = |Attachment { endpoint, netns, .. }: &Attachment| {
             let id = (self.intent.networks.get(&endpoint.network)?.vni.get(), endpoint.mac.bytes());
             let mut endpoints = Vec::from_iter(all.iter().map(|it| &it.endpoint));
             endpoints.sort_by_key(|other| (other.id != endpoint.id, other.network));
-            Some((id, Arc::new(self.client(me, netns, &endpoints, self.usage(id, endpoint.id)))))
+            Some((id, self.client(me, netns, &endpoints, self.usage(id, endpoint.id))))
         };
-        all.iter().copied().filter_map(client).collect()
+        // A hold's placeholder asks nothing, and may have the MAC address of its successor.
+        all.iter().copied().filter(|it| !it.netns.is_reservation()).filter_map(client).collect()
     }
 
     /// `endpoints` are those of the client's container, with its own first.
