@@ -203,7 +203,11 @@ pub(super) fn open(netns: &NetnsRef) -> anyhow::Result<OwnedFd> {
         return Ok(File::open(OWN_NETNS)?.into());
     }
     let gone = || format!("the network namespace that {} led to is gone", netns.path.display());
-    let file = open_path(&netns.path).with_context(gone)?.with_context(gone)?;
+    let file = match open_path(&netns.path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        opened => opened.with_context(|| format!("cannot open {}", netns.path.display()))?,
+    };
+    let file = file.with_context(gone)?;
     ensure!(id_of(&file.metadata()?) == netns.id, gone());
     Ok(file.into())
 }
