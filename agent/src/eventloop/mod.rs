@@ -26,7 +26,7 @@ use overlay_core::config::Config;
 use overlay_core::containers::attach;
 use overlay_core::containers::holds::{Holds, Shown};
 use overlay_core::containers::life::Vacated;
-use overlay_core::containers::quarantine::{Address, Quarantine, Question, StoredQuarantine};
+use overlay_core::containers::quarantine::{Address, Quarantine, Question};
 use overlay_core::datapath::attempts::Verdicts;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::policies::{Announced, PerContainer};
@@ -188,9 +188,7 @@ pub struct EventLoop {
     unused_grants: attach::UnusedGrants,
     vacated: Vacated,
     quarantine: Arc<Mutex<Quarantine>>,
-    /// The quarantine as the store has it, if that is known.
-    saved_quarantine: Option<StoredQuarantine>,
-    failed_quarantine_writes: u64,
+    saved_quarantine: quarantine::Saved,
     holds: Holds,
     /// The endpoints as the last pass has shown them.
     shown: Shown,
@@ -236,8 +234,7 @@ impl EventLoop {
             config,
             addresses: Addresses::new(store.clone()),
             quarantine: Arc::new(Mutex::new(quarantine::load(&store))),
-            saved_quarantine: None,
-            failed_quarantine_writes: 0,
+            saved_quarantine: quarantine::Saved::Unknown,
             groups: Groups::default(),
             names: Names::default(),
             store,

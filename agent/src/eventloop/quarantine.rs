@@ -14,6 +14,14 @@ use tracing::warn;
 use super::EventLoop;
 use crate::node::state::STARTING;
 
+/// What the store has of the quarantine.
+pub(super) enum Saved {
+    Unknown,
+    Known(StoredQuarantine),
+    /// The last write has failed.
+    Outdated,
+}
+
 /// The quarantine as an earlier run has left it. It outlasts a membership, because a host may join again under its former address.
 pub(super) fn load(store: &Store) -> Quarantine {
     let stored = store.get::<StoredQuarantine>(Key::Quarantine).unwrap_or_else(|error| {
@@ -53,27 +61,31 @@ impl EventLoop {
 
     /// Replaces the stored edits with the whole quarantine, or repeats a write that has failed.
     pub(super) fn compact_quarantine(&mut self) {
-        if self.failed_quarantine_writes > 0 || self.store.has_edits(Key::Quarantine) {
-            self.saved_quarantine = None;
-            self.quarantine.lock().mark_unsaved();
-            self.save_quarantine();
+        match self.saved_quarantine {
+            Saved::Outdated => {}
+            _ if self.store.has_edits(Key::Quarantine) => self.saved_quarantine = Saved::Unknown,
+            _ => return,
         }
+        self.quarantine.lock().mark_unsaved();
+        self.save_quarantine();
     }
 
     fn write_quarantine(&mut self, new: StoredQuarantine) {
-        let is_long = new.occupants.len() > Edit::SHORT_LIST;
-        let edits: Option<Vec<_>> = self.saved_quarantine.take().filter(|_| is_long).and_then(|old| {
-            let occupants = edits("/occupants", &old.occupants, &new.occupants);
-            occupants.chain(edits("/entries", &old.entries, &new.entries)).collect()
-        });
+        let before = std::mem::replace(&mut self.saved_quarantine, Saved::Outdated);
+        let edits: Option<Vec<_>> = match &before {
+            Saved::Known(old) if new.occupants.len() > Edit::SHORT_LIST => {
+                let occupants = edits("/occupants", &old.occupants, &new.occupants);
+                occupants.chain(edits("/entries", &old.entries, &new.entries)).collect()
+            }
+            _ => None,
+        };
         let written = match edits {
             Some(edits) => self.store.edit(Key::Quarantine, &edits),
             None => self.store.put(Key::Quarantine, &new),
         };
-        self.failed_quarantine_writes = if written.is_ok() { 0 } else { self.failed_quarantine_writes + 1 };
         match written {
-            Ok(()) => self.saved_quarantine = Some(new),
-            Err(_) if self.failed_quarantine_writes > 1 => {}
+            Ok(()) => self.saved_quarantine = Saved::Known(new),
+            Err(_) if matches!(before, Saved::Outdated) => {}
             Err(error) => warn!(%error, "cannot store the quarantine of addresses"),
         }
     }
