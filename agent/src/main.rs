@@ -50,8 +50,9 @@ enum Command {
         #[arg(long)]
         keep_state: bool,
     },
-    /// Make the state of a killed agent readable for earlier releases. The systemd unit runs this.
-    #[command(hide = true)]
+    /// Make the state of a killed agent readable for earlier releases.
+    ///
+    /// Run this before a downgrade if the agent did not stop cleanly. The systemd unit runs it after a crash.
     CompactState,
     /// Print as JSON what the other nodes find wrong. Only `overlayctl doctor` runs this, while the agent does not answer.
     #[command(hide = true)]
