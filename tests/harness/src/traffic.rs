@@ -4,8 +4,8 @@ use std::io::{ErrorKind, Read as _, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::ops::Range;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -209,18 +209,25 @@ impl Pattern {
         }
     }
 
-    pub(crate) fn chunk(&mut self) -> Vec<u8> {
-        self.bytes(Self::CHUNK)
+    /// A piece of a table, from a random place. A debug build would need minutes to draw each byte of a gigabyte.
+    pub(crate) fn chunk(&mut self) -> &'static [u8] {
+        const PLACES: usize = 1 << 20;
+        static TABLE: LazyLock<Vec<u8>> = LazyLock::new(|| Pattern::default().bytes(PLACES + Pattern::CHUNK));
+        &TABLE[self.word() as usize % PLACES..][..Self::CHUNK]
+    }
+
+    const fn word(&mut self) -> u64 {
+        self.state ^= self.state << 13;
+        self.state ^= self.state >> 7;
+        self.state ^= self.state << 17;
+        self.state
     }
 
     /// The next bytes of the sequence. Each call starts with a new 8-byte word.
     pub(crate) fn bytes(&mut self, length: usize) -> Vec<u8> {
         let mut words = vec![[0; 8]; length.div_ceil(8)];
         for word in &mut words {
-            self.state ^= self.state << 13;
-            self.state ^= self.state >> 7;
-            self.state ^= self.state << 17;
-            *word = self.state.to_le_bytes();
+            *word = self.word().to_le_bytes();
         }
         let mut bytes = words.into_flattened();
         bytes.truncate(length);
