@@ -13,6 +13,7 @@ use tokio::task::spawn_blocking;
 use crate::addresses::{inspection, moving};
 use crate::containers::deployments::{self, ProjectLocks};
 use crate::containers::network_users;
+use crate::cover;
 use crate::datapath::connections::Connections;
 use crate::datapath::encryption::Readiness;
 use crate::datapath::events::Events;
@@ -23,7 +24,6 @@ use crate::eventloop::Request;
 use crate::node::state::{AgentState, STARTING};
 use crate::policies::recorder::Ledger;
 use crate::policies::{delivery, open, quarantine};
-use crate::spares::cover;
 
 /// What the handlers answer from. It outlives each membership.
 pub(crate) struct Context {

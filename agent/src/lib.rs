@@ -15,6 +15,7 @@
 //! | `policies` | records who talks to whom |
 //! | [`containers`] | what the agent does for containers and their clients: DNS, checks, Docker's API |
 //! | `spares` | starts and stops the containers that stand in for those of other hosts |
+//! | `cover` | lets other nodes take a node's work over before it is drained or shuts down |
 //! | [`diagnosis`] | observes this node, and serves the metrics and the dashboard |
 //! | `answers` | names the handler of each request of other nodes |
 //! | [`localapi`] | serves the local API on a Unix socket |
@@ -26,6 +27,7 @@ pub mod agent;
 mod answers;
 pub mod cleanup;
 pub mod containers;
+mod cover;
 pub mod datapath;
 pub mod diagnosis;
 pub mod error;

@@ -112,7 +112,7 @@ requests! {
     pub KNOWS_ENDPOINTS: "/v1/knows-endpoints", EndpointsConfirm => bool, Member, 3 s, with_errors_in_body();
     /// Changes the lock of a Compose project. The answer is the holder that is in the way.
     pub LOCK: "/v1/lock", LockRequest => Option<String>, ManagerTo("take a lock"), 3 s, with_errors_in_body();
-    /// The node is about to be drained. It answers when spares stand in for its containers, or cannot.
+    /// The node is about to be drained. It answers when other nodes have taken its work over, or cannot.
     pub COVER: "/v1/cover", () => (), ManagerTo("drain other nodes"), 45 s, ignoring_body();
     /// Whether a new floating address is on the node's LAN, and whether a machine there has it.
     pub INSPECT_LAN: "/v1/floating-address", LanRequest => LanFinding,

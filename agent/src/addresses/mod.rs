@@ -21,13 +21,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Announcement, FloatingAddress, NodeId};
+use overlay_api::model::{Announcement, Availability, FloatingAddress, NodeId};
 use overlay_core::addresses::key;
 use overlay_core::cluster::facts::{Advertisement, Claim};
+use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::reconcile::floating::DesiredFloating;
 use overlayd_cluster::store::{Key, Store};
 use overlayd_kernel::clock;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tracing::warn;
 
 use self::routes::RouteWatch;
@@ -43,6 +45,8 @@ pub(crate) struct Addresses {
     tended: BTreeMap<IpAddr, Tended>,
     routes: RouteWatch,
     moves: AddressMoves,
+    /// Until when this node counts as drained, although the intent does not say so yet.
+    hands_over_until: Option<Instant>,
     desired: DesiredFloating,
     news: Arc<Notify>,
 }
@@ -58,9 +62,22 @@ impl Addresses {
             tended: BTreeMap::new(),
             routes: RouteWatch::new(Arc::clone(&news)),
             moves: AddressMoves::new(Arc::clone(&news)),
+            hands_over_until: None,
             desired: DesiredFloating::default(),
             news,
         }
+    }
+
+    /// Leaves all addresses to other nodes ahead of a drain. That ends at this time if no drain follows.
+    pub(crate) const fn hand_over(&mut self, until: Instant) {
+        self.hands_over_until = Some(until);
+    }
+
+    /// Returns whether this node is drained, or about to be.
+    pub(crate) fn follow_drain(&mut self, me: NodeId, intent: &Intent) -> bool {
+        let is_drained = intent.nodes.get(&me).is_some_and(|it| it.availability == Availability::Drain);
+        self.hands_over_until.take_if(|end| is_drained || *end <= Instant::now());
+        is_drained || self.hands_over_until.is_some()
     }
 
     /// Takes a step in each election. The reconciler must then write [`Addresses::desired`], before [`Addresses::act`].

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Announcement, Availability, FloatingAddress, NodeId};
+use overlay_api::model::{Announcement, FloatingAddress, NodeId};
 use overlay_core::addresses::{
     Circle, EgressIpId, Election, LanInput, LanTest, NodeFitness, Situation, check_interval, is_candidate,
     key,
@@ -41,6 +41,7 @@ pub(crate) struct ElectionInput<'a> {
     /// Whether the data path has all that it needs.
     pub(crate) is_serving: bool,
     pub(crate) shuts_down: bool,
+    pub(crate) is_drained: bool,
     pub(crate) host: Surroundings,
     pub(crate) underlay: Option<&'a Underlay>,
     pub(crate) attachments: &'a Endpoints,
@@ -221,10 +222,7 @@ impl Tended {
             (Obstacle::NoHook, is_hook && input.config.address_hook.is_none()),
             (Obstacle::NotReady, !input.is_serving),
             (Obstacle::ShuttingDown, input.shuts_down),
-            (
-                Obstacle::Drained,
-                input.intent.nodes.get(&input.me).is_some_and(|it| it.availability == Availability::Drain),
-            ),
+            (Obstacle::Drained, input.is_drained),
             (Obstacle::NoBackend, is_bgp && !is_egress_ip && !host.has_backend),
         ];
         all.into_iter().find_map(|(obstacle, holds)| holds.then_some(obstacle))

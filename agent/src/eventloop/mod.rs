@@ -86,6 +86,8 @@ pub enum Request {
     PrepareShutdown(Reply<()>),
     /// Asks the spares of other nodes to stand in for this node's containers, until then.
     AskForCover(Instant),
+    /// The node leaves its floating IPs to others, because it will be drained or shut down by this time.
+    HandOver(Instant),
     /// This node's spares have these states.
     Spares(BTreeMap<String, SpareState>),
     /// Whether this host's Docker is down.
@@ -401,6 +403,10 @@ impl EventLoop {
                 Request::Examined(examined) => self.set_examined(examined),
                 Request::Judged(verdicts) => {
                     self.verdicts = verdicts;
+                    self.reconcile().await;
+                }
+                Request::HandOver(until) => {
+                    self.addresses.hand_over(until);
                     self.reconcile().await;
                 }
                 Request::AskForCover(until) => {

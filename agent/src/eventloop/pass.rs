@@ -116,6 +116,7 @@ impl EventLoop {
             };
             // If the kernel cannot be read, the reconciler says so.
             if let Ok(host) = host {
+                let is_drained = self.addresses.follow_drain(member.node(), &intent);
                 self.addresses.decide(&ElectionInput {
                     me: member.node(),
                     config: &self.config,
@@ -125,6 +126,7 @@ impl EventLoop {
                     liveness: &reachability.liveness,
                     is_serving: self.is_serving,
                     shuts_down: self.shuts_down,
+                    is_drained,
                     host,
                     underlay: self.underlay.as_ref(),
                     attachments: self.attachments.present(),

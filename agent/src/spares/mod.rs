@@ -4,9 +4,7 @@
 //! |---|---|
 //! | `keeper` | takes this node's part in the elections, and reserves the spares' addresses |
 //! | `docker` | tells the other nodes that this host's Docker is down, and which containers have exited since |
-//! | `cover` | lets other nodes' spares stand in before a node is drained or shuts down |
 
-pub(crate) mod cover;
 pub(crate) mod docker;
 mod keeper;
 

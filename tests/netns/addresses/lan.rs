@@ -1,15 +1,19 @@
 //! Addresses that a node announces by ARP and Neighbour Discovery.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Context as _, Result, ensure};
+use overlay_api::model::Protocol;
+use overlay_api::routes;
+use overlay_harness::client::Conversation;
 use overlay_harness::conversations::{LongConversations, ShortConversations};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
-use overlay_harness::{Lab, Topology, eventually};
+use overlay_harness::{Lab, Node, Topology, eventually};
 
 use super::{Site, front, others, targets, wait_for_finding, wait_for_holder, wait_until_served};
+use crate::services::mesh::wait_for_backends;
 use crate::steps::{TIMEOUT, expect_error};
 
 pub(super) const IPS: [&str; 2] = ["198.51.100.50", "2001:db8::50"];
@@ -64,6 +68,46 @@ fn an_address_answers_everybody_and_a_drain_or_a_restart_loses_nothing() {
             Ok(())
         })?;
         Ping::to(IPS[0].parse()?).none_answered(client)
+    });
+}
+
+/// Once the holder is drained, the Maglev table no longer leads to its backend.
+#[test]
+fn connections_to_the_holders_own_backend_get_their_grace_period() {
+    Lab::run(Topology::of(3), |lab| {
+        let (nodes @ [n1, ..], mut site) = (lab.nodes::<3>(), Site::start(lab)?);
+        n1.ctl(&["service", "update", "web", "--stop-grace-period", "600"])?;
+        n1.ctl(&CREATE)?;
+        nodes.iter().try_for_each(|node| site.add_backend(lab, node))?;
+        let (client, targets) = (site.external.client(), targets(&IPS));
+        let mut serving = Vec::from(nodes.map(Node::name));
+        let mut holder = wait_for_holder(lab, n1, "new", None)?;
+        for shuts_down in [false, true] {
+            wait_for_backends(&site.external, &targets, &serving)?;
+            let open = |&(protocol, target): &(Protocol, SocketAddr)| {
+                eventually("a client has the holder's backend", TIMEOUT, || {
+                    let mut conversation = client.run(|| Conversation::open(protocol, target, TIMEOUT))?;
+                    ensure!(conversation.ask(b"before")? == holder.name());
+                    Ok(conversation)
+                })
+            };
+            let tcp = targets.iter().filter(|(protocol, _)| *protocol == Protocol::Tcp);
+            let idle = tcp.map(open).collect::<Result<Vec<_>>>()?;
+            if shuts_down {
+                // The command would wait out the grace period.
+                holder.ask(&routes::PREPARE_SHUTDOWN.request())?;
+            } else {
+                n1.ctl(&["node", "update", holder.name(), "--availability", "drain", "--wait"])?;
+            }
+            let next = wait_for_holder(lab, n1, "handed-over", Some(holder))?;
+            serving.retain(|name| *name != holder.name());
+            wait_for_backends(&site.external, &targets, &serving)?;
+            for mut conversation in idle {
+                ensure!(conversation.ask(b"after")? == holder.name());
+            }
+            holder = next;
+        }
+        Ok(())
     });
 }
 

@@ -17,13 +17,13 @@ use overlayd_cluster::peers::RaftGroupStatus;
 use overlayd_kernel::clock;
 use tokio::time::{sleep, timeout};
 
+use crate::cover;
 use crate::diagnosis::doctor;
 use crate::eventloop::Request;
 use crate::localapi::Context;
 use crate::localapi::consistency::{self, Synced};
 use crate::localapi::services::manage::version_after;
 use crate::node::state::{AgentState, LocalState, MemberHandle};
-use crate::spares::cover;
 
 /// The time that a node gets to become a manager or a worker, and the interval at which its role is checked.
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);

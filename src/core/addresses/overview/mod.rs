@@ -86,6 +86,12 @@ impl<'a> Overview<'a> {
         self.announcers().map(|it| it.node.id).max_by_key(|node| *node == preferred)
     }
 
+    /// Whether this node announces the address, and another one is able to.
+    pub fn can_leave(&self, node: NodeId) -> bool {
+        self.announcers().any(|it| it.node.id == node)
+            && self.candidates().any(|it| it.node.id != node && it.is_able())
+    }
+
     /// Whether a candidate announces the address, and all candidates have tested themselves.
     pub fn is_in_place(&self) -> bool {
         self.announcers().any(|it| it.is_candidate) && !self.candidates().any(|it| self.is_undecided(it))
