@@ -47,6 +47,7 @@ fn a_place_has_one_writer_whatever_its_users_are_called() {
 
         // A project's directory is moved on its host.
         let host = &stage.hosts[0];
+        host.let_log_in_on(&stage.hosts[1..])?;
         let up = "DATA=./data overlayctl compose up 2>&1";
         host.run("mkdir -p /root/wiki/data '/srv/my apps'; echo real >/root/wiki/data/row")?;
         write(host, "/root/wiki/compose.yaml", SHOP)?;

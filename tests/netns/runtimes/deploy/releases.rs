@@ -230,7 +230,8 @@ fn an_image_is_pulled_by_its_policy_and_built_if_that_fails() {
 fn a_failed_release_finds_its_former_image_on_the_host_that_builds() {
     const SOURCES: &str = r#"
         mkdir /root/blog; cd /root/blog; printf 'FROM busybox\nCOPY version /version\n' >Dockerfile; echo good >version
-        echo 'services: {web: {build: ., container_name: blog, init: true, command: sh -c "grep good /version && httpd -f"}}' >compose.yaml"#;
+        echo 'services: {web: {build: ., container_name: blog, init: true, deploy: {placement: {constraints: [node.hostname!=n2]}},
+          command: sh -c "grep good /version && httpd -f"}}' >compose.yaml"#;
     Stage::run(|stage| {
         let host = &stage.hosts[0];
         let compose = |words: &str| host.run(&format!("exec 2>&1; cd /root/blog; {words}"));
