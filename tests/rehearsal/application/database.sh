@@ -7,4 +7,5 @@ if [ ! -e $PGDATA ]; then
     echo "host all all all trust" >>$PGDATA/pg_hba.conf
     postgres --single <<<"CREATE TABLE numbers (id text PRIMARY KEY)"
 fi
-exec postgres -c 'listen_addresses=*' -c unix_socket_directories= -c jit=off
+# The machines share a disk, whose flushes would count as delays of the network. They also share its cache, which no power cut empties.
+exec postgres -c fsync=off -c 'listen_addresses=*' -c unix_socket_directories= -c jit=off

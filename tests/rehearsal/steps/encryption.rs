@@ -1,5 +1,7 @@
 //! Encryption, as `docs/how-to/encrypt.md` describes it. The switch between the hosts is searched for the applications' payload.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 use overlay_harness::{Capture, Home, Machine, System, eventually};
 
@@ -10,7 +12,7 @@ use crate::progress;
 use crate::stage::{self, Stage, TIMEOUT};
 
 /// What the requests, the pages and the writers' rows contain.
-const PAYLOADS: [&[u8]; 2] = [b"HTTP/1.", b"INSERT"];
+const PAYLOADS: [&str; 2] = ["HTTP/1.", "INSERT"];
 
 /// Everything but the client outside, and the agents' own ports.
 const BETWEEN_HOSTS: &str = "not net 192.0.2.0/24 and not tcp port 2377 and not port 7946";
@@ -70,19 +72,20 @@ pub(super) fn without_payload(stage: &mut Stage, step: impl FnOnce(&mut Stage) -
         turn_on(stage)?;
     }
     let found = count_payloads(stage, step)?;
-    ensure!(found == 0, "{found} frames between the hosts have the payload in clear");
+    ensure!(found == 0, "the payload has passed between the hosts in clear, {found} times");
     Ok(())
 }
 
 fn count_payloads(stage: &mut Stage, step: impl FnOnce(&mut Stage) -> Result<()>) -> Result<usize> {
-    let capture =
-        Capture::start(stage.lab.switch()?, "br0", BETWEEN_HOSTS, &stage.lab.folder().join("wire.pcap"))?;
+    let file = stage.lab.folder().join("wire.pcap");
+    let capture = Capture::start(stage.lab.switch()?, "br0", BETWEEN_HOSTS, &file)?;
     step(stage)?;
-    let frames = capture.stop()?;
-    let has_payload = |frame: &&Vec<u8>| {
-        PAYLOADS.iter().any(|payload| frame.windows(payload.len()).any(|it| it == *payload))
-    };
-    let found = frames.iter().filter(has_payload).count();
-    progress(&format!("  {found} of {} frames between the hosts have the payload", frames.len()));
+    let frames = capture.stop()?.len();
+    // A search in this unoptimized program would take a core from the clients for a minute.
+    let mut grep = Command::new("grep");
+    let output = grep.env("LC_ALL", "C").args(["-aoF", &PAYLOADS.join("\n")]).arg(file).output()?;
+    ensure!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
+    let found = String::from_utf8(output.stdout)?.lines().count();
+    progress(&format!("  the payload is {found} times in {frames} frames between the hosts"));
     Ok(found)
 }
