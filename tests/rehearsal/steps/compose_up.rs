@@ -24,7 +24,8 @@ pub(super) fn scale(stage: &mut Stage) -> Result<()> {
 
 /// The new image needs five seconds to start, and has no health check.
 pub(super) fn slow_image(stage: &mut Stage) -> Result<()> {
-    replace(stage, &format!("sleep 5; {NGINX}"), UP)
+    // An image with the same content would replace nothing.
+    replace(stage, &format!("echo after {}; sleep 5; {NGINX}", webs(stage)?.concat()), UP)
 }
 
 /// The new container depends on the database, so it may be writing data, and goes on running until the rollback.

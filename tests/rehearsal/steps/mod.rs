@@ -110,7 +110,7 @@ static ENCRYPTED_UPGRADES: &[Step] = &[
 
 static PROJECT_UPGRADES: &[Step] = &[
     step("upgrade-project", &FORMER_PROJECT, Budget::NOTHING, project_upgrade::all),
-    step("drain-project", &FORMER_PROJECT, Budget::DRAIN_RUNS_OUT, project_upgrade::drain),
+    step("drain-project", &FORMER_PROJECT, Budget::DRAINED, project_upgrade::drain),
     step("former-client", &FORMER_PROJECT, Budget::DRAINED, project_upgrade::former_client),
     step("roll-back-project", &FORMER_PROJECT, Budget::NOTHING, project_upgrade::roll_back),
     step("redeploy-project", &FORMER_PROJECT, Budget::DRAINED, project_upgrade::redeploy),

@@ -27,10 +27,14 @@ pub(super) fn all(stage: &mut Stage) -> Result<()> {
     })
 }
 
-/// The spare that the former release has created stands in for a drained host.
+/// The spare that the former release has created stands in for a drained host, which also has the floating IP.
 pub(super) fn drain(stage: &mut Stage) -> Result<()> {
     upgraded(stage, |stage| {
-        let host = stage.hosts[web_host(stage)?].name();
+        let place = web_host(stage)?;
+        let host = stage.hosts[place].name();
+        if stage.holder()? != place {
+            run(stage, &format!("overlayctl address move front {host}"))?;
+        }
         run(stage, &format!("overlayctl node update {host} --availability drain --wait"))?;
         stage.load.wait_until_served_by(&wait_for_spares(&stage.hosts, 1)?)?;
         run(stage, &format!("overlayctl node update {host} --availability active"))?;
