@@ -42,8 +42,17 @@ impl Capture {
     /// # Errors
     /// tcpdump fails; the error contains its output.
     pub fn start(netns: &Netns, interface: &str, filter: &str, file: &Path) -> Result<Self> {
+        Self::with_buffer(netns, interface, filter, file, 64)
+    }
+
+    /// The same with a buffer of so many MiB. Each packet takes room for the largest, so a MiB may hold only 16.
+    ///
+    /// # Errors
+    /// As [`Capture::start`].
+    pub fn with_buffer(netns: &Netns, interface: &str, filter: &str, file: &Path, mib: u32) -> Result<Self> {
+        let kib = (mib * 1024).to_string();
         let tcpdump =
-            Tcpdump::start(netns, interface, file, &["--immediate-mode", "-U", "-B", "65536", filter])?;
+            Tcpdump::start(netns, interface, file, &["--immediate-mode", "-U", "-B", &kib, filter])?;
         Ok(Self { tcpdump, file: file.to_owned() })
     }
 

@@ -17,6 +17,9 @@ const PAYLOADS: [&str; 2] = ["HTTP/1.", "INSERT"];
 /// Everything but the client outside, and the agents' own ports.
 const BETWEEN_HOSTS: &str = "not net 192.0.2.0/24 and not tcp port 2377 and not port 7946";
 
+/// Holds some seconds of the traffic, for which tcpdump may wait for the disk or a core.
+const BUFFER_MIB: u32 = 512;
+
 pub(super) fn turn_on(stage: &mut Stage) -> Result<()> {
     let serve = |stage: &mut Stage| {
         let containers =
@@ -78,7 +81,7 @@ pub(super) fn without_payload(stage: &mut Stage, step: impl FnOnce(&mut Stage) -
 
 fn count_payloads(stage: &mut Stage, step: impl FnOnce(&mut Stage) -> Result<()>) -> Result<usize> {
     let file = stage.lab.folder().join("wire.pcap");
-    let capture = Capture::start(stage.lab.switch()?, "br0", BETWEEN_HOSTS, &file)?;
+    let capture = Capture::with_buffer(stage.lab.switch()?, "br0", BETWEEN_HOSTS, &file, BUFFER_MIB)?;
     step(stage)?;
     let frames = capture.stop()?.len();
     // A search in this unoptimized program would take a core from the clients for a minute.
