@@ -127,6 +127,7 @@ fn a_rollback_gives_what_last_worked_wherever_an_up_has_failed() {
             "echo TOKEN=old >.env; mkdir conf; echo one >conf/a; compose up; echo two >conf/a; compose up",
         )?;
         let serving = stage.containers("web")?;
+        stage.hosts[0].let_log_in_on(&stage.hosts[1..])?;
         // Only the laptop can know of the last three failures.
         let elsewhere = "ssh n1 overlayctl compose -p shop rollback";
         for (up, rollback) in [
