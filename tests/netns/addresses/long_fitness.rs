@@ -87,8 +87,9 @@ fn two_hosts_fail_over_on_a_lan_without_their_router() {
         wait_until_served(&office, &[OFFICE_IP])?;
         wait_until_sound(n1)?;
 
-        lab.switch()?.ip(&format!("link set {}-2 down", holder.name()))?;
+        // In the other order, the holder could still hand the address over.
         lab.disconnect(holder)?;
+        lab.switch()?.ip(&format!("link set {}-2 down", holder.name()))?;
         wait_for_holder(lab, survivor, "node-failed", Some(holder))?;
         wait_until_served(&office, &[OFFICE_IP])
     });
