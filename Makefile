@@ -140,13 +140,14 @@ reference: ## Writes what is generated from the code: docs/reference
 	OVERLAY_WRITE_REFERENCE=1 cargo test --bin overlayctl --bin overlayd --test interface the_reference_is_current
 	OVERLAY_WRITE_REFERENCE=1 cargo test --package overlayd --lib the_reference_is_current
 
+# Named together, the packages share one build of their dependencies.
+SIMULATE := cargo test --release --lib -p overlay-core -p overlay-deploy -p overlayd-cluster
 sim: setup ## Simulates the gossip of 1,000 nodes, managers with disk and network failures, floating addresses, spares, and deployments
-	ADDRESS_HISTORIES=5000 cargo test --release -p overlay-core --lib addresses::simulation
-	SPARE_HISTORIES=5000 cargo test --release -p overlay-core --lib spares::simulation
-	ROLLOUT_HISTORIES=10000 cargo test --release -p overlay-deploy --lib rollout::histories -- --nocapture
-	cargo test --release -p overlayd-cluster --lib a_thousand_nodes -- --test-threads 1 --nocapture
-	OVERLAY_SIM_SCHEDULES=$(SCHEDULES) \
-	  cargo test --release -p overlayd-cluster --lib managers_lose_nothing -- --nocapture
+	ADDRESS_HISTORIES=5000 $(SIMULATE) addresses::simulation
+	SPARE_HISTORIES=5000 $(SIMULATE) spares::simulation
+	ROLLOUT_HISTORIES=10000 $(SIMULATE) rollout::histories -- --nocapture
+	$(SIMULATE) a_thousand_nodes -- --test-threads 1 --nocapture
+	OVERLAY_SIM_SCHEDULES=$(SCHEDULES) $(SIMULATE) managers_lose_nothing -- --nocapture
 
 fuzz: ## Runs each fuzz target for a while
 	@scripts/setup fuzz
