@@ -62,6 +62,7 @@ use overlay_core::config::Config;
 use overlay_core::containers::own_data::PER_HOST;
 use overlay_core::services::declared::{IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL};
 use overlay_core::spares::SPARE_LABEL;
+use overlayd_kernel::process::tasks;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
@@ -125,8 +126,8 @@ pub async fn run(config: &Config) -> Result<()> {
     let follower = Follower::new(agent.clone(), dockerd.clone());
     let driver = Arc::new(Driver::new(agent.clone(), dockerd.clone(), Arc::clone(&follower)));
     info!(socket = SOCKET, "serving Docker");
-    tokio::spawn(follow(follower));
-    tokio::spawn(networks::follow(agent, dockerd, Arc::clone(&driver)));
+    tasks::spawn("Docker events", follow(follower));
+    tasks::spawn("Docker networks", networks::follow(agent, dockerd, Arc::clone(&driver)));
     axum::serve(listener, router(driver)).await.context("serving Docker")
 }
 

@@ -9,6 +9,7 @@ use overlay_core::diagnosis::doctor::{AGENT_STALLED, Counters, UPTIME};
 
 use crate::clock;
 use crate::ports::open_table;
+use crate::process::tasks;
 
 /// How long the thread of a [`HostCounters`] sleeps. A busy scheduler wakes it much less than `MIN_STALL` late.
 const TICK: Duration = Duration::from_millis(250);
@@ -59,7 +60,7 @@ impl HostCounters {
                 }
             }
         };
-        if let Err(error) = thread::Builder::new().name("stalls".into()).spawn(measure) {
+        if let Err(error) = tasks::spawn_thread("stalls", measure) {
             tracing::warn!(%error, "cannot measure the host's stalls");
         }
         Self { stalled }

@@ -14,7 +14,7 @@ use overlayd_cluster::{listen, version};
 use overlayd_kernel::bpf::{self, DataPath};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::preflight;
-use overlayd_kernel::process::heap;
+use overlayd_kernel::process::{heap, tasks};
 use rustix::process::setpriority_process;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
@@ -154,14 +154,17 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         probes,
         mark,
     );
-    tokio::spawn(examiner.run(questions));
-    tokio::spawn(crate::datapath::sweeper::keep_sweeping(Arc::clone(&observer), state.clone()));
+    tasks::spawn("examiner", examiner.run(questions));
+    tasks::spawn("sweeper", crate::datapath::sweeper::keep_sweeping(Arc::clone(&observer), state.clone()));
     // Both run at each full second. Two tasks would wake two threads.
-    tokio::spawn(futures_util::future::join(
-        Arc::clone(&connections).follow(state.clone(), requests.clone()),
-        flow_growth::watch(observer, *flow_table_sizes.end(), config.idle, requests.clone()),
-    ));
-    tokio::spawn(crate::policies::quarantine::keep_reviewing(state.clone()));
+    tasks::spawn(
+        "connections",
+        futures_util::future::join(
+            Arc::clone(&connections).follow(state.clone(), requests.clone()),
+            flow_growth::watch(observer, *flow_table_sizes.end(), config.idle, requests.clone()),
+        ),
+    );
+    tasks::spawn("quarantine", crate::policies::quarantine::keep_reviewing(state.clone()));
     encryption::start(&config, &store, state.clone());
     events::start(&packet_events, state.clone());
     let containers = neighbours::watch(state.clone());
@@ -173,18 +176,21 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let journal = Journal::start(ledger, config.resolv_conf.clone());
     let live =
         Live { state: state.clone(), docker: containers, events: Arc::clone(&packet_events), journal, named };
-    tokio::spawn(Renewal::new(events.name_link(), &live, config.resolv_conf.clone()).run());
+    let renewal = tasks::spawn(
+        "names in policies",
+        Renewal::new(events.name_link(), &live, config.resolv_conf.clone()).run(),
+    );
     let gateway = Gateway::new(&config, standby_port.clone(), requests.clone(), live)?;
-    let recorder = tokio::spawn(recorder.run(state.clone(), stop_requested()));
-    let gateway = tokio::spawn(gateway.run(events.group_reports(), stop_requested()));
-    tokio::spawn(attached::follow(requests.clone(), state.clone()));
-    tokio::spawn(spares::Keeper::new(&config, state.clone(), requests.clone()).run());
-    tokio::spawn(spares::docker::monitor(requests.clone(), state.clone()));
+    let recorder = tasks::spawn("recorder", recorder.run(state.clone(), stop_requested()));
+    let gateway = tasks::spawn("gateway", gateway.run(events.group_reports(), stop_requested()));
+    tasks::spawn("attached containers", attached::follow(requests.clone(), state.clone()));
+    tasks::spawn("spares", spares::Keeper::new(&config, state.clone(), requests.clone()).run());
+    tasks::spawn("Docker monitor", spares::docker::monitor(requests.clone(), state.clone()));
     catalog::start(&config, state.clone());
     if let Some(listener) = health_checks {
-        tokio::spawn(health_check::serve(listener, state.clone()));
+        tasks::spawn("health checks", health_check::serve(listener, state.clone()));
     }
-    tokio::spawn(heap::keep_trimmed());
+    tasks::spawn("heap", heap::keep_trimmed());
     info!(version = version::current(), socket = %config.socket.display(), "started");
 
     // Without systemd, nobody waits for it.
@@ -194,16 +200,19 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let idle = config.idle;
     let last_state = state.clone();
     let (end, ended) = oneshot::channel();
-    let events = tokio::spawn(events.run(queue, kernel_events, ended));
-    let mut api = tokio::spawn(api.serve(
-        Arc::new(config),
-        store,
-        state,
-        requests,
-        (connections, Arc::clone(&packet_events), meter),
-        stop_requested(),
-    ));
-    wait_for_signal().await?;
+    let events = tasks::spawn("event loop", events.run(queue, kernel_events, ended));
+    let mut api = tasks::spawn(
+        "local API",
+        api.serve(
+            Arc::new(config),
+            store,
+            state,
+            requests,
+            (connections, Arc::clone(&packet_events), meter),
+            stop_requested(),
+        ),
+    );
+    tasks::supervise(wait_for_signal()).await?;
     info!("stopping; the data path stays");
     stop.send_replace(true);
     packet_events.close();
@@ -216,6 +225,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     events.await.context("the event loop panicked")?;
     gateway.await.context("the gateway panicked")?;
     recorder.await.context("the recorder of connections panicked")?;
+    // A task that returns from `block_in_place` after the end of the runtime would panic at its next timer.
+    renewal.abort();
+    drop(renewal.await);
     // From the fifth level on, no node can go back to a release that needs this.
     if last_state.borrow().member.as_ref().is_some_and(|member| member.intent().level() < Level::FIFTH)
         && let Err(error) = bpf::leave_flows_for_earlier_release(&bpf_dir, &idle)

@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use overlay_api::text::Hinted;
 use overlay_core::config::{Config, ConfigError, LogFilter, Overrides, SizeLimit};
+use overlayd_kernel::process::tasks;
 use tracing_subscriber::EnvFilter;
 
 /// The configuration file that is read if `--config` names none and this one exists.
@@ -160,7 +161,9 @@ fn start(cli: Cli) -> anyhow::Result<()> {
         eprintln!("warning: {part:?} in the setting log is neither a level nor a module of the agent");
     }
     let colours = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours).init();
+    // The library would report a failed write on standard error too, and panic there.
+    let log = tracing_subscriber::fmt().log_internal_errors(false);
+    log.with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours).init();
     for Hinted { cause, hint, .. } in config.warnings() {
         tracing::warn!(hint, "{cause}");
     }
@@ -174,12 +177,12 @@ fn start(cli: Cli) -> anyhow::Result<()> {
             }
             runtime()?.block_on(overlayd::agent::run(config))
         }
-        Some(Command::DockerPlugin) => runtime()?.block_on(overlayd_docker::run(&config)),
+        Some(Command::DockerPlugin) => runtime()?.block_on(tasks::supervise(overlayd_docker::run(&config))),
         Some(Command::DnsStandby { spawned }) => {
             overlayd::agent::raise_file_limit()?;
             drop(overlayd::agent::raise_priority());
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(overlayd::containers::gateway::standby::run(config, spawned))
+            runtime.block_on(tasks::supervise(overlayd::containers::gateway::standby::run(config, spawned)))
         }
         Some(Command::Cleanup { keep_state }) => {
             runtime()?.block_on(overlayd::cleanup::run(&config, keep_state))

@@ -14,6 +14,7 @@ use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use overlay_core::cluster::intent::{Command, Intent, Leftovers, Reply, Revision};
+use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -120,7 +121,7 @@ impl Follower {
             }),
         });
         let running = Arc::clone(&shared);
-        let task = tokio::spawn(async move {
+        let task = tasks::spawn("follower", async move {
             tokio::join!(running.follow(), running.prune_leftovers());
         });
         Ok(Self { shared, task })

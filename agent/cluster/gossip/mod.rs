@@ -86,6 +86,7 @@ use std::time::Duration;
 use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::{NodeFact, OwnEndpoints};
 use overlay_core::cluster::reachability::Liveness;
+use overlayd_kernel::process::tasks;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -119,7 +120,7 @@ impl Gossip {
         let (commands, inbox) = mpsc::unbounded_channel();
         let (driver, tcp, addr, snapshot) =
             Driver::listen(config, peers, inbox, commands.downgrade()).await?;
-        let task = tokio::spawn(driver.run(tcp));
+        let task = tasks::spawn_finite("gossip", driver.run(tcp));
         Ok(Self { addr, commands, snapshot, task })
     }
 

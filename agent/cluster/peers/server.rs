@@ -19,6 +19,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use overlay_api::model::NodeId;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::Intent;
+use overlayd_kernel::process::tasks;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -96,7 +97,7 @@ impl Server {
         let weak = Arc::downgrade(&dispatcher);
         let members = ConnectionLimit::new(MAX_MEMBER_CONNECTIONS);
         let context = ConnectionContext { credentials, dispatcher, limits, intent, shutdown, members };
-        let task = tokio::spawn(accept(listener, context));
+        let task = tasks::spawn_finite("manager API", accept(listener, context));
         tracing::info!(%local_addr, "serving the manager API");
         Ok(Self { local_addr, stop, task, dispatcher: weak })
     }

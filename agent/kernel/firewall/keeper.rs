@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use overlay_api::text::Hinted;
@@ -16,6 +15,7 @@ use super::nfnetlink::Generation;
 use super::own_table::OwnTable;
 use super::source_ports::{SourcePortTable, SourcePorts};
 use super::{Egress, Outcome, legacy, ruleset, tunnel};
+use crate::process::tasks;
 
 /// The interval at which the thread asks whether nftables or the settings for forwarding have changed. It waits for one without a
 /// change of nftables, because scripts build a firewall rule by rule.
@@ -98,7 +98,7 @@ pub(super) fn start() -> io::Result<(mpsc::Sender<Request>, watch::Receiver<Repo
         next_resync: Instant::now(),
         credit: (BURST, Instant::now()),
     };
-    thread::Builder::new().name("firewall".to_owned()).spawn(move || keeper.run(&inbox))?;
+    tasks::spawn_thread("firewall", move || keeper.run(&inbox))?;
     Ok((requests, outbox))
 }
 

@@ -73,6 +73,7 @@ use parking_lot::Mutex;
 use rtnetlink::{Handle, LinkGetRequest, LinkUnspec};
 
 use super::netns;
+use crate::process::tasks;
 pub(super) use device::Device;
 use exchange::Exchange;
 pub use inside::InsideChange;
@@ -98,7 +99,7 @@ impl Netlink {
     pub fn open() -> Result<Self> {
         let (connection, handle, _) = rtnetlink::new_connection().context("cannot open a netlink socket")?;
         // The task ends when the last handle is dropped.
-        tokio::spawn(connection);
+        tasks::spawn_finite("netlink", connection);
         let dumps = Exchange::open(NETLINK_ROUTE).context("cannot open a netlink socket")?;
         dumps.filter_in_kernel()?;
         Ok(Self { handle, dumps: Mutex::new(dumps) })

@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use super::Netlink;
 use super::inside::{InsideChange, InsideWatch};
+use crate::process::tasks;
 
 const GROUPS: [MulticastGroup; 7] = [
     MulticastGroup::Link,
@@ -51,17 +52,17 @@ impl Netlink {
         let (connection, _, mut messages) = rtnetlink::new_multicast_connection(&GROUPS)
             .context("cannot watch for changes of the network")?;
         let (sender, receiver) = mpsc::unbounded_channel();
-        tokio::spawn(connection);
+        tasks::spawn("netlink monitor", connection);
         if InsideWatch::is_possible() {
             let watch = InsideWatch::open().context("cannot watch for changes in the containers")?;
-            tokio::spawn(forward(watch, sender.clone()));
+            tasks::spawn_finite("interfaces of containers", forward(watch, sender.clone()));
         } else {
             info!(
                 hint = "give the agent CAP_NET_BROADCAST",
                 "all containers get routing rules, which slow them down"
             );
         }
-        tokio::spawn(async move {
+        tasks::spawn("netlink events", async move {
             loop {
                 let message = tokio::select! {
                     message = messages.next() => message,

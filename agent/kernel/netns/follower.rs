@@ -7,6 +7,8 @@ use overlay_core::cluster::shared::SharedMap;
 use tokio::sync::watch;
 use tracing::warn;
 
+use crate::process::tasks;
+
 /// Rules for one namespace.
 pub trait NetnsRules: Clone + Eq + Send + Sync + 'static {
     /// What cannot be done if they fail, for the log.
@@ -36,7 +38,7 @@ impl<R: NetnsRules> Follower<R> {
     pub fn start() -> Self {
         let (wanted, to_apply) = watch::channel(SharedMap::default());
         let (done, applied) = watch::channel(SharedMap::default());
-        tokio::spawn(follow(to_apply, done));
+        tasks::spawn_finite("rules of containers", follow(to_apply, done));
         Self { wanted, applied }
     }
 

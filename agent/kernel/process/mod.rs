@@ -6,5 +6,6 @@ pub mod fd_store;
 pub mod heap;
 pub mod host_names;
 pub(crate) mod host_program;
+pub mod tasks;
 pub mod user_names;
 pub mod watchdog;

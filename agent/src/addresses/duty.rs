@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::join_all;
 use overlayd_kernel::netlink::{Netlink, OutsideRoute};
+use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -73,7 +74,7 @@ impl Worker {
         self.shared.report(|it| it.is_free = false);
         let shared = self.shared.clone();
         let duty = duty.clone();
-        self.task.spawn(async move {
+        self.task.spawn(tasks::finite("floating IP", async move {
             let done = match duty {
                 Duty::None => Ok(()),
                 Duty::Probe(lans) => shared.probe(&lans).await,
@@ -82,7 +83,7 @@ impl Worker {
             if let Err(error) = done {
                 warn!(error = format!("{error:#}"), "cannot look after a floating IP");
             }
-        });
+        }));
     }
 }
 

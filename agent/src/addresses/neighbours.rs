@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use overlay_core::addresses::{Neighbour, TestResult};
 use overlay_core::datapath::reconcile::floating::Lan;
 use overlayd_kernel::netlink::NextHop;
+use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -57,7 +58,7 @@ impl NeighbourWatch {
         let watch =
             |it: &Neighbour| watch(lan, *it, interval, Arc::clone(&self.answers), Arc::clone(&self.news));
         let all = join_all(neighbours.iter().map(watch));
-        self.task.spawn(async move { drop(all.await) });
+        self.task.spawn(tasks::finite("LAN tests", async move { drop(all.await) }));
     }
 }
 

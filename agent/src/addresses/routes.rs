@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use overlay_core::cluster::facts::Ability;
 use overlayd_kernel::netlink::{Netlink, NextHop, OutsideRoute};
+use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -125,14 +126,14 @@ impl RouteWatch {
         drop(self.task.try_join_next());
         if self.task.is_empty() {
             let shared = Arc::clone(&self.shared);
-            self.task.spawn(async move {
+            self.task.spawn(tasks::finite("route tests", async move {
                 match Netlink::open() {
                     Ok(netlink) => {
                         tokio::join!(shared.watch(&netlink, false), shared.watch(&netlink, true));
                     }
                     Err(error) => warn!(error = format!("{error:#}"), "cannot test the default routes"),
                 }
-            });
+            }));
         }
     }
 }

@@ -10,6 +10,7 @@ use anyhow::Result;
 use overlay_api::model::CONTAINER_LABEL;
 use overlay_core::containers::names::DockerContainers;
 use overlayd_docker::{ContainerEvent, EventHandler, Inspection};
+use overlayd_kernel::process::tasks;
 use tokio::sync::watch;
 
 use crate::node::state::AgentState;
@@ -17,7 +18,7 @@ use crate::node::state::AgentState;
 /// Starts a task that runs as long as the agent. Docker is asked only once one of its containers has an endpoint.
 pub(crate) fn watch(state: watch::Receiver<Arc<AgentState>>) -> watch::Receiver<Arc<DockerContainers>> {
     let (known, receiver) = watch::channel(Arc::default());
-    tokio::spawn(overlayd_docker::follow(Neighbours { state, known }));
+    tasks::spawn("Docker containers", overlayd_docker::follow(Neighbours { state, known }));
     receiver
 }
 

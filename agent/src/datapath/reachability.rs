@@ -16,6 +16,7 @@ use overlayd_kernel::clock;
 use overlayd_kernel::mtu::path_mtus::PathMtus;
 use overlayd_kernel::mtu::too_big::{TooBig, TooBigSocket};
 use overlayd_kernel::process::alarm::Alarm;
+use overlayd_kernel::process::tasks;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -70,13 +71,13 @@ impl Monitor {
         let shared = Arc::new(Shared { state: Mutex::new(state), wake: Notify::new() });
         let (results, changed) = watch::channel(ReachabilityReport::default());
         let mut tasks = JoinSet::new();
-        tasks.spawn(run(Arc::clone(&shared), results));
+        tasks.spawn(tasks::endless("echoes", run(Arc::clone(&shared), results)));
         for ipv6 in [false, true] {
             let shared = Arc::clone(&shared);
-            tasks.spawn(async move {
+            tasks.spawn(tasks::finite("ICMP errors", async move {
                 let Err(error) = follow_routers(&shared, ipv6).await;
                 info!(ipv6, %error, "cannot read ICMP errors; the MTUs of paths are found without them");
-            });
+            }));
         }
         Self { shared, changed, _tasks: tasks }
     }

@@ -28,6 +28,7 @@ use overlay_core::config::Config;
 use overlayd_cluster::identity::Identity;
 use overlayd_cluster::listen;
 use overlayd_cluster::store::{Key, Store};
+use overlayd_kernel::process::tasks;
 use tokio::net::UnixListener;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -180,7 +181,7 @@ impl LocalApi {
             stop.await;
             stopping.send_replace(true);
         };
-        tokio::spawn(cluster::first_join::run(context.clone()));
+        tasks::spawn_finite("first join", cluster::first_join::run(context.clone()));
         let dashboard = diagnosis::dashboard::start(&context, self.dashboard);
         let router = router::router(context).layer(axum::Extension(Arc::clone(&dashboard)));
         axum::serve(self.listener, router.into_make_service_with_connect_info::<audit::Caller>())

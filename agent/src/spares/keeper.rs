@@ -12,6 +12,7 @@ use overlay_core::config::Config;
 use overlay_core::spares::{Action, Assignment, Container, Election, Situation};
 use overlayd_docker::{Agent, SpareContainer};
 use overlayd_kernel::clock;
+use overlayd_kernel::process::tasks;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -152,13 +153,13 @@ impl Keeper {
 
     fn switch(&mut self, spare: SpareContainer, runs: bool) {
         self.switching.insert(spare.service.clone());
-        self.switches.spawn(async move {
+        self.switches.spawn(tasks::finite("spare switch", async move {
             if let Err(error) = spare.set_running(runs).await {
                 let verb = if runs { "start" } else { "stop" };
                 warn!(service = spare.service, error = format!("{error:#}"), "cannot {verb} the spare");
             }
             spare.service
-        });
+        }));
     }
 
     /// The endpoints say so in the facts, so this needs no manager.

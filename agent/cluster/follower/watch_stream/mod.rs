@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::{Buf as _, Bytes, BytesMut};
 use overlay_api::model::{NodeId, UnsupportedLevel};
 use overlay_core::cluster::intent::{Intent, IntentDelta, Revision, WrongBase};
+use overlayd_kernel::process::tasks;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -116,7 +117,7 @@ impl PublishedIntent {
 pub(crate) fn publish(mut intents: watch::Receiver<Arc<Intent>>) -> watch::Receiver<Arc<PublishedIntent>> {
     let first = PublishedIntent::first(Arc::clone(&intents.borrow_and_update()));
     let (sender, published) = watch::channel(Arc::new(first));
-    tokio::spawn(async move {
+    tasks::spawn_finite("watch streams", async move {
         loop {
             tokio::select! {
                 () = sender.closed() => return,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use openraft::{Config, Raft, SnapshotPolicy};
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
+use overlayd_kernel::process::tasks;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -85,10 +86,13 @@ impl ManagerRole {
         let connections = ManagerConnections::new(credentials, intent.clone());
         let supervisor = Supervisor { me, store, connections, intent, stopped, running, status };
         // Both tasks end with the supervisor, which holds the sender of the status that they wait for.
-        tokio::spawn(majority::monitor(role.clone(), published));
+        tasks::spawn_finite("majority", majority::monitor(role.clone(), published));
         let leading = role.clone();
-        tokio::spawn(role.clone().while_leading(move || voters::keep_in_sync(leading.clone())));
-        (role, ManagerRoleTask { stop, task: tokio::spawn(supervisor.run()) })
+        tasks::spawn_finite(
+            "voters",
+            role.clone().while_leading(move || voters::keep_in_sync(leading.clone())),
+        );
+        (role, ManagerRoleTask { stop, task: tasks::spawn_finite("manager role", supervisor.run()) })
     }
 }
 

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use overlay_core::config::Config;
 use overlayd_cluster::limits::acceptor::Acceptor;
+use overlayd_kernel::process::tasks;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -27,7 +28,7 @@ pub fn start(config: &Config, state: watch::Receiver<Arc<AgentState>>) {
         Ok(listener) => {
             let catalogs = Catalogs::new(config.label_prefixes.clone(), state);
             let serve = move |stream| connection::serve(stream, catalogs.clone());
-            tokio::spawn(Acceptor::new("Docker's API", None).run(listener, serve));
+            tasks::spawn("catalog", Acceptor::new("Docker's API", None).run(listener, serve));
         }
         Err(error) => warn!(
             socket = %config.docker_api_path().display(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_abi::gateway_port;
+use overlayd_kernel::process::tasks;
 use overlayd_kernel::tap::Tap;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -123,7 +124,7 @@ impl Server {
             stacks.retain(|vni, _| intent.network_with_vni(*vni).is_some());
             let stack = Arc::new(Stack::new(vni, gateways.iter().copied(), Arc::clone(&self.tap)));
             let mut tasks = JoinSet::new();
-            tasks.spawn(Arc::clone(&stack).run());
+            tasks.spawn(tasks::endless("gateway stack", Arc::clone(&stack).run()));
             stacks.insert(vni, RunningStack { gateways, stack, tasks });
         }
         stacks.get(&vni).map(|running| Arc::clone(&running.stack))

@@ -19,6 +19,7 @@ mod steward;
 use std::sync::Arc;
 
 use overlay_core::config::Config;
+use overlayd_kernel::process::tasks;
 use tokio::sync::watch;
 
 pub use self::announcement::replace_key;
@@ -30,8 +31,8 @@ use crate::node::state::AgentState;
 
 /// Starts the tasks. They do nothing while the cluster has no tunnel.
 pub fn start(config: &Config, store: &Store, state: watch::Receiver<Arc<AgentState>>) {
-    tokio::spawn(announcement::run(config.tunnel_port, store.clone(), state.clone()));
-    tokio::spawn(lockout::run(config.tunnel_port, store.clone(), state.clone()));
-    tokio::spawn(steward::advance(state.clone()));
-    tokio::spawn(steward::locate(state));
+    tasks::spawn("tunnel announcement", announcement::run(config.tunnel_port, store.clone(), state.clone()));
+    tasks::spawn("tunnel lockout", lockout::run(config.tunnel_port, store.clone(), state.clone()));
+    tasks::spawn("tunnel stages", steward::advance(state.clone()));
+    tasks::spawn("nodes behind NAT", steward::locate(state));
 }

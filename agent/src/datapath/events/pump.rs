@@ -7,6 +7,7 @@ use anyhow::Result;
 use overlay_api::model::NodeId;
 use overlay_core::diagnosis::events::{ClusterState, Roster};
 use overlayd_kernel::clock;
+use overlayd_kernel::process::tasks;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -22,8 +23,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Starts the tasks. `state` is what the event loop publishes.
 pub(crate) fn start(events: &Arc<Events>, state: watch::Receiver<Arc<AgentState>>) {
-    tokio::spawn(name_observed(Arc::clone(events), state.clone()));
-    tokio::spawn(record_changes(Arc::clone(events), state));
+    tasks::spawn("packet events", name_observed(Arc::clone(events), state.clone()));
+    tasks::spawn("cluster events", record_changes(Arc::clone(events), state));
 }
 
 async fn name_observed(events: Arc<Events>, state: watch::Receiver<Arc<AgentState>>) {

@@ -13,6 +13,7 @@ use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::egress::{self, EgressFilter, EgressPaths, PathChange, Probing, ROUND_INTERVAL};
 use overlay_core::datapath::reconcile::scope::Changed;
 use overlayd_kernel::keepalive::Connections;
+use overlayd_kernel::process::tasks;
 use overlayd_kernel::{clock, conntrack};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -67,8 +68,11 @@ impl Reconciler {
             endings.extend(select(attachment, ended).map(end));
             let mut tasks = JoinSet::new();
             if let Some(connections) = select(attachment, moved) {
-                tasks.spawn(logged(keep_tcp(connections.clone(), is_certain)));
-                tasks.spawn(logged(keep_udp(connections)));
+                tasks.spawn(tasks::finite(
+                    "TCP keepalives",
+                    logged(keep_tcp(connections.clone(), is_certain)),
+                ));
+                tasks.spawn(tasks::finite("UDP keepalives", logged(keep_udp(connections))));
             }
             self.egress.keepalives.insert(attachment.endpoint.id, tasks);
         }

@@ -9,6 +9,7 @@ use anyhow::Result;
 use overlay_core::addresses::EgressIpId;
 use overlay_core::datapath::reconcile::floating::{EgressIpEntry, Notice};
 use overlay_core::datapath::reconcile::links::Underlay;
+use overlayd_kernel::process::tasks;
 use tokio::task::JoinSet;
 use tracing::debug;
 
@@ -52,7 +53,7 @@ impl Reconciler {
         let client = self.data_path.echo_client()?;
         let data_port = self.config.data_port;
         let mark = self.mark;
-        self.takeovers.task.spawn(async move {
+        self.takeovers.task.spawn(tasks::endless("takeovers", async move {
             loop {
                 for (peer, notice) in &notices {
                     if let Err(error) = client.notify(&underlay, data_port, mark, *peer, *notice) {
@@ -61,7 +62,7 @@ impl Reconciler {
                 }
                 tokio::time::sleep(NOTICE_INTERVAL).await;
             }
-        });
+        }));
         self.takeovers.notices = wanted;
         Ok(())
     }

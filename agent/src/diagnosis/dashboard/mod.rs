@@ -38,6 +38,7 @@ use hyper_util::rt::TokioIo;
 use overlay_core::diagnosis::dashboard::{MapQuery, is_own_host};
 use overlayd_cluster::limits::acceptor::Acceptor;
 use overlayd_cluster::limits::connections::PermitHolder;
+use overlayd_kernel::process::tasks;
 use prometheus_client::encoding::prometheus_text;
 use tokio::net::TcpListener;
 
@@ -95,7 +96,8 @@ impl Server {
         });
         if let Some(listener) = listener {
             let server = Arc::clone(&server);
-            tokio::spawn(
+            tasks::spawn(
+                "dashboard",
                 acceptor.run(listener, move |stream| Arc::clone(&server).serve(TokioIo::new(stream))),
             );
         }

@@ -13,6 +13,7 @@ use overlay_core::diagnosis::dashboard::{STEP, Survey};
 use overlayd_cluster::peers::table::REPORT;
 use overlayd_cluster::store::Store;
 use overlayd_kernel::clock;
+use overlayd_kernel::process::tasks;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -74,7 +75,7 @@ impl Sources {
     /// Begins to keep the history.
     pub(super) fn start(self) -> Arc<Self> {
         let sources = Arc::new(self);
-        tokio::spawn(Arc::clone(&sources).keep_history());
+        tasks::spawn("dashboard history", Arc::clone(&sources).keep_history());
         sources
     }
 

@@ -30,6 +30,7 @@ use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::version;
 use overlayd_kernel::clock;
 use overlayd_kernel::netlink::Netlink;
+use overlayd_kernel::process::tasks;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
@@ -154,21 +155,30 @@ impl Member {
         };
         let lag = lag_watch.lag.subscribe();
         let tasks = vec![
-            tokio::spawn(lag_watch.run()),
-            tokio::spawn(update_gossip(log.watch(), peers_sender, keys_sender)),
-            tokio::spawn(update_description(
-                config.clone(),
-                node,
-                addresses.advertised,
-                Signer::load_or_create(store)?.public_key(),
-                Arc::clone(&log),
-            )),
-            tokio::spawn(address_watch.run(Arc::clone(&log))),
-            tokio::spawn(recall.run()),
-            tokio::spawn(managers::prune_removed_nodes(node, Arc::clone(&log), store.clone())),
-            tokio::spawn(renewal.run()),
-            tokio::spawn(role.clone().while_leading(move || keys_steward.clone().run())),
-            tokio::spawn(role.clone().while_leading(move || ca.clone().run())),
+            tasks::spawn("lag", lag_watch.run()),
+            tasks::spawn("gossip peers", update_gossip(log.watch(), peers_sender, keys_sender)),
+            tasks::spawn(
+                "description",
+                update_description(
+                    config.clone(),
+                    node,
+                    addresses.advertised,
+                    Signer::load_or_create(store)?.public_key(),
+                    Arc::clone(&log),
+                ),
+            ),
+            tasks::spawn("address", address_watch.run(Arc::clone(&log))),
+            tasks::spawn_finite("recall", recall.run()),
+            tasks::spawn(
+                "removed nodes",
+                managers::prune_removed_nodes(node, Arc::clone(&log), store.clone()),
+            ),
+            tasks::spawn("certificate", renewal.run()),
+            tasks::spawn_finite(
+                "gossip keys",
+                role.clone().while_leading(move || keys_steward.clone().run()),
+            ),
+            tasks::spawn_finite("CA rotation", role.clone().while_leading(move || ca.clone().run())),
         ];
         let intent = log.watch();
         info!(node = %node.short(), addr = %addresses.advertised, "started the membership");

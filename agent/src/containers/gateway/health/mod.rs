@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use overlay_api::model::{Attachment, ContainerInfo, EndpointId, Health, HealthState};
 use overlay_core::services::health::{self, Checks, Tracker, UdpChecks, UdpWatch};
 use overlay_core::services::stand_in::Awaited;
+use overlayd_kernel::process::tasks;
 use overlayd_kernel::{backend_sockets, clock, netns, ports};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -132,7 +133,7 @@ impl HealthChecks {
                     tracker: Mutex::default(),
                     udp: Mutex::default(),
                 };
-                task.spawn(checker.run());
+                task.spawn(tasks::finite("backend checks", checker.run()));
                 RunningChecks { backend, _task: task }
             });
             self.running.insert(id, running);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use overlay_core::policies::{LookupOutcome, Searches};
 use overlayd_kernel::clock;
+use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -28,7 +29,7 @@ impl Journal {
     /// Starts a task that runs as long as the agent.
     pub(crate) fn start(ledger: Ledger, resolv_conf: PathBuf) -> Arc<Self> {
         let journal = Arc::new(Self { ledger, searches: Mutex::default(), noted: Notify::new() });
-        tokio::spawn(Arc::clone(&journal).run(resolv_conf));
+        tasks::spawn("lookups", Arc::clone(&journal).run(resolv_conf));
         journal
     }
 

@@ -13,6 +13,7 @@ use overlay_core::config::Config;
 use overlay_core::containers::names::Knowledge;
 use overlayd_cluster::listen;
 use overlayd_kernel::process::descriptors;
+use overlayd_kernel::process::tasks;
 use overlayd_kernel::tap::Tap;
 use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::net::{UnixListener, UnixStream};
@@ -118,7 +119,8 @@ impl Keeper {
             device: keeper.device.subscribe(),
             serving: keeper.serving.subscribe(),
         };
-        keeper.task = listener.map(|listener| (stop, tokio::spawn(task.run(listener, stopped))));
+        keeper.task =
+            listener.map(|listener| (stop, tasks::spawn_finite("standby", task.run(listener, stopped))));
         keeper
     }
 
