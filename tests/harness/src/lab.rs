@@ -96,7 +96,7 @@ impl Topology {
 }
 
 /// Nodes, and the underlay between them. Dropping the lab removes everything. If the test panics, the lab first saves
-/// logs, device states and packets.
+/// logs, device states and packets. It also fails the test if an agent has panicked.
 pub struct Lab {
     prefix: String,
     folder: PathBuf,
@@ -366,7 +366,8 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        let agents = self.nodes.iter().try_for_each(crate::panics::check);
+        if std::thread::panicking() || agents.is_err() {
             evidence::save(self);
         }
         self.recorder = None;
@@ -375,5 +376,10 @@ impl Drop for Lab {
             sweep::remove_netns(netns.name());
         }
         sweep::remove_folder(&self.folder);
+        match agents {
+            Ok(()) => {}
+            Err(error) if std::thread::panicking() => eprintln!("{error:#}"),
+            Err(error) => panic!("{error:#}"),
+        }
     }
 }

@@ -53,6 +53,7 @@ pub mod machine;
 pub mod netns;
 mod netns_files;
 pub mod node;
+mod panics;
 pub mod probe;
 pub mod probe_mesh;
 mod release;

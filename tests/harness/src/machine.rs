@@ -444,6 +444,11 @@ pub(crate) fn log(node: &Node) -> PathBuf {
     folder(node).join(LOG)
 }
 
+/// The folders of the journal and of Docker's logs, of the machine that a node is.
+pub(crate) fn log_folders(node: &Node) -> [PathBuf; 2] {
+    ["changes/var/log/journal", "docker/containers"].map(|part| folder(node).join(part))
+}
+
 /// The versions of the runtimes of the machine that a node is, one a line.
 pub(crate) fn versions(node: &Node) -> Option<String> {
     std::fs::read_to_string(folder(node).join(VERSIONS)).ok()

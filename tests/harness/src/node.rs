@@ -1,6 +1,7 @@
 //! A node of the lab: a network namespace that acts as a machine, and the agent in it.
 
 use std::fs::OpenOptions;
+use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -195,6 +196,11 @@ impl Node {
             child.wait()?;
         }
         let said = std::fs::read_to_string(path)?;
+        OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.earlier_runs_path())?
+            .write_all(said.as_bytes())?;
         Ok((ended.with_context(|| said.clone())?.success(), said))
     }
 
@@ -419,6 +425,11 @@ impl Node {
         let mut command = Command::new(binaries::overlayctl()?);
         command.arg("--socket").arg(self.socket());
         Ok(command)
+    }
+
+    /// The path of all that [`Node::run_agent`] has returned.
+    pub(crate) fn earlier_runs_path(&self) -> PathBuf {
+        self.folder.join("earlier-runs.log")
     }
 
     fn overlayd(&self, arguments: &[&str]) -> Result<Command> {

@@ -13,5 +13,6 @@ pub(crate) mod nodes;
 pub(crate) mod options;
 pub(crate) mod restart;
 pub(crate) mod standard_streams;
+mod supervision;
 pub(crate) mod upgrades;
 pub(crate) mod without_manager;

@@ -45,3 +45,19 @@ fn nothing_runs_after_a_failed_test() -> Result<()> {
     ensure!(failed.is_err() && was_running && !is_running()?);
     Ok(())
 }
+
+#[test]
+fn a_panic_in_the_journal_fails_the_lab_also_after_a_power_cut() -> Result<()> {
+    let mut has_passed = false;
+    let failed = catch_unwind(AssertUnwindSafe(|| {
+        Lab::run(Topology::of(1), |lab| {
+            let [mut n1] = Machine::boot_all(lab, System::Sid)?;
+            n1.run("echo \"thread 'main' (7) panicked at agent.rs:1:1:\" | systemd-cat -t overlayd; journalctl --sync")?;
+            n1.switch_off();
+            has_passed = true;
+            Ok(())
+        });
+    }));
+    ensure!(has_passed && failed.is_err());
+    Ok(())
+}

@@ -13,7 +13,7 @@ exec unshare --mount --pid --uts --ipc --cgroup --fork --kill-child --propagatio
     read -r pid _ </proc/self/stat
     mount -t overlay overlay -o "lowerdir=$shared,upperdir=$folder/changes,workdir=$folder/work" "$folder/root"
     cd "$folder/root"
-    mkdir -p old
+    mkdir -p old var/log/journal
     mount -t proc proc proc
     mount -t sysfs sysfs sys
     mount -t cgroup2 cgroup2 sys/fs/cgroup
