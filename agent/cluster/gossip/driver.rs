@@ -20,7 +20,7 @@ use super::hearsay::MemberIdentity;
 use super::keys::Keys;
 use super::messages::Command;
 use super::node::{Input, Node, Output};
-use super::seal::MAX_DATAGRAM;
+use super::seal::{Freshness, MAX_DATAGRAM};
 use super::server::ExchangeServer;
 use super::snapshot::Snapshot;
 use crate::identity::{Credentials, peer_node, server_name};
@@ -67,7 +67,8 @@ impl Driver {
         }
         let me = MemberIdentity::new(config.me, advertise, config.generation);
         let mut keys = config.keys;
-        let node = Node::new(&me, keys.borrow_and_update().clone(), config.signer, rand::random());
+        let mut node = Node::new(&me, keys.borrow_and_update().clone(), config.signer, rand::random());
+        node.set_freshness(Freshness { unix_ms: overlayd_kernel::clock::unix_ms, random: kernel_random });
         let (snapshot, snapshots) = watch::channel(node.snapshot());
         let driver = Self {
             node,
@@ -259,4 +260,10 @@ fn bind(addr: SocketAddr) -> Result<(TcpListener, UdpSocket, SocketAddr), Gossip
             Err(source) => return Err(listen_error("UDP", bound)(source)),
         }
     }
+}
+
+/// Random bits from the kernel, which reseeds its generator when a virtual machine returns from a snapshot.
+fn kernel_random() -> u32 {
+    let bytes = ring::rand::generate(&ring::rand::SystemRandom::new());
+    bytes.map_or_else(|_| rand::random(), |bytes| u32::from_ne_bytes(bytes.expose()))
 }

@@ -53,7 +53,7 @@ use super::config::GossipPeer;
 use super::hearsay::MemberIdentity;
 use super::keys::Keys;
 use super::membership::Membership;
-use super::seal::{Opened, Opener, Sealer};
+use super::seal::{Freshness, Opened, Opener, Sealer};
 use super::signing::{FactsSignature, Sha256Digest, Signer};
 use super::snapshot::{Counters, Snapshot};
 use super::timers::Timers;
@@ -385,6 +385,11 @@ impl Node {
             Some(Payload::Pull(pull)) => self.answer_pull(pull, from),
             None => self.refuse(ReceiveError::Malformed, from, now),
         }
+    }
+
+    /// Keeps the nonces from repeating after a snapshot with memory.
+    pub(super) const fn set_freshness(&mut self, freshness: Freshness) {
+        self.sealer.freshness = Some(freshness);
     }
 
     fn seal(&mut self, payload: &[u8]) -> Vec<u8> {

@@ -17,6 +17,10 @@
 //! uses twice in a boot, even if the cluster's key changes and changes back. And each sender has its own key in each
 //! boot: HKDF-SHA256(gossip key, "overlay gossip" || sender || boot).
 //!
+//! A host that returns from a snapshot with memory would count the same numbers again. So after each pause, the counter skips
+//! to the host's time, and then by a random distance from the kernel. Within a burst it does not skip, because receivers accept
+//! a late datagram only if its counter is near the highest one.
+//!
 //! # Replayed datagrams
 //!
 //! The receiver accepts each datagram once. For every gossip key and every sender, it remembers the highest counter and
@@ -56,6 +60,20 @@ const TAG: usize = 16;
 /// The bit of the counter that marks a signed datagram.
 const SIGNED: u64 = 1 << 63;
 
+/// The counter skips after a pause of this length, in ms. It is also the unit of the time in the counter's upper bits.
+const PAUSE_MS: u64 = 64;
+/// The number of the counter's bits below the time.
+const TIME_SHIFT: u32 = 26;
+/// The latest time in the counter, in the year 2109. It leaves room for as many skips below [`SIGNED`].
+const MAX_TIME: u64 = 1 << 36;
+
+/// What differs between two runs of one snapshot. Neither value may come from the process's own memory.
+#[derive(Clone, Copy)]
+pub(super) struct Freshness {
+    pub(super) unix_ms: fn() -> u64,
+    pub(super) random: fn() -> u32,
+}
+
 /// Why a datagram could not be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(super) enum OpenError {
@@ -85,6 +103,9 @@ pub(super) struct Sealer {
     gossip_key_id: u8,
     key: LessSafeKey,
     counter: u64,
+    /// `None` in simulated time.
+    pub(super) freshness: Option<Freshness>,
+    last_sealed_ms: u64,
 }
 
 impl Sealer {
@@ -95,6 +116,8 @@ impl Sealer {
             gossip_key_id: keys.current_id(),
             key: sender_key(keys.current_key(), me, boot),
             counter: 0,
+            freshness: None,
+            last_sealed_ms: 0,
         }
     }
 
@@ -117,6 +140,13 @@ impl Sealer {
     }
 
     fn datagram(&mut self, payload: &[u8], signer: Option<&Signer>) -> Vec<u8> {
+        if let Some(Freshness { unix_ms, random }) = self.freshness {
+            let now = unix_ms();
+            if now.abs_diff(std::mem::replace(&mut self.last_sealed_ms, now)) >= PAUSE_MS {
+                let time = MAX_TIME.min(now / PAUSE_MS) << TIME_SHIFT;
+                self.counter = self.counter.max(time) + u64::from(random()) % (1 << TIME_SHIFT);
+            }
+        }
         self.counter += 1;
         let counter = if signer.is_some() { self.counter | SIGNED } else { self.counter };
         let mut header = [0; HEADER];

@@ -214,3 +214,20 @@ fn a_datagram_under_an_unknown_key_does_not_open() {
     let mut sealer = Sealer::new(&new_key(), node(2), 5);
     assert_eq!(Opener::new(old_key()).open(&mut sealer.seal(b"hello")), Err(OpenError::UnknownKey));
 }
+
+#[test]
+fn two_runs_of_one_snapshot_share_no_nonce() {
+    let run = |unix_ms, random| {
+        let (mut sealer, _) = sealer_and_opener();
+        sealer.freshness = Some(Freshness { unix_ms, random });
+        [(); 100].map(|()| sealer.seal(b"hello"))
+    };
+    let mut first = run(|| 1_800_000_000_000, || 7000);
+    let same_clock = run(|| 1_800_000_000_000, || 9000);
+    let mut same_randomness = run(|| 1_800_000_060_000, || 7000);
+    assert!(same_clock.iter().chain(&same_randomness).all(|datagram| !first.contains(datagram)));
+
+    // A burst may arrive in any order, and the later run is not taken for a replay.
+    let (_, mut opener) = sealer_and_opener();
+    assert!(first.iter_mut().rev().chain(&mut same_randomness).all(|datagram| opener.open(datagram).is_ok()));
+}
