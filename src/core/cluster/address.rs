@@ -112,6 +112,12 @@ impl Host {
     }
 }
 
+/// The address under which a worker is listed while it frees its former one for another node. Packets for it reach no host:
+/// it is IPv4's dummy address (RFC 7600), or in IPv6's prefix for discarding (RFC 6666).
+pub fn placeholder(former: IpAddr) -> IpAddr {
+    if former.is_ipv4() { [192, 0, 0, 8].into() } else { [0x100, 0, 0, 0, 0, 0, 0, 1].into() }
+}
+
 /// The addresses that could replace `own`. A host gives itself link-local ones while it waits for DHCP.
 fn others(addresses: &BTreeSet<IpAddr>, own: IpAddr) -> BTreeSet<IpAddr> {
     let fits = |address: &IpAddr| match address {

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::entering::choose_addresses;
 use crate::error::internal;
 use crate::localapi::Context;
-use crate::node::member::address::find_original;
+use crate::node::member::address::{find_original, is_displaced};
 
 /// How long the command waits for the managers to accept the address. That may take an election.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,8 +34,17 @@ pub(crate) async fn set(
     let addr = addresses.advertised;
     // The managers would refuse it too, but by then this node would have given up its address.
     let moved = Node { addr, ..known.clone() };
-    intent.check_description(&moved)?;
-    apply(&mut ManagersState::without_secrets((*intent).clone()), &Command::PutNode(moved))?;
+    let mut expected = (*intent).clone();
+    // A worker may have swapped addresses with another one, which the managers still list at the new address.
+    let has_replaced_own = !known.manager && state.problem().is_some() && addr == addresses.listen;
+    if let Some(holder) =
+        intent.nodes.values().find(|node| node.addr == addr && node.id != me && !node.manager)
+        && (has_replaced_own || is_displaced(&context.identity(&intent)?, known).await)
+    {
+        expected.nodes.remove(&holder.id);
+    }
+    expected.check_description(&moved)?;
+    apply(&mut ManagersState::without_secrets(expected), &Command::PutNode(moved))?;
 
     // With its present address, this host would answer itself.
     let own = Netlink::open().map_err(internal)?.interfaces().await.map_err(internal)?.addresses();
@@ -68,7 +77,8 @@ pub(crate) async fn set(
         let text = format!("this node uses {addr} now, but the managers have not accepted it yet: {cause}");
         return Err(ApiError::new(ErrorCode::Unavailable, text)
             .hint(
-                "the node goes on trying; let the new address through the other nodes' firewalls; if the managers have new \
+                "the node goes on trying; if it has swapped addresses with another one, run this command there too; \
+                 let the new address through the other nodes' firewalls; if the managers have new \
                  addresses too, name one with --manager; only if most of them have, run on one of them \
                  `overlayctl cluster init --force-new-cluster`",
             ));

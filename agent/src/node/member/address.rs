@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use overlay_api::ApiError;
 use overlay_api::model::Node;
-use overlay_core::cluster::address::{Addresses, Host, MachineIds, Standing};
-use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::cluster::address::{Addresses, Host, MachineIds, Standing, placeholder};
+use overlay_core::cluster::intent::{Command, Intent, IntentError};
 use overlay_core::config::Config;
-use overlayd_cluster::follower::{Home, IntentLog, stored_intent};
+use overlayd_cluster::follower::{Home, IntentLog, ProposeError, stored_intent};
 use overlayd_cluster::identity::{Credentials, Identity, server_name};
 use overlayd_cluster::peers::Connection;
 use overlayd_cluster::store::{Key, Store};
@@ -144,6 +144,7 @@ impl AddressWatch {
         let places = match standing {
             // A router may still lead the former address to this host.
             Standing::Itself if addresses.listen != addresses.advertised => Vec::new(),
+            Standing::Itself if known.addr == placeholder(known.addr) => Vec::new(),
             Standing::Itself => vec![known.addr],
             // So would it for the current one.
             Standing::OtherMachine if addresses.listen != addresses.advertised => Vec::new(),
@@ -173,6 +174,16 @@ impl AddressWatch {
             (None, Standing::Itself) => {
                 let outcome =
                     log.propose(Command::PutNode(Node { addr: self.home.addr, ..known.clone() })).await;
+                // Nodes that have swapped addresses would wait for each other. The managers let one of them step aside.
+                if matches!(outcome, Err(ProposeError::Refused(IntentError::NodeAddressTaken { .. })))
+                    && is_displaced(&credentials.identity, known).await
+                    && log
+                        .propose(Command::PutNode(Node { addr: placeholder(known.addr), ..known.clone() }))
+                        .await
+                        .is_ok()
+                {
+                    info!(former = %known.addr, "freed this node's former address for the node that has it now");
+                }
                 let refusal = outcome.err().map(|error| error.to_string());
                 self.state.send_if_modified(|state| {
                     std::mem::replace(&mut state.refusal, refusal) != state.refusal
@@ -223,6 +234,15 @@ pub async fn find_original(
         }
     }
     None
+}
+
+/// Whether this node is a worker, and another node answers at the address that the managers list for it.
+pub async fn is_displaced(identity: &Identity, known: &Node) -> bool {
+    let Ok(tls) = identity.client_config() else { return false };
+    let is_another = |connection: Connection| connection.node().is_some_and(|node| node != known.id);
+    !known.manager
+        && known.addr != placeholder(known.addr)
+        && Connection::open(known.api_addr(), &tls, server_name()).await.is_ok_and(is_another)
 }
 
 pub(crate) async fn read_host(config: &Config) -> anyhow::Result<Host> {
