@@ -63,8 +63,8 @@ fn add_cluster(answers: &mut Answers, context: &Arc<Context>) {
     answers.add(table::TUNNEL, context, |context, asked, _| async move {
         Ok(context.readiness.check(asked).await.err())
     });
-    answers.add(table::POLICIES, context, |context, request, _| async move {
-        Ok(delivery::answer(context.state.clone(), request).await?)
+    answers.add(table::POLICIES, context, |context, request, asker| async move {
+        Ok(delivery::answer(context.state.clone(), request, &asker).await?)
     });
     answers.add(table::REMEMBERED, context, |context, questions, asker| async move {
         let asker = asker.node()?.id;

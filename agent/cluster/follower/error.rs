@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use overlay_api::{ApiError, ErrorCode};
-use overlay_core::cluster::intent::IntentError;
+use overlay_core::cluster::intent::{FORK_HINT, IntentError};
 
 use crate::identity::{IdentityError, Suspension};
 use crate::peers::Exclusion;
@@ -46,6 +46,9 @@ pub enum ProposeError {
     /// The managers reject this node.
     #[error("{0}")]
     Excluded(Exclusion),
+    /// The manager at this address has another history, so it was not asked.
+    #[error("the manager at {0} lacks changes that this node has applied")]
+    Forked(SocketAddr),
     /// This host does not speak for its node.
     #[error(transparent)]
     Suspended(Suspension),
@@ -78,6 +81,7 @@ impl From<ProposeError> for ApiError {
             ProposeError::NotAllowed { managers: Some(managers), .. } => Self::new(ErrorCode::Forbidden, text)
                 .hint(format!("run it on a manager: {managers}; or promote this node there")),
             ProposeError::Excluded(excluded) => Self::new(ErrorCode::Conflict, text).hint(excluded.hint()),
+            ProposeError::Forked(_) => Self::new(ErrorCode::Unavailable, text).hint(FORK_HINT),
             ProposeError::Suspended(Suspension { hint, .. }) => Self::new(ErrorCode::Unavailable, text).hint(hint),
             ProposeError::Internal { .. } => Self::new(ErrorCode::Internal, text).hint("see the log of the manager's agent"),
         }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use overlay_core::cluster::intent::{Command, Intent, Leftovers, Reply};
+use overlay_core::cluster::intent::{Command, Descent, Intent, Leftovers, Reply};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -32,6 +32,16 @@ pub trait IntentLog: Send + Sync {
     /// What [`IntentLog::watch`] shows in addition to the managers' intent.
     fn leftovers(&self) -> Arc<Leftovers> {
         Arc::default()
+    }
+
+    /// A manager that lacks changes of this node's replica, unless the node follows another one.
+    fn fork(&self) -> Option<SocketAddr> {
+        None
+    }
+
+    /// Asks the managers whether their intent continues this node's replica.
+    fn descent(&self) -> BoxFuture<'_, Descent> {
+        Box::pin(async { Descent::Unproven })
     }
 
     /// Follows the manager at this address next, whatever the intent says.

@@ -6,6 +6,8 @@
 //! | `intent_log` | [`IntentLog`]: how the rest of the agent reads the intent and proposes changes |
 //! | `follower` | [`Follower`], the only implementation: connects to one manager after the other |
 //! | `candidates` | the order in which this node tries the managers |
+//! | `search` | finds the managers that have replaced those of the replica |
+//! | `forks`, `confirmation` | keep this node from following another history, and from confirming its versions |
 //! | `watch_stream` | both ends of the stream that carries the intent from a manager to its followers |
 //! | `replica` | the copy of the intent on disk, from which a node starts when it reaches no manager |
 //! | `failure` | whether another manager may be asked after one failed, and when this node counts as excluded |
@@ -19,8 +21,10 @@
 //! | `error` | why a command did not take effect |
 
 pub(crate) mod candidates;
+mod confirmation;
 mod error;
 mod failure;
+mod forks;
 mod home;
 mod intent_log;
 mod join;
@@ -29,12 +33,14 @@ mod own_address;
 mod renewal;
 pub(crate) mod replica;
 mod retry;
+mod search;
 pub mod sight;
 mod task;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod watch_stream;
 
+pub use confirmation::{OTHER_HISTORY, add_applied_answer, check_confirmation};
 pub use error::{FollowError, ProposeError};
 pub use home::Home;
 pub use intent_log::{IntentLog, Majority, ManagerLink};
@@ -42,4 +48,5 @@ pub use join::{JoinError, NewMembership, join};
 pub use renewal::{RaftMembership, Renewal};
 pub use replica::stored_intent;
 pub use retry::retry_until_accepted;
+pub use search::ManagerSearch;
 pub use task::Follower;

@@ -39,6 +39,7 @@ pub(crate) fn put(batch: &mut WriteBatch<'_>, intent: &Intent) -> Result<(), Sto
 /// Deletes the replica.
 pub(crate) fn remove(batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
     batch.put(Key::Format, &Level::BASE.format())?;
+    batch.remove(Key::Forks)?;
     batch.remove(Key::IntentReplica)?;
     batch.remove(Key::IntentChanges)
 }

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use overlay_core::cluster::intent::{Command, Intent, Leftovers, Reply, Revision};
+use overlay_core::cluster::intent::{Command, Descent, Intent, Leftovers, Reply, Revision};
 use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::candidates::{candidates, own_addr, preferred_to};
 use super::error::{FollowError, ProposeError};
 use super::failure::{AfterFailure, ExclusionReports, FollowFailure};
+use super::forks::Forks;
 use super::intent_log::{IntentLog, Majority, ManagerLink};
 use super::leftovers;
 use super::own_address::OwnAddress;
@@ -58,6 +59,7 @@ pub struct Follower {
 
 struct Shared {
     own: OwnAddress,
+    forks: Forks,
     replica: Arc<Mutex<Replica>>,
     credentials: Arc<Credentials>,
     /// Managers' addresses in addition to those in the intent.
@@ -81,6 +83,8 @@ struct Stream {
     addr: SocketAddr,
     /// The revision after which this node has asked for changes.
     held: Revision,
+    /// Whether the manager's intent is known to be no other history than the replica's.
+    is_checked: bool,
     body: Incoming,
     reader: StreamReader,
 }
@@ -103,6 +107,7 @@ impl Follower {
         let leftovers = leftovers::update(&store, own.node, &intent, &intent)?;
         let shared = Arc::new(Shared {
             own,
+            forks: Forks::load(store.clone(), Arc::clone(&credentials))?,
             replica: Arc::new(Mutex::new(Replica::new(store.clone(), Arc::clone(&intent)))),
             credentials,
             seeds,
@@ -160,6 +165,24 @@ impl IntentLog for Follower {
         Arc::clone(&self.shared.leftovers.borrow())
     }
 
+    fn fork(&self) -> Option<SocketAddr> {
+        let mut forked = self.shared.forks.managers(&self.shared.intent.borrow());
+        let link = self.shared.link.borrow();
+        if link.reachable && !forked.contains(&link.addr) { None } else { forked.pop_first() }
+    }
+
+    fn descent(&self) -> BoxFuture<'_, Descent> {
+        Box::pin(async {
+            let own = Arc::clone(&self.shared.intent.borrow());
+            for addr in self.shared.candidates() {
+                if let Ok(descent) = self.shared.forks.ask(addr, &own, None).await {
+                    return descent;
+                }
+            }
+            Descent::Undecided
+        })
+    }
+
     fn recall(&self, manager: SocketAddr) {
         self.shared.recalled.send_replace(Some(manager));
     }
@@ -197,9 +220,10 @@ impl Shared {
         if let Some(suspension) = self.credentials.suspension() {
             return Err(ProposeError::Suspended(suspension));
         }
-        let mut best_error = None;
+        let forked = self.forks.managers(&self.intent.borrow());
+        let mut best_error = forked.first().copied().map(ProposeError::Forked);
         let deadline = Instant::now() + FAILOVER_TIMEOUT;
-        for addr in self.candidates() {
+        for addr in self.candidates().into_iter().filter(|addr| !forked.contains(addr)) {
             // The deadline does not interrupt a request. Only the request's own timeouts tell whether it may have taken
             // effect.
             if Instant::now() >= deadline {
@@ -282,6 +306,10 @@ impl Shared {
                     opened = &mut preferred => break opened,
                     recalled = self.recalled_from(Some(*addr)) => return recalled,
                 };
+                let intent = match self.check(&mut stream, intent).await {
+                    Ok(intent) => intent,
+                    Err(failure) => return failure,
+                };
                 *failures = 0;
                 self.update(*addr, intent, stream.reader.majority().clone()).await;
             };
@@ -294,6 +322,7 @@ impl Shared {
     /// Asks a manager for the changes since the replica `own`.
     async fn open(&self, addr: SocketAddr, own: Arc<Intent>) -> Result<Stream, FollowFailure> {
         let held = Revision::of(&own);
+        let is_checked = self.may_follow(addr, &own, None).await?;
         let (path, known) = if self.is_from_disk.load(Ordering::Relaxed) {
             (WATCH.to_string(), Arc::default())
         } else {
@@ -301,7 +330,36 @@ impl Shared {
         };
         let body = client::get(addr, &self.credentials.client_config(), &path).await;
         let body = body.map_err(|error| FollowFailure::from_client(addr, &error))?;
-        Ok(Stream { addr, held, body, reader: StreamReader::new(known) })
+        Ok(Stream { addr, held, is_checked, body, reader: StreamReader::new(known) })
+    }
+
+    /// Passes on a stream's intent, unless it could replace the replica and may be of another history.
+    async fn check(&self, stream: &mut Stream, intent: Arc<Intent>) -> Result<Arc<Intent>, FollowFailure> {
+        let own = Arc::clone(&self.intent.borrow());
+        let offered = Revision::of(&intent);
+        let is_older = offered < Revision::of(&own);
+        // Only a majority can tell whether an older intent is the latest one.
+        if !stream.is_checked && (!is_older || *stream.reader.majority() == Majority::Answers) {
+            stream.is_checked = self.may_follow(stream.addr, &own, Some(offered)).await?;
+        }
+        if stream.is_checked || is_older {
+            return Ok(intent);
+        }
+        Err("the manager has fallen behind its own stream".to_owned().into())
+    }
+
+    /// Returns `false` while it is undecided whether this manager has another history, and fails if it has.
+    async fn may_follow(
+        &self,
+        addr: SocketAddr,
+        own: &Intent,
+        offered: Option<Revision>,
+    ) -> Result<bool, FollowFailure> {
+        match self.forks.ask(addr, own, offered).await {
+            Ok(Descent::Forked) => Err(ProposeError::Forked(addr).to_string().into()),
+            Ok(descent) => Ok(descent != Descent::Undecided),
+            Err(error) => Err(FollowFailure::from_client(addr, &error)),
+        }
     }
 
     /// Completes with the stream and the intent of a manager that this node prefers to the `followed` one, as soon as one has a
@@ -322,6 +380,7 @@ impl Shared {
                     && let Ok(intent) = stream.next().await
                     && *stream.reader.majority() == Majority::Answers
                     && Revision::of(&intent) >= stream.held
+                    && let Ok(intent) = self.check(&mut stream, intent).await
                 {
                     return (stream, intent);
                 }
@@ -465,7 +524,7 @@ fn with_leftovers(intent: &Arc<Intent>, leftovers: &Leftovers) -> Arc<Intent> {
 /// know this node, since that manager may be behind the others. That a manager is unreachable tells least.
 const fn priority(error: &ProposeError) -> u8 {
     match error {
-        ProposeError::Excluded(Exclusion::Removed) => 3,
+        ProposeError::Excluded(Exclusion::Removed) | ProposeError::Forked(_) => 3,
         ProposeError::Unavailable { .. } => 2,
         ProposeError::Excluded(_) => 1,
         _ => 0,

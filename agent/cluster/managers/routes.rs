@@ -10,7 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use overlay_api::model::{EndpointId, Level, NodeId};
-use overlay_core::cluster::intent::{Command, Intent, IntentError};
+use overlay_core::cluster::intent::{Command, Descent, Intent, IntentError, Position};
 
 use super::permissions::may_propose;
 use super::quotas::WorkerQueues;
@@ -21,8 +21,8 @@ use crate::follower::watch_stream::StreamWriter;
 use crate::identity::{Credentials, NodeCertificate};
 use crate::limits::rates::{RateLimits, RejectReason};
 use crate::peers::access::{Gate, is_manager};
-use crate::peers::table::{PROPOSE, READ, WATCH};
-use crate::peers::wire::{ProposeResponse, WatchQuery};
+use crate::peers::table::{HISTORY, PROPOSE, READ, WATCH};
+use crate::peers::wire::{HistoryRequest, ProposeResponse, WatchQuery};
 use crate::peers::{AnswerError, Answers, Asker, HttpError, ListenError, Server, Shutdown};
 
 /// Finds the node on which an endpoint is, if it is known.
@@ -53,6 +53,9 @@ pub async fn serve(
     recovery::add_answers(&mut answers, Arc::clone(&log), role.clone());
     raft::add_answers(&mut answers, &role);
     answers.add(READ, &role, |role, (), _| async move { Ok(role.read().await?) });
+    answers.add(HISTORY, &role, |role, request, asker| async move {
+        Ok(role.compare(asker.node()?.id, request).await?)
+    });
     let context =
         Context { log, role: role.clone(), limits, endpoint_owner, queues: WorkerQueues::default() };
     answers.add(PROPOSE, &context, propose);
@@ -117,9 +120,22 @@ fn watch(
 ) -> Result<Response, HttpError> {
     let node = asker.id().ok_or((StatusCode::FORBIDDEN, "only members may follow".to_owned()))?;
     let published = role.running()?.published;
+    // A follower of an earlier release asks nothing about the history, and would take this one as soon as it overtakes.
+    let held = query.held;
+    if role.forked_at(node).is_some_and(|forked| held.is_none_or(|held| held == forked)) {
+        return Err((
+            StatusCode::CONFLICT,
+            "the manager lacks changes that this node has applied".to_owned(),
+        ));
+    }
     let writer = StreamWriter::new(published, role.majority(), node, query.held);
     let end = Box::pin(async move {
+        let compared = async {
+            let replica = Position { revision: held?, mark: None };
+            role.compare(node, HistoryRequest { replica, was_forked: false }).await.ok()
+        };
         tokio::select! {
+            Some(Descent::Forked) = compared => {}
             () = shutdown.started() => {}
             // The follower then looks for a manager that may know more.
             () = role.lost_majority() => {}

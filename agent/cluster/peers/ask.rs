@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use hyper::StatusCode;
 use overlay_api::model::Node;
 use overlay_core::cluster::codec;
-use overlay_core::cluster::intent::Revision;
+use overlay_core::cluster::intent::Position;
 use overlay_core::policies::Delivery;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -99,8 +99,13 @@ impl Peers {
     }
 
     /// Asks a node which policies it has, or an older one for its version of the intent. It may `wait` for this node's `revision`.
-    pub async fn ask_for_policies(&self, node: &Node, revision: Revision, wait: Duration) -> Delivery {
-        let answer = match self.ask(node, POLICIES, &PoliciesRequest { revision, wait }).await {
+    pub async fn ask_for_policies(
+        &self,
+        node: &Node,
+        Position { revision, mark }: Position,
+        wait: Duration,
+    ) -> Delivery {
+        let answer = match self.ask(node, POLICIES, &PoliciesRequest { revision, mark, wait }).await {
             Err(PeerError::TooOld) => self
                 .ask(node, APPLIED, &AppliedRequest::new(revision.version, wait))
                 .await

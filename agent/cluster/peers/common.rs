@@ -1,4 +1,4 @@
-//! The answers that need nothing of the agent: which ports are in use, which version of the intent is applied, and the time.
+//! The answers that need nothing of the agent: which ports are in use, and the time.
 
 use std::time::Duration;
 
@@ -9,16 +9,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::answer::Answers;
-use super::table::{APPLIED, PORTS_IN_USE, TIME};
+use super::table::{PORTS_IN_USE, TIME};
 use super::wire::{MAX_WAIT, PortInUse};
 
-/// Adds these answers. `applied` is the version of the intent that this node has applied to its kernel.
-pub fn add_common_answers(answers: &mut Answers, applied: &watch::Receiver<u64>) {
+/// Adds these answers.
+pub fn add_common_answers(answers: &mut Answers) {
     answers.add(PORTS_IN_USE, &(), |(), ports, _| async move {
         Ok(tokio::task::spawn_blocking(move || ports_in_use(&ports)).await.map_err(anyhow::Error::new)?)
-    });
-    answers.add(APPLIED, applied, |mut applied, request, _| async move {
-        Ok(wait_until_applied(&mut applied, request.version, request.wait).await)
     });
     answers.add(TIME, &(), |(), (), _| async { Ok(clock::since_epoch()) });
 }

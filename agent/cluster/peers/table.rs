@@ -6,12 +6,13 @@
 //! [`PeerError::TooOld`](super::PeerError::TooOld).
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use hyper::StatusCode;
 use overlay_api::model::Publish;
 use overlay_api::{EndpointsConfirm, Event, LockRequest};
-use overlay_core::cluster::intent::{Command, Encryption, IntentError, Leftovers};
+use overlay_core::cluster::intent::{Command, Descent, Encryption, IntentError, Leftovers};
 use overlay_core::containers::quarantine::{Address, Question};
 use overlay_core::containers::removal::Need;
 use overlay_core::datapath::traffic::Traffic;
@@ -26,11 +27,11 @@ use super::access::Access::{self, Anybody, Manager, ManagerCertificate, ManagerT
 use super::route::{Route, Row};
 use super::wire::{
     AppliedRequest, BackendsRequest, CollectRequest, ConnectionRecordsRequest, EventsRequest, ExamineRequest,
-    Examined, InspectRequest, IntentStream, JoinRefusal, JoinRequest, JoinResponse, LanFinding, LanRequest,
-    LookUpRequest, MAX_JOIN_REQUEST, MAX_RAFT_REQUEST, MAX_REQUEST, MoveRequest, NeedRequest, OfRaft,
-    OpenConnectionsRequest, PoliciesRequest, PortInUse, ProposeResponse, RaftGroupStatus, RecallRequest,
-    RenewRequest, ReplicaResponse, SendProbeRequest, Sight, SightRequest, TunnelObstacle, WatchProbeRequest,
-    WatchQuery, WayOutRequest,
+    Examined, HistoryRequest, InspectRequest, IntentStream, JoinRefusal, JoinRequest, JoinResponse,
+    LanFinding, LanRequest, LookUpRequest, MAX_JOIN_REQUEST, MAX_RAFT_REQUEST, MAX_REQUEST, MoveRequest,
+    NeedRequest, OfRaft, OpenConnectionsRequest, PoliciesRequest, PortInUse, ProposeResponse,
+    RaftGroupStatus, RecallRequest, RenewRequest, ReplicaResponse, SendProbeRequest, Sight, SightRequest,
+    TunnelObstacle, WatchProbeRequest, WatchQuery, WayOutRequest,
 };
 
 macro_rules! requests {
@@ -68,6 +69,8 @@ requests! {
         max_body(MAX_REQUEST), without_unknown_fields();
     /// The state of the Raft group.
     pub(crate) READ: "/v1/read", () => RaftGroupStatus, Member, 10 s, ignoring_body();
+    /// Whether the manager's intent continues the asker's replica.
+    pub(crate) HISTORY: "/v1/history", HistoryRequest => Descent, Member, 10 s;
     /// Follows the intent. It is the only `GET`, and the time limit ends where the stream begins.
     pub(crate) WATCH: "/v1/watch", WatchQuery => IntentStream, Member, 10 s;
 
@@ -92,6 +95,8 @@ requests! {
     pub(crate) REPLICA: "/v1/replica", () => ReplicaResponse, ManagerCertificate, 10 s, ignoring_body();
     /// Tells the node where its manager is. The answer is `None` until the node follows.
     pub(crate) RECALL: "/v1/recall", RecallRequest => Option<Leftovers>, ManagerCertificate, 10 s;
+    /// Where the node's managers are. It names none unless they have a majority.
+    pub(crate) MANAGERS: "/v1/managers", () => Vec<SocketAddr>, Member, 3 s, ignoring_body();
 
     /// Which of these ports a process uses.
     pub PORTS_IN_USE: "/v1/held", Vec<Publish> => Vec<PortInUse>, Member, 3 s;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use overlay_api::model::{EndpointId, Name, NetworkId, Node, NodeId, Protocol, Selector};
 use overlay_core::cluster::facts::Report;
-use overlay_core::cluster::intent::{Intent, IntentError, Reply, Revision};
+use overlay_core::cluster::intent::{Intent, IntentError, Mark, Position, Reply, Revision};
 use overlay_core::diagnosis::events::Filter;
 use overlay_core::diagnosis::trace::{Probe, ProbeSource};
 use serde::{Deserialize, Serialize};
@@ -44,6 +44,14 @@ pub(crate) const MAX_RESPONSE: usize = 64 << 20;
 pub(crate) struct WatchQuery {
     /// The revision of the follower's replica, if it has one.
     pub(crate) held: Option<Revision>,
+}
+
+/// Asks a manager whether its intent continues a node's replica.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct HistoryRequest {
+    pub(crate) replica: Position,
+    /// Whether the node has found before that it does not.
+    pub(crate) was_forked: bool,
 }
 
 /// The intent as a stream of JSON lines: see `follower::watch_stream`.
@@ -171,12 +179,15 @@ pub struct AppliedRequest {
     pub(crate) version: u64,
     /// and at the latest after this time.
     pub(crate) wait: Duration,
+    /// The mark of the asker's intent. A node that has the same one need not ask a manager about its history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Mark>,
 }
 
 impl AppliedRequest {
     /// A node answers when it has applied `version`, or after `wait`, which is 5 s at most.
     pub fn new(version: u64, wait: Duration) -> Self {
-        Self { version, wait: wait.min(MAX_WAIT) }
+        Self { version, wait: wait.min(MAX_WAIT), mark: None }
     }
 }
 
@@ -185,6 +196,9 @@ impl AppliedRequest {
 pub struct PoliciesRequest {
     /// The revision of the asker's intent.
     pub revision: Revision,
+    /// The mark of that revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Mark>,
     /// How long the node may wait for that revision.
     pub wait: Duration,
 }
@@ -196,6 +210,9 @@ pub(crate) struct ReplicaResponse {
     pub(crate) intent: Intent,
     /// Whether a majority of its managers answers.
     pub(crate) has_managers: bool,
+    /// Whether it has changes that its managers lack.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_forked: bool,
 }
 
 /// A manager tells a node where it is.

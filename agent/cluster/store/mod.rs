@@ -76,6 +76,8 @@ pub enum Key {
     Leftovers,
     /// The nodes that this manager has yet to tell where it is.
     Recall,
+    /// The managers that lack changes of this node's replica.
+    Forks,
     /// For how long this manager has known of each removed node.
     RemovedFor,
     /// The findings and changes of the last day, for the dashboard.
@@ -111,6 +113,7 @@ impl Key {
             Self::WasMember => "was-member",
             Self::Home => "home",
             Self::Leftovers => "leftovers",
+            Self::Forks => "forks",
             Self::Recall => "recall",
             Self::Journal => "journal",
         }

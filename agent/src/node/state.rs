@@ -206,6 +206,8 @@ pub struct MemberHandle {
     pub applied: watch::Receiver<u64>,
     /// What other nodes have told of policies that this node has missed. Read it with [`MemberHandle::lag`].
     pub lag: watch::Receiver<Option<Lag>>,
+    /// The new managers that other members name, each with the reason why this node cannot follow it.
+    pub unreached_managers: watch::Receiver<Vec<String>>,
     /// Why this node's certificate cannot be renewed, if renewal fails.
     pub certificate_error: watch::Receiver<Option<String>>,
 }

@@ -9,11 +9,12 @@ use futures_util::{StreamExt as _, stream};
 use overlay_api::model::{Node, NodeId, Policy};
 use overlay_api::{PendingNode, PolicyCheck, PolicyRow};
 use overlay_core::cluster::facts::View;
-use overlay_core::cluster::intent::Revision;
+use overlay_core::cluster::intent::{Position, Revision};
 use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_core::policies::{Delivery, HeldPolicies, Pending, Placement};
-use overlayd_cluster::peers::MAX_CONCURRENT;
+use overlayd_cluster::follower::{OTHER_HISTORY, check_confirmation};
 use overlayd_cluster::peers::wire::PoliciesRequest;
+use overlayd_cluster::peers::{Asker, MAX_CONCURRENT};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
@@ -87,7 +88,7 @@ async fn pending_among(state: &AgentState, member: &MemberHandle, nodes: &BTreeS
     let snapshot = member.snapshot();
     let members = nodes.iter().filter_map(|node| intent.nodes.get(node));
     let questions =
-        Vec::from_iter(members.map(|node| ask(member, &snapshot.alive, node, Revision::of(&intent))));
+        Vec::from_iter(members.map(|node| ask(member, &snapshot.alive, node, Position::of(&intent))));
     let answers: Vec<_> = stream::iter(questions).buffer_unordered(MAX_CONCURRENT).collect().await;
     // The answers are about this intent, which may no longer be the newest.
     let placement =
@@ -104,18 +105,22 @@ async fn ask(
     member: &MemberHandle,
     alive: &BTreeSet<NodeId>,
     node: &Node,
-    revision: Revision,
+    position: Position,
 ) -> (NodeId, Delivery) {
+    if member.role.forked_at(node.id).is_some() {
+        return (node.id, Delivery::Unknown(OTHER_HISTORY.to_owned()));
+    }
     if !alive.contains(&node.id) {
         return (node.id, Delivery::Unknown("its agent is away".to_owned()));
     }
-    (node.id, member.peers.ask_for_policies(node, revision, DELIVERY_TIME).await)
+    (node.id, member.peers.ask_for_policies(node, position, DELIVERY_TIME).await)
 }
 
 /// Tells which policies this node's kernel has. If the asker's revision is on its way here, it waits for that.
 pub(crate) async fn answer(
     mut states: watch::Receiver<Arc<AgentState>>,
     request: PoliciesRequest,
+    asker: &Asker,
 ) -> Result<HeldPolicies> {
     let is_final = |state: &Arc<AgentState>| {
         let Some((member, enforced)) = state.member.as_ref().zip(state.local.enforced.as_ref()) else {
@@ -126,5 +131,11 @@ pub(crate) async fn answer(
     drop(timeout(request.wait.min(DELIVERY_TIME), states.wait_for(is_final)).await);
     let state = Arc::clone(&states.borrow());
     let enforced = state.local.enforced.as_ref().context(STARTING)?;
+    // A node that does not wait wants no confirmation, but looks for what it has missed.
+    if let Some(member) = &state.member
+        && !request.wait.is_zero()
+    {
+        check_confirmation(&*member.log, asker, request.revision.version, request.mark).await?;
+    }
     Ok(block_in_place(|| HeldPolicies::of(enforced, &state.attachments, request.revision)))
 }

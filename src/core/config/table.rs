@@ -52,7 +52,7 @@ settings_with_flags! {
                 env = "OVERLAY_ADVERTISE_ADDR"
             );
         /// The managers through which this node [joins a cluster by itself](../how-to/join-at-boot.md), unless it has ever been
-        /// in one. Each is an address or a DNS name.
+        /// in one. A member asks them when it reaches none of its own managers. Each is an address or a DNS name.
         join_managers: Vec<ManagerHost> = Vec::new(),
             flag(
                 "ADDR[:PORT]",

@@ -21,7 +21,7 @@ pub(crate) mod tests;
 pub use self::footprint::{FOOTPRINT_PREFIX, stamped};
 pub use self::former_client::after_former_client;
 pub use self::record::{DataPlace, Lifetime, ProjectRecord, WantedService};
-pub use self::removal::{before_removal, data_on};
+pub use self::removal::{before_removal, before_replacement, data_on};
 pub use self::storage::wanted_backends;
 
 /// The label by which Compose knows its containers, networks and volumes. A project's services have it too.

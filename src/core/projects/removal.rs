@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::RecoveryReport;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::text::{Hinted, list};
 
 use super::record::ProjectRecord;
-use crate::cluster::intent::{AdmitNode, Command, Intent, NodeChange};
+use crate::cluster::intent::{AdmitNode, Command, Intent, NodeChange, State, apply, report_projects_of};
 
 /// Names the current data of all projects on one of the `nodes`, and how to take it off. The old copy of a move does not
 /// count, and neither does data without which the user has started its service elsewhere.
@@ -53,4 +54,19 @@ pub fn before_removal(intent: &Intent, command: &Command) -> Vec<Command> {
         }
     }
     changes.into_iter().map(|(node, change)| Command::UpdateNode { node, change, at: 0 }).collect()
+}
+
+/// Hands on the records of the member whose address the restoring `node` takes, because its labels go with it.
+pub fn before_replacement(intent: Intent, node: &Node, report: &mut RecoveryReport) -> Intent {
+    let mut state = State::without_secrets(intent.clone());
+    for replaced in intent.nodes.into_values().filter(|other| other.id != node.id && other.addr == node.addr)
+    {
+        report_projects_of(&replaced, report);
+        let removal = Command::RemoveNode { id: replaced.id, force: true };
+        for record in before_removal(&state.intent, &removal) {
+            // Only a change of a node that is no member is refused.
+            drop(apply(&mut state, &record));
+        }
+    }
+    state.intent
 }

@@ -4,7 +4,7 @@ use overlay_api::{LockAction, LockRequest};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::cluster::intent::{Command, Intent};
+use crate::cluster::intent::{Command, Intent, Recovered, Witness, recover};
 use crate::fixtures::{apply, cluster, node, node_id};
 
 /// Changes the record of shop, as a command does.
@@ -166,4 +166,45 @@ fn a_project_is_busy_while_its_lock_is_renewed() {
     assert_eq!([900, 1060, 1061].map(|now| busy::is_busy(&intent, "shop", now)), [false, true, false]);
     assert!(!busy::is_busy(&intent, "blog", 1030) && lock(&mut intent, LockAction::Release, 1030));
     assert!(intent.nodes[&node_id(1)].labels.is_empty());
+}
+
+/// The cluster that a new host recovers from a backup without the project.
+fn recovered(replicas: &[(u8, &Intent)]) -> Recovered {
+    let witness = |(n, intent): &(u8, &Intent)| Witness {
+        node: node_id(*n),
+        addr: node(*n).addr,
+        intent: Intent::clone(intent).into(),
+        is_forked: false,
+    };
+    recover(&cluster(4), node_id(9), &Vec::from_iter(replicas.iter().map(witness)), 1000)
+}
+
+#[test]
+fn a_recovery_brings_back_a_project_that_two_nodes_or_the_only_one_know() {
+    let mut later = deployed();
+    let spare = crate::spares::Assignment::key("shop/db");
+    later.nodes.get_mut(&node_id(3)).unwrap().labels.insert(spare, "{}".to_owned());
+    for replicas in [&[(2, &later), (3, &later)][..], &[(4, &later)]] {
+        let Recovered { intent, report, .. } = recovered(replicas);
+        assert_eq!(intent.nodes, later.nodes);
+        assert_eq!(
+            (report.recovered, report.unrecovered),
+            (vec!["changes of project shop".to_owned()], vec![])
+        );
+    }
+    let Recovered { intent, report, .. } = recovered(&[(2, &later), (3, &cluster(4))]);
+    assert_eq!(intent.nodes, cluster(4).nodes);
+    assert!(report.unrecovered.concat().contains("project shop"), "{report:?}");
+}
+
+#[test]
+fn a_host_that_restores_in_the_place_of_a_member_names_its_projects_and_keeps_their_data_known() {
+    let mut intent = cluster(3);
+    set_footprint(&mut intent, 2, &with_db(false));
+    let mut report = overlay_api::RecoveryReport::default();
+    let mut intent =
+        before_replacement(intent, &overlay_api::model::Node { id: node_id(9), ..node(2) }, &mut report);
+    intent.nodes.remove(&node_id(2));
+    assert_eq!(hosts_with_data(&intent), ["host-2"]);
+    assert!(report.unrecovered.concat().contains("project shop had on the former node host-2"), "{report:?}");
 }

@@ -189,13 +189,23 @@ impl Supervisor {
         });
         let (journal, machine) = opened.await?.map_err(|error| describe(&error))?;
         let (intent, secrets) = (machine.intent(), machine.secrets());
+        let trail = machine.trail();
         let config = config(self.rank()).validate().map_err(|error| error.to_string())?;
         let connections = self.connections.clone();
         let log_store = LogStore::new(self.me, journal);
         let raft = Raft::new(self.me, Arc::new(config), connections.clone(), log_store, machine);
         let raft = raft.await.map_err(|error| error.to_string())?;
         let published = watch_stream::publish(intent.clone());
-        Ok(RunningRaft { raft, intent, secrets, published, connections, removal: Arc::default() })
+        Ok(RunningRaft {
+            raft,
+            intent,
+            secrets,
+            trail,
+            dissent: Arc::default(),
+            published,
+            connections,
+            removal: Arc::default(),
+        })
     }
 
     /// The number of managers whose ids are lower than this one's.

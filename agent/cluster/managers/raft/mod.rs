@@ -10,6 +10,7 @@
 //! | `requests` | commands and reads: the leader processes them, other managers forward them |
 //! | `majority` | checks whether a majority of the managers answers |
 //! | `voters` | changes the members of the Raft group, as the intent names the managers |
+//! | `forks` | compares the members' replicas with this manager's history |
 //! | `handover` | lets another manager lead before the leader stops |
 //! | `runtime` | the time limits of the library's requests |
 //! | `connections` | open connections to the other managers |
@@ -20,6 +21,7 @@
 
 mod connections;
 mod error;
+mod forks;
 mod handover;
 mod lifecycle;
 mod majority;

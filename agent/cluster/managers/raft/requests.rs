@@ -32,6 +32,9 @@ impl ManagerRole {
     /// # Errors
     /// Every kind of [`RaftRequestError`], within a few seconds.
     pub async fn propose(&self, command: &Command) -> Result<CommandResult, RaftRequestError> {
+        if let Some(refusal) = self.refuse_if_behind(command) {
+            return Ok(refusal);
+        }
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let running = self.running()?;

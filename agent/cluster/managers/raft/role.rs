@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use openraft::{EmptyNode, Raft, RaftMetrics};
 use overlay_api::model::NodeId;
-use overlay_core::cluster::intent::{Intent, Secrets, State};
+use overlay_core::cluster::intent::{Dissent, Intent, Secrets, State, Trail};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -53,6 +53,8 @@ pub(in crate::managers) struct RunningRaft {
     pub(in crate::managers) raft: Raft<TypeConfig>,
     pub(in crate::managers) intent: watch::Receiver<Arc<Intent>>,
     pub(in crate::managers) secrets: watch::Receiver<Arc<Secrets>>,
+    pub(super) trail: watch::Receiver<Trail>,
+    pub(super) dissent: Arc<parking_lot::Mutex<Dissent>>,
     /// The intent, prepared for followers.
     pub(in crate::managers) published: watch::Receiver<Arc<PublishedIntent>>,
     pub(super) connections: ManagerConnections,

@@ -10,7 +10,9 @@ use overlay_core::cluster::intent::{Intent, Revision, Witness};
 
 use super::client::{ask, is_earlier_release};
 use super::recall::Recall;
+use crate::follower::IntentLog;
 use crate::identity::{Identity, IdentityError};
+use crate::managers::ManagerRole;
 use crate::peers::MAX_CONCURRENT;
 use crate::peers::client::ClientError;
 use crate::peers::wire::ReplicaResponse;
@@ -26,13 +28,13 @@ pub struct Inquiry {
     pub(super) witnesses: Vec<Witness>,
     /// The nodes that the old intent or a witness names and that have not answered, with the reason.
     silent: BTreeMap<NodeId, (Node, String)>,
-    /// The number of witnesses whose managers still have a majority.
-    with_managers: usize,
+    /// The witnesses whose managers still have a majority.
+    with_managers: BTreeSet<NodeId>,
 }
 
 impl Inquiry {
-    /// Asks all nodes of `old`, and those that they know, in the name of `identity`. `me` describes this node, and `own` is
-    /// its replica if it has one.
+    /// Asks all nodes of `old`, and those that they know, in the name of `identity`. `me` describes this node, and `own` has
+    /// its replica if that counts.
     ///
     /// # Errors
     /// The identity is not usable.
@@ -40,11 +42,16 @@ impl Inquiry {
         identity: &Identity,
         me: &Node,
         old: &Intent,
-        own: Option<Arc<Intent>>,
+        own: Option<&dyn IntentLog>,
     ) -> Result<Self, IdentityError> {
         let tls = identity.client_config()?;
         let mut inquiry = Self::default();
-        inquiry.witnesses.extend(own.map(|intent| Witness { node: me.id, addr: me.addr, intent }));
+        inquiry.witnesses.extend(own.map(|log| Witness {
+            node: me.id,
+            addr: me.addr,
+            intent: Arc::clone(&log.watch().borrow()),
+            is_forked: log.fork().is_some(),
+        }));
         let mut asked = BTreeSet::from([me.api_addr()]);
         let mut heard = BTreeSet::from([me.id]);
         for _ in 0..ROUNDS {
@@ -76,17 +83,31 @@ impl Inquiry {
         Ok(inquiry)
     }
 
-    fn add(&mut self, node: NodeId, asked: &Node, ReplicaResponse { intent, has_managers }: ReplicaResponse) {
+    fn add(&mut self, node: NodeId, asked: &Node, response: ReplicaResponse) {
+        let ReplicaResponse { mut intent, has_managers, is_forked } = response;
+        // Equal replicas may have their marks from managers of different releases.
+        intent.mark = None;
         // Most replicas are equal, and each may have megabytes.
         let known = self.witnesses.iter().find(|witness| *witness.intent == intent);
         let intent = known.map_or_else(|| Arc::new(intent), |known| Arc::clone(&known.intent));
-        self.witnesses.push(Witness { node, addr: asked.addr, intent });
-        self.with_managers += usize::from(has_managers);
+        self.witnesses.push(Witness { node, addr: asked.addr, intent, is_forked });
+        if has_managers {
+            self.with_managers.insert(node);
+        }
+    }
+
+    /// Adds what this manager knows of forks. A node of an earlier release cannot tell that itself.
+    pub fn note_forks(&mut self, role: &ManagerRole) {
+        for witness in &mut self.witnesses {
+            witness.is_forked |= role.forked_at(witness.node) == Some(Revision::of(&witness.intent));
+        }
     }
 
     /// Whether most witnesses still have managers. The restore is then a test, or a mistake.
     pub(super) fn has_other_managers(&self) -> bool {
-        self.with_managers > self.witnesses.len() / 2
+        let has_managers =
+            |witness: &&Witness| !witness.is_forked && self.with_managers.contains(&witness.node);
+        self.witnesses.iter().filter(has_managers).count() > self.witnesses.len() / 2
     }
 
     /// Names the nodes that have not answered, and returns whom the manager `me` of the new `intent` has to call.

@@ -5,12 +5,14 @@
 //! | `backup` | writes and reads backups |
 //! | `inquiry` | asks the nodes for their replicas before the new epoch starts |
 //! | `recall` | tells the nodes afterwards where their manager is, and recovers from those that come late |
+//! | `roll_call` | lets the leader look after members that it does not hear |
 //! | `client`, `routes` | how both ask a node, and how it answers |
 
 mod backup;
 mod client;
 mod inquiry;
 mod recall;
+mod roll_call;
 mod routes;
 
 use std::time::SystemTime;
@@ -18,6 +20,7 @@ use std::time::SystemTime;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{Backup, RecoveryReport};
 use overlay_core::cluster::intent::{Cluster, Command, Intent, Recovered, State, apply, recover};
+use overlay_core::projects::before_replacement;
 
 pub use self::backup::backup;
 pub(super) use self::backup::state_of;
@@ -82,6 +85,7 @@ impl Restoration {
         let me = node.id;
         let Recovered { intent, epoch, newest, vouched, mut report } =
             recover(&intent, me, &inquiry.witnesses, unix_seconds());
+        let intent = before_replacement(intent, &node, &mut report);
         let mut state = State::default();
         apply(&mut state, &Command::Restore { state: Box::new(State { intent, secrets }), node, epoch })?;
         let recall = inquiry.conclude(me, &state.intent, newest, &vouched, &mut report);

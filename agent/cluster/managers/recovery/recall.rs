@@ -104,6 +104,7 @@ impl Recall {
 }
 
 /// Calls the nodes of the stored [`Recall`].
+#[derive(Clone)]
 pub struct RecallTask {
     /// The address at which the nodes reach this manager.
     pub addr: SocketAddr,
@@ -177,7 +178,7 @@ impl RecallTask {
     }
 
     /// Tells a node where this manager is. Returns its leftovers once it follows.
-    async fn tell(&self, node: &Node, epoch: u64) -> anyhow::Result<Leftovers> {
+    pub(super) async fn tell(&self, node: &Node, epoch: u64) -> anyhow::Result<Leftovers> {
         let tls = self.credentials.client_config();
         let mut connection = Connection::open(node.api_addr(), &tls, server_name()).await?;
         anyhow::ensure!(connection.node() == Some(node.id), "another node answers there");

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_api::model::Node;
 use overlay_core::cluster::intent::{Intent, Leftovers, Revision};
 use tokio::time::timeout;
 
 use crate::follower::IntentLog;
 use crate::managers::ManagerRole;
-use crate::peers::table::{RECALL, REPLICA};
+use crate::peers::table::{MANAGERS, RECALL, REPLICA};
 use crate::peers::wire::{RecallRequest, ReplicaResponse};
 use crate::peers::{AnswerError, Answers, Asker};
 
@@ -27,12 +28,23 @@ pub(in crate::managers) fn add_answers(answers: &mut Answers, log: Arc<dyn Inten
     let context = Context { log, role };
     answers.add(REPLICA, &context, replica);
     answers.add(RECALL, &context, recall);
+    answers.add(MANAGERS, &context, |Context { log, .. }, (), _| async move {
+        let has_managers = log.status().borrow().brings_changes();
+        Ok(if has_managers {
+            log.watch().borrow().managers().map(Node::api_addr).collect()
+        } else {
+            Vec::new()
+        })
+    });
 }
 
-async fn replica(Context { log, .. }: Context, (): (), _: Asker) -> Result<ReplicaResponse, AnswerError> {
-    let has_managers = matches!(timeout(TIMEOUT, log.read()).await, Ok(Ok(_)));
+async fn replica(Context { log, role }: Context, (): (), _: Asker) -> Result<ReplicaResponse, AnswerError> {
+    // The node may not have noticed yet that its manager went back.
+    let (read, _) = tokio::join!(timeout(TIMEOUT, log.read()), timeout(TIMEOUT, log.descent()));
+    let is_forked = log.fork().is_some();
+    let has_managers = matches!(read, Ok(Ok(_))) && !is_forked && role.behind().is_none();
     let intent = Intent::clone(&log.watch().borrow());
-    Ok(ReplicaResponse { intent, has_managers })
+    Ok(ReplicaResponse { intent, has_managers, is_forked })
 }
 
 async fn recall(
@@ -53,7 +65,8 @@ async fn recall(
             role.note_address(caller, manager);
         }
         // A node that has managers does not leave them for a stranger.
-        if intent.is_manager(caller) || !link.reachable || link.majority.is_lost() {
+        if intent.is_manager(caller) || !link.reachable || link.majority.is_lost() || role.behind().is_some()
+        {
             log.recall(manager);
         }
     }

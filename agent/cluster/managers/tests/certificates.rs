@@ -82,7 +82,7 @@ async fn a_removed_node_is_disconnected_and_cannot_connect_again() {
     let (peer, server) = serve_worker(other, &applied).await;
     let addr = SocketAddr::new(peer.addr, peer.api_port);
     let mut open = Connection::open(addr, &removed_tls, server_name()).await.unwrap();
-    let request = AppliedRequest { version: 0, wait: Duration::ZERO };
+    let request = AppliedRequest { version: 0, wait: Duration::ZERO, mark: None };
     open.post(APPLIED, &request).await.unwrap();
 
     manager.log.propose(Command::RemoveNode { id: removed.node, force: false }).await.unwrap();

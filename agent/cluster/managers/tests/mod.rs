@@ -10,6 +10,7 @@
 //! | `several_managers` | loss of a leader, of the majority and of a log |
 //! | `role_changes` | promotion, demotion and removal of managers |
 //! | `watch_stream` | the stream that carries the intent to followers |
+//! | `forks` | a manager whose disk went back |
 //! | `timeouts` | managers that stop answering |
 //! | `peers` | queries between any two nodes |
 //! | `releases`, `mixed_versions` | what earlier releases have stored; nodes of a later version |
@@ -20,6 +21,7 @@ mod certificates;
 mod cluster;
 mod constraints;
 mod fanout;
+mod forks;
 mod mixed_versions;
 pub(super) mod peers;
 mod releases;
@@ -45,7 +47,8 @@ use tokio::time::timeout;
 use super::{CaRotation, ManagerRole, ManagerRoleTask, NewCluster, init_cluster, serve};
 use crate::follower::testing::{network, node};
 use crate::follower::{
-    Follower, IntentLog, JoinError, Majority, NewMembership, ProposeError, Renewal, join, stored_intent,
+    Follower, IntentLog, JoinError, Majority, NewMembership, ProposeError, Renewal, add_applied_answer, join,
+    stored_intent,
 };
 use crate::identity::{Credentials, Identity};
 use crate::peers::{Answers, Exclusion, Peers, Route, Server, add_common_answers};
@@ -206,8 +209,9 @@ async fn start_server(
     credentials: &Arc<Credentials>,
 ) -> Server {
     let mut answers = Answers::default();
-    add_common_answers(&mut answers, &apply_at_once(log.watch()));
+    add_common_answers(&mut answers);
     let log = Arc::clone(log) as Arc<dyn IntentLog>;
+    add_applied_answer(&mut answers, Arc::clone(&log), apply_at_once(log.watch()));
     serve(listen, log, Arc::clone(credentials), role.clone(), answers, Arc::new(|_| None)).await.unwrap()
 }
 

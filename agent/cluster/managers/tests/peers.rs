@@ -15,13 +15,8 @@ pub(in crate::managers) async fn serve_worker(
     applied: &watch::Sender<u64>,
 ) -> (Node, Server) {
     let mut answers = Answers::default();
-    add_common_answers(&mut answers, &applied.subscribe());
+    add_common_answers(&mut answers);
     answers.add(TRAFFIC, &(), |(), (), _| async { Ok(traffic()) });
-    serve_answers(worker, answers).await
-}
-
-/// Starts a worker's API server with these handlers. Returns the worker's node, with the server's port.
-pub(super) async fn serve_answers(worker: Worker, answers: Answers) -> (Node, Server) {
     let Worker { membership, store, log, .. } = worker;
     let id = membership.identity.node;
     let known = log.watch().borrow().nodes[&id].clone();
@@ -29,7 +24,9 @@ pub(super) async fn serve_answers(worker: Worker, answers: Answers) -> (Node, Se
     let credentials = credentials_of(&membership.identity);
     // The manager role ends when this function returns. The worker does not need it.
     let (role, _role_task) = ManagerRole::start(Arc::clone(&credentials), store, log.watch());
-    let server = serve(listen, Arc::new(log), credentials, role, answers, Arc::new(|_| None)).await.unwrap();
+    let log: Arc<dyn IntentLog> = Arc::new(log);
+    add_applied_answer(&mut answers, Arc::clone(&log), applied.subscribe());
+    let server = serve(listen, log, credentials, role, answers, Arc::new(|_| None)).await.unwrap();
     (Node { api_port: server.local_addr().port(), ..known }, server)
 }
 

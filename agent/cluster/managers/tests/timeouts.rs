@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
+use overlay_core::cluster::codec;
+use overlay_core::cluster::intent::Descent;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -55,6 +57,12 @@ async fn a_follower_gives_up_a_manager_that_sends_nothing() {
     let silent = tokio::spawn(async move {
         let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
         let mut request = [0; 1024];
+        // The first request asks about the history.
+        let _ = stream.read(&mut request).await.unwrap();
+        let body = codec::encode(&Descent::Continues).unwrap();
+        let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", body.len());
+        stream.write_all(&[head.as_bytes(), &body].concat()).await.unwrap();
+        let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
         let _ = stream.read(&mut request).await.unwrap();
         let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
         let line = r#"{"whole":"#.to_owned() + &serde_json::to_string(&Intent::default()).unwrap() + "}\n";

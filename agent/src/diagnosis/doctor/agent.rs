@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use overlay_api::text::Hinted;
 use overlay_core::diagnosis::doctor::{AgentObservation, Certificate, ManagerContact};
 use overlay_core::services::declared;
-use overlayd_cluster::follower::{Majority, ManagerLink};
+use overlayd_cluster::follower::{Majority, ManagerLink, ProposeError};
 use overlayd_cluster::managers::Recall;
 use overlayd_cluster::store::Store;
 
@@ -35,8 +35,13 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
         let keys = declared::used_from_image(&intent, &attachment.endpoint)?;
         Some((attachment.endpoint.name.to_string(), keys))
     });
+    let own_fork = member.log.fork().map(|manager| ProposeError::Forked(manager).to_string());
     AgentObservation {
         not_the_node,
+        is_stopped_by_fork: own_fork.is_some() || member.role.behind().is_some(),
+        fork: member.role.describe_fork().or(own_fork),
+        unreached_managers: member.unreached_managers.borrow().clone(),
+        address_refusal: if link.brings_changes() { member.address.borrow().refusal.clone() } else { None },
         excluded: link.excluded.map(|excluded| Hinted::new(excluded.to_string(), excluded.hint())),
         underlay_error: local.underlay_error.clone(),
         certificate: intent

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Node, NodeId, Role};
 use overlay_api::{ApiError, ClusterInitialized, ClusterRestore, ErrorCode};
-use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::intent::{FORK_HINT, Intent};
 use overlayd_cluster::managers::{Inquiry, Restoration, force_new_cluster_with};
 use overlayd_kernel::netlink::Netlink;
 
@@ -69,6 +69,9 @@ async fn restore_on_member(
     if !is_same_cluster {
         return Err(already_member(&intent));
     }
+    if let Some(cause) = member.role.describe_fork() {
+        return conflict(&cause, FORK_HINT);
+    }
     if member.log.read().await.is_ok() {
         return Err(already_member(&intent).hint(
             "its managers answer, so nothing is lost; a restore undoes no change: to undo one, change it back",
@@ -98,7 +101,8 @@ async fn restore_on_member(
              `overlayctl cluster leave --force` on every node, restore this backup, and let the others join again",
         );
     }
-    let inquiry = Inquiry::hold(restoration.identity(), &node, restoration.intent(), Some(intent)).await?;
+    let inquiry =
+        Inquiry::hold(restoration.identity(), &node, restoration.intent(), Some(&*member.log)).await?;
     let join_token = restoration.token().to_string();
     let report =
         context.restart_with(Vec::new(), move |store| Ok(restoration.store(store, &inquiry)?)).await?;
@@ -116,7 +120,10 @@ pub(crate) async fn force_new_cluster(context: &Context) -> Result<ClusterInitia
             .hint("run it on a remaining manager; if there is none, restore a backup with `overlayctl cluster restore`"));
     }
     let (identity, node) = (context.identity(&intent)?, own_description(&member, &intent)?);
-    let inquiry = Inquiry::hold(&identity, &node, &intent, None).await?;
+    // The replica knows more than the log if only the log went back.
+    let own = member.log.fork().and(Some(&*member.log));
+    let mut inquiry = Inquiry::hold(&identity, &node, &intent, own).await?;
+    inquiry.note_forks(&member.role);
     let report =
         context.restart_with(Vec::new(), move |store| Ok(force_new_cluster_with(store, &inquiry)?)).await?;
     let member = context.member()?;

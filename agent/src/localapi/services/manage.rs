@@ -14,6 +14,7 @@ use overlay_core::containers::attach;
 use overlay_core::projects::wanted_backends;
 use overlay_core::services::declared::Members;
 use overlay_core::services::declared::overruled;
+use overlayd_cluster::follower::OTHER_HISTORY;
 use overlayd_cluster::peers::table::APPLIED;
 use overlayd_cluster::peers::wait_until_applied;
 use overlayd_cluster::peers::wire::AppliedRequest;
@@ -174,15 +175,20 @@ pub(crate) async fn confirm(
     let member = context.member()?;
     let OtherNodes { alive, down } = other_nodes(&member);
     let mut applied = member.applied.clone();
-    let request = AppliedRequest::new(version, wait.duration());
+    let mut request = AppliedRequest::new(version, wait.duration());
+    request.mark = member.intent().mark;
     let (own, mut answers) = tokio::join!(
         wait_until_applied(&mut applied, version, wait.duration()),
         member.peers.ask_each(alive, APPLIED, &request),
     );
     answers.extend(member.intent().nodes.get(&member.node).map(|node| (node.clone(), Ok(own))));
     let mut outcome = ConfirmResponse { down, ..ConfirmResponse::default() };
-    for (Node { hostname, .. }, answer) in answers {
+    for (Node { id, hostname, .. }, answer) in answers {
         match answer {
+            // A node of an earlier release does not know that itself.
+            Ok(_) if member.role.forked_at(id).is_some() => {
+                outcome.missing.push(UnconfirmedNode { hostname, cause: OTHER_HISTORY.to_owned() })
+            }
             Ok(held) if held >= version => outcome.confirmed.push(hostname),
             Ok(_) => outcome
                 .missing

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use overlay_api::model::{Node, NodeId};
-use overlay_core::cluster::intent::{Intent, Revision};
+use overlay_core::cluster::intent::{Intent, Position};
 use overlay_core::policies::Lag;
 use overlayd_cluster::follower::ManagerLink;
 use overlayd_cluster::gossip::Snapshot;
@@ -58,7 +58,7 @@ impl LagWatch {
     }
 
     async fn ask(&self, witness: &Node, intent: &Intent) {
-        let answer = self.peers.ask_for_policies(witness, Revision::of(intent), Duration::ZERO).await;
+        let answer = self.peers.ask_for_policies(witness, Position::of(intent), Duration::ZERO).await;
         if let Some(lag) = Lag::of(intent, &witness.hostname, &answer) {
             self.lag.send_replace(Some(lag));
         }

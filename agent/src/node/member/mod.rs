@@ -18,7 +18,9 @@ use overlay_core::cluster::intent::{Command, Intent};
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::policies::Lag;
-use overlayd_cluster::follower::{Follower, IntentLog, ProposeError, Renewal, stored_intent};
+use overlayd_cluster::follower::{
+    Follower, IntentLog, ManagerSearch, ProposeError, Renewal, add_applied_answer, stored_intent,
+};
 use overlayd_cluster::gossip::{FactsKey, Gossip, GossipConfig, GossipPeer, Keys, Signer, Snapshot};
 use overlayd_cluster::granted::GrantedFacts;
 use overlayd_cluster::identity::{Credentials, Identity};
@@ -64,6 +66,7 @@ pub struct Member {
     /// The version of the intent that this node has applied to the kernel.
     applied: watch::Sender<u64>,
     lag: watch::Receiver<Option<Lag>>,
+    unreached_managers: watch::Receiver<Vec<String>>,
     gossip: Gossip,
     intent: watch::Receiver<Arc<Intent>>,
     facts: GrantedFacts,
@@ -97,7 +100,8 @@ impl Member {
         let (role, role_task) = ManagerRole::start(Arc::clone(&credentials), store.clone(), log.watch());
         let applied = watch::Sender::new(0);
         let facts_cell = Arc::new(OnceLock::new());
-        add_common_answers(&mut answers, &applied.subscribe());
+        add_common_answers(&mut answers);
+        add_applied_answer(&mut answers, Arc::clone(&log), applied.subscribe());
         let server = managers::serve(
             listen,
             Arc::clone(&log),
@@ -125,6 +129,17 @@ impl Member {
             log: Arc::clone(&log),
             store: store.clone(),
         };
+        let roll_call = {
+            let (recall, role, facts) = (recall.clone(), role.clone(), gossip.watch());
+            move || recall.clone().call_roll(role.clone(), facts.clone())
+        };
+        let search = ManagerSearch {
+            credentials: Arc::clone(&credentials),
+            log: Arc::clone(&log),
+            configured: config.join_managers.clone(),
+            unreached: watch::Sender::default(),
+        };
+        let unreached_managers = search.unreached.subscribe();
         let renewal = Renewal {
             credentials,
             log: Arc::clone(&log),
@@ -169,6 +184,8 @@ impl Member {
             ),
             tasks::spawn("address", address_watch.run(Arc::clone(&log))),
             tasks::spawn_finite("recall", recall.run()),
+            tasks::spawn("manager search", search.run()),
+            tasks::spawn_finite("roll call", role.clone().while_leading(roll_call)),
             tasks::spawn(
                 "removed nodes",
                 managers::prune_removed_nodes(node, Arc::clone(&log), store.clone()),
@@ -194,6 +211,7 @@ impl Member {
             peers,
             applied,
             lag,
+            unreached_managers,
             gossip,
             intent,
             facts,
@@ -298,6 +316,7 @@ impl Member {
             pinger: self.gossip.pinger(),
             applied: self.applied.subscribe(),
             lag: self.lag.clone(),
+            unreached_managers: self.unreached_managers.clone(),
             certificate_error: self.certificate_error.clone(),
         }
     }

@@ -21,6 +21,7 @@
 //! | `limits` | what a node may ask for: its address, a worker's ports and quotas |
 //! | `options` | the options of the whole cluster |
 //! | `recovery` | what the nodes' replicas add to a backup |
+//! | `history` | whether an intent continues another one |
 //! | `delta` | the difference between two intents |
 
 mod apply;
@@ -35,6 +36,7 @@ mod drains;
 mod encryption;
 mod error;
 mod floating;
+mod history;
 mod levels;
 mod limits;
 mod maps;
@@ -78,9 +80,11 @@ pub use error::policy::PolicyError;
 pub use error::service::ServiceError;
 pub use error::trust::TrustError;
 pub use floating::{FloatingCommand, MAX_FLOATING};
+pub use history::{Descent, Dissent, FORK_HINT, Mark, Position, Trail};
 pub use maps::{Change, Indexed, IndexedMap, NetworkKey, ServiceKey, SharedMap};
 pub use members::MAX_MANAGERS;
 pub use policies::{MAX_POLICIES, MAX_RULES, PolicyCommand};
+pub(crate) use recovery::report_projects_of;
 pub use recovery::{Leftovers, Recovered, Witness, recover};
 pub use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};
@@ -91,6 +95,9 @@ pub use subnets::warning_of_docker_pool;
 pub struct Intent {
     /// The version. Each command that changes something raises it by one.
     pub version: u64,
+    /// What tells this version from the same one of another history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Mark>,
     /// The cluster's id, CA certificates and gossip keys; `None` before [`Command::InitCluster`].
     pub cluster: Option<Cluster>,
     /// The nodes that are members of the cluster.

@@ -8,13 +8,21 @@ use overlay_api::model::{Availability, NodeId};
 use super::examination::{Examination, Paths};
 use super::kinds::FindingKind;
 use super::text::list;
-use crate::cluster::facts::{Knock, Path};
+use crate::cluster::facts::{Knock, NodeFact, Path};
 use crate::datapath::tunnel::public_address;
 use crate::projects::ProjectRecord;
 
 /// The cure for a node whose handshakes WireGuard takes for replays, unless the node has found it by itself.
 pub(super) const AFTER_CLOCK_STEP: &str =
     "if the port is open and a node's clock was set back, run `overlayctl node rotate-key` on that node";
+
+/// The text, the effect and the hint for a node whose new address the managers do not have.
+pub(super) const ADDRESS_CHANGED: [&str; 3] = [
+    "the host has a new address, and the managers still list its former one",
+    "other nodes look for the agent at the former address",
+    "if another node is listed at the new address, start its agent, or run `overlayctl node rm` for it; nodes that have \
+     swapped addresses need this version of Overlay",
+];
 
 /// Why a node does not answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +37,8 @@ pub(super) enum Absence {
     Frozen,
     /// Only its data path answers, and the reason is not known.
     Unheard,
+    /// Gossip hears it at another address than the intent has.
+    Moved,
 }
 
 /// The nodes that do not answer, and since when, if that is known.
@@ -59,8 +69,14 @@ fn absence(examination: &Examination<'_>, node: NodeId, paths: &[&Path]) -> Opti
     // Gossip needs seconds to miss a host. A single node that misses it may have a fault of its own.
     let witnesses = (examination.intent.nodes.len() - 1).min(2);
     let is_cut_off = knocked.len() >= witnesses && knocked.iter().all(|path| path.is_silent);
+    let has_moved = |fact: &NodeFact| {
+        fact.vtep != examination.intent.nodes[&node].addr
+            || fact.report.symptoms.iter().any(|symptom| FindingKind::AddressChanged.is(&symptom.kind))
+    };
     if any_knock(Knock::Open) || any_knock(Knock::Untrusted) {
         None
+    } else if !is_cut_off && alive.contains(&node) && view.node(node).is_some_and(has_moved) {
+        Some(Absence::Moved)
     } else if any_knock(Knock::Stalls) {
         Some(Absence::Frozen)
     } else if knocked.iter().any(|path| [path.api, path.gossip_tcp] == [Knock::Refused; 2]) {
@@ -160,6 +176,9 @@ fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeI
             "the host accepts connections, but the agent does not answer them",
             "run `systemctl restart overlayd` there; look for a lack of memory or a disk that hangs",
         ),
+        Absence::Moved => {
+            (FindingKind::AddressChanged, "runs at a new address", ADDRESS_CHANGED[0], ADDRESS_CHANGED[2])
+        }
         Absence::Stopped => (
             FindingKind::AgentAway,
             "does not run",
@@ -177,10 +196,14 @@ fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeI
     Finding {
         summary: format!("On {}, the agent {state}", list(&place.nodes)),
         evidence: vec![evidence.to_owned()],
-        affected: format!(
-            "{} get no checks and find no new names, and no container can start",
-            examination.endpoints_on(nodes.iter().copied())
-        ),
+        affected: if absence == Absence::Moved {
+            ADDRESS_CHANGED[1].to_owned()
+        } else {
+            format!(
+                "{} get no checks and find no new names, and no container can start",
+                examination.endpoints_on(nodes.iter().copied())
+            )
+        },
         hint: hint.to_owned(),
         ..kind.finding(place)
     }

@@ -9,10 +9,12 @@ use overlay_api::model::Seconds;
 use overlay_api::text::Hinted;
 use overlay_api::{FailedAction, FirewallProblem, IgnoredLabels};
 
+use super::absent::ADDRESS_CHANGED;
 use super::kinds::FindingKind;
 use super::stale::outdated_policies;
 use super::symptoms::{shown_by, symptom};
 use crate::cluster::facts::Symptom;
+use crate::cluster::intent::FORK_HINT;
 use crate::policies::Lag;
 
 /// What an agent knows about itself. The default is a healthy member.
@@ -34,6 +36,14 @@ pub struct AgentObservation {
     pub manager_error: Option<String>,
     /// Whether changes can be made, and reach the node.
     pub managers: ManagerContact,
+    /// What shows that this manager, or the node's, lacks changes that members have applied.
+    pub fork: Option<String>,
+    /// Whether that keeps the node from making or receiving changes.
+    pub is_stopped_by_fork: bool,
+    /// The new managers that other members name, each with the reason why the node cannot follow it.
+    pub unreached_managers: Vec<String>,
+    /// Why the managers have not accepted the node's new address.
+    pub address_refusal: Option<String>,
     /// What shows that the node has missed a change of the policies.
     pub lag: Option<Lag>,
     /// The changes to the kernel that fail.
@@ -84,6 +94,9 @@ impl AgentObservation {
             self.membership(),
             self.manager_role(),
             self.certificate(),
+            self.fork(),
+            self.replaced_managers(),
+            self.address(),
             self.managers(),
             outdated_policies(self.lag.as_ref()),
             self.kernel(),
@@ -110,6 +123,28 @@ impl AgentObservation {
         let causes = [&in_no_cluster, &self.not_the_node, &self.excluded, &no_underlay];
         let Hinted { cause, hint, .. } = causes.into_iter().flatten().next()?;
         Some(symptom(FindingKind::NotMember, [cause, "containers here reach no other host", hint]))
+    }
+
+    fn fork(&self) -> Option<Symptom> {
+        let texts = [
+            "the cluster's history has forked: a manager is behind its members",
+            "those members keep what they have, and take no changes from that manager",
+            FORK_HINT,
+        ];
+        shown_by(self.fork.clone(), symptom(FindingKind::ManagerBehind, texts))
+    }
+
+    fn replaced_managers(&self) -> Option<Symptom> {
+        let texts = [
+            "the managers were replaced while the node was away, and the new ones cannot be reached",
+            "changes do not arrive, and the node may lack the current key for gossip",
+            "let the node reach one of these addresses over TCP; it then follows by itself",
+        ];
+        shown_by(self.unreached_managers.clone(), symptom(FindingKind::ManagersReplaced, texts))
+    }
+
+    fn address(&self) -> Option<Symptom> {
+        shown_by(self.address_refusal.clone(), symptom(FindingKind::AddressChanged, ADDRESS_CHANGED))
     }
 
     fn manager_role(&self) -> Option<Symptom> {
@@ -156,7 +191,8 @@ impl AgentObservation {
                 let texts = [
                     "no manager can be followed",
                     "changes to networks and services do not arrive",
-                    "run `overlayctl doctor` on a manager, and check that its port is open",
+                    "run `overlayctl doctor` on a manager, and check that its port is open; if all managers were replaced, name a new one \
+                     in the setting `join_managers`, and restart the agent",
                 ];
                 shown_by([format!("{addr}: {cause}")], symptom(FindingKind::NoManager, texts))
             }

@@ -123,6 +123,8 @@ kinds! {
         AgentTooOld = "agent_too_old", Error, "The node has gone back to a version below the cluster's level.";
         NotMember = "not_member", Error, "The host has not joined, was removed, is a clone, or lacks its address.",
             hides [NoManager, NoMajority];
+        AddressChanged = "address_changed", Error, "The node has a new address, and the managers still list its former one.",
+            hides [PathBlocked, DataPortBlocked, TunnelBlocked, GossipPortBlocked, ApiPortBlocked, NodeCutOff];
         ManagerStopped = "manager_stopped", Error, "The node's manager role has failed.";
         DiskFull = "disk_full", Error, "The disk of the state directory is 95 % full, and has less than 100 MiB free.",
             mild if "at least 1 MiB is free", hides [ManagerStopped];
@@ -179,13 +181,19 @@ kinds! {
             "The last recovery has not brought back a network, a service, or what only an absent node knows.";
     }
     Managers {
+        ManagerBehind = "manager_behind", Error,
+            "A manager lacks changes that members have applied, because [its disk went back](../how-to/recover.md#after-a-snapshot). It comes before all other findings.",
+            hides [NoManager, NoMajority, PoliciesOutdated, GossipPortBlocked, AgentAway, EndpointRejected];
+        ManagersReplaced = "managers_replaced", Error,
+            "The managers were replaced while a node was away, and it cannot reach the new ones.",
+            hides [NoManager, NoMajority, GossipPortBlocked, CertificateRefused];
         NoMajority = "no_majority", Error, "No majority of the managers answers, so the cluster cannot be changed.",
             follows from SEPARATING;
         NoManager = "no_manager", Error, "A node follows no manager, so changes do not reach it.", follows from SEPARATING;
     }
     Service {
         ServiceDown = "service_down", Error,
-            "No container serves of a service that [should run](compose-commands.md#what-should-run). It comes before all other findings.";
+            "No container serves of a service that [should run](compose-commands.md#what-should-run). Only `manager_behind` comes before it.";
         ReplicasMissing = "replicas_missing", Warning, "A service of a project runs fewer containers than were deployed, spares included.";
         ReplicasSurplus = "replicas_surplus", Warning,
             "A service of a project runs more containers than were deployed, as after the return of a host that was left out.";

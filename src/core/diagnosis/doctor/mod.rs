@@ -156,6 +156,15 @@ fn explain(
     findings.extend(of_settings);
     symptoms::add_findings(examination, absent, &mut findings);
     let mut findings = [projects::findings(examination, absent, &findings), findings].concat();
-    findings.sort_by_key(|finding| Reverse(finding.severity));
+    // These come before other errors, the last one first: an outdated intent or address makes much else look broken.
+    let first = [
+        FindingKind::AddressChanged,
+        FindingKind::ManagersReplaced,
+        FindingKind::ServiceDown,
+        FindingKind::ManagerBehind,
+    ];
+    findings.sort_by_key(|finding| {
+        Reverse((finding.severity, first.iter().position(|kind| kind.is(&finding.kind))))
+    });
     findings.into_iter().map(text::printable).collect()
 }

@@ -10,7 +10,7 @@ use overlay_api::text::Hinted;
 use super::absent::AFTER_CLOCK_STEP;
 use super::text::list;
 use super::{AgentObservation, ManagerContact};
-use crate::cluster::intent::Intent;
+use crate::cluster::intent::{FORK_HINT, Intent};
 
 /// How far a member has come.
 pub struct Progress<'a> {
@@ -53,6 +53,11 @@ pub struct FactsProgress<'a> {
 impl Progress<'_> {
     /// The reasons why the node is not ready, one line each.
     pub fn waiting_for(&self, agent: &AgentObservation) -> Vec<String> {
+        if let Some(cause) = &agent.fork
+            && agent.is_stopped_by_fork
+        {
+            return vec![format!("a recovery: {cause}: {FORK_HINT}")];
+        }
         let own = match &agent.not_the_node {
             // Everything else follows from it, and its hints would mislead.
             Some(Hinted { cause, hint, .. }) => vec![format!("the underlay: {cause}: {hint}")],

@@ -7,7 +7,7 @@ use openraft::{
     CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Membership, StoredMembership, Vote,
 };
 use overlay_api::model::NodeId;
-use overlay_core::cluster::intent::{State, apply};
+use overlay_core::cluster::intent::{State, Trail, apply};
 
 use super::journal::{Journal, JournalKey};
 use super::snapshot::SnapshotContents;
@@ -48,7 +48,7 @@ pub(in crate::managers::raft) fn create_log_in(
     let first = LogId::new(CommittedLeaderId::new(1, manager), 1);
     let voters = Membership::new(vec![[manager].into()], BTreeMap::from([(manager, EmptyNode {})]));
     let membership = StoredMembership::new(Some(first), voters);
-    let contents = SnapshotContents { last_log_id: Some(first), membership, state };
+    let contents = SnapshotContents { last_log_id: Some(first), membership, state, trail: Trail::default() };
     let snapshot = contents.encode().map_err(|error| journal.damaged(error.to_string()))?;
     journal.reset(&[
         (JournalKey::Vote, journal.encode("the vote", &Vote::new_committed(1, manager))?),

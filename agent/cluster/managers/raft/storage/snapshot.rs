@@ -7,7 +7,7 @@ use openraft::{LogId, NodeId, SnapshotMeta, StoredMembership};
 use overlay_api::hex;
 use overlay_api::model::Level;
 use overlay_core::cluster::codec;
-use overlay_core::cluster::intent::State;
+use overlay_core::cluster::intent::{State, Trail};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,9 @@ pub(super) struct SnapshotContents<N: NodeId> {
     pub(super) membership: StoredMembership<N, openraft::EmptyNode>,
     /// The state after that entry.
     pub(super) state: State,
+    /// The marks of the versions up to that state.
+    #[serde(default, skip_serializing_if = "Trail::is_empty")]
+    pub(super) trail: Trail,
 }
 
 /// Why a snapshot cannot be read or written.
@@ -86,6 +89,7 @@ mod tests {
             last_log_id: Some(LogId::new(openraft::CommittedLeaderId::new(3, 1), 7)),
             membership: StoredMembership::default(),
             state: State::default(),
+            trail: Trail::default(),
         }
     }
 

@@ -11,7 +11,7 @@ use openraft::{
     AnyError, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
     StorageIOError, StoredMembership,
 };
-use overlay_core::cluster::intent::{Intent, Reply, Secrets, State, apply};
+use overlay_core::cluster::intent::{Intent, Reply, Secrets, State, Trail, apply};
 use tokio::sync::watch;
 
 use super::journal::Journal;
@@ -31,6 +31,7 @@ pub(crate) struct StateMachine<C: IntentTypeConfig> {
     applied: Option<LogId<C::NodeId>>,
     membership: Membership<C>,
     state: State,
+    trail: watch::Sender<Trail>,
     intent: watch::Sender<Arc<Intent>>,
     secrets: watch::Sender<Arc<Secrets>>,
 }
@@ -41,9 +42,11 @@ impl<C: IntentTypeConfig> StateMachine<C> {
     /// # Errors
     /// The journal cannot be read, or the snapshot is damaged or of another version.
     pub(crate) fn open(journal: Journal) -> Result<Self, StoreError> {
-        let (applied, membership, state) = match read_snapshot(&journal)? {
-            None => (None, StoredMembership::default(), State::default()),
-            Some((contents, _)) => (contents.last_log_id, contents.membership, contents.state),
+        let (applied, membership, state, trail) = match read_snapshot(&journal)? {
+            None => (None, StoredMembership::default(), State::default(), Trail::default()),
+            Some((contents, _)) => {
+                (contents.last_log_id, contents.membership, contents.state, contents.trail)
+            }
         };
         Ok(Self {
             journal,
@@ -53,6 +56,7 @@ impl<C: IntentTypeConfig> StateMachine<C> {
             intent: watch::Sender::new(Arc::new(state.intent.clone())),
             secrets: watch::Sender::new(Arc::new(state.secrets.clone())),
             state,
+            trail: watch::Sender::new(trail),
         })
     }
 
@@ -64,6 +68,11 @@ impl<C: IntentTypeConfig> StateMachine<C> {
     /// The current secrets, and all later ones. The sender ends with the state machine.
     pub(crate) fn secrets(&self) -> watch::Receiver<Arc<Secrets>> {
         self.secrets.subscribe()
+    }
+
+    /// The marks of the latest versions. Each is here before its intent is published.
+    pub(crate) fn trail(&self) -> watch::Receiver<Trail> {
+        self.trail.subscribe()
     }
 
     /// The current state.
@@ -92,7 +101,14 @@ impl<C: IntentTypeConfig> StateMachine<C> {
 
     fn apply_entry(&mut self, payload: EntryPayload<C>, log_id: &LogId<C::NodeId>) -> CommandResult {
         let outcome = match payload {
-            EntryPayload::Normal(command) => apply(&mut self.state, &command),
+            EntryPayload::Normal(command) => {
+                let before = self.state.intent.version;
+                let outcome = apply(&mut self.state, &command);
+                if self.state.intent.version != before {
+                    self.trail.send_modify(|trail| trail.extend(&mut self.state.intent, &command));
+                }
+                outcome
+            }
             EntryPayload::Blank => Ok(Reply::Done),
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(log_id.clone()), membership);
@@ -138,6 +154,7 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
             last_log_id: self.applied.clone(),
             membership: self.membership.clone(),
             state: self.state.clone(),
+            trail: self.trail.borrow().clone(),
         };
         SnapshotBuilder {
             journal: self.journal.clone(),
@@ -166,6 +183,7 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
         self.applied = contents.last_log_id;
         self.membership = contents.membership;
         self.state = contents.state;
+        self.trail.send_replace(contents.trail);
         self.publish();
         Ok(())
     }

@@ -20,10 +20,10 @@ use overlay_api::model::{
 use serde::{Deserialize, Serialize};
 
 use self::changes::{MapDelta, SetDelta};
-use super::{Block, Cluster, Grants, Intent};
+use super::{Block, Cluster, Grants, Intent, Mark};
 
-/// The revision of an intent, written `EPOCH.VERSION`. Within a cluster, intents of the same revision are equal, and
-/// the one with the higher revision is newer.
+/// The revision of an intent, written `EPOCH.VERSION`. Within a history, intents of the same revision are equal, and
+/// the one with the higher revision is newer. A [`Mark`] identifies the history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision {
     /// The cluster's [`epoch`](Cluster::epoch); 0 before the cluster exists.
@@ -79,6 +79,8 @@ pub struct WrongBase {
 pub struct IntentDelta {
     from: Revision,
     version: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    mark: Option<Mark>,
     /// The new value, if it changed. `Some(None)` means that the new intent has no cluster.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "changes::nullable")]
     cluster: Option<Option<Cluster>>,
@@ -108,6 +110,7 @@ impl IntentDelta {
         Self {
             from: Revision::of(old),
             version: new.version,
+            mark: new.mark,
             cluster: (old.cluster != new.cluster).then(|| new.cluster.clone()),
             nodes: MapDelta::between(&old.nodes, &new.nodes),
             removed: SetDelta::between(&old.removed, &new.removed),
@@ -139,6 +142,7 @@ impl IntentDelta {
             return Err(WrongBase { from: self.from, actual });
         }
         intent.version = self.version;
+        intent.mark = self.mark;
         if let Some(cluster) = self.cluster {
             intent.cluster = cluster;
         }

@@ -1,10 +1,9 @@
-//! What the constraints of recovered networks and services depend on: the cluster's level, and the labels of the nodes.
+//! What the constraints of recovered networks and services depend on: the cluster's level.
 
-use overlay_api::model::{Labels, Level};
+use overlay_api::model::Level;
 
-use super::RecoveryReport;
 use super::sources::{CONFIRMED, Candidate, Sources};
-use crate::cluster::intent::{Intent, Revision};
+use crate::cluster::intent::Intent;
 
 /// Checks that the cluster can have the level that a candidate needs. The versions of nodes that are down may be outdated, so
 /// the word of two witnesses counts for more.
@@ -28,38 +27,5 @@ pub(super) fn raise_level(intent: &mut Intent, sources: &Sources<'_>) {
     if let (Some(cluster), Some(needed)) = (&mut intent.cluster, needed.filter(|level| *level > Level::BASE))
     {
         cluster.level = cluster.level.max(needed);
-    }
-}
-
-/// Gives the nodes the newest labels that two witnesses confirm, if anything has constraints. With its old labels, a node would
-/// lose its endpoints, or get back into a network that it was shut out of.
-pub(super) fn recover_labels(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
-    if intent.networks.values().all(|network| network.options.constraints.is_empty())
-        && intent.services.values().all(|service| service.options.constraints.is_empty())
-    {
-        return;
-    }
-    for node in intent.nodes.values_mut() {
-        let statements: Vec<(Revision, &Labels, usize)> = sources
-            .all()
-            .filter_map(|it| {
-                Some((Revision::of(it.intent), &it.intent.nodes.get(&node.id)?.labels, it.weight))
-            })
-            .collect();
-        let is_confirmed = |labels: &Labels| {
-            statements.iter().filter(|it| it.1 == labels).map(|it| it.2).sum::<usize>() >= CONFIRMED
-        };
-        let confirmed = statements.iter().filter(|it| is_confirmed(it.1)).max();
-        if let Some((_, labels, _)) = confirmed.filter(|it| *it.1 != node.labels) {
-            node.labels.clone_from(labels);
-            report.recovered.push(format!("labels of node {}", node.hostname));
-        }
-        if statements.iter().max().is_some_and(|newest| *newest.1 != node.labels) {
-            report.unrecovered.push(format!(
-                "the labels of node {0}: it takes two nodes to confirm their change; constraints may depend on them, so \
-                 check them with `overlayctl node inspect {0}`",
-                node.hostname
-            ));
-        }
     }
 }

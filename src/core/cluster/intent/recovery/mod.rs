@@ -7,12 +7,14 @@
 //! |---|---|
 //! | `sources` | which witnesses count, and which version of a thing wins |
 //! | `nodes` | who is a member |
-//! | `constraints` | the level and the labels that constraints depend on |
+//! | `constraints` | the level that constraints depend on |
+//! | `labels` | the nodes' labels, and with them the projects |
 //! | `grants` | which node has which addresses |
 //! | `leftovers` | what a node keeps for its endpoints although the new epoch lacks it |
 
 mod constraints;
 mod grants;
+mod labels;
 mod leftovers;
 mod nodes;
 mod sources;
@@ -21,6 +23,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+pub(crate) use self::labels::report_projects_of;
 pub use self::leftovers::Leftovers;
 pub use self::sources::Witness;
 use overlay_api::model::{Level, Name, Network, NodeId, Service, Subnet};
@@ -47,7 +50,8 @@ pub struct Recovered {
 /// Merges the replicas of `witnesses` into `old`. The node `me` becomes the only manager, so its own replica needs no
 /// second witness. `now` is in seconds since the Unix epoch.
 pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Recovered {
-    let mut intent = old.clone();
+    let mut intent = Intent { mark: None, ..old.clone() };
+    let witnesses = sources::rank_lost_history_first(old, witnesses);
     let mut report = RecoveryReport::default();
     let mut witnesses: Vec<&Witness> = witnesses.iter().filter(|it| it.is_usable(old, now)).collect();
     let vouched = nodes::vouched_for(old, me, &witnesses);
@@ -63,7 +67,7 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     recover_whole(&mut intent.policies, |it| &it.policies, "policies", &sources, &mut report);
     recover_whole(&mut intent.floating, |it| &it.floating, "floating IPs", &sources, &mut report);
     constraints::raise_level(&mut intent, &sources);
-    constraints::recover_labels(&mut intent, &sources, &mut report);
+    labels::recover(&mut intent, &sources, &mut report);
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
     if intent.level() > old.level().max(Level::BASE) {

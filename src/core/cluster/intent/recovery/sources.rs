@@ -25,6 +25,27 @@ pub struct Witness {
     pub addr: IpAddr,
     /// Its replica.
     pub intent: Arc<Intent>,
+    /// Whether the replica has changes that the node's managers lack.
+    pub is_forked: bool,
+}
+
+/// Renumbers the replicas of a history that the managers have lost, so that they are newer than `old`: its version may have
+/// overtaken theirs. If more witnesses have gone on with `old`, nothing changes.
+pub(super) fn rank_lost_history_first(old: &Intent, witnesses: &[Witness]) -> Vec<Witness> {
+    let own = Revision::of(old);
+    let mut witnesses = witnesses.to_vec();
+    let (forked, others): (Vec<_>, Vec<_>) = witnesses
+        .iter_mut()
+        .filter(|witness| Revision::of(&witness.intent).epoch == own.epoch)
+        .partition(|witness| witness.is_forked);
+    if forked.len() >= others.iter().filter(|witness| witness.intent.version == own.version).count() {
+        let oldest = forked.iter().map(|witness| witness.intent.version).min().unwrap_or_default();
+        for witness in forked {
+            let version = &mut Arc::make_mut(&mut witness.intent).version;
+            *version = version.saturating_add((own.version + 1).saturating_sub(oldest));
+        }
+    }
+    witnesses
 }
 
 impl Witness {
@@ -105,7 +126,7 @@ impl<'a> Sources<'a> {
             >= self.needed()
     }
 
-    fn needed(&self) -> usize {
+    pub(super) fn needed(&self) -> usize {
         self.all().map(|source| source.weight).sum::<usize>().clamp(1, CONFIRMED)
     }
 

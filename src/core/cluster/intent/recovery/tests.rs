@@ -16,7 +16,7 @@ const NOW: u64 = 1_000_000;
 const ME: u8 = 99;
 
 fn witness(n: u8, intent: &Intent) -> Witness {
-    Witness { node: node_id(n), addr: node(n).addr, intent: Arc::new(intent.clone()) }
+    Witness { node: node_id(n), addr: node(n).addr, intent: Arc::new(intent.clone()), is_forked: false }
 }
 
 fn recover_from(old: &Intent, witnesses: &[(u8, &Intent)]) -> Recovered {
@@ -330,4 +330,16 @@ fn one_of_several_witnesses_cannot_turn_encryption_on() {
     for witnesses in [&[(2, &encrypted)][..], &[(2, &encrypted), (3, &encrypted), (4, &old)]] {
         assert!(recover_from(&old, witnesses).intent.encryption().wanted);
     }
+}
+
+#[test]
+fn a_lost_history_comes_back_although_the_manager_has_overtaken_it() {
+    let overtaken = Intent { version: later().version + 20, ..backup() };
+    let forked = |n| Witness { is_forked: true, ..witness(n, &later()) };
+    let intent = recover(&overtaken, node_id(1), &[forked(2), forked(3)], NOW).intent;
+    assert_eq!((&intent.services, &intent.grants), (&later().services, &later().grants));
+    assert!(intent.version > overtaken.version);
+
+    let outnumbered = [forked(2), witness(3, &overtaken), witness(4, &overtaken)];
+    assert_eq!(recover(&overtaken, node_id(1), &outnumbered, NOW).intent, overtaken);
 }

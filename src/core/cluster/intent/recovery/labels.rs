@@ -1,0 +1,89 @@
+//! Recovers the labels of the nodes. Constraints depend on the operator's labels. Those of `overlayctl compose` say what a project
+//! should run, where its spares are, and which host has its data.
+
+use std::collections::BTreeSet;
+
+use overlay_api::model::{Labels, Node};
+
+use super::RecoveryReport;
+use super::sources::{CONFIRMED, Sources};
+use crate::cluster::intent::{Intent, Revision};
+
+/// The start of the key that says what a project has on a host.
+const FOOTPRINT_PREFIX: &str = "overlay.compose.";
+
+/// The starts of the keys that belong to a project. Its name follows, and has no dot.
+const PROJECT_PREFIXES: [&str; 3] = [FOOTPRINT_PREFIX, "overlay.project.", "overlay.spare."];
+/// The start of the keys that end by themselves within a minute.
+const BUSY_PREFIX: &str = "overlay.busy.";
+
+/// Gives the nodes the newest labels that two witnesses confirm. For those of projects, the only witness is enough. The others
+/// could let that witness into a network that it was shut out of.
+pub(super) fn recover(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
+    let (mut recovered, mut doubted) = (BTreeSet::new(), BTreeSet::new());
+    for node in intent.nodes.values_mut() {
+        let (changed, unconfirmed) =
+            recover_part(node, sources, sources.needed(), |key| project_of(key).is_some());
+        recovered.extend(changed.iter().filter_map(|key| project_of(key)));
+        doubted.extend(unconfirmed.iter().filter_map(|key| project_of(key)));
+        let is_operators = |key: &str| project_of(key).is_none() && !key.starts_with(BUSY_PREFIX);
+        let (changed, unconfirmed) = recover_part(node, sources, CONFIRMED, is_operators);
+        if !changed.is_empty() {
+            report.recovered.push(format!("labels of node {}", node.hostname));
+        }
+        if !unconfirmed.is_empty() {
+            report.unrecovered.push(format!(
+                "the labels of node {0}: it takes two nodes to confirm their change; constraints may depend on them, so \
+                 check them with `overlayctl node inspect {0}`",
+                node.hostname
+            ));
+        }
+    }
+    report.recovered.extend(recovered.iter().map(|project| format!("changes of project {project}")));
+    report.unrecovered.extend(doubted.iter().map(|project| {
+        format!(
+            "a change of project {project} that only one node knows of; run `overlayctl compose up` for it"
+        )
+    }));
+    for node in sources.best().nodes.values().filter(|node| !intent.nodes.contains_key(&node.id)) {
+        report_projects_of(node, report);
+    }
+}
+
+/// Recovers the labels whose keys are `in_part`. Returns the keys that have changed, and those of a newer, unconfirmed change.
+fn recover_part(
+    node: &mut Node,
+    sources: &Sources<'_>,
+    needed: usize,
+    in_part: fn(&str) -> bool,
+) -> (Vec<String>, Vec<String>) {
+    let part =
+        |node: &Node| -> Labels { node.labels.clone().into_iter().filter(|(key, _)| in_part(key)).collect() };
+    let statements: Vec<(Revision, Labels, usize)> = sources
+        .all()
+        .filter_map(|it| Some((Revision::of(it.intent), part(it.intent.nodes.get(&node.id)?), it.weight)))
+        .collect();
+    let weight =
+        |labels: &Labels| statements.iter().filter(|it| it.1 == *labels).map(|it| it.2).sum::<usize>();
+    let old = part(node);
+    let new = statements.iter().filter(|it| weight(&it.1) >= needed).max().map_or(&old, |it| &it.1);
+    node.labels.retain(|key, _| !in_part(key));
+    node.labels.extend(new.clone());
+    let differing = |other: &Labels| {
+        new.keys().chain(other.keys()).filter(|key| new.get(*key) != other.get(*key)).cloned().collect()
+    };
+    (differing(&old), differing(statements.iter().max().map_or(new, |newest| &newest.1)))
+}
+
+/// Names the projects that had containers or data on a node which is no member after the recovery.
+pub(crate) fn report_projects_of(lost: &Node, report: &mut RecoveryReport) {
+    let projects = lost.labels.keys().filter_map(|key| key.strip_prefix(FOOTPRINT_PREFIX));
+    report.unrecovered.extend(projects.map(|project| {
+        let node = lost.display_name();
+        format!("what project {project} had on the former node {node}; run `overlayctl compose up` for it")
+    }));
+}
+
+fn project_of(key: &str) -> Option<String> {
+    PROJECT_PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix))?.split('.').next().map(str::to_owned)
+}
