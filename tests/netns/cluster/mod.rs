@@ -12,6 +12,7 @@ pub(crate) mod membership;
 pub(crate) mod nodes;
 pub(crate) mod options;
 pub(crate) mod restart;
+pub(crate) mod snapshots;
 pub(crate) mod standard_streams;
 mod supervision;
 pub(crate) mod upgrades;

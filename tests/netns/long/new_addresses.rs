@@ -2,10 +2,12 @@
 
 use anyhow::{Result, ensure};
 use overlay_api::NodeRow;
+use overlay_harness::Tunnel;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, LabEndpoint, Node, ProbeMesh, Topology, eventually};
 
 use crate::cluster::clones::copy_state;
+use crate::cluster::snapshots::wait_for_first_finding;
 use crate::steps::{
     TIMEOUT, attach_each, create_network, expect_error, pairs, wait_for_ping, wait_until_told,
 };
@@ -34,6 +36,38 @@ fn a_worker_takes_its_new_address_by_itself_and_the_only_manager_by_a_command() 
         wait_until_listed(n2, manager, "198.51.100.101")?;
         n3.start()?;
         wait_until_listed(n3, manager, "198.51.100.101")?;
+        all_is_well(&nodes, &endpoints)
+    });
+}
+
+#[test]
+fn two_workers_swap_addresses_and_doctor_says_what_the_first_one_waits_for() {
+    Lab::run(Topology::of(3), |lab| {
+        let _tunnels = Tunnel::on_all(lab)?;
+        let nodes @ [manager, n2, n3] = lab.nodes();
+        lab.form_cluster()?;
+        create_network(manager, "blue", &[], &nodes)?;
+        let endpoints = attach_each(lab, "blue", nodes)?;
+        let [second, third] = [n2, n3].map(|node| node.addr().to_string());
+        let swap = |of_n2: &str, of_n3: &str| {
+            renumber(n2, of_n2).and_then(|()| renumber(n3, of_n3))?;
+            // A DHCP client would announce the addresses.
+            manager.netns().ip("neighbour flush all")
+        };
+
+        n3.stop()?;
+        swap(&third, &second)?;
+        [n2, manager].iter().try_for_each(|node| wait_for_first_finding(node, "address_changed"))?;
+        n3.start()?;
+        wait_until_listed(manager, n2, &third)?;
+        wait_until_listed(manager, n3, &second)?;
+        all_is_well(&nodes, &endpoints)?;
+
+        manager.ctl(&["cluster", "encryption", "on"])?;
+        swap(&second, &third)?;
+        wait_until_told(n2, "instead of")?;
+        n2.ctl(&["cluster", "set-address", "--advertise-addr", &second])?;
+        wait_until_listed(manager, n3, &third)?;
         all_is_well(&nodes, &endpoints)
     });
 }

@@ -162,6 +162,31 @@ fn a_backup_from_before_a_rotation_of_the_ca_is_named_as_such_and_harms_nobody()
     });
 }
 
+#[test]
+fn a_project_that_is_newer_than_the_backup_keeps_its_spare_and_the_guard_of_its_data() {
+    Lab::run(Topology::of(3), |lab| {
+        let [manager, _, n3] = lab.nodes();
+        lab.form_cluster()?;
+        let backup = make_backup(lab, manager)?;
+        let footprint = r#"overlay.compose.shop={"services":["db"],"data":{"db":["shop_data"]}}"#;
+        let spare = r#"overlay.spare.shop.web={"homes":{}}"#;
+        for (node, label) in [("n1", footprint), ("n2", footprint), ("n3", spare)] {
+            manager.ctl(&["node", "update", node, "--label-add", label])?;
+        }
+        create_network(manager, "blue", &[], &lab.nodes::<3>())?;
+
+        manager.kill()?;
+        std::fs::remove_dir_all(manager.state_dir())?;
+        manager.start()?;
+        let output =
+            manager.ctl(&["cluster", "restore", &backup, "--advertise-addr", &manager.addr().to_string()])?;
+        expect_all(&output, &["changes of project shop", "project shop had on the former node n1"])?;
+        n3.wait_ready(READY_TIMEOUT)?;
+        expect_all(&manager.ctl(&["node", "inspect", "n3", "-o", "json"])?, &["overlay.spare.shop.web"])?;
+        expect_error(manager, &["node", "rm", "n2"], &["shop/db"])
+    });
+}
+
 fn make_backup(lab: &Lab, manager: &Node) -> Result<String> {
     let file = lab.folder().join("backup.json").display().to_string();
     manager.ctl(&["cluster", "backup", &file])?;
