@@ -43,6 +43,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("173ed4e-schemas", 0x234a_64fc_8105_fab1),
     ("9dd4d0e", 0xe617_0854_6128_25db),
     ("9dd4d0e-names", 0x879e_3eb8_8b91_66ad),
+    ("7b6202d", 0x1baf_e56c_1416_5187),
 ];
 
 #[test]

@@ -271,12 +271,12 @@ fn a_broken_package_stops_at_its_first_node(laptop: &Laptop, servers: &[Server<'
 /// The laptop talks to the agent of that release while it replaces it.
 fn the_last_release_is_upgraded(laptop: &Laptop, server: &Server<'_>) -> Result<()> {
     let (version, _) = server.agent()?;
-    laptop.copy(&release("9dd4d0e")?.join("overlayd.deb"), "/root/former.deb")?;
+    laptop.copy(&release("7b6202d")?.join("overlayd.deb"), "/root/former.deb")?;
     laptop.enter(&format!(
         "overlayctl node upgrade --allow-downgrade --package former.deb {}",
         server.name()
     ))?;
-    ensure!(server.run("overlayctl status")?.contains("overlayd 0.3.0"), "{:?}", server.agent());
+    ensure!(server.run("overlayctl status")?.contains("overlayd 0.4.0"), "{:?}", server.agent());
     let upgrade = format!("overlayctl -H ssh://{} node upgrade --all", server.login());
     laptop.expect(&upgrade, &[&format!("Upgraded without a new fault: {}.", server.name())])?;
     ensure!(server.agent()?.0 == version, "{:?}", server.agent());

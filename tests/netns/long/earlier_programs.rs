@@ -115,6 +115,28 @@ fn this_overlayctl_works_with_the_agent_of_9dd4d0e() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_overlayctl_of_7b6202d_works_with_this_agent() -> Result<()> {
+    Programs {
+        ctl: release("7b6202d")?.join("overlayctl"),
+        agent: binaries::overlayd()?,
+        since_98b5dfd: true,
+    }
+    .test();
+    Ok(())
+}
+
+#[test]
+fn this_overlayctl_works_with_the_agent_of_7b6202d() -> Result<()> {
+    Programs {
+        ctl: binaries::overlayctl()?,
+        agent: release("7b6202d")?.join("overlayd"),
+        since_98b5dfd: true,
+    }
+    .test();
+    Ok(())
+}
+
 /// Commands with options that an agent of 0b44f1c takes and ignores, each with the words for its option.
 const IGNORED_BY_0B44F1C: [(&str, &str); 7] = [
     ("network create lan --multicast", "--multicast"),

@@ -13,7 +13,7 @@ use crate::package::Build::{self, Current, Former};
 use crate::stage::{MOVED_TO, OWN_SETTING, Stage, TIMEOUT};
 use crate::{doctor, progress};
 
-/// The last command is the one that the changelog asks for. No container may notice any of them.
+/// No container may notice any of the commands.
 pub(super) fn all(stage: &mut Stage) -> Result<()> {
     watched(stage, |stage| {
         let before = containers(stage)?;

@@ -24,6 +24,11 @@ use crate::services::mesh::{
 use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
 
 #[test]
+fn nodes_of_7b6202d_are_upgraded_and_taken_back_in_any_order() {
+    upgrade_and_take_back("7b6202d");
+}
+
+#[test]
 fn nodes_of_9dd4d0e_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("9dd4d0e");
 }
@@ -41,6 +46,11 @@ fn nodes_of_0b44f1c_are_upgraded_and_taken_back_in_any_order() {
 #[test]
 fn nodes_of_98b5dfd_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("98b5dfd");
+}
+
+#[test]
+fn connections_survive_an_upgrade_from_7b6202d_and_the_way_back() {
+    connections_survive_both_ways("7b6202d");
 }
 
 #[test]
@@ -326,6 +336,11 @@ fn a_cluster_of_173ed4e_comes_up_whole() {
 #[test]
 fn a_cluster_of_9dd4d0e_comes_up_whole() {
     comes_up_at_level_5("9dd4d0e");
+}
+
+#[test]
+fn a_cluster_of_7b6202d_comes_up_whole() {
+    comes_up_at_level_5("7b6202d");
 }
 
 fn comes_up_at_level_5(fixture: &str) {

@@ -11,7 +11,7 @@ use overlay_harness::{
 
 use super::{PATIENCE, Stage, page, under_load};
 
-pub(super) const FORMER_RELEASE: &str = "9dd4d0e";
+const FORMER_RELEASE: &str = "7b6202d";
 
 const FILE: &str = r#"
 x-server: &server {image: busybox, init: true, restart: always, command: httpd -f}

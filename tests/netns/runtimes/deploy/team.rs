@@ -3,7 +3,6 @@
 use anyhow::{Context as _, Result, ensure};
 use overlay_harness::release;
 
-use super::former_release::FORMER_RELEASE;
 use super::{Stage, write};
 
 const PAGE: &str = include_str!("../../../../docs/how-to/ci.md");
@@ -30,10 +29,13 @@ services:
 secrets: {token: {file: token}}
 "#;
 
+/// The last release that keeps a project's files for one account.
+const WITHOUT_SHARING: &str = "9dd4d0e";
+
 #[test]
 fn accounts_share_projects_and_a_failed_login_changes_nothing() {
     Stage::run(|stage| {
-        stage.laptop.copy(&release(FORMER_RELEASE)?.join("overlayctl"), "/usr/local/bin/former")?;
+        stage.laptop.copy(&release(WITHOUT_SHARING)?.join("overlayctl"), "/usr/local/bin/former")?;
         stage.laptop.add_account("ann", &stage.hosts)?;
         stage.laptop.add_account("ci", &[])?;
         write(&stage.laptop, "/srv/compose.yaml", FILE)?;

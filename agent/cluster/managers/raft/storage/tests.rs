@@ -123,6 +123,7 @@ fn entries_of_level_5_keep_their_encoding() {
     is_encoded_as_in("format5");
     is_encoded_as_in("173ed4e");
     is_encoded_as_in("9dd4d0e");
+    is_encoded_as_in("7b6202d");
 }
 
 fn is_encoded_as_in(release: &str) {
