@@ -179,7 +179,12 @@ impl Follower {
             }
         }
         let networks = details.network_settings.networks.keys().map(String::as_str);
-        Ok(labels.read(&details.name, networks, self.agent.image_labels().await?).map_err(|error| {
+        let of_cluster = self.agent.image_labels().await?;
+        let declared = match endpoint.declaration() {
+            Some(_) => labels.read_admitted(&details.name, networks, of_cluster),
+            None => labels.read(&details.name, networks, of_cluster),
+        };
+        Ok(declared.map_err(|error| {
             warn!(container = details.id, "{error}");
             labels.without_service(&details.name)
         }))

@@ -148,6 +148,7 @@ pub fn stack(bytes: &[u8]) {
     let surroundings = policy_files::Surroundings {
         folder: Path::new("/p"),
         read: &|path| contents.last().filter(|_| path == Path::new("/p/last")).map(|last| last.to_vec()),
+        config: &|| None,
         environment: &|| Some(BTreeMap::from([("A".to_owned(), "a".to_owned())])),
     };
     let named = Vec::from_iter(contents.iter().map(|content| ("file".to_owned(), content.to_vec())));

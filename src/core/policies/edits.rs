@@ -119,6 +119,8 @@ fn check_new(policy: &Policy, intent: &Intent) -> Result<(), ApiError> {
 pub fn spelling_warnings(json: &Value) -> Vec<String> {
     let of_field = |(key, value): (&String, &Value)| match (key.as_str(), value) {
         ("peer", Value::String(text)) => Rule::spelling_warnings(text),
+        // The released schema allows null, and generated clients send it for what they leave out.
+        ("in" | "out" | "ports", Value::Null) => vec![format!("`{key}` is null, which allows all")],
         ("labels" | "rules_rm", _) => Vec::new(),
         _ => spelling_warnings(value),
     };

@@ -1,10 +1,11 @@
-//! Checks the policies in Compose files and stack files as they are written.
+//! Checks the policies and ports in Compose files and stack files as they are written.
 //!
 //! Compose drops the policies of a file that another one includes or extends, appends the rules of a later file, and puts
 //! nothing in place of a variable without a value. Its output shows none of that.
 
 mod links;
 mod merged;
+mod ports;
 #[cfg(test)]
 mod tests;
 mod written;
@@ -27,8 +28,10 @@ pub struct Surroundings<'a> {
     pub folder: &'a Path,
     /// Reads a file.
     pub read: &'a dyn Fn(&Path) -> Option<Vec<u8>>,
-    /// Asks for the variables. That takes time, so it happens only if a policy or a path has one.
+    /// Asks for the variables. That takes time, so it happens only if a policy, a port or a path has one.
     pub environment: &'a dyn Fn() -> Option<Environment>,
+    /// Asks for what `docker compose config` prints. That happens only if a port seems to lack a value.
+    pub config: &'a dyn Fn() -> Option<serde_json::Value>,
 }
 
 /// Checks the files of a project, each with its name, in the order in which Compose merges them. Returns warnings.
@@ -48,6 +51,7 @@ pub fn check_project(
                 reader.check_variables(&policy)?;
                 merged.add(&policy)?;
             }
+            ports::check(name, &document, &reader, surroundings.config)?;
             links.follow_includes(&document.0, surroundings.folder);
             links.follow_extends(&document.0, surroundings.folder);
         }
@@ -65,6 +69,7 @@ pub fn check_project(
         };
         for document in reader.read(&file, &content)? {
             policies(&file, &document).try_for_each(|policy| check_repeated(&policy, &link, &merged))?;
+            ports::check(&file, &document, &reader, surroundings.config)?;
             links.follow_extends(&document.0, &link.folder);
             if link.is_included {
                 links.follow_includes(&document.0, &link.folder);

@@ -6,11 +6,15 @@ const DB: &str = "x-overlay-policies: {db: {for: service=db, in: [service=web]}}
 /// Checks the `files` of a project in `/p`, beside which there are `others`.
 fn check(files: &[&str], others: &[(&str, &str)]) -> Result<Vec<String>, Hinted> {
     let named = |(place, text): (usize, &&str)| (format!("{place}.yaml"), text.as_bytes().to_vec());
-    let variables = [("EMPTY", ""), ("SUB", "sub"), ("NET", "10.0.0.0/8")];
+    let variables = [("EMPTY", ""), ("BLANK", " "), ("SUB", "sub"), ("NET", "10.0.0.0/8")];
     let surroundings = Surroundings {
         folder: Path::new("/p"),
         read: &|path| {
             others.iter().find(|(name, _)| path == Path::new(name)).map(|(_, it)| it.as_bytes().to_vec())
+        },
+        config: &|| {
+            let ports = serde_json::json!([{"published": "80"}, {"published": "81", "host_ip": "::1"}]);
+            Some(serde_json::json!({"services": {"web": {"ports": ports}}}))
         },
         environment: &|| {
             Some(variables.iter().map(|(name, it)| ((*name).to_owned(), (*it).to_owned())).collect())
@@ -34,6 +38,7 @@ fn what_composes_output_hides_is_refused() {
         (with_rules("[project=$SUB,service=web]"), "write \"project=sub,service=web\" in quotes"),
         (with_rules("[$NET except 10.0.0.1,10.0.0.2]"), "10.0.0.0/8 except 10.0.0.1,10.0.0.2"),
         (with_rules("['service=web $EMPTY']"), "the variable EMPTY has no value"),
+        (with_rules("['service=web $BLANK']"), "the variable BLANK has no value"),
         (with_rules("['dns:*${UNSET}']"), "the variable UNSET has no value"),
         ("x-overlay-policies: {policies: {db: {in: [name=a,tag.b=c]}}}".to_owned(), "YAML reads"),
         (DB.replace("policies", "policy"), "x-overlay-policy: policies under this key"),
@@ -107,5 +112,35 @@ fn a_converted_stack_has_the_policies_of_all_its_files() {
         (format!("services: {{}}\n---\n{DB}"), "first document"),
     ] {
         assert!(convert(&later).unwrap_err().contains(words), "{later}");
+    }
+}
+
+#[test]
+fn a_port_whose_restriction_is_empty_is_refused_if_compose_opens_it() {
+    let file = |port: &str| format!("services:\n  web:\n    ports: [{port}]");
+    for port in [
+        "'${UNSET}:80:80'",
+        "'$EMPTY:${PORT:-80}:80/udp'",
+        "'[$EMPTY]:80-89:80-89'",
+        "':80:80'",
+        "{host_ip: '', published: 80}",
+        "{mode: $EMPTY, published: 80}",
+    ] {
+        assert!(refusal(&[&file(port)], &[]).starts_with("0.yaml: line 3: services.web.ports: "), "{port}");
+        assert!(
+            refusal(&["include: [a.yaml]"], &[("/p/a.yaml", &file(port))]).contains("is empty"),
+            "{port}"
+        );
+    }
+    for port in [
+        "80",
+        "'80:80'",
+        "'$SUB:80:80'",
+        "'${UNSET:-}:80:80'",
+        "'[::]:80:80'",
+        "'$UNSET:81:80'",
+        "'$UNSET:82:80'",
+    ] {
+        check(&[&file(port)], &[]).unwrap();
     }
 }

@@ -98,12 +98,17 @@ impl<'a> FileReader<'a> {
         variables::change(text, |it, _| Some(self.value_of(it).unwrap_or_else(|| it.name.to_owned())))
     }
 
+    /// A variable whose value is not known is empty.
+    pub(super) fn expanded(&self, text: &str) -> String {
+        variables::change(text, |variable, _| Some(self.value_of(variable).unwrap_or_default()))
+    }
+
     /// `service=api $PORTS` would allow all ports.
     pub(super) fn check_variables(&self, policy: &WrittenPolicy<'_>) -> Result<(), Hinted> {
         let is_empty = |variable: &Variable<'_>| {
             variable.default().is_none()
                 && self.environment().is_some()
-                && self.value_of(*variable).is_none_or(|it| it.is_empty())
+                && self.value_of(*variable).is_none_or(|it| it.trim().is_empty())
         };
         let mut found = None;
         for (_, value) in policy.value.entries().filter(|(key, _)| *key != "labels") {

@@ -16,7 +16,8 @@ type Options = Result<Vec<String>, StackError>;
 
 pub(super) fn convert(path: &str, network: &Value, conversion: &mut Conversion<'_>) -> Options {
     let mut options = Vec::new();
-    for (key, value) in network.entries().filter(|(_, value)| **value != Value::Null) {
+    for (key, value) in network.entries().filter(|(key, value)| **value != Value::Null || *key == "internal")
+    {
         let path = format!("{path}.{key}");
         match key {
             // Every container can be attached to Overlay's networks.

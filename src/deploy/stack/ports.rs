@@ -36,7 +36,15 @@ pub(super) fn convert(
     let mut ports = Ports::default();
     for entry in entries.items() {
         let mut port = Port::of(entry);
-        if conversion.resolve(path, entry.get("mode"))? == "host" {
+        let mode = conversion.resolve(path, entry.get("mode"))?;
+        if mode.trim().is_empty() && entry.entries().any(|(key, _)| key == "mode") {
+            let cause = format!("{path}: the mode of {} is empty", port.short());
+            return Err(StackError::new(
+                cause,
+                "set its variable, or write `mode: ingress` to open the port on all hosts",
+            ));
+        }
+        if mode == "host" {
             ports.own_host.push(port.short().into());
             continue;
         }

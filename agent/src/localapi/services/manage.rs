@@ -1,6 +1,7 @@
 //! Lists, creates, changes and removes services, and drains their backends. Services are intent, so every change is
 //! proposed to the managers. This module also finds out which nodes have applied a change.
 
+use axum::Extension;
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use overlay_api::model::{Labels, NetworkId, Node, Publish, Service, ServiceId};
 use overlay_api::{
@@ -23,6 +24,7 @@ use overlayd_kernel::clock;
 use super::backends;
 use crate::error::internal;
 use crate::localapi::containers::{declared, endpoints, ports};
+use crate::localapi::handler::RawBody;
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
@@ -52,7 +54,10 @@ pub(crate) async fn list(context: Context) -> Result<Vec<ListedService>, ApiErro
     Ok(services)
 }
 
-pub(crate) async fn create(context: Context, request: ServiceCreateBody) -> Result<ServiceChanged, ApiError> {
+pub(crate) async fn create(
+    (context, Extension(RawBody(body))): (Context, Extension<RawBody>),
+    request: ServiceCreateBody,
+) -> Result<ServiceChanged, ApiError> {
     let request = ServiceCreate::try_from(request)?;
     check_labels(&request.labels)?;
     let member = context.member()?;
@@ -67,7 +72,15 @@ pub(crate) async fn create(context: Context, request: ServiceCreateBody) -> Resu
     };
     let publish = service.publish.clone();
     declared::release(&context, &member, &publish, service.id).await?;
-    propose_service(&member, Command::CreateService(service), &publish).await
+    let mut created = propose_service(&member, Command::CreateService(service), &publish).await?;
+    // The released schema allows null, and generated clients send it for what they leave out.
+    let written: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    for key in ["allow_from", "constraints"] {
+        if written["options"].get(key).is_some_and(serde_json::Value::is_null) {
+            created.warnings.push(format!("`{key}` is null, which allows all"));
+        }
+    }
+    Ok(created)
 }
 
 pub(crate) async fn update(

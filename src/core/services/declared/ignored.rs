@@ -3,6 +3,7 @@
 use overlay_api::model::{Endpoint, INHERITED_LABEL, ImageLabels, NodeId, Service, ServiceOptions};
 use overlay_api::text::Hinted;
 
+use super::empty::{EMPTY_LABEL, empty_restriction};
 use super::identity;
 use super::members::ports_of;
 use super::options::{OPTION_LABELS, wanted_options};
@@ -12,12 +13,23 @@ use crate::cluster::intent::Intent;
 /// Returns what is not as the labels of an endpoint's container declare it, and what to do. The labels of one that a
 /// constraint shuts out on its node `me` count for nothing, and the constraint has a finding of its own.
 pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinted> {
-    of_service(intent, me, endpoint).or_else(|| of_image(intent, endpoint)).or_else(|| of_spelling(endpoint))
+    of_empty(endpoint)
+        .or_else(|| of_service(intent, me, endpoint))
+        .or_else(|| of_image(intent, endpoint))
+        .or_else(|| of_spelling(endpoint))
 }
 
 /// The keys of the labels that an endpoint's container has from its image, if these count and nobody has chosen that.
 pub fn used_from_image(intent: &Intent, endpoint: &Endpoint) -> Option<String> {
     endpoint.declaration().and(inherited(intent, endpoint, ImageLabels::Warn))
+}
+
+fn of_empty(endpoint: &Endpoint) -> Option<Hinted> {
+    let Hinted { cause, hint, .. } = empty_restriction(endpoint.labels.get(EMPTY_LABEL)?);
+    Some(Hinted::new(
+        format!("{cause}, so it restricts nothing, and the container may not start again"),
+        hint,
+    ))
 }
 
 fn of_spelling(endpoint: &Endpoint) -> Option<Hinted> {

@@ -9,8 +9,9 @@ use overlay_api::model::{
     Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, ServiceDeclaration, ServiceOptions,
     ServiceOptionsChange,
 };
-use overlay_api::text::Hinted;
+use overlay_api::text::{Hinted, shorten};
 
+use super::empty::{EMPTY_LABEL, empty_restriction, is_empty_restriction};
 use super::identity;
 use super::options::{self, OPTION_LABELS};
 use super::spelling::{
@@ -67,8 +68,26 @@ impl<'a> ContainerLabels<'a> {
     /// Reads the labels of the container with this name, which is in these networks. `of_cluster` is the cluster's option.
     ///
     /// # Errors
-    /// A label that counts is invalid.
+    /// A label that counts is invalid, or is an empty restriction.
     pub fn read<'n>(
+        &self,
+        container: &str,
+        networks: impl Iterator<Item = &'n str>,
+        of_cluster: ImageLabels,
+    ) -> Result<Declared, Hinted> {
+        let declared = self.read_admitted(container, networks, of_cluster)?;
+        match declared.labels.get(EMPTY_LABEL) {
+            Some(key) => Err(empty_restriction(key)),
+            None => Ok(declared),
+        }
+    }
+
+    /// As [`Self::read`], for a container that serves already. An earlier release may have admitted it with an empty restriction.
+    /// That is only noted, because an upgrade must not close its ports.
+    ///
+    /// # Errors
+    /// A label that counts is invalid.
+    pub fn read_admitted<'n>(
         &self,
         container: &str,
         networks: impl Iterator<Item = &'n str>,
@@ -98,6 +117,8 @@ impl<'a> ContainerLabels<'a> {
                 (None, Some(_), Some((project, service))) => Name::fit(&format!("{project}_{service}")),
                 (None, Some(_), None) => Name::fit(container.trim_start_matches('/')),
             };
+        let counting = self.counting(own_choice.unwrap_or(of_cluster));
+        labels.extend(self.first_empty(counting.filter(|key| !identity::is_own(key))));
         let ports = options::items(label(PUBLISH_LABEL).unwrap_or_default()).map(str::parse);
         let publish = ports.collect::<Result<_, _>>().map_err(|error| {
             Hinted::new(invalid(PUBLISH_LABEL, &error).cause, "write it as in 8080:80,53:53/udp")
@@ -123,8 +144,10 @@ impl<'a> ContainerLabels<'a> {
     /// The labels for the endpoints of a container that declares no service: who it is, its limits, its release, and what comes from its image.
     pub fn without_service(&self, container: &str) -> Labels {
         let given = Vec::from_iter(ours(self.all).filter(|key| !self.inherited.contains(key)));
+        let pairs = given.iter().map(|key| (*key, self.all[*key].as_str()));
         let mut labels =
-            identity::labels(container, self.all, given.iter().map(|key| (*key, self.all[*key].as_str())));
+            identity::labels(container, self.all, pairs.filter(|(_, value)| !value.trim().is_empty()));
+        labels.extend(self.first_empty(given.iter().copied().filter(|key| identity::is_own(key))));
         let keys = Vec::from_iter(self.inherited.iter().copied()).join(",");
         labels.extend((!keys.is_empty()).then(|| (INHERITED_LABEL.to_owned(), keys)));
         let value = |key: &str| self.all.get(key).map_or("", String::as_str);
@@ -133,25 +156,40 @@ impl<'a> ContainerLabels<'a> {
         labels
     }
 
+    /// The keys of Overlay's labels that count.
+    fn counting(&self, of_image: ImageLabels) -> impl Iterator<Item = &'a str> {
+        ours(self.all).filter(move |key| of_image != ImageLabels::Ignore || !self.inherited.contains(key))
+    }
+
+    /// The label for an endpoint that names the first empty restriction among these keys.
+    fn first_empty(&self, mut keys: impl Iterator<Item = &'a str>) -> Option<(String, String)> {
+        let key = keys.find(|key| is_empty_restriction(key, &self.all[*key]))?;
+        Some((EMPTY_LABEL.to_owned(), shorten(key, spelling::MAX_KEY_BYTES)))
+    }
+
     /// The value of a label in any spelling. The user's comes before the image's.
     fn get(&self, key: &str, of_image: ImageLabels) -> Option<&'a str> {
-        let given = ours(self.all).filter(|given| usual_spelling(given) == key);
-        let counting =
-            given.filter(|given| of_image != ImageLabels::Ignore || !self.inherited.contains(given));
+        let spellings = self.counting(of_image).filter(|given| usual_spelling(given) == key);
+        let counting = spellings.filter(|given| !self.all[*given].trim().is_empty());
         Some(self.all.get(counting.min_by_key(|given| self.inherited.contains(given))?)?.trim())
     }
 }
 
 /// Whether an endpoint has this label from [`Declared::labels`].
 pub fn is_declared(key: &str) -> bool {
-    [INHERITED_LABEL, MISSPELLED_LABEL, IMAGE_LABELS_LABEL, RELEASE_LABEL, reset_after::LABEL].contains(&key)
+    [INHERITED_LABEL, EMPTY_LABEL, MISSPELLED_LABEL, IMAGE_LABELS_LABEL, RELEASE_LABEL, reset_after::LABEL]
+        .contains(&key)
         || identity::is_own(key)
         || OPTION_LABELS.iter().any(|label| label.key == key)
 }
 
-/// The keys of the labels that Overlay reads, if they have a value.
+/// The keys of the labels that Overlay reads, if they have a value or must have one.
 fn ours(labels: &Labels) -> impl Iterator<Item = &str> {
-    spelling::given(labels).filter(|key| spelling::is_known(key) || identity::OF_COMPOSE.contains(key))
+    let given =
+        labels.iter().filter(|(key, value)| !value.trim().is_empty() || is_empty_restriction(key, value));
+    given
+        .map(|(key, _)| key.as_str())
+        .filter(|key| spelling::is_known(key) || identity::OF_COMPOSE.contains(key))
 }
 
 fn invalid(key: &str, error: &impl ToString) -> Hinted {
@@ -242,6 +280,45 @@ mod tests {
             error.contains(PUBLISH_LABEL) && error.contains("http") && error.contains("hint:"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn an_empty_restriction_is_refused_where_its_value_would_count() {
+        let publish = [(PUBLISH_LABEL, "80:80")];
+        let of_service = ["allow-from", "allow_from", "constraints", "constraint"];
+        for name in of_service.into_iter().chain(["bandwidth.in", "bandwidth.out", "egress", "tag.role"]) {
+            let key = format!("overlay.{name}");
+            for value in ["", " ", "\r\n", " , "] {
+                let empty = [(key.as_str(), value)];
+                assert!(
+                    declared(&[&publish, &empty]).unwrap_err().cause.starts_with("the label overlay."),
+                    "{empty:?}"
+                );
+                assert_eq!(declared(&[&empty]).is_ok(), of_service.contains(&name), "{empty:?}");
+                let from_image = |choice| read(&[&publish], &empty, choice).is_err();
+                assert_eq!(
+                    [ImageLabels::Ignore, ImageLabels::Use].map(from_image),
+                    [false, of_service.contains(&name)]
+                );
+            }
+        }
+        declared(&[&publish, &[("overlay.allow-from", "any"), ("overlay.health", "")]]).unwrap();
+    }
+
+    #[test]
+    fn a_container_that_serves_with_an_empty_restriction_keeps_its_ports_and_is_reported() {
+        let all = labels(&[&[(PUBLISH_LABEL, "80:80"), ("overlay.allow-from", ""), ("overlay.egress", "")]]);
+        let given = ContainerLabels::new(&all, &Labels::new());
+        let declared = given.read_admitted("web1", ["mynet"].into_iter(), ImageLabels::Ignore).unwrap();
+        assert_eq!(declared.declaration.unwrap().publish.len(), 1);
+        assert!(!declared.labels.contains_key("overlay.egress"));
+
+        let world = World::new();
+        let mut endpoint = attachment(1, &world.network("mynet"), [10, 1, 0, 2]).endpoint;
+        endpoint.labels = declared.labels;
+        let report =
+            crate::services::declared::ignored(&world.intent, crate::fixtures::node(1).id, &endpoint);
+        assert!(report.unwrap().cause.starts_with("the label overlay.allow-from is empty"));
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! | `labels` | reads a container's labels, and tells its user's from its image's |
 //! | `spelling` | knows their keys, and finds mistakes in them |
 //! | `identity` | reads those that policies and limits need |
+//! | `empty` | finds restrictions without a value |
 //! | `members` | finds the containers of each service, and its open ports |
 //! | `plan` | decides how the services must change for a container |
 //! | `options` | lets labels choose the service's options |
@@ -18,6 +19,7 @@
 //! | `ignored` | explains why a service is not as declared |
 
 mod conflict;
+mod empty;
 mod identity;
 mod ignored;
 mod labels;
@@ -29,6 +31,7 @@ mod spelling;
 mod tests;
 
 pub use conflict::Conflict;
+pub use empty::{EMPTY_LABEL, empty_restriction, is_empty_restriction};
 pub use identity::check_identity;
 pub use ignored::{ignored, used_from_image};
 pub use labels::{ContainerLabels, Declared, is_declared};

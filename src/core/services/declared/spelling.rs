@@ -22,7 +22,7 @@ const ALIASES: [(&str, &str); 2] =
 /// A key with more wrong letters is the user's own.
 const MAX_MISTAKES: usize = 2;
 /// So is a longer one.
-const MAX_KEY_BYTES: usize = 100;
+pub(super) const MAX_KEY_BYTES: usize = 100;
 
 fn keys_of_service() -> impl Iterator<Item = &'static str> {
     OPTION_LABELS.iter().map(|it| it.key).chain([

@@ -26,6 +26,18 @@ const ALIASES: [(&str, &str); 10] = [
     ("return", "return_path"),
 ];
 
+/// The keys whose default restricts nothing, each with the value that says so. Without a value, such a key is a slip: its last
+/// entry is commented out, or a template has lacked a variable.
+const RESTRICTIONS: [(&str, &str); 7] = [
+    ("allow_from", "any"),
+    ("constraints", "[]"),
+    ("internal", "false"),
+    ("egress", "none"),
+    ("bandwidth_in", "none"),
+    ("bandwidth_out", "none"),
+    ("address", "0.0.0.0"),
+];
+
 pub(super) fn usual_spelling(key: &str) -> String {
     ALIASES.iter().find(|(alias, _)| *alias == key).map_or(key, |(_, key)| key).replace('-', "_")
 }
@@ -103,12 +115,24 @@ impl<'a> Entry<'a> {
                     entry.error(format!("`{key}` is there twice, in two spellings"), "remove one of them")
                 );
             }
+            if let Some((_, open)) = RESTRICTIONS.iter().find(|(restriction, _)| *restriction == key) {
+                entry.require_value(key, open)?;
+            }
             // A direction without a value is closed.
             if *entry.value != Value::Null || ["in", "out"].contains(&key) {
                 settings.push((key, entry));
             }
         }
         Ok(settings)
+    }
+
+    /// Refuses a restriction without a value. The value `open` restricts nothing.
+    pub(super) fn require_value(&self, key: &str, open: &str) -> Result<(), ApiError> {
+        if *self.value != Value::Null {
+            return Ok(());
+        }
+        let hint = format!("give it a value, or write `{key}: {open}` for no restriction");
+        Err(self.error(format!("`{key}` is empty"), hint))
     }
 
     /// Reads each of its [items](Self::items).

@@ -163,6 +163,9 @@ fn port(entry: &Entry<'_>) -> Result<Publish, ApiError> {
     if !matches!(entry.value, Value::Map(_)) {
         return entry.parse();
     }
+    if let Some(mode) = entry.field("mode") {
+        mode.require_value("mode", "ingress")?;
+    }
     let settings = entry.settings(&["published", "target", "protocol", "mode", "address"])?;
     let parts = settings.iter().map(|(key, entry)| Ok(format!("{key}={}", entry.text()?)));
     entry.parse_text(&parts.collect::<Result<Vec<_>, ApiError>>()?.join(","))

@@ -621,3 +621,63 @@ fn a_chosen_virtual_address_is_checked_and_two_services_can_swap_theirs() {
     cluster.apply(&file("vip: auto", "")).unwrap();
     assert_eq!(vips(&cluster), ["10.1.0.126", "10.1.0.127"]);
 }
+
+#[test]
+fn an_empty_restriction_is_refused_in_each_spelling() {
+    let service = "services:\n a:\n  networks: a\n  ";
+    let port = format!("{service}publish:\n  - published: 80\n    target: 80\n    ");
+    for (start, keys) in [
+        (service, "allow_from allow-from constraints constraint egress bandwidth_in bandwidth-out"),
+        (&port, "address mode"),
+        ("networks:\n a:\n  ", "internal constraints"),
+        ("addresses:\n a:\n  ips: 192.0.2.1\n  ", "constraints"),
+    ] {
+        for key in keys.split(' ') {
+            let with = |value: &str| read("f", &format!("{start}{key}: {value}\n"));
+            for empty in ["\n#   - a", "~", "null", "''", "' '", "','", "['']", "[~]", "{}"] {
+                assert!(with(empty).is_err(), "{key}: {empty}");
+            }
+            let hint = with("").unwrap_err().hint.unwrap();
+            let (_, open) = hint.split('`').nth(1).unwrap().split_once(": ").unwrap();
+            with(open).unwrap();
+            assert_eq!(with("[]").is_ok(), open == "[]", "{key}");
+        }
+    }
+}
+
+#[test]
+fn no_empty_part_of_a_policy_allows_more() {
+    let with = |settings: &str| read("f", &format!("policies: {{a: {{{settings}}}}}"));
+    for empty in ["", "''", "' '", "','", "[]", "['']", "[~]", "{}"] {
+        for settings in
+            ["in: [], for: @", "for: all, in: [{from: @}]", "for: all, in: [{from: any, ports: @}]"]
+        {
+            assert!(with(&settings.replace('@', empty)).is_err(), "{settings}: {empty}");
+        }
+        if let Ok(manifest) = with(&format!("for: all, out: [], in: {empty}")) {
+            assert_eq!(manifest.policies[0].incoming, Some(Vec::new()), "{empty}");
+        }
+    }
+    for rule in [
+        "any port",
+        "any port ",
+        "any port ,",
+        "10.0.0.0/8 except ",
+        "10.0.0.0/8 except ,",
+        "name=a,",
+        "name=",
+        "dns:",
+    ] {
+        assert!(with(&format!("for: all, out: ['{rule}']")).is_err(), "{rule}");
+    }
+}
+
+#[test]
+fn an_empty_key_that_opens_nothing_gets_its_default() {
+    let file = "
+networks: {internal: , address: {mtu: , metadata: , multicast: , labels: {internal: }}}
+services: {egress: {networks: internal, publish: , health: , vip: , labels: }}
+policies: {a: {for: all, egress: , mode: }}
+addresses:";
+    assert_eq!(read("f", file).unwrap().policies[0].outgoing, Some(Vec::new()));
+}

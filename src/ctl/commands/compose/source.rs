@@ -197,7 +197,7 @@ impl<'a> Source<'a> {
     /// Reads the services of the active profiles, and the `named` ones with their dependencies. Passes on what Compose warns of,
     /// such as a variable that is not set.
     pub(super) fn read_for(&self, named: &[String], progress: &mut dyn Write) -> Result<Project, Error> {
-        warn(&self.check_policies()?, progress)?;
+        warn(&self.check_policies(named)?, progress)?;
         let ([config, log], services) = self.config_for(named)?;
         warn(&Vec::from_iter(BTreeSet::from_iter(log.lines().map(message))), progress)?;
         let [unresolved, _] = match self.unresolved_of_all_profiles() {
@@ -220,11 +220,12 @@ impl<'a> Source<'a> {
     }
 
     /// Checks what Compose's output does not show, and returns warnings.
-    fn check_policies(&self) -> Result<Vec<String>, Error> {
+    fn check_policies(&self, named: &[String]) -> Result<Vec<String>, Error> {
         let surroundings = Surroundings {
             folder: &self.folder,
             read: &|path| path.is_file().then(|| files::read(path, MAX_FILE_BYTES).ok()).flatten(),
             environment: &|| self.environment(),
+            config: &|| serde_json::from_str(&self.config_for(named).ok()?.0[0]).ok(),
         };
         policy_files::check_project(&self.files, surroundings).map_err(Error::Step)
     }

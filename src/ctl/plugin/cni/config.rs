@@ -98,10 +98,16 @@ pub(super) struct RuntimeConfig {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Rates {
-    #[serde(alias = "IngressRate", deserialize_with = "null_as_default")]
+    #[serde(alias = "IngressRate", deserialize_with = "rate")]
     pub(super) ingress_rate: u64,
-    #[serde(alias = "EgressRate", deserialize_with = "null_as_default")]
+    #[serde(alias = "EgressRate", deserialize_with = "rate")]
     pub(super) egress_rate: u64,
+}
+
+/// Go writes no number as null, so that comes from a template that has lacked a value.
+fn rate<'de, D: Deserializer<'de>>(json: D) -> Result<u64, D::Error> {
+    let cause = "ingressRate or egressRate is empty: give bits per second, or 0 for no limit";
+    Option::deserialize(json)?.ok_or_else(|| serde::de::Error::custom(cause))
 }
 
 /// More names for the container. Podman sends them for each network.

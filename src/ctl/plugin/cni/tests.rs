@@ -177,3 +177,18 @@ fn a_wildcard_alias_is_not_sent_to_an_agent_that_would_ignore_it() {
     assert_eq!(failure.code, Code::Config);
     assert!(failure.cause.contains("*.app.test") && failure.cause.contains("needs 0.2.0"), "{failure:?}");
 }
+
+#[test]
+fn an_empty_restriction_is_refused() {
+    let with = |key: &str, value: Value| json!({ "cniVersion": "1.1.0", "name": "mynet", key: value });
+    for key in ["ingressRate", "egressRate"] {
+        request(&[], &with(key, Value::Null)).unwrap_err();
+    }
+    let harmless = with("runtimeConfig", json!({ "bandwidth": null }));
+    request(&[], &harmless).unwrap();
+    for key in ["overlay.egress", "overlay.bandwidth.in", "overlay.tag.role"] {
+        request(&[("CNI_ARGS", &format!("{key}="))], &harmless).unwrap_err();
+        request(&[], &with("args", json!({ "cni": { "labels": [{ "key": key, "value": null }] } })))
+            .unwrap_err();
+    }
+}

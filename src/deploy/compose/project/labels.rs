@@ -1,5 +1,6 @@
 //! The labels of a service that are meant for `compose up`. Compose does not get them, so a change of one replaces no container.
 
+use overlay_core::services::declared::{empty_restriction, is_empty_restriction};
 use serde_json::Value;
 
 use crate::compose::ComposeError;
@@ -30,6 +31,13 @@ pub(super) fn spares(service: &str, settings: &Value) -> Result<usize, ComposeEr
             refusal(service, cause, "write it as in overlay.spares: 1")
         }),
     }
+}
+
+/// Refuses an empty restriction before a container is replaced by one that cannot start, or that an older node leaves open.
+pub(super) fn check_restrictions(service: &str, settings: &Value) -> Result<(), ComposeError> {
+    let empty = entries(&settings["labels"]).find(|(key, value)| is_empty_restriction(key, text(value)));
+    let Some(error) = empty.map(|(key, _)| empty_restriction(key)) else { return Ok(()) };
+    Err(refusal(service, error.cause, &error.hint))
 }
 
 /// The value of a label. One that is misspelt or misplaced is refused, because nothing else would show that it has no effect.

@@ -134,6 +134,9 @@ impl Project {
         };
         let mut services = BTreeMap::new();
         for (name, settings) in entries(&project.document["services"]) {
+            if strictness == Strictness::Strict {
+                labels::check_restrictions(name, settings)?;
+            }
             let unresolved = &unresolved["services"][name];
             services.insert(name.clone(), ComposeService::read(&project, name, settings, unresolved)?);
         }

@@ -67,7 +67,7 @@ impl Store {
 }
 
 impl Project {
-    /// The services with these names. An empty name stands for all.
+    /// The services with these names. The name `*` stands for all.
     ///
     /// # Errors
     /// A service is unknown.
@@ -75,7 +75,7 @@ impl Project {
         let mut found = BTreeSet::new();
         for name in names {
             match name.as_str() {
-                "" => found.extend(self.services.keys().cloned()),
+                "*" => found.extend(self.services.keys().cloned()),
                 name => _ = found.insert(self.service(name)?.name.clone()),
             }
         }

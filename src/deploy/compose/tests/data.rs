@@ -161,7 +161,7 @@ fn a_folder_that_plain_compose_has_left_on_a_host_is_used_where_it_is() {
 /// What a plan with `--start-empty` for all services says of them.
 fn notes_with_start_empty(stage: &Stage) -> Result<String, ComposeError> {
     let project = stage.project()?;
-    let services = project.named_or_all(&[String::new()])?;
+    let services = project.named_or_all(&["*".to_owned()])?;
     let options = UpOptions { start_empty: services.clone(), services, ..UpOptions::default() };
     let notes = plan(&project, &stage.cluster, &options)?.services.into_iter().flat_map(|it| it.notes);
     Ok(Vec::from_iter(notes).join("\n"))

@@ -286,3 +286,17 @@ fn output_that_is_no_json_is_not_taken_for_an_empty_file() {
         assert!(error.to_string().contains("Compose has printed no JSON"), "{error}");
     }
 }
+
+#[test]
+fn an_empty_restriction_is_refused_unless_it_is_deployed() {
+    let stage = Stage::new(json!({"web": {"labels": {"mine": "", "overlay.allow-from": ""}}}));
+    assert!(stage.refusal().starts_with("services.web.labels: the label overlay.allow-from is empty"));
+    let as_deployed = overlay_core::services::manifest::Strictness::AsWritten;
+    Project::read_as(&stage.document.to_string(), "", "/p".as_ref(), as_deployed).unwrap();
+}
+
+#[test]
+fn an_empty_name_stands_for_no_service() {
+    let project = Stage::new(json!({"web": {}})).project().unwrap();
+    project.named_or_all(&[String::new()]).unwrap_err();
+}

@@ -33,3 +33,17 @@ fn a_default_in_a_command_of_overlay_keeps_its_dollar() {
     let converted = stack(&(with_web("") + "networks: {default: {labels: ['a=${A:-b$c}']}}"));
     assert_eq!(converted.commands, ["overlayctl network create shop_default --label 'a=b$c'"]);
 }
+
+#[test]
+fn an_empty_restriction_is_refused_or_stays_for_compose_up_to_refuse() {
+    for empty in ["", "''", "$UNSET"] {
+        let port = with_web(&format!("ports: [{{target: 80, published: 80, mode: {empty}}}]"));
+        let network = format!("{}networks: {{default: {{internal: {empty}}}}}", with_web(""));
+        assert!(convert_with(&port, &[]).is_err() && convert_with(&network, &[]).is_err(), "{empty}");
+        let deploy = format!(
+            "deploy: {{labels: {{overlay.allow-from: {empty}}}, placement: {{constraints: {empty}}}}}"
+        );
+        let file = web(&deploy).to_string();
+        assert!(file.contains("overlay.allow-from") && file.contains("constraints:"), "{file}");
+    }
+}

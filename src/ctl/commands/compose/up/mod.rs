@@ -39,6 +39,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::NodeId;
 use overlay_deploy::compose::{ClusterSurvey, ComposeError, ImageRequest, Project, UpOptions, plan};
 use overlay_deploy::quoted;
@@ -82,7 +83,7 @@ pub(super) struct UpArgs {
     #[arg(long)]
     remove_orphans: bool,
     /// Start this service, or without a name all, also if its data may be elsewhere; data that its host has is used, and none is deleted; may be repeated
-    #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
+    #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "*", value_parser = NonEmptyStringValueParser::new())]
     start_empty: Vec<String>,
     /// How long a container may take until it serves [default: 60, or until its health check fails]
     #[arg(long, value_name = "TIME", value_parser = parse::seconds)]
