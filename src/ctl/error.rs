@@ -182,7 +182,7 @@ impl Error {
                 "the service's option --health says what is checked; `overlayctl service ps` shows the state of its backends"
             }
             Self::Unconfirmed { .. } => {
-                "check with `overlayctl status` that overlayd runs on these nodes, and that the port of the manager API (TCP 2377) is open between all nodes"
+                "check with `overlayctl status` that overlayd runs on these nodes, and that the port of the manager API (TCP 2377) is open between all nodes; `overlayctl node prune` removes the workers that are gone for good"
             }
             Self::File { source, .. } if source.kind() == io::ErrorKind::AlreadyExists => {
                 "this command never overwrites a file: choose another name, or move the existing file away"

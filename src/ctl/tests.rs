@@ -209,7 +209,8 @@ fn service_drain_waits_until_all_nodes_have_confirmed() {
     assert_eq!(outcome.stdout, "web.web1\n");
     assert_eq!(
         outcome.progress,
-        "waiting for n3 (no answer)\nwarning: the node n4 is down and has not confirmed the change\n"
+        "waiting for n3 (no answer)\nwarning: n4 is down and has not confirmed the change\n\
+         hint: a node gets the change when it returns; `overlayctl node prune` removes the workers that are gone for good\n"
     );
     assert_eq!(outcome.requests[0], "POST /v1/backends/web.web1 HTTP/1.0");
     assert_eq!(outcome.body, r#"{"version":7,"wait":"1s"}"#);
@@ -243,7 +244,7 @@ fn service_stats_names_the_nodes_whose_counters_are_missing() {
     assert_eq!(outcome.stdout, "[]\n");
     assert_eq!(
         outcome.progress,
-        "warning: the counters of the node n3 are missing: no answer\nwarning: the counters of the node n4 are missing: it is down\n"
+        "warning: the counters of n3 are missing: no answer\nwarning: the counters of n4 are missing: it is down\n"
     );
 }
 
@@ -353,7 +354,11 @@ fn a_rotation_waits_and_names_the_missing_nodes() {
     ];
     let outcome = run("cluster key rotate", responses);
     outcome.result.unwrap();
-    assert_eq!(outcome.progress, "waiting for web-2, web-3\nwaiting for web-3\n");
+    let lines: Vec<_> = outcome.progress.lines().collect();
+    assert!(
+        matches!(lines[..], ["waiting for web-2 and web-3", hint, "waiting for web-3"] if hint.starts_with("hint: ")),
+        "{lines:?}"
+    );
     assert_eq!(outcome.stdout, "2\n");
     assert_eq!(outcome.requests[0], "POST /v1/cluster/key HTTP/1.0");
     assert_eq!(outcome.requests[1], "GET /v1/cluster/key HTTP/1.0");

@@ -12,7 +12,7 @@ use crate::{NodeDetail, UnconfirmedNode};
 routes! {
     /// Lists the nodes with their details.
     LIST_NODE_DETAILS: GET "/v1/node-details", gives Json<Vec<NodeDetail>>;
-    /// Checks that no process of any node uses these ports. Returns a warning for each node that could not be asked.
+    /// Checks that no process of any node uses these ports. Returns warnings for the nodes that could not be asked.
     CHECK_PORTS: POST "/v1/check-ports", takes Json<Vec<Publish>>, gives Json<Vec<String>>, only_reads;
     /// Takes, renews or releases a lock that the managers keep for a short time. Only a manager can ask for one.
     CHANGE_LOCK: POST "/v1/locks", takes Json<LockRequest>, gives Json<LockResponse>;

@@ -8,9 +8,11 @@
 //! | [`shared`] | a map whose copies share their entries, and are compared at the cost of their differences |
 //! | [`reachability`] | whether VXLAN packets reach the other nodes |
 //! | [`address`] | whether a host is its node, a clone, or has a new address |
+//! | [`awaited`] | how messages name the nodes that something waits for |
 //! | [`codec`] | the encoding of what nodes store and send to each other |
 
 pub mod address;
+pub mod awaited;
 pub mod codec;
 pub mod facts;
 pub mod intent;

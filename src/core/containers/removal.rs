@@ -4,7 +4,11 @@ use overlay_api::model::{Attachment, CONNECTION_LABEL, CONTAINER_LABEL, Name, Ne
 use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::awaited;
 use crate::cluster::intent::{Command, Intent, IntentError, ServiceChange, ServiceError};
+
+/// Why a node that was not asked cannot tell.
+pub const DOWN: &str = "it is down";
 
 /// Why a node needs a network. The more certain reasons are the smaller ones.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,7 +79,9 @@ pub fn check(
     keep: Keep,
 ) -> Result<(), ApiError> {
     let counts = |(need, _): &(Need, String)| keep == Keep::InDoubt || matches!(need, Need::Container(_));
-    let Some((need, host)) = needs.filter(counts).min() else { return Ok(()) };
+    let mut needs: Vec<_> = needs.filter(counts).collect();
+    needs.sort();
+    let Some((need, host)) = needs.first() else { return Ok(()) };
     let anyway = format!("`overlayctl network rm {network}` removes it all the same");
     let (cause, hint) = match need {
         Need::Container(name) => (
@@ -85,7 +91,12 @@ pub fn check(
         ),
         Need::Endpoint(name) => (format!("is in use by endpoint {name} on node {host}"), anyway),
         Need::Configuration(file) => (format!("may be in use on node {host}: {file} names it"), anyway),
-        Need::Unknown(cause) => (format!("may be in use on node {host}, which cannot tell: {cause}"), anyway),
+        Need::Unknown(cause) => {
+            let alike: Vec<_> =
+                needs.iter().filter(|(other, _)| other == need).map(|(_, host)| host).collect();
+            let hint = if cause == DOWN { format!("{}; {anyway}", awaited::PRUNE) } else { anyway };
+            (format!("may be in use on {}, which cannot tell: {cause}", awaited::each_of(&alike)), hint)
+        }
     };
     Err(ApiError::new(ErrorCode::Conflict, format!("network {network} {cause}")).hint(hint))
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use overlay_api::model::Seconds;
 use overlay_api::{ApiError, ConfirmRequest, ErrorCode, IntentVersion, routes};
+use overlay_core::cluster::awaited;
 
 use super::address;
 use crate::client::Client;
@@ -105,15 +106,16 @@ pub(super) fn confirm(
         let response = client.call(routes::CONFIRM.request(&request))?;
         unconfirmed.retain(|hostname| !response.confirmed.contains(hostname));
         let went_down = response.down.iter().filter(|hostname| unconfirmed.contains(hostname));
-        let missing: Vec<String> = response
-            .missing
-            .iter()
-            .map(|node| format!("{} ({})", node.hostname, node.cause))
-            .chain(went_down.map(|hostname| format!("{hostname} (it went down during the wait)")))
-            .collect();
+        let causes = response.missing.iter().map(|node| (node.hostname.as_str(), node.cause.as_str()));
+        let causes =
+            causes.chain(went_down.map(|hostname| (hostname.as_str(), "it went down during the wait")));
+        let missing: Vec<String> =
+            awaited::by_cause(causes).iter().map(|(nodes, cause)| format!("{nodes} ({cause})")).collect();
         if missing.is_empty() {
-            for hostname in &response.down {
-                writeln!(progress, "warning: the node {hostname} is down and has not confirmed the change")?;
+            if !response.down.is_empty() {
+                let nodes = awaited::each_of(&response.down);
+                writeln!(progress, "warning: {nodes} is down and has not confirmed the change")?;
+                writeln!(progress, "hint: a node gets the change when it returns; {}", awaited::PRUNE)?;
             }
             return Ok(());
         }

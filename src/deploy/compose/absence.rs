@@ -35,6 +35,12 @@ impl Absence {
 }
 
 impl SurveyedHost {
+    /// Whether the host is a worker that is down, and has none of the project's data. Its removal would cost the project nothing.
+    pub fn is_prunable(&self) -> bool {
+        let is_dead = matches!(self.access, Access::Absent { why: Absence::Down, serves: false, .. });
+        is_dead && !self.node.manager && self.footprint.data.is_empty()
+    }
+
     /// The access to a host whose agent says that Docker is down, and has these endpoints. Containers can outlive Docker, and
     /// the agent does not see those without a network of the cluster. A plan leaves the host out only if all are gone.
     pub fn without_docker(&self, project: &str, cause: String, endpoints: &[EndpointRow]) -> Access {

@@ -1,7 +1,7 @@
 //! Which nodes get a package, and which faults stop the upgrade.
 
 use overlay_api::text::{Hinted, list};
-use overlay_api::{Diagnosis, Finding, ManagerState, NodeRow, Severity};
+use overlay_api::{Diagnosis, Finding, ManagerState, NodeRow, Place, Severity};
 use overlay_core::config::Destination;
 use overlay_core::diagnosis::doctor::FindingKind;
 
@@ -140,10 +140,16 @@ pub fn new_faults(before: &Diagnosis, after: &Diagnosis) -> Vec<String> {
         before
             .findings
             .iter()
-            .any(|old| old.kind == new.kind && old.place == new.place && old.severity >= new.severity)
+            .any(|old| old.kind == new.kind && covers(old, new) && old.severity >= new.severity)
     };
     let was_unexamined = |hostname: &str| before.unexamined.iter().any(|node| node.hostname == hostname);
     faults(after, |finding| !is_known(finding), |hostname| !was_unexamined(hostname))
+}
+
+/// Whether the place of `old` includes that of `new`. Dead nodes may return or be removed during an upgrade.
+fn covers(old: &Finding, new: &Finding) -> bool {
+    let has_no_further_node = new.place.nodes.iter().all(|node| old.place.nodes.contains(node));
+    has_no_further_node && old.place == Place { nodes: old.place.nodes.clone(), ..new.place.clone() }
 }
 
 /// The errors of the nodes that have their package already, if others wait for it. An earlier run may have stopped at these, and

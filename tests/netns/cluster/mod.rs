@@ -16,4 +16,5 @@ pub(crate) mod snapshots;
 pub(crate) mod standard_streams;
 mod supervision;
 pub(crate) mod upgrades;
+pub(crate) mod waits;
 pub(crate) mod without_manager;

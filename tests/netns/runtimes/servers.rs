@@ -39,6 +39,27 @@ fn hints_lead_through_a_firewall_and_a_reinstallation() {
 }
 
 #[test]
+fn an_upgrade_of_all_nodes_leaves_a_dead_worker_out() {
+    Lab::run(Topology::of(4).without_capture(), |lab| {
+        let [servers @ .., laptop]: [_; 4] = Machine::boot_all(lab, System::Sid)?;
+        laptop.become_laptop_for(&servers)?;
+        laptop.copy(&binaries::package()?, "/root/overlayd.deb")?;
+        laptop.run(REPACK)?;
+        expect(&laptop, &format!("{CREATE}; overlayctl node demote n2 n3"), &[])?;
+        lab.disconnect(&lab.all_nodes()[2])?;
+        eventually("n3 is down", 6 * TIMEOUT, || {
+            servers[0]
+                .run("(overlayctl doctor || true) | grep 'n3 is down'; overlayctl node ls | grep 'n3 .*Down'")
+        })?;
+        let upgrade = "overlayctl node upgrade --yes --package later/good.deb";
+        expect(&laptop, &format!("! {upgrade} n2 n3"), &["n3 is down"])?;
+        let said =
+            ["overlayctl node prune", "Upgraded without a new fault: n2 and n1.", "Left out: n3 is down."];
+        expect(&laptop, &format!("{upgrade} --all"), &said).map(drop)
+    });
+}
+
+#[test]
 fn a_single_server_recovers_from_failed_upgrades() {
     Lab::run(Topology::of(2).without_capture(), |lab| {
         let [mut server, laptop] = Machine::boot_all(lab, System::Sid)?;

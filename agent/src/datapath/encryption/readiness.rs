@@ -1,5 +1,6 @@
 //! Whether a node has reached the stage that the intent asks for, so that the next one may begin.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,11 +102,11 @@ impl Readiness {
                 let tunnel =
                     state.local.tunnel.as_ref().ok_or_else(|| TunnelObstacle::new("it has no tunnel yet"))?;
                 let lacking = without_session(&intent, member.node, &tunnel.wireguard, clock::since_epoch());
-                lacks("no handshake with", &lacking, self.config.tunnel_port)
+                lacks(member, "no handshake with", &lacking, self.config.tunnel_port)
             }
             (false, TunnelStage::Sending) => {
                 let lacking = self.unreached_in_clear((&intent, member.node), underlay).await;
-                lacks("packets in clear do not reach", &lacking, self.config.data_port)
+                lacks(member, "packets in clear do not reach", &lacking, self.config.data_port)
             }
             _ => Ok(()),
         }
@@ -160,10 +161,18 @@ impl Readiness {
     }
 }
 
-fn lacks(what: &str, hostnames: &[String], port: u16) -> Result<(), TunnelObstacle> {
+/// Blames the firewall only for nodes that are alive.
+fn lacks(member: &MemberHandle, what: &str, hostnames: &[String], port: u16) -> Result<(), TunnelObstacle> {
     if hostnames.is_empty() {
         return Ok(());
     }
-    let nodes = text::list(hostnames, 1);
+    let (intent, snapshot) = (member.intent(), member.snapshot());
+    let alive = intent.nodes.values().filter(|node| snapshot.alive.contains(&node.id));
+    let alive: BTreeSet<_> = alive.map(|node| &node.hostname).collect();
+    let blocked: Vec<_> = hostnames.iter().filter(|hostname| alive.contains(hostname)).collect();
+    if blocked.is_empty() {
+        return Err(TunnelObstacle::new(format!("{what} the nodes that are down")));
+    }
+    let nodes = text::list(&blocked, 1);
     Err(TunnelObstacle::new(format!("{what} {nodes}")).cure(format!("allow UDP {port} between all nodes")))
 }

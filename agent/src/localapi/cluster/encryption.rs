@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use overlay_api::model::{Level, NodeId, Tunnel};
+use overlay_api::text::Hinted;
 use overlay_api::{ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, ErrorCode, TunnelStatus};
+use overlay_core::cluster::awaited;
 use overlay_core::cluster::intent::{Command, Encryption, EncryptionError, Intent, IntentError};
 use overlay_core::datapath::tunnel::without_session;
 use overlayd_cluster::peers::wait_until_applied;
@@ -11,6 +13,7 @@ use overlayd_kernel::clock;
 
 use crate::datapath::encryption::{laggards, replace_key};
 use crate::error::not_member;
+use crate::localapi::services::manage::other_nodes;
 use crate::localapi::{Context, consistency};
 use crate::node::state::{MemberHandle, TunnelState};
 
@@ -26,12 +29,13 @@ pub(crate) async fn progress(context: Context) -> Result<EncryptionProgress, Api
     };
     let waiting_for = laggards.into_iter().map(|(node, answer)| AwaitedNode {
         hostname: node.hostname,
-        cause: answer.map_or_else(
-            |_| "its agent does not answer; start it, or remove the node if it is lost for good".to_owned(),
-            String::from,
-        ),
+        cause: answer.map_or_else(|_| no_answer(), String::from),
     });
     Ok(EncryptionProgress { waiting_for: waiting_for.collect(), ..without_nodes(encryption) })
+}
+
+fn no_answer() -> String {
+    Hinted::new("its agent does not answer", awaited::WAY_ON).to_string()
 }
 
 fn without_nodes(encryption: Encryption) -> EncryptionProgress {
@@ -52,7 +56,10 @@ pub(crate) async fn change(
         }
         member.log.propose(Command::SetEncryption { wanted: on }).await?;
     }
-    Ok(without_nodes(member.intent().encryption()))
+    let encryption = member.intent().encryption();
+    let down = if encryption.step.is_some() { other_nodes(&member).down } else { Vec::new() };
+    let waiting_for = down.into_iter().map(|hostname| AwaitedNode { hostname, cause: no_answer() }).collect();
+    Ok(EncryptionProgress { waiting_for, ..without_nodes(encryption) })
 }
 
 async fn check_hosts(member: &MemberHandle) -> Result<(), ApiError> {
@@ -63,8 +70,10 @@ async fn check_hosts(member: &MemberHandle) -> Result<(), ApiError> {
     let alike: Vec<&str> =
         unfit.iter().filter(|(_, lack)| lack == first).map(|(hostname, _)| &**hostname).collect();
     let cure = first.cure.as_deref().unwrap_or("see `overlayctl status`");
-    let error =
-        ApiError::new(ErrorCode::Conflict, format!("{} cannot encrypt: {}", alike.join(", "), first.cause));
+    let error = ApiError::new(
+        ErrorCode::Conflict,
+        format!("{} cannot encrypt: {}", awaited::names(&alike), first.cause),
+    );
     Err(error.hint(format!(
         "nothing has changed; on {}: {cure}",
         if alike.len() == 1 { alike[0] } else { "each" }

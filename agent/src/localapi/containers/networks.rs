@@ -155,7 +155,7 @@ async fn needs_of_nodes(
         member.peers.ask_each(asked, NEED, &request)
     );
     let answers = answers.into_iter().map(|(node, answer)| (node, answer.map_err(|error| error.to_string())));
-    let down = down.into_iter().map(|node| (node, Err("it is down".to_owned())));
+    let down = down.into_iter().map(|node| (node, Err(removal::DOWN.to_owned())));
     let of_others = answers.chain(down).filter_map(|(node, answer)| {
         Some((answer.unwrap_or_else(|cause| Some(Need::Unknown(cause)))?, node.hostname))
     });

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{Node, NodeId, Publish, PublishMode};
 use overlay_api::{ApiError, EndpointAttach, ErrorCode};
+use overlay_core::cluster::awaited::by_cause;
 use overlay_core::cluster::facts::Presence;
 use overlayd_cluster::peers::table::PORTS_IN_USE;
 use overlayd_cluster::peers::{PortInUse, ports_in_use};
@@ -17,7 +18,7 @@ const PODMAN: [&str; 3] = ["podman", "conmon", "netavark"];
 /// The labels of endpoints that Podman attaches, by its own plugins or by those of CNI.
 const OF_PODMAN: [&str; 2] = ["podman.container", "cni.container"];
 
-/// Refuses ingress ports that a process uses on a live node. Returns a warning for each node that could not be asked.
+/// Refuses ingress ports that a process uses on a live node. Returns warnings for the nodes that could not be asked.
 /// Ports in host mode are checked later, when a backend is attached.
 pub(crate) async fn check_ingress_ports(
     member: &MemberHandle,
@@ -53,9 +54,10 @@ pub(crate) async fn check_ingress_ports(
             )),
         }
     }
-    warnings.extend(down.iter().map(|node| {
-        format!("the node {} is down and was not asked whether the ports are free there", node.hostname)
-    }));
+    let down = by_cause(down.iter().map(|node| (node.hostname.as_str(), "is down")));
+    for (nodes, state) in down {
+        warnings.push(format!("{nodes} {state} and was not asked whether the ports are free there"));
+    }
     Ok(warnings)
 }
 

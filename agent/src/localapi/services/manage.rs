@@ -225,7 +225,9 @@ pub(crate) fn other_nodes(member: &MemberHandle) -> OtherNodes {
     let others =
         member.intent().nodes.values().filter(|node| node.id != member.node).cloned().collect::<Vec<_>>();
     let (alive, down): (Vec<Node>, Vec<Node>) = others.into_iter().partition(|node| alive.contains(&node.id));
-    OtherNodes { alive, down: down.into_iter().map(|node| node.hostname).collect() }
+    let mut down: Vec<_> = down.into_iter().map(|node| node.hostname).collect();
+    down.sort();
+    OtherNodes { alive, down }
 }
 
 fn check_labels(labels: &Labels) -> Result<(), ApiError> {

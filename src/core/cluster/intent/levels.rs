@@ -179,7 +179,7 @@ mod tests {
         let mut intent = cluster(3);
         apply(&mut intent, &upgraded(2)).unwrap();
         let error = apply(&mut intent, &Command::RaiseLevel(NEXT)).unwrap_err();
-        assert!(error.to_string().ends_with(": host-1, host-3"), "{error}");
+        assert!(error.to_string().ends_with(": host-1 and host-3"), "{error}");
         assert_eq!(intent.level(), Level::BASE);
     }
 

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use overlay_api::model::TunnelStage;
-use overlay_api::text::Hinted;
+use overlay_api::text::{Hinted, split_hint};
 use overlay_api::{
     ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, EncryptionState, ErrorCode, Status,
     TunnelStatus, routes,
 };
+use overlay_core::cluster::awaited::by_cause;
 use overlay_core::cluster::intent::EncryptionError;
 use overlay_deploy::servers::is_public;
 
@@ -76,12 +77,14 @@ pub(super) fn change(
     let mut began = Instant::now();
     let mut awaited = Vec::new();
     while now.state == changing && !args.detach {
+        // The first answer names only the nodes that are down.
+        let is_first = step.is_none();
         if step.replace(now.stage) != Some(now.stage) {
             writeln!(progress, "{}", encryption_step(&now))?;
             began = Instant::now();
             awaited = Vec::new();
         }
-        if began.elapsed() > USUAL_STEP && now.waiting_for != awaited {
+        if (is_first || began.elapsed() > USUAL_STEP) && now.waiting_for != awaited {
             progress.write_all(awaited_nodes(&now.waiting_for).as_bytes())?;
             awaited = now.waiting_for;
         }
@@ -123,13 +126,14 @@ fn encryption_step(progress: &EncryptionProgress) -> &'static str {
     }
 }
 
-/// A line for each node that a change waits for.
+/// A line for each cause for which a change waits.
 fn awaited_nodes(nodes: &[AwaitedNode]) -> String {
-    let lines =
-        nodes.iter().take(MAX_NODES).map(|node| format!("waiting for {}: {}\n", node.hostname, node.cause));
-    let more =
-        (nodes.len() > MAX_NODES).then(|| format!("waiting for {} more nodes\n", nodes.len() - MAX_NODES));
-    lines.chain(more).collect()
+    let groups = by_cause(nodes.iter().map(|node| (node.hostname.as_str(), node.cause.as_str())));
+    let lines = groups.into_iter().map(|(nodes, cause)| match split_hint(cause) {
+        (cause, Some(hint)) => format!("waiting for {nodes}: {cause}\nhint: {hint}\n"),
+        (cause, None) => format!("waiting for {nodes}: {cause}\n"),
+    });
+    lines.collect()
 }
 
 /// The line of `status`. It has the word "encrypted" only if that holds for all nodes.

@@ -8,18 +8,23 @@ pub(super) mod options;
 
 use std::io::Write;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use overlay_api::http::{Empty, Json, Route};
 use overlay_api::{Rotation, routes};
+use overlay_core::cluster::awaited;
 
 use super::servers;
 use crate::client::Client;
 use crate::error::Error;
+use crate::output::printable;
 
 /// The time between two requests for the progress of a rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A rotation that waits longer for the same nodes gets a hint.
+const USUAL_STEP: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -104,10 +109,18 @@ pub(crate) fn run(
         ClusterCommand::Encryption(args) => encryption::change(client, args, out, progress),
         ClusterCommand::Update(args) => options::update(client, args, out),
         ClusterCommand::Ca(CaCommand::Rotate(args)) => {
-            rotate(client, [routes::ROTATE_CA, routes::CA_ROTATION], *args, out, progress)
+            rotate(client, [routes::ROTATE_CA, routes::CA_ROTATION], awaited::WAY_ON, *args, out, progress)
         }
         ClusterCommand::Key(KeyCommand::Rotate(args)) => {
-            rotate(client, [routes::ROTATE_GOSSIP_KEY, routes::GOSSIP_KEY_ROTATION], *args, out, progress)
+            let hint = "each step continues without them after ten seconds";
+            rotate(
+                client,
+                [routes::ROTATE_GOSSIP_KEY, routes::GOSSIP_KEY_ROTATION],
+                hint,
+                *args,
+                out,
+                progress,
+            )
         }
         ClusterCommand::Backup(args) => backup::backup(client, args, out, progress),
         ClusterCommand::Restore(args) => backup::restore(client, args, out),
@@ -154,16 +167,43 @@ pub(crate) struct RotateArgs {
 fn rotate(
     client: &Client,
     [start, poll]: [Route<false, Empty, Json<Rotation>>; 2],
+    hint: &str,
     args: RotateArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let mut rotation = client.call(start.request())?;
+    let mut rotation = match client.call(start.request()) {
+        Err(error) if error.is_conflict() && !args.detach => {
+            let earlier =
+                client.call(poll.request()).ok().filter(|earlier| earlier.under_way).ok_or(error)?;
+            writeln!(
+                progress,
+                "warning: an earlier rotation has not ended; waiting for it, and starting no other"
+            )?;
+            earlier
+        }
+        started => started?,
+    };
+    // Nodes that are missing from the start get the hint at once.
+    let patience = if rotation.waiting_for.is_empty() { USUAL_STEP } else { Duration::ZERO };
+    let mut hint = Some(hint);
     let mut reported = Vec::new();
-    while rotation.under_way && !args.detach {
-        if rotation.waiting_for != reported {
-            writeln!(progress, "waiting for {}", rotation.waiting_for.join(", "))?;
-            reported.clone_from(&rotation.waiting_for);
+    let mut reported_at = Instant::now();
+    while rotation.under_way {
+        if !rotation.waiting_for.is_empty() {
+            if rotation.waiting_for != reported {
+                writeln!(progress, "waiting for {}", printable(&awaited::names(&rotation.waiting_for)))?;
+                reported.clone_from(&rotation.waiting_for);
+                reported_at = Instant::now();
+            }
+            if reported_at.elapsed() >= patience
+                && let Some(hint) = hint.take()
+            {
+                writeln!(progress, "hint: {hint}; `overlayctl doctor` says why a running node is missing")?;
+            }
+        }
+        if args.detach {
+            break;
         }
         thread::sleep(POLL_INTERVAL);
         rotation = client.call(poll.request())?;

@@ -150,7 +150,8 @@ pub(in crate::commands) fn add(
     let is_named = |hostname: &str| fleet.servers.iter().any(|server| server.survey.hostname() == hostname);
     let others = Vec::from_iter(details.into_iter().filter(|node| !is_named(&node.row.hostname)));
     // A node that is lost must not keep its replacement out.
-    for error in fleet.add_nodes(entry, &others, progress) {
+    let unreached = fleet.add_nodes(entry, &others, progress);
+    for error in unreached.others.iter().chain(&unreached.dead_workers) {
         let text = format!("{error}; if it has a firewall, run this command again when you can log in there");
         warn(&[printable(&text)], progress)?;
     }

@@ -2,14 +2,17 @@
 
 use std::io::Write;
 
-use overlay_api::{NodeDetail, NodeStatus};
+use overlay_api::{NodeDetail, NodeRow, NodeStatus};
+use overlay_core::cluster::awaited;
 use overlay_deploy::servers::Server;
+
 use parking_lot::Mutex;
 
 use super::login::Login;
 use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::node_login;
+use crate::output::printable;
 use crate::ssh::Destination;
 use crate::steps::{self, Reporter};
 
@@ -21,6 +24,14 @@ const MAX_OPEN_LOGINS: usize = 32;
 pub(super) struct Fleet {
     pub(super) logins: Vec<Login>,
     pub(super) servers: Vec<Server>,
+}
+
+/// The nodes that could not be surveyed.
+pub(super) struct Unreached {
+    /// One error for all workers of which neither the agent, the data path nor the login works.
+    pub(super) dead_workers: Option<Error>,
+    /// An error for each other node.
+    pub(super) others: Vec<Error>,
 }
 
 impl Fleet {
@@ -40,13 +51,13 @@ impl Fleet {
         Ok(Self { servers: all_or_errors(surveys)?, logins })
     }
 
-    /// Adds those of the nodes that can be reached, and returns an error for each of the others.
+    /// Adds those of the nodes that can be reached.
     pub(super) fn add_nodes(
         &mut self,
         entry: &Client,
         nodes: &[NodeDetail],
         progress: &mut dyn Write,
-    ) -> Vec<Error> {
+    ) -> Unreached {
         let terminal = Mutex::new(());
         let reach = |node: &NodeDetail| {
             let survey = |login: Login| {
@@ -73,16 +84,26 @@ impl Fleet {
         if !nodes.is_empty() {
             writeln!(progress, "checking the nodes of the cluster").ok();
         }
+        let down: Vec<_> =
+            nodes.iter().filter(|node| is_dead(&node.row)).map(|node| &node.row.hostname).collect();
+        if !down.is_empty() {
+            writeln!(progress, "trying {}, which is down", printable(&awaited::each_of(&down))).ok();
+        }
         let mut errors = Vec::new();
+        let mut dead = Vec::new();
         for (node, result) in nodes.iter().zip(steps::map(nodes, reach)) {
             match result {
                 Ok((login, server)) => {
                     self.logins.push(login);
                     self.servers.push(server);
                 }
-                Err(_) if node.row.status == NodeStatus::Down && node.row.answers != Some(true) => {
+                Err(_) if is_dead(&node.row) && node.row.manager.is_none() => dead.push(&node.row.hostname),
+                Err(_) if is_dead(&node.row) => {
                     let name = &node.row.hostname;
-                    errors.push(failure(format!("{name}: it is down"), format!("bring {name} back")));
+                    errors.push(failure(
+                        format!("{name}: it is down"),
+                        format!("bring {name} back, or replace this manager"),
+                    ));
                 }
                 Err(error) => {
                     errors.push(failure(
@@ -92,8 +113,14 @@ impl Fleet {
                 }
             }
         }
-        errors
+        let cause = format!("{} is down", awaited::each_of(&dead));
+        Unreached { dead_workers: (!dead.is_empty()).then(|| failure(cause, awaited::PRUNE)), others: errors }
     }
+}
+
+/// Whether neither the agent nor the data path of a node answers. A login may still work, and a package may repair the node.
+fn is_dead(node: &NodeRow) -> bool {
+    node.status == NodeStatus::Down && node.answers != Some(true)
 }
 
 /// All values, or else all errors.

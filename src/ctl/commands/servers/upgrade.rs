@@ -7,11 +7,12 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use overlay_api::text::{Hinted, list};
 use overlay_api::{ManagerState, NodeDetail, routes};
+use overlay_core::cluster::awaited;
 use overlay_core::config::Config;
 use overlay_deploy::servers::Step;
 use overlay_deploy::servers::upgrade::{self, NodeUpgrade};
 
-use super::fleet::Fleet;
+use super::fleet::{Fleet, Unreached};
 use super::login::Login;
 use super::packages::Candidates;
 use super::plan::{PlanArgs, refused};
@@ -29,7 +30,7 @@ pub(crate) struct UpgradeArgs {
     /// Node: a host name, an id, an id prefix, or "self"
     #[arg(required_unless_present = "all", value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     nodes: Vec<String>,
-    /// Upgrade all nodes: the workers first, and the leader last
+    /// Upgrade all nodes: the workers first, and the leader last; workers that are down are left out
     #[arg(long, conflicts_with = "nodes")]
     all: bool,
     /// Also install a package that is older than the one that a node has
@@ -60,7 +61,11 @@ pub(in crate::commands) fn upgrade(
         }
     }
     let mut fleet = Fleet::default();
-    let unreached = fleet.add_nodes(entry, &select(entry, args)?, progress);
+    let Unreached { mut dead_workers, others: mut unreached } =
+        fleet.add_nodes(entry, &select(entry, args)?, progress);
+    if !args.all {
+        unreached.extend(dead_workers.take());
+    }
     if !unreached.is_empty() {
         let with_hint = |error: &Error| {
             Hinted::new(
@@ -86,6 +91,11 @@ pub(in crate::commands) fn upgrade(
         .iter()
         .map(|it| printable(&format!("this fault does not stop the upgrade: {}", it.summary)));
     warn(&Vec::from_iter(known), progress)?;
+    let left_out = dead_workers.map(|dead| printable(&dead.to_string()));
+    if let Some(dead) = &left_out {
+        writeln!(progress, "warning: {dead}, and is left out")?;
+        writeln!(progress, "hint: run this command again when a worker returns; {}", awaited::PRUNE)?;
+    }
     let hosts = upgrades.iter().map(|node| (node.hostname.as_str(), node.lines()));
     if !args.plan.propose(&Vec::from_iter(hosts), out, progress)? {
         return Ok(());
@@ -103,6 +113,9 @@ pub(in crate::commands) fn upgrade(
         Vec::from_iter(upgrades.iter().filter(|node| node.step.is_some()).map(|node| &node.hostname));
     if !upgraded.is_empty() {
         writeln!(out, "Upgraded without a new fault: {}.", printable(&list(&upgraded, 10)))?;
+    }
+    if let Some(dead) = &left_out {
+        writeln!(out, "Left out: {dead}.")?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{Name, ServiceId};
 use overlay_api::{BackendStats, Counts, ServiceStats, Stats, routes};
+use overlay_core::cluster::awaited;
 
 use super::connections::Connections;
 use crate::client::Client;
@@ -106,12 +107,10 @@ fn request(client: &Client, args: &StatsArgs, progress: &mut dyn Write) -> Resul
         backends.retain(|backend| passes(Some(backend.clone())));
         !backends.is_empty()
     });
-    for node in &stats.missing {
-        let (hostname, cause) = (&node.hostname, &node.cause);
-        writeln!(progress, "warning: the counters of the node {hostname} are missing: {cause}")?;
-    }
-    for hostname in &stats.down {
-        writeln!(progress, "warning: the counters of the node {hostname} are missing: it is down")?;
+    let missing = stats.missing.iter().map(|node| (node.hostname.as_str(), node.cause.as_str()));
+    let down = stats.down.iter().map(|hostname| (hostname.as_str(), "it is down"));
+    for (nodes, cause) in awaited::by_cause(missing.chain(down)) {
+        writeln!(progress, "warning: the counters of {nodes} are missing: {cause}")?;
     }
     Ok(stats)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use overlay_api::text::list;
+use overlay_core::cluster::awaited::PRUNE;
 
 use super::{Planner, ServicePlan};
 use crate::compose::project::{Scale, Source};
@@ -368,6 +369,7 @@ fn silence(index: usize, host: &SurveyedHost) -> Option<Doubt> {
             let cause = format!("{name} does not answer ({cause})");
             let cure = if hint.is_empty() { format!("bring {name} back") } else { hint.clone() };
             Some(if *why == Absence::Down {
+                let cure = if host.is_prunable() { format!("{cure}; {PRUNE}") } else { cure };
                 Doubt::Elsewhere { cause, cure }
             } else {
                 Doubt::Unanswered { cause, cure }

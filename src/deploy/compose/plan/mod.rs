@@ -45,6 +45,7 @@ use std::time::Duration;
 
 use overlay_api::NetworkCreate;
 use overlay_api::model::{Name, Network, Policy, Publish, Service};
+use overlay_core::cluster::awaited::by_cause;
 
 pub use self::changes::{Change, DataFolder, HostPlan};
 pub use self::edits::{Copied, FileSums, FolderEdit, PLACEHOLDERS, Seed, path_in};
@@ -247,11 +248,11 @@ impl<'a> Planner<'a> {
         let withholds_edits = !withheld.is_empty();
         notes.extend(withheld);
         let folders = self.folder_states(&services);
-        for (_, host) in self.hosts() {
-            if let Access::Absent { cause, .. } = &host.access {
-                notes.push(format!("{} is left out: {cause}", host.name()));
-            }
-        }
+        let absent = self.hosts().filter_map(|(_, host)| match &host.access {
+            Access::Absent { cause, .. } => Some((host.name(), cause.as_str())),
+            _ => None,
+        });
+        notes.extend(by_cause(absent).iter().map(|(hosts, cause)| format!("{hosts} is left out: {cause}")));
         let volumes = Declarations::read(&project.document["volumes"]);
         Ok(ProjectPlan { networks, policies, services, unasked, notes, withholds_edits, folders, volumes })
     }

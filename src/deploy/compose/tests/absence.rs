@@ -62,3 +62,19 @@ fn no_hint_gives_up_the_data_that_a_living_host_may_have() {
         assert_eq!(error.hint().contains("--start-empty"), why == Absence::Down, "{why:?}");
     }
 }
+
+#[test]
+fn dead_workers_take_one_note_and_a_doubt_names_the_way_on() {
+    let beside_dead = |web: Value| {
+        let mut stage = Stage::new(json!({"web": web}));
+        for number in [2, 3] {
+            stage.lose(number, false);
+            stage.cluster.hosts[number - 1].node.manager = false;
+        }
+        stage
+    };
+    let notes = beside_dead(json!({})).with_plan(|_, plan| plan.notes.concat()).unwrap();
+    assert!(notes.contains("each of host-2 and host-3 is left out"), "{notes}");
+    let refusal = beside_dead(json!({"volumes": [volume("data")]})).with_plan(|_, _| ()).unwrap_err();
+    assert!(format!("{refusal:?}").contains("overlayctl node prune"), "{refusal:?}");
+}

@@ -119,3 +119,13 @@ fn an_overloaded_program_stops_no_upgrade() {
     let after = diagnosis(&[finding(FindingKind::KernelDrops, "n1")], &[]);
     assert!(new_faults(&diagnosis(&[], &[]), &after).is_empty());
 }
+
+#[test]
+fn fewer_dead_nodes_are_no_new_fault() {
+    let down = |nodes: &[&str]| {
+        let place = Place { nodes: nodes.iter().map(ToString::to_string).collect(), ..Place::default() };
+        diagnosis(&[FindingKind::NodeDown.finding(place)], &[])
+    };
+    assert!(new_faults(&down(&["w1", "w2"]), &down(&["w2"])).is_empty());
+    assert_eq!(new_faults(&down(&["w1", "w2"]), &down(&["n1", "w2"])).len(), 1);
+}

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::awaited;
+
 /// The reason why a command about encryption was refused. Such a command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[allow(missing_docs, reason = "the error messages explain the fields")]
@@ -16,7 +18,7 @@ pub enum EncryptionError {
     #[error("another node has the key of {hostname}")]
     KeyTaken { hostname: String },
     /// Encryption cannot be turned off, because nodes are behind NAT.
-    #[error("these nodes are behind NAT, and only the tunnel reaches them: {}", hostnames.join(", "))]
+    #[error("these nodes are behind NAT, and only the tunnel reaches them: {}", awaited::names(hostnames))]
     NeededForNat { hostnames: Vec<String> },
     /// A node behind NAT cannot be a manager.
     #[error("{hostname} is behind NAT, and a manager needs an address that all nodes reach")]
@@ -39,7 +41,9 @@ impl EncryptionError {
             Self::NotEncrypted => "run `overlayctl cluster encryption on` on a manager",
             Self::NoTunnel { .. } => "install the version that `overlayctl node ls` shows for the managers",
             Self::KeyTaken { .. } => "run `overlayctl node rotate-key` on it",
-            Self::NeededForNat { .. } => "let them leave the cluster first",
+            Self::NeededForNat { .. } => {
+                "let them leave the cluster first; `overlayctl node prune` removes those that are gone for good"
+            }
             Self::ManagerBehindNat { .. } => {
                 "choose another node; if a cloud translates a public address to this one, join with --advertise-addr and \
                  --listen-addr"
@@ -48,9 +52,7 @@ impl EncryptionError {
                 "the other nodes find it by themselves; for an address of its own, let it leave and join again"
             }
             Self::ChangeUnderWay => "wait until `overlayctl cluster encryption on` has ended, and try again",
-            Self::NoAddressLeft => {
-                "remove nodes that are lost for good with `overlayctl node rm --force NODE`"
-            }
+            Self::NoAddressLeft => awaited::PRUNE,
         }
     }
 }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     EncryptionError, FloatingError, MulticastError, PolicyError, ServiceError, TrustError, UnmetConstraint,
 };
+use crate::cluster::awaited;
 
 /// The reason why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -165,7 +166,7 @@ pub enum IntentError {
     #[error("{cause}")]
     Limit { cause: String, hint: String },
     /// The command needs a level that some nodes do not support.
-    #[error("this needs level {level}, which these nodes do not support: {}", hostnames.join(", "))]
+    #[error("this needs level {level}, which these nodes do not support: {}", awaited::names(hostnames))]
     NodesNeedUpgrade { level: Level, hostnames: Vec<String> },
     /// The node does not support the cluster's level.
     #[error(
@@ -251,8 +252,8 @@ impl IntentError {
                 "run `overlayctl cluster leave --force` on it; it can then join again, under a new id"
             }
             Self::NodesNeedUpgrade { .. } => {
-                "upgrade them, or remove those that are lost for good with `overlayctl node rm --force NODE`; \
-                 `overlayctl node ls` shows the versions"
+                "upgrade them; if they are gone for good, remove workers with `overlayctl node prune`, and a manager \
+                 with `overlayctl node rm --force NODE`; `overlayctl node ls` shows the versions"
             }
             Self::NodeTooOld { .. } => "install the version that `overlayctl node ls` shows for the managers",
             Self::NodeExists { .. } => "join again; each attempt uses a new id",

@@ -3,6 +3,8 @@
 use overlay_api::ErrorCode;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::awaited;
+
 /// The reason why a command about certificates, keys or the cluster itself was refused. Such a command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[allow(missing_docs, reason = "the error messages explain the fields")]
@@ -23,7 +25,10 @@ pub enum TrustError {
     #[error("the certificate does not belong to the CA that this command needs")]
     WrongCa,
     /// Nodes still use certificates that the previous CA signed.
-    #[error("the old CA signed the certificates of nodes that have not renewed them yet: {}", hostnames.join(", "))]
+    #[error(
+        "the old CA signed the certificates of nodes that have not renewed them yet: {}",
+        awaited::names(hostnames)
+    )]
     CaStillNeeded { hostnames: Vec<String> },
     /// The lifetime of certificates is too short for nodes to renew them in time.
     #[error("a certificate lifetime of {seconds} s is too short: the minimum is {min} s")]
@@ -51,10 +56,7 @@ impl TrustError {
         let hint = match self {
             Self::KeyRotationUnderWay => "the rotation ends by itself within a minute",
             Self::CaRotationUnderWay => "`overlayctl cluster ca rotate` shows which nodes it waits for",
-            Self::CaStillNeeded { .. } => {
-                "start these nodes again, or remove those that are lost for good with `overlayctl node rm --force NODE`; \
-                 the rotation then continues by itself"
-            }
+            Self::CaStillNeeded { .. } => awaited::WAY_ON,
             Self::StaleEpoch { .. } => "set this host's clock, and try again",
             Self::EmptyBackup => "give a file that `overlayctl cluster backup` wrote",
             Self::NoSuchGossipKey { .. }

@@ -13,6 +13,7 @@ use std::io::{self, Write};
 
 use clap::Args;
 use overlay_api::text::list;
+use overlay_core::cluster::awaited;
 use overlay_deploy::compose::{
     Access, ComposeContainer, Fate, HostTeardown, Inventory, KnownFile, PolicyPlan, SurveyedHost, Teardown,
 };
@@ -94,7 +95,7 @@ pub(super) fn run(
         sites.extend(plan.map(|plan| Site { index, surveyed, plan, keeps_copies: !runs[index].is_empty() }));
     }
     let in_cluster = ClusterTeardown::find(&manager, &teardown)?;
-    let absences = Vec::from_iter(hosts.iter().filter_map(|host| absence(host, &teardown)));
+    let absences = absences(&hosts, &teardown);
     let plans = Vec::from_iter(sites.iter().map(|site| (site.surveyed.name(), &site.plan)));
     out.write_all(text::plan(&project, &plans, &in_cluster, &absences).as_bytes())?;
     out.flush()?;
@@ -203,12 +204,24 @@ fn inventories(
     })
 }
 
-/// The error for a host that does not answer, if something is to go there.
+/// The errors for the hosts that do not answer, if something is to go there. Dead workers share one.
+fn absences(hosts: &[SurveyedHost], teardown: &Teardown<'_>) -> Vec<Error> {
+    let concerned = hosts.iter().filter(|host| teardown.concerns(&host.footprint));
+    let (dead, others): (Vec<_>, Vec<_>) = concerned.partition(|host| host.is_prunable());
+    let mut errors: Vec<_> = others.into_iter().filter_map(|host| absence(host, teardown)).collect();
+    if !dead.is_empty() {
+        let names = awaited::each_of(&dead.iter().map(|host| host.name()).collect::<Vec<_>>());
+        let cause = format!("{names} still has a part of {}, and does not answer", teardown.project);
+        errors.push(failure(cause, format!("bring {names} back; {}; then run this again", awaited::PRUNE)));
+    }
+    errors
+}
+
 fn absence(host: &SurveyedHost, teardown: &Teardown<'_>) -> Option<Error> {
     let Access::Absent { cause, hint, .. } = &host.access else { return None };
     let cause =
         format!("{} still has a part of {}, and does not answer: {cause}", host.name(), teardown.project);
-    teardown.concerns(&host.footprint).then(|| failure(cause, format!("{hint}; then run this again")))
+    Some(failure(cause, format!("{hint}; then run this again")))
 }
 
 /// Removes what only the containers have needed, and the volumes that go.
