@@ -171,7 +171,9 @@ async fn serve(
 ) -> io::Result<()> {
     let stream = tokio::select! {
         stream = handshake(stream, &context.credentials) => {
-            stream.inspect_err(|error| context.limits.log_failed_handshake(addr, error))?
+            let stream = stream.inspect_err(|error| context.limits.log_failed_handshake(addr, error))?;
+            let Some(stream) = stream else { return Ok(()) };
+            stream
         }
         () = permit.evicted() => return Err(too_many_connections(&context.limits, addr)),
     };
@@ -215,11 +217,15 @@ async fn serve(
     served.map_err(io::Error::other)
 }
 
-async fn handshake(stream: TcpStream, credentials: &Credentials) -> io::Result<TlsStream<TcpStream>> {
+/// Returns `None` if the client closes without a byte, as a manager does that only tries the port.
+async fn handshake(stream: TcpStream, credentials: &Credentials) -> io::Result<Option<TlsStream<TcpStream>>> {
     SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))?;
     stream.set_nodelay(true)?;
     let acceptor = TlsAcceptor::from(credentials.server_config(ClientCertificate::Optional));
-    timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await.map_err(io::Error::from).flatten()
+    let accept = async {
+        if stream.peek(&mut [0]).await? == 0 { Ok(None) } else { acceptor.accept(stream).await.map(Some) }
+    };
+    timeout(HANDSHAKE_TIMEOUT, accept).await.map_err(io::Error::from).flatten()
 }
 
 fn too_many_connections(limits: &RateLimits, addr: IpAddr) -> io::Error {

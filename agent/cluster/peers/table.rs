@@ -13,6 +13,7 @@ use hyper::StatusCode;
 use overlay_api::model::Publish;
 use overlay_api::{EndpointsConfirm, Event, LockRequest};
 use overlay_core::cluster::intent::{Command, Descent, Encryption, IntentError, Leftovers};
+use overlay_core::cluster::leadership::ProbeAnswer;
 use overlay_core::containers::quarantine::{Address, Question};
 use overlay_core::containers::removal::Need;
 use overlay_core::datapath::traffic::Traffic;
@@ -86,6 +87,8 @@ requests! {
     pub(crate) RAFT_VOTE: "/v1/raft/vote", OfRaft => OfRaft, RaftMember, 10 s, max_body(MAX_RAFT_REQUEST);
     /// Raft's `InstallSnapshot`.
     pub(crate) RAFT_SNAPSHOT: "/v1/raft/snapshot", OfRaft => OfRaft, RaftMember, 10 s, max_body(MAX_RAFT_REQUEST);
+    /// Whether the manager has a leader, and how well it is connected.
+    pub(crate) RAFT_PROBE: "/v1/raft/probe", () => ProbeAnswer, RaftMember, 10 s, ignoring_body();
     /// The leader hands over: start an election.
     pub(crate) RAFT_ELECT: "/v1/raft/elect", () => (), RaftMember, 10 s, ignoring_body();
 

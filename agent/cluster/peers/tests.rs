@@ -62,6 +62,7 @@ const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/propose", MEMBERS, 10, AS_503),
     ("/v1/raft/append", RAFT_GROUP, 10, AS_503),
     ("/v1/raft/elect", RAFT_GROUP, 10, AS_503),
+    ("/v1/raft/probe", RAFT_GROUP, 10, AS_503),
     ("/v1/raft/propose", MANAGERS, 10, AS_503),
     ("/v1/raft/read", MANAGERS, 10, AS_503),
     ("/v1/raft/snapshot", RAFT_GROUP, 10, AS_503),

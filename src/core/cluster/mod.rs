@@ -7,6 +7,7 @@
 //! | [`typed`] | the options that are stored and sent as labels, as typed values |
 //! | [`shared`] | a map whose copies share their entries, and are compared at the cost of their differences |
 //! | [`reachability`] | whether VXLAN packets reach the other nodes |
+//! | [`leadership`] | when a manager may start an election, and when the leader steps down |
 //! | [`address`] | whether a host is its node, a clone, or has a new address |
 //! | [`awaited`] | how messages name the nodes that something waits for |
 //! | [`codec`] | the encoding of what nodes store and send to each other |
@@ -16,6 +17,7 @@ pub mod awaited;
 pub mod codec;
 pub mod facts;
 pub mod intent;
+pub mod leadership;
 pub mod reachability;
 pub mod shared;
 pub mod typed;

@@ -6,18 +6,22 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::StatusCode;
 use overlay_api::model::{Node, NodeId};
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::leadership::ProbeAnswer;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
+use super::elections::Prober;
 use crate::identity::{Credentials, manager_name};
 use crate::peers::client::{ClientError, Connection};
-use crate::peers::table::READ;
+use crate::peers::table::{RAFT_PROBE, READ};
 use crate::peers::{RaftGroupStatus, Route};
 
 /// The most idle connections to one manager.
@@ -48,6 +52,10 @@ struct Manager {
 }
 
 impl Manager {
+    fn addr(&self, listed: SocketAddr) -> SocketAddr {
+        self.moved.lock().filter(|(from, _)| *from == listed).map_or(listed, |(_, to)| to)
+    }
+
     fn put_back(&self, connection: Connection) {
         let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE {
@@ -129,8 +137,7 @@ impl ManagerConnections {
     /// next request if it comes too late.
     async fn connection(&self, to: NodeId, manager: &Arc<Manager>) -> Result<Connection, ClientError> {
         let tls = self.0.credentials.client_config();
-        let listed = self.addr(to)?;
-        let addr = manager.moved.lock().filter(|(from, _)| *from == listed).map_or(listed, |(_, to)| to);
+        let addr = manager.addr(self.addr(to)?);
         if let Some(suspension) = self.0.credentials.suspension() {
             return Err(ClientError::NotSent(suspension.cause));
         }
@@ -160,6 +167,20 @@ impl ManagerConnections {
         let node = intent.nodes.get(&node);
         let addr = node.map(Node::api_addr);
         addr.ok_or_else(|| ClientError::NotSent("the intent does not contain this node".to_owned()))
+    }
+}
+
+impl Prober for ManagerConnections {
+    async fn ask(&self, to: NodeId) -> Option<Option<ProbeAnswer>> {
+        match self.post(to, RAFT_PROBE, &()).await {
+            Err(ClientError::Status { status: StatusCode::NOT_FOUND, .. }) => Some(None),
+            answer => answer.ok().map(Some),
+        }
+    }
+
+    async fn knock(&self, to: NodeId) -> bool {
+        let Ok(listed) = self.addr(to) else { return false };
+        TcpStream::connect(self.manager(to).addr(listed)).await.is_ok()
     }
 }
 

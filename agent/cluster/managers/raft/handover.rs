@@ -22,7 +22,7 @@ impl ManagerRole {
     /// fails, as with managers of an earlier release, the others elect a leader when they miss this one.
     pub async fn hand_over(&self) {
         let Ok(running) = self.running() else { return };
-        if leader(&running.raft.metrics().borrow()) == Some(self.me)
+        if leader(&running.raft.metrics().borrow(), &running.contact.borrow()) == Some(self.me)
             && let Ok(Some(successor)) = timeout(TIMEOUT, running.hand_over(self.me)).await
         {
             tracing::info!(successor = running.connections.display_name(successor), "handed over the lead");

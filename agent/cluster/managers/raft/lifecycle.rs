@@ -15,7 +15,8 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::connections::ManagerConnections;
-use super::role::{LEADER_LEASE_MS, ManagerRole, Metrics, RaftNodeStatus, RunningRaft, leader};
+use super::elections::{self, LEADER_LEASE_MS, RaftContact};
+use super::role::{ManagerRole, Metrics, RaftNodeStatus, RunningRaft, leader};
 use super::runtime::Runtime;
 use super::storage::{Journal, LogStore, StateMachine};
 use super::types::{BlockingRuntime as _, TypeConfig};
@@ -196,6 +197,8 @@ impl Supervisor {
         let raft = Raft::new(self.me, Arc::new(config), connections.clone(), log_store, machine);
         let raft = raft.await.map_err(|error| error.to_string())?;
         let published = watch_stream::publish(intent.clone());
+        let (sender, contact) = watch::channel(RaftContact::default());
+        tasks::spawn_finite("elections", elections::run(raft.clone(), connections.clone(), sender));
         Ok(RunningRaft {
             raft,
             intent,
@@ -204,6 +207,7 @@ impl Supervisor {
             dissent: Arc::default(),
             published,
             connections,
+            contact,
             removal: Arc::default(),
         })
     }
@@ -216,27 +220,28 @@ impl Supervisor {
 
     /// Makes the running library available to the rest of the agent, until the library has to stop.
     async fn serve_until_stopped(&mut self, running: RunningRaft) -> StopReason {
-        let mut metrics = running.raft.metrics();
+        let (mut metrics, mut contact) = (running.raft.metrics(), running.contact.clone());
         self.running.send_replace(Some(running));
         loop {
             let now = metrics.borrow_and_update().clone();
             if let Err(error) = &now.running_state {
                 return StopReason::Failed(error.to_string());
             }
-            self.publish_status(&now);
+            self.publish_status(&now, &contact.borrow_and_update());
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() {
                     return StopReason::Failed("the Raft library ended".to_owned());
                 },
+                Ok(()) = contact.changed() => {}
                 () = self.removed() => return StopReason::Removed,
             }
         }
     }
 
-    fn publish_status(&self, metrics: &Metrics) {
+    fn publish_status(&self, metrics: &Metrics, contact: &RaftContact) {
         let status = RaftNodeStatus {
             running: true,
-            leader: leader(metrics),
+            leader: leader(metrics, contact),
             term: metrics.current_term,
             voters: metrics.membership_config.membership().voter_ids().collect(),
             last_error: None,

@@ -11,6 +11,7 @@
 //! | `majority` | checks whether a majority of the managers answers |
 //! | `voters` | changes the members of the Raft group, as the intent names the managers |
 //! | `forks` | compares the members' replicas with this manager's history |
+//! | `elections` | probes the other managers, so that one with a closed port does not lead |
 //! | `handover` | lets another manager lead before the leader stops |
 //! | `runtime` | the time limits of the library's requests |
 //! | `connections` | open connections to the other managers |
@@ -20,6 +21,7 @@
 //! | `simulation` | a test of the managers in simulated time, with crashes and lost messages |
 
 mod connections;
+mod elections;
 mod error;
 mod forks;
 mod handover;

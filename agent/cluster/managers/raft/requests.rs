@@ -91,10 +91,10 @@ impl ManagerRole {
     fn running_as_leader(&self) -> Result<RunningRaft, RaftRequestError> {
         let running = self.running()?;
         let metrics = running.raft.metrics().borrow().clone();
-        if leader(&metrics) == Some(self.me) {
+        if leader(&metrics, &running.contact.borrow()) == Some(self.me) {
             Ok(running)
         } else if metrics.current_leader == Some(self.me) {
-            Err(RaftRequestError::NotExecuted(running.describe_lost_majority()))
+            Err(RaftRequestError::NotExecuted(running.describe_failure()))
         } else {
             Err(RaftRequestError::NotExecuted("this manager is not the leader".to_owned()))
         }
@@ -103,14 +103,25 @@ impl ManagerRole {
 
 impl RunningRaft {
     /// Waits until this manager knows the leader. A manager that the group does not list receives nothing from
-    /// the leader, so it does not wait.
+    /// the leader, so it does not wait. Neither does one that the leader cannot reach.
     async fn leader(&self, deadline: Instant) -> Result<NodeId, RaftRequestError> {
-        let mut metrics = self.raft.metrics();
-        let known = metrics.wait_for(|metrics| leader(metrics).is_some() || !is_listed(metrics, metrics.id));
-        let known = timeout_at(deadline, known).await.ok().and_then(Result::ok);
-        known
-            .and_then(|metrics| leader(&metrics))
-            .ok_or_else(|| RaftRequestError::NotExecuted(self.describe_lost_majority()))
+        let (mut metrics, mut contact) = (self.raft.metrics(), self.contact.clone());
+        loop {
+            let now = metrics.borrow_and_update().clone();
+            if let Some(leader) = leader(&now, &contact.borrow_and_update()) {
+                return Ok(leader);
+            }
+            let may_come = is_listed(&now, now.id) && !contact.borrow().is_left_out;
+            let changed = async {
+                tokio::select! {
+                    changed = metrics.changed() => changed,
+                    changed = contact.changed() => changed,
+                }
+            };
+            if !may_come || !matches!(timeout_at(deadline, changed).await, Ok(Ok(()))) {
+                return Err(RaftRequestError::NotExecuted(self.describe_failure()));
+            }
+        }
     }
 
     async fn forward<Q: Serialize, A: DeserializeOwned>(
@@ -165,8 +176,7 @@ impl RunningRaft {
             None => None,
             Some(leaving) => {
                 let removal = timeout_at(deadline, self.removal.lock()).await;
-                let removal =
-                    removal.map_err(|_| RaftRequestError::NotExecuted(self.describe_lost_majority()))?;
+                let removal = removal.map_err(|_| RaftRequestError::NotExecuted(self.describe_failure()))?;
                 self.check_majority_without(leaving)?;
                 Some(removal)
             }
@@ -235,7 +245,7 @@ impl RunningRaft {
                 Err(RaftRequestError::OutcomeUnknown("this manager has just lost the lead".to_owned()))
             }
             Ok(Err(error)) => Err(RaftRequestError::OutcomeUnknown(error.to_string())),
-            Err(_) => Err(RaftRequestError::OutcomeUnknown(self.describe_lost_majority())),
+            Err(_) => Err(RaftRequestError::OutcomeUnknown(self.describe_failure())),
         }
     }
 
@@ -246,7 +256,7 @@ impl RunningRaft {
                 return Err(RaftRequestError::NotExecuted("this manager is not the leader".to_owned()));
             }
             Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) | Err(_) => {
-                return Err(RaftRequestError::NotExecuted(self.describe_lost_majority()));
+                return Err(RaftRequestError::NotExecuted(self.describe_failure()));
             }
             Ok(Err(error)) => return Err(RaftRequestError::NotExecuted(error.to_string())),
         }
@@ -302,9 +312,19 @@ impl RunningRaft {
         )))
     }
 
-    /// Says that there is no majority, and which managers do not answer.
-    fn describe_lost_majority(&self) -> String {
-        let (voters, reachable) = self.voters();
+    /// Says why the managers do not agree, and which of them do not answer.
+    fn describe_failure(&self) -> String {
+        let contact = self.contact.borrow().clone();
+        let me = self.raft.metrics().borrow().id;
+        let me = self.connections.display_name(me);
+        if contact.is_stalled {
+            return format!("the manager {me} waits for its disk");
+        } else if contact.is_left_out {
+            return format!("the managers have a leader, but it cannot connect to {me}");
+        }
+        let (voters, mut reachable) = self.voters();
+        // An earlier release answers probes with an error.
+        reachable.extend(contact.probes.iter().filter(|(_, probe)| probe.answer.is_none()).map(|(id, _)| id));
         let silent: Vec<String> =
             voters.difference(&reachable).map(|id| self.connections.display_name(*id)).collect();
         let silent = match silent.split_last() {
@@ -314,6 +334,9 @@ impl RunningRaft {
         };
         let reachable = reachable.len();
         let all = voters.len();
+        if reachable > all / 2 {
+            return format!("the managers have not agreed in time; {silent} not answer");
+        }
         format!("no majority of the managers answers ({reachable} of {all}): {silent} not")
     }
 }

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::connections::ManagerConnections;
+use super::elections::{QUORUM_TIMEOUT_MS, RaftContact};
 use super::error::RaftRequestError;
 use super::types::TypeConfig;
 use crate::follower::watch_stream::PublishedIntent;
@@ -23,12 +24,6 @@ use crate::follower::{Majority, RaftMembership};
 const MAJORITY_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// How long a request waits for the Raft library to open its log.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The leader's lease, in ms. For this long after its last message, managers vote for no other leader. It is also the
-/// longest time that a manager waits for the leader before it starts an election.
-pub(super) const LEADER_LEASE_MS: u64 = 1000;
-/// A leader that no majority has answered for this long does not count as the leader any more, in ms.
-const QUORUM_TIMEOUT_MS: u64 = 2 * LEADER_LEASE_MS;
 
 /// The status of this node's part in the Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -58,6 +53,7 @@ pub(in crate::managers) struct RunningRaft {
     /// The intent, prepared for followers.
     pub(in crate::managers) published: watch::Receiver<Arc<PublishedIntent>>,
     pub(super) connections: ManagerConnections,
+    pub(super) contact: watch::Receiver<RaftContact>,
     /// Held while a manager is demoted or removed, so that the next removal sees how many managers are left.
     pub(super) removal: Arc<tokio::sync::Mutex<()>>,
 }
@@ -196,8 +192,11 @@ impl RaftMembership for ManagerRole {
 
 /// The leader, as far as this manager knows. This manager itself does not count as the leader if no majority has
 /// answered it recently, even if it does not know of another leader. Neither does it after it has removed itself from
-/// the group, although the library lets it lead for another moment.
-pub(super) fn leader(metrics: &Metrics) -> Option<NodeId> {
+/// the group, although the library lets it lead for another moment. Nor does a leader that has fallen silent.
+pub(super) fn leader(metrics: &Metrics, contact: &RaftContact) -> Option<NodeId> {
+    if contact.is_stalled || contact.silent == Some(metrics.vote) {
+        return None;
+    }
     let has_majority = metrics.millis_since_quorum_ack.is_some_and(|since| since < QUORUM_TIMEOUT_MS);
     let leads = has_majority && is_listed(metrics, metrics.id);
     metrics.current_leader.filter(|leader| *leader != metrics.id || leads)

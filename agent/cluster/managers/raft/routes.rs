@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use openraft::error::RaftError;
 use overlay_api::model::NodeId;
 
+use super::elections;
 use super::role::ManagerRole;
 use super::types::{APPEND, PROPOSE, SNAPSHOT, VOTE};
 use crate::peers::{AnswerError, Answers, table};
@@ -22,6 +23,12 @@ pub(in crate::managers) fn add_answers(answers: &mut Answers, role: &ManagerRole
         respond(role.running()?.raft.install_snapshot(request).await)
     });
     answers.add(table::RAFT_ELECT, role, |role, (), asker| async move { Ok(role.elect(asker.id()).await?) });
+    answers.add(table::RAFT_PROBE, role, |role, (), asker| async move {
+        // The usual 404 of a node that is no manager would look like an earlier release.
+        let running = role.running().map_err(anyhow::Error::new)?;
+        let answer = elections::answer(&running.raft, &running.contact, asker.node()?.id).await;
+        Ok(answer.map_err(anyhow::Error::new)?)
+    });
     answers.add(PROPOSE, role, |role, command, _| async move { Ok(role.propose_as_leader(&command).await?) });
     answers.add(table::RAFT_READ, role, |role, (), _| async move { Ok(role.read_as_leader().await?) });
 }

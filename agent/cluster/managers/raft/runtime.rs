@@ -10,7 +10,7 @@ use std::time::Duration;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
 /// The least time that a request may take. A new connection needs three round trips until the first response.
-const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The runtime. `B` says how blocking code runs.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -93,7 +93,7 @@ pub(super) fn accept_manager_traffic(node: &Node) -> Result<()> {
     nft(node, "add table ip cut\ndelete table ip cut")
 }
 
-fn nft(node: &Node, rules: &str) -> Result<()> {
+pub(super) fn nft(node: &Node, rules: &str) -> Result<()> {
     node.netns().output(Command::new("nft").arg(rules)).map(drop)
 }
 

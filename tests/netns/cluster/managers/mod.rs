@@ -1,6 +1,7 @@
 //! Clusters with several managers: any one of three managers may fail, and no change that was confirmed is lost.
 
 mod clients;
+mod closed_port;
 mod disk;
 mod faults;
 mod history;
@@ -18,6 +19,14 @@ use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
 fn promote(leader: &Node, others: &[&Node]) -> Result<()> {
     let names: Vec<&str> = others.iter().map(|node| node.name()).collect();
     leader.ctl(&[&["node", "promote"][..], &names].concat()).map(drop)
+}
+
+/// Makes all nodes managers that vote. The first one leads.
+fn form_voters(lab: &Lab) -> Result<()> {
+    let nodes: Vec<&Node> = lab.all_nodes().iter().collect();
+    lab.form_cluster()?;
+    promote(nodes[0], &nodes[1..])?;
+    faults::wait_until_healthy(&nodes)
 }
 
 /// Makes the first four nodes a cluster. The first three are managers, the fourth is a worker.

@@ -16,7 +16,7 @@ impl World {
     pub(super) async fn inject_fault(&mut self) {
         let index = self.rng.random_range(0..self.hosts.len());
         let leader = self.leader();
-        match self.rng.random_range(0..12) {
+        match self.rng.random_range(0..13) {
             0 | 1 => self.crash(index).await,
             2 => {
                 if let Some(leader) = leader {
@@ -27,9 +27,14 @@ impl World {
             5 => self.isolate(leader.unwrap_or(index)),
             6 => self.partition(),
             7 => self.cut_one_way(),
-            8 => self.network.0.lock().unwrap().cut.clear(),
+            8 => {
+                let mut state = self.network.0.lock().unwrap();
+                state.cut.clear();
+                state.closed.clear();
+            }
             9 => self.network.0.lock().unwrap().loss = *[0.0, 0.05, 0.3].choose(&mut self.rng).unwrap(),
             10 => self.hosts[index].disk.set_full(self.rng.random_bool(0.5)),
+            11 => self.close_port(leader.unwrap_or(index)),
             _ => self.change_voters(index).await,
         }
         self.restart_failed().await;
@@ -63,6 +68,12 @@ impl World {
         for host in &self.hosts {
             state.cut.extend([(alone, host.id), (host.id, alone)]);
         }
+    }
+
+    /// Keeps all other hosts from connecting to one.
+    fn close_port(&self, index: usize) {
+        let closed = self.hosts.iter().map(|host| (host.id, self.hosts[index].id));
+        self.network.0.lock().unwrap().closed.extend(closed);
     }
 
     /// Cuts the network into two random parts.

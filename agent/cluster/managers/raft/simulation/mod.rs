@@ -10,12 +10,14 @@
 //! | `world`, `host` | the managers' hosts: start, crash, recovery |
 //! | `clients`, `random_command` | clients, and the commands that they propose |
 //! | `faults` | crashes, network failures, full disks, and changes of the voters |
+//! | `closed_ports` | tests of who leads when connections can be opened in only one direction |
 //! | `network`, `disk`, `runtime` | the simulated network, disks and time |
 //! | `recorder` | a state machine that records what it applies |
 //! | `history`, `allocations` | check the results: no confirmed command is lost, nothing is allocated twice |
 
 mod allocations;
 mod clients;
+mod closed_ports;
 mod disk;
 mod faults;
 mod history;

@@ -14,11 +14,14 @@ use openraft::raft::{
 };
 use openraft::{EmptyNode, Raft, RaftNetwork, RaftNetworkFactory};
 use overlay_api::model::NodeId;
+use overlay_core::cluster::leadership::ProbeAnswer;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::runtime::SimulatedTypeConfig;
+use crate::managers::raft::elections::{self, Prober, RaftContact};
 
 /// The longest delay of most messages, and of a few slow ones, in ms.
 const MAX_DELAY_MS: u64 = 20;
@@ -36,6 +39,10 @@ pub(super) struct NetworkState {
     pub(super) running: BTreeMap<NodeId, Raft<SimulatedTypeConfig>>,
     /// The cut directions: no message of the first node reaches the second.
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
+    /// The closed ports: the first node cannot send requests to the second, but answers those of the second.
+    pub(super) closed: BTreeSet<(NodeId, NodeId)>,
+    /// What the last boot of each manager knows of the others.
+    pub(super) contacts: BTreeMap<NodeId, watch::Receiver<RaftContact>>,
     /// The share of messages that are lost.
     pub(super) loss: f64,
     /// What distance adds to each round trip.
@@ -50,6 +57,8 @@ impl SimulatedNetwork {
             rng,
             running: BTreeMap::new(),
             cut: BTreeSet::new(),
+            closed: BTreeSet::new(),
+            contacts: BTreeMap::new(),
             loss: 0.0,
             round_trip,
         })))
@@ -92,6 +101,20 @@ impl RaftNetworkFactory<SimulatedTypeConfig> for NetworkPort {
     }
 }
 
+impl Prober for NetworkPort {
+    async fn ask(&self, to: NodeId) -> Option<Option<ProbeAnswer>> {
+        let (from, contact) = (self.me, self.network.0.lock().unwrap().contacts.get(&to)?.clone());
+        let answer = async move |raft: Raft<SimulatedTypeConfig>| {
+            elections::answer(&raft, &contact, from).await.map_err(RaftError::<NodeId>::Fatal)
+        };
+        SimulatedRaftClient { port: self.clone(), to }.call(answer).await.ok().map(Some)
+    }
+
+    async fn knock(&self, to: NodeId) -> bool {
+        self.network.deliver(self.me, to).await && self.network.deliver(to, self.me).await
+    }
+}
+
 /// Sends the Raft library's requests from one manager to another.
 pub(super) struct SimulatedRaftClient {
     port: NetworkPort,
@@ -116,7 +139,8 @@ impl SimulatedRaftClient {
                 // The handshakes of TCP and TLS.
                 sleep(2 * network.round_trip()).await;
             }
-            if !running.load(Ordering::Relaxed) || !network.deliver(from, to).await {
+            let is_closed = network.0.lock().unwrap().closed.contains(&(from, to));
+            if is_closed || !running.load(Ordering::Relaxed) || !network.deliver(from, to).await {
                 return None;
             }
             let raft = network.0.lock().unwrap().running.get(&to)?.clone();

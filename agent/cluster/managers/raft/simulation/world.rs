@@ -22,6 +22,7 @@ use super::host::{Boot, Host};
 use super::network::{NetworkPort, SimulatedNetwork};
 use super::recorder::RecordingStateMachine;
 use super::runtime::SimulatedTypeConfig;
+use crate::managers::raft::elections::{self, RaftContact};
 use crate::managers::raft::storage::{Journal, LogStore, StateMachine, create_log_in};
 
 const CLIENTS: usize = 4;
@@ -87,7 +88,7 @@ impl World {
     }
 
     /// Starts the first manager with an initial state, and adds the others one after the other.
-    async fn form_cluster(&mut self) {
+    pub(super) async fn form_cluster(&mut self) {
         let first = self.hosts[0].id;
         self.create_first_log(initial());
         for index in 0..self.hosts.len() {
@@ -126,10 +127,14 @@ impl World {
             idle: Arc::default(),
         };
         let config = Arc::new(config(index as u64).validate().unwrap());
-        let Ok(raft) = Raft::new(*id, config, port, LogStore::new(*id, journal), machine).await else {
+        let Ok(raft) = Raft::new(*id, config, port.clone(), LogStore::new(*id, journal), machine).await
+        else {
             return;
         };
         self.network.0.lock().unwrap().running.insert(*id, raft.clone());
+        let (sender, contact) = watch::channel(RaftContact::default());
+        self.network.0.lock().unwrap().contacts.insert(*id, contact);
+        tokio::spawn(elections::run(raft.clone(), port, sender));
         *boot = Some(Boot { raft, intent, power, running });
         self.publish_boots();
     }
@@ -167,6 +172,7 @@ impl World {
         {
             let mut state = self.network.0.lock().unwrap();
             state.cut.clear();
+            state.closed.clear();
             state.loss = 0.0;
         }
         for index in 0..self.hosts.len() {
@@ -205,7 +211,7 @@ impl World {
         }
     }
 
-    fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let one = |host: &Host| match &host.boot {
             Some(boot) => boot.raft.metrics().borrow().to_string(),
             None => format!("{} is off", host.id),
