@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::{FORK_HINT, IntentError};
+use overlay_core::diagnosis::doctor::NO_AGREEMENT_HINT;
 
 use crate::identity::{IdentityError, Suspension};
 use crate::peers::Exclusion;
@@ -71,9 +72,7 @@ impl From<ProposeError> for ApiError {
                 addr.port()
             )),
             ProposeError::Unavailable { .. } => Self::new(ErrorCode::Unavailable, text).hint(
-                "start overlayd on the managers that do not answer, or repair the network between them; if they are \
-                 lost for good, run `overlayctl cluster init --force-new-cluster` on one that is left; meanwhile, \
-                 traffic goes on, and nothing can be changed",
+                NO_AGREEMENT_HINT
             ),
             ProposeError::Unsafe { .. } => Self::new(ErrorCode::Conflict, text)
                 .hint("start the other managers again first, or promote another node"),

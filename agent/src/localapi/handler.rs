@@ -207,7 +207,7 @@ fn json(status: StatusCode, value: &impl Serialize) -> Response {
     }
 }
 
-/// An [`ApiError`] that is sent as the response.
+/// An [`ApiError`] that is sent as the response. Layers find it in the response's extensions.
 pub(super) struct ErrorResponse(pub(super) ApiError);
 
 impl From<ApiError> for ErrorResponse {
@@ -221,6 +221,9 @@ impl IntoResponse for ErrorResponse {
         let status =
             StatusCode::from_u16(self.0.code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         // The cause may quote the request.
-        json(status, &ApiError { error: shorten(&self.0.error, MAX_CAUSE), ..self.0 })
+        let error = ApiError { error: shorten(&self.0.error, MAX_CAUSE), ..self.0 };
+        let mut response = json(status, &error);
+        response.extensions_mut().insert(error);
+        response
     }
 }

@@ -1,11 +1,13 @@
 //! Says which handler serves each route, and what runs around it.
 
 use axum::Router;
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{Method, Uri};
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::middleware::{from_fn, from_fn_with_state, map_response_with_state};
+use axum::response::{IntoResponse as _, Response};
 use overlay_api::routes::*;
 use overlay_api::{ApiError, ErrorCode};
+use overlay_core::diagnosis::doctor::{LOST_MAJORITY_HINT, NO_AGREEMENT_HINT};
 
 use super::audit::{self, Policy};
 use super::cluster::{
@@ -24,6 +26,7 @@ pub(super) fn router(context: Context) -> Router {
         |router| router.route_layer(from_fn_with_state(context.clone(), level::tell_of_rise)),
     );
     router
+        .layer(map_response_with_state(context.clone(), offer_recovery))
         // The audit log reads the bodies first, and limits their size.
         .layer(DefaultBodyLimit::disable())
         .fallback(no_such_path)
@@ -133,6 +136,17 @@ fn routes(
         .wrap(tell_of_rise)
         // Its response has the warning of a rise, also in a dry run.
         .route(APPLY, manifests::apply)
+}
+
+/// Gives an error of managers that do not agree the hint of a lost majority, if the loss is established.
+async fn offer_recovery(State(context): State<Context>, mut response: Response) -> Response {
+    if let Some(error) = response.extensions_mut().remove::<ApiError>()
+        && error.hint.as_deref() == Some(NO_AGREEMENT_HINT)
+        && context.member().is_ok_and(|member| member.is_majority_lost())
+    {
+        return ErrorResponse(error.hint(LOST_MAJORITY_HINT)).into_response();
+    }
+    response
 }
 
 async fn no_such_path(method: Method, uri: Uri) -> ErrorResponse {

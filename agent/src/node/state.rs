@@ -20,7 +20,7 @@ use overlay_core::datapath::reconcile::host_access::HostAccess;
 use overlay_core::datapath::reconcile::links::{TunnelDevice, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::datapath::tunnel::Device;
-use overlay_core::diagnosis::doctor::{History, HostObservation};
+use overlay_core::diagnosis::doctor::{History, HostObservation, is_majority_lost};
 use overlay_core::policies::Lag;
 use overlay_core::services::declared;
 use overlayd_cluster::follower::{IntentLog, ManagerLink};
@@ -223,6 +223,18 @@ impl MemberHandle {
             Some((cause, hint)) => Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint)),
             None => Ok(state.addresses),
         }
+    }
+
+    /// Whether both the managers' own check and gossip say that the managers have lost their majority.
+    pub fn is_majority_lost(&self) -> bool {
+        let mut managers = self.role.status().borrow().voters.clone();
+        if managers.is_empty() {
+            managers.extend(self.intent().managers().map(|node| node.id));
+        }
+        let facts = self.snapshot();
+        self.manager.borrow().majority.is_lost()
+            && facts.settled
+            && is_majority_lost(&managers, &facts.alive, &facts.view)
     }
 
     /// Whether other nodes take this host's word for that of the node. They do not take a clone's or a removed node's.

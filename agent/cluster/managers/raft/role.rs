@@ -96,6 +96,11 @@ impl ManagerRole {
         }
     }
 
+    /// Whether the Raft library has waited for the disk for seconds.
+    pub fn is_stalled(&self) -> bool {
+        self.running().is_ok_and(|running| running.contact.borrow().is_stalled)
+    }
+
     /// Whether a majority of the managers answers, as far as this manager knows.
     pub(in crate::managers) fn majority(&self) -> watch::Receiver<Majority> {
         self.majority.clone()

@@ -9,7 +9,7 @@ use overlayd_cluster::follower::{Majority, ManagerLink, ProposeError};
 use overlayd_cluster::managers::Recall;
 use overlayd_cluster::store::Store;
 
-use crate::node::state::AgentState;
+use crate::node::state::{AgentState, MemberHandle};
 
 pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
     let local = &state.local;
@@ -50,7 +50,7 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
             .map(|it| Certificate { left, lifetime: it.cert_lifetime.duration() }),
         renewal_error,
         manager_error,
-        managers: contact(link),
+        managers: contact(link, member),
         lag: member.lag(),
         lacks_tunnel: local.tunnel.is_none() && intent.encryption().has_tunnel(),
         ignored_labels: state.ignored_labels(&intent),
@@ -60,9 +60,17 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
     }
 }
 
-fn contact(ManagerLink { addr, reachable, majority, last_error, .. }: ManagerLink) -> ManagerContact {
+fn contact(
+    ManagerLink { addr, reachable, majority, last_error, .. }: ManagerLink,
+    member: &MemberHandle,
+) -> ManagerContact {
     match (majority, last_error) {
-        (Majority::Lost { cause, .. }, _) => ManagerContact::NoMajority(cause),
+        // The follower waits for the same disk, so the link is outdated.
+        _ if member.role.is_stalled() => {
+            ManagerContact::NoAgreement("this manager waits for its disk".to_owned())
+        }
+        (Majority::Lost { cause, .. }, _) if member.is_majority_lost() => ManagerContact::NoMajority(cause),
+        (Majority::Lost { cause, .. }, _) => ManagerContact::NoAgreement(cause),
         (Majority::Answers, _) if reachable => ManagerContact::Works,
         _ if reachable => ManagerContact::MajorityUnknown,
         (_, Some(cause)) => ManagerContact::Unreachable(addr, cause),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use overlay_api::model::{Node, NodeId, Role};
 use overlay_api::{ApiError, ClusterInitialized, ClusterRestore, ErrorCode};
 use overlay_core::cluster::intent::{FORK_HINT, Intent};
+use overlay_core::diagnosis::doctor::NO_AGREEMENT_HINT;
 use overlayd_cluster::managers::{Inquiry, Restoration, force_new_cluster_with};
 use overlayd_kernel::netlink::Netlink;
 
@@ -80,7 +81,7 @@ async fn restore_on_member(
     if member.role.status().borrow().running {
         return conflict(
             "this manager still has the managers' state, and needs no backup",
-            "if the other managers are lost for good, run `overlayctl cluster init --force-new-cluster`",
+            NO_AGREEMENT_HINT,
         );
     }
     if request.advertise_addr.is_some_and(|addr| addr != addresses.advertised)

@@ -75,13 +75,13 @@ pub(crate) async fn set(
         let cause =
             member.address.borrow().refusal.clone().unwrap_or_else(|| "they do not answer".to_owned());
         let text = format!("this node uses {addr} now, but the managers have not accepted it yet: {cause}");
-        return Err(ApiError::new(ErrorCode::Unavailable, text)
-            .hint(
-                "the node goes on trying; if it has swapped addresses with another one, run this command there too; \
-                 let the new address through the other nodes' firewalls; if the managers have new \
-                 addresses too, name one with --manager; only if most of them have, run on one of them \
-                 `overlayctl cluster init --force-new-cluster`",
-            ));
+        let mut hint = "the node goes on trying; if it has swapped addresses with another one, run this command there too; \
+                        let the new address through the other nodes' firewalls; if the managers have \
+                        new addresses too, name one with --manager".to_owned();
+        if member.is_majority_lost() {
+            hint += "; only if most of them have, run on one of them `overlayctl cluster init --force-new-cluster`";
+        }
+        return Err(ApiError::new(ErrorCode::Unavailable, text).hint(hint));
     }
     Ok(ClusterAddressSet { node: me, addr })
 }

@@ -8,6 +8,7 @@ use overlay_api::{
     LockResponse, UnconfirmedNode,
 };
 use overlay_core::cluster::intent::Command;
+use overlay_core::diagnosis::doctor::NO_AGREEMENT_HINT;
 use overlay_core::projects::{after_former_client, busy};
 use overlayd_cluster::peers::PeerError;
 use overlayd_cluster::peers::table::{KNOWS_ENDPOINTS, LOCK};
@@ -80,7 +81,7 @@ pub(crate) async fn change_lock(context: Context, request: LockRequest) -> Resul
     }
     if !has_majority {
         return Err(ApiError::new(ErrorCode::Unavailable, "most of the managers do not answer")
-            .hint("`overlayctl node ls` shows which ones"));
+            .hint(NO_AGREEMENT_HINT));
     }
     if response.held_by.is_none() {
         announce_lock(&member, &request).await;

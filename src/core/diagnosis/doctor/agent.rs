@@ -11,6 +11,7 @@ use overlay_api::{FailedAction, FirewallProblem, IgnoredLabels};
 
 use super::absent::ADDRESS_CHANGED;
 use super::kinds::FindingKind;
+use super::majority::{LOST_MAJORITY_HINT, NO_AGREEMENT_HINT};
 use super::stale::outdated_policies;
 use super::symptoms::{shown_by, symptom};
 use crate::cluster::facts::Symptom;
@@ -83,8 +84,10 @@ pub enum ManagerContact {
     MajorityUnknown,
     /// It cannot reach the manager at this address, for this reason.
     Unreachable(SocketAddr, String),
-    /// The manager that it has followed last had no majority, for this reason.
+    /// The manager that it has followed last had no majority, for this reason, and gossip confirms the loss.
     NoMajority(String),
+    /// The same without that confirmation. The other managers may work.
+    NoAgreement(String),
 }
 
 impl AgentObservation {
@@ -166,8 +169,12 @@ impl AgentObservation {
         } else {
             return None;
         };
-        let hint = "check the clock, and let the node reach a manager; once expired, it must leave and join again, but the \
-             last manager runs `overlayctl cluster init --force-new-cluster`";
+        let hint = if left.is_zero() {
+            "check the clock; if it is right, the node must leave and join again; only if the certificates of all managers \
+             have expired, run `overlayctl cluster init --force-new-cluster` on one of them"
+        } else {
+            "check the clock, and let the node reach a manager; once expired, it must leave and join again"
+        };
         let texts = [text, "without a certificate, the other nodes refuse this one", hint];
         let kind = FindingKind::CertificateExpires;
         let seconds = left.as_secs().try_into().unwrap_or(u32::MAX);
@@ -183,7 +190,15 @@ impl AgentObservation {
                 let texts = [
                     "no majority of the managers answers",
                     "the cluster cannot be changed",
-                    "start the managers; if they are lost for good, run `overlayctl cluster init --force-new-cluster` on one that is left",
+                    LOST_MAJORITY_HINT,
+                ];
+                shown_by([cause.clone()], symptom(FindingKind::NoMajority, texts))
+            }
+            ManagerContact::NoAgreement(cause) => {
+                let texts = [
+                    "a manager gets no agreement from a majority",
+                    "changes through that manager fail",
+                    NO_AGREEMENT_HINT,
                 ];
                 shown_by([cause.clone()], symptom(FindingKind::NoMajority, texts))
             }

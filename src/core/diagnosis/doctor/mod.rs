@@ -15,6 +15,7 @@
 //! | `neighbours`, `routes` | make symptoms of a host's wrong neighbour entries, and of its routes that overlap a network |
 //! | `stale` | makes symptoms of missed policies, and of addresses that a node may take for a former container's |
 //! | `stalls` | makes symptoms of the connections that stall after their handshake |
+//! | `majority` | tells a lost majority of the managers from one that is late |
 //! | `readiness` | says what of that keeps the node from being ready |
 //! | `probing` | chooses the paths that a node probes, and judges the measurements |
 //! | `history` | dates symptoms, and chooses those that the node announces |
@@ -54,6 +55,7 @@ mod host;
 mod kinds;
 mod labels;
 mod lookups;
+mod majority;
 mod multicast;
 mod neighbours;
 mod outdated;
@@ -93,6 +95,7 @@ pub use self::history::History;
 pub use self::host::{Disk, HeldPort, HostObservation, Usage};
 pub use self::kinds::{FindingKind, KindDeclaration, Subject};
 pub use self::lookups::{LookupFailure, LookupLog, PastLookup, ResolverTrial, SLOW_REPLY};
+pub use self::majority::{LOST_MAJORITY_HINT, NO_AGREEMENT_HINT, is_majority_lost};
 pub use self::multicast::multicast_symptoms;
 pub use self::neighbours::PermanentNeighbour;
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};

@@ -8,6 +8,7 @@ use overlay_api::model::{Node, NodeId};
 use overlay_api::text::Hinted;
 
 use super::absent::AFTER_CLOCK_STEP;
+use super::majority::{LOST_MAJORITY_HINT, NO_AGREEMENT_HINT};
 use super::text::list;
 use super::{AgentObservation, ManagerContact};
 use crate::cluster::intent::{FORK_HINT, Intent};
@@ -137,10 +138,12 @@ impl Progress<'_> {
 fn managers(agent: &AgentObservation) -> Option<String> {
     const MEANWHILE: &str = "until then, changes are refused, but traffic goes on";
     match &agent.managers {
-        ManagerContact::NoMajority(cause) => Some(format!(
-            "the managers: {cause}; {MEANWHILE}: start overlayd there, or if those managers are lost for good, run \
-             `overlayctl cluster init --force-new-cluster` on one that is left"
-        )),
+        ManagerContact::NoMajority(cause) => {
+            Some(format!("the managers: {cause}; {MEANWHILE}: {LOST_MAJORITY_HINT}"))
+        }
+        ManagerContact::NoAgreement(cause) => {
+            Some(format!("the managers: {cause}; {MEANWHILE}: {NO_AGREEMENT_HINT}"))
+        }
         ManagerContact::Works => None,
         // Another line already says why the node is excluded.
         _ if agent.excluded.is_some() => None,

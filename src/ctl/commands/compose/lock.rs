@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use overlay_api::{LockAction, LockRequest, routes};
 use overlay_core::projects::{ProjectRecord, busy};
 
-use super::hosts::{Host, with_recovery};
+use super::hosts::Host;
 use super::record;
 use crate::error::{Error, failure};
 use crate::system;
@@ -99,7 +99,7 @@ impl Claim {
     /// Returns the holder that is in the way. The request never waits behind the host's other commands.
     fn change(&self, action: LockAction) -> Result<Option<String>, Error> {
         let request = LockRequest::new(busy::lock_name(&self.project), self.holder.clone(), action);
-        Ok(self.manager.agent().call(routes::CHANGE_LOCK.request(&request)).map_err(with_recovery)?.held_by)
+        Ok(self.manager.agent().call(routes::CHANGE_LOCK.request(&request))?.held_by)
     }
 }
 

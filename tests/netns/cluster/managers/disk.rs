@@ -197,3 +197,59 @@ fn manager_role_stops_and_restarts<D: FailingDisk>(
     wait_for_ping(&late, &endpoints[1])?;
     probes.stop_without_loss()
 }
+
+#[cfg(feature = "long")]
+mod long {
+    use super::super::form_voters;
+    use super::*;
+
+    /// A file system on which each write waits, until this is dropped.
+    struct Frozen<'a>(&'a ReadOnlyDisk);
+
+    impl Drop for Frozen<'_> {
+        fn drop(&mut self) {
+            drop(ReadOnlyDisk::run("fsfreeze", &["--unfreeze"], &[&self.0.dir]));
+        }
+    }
+
+    #[test]
+    fn a_leader_whose_disk_hangs_is_no_lost_majority() {
+        Lab::run(Topology::of(3), |lab| {
+            let nodes @ [n1, n2, _] = lab.nodes();
+            let disk = ReadOnlyDisk::mount(n1)?;
+            form_voters(lab)?;
+            let frozen = Frozen(&disk);
+            ReadOnlyDisk::run("fsfreeze", &["--freeze"], &[&disk.dir])?;
+            let mut said = n2.ctl_fails(&["network", "create", "late"])?;
+            create_network_eventually(n2, "blue")?;
+            let named = eventually("doctor names the disk", TIMEOUT * 3, || {
+                said += &n1.status()?.waiting_for.concat();
+                let findings = String::from_utf8(n2.ctl_output(&["doctor"])?.stdout)?;
+                said += &findings;
+                ensure!(findings.contains("waits for its disk"), "{findings}");
+                Ok(())
+            });
+            ensure!(!said.contains("--force-new-cluster"), "{said}");
+            named?;
+            drop(frozen);
+            faults::wait_until_healthy(&nodes)?;
+            wait_for_network(&nodes, "blue")
+        });
+    }
+
+    #[test]
+    fn the_lost_log_of_one_of_two_managers_is_a_lost_majority() {
+        Lab::run(Topology::of(2), |lab| {
+            let [n1, n2] = lab.nodes();
+            form_voters(lab)?;
+            n2.kill()?;
+            std::fs::remove_file(n2.state_dir().join("raft.redb"))?;
+            n2.start()?;
+            eventually("a command offers the recovery", TIMEOUT * 9, || {
+                let said = n1.ctl_fails(&["network", "create", "blue"])?;
+                ensure!(said.contains("--force-new-cluster"), "{said}");
+                Ok(())
+            })
+        });
+    }
+}

@@ -107,6 +107,16 @@ fn without_a_majority_of_managers_commands_fail_and_traffic_continues() {
         for word in ["n2", "n3", "hint:"] {
             ensure!(refusal.contains(word), "the error is: {refusal}");
         }
+        let waiting_for = eventually("status names the managers", TIMEOUT * 2, || {
+            n1.status()?
+                .waiting_for
+                .into_iter()
+                .find(|line| line.contains("no majority"))
+                .context("it does not")
+        })?;
+        for said in [refusal, waiting_for] {
+            ensure!(!said.contains("--force-new-cluster"), "all managers are alive: {said}");
+        }
         n1.network("blue").context("the node does not show a network that it knows")?;
         wait_for_ping(&on_n1, &on_n2)?;
         wait_for_ping(&on_n2, &on_n3)?;

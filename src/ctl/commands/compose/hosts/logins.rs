@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use overlay_api::model::NodeId;
 use overlay_api::text::Hinted;
-use overlay_api::{ErrorCode, NodeDetail, NodeRow, NodeStatus, routes};
+use overlay_api::{NodeDetail, NodeRow, NodeStatus, routes};
 use overlay_deploy::compose::Absence;
 use parking_lot::Mutex;
 
@@ -23,7 +23,6 @@ use crate::steps;
 /// After this time, the user is told of a login that goes on.
 const LATE: Duration = Duration::from_secs(5);
 
-const FORCE_NEW_CLUSTER: &str = "run `overlayctl cluster init --force-new-cluster` on a manager that is left";
 const RESTORE: &str =
     "recover the cluster from a backup, with `overlayctl cluster restore FILE` on another node";
 
@@ -81,9 +80,7 @@ impl<'a> Logins<'a> {
         };
         let recovery = match errors.len() {
             1 => format!("If {name} is lost for good, {RESTORE}"),
-            _ => format!(
-                "If half of the managers are lost for good, {FORCE_NEW_CLUSTER}; if all are, {RESTORE}"
-            ),
+            _ => format!("If all managers are lost for good, {RESTORE}"),
         };
         let cure = error.hint().filter(|hint| !hint.is_empty()).map(|hint| format!("{hint}. "));
         Err(failure(format!("no manager answers: {name}: {error}"), cure.unwrap_or_default() + &recovery))
@@ -191,16 +188,6 @@ impl<'a> Logins<'a> {
             }
         };
         node_login::log_in(self.entry, node, &self.terminal, attempt)
-    }
-}
-
-/// Gives the error of managers without a majority the hint that says how to recover.
-pub(in crate::commands::compose) fn with_recovery(error: Error) -> Error {
-    match error {
-        Error::Api(error) if error.code == ErrorCode::Unavailable => Error::Api(error.hint(format!(
-            "start the managers that `overlayctl node ls` shows as down. If they are lost for good, {FORCE_NEW_CLUSTER}"
-        ))),
-        other => other,
     }
 }
 
