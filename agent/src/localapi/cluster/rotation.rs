@@ -47,8 +47,9 @@ async fn unconfirmed(member: &MemberHandle) -> Vec<String> {
     let intent = member.intent();
     let mut nodes = other_nodes(member).alive;
     nodes.extend(intent.nodes.get(&member.node).cloned());
-    let mut answers =
-        member.peers.ask_each(nodes, APPLIED, &AppliedRequest::new(intent.version, USUAL_DELAY)).await;
+    let mut request = AppliedRequest::new(intent.version, USUAL_DELAY);
+    request.mark = intent.mark;
+    let mut answers = member.peers.ask_each(nodes, APPLIED, &request).await;
     answers.retain(|(_, answer)| !answer.as_ref().is_ok_and(|applied| *applied >= intent.version));
     answers.into_iter().map(|(node, _)| node.hostname).collect()
 }
