@@ -1,11 +1,10 @@
-//! Decides whose facts are shown. The data path has the last word: a node keeps its endpoints while it answers echoes, whether
-//! its agent is there or not.
+//! Follows the holds and probations of the members that are not up, and makes the view.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_api::model::NodeId;
-use overlay_core::cluster::facts::{Presence, View};
+use overlay_core::cluster::facts::{AgentContact, Contact, View};
 use overlay_core::cluster::reachability::Liveness;
 
 use super::{Node, SETTLED_DESPITE_SILENCE, Timer};
@@ -56,42 +55,28 @@ impl Node {
 
     /// The other nodes whose facts hold.
     pub(super) fn shown_nodes(&self) -> BTreeSet<NodeId> {
-        let answering = self.liveness.iter().filter(|(_, liveness)| **liveness != Liveness::Unknown);
-        let absent =
-            answering.map(|(node, _)| node).chain(self.held_until.keys()).chain(self.on_probation.keys());
-        let absent = absent.filter(|node| self.liveness_of(node) != Liveness::Lost);
+        let absent = self.liveness.keys().chain(self.held_until.keys()).chain(self.on_probation.keys());
+        let absent = absent.filter(|node| !self.up.contains_key(node) && self.contact(node).is_shown());
         self.up.keys().chain(absent).copied().collect()
     }
 
     /// The facts of the nodes that the intent lists, and how far each can be relied on.
     pub(super) fn view(&self) -> View {
-        let mut shown = self.shown_nodes();
-        shown.retain(|node| self.intent.contains_key(node));
-        let mut view = self.store.view(&shown);
-        for (node, listed) in &self.intent {
-            match self.store.node_fact(*node) {
-                Some(fact) if !shown.contains(node) => {
-                    view.add_departed(*node, fact.clone());
-                    continue;
-                }
-                // Until this node is settled, it removes nothing anyway.
-                None if !self.settled => continue,
-                // Also if its agent has just come up: its facts follow a moment later.
-                None => view.add_unheard(*node, listed.addr.ip()),
-                Some(_) => {}
-            }
-            view.set_presence(*node, self.presence(node));
-        }
-        view
+        let members = self.intent.iter().map(|(node, listed)| (*node, listed.addr.ip(), self.contact(node)));
+        self.store.view_of_members(&members.collect::<Vec<_>>(), self.settled)
     }
 
-    fn presence(&self, node: &NodeId) -> Presence {
-        match self.liveness_of(node) {
-            Liveness::Lost => Presence::Lost,
-            Liveness::Silent => Presence::Silent,
-            _ if self.up.contains_key(node) || self.on_probation.contains_key(node) => Presence::Present,
-            _ => Presence::Unattended,
-        }
+    fn contact(&self, node: &NodeId) -> Contact {
+        let agent = if self.up.contains_key(node) {
+            AgentContact::Up
+        } else if self.on_probation.contains_key(node) {
+            AgentContact::OnProbation
+        } else if self.held_until.contains_key(node) {
+            AgentContact::Held
+        } else {
+            AgentContact::Down
+        };
+        Contact { agent, liveness: self.liveness_of(node) }
     }
 
     fn liveness_of(&self, node: &NodeId) -> Liveness {

@@ -57,6 +57,7 @@
 
 mod advertisement;
 mod annex;
+mod contact;
 mod digest;
 mod endpoint;
 mod generation;
@@ -70,6 +71,8 @@ mod report;
 mod restart;
 mod self_test;
 mod shards;
+#[cfg(test)]
+pub(crate) mod simulation;
 mod spare;
 mod store;
 #[cfg(test)]
@@ -78,6 +81,7 @@ mod view;
 mod vteps;
 
 pub use advertisement::{Advertisement, Claim, Obstacle};
+pub use contact::{AgentContact, Contact};
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};
 pub use granted::{GrantedView, UngrantedEndpoints};
 pub(crate) use node::{MAX_EJECTED, MAX_TROUBLES};
