@@ -11,6 +11,9 @@ use super::{Peer, Reply, Requests};
 /// The interval between rounds, unless a packet of full size is lost.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The rounds to a dead peer become up to so many times rarer. Gossip tells at once if it returns with its agent.
+const MAX_BACKOFF: u32 = 10;
+
 /// The interval between requests to a watched peer, and between rounds that have lost a packet.
 const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -144,6 +147,12 @@ impl PeerCheck {
             Liveness::Unknown => latest_round + SHORT_INTERVAL,
             Liveness::Answers if !self.mtu.is_settled() || self.mtu.is_in_doubt() => {
                 latest_round + SHORT_INTERVAL
+            }
+            Liveness::Lost if self.peer.hearsay.has_departed => {
+                let silence =
+                    latest_round.saturating_sub(self.pulse.unanswered_since().unwrap_or(latest_round));
+                let interval = (silence / 4).clamp(self.round_interval, self.round_interval * MAX_BACKOFF);
+                after(latest_round + interval, SHORT_INTERVAL)
             }
             _ => after(latest_round + self.round_interval, SHORT_INTERVAL),
         }

@@ -138,3 +138,20 @@ fn a_peers_state_is_reset_when_its_address_changes() {
     all.set_peers(&peer("192.0.2.3"));
     assert_eq!(all.reached(ms(100)).unknown, [node(2)]);
 }
+
+#[test]
+fn a_peer_that_stays_dead_is_asked_once_a_minute_until_gossip_hears_of_it() {
+    let peers = |has_departed| {
+        let hearsay = Hearsay { has_departed, ..Hearsay::default() };
+        BTreeMap::from([(
+            node(2),
+            Peer { vtep: [192, 0, 2, 2].into(), mtu: 1500, is_watched: false, hearsay },
+        )])
+    };
+    let mut all = Reachability::default();
+    all.set_peers(&peers(true));
+    let asked: Vec<_> = (0..900).filter(|second| !all.due(ms(second * 1000)).is_empty()).collect();
+    assert!((10..=12).contains(&asked.iter().filter(|second| **second >= 300).count()), "{asked:?}");
+    all.set_peers(&peers(false));
+    assert_eq!(all.due(ms(900_000)).len(), 1);
+}
