@@ -12,6 +12,7 @@
 //! | [`addresses`] | who announces the floating addresses |
 //! | [`projects`] | what the projects of `overlayctl compose` should run, and where their data is |
 //! | [`spares`] | which stopped containers stand in for those of a lost host |
+//! | [`membership`] | what becomes of members that are gone: their votes, and their removal |
 //! | [`multicast`] | which groups a node's containers have joined |
 //! | [`policies`] | who may talk to whom, and who does |
 //! | [`containers`] | endpoints, their names, and what runtimes see of them |
@@ -25,6 +26,7 @@ pub mod config;
 pub mod containers;
 pub mod datapath;
 pub mod diagnosis;
+pub mod membership;
 pub mod multicast;
 pub mod policies;
 pub mod projects;

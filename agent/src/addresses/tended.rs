@@ -13,6 +13,7 @@ use overlay_core::addresses::{
 use overlay_core::cluster::facts::{Ability, Advertisement, Card, Claim, Obstacle, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::Liveness;
+use overlay_core::cluster::witnesses;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::floating::{
     DesiredFloating, EgressIpEntry, FloatingEntry, solicited_node_group,
@@ -104,6 +105,7 @@ impl Tended {
             is_egress_ip,
             fitness: &fitness,
             is_settled: input.is_settled && routes.are_tested(&self.address.ips),
+            reaches_most: witnesses::reaches_most(*me, intent, input.liveness),
             is_free_on_lan: self.worker.findings().is_free,
             is_silenced: self.address.ips.iter().any(has_rival),
             moved_to,

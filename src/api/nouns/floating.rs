@@ -47,6 +47,9 @@ pub struct FloatingRow {
     /// Whether a drained node still announces it, although another node should take it.
     #[serde(default)]
     pub is_leaving: bool,
+    /// The host names of the nodes of which most must confirm the failure of its holder.
+    #[serde(default)]
+    pub witnesses: Vec<String>,
 }
 
 /// Changes a floating IP. Removals come before additions, and fields that are left out do not change.
@@ -96,6 +99,7 @@ impl From<FloatingAddress> for FloatingRow {
             rival: None,
             warnings: Vec::new(),
             is_leaving: false,
+            witnesses: Vec::new(),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The nodes that take part for one floating address. *Candidates* meet its constraints, and may have it. Up to five *witnesses*,
-//! candidates first, remember who has it and confirm that this node has failed.
+//! The nodes that take part for one floating address. *Candidates* meet its constraints, and may have it. Its [`Witnesses`]
+//! remember who has it, and confirm that this node has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +11,19 @@ use super::key;
 use crate::cluster::facts::{Ability, Advertisement, Claim, HookReport, Obstacle, SelfTest, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::Liveness;
+use crate::cluster::witnesses::{self, MAX_WITNESSES, Witnesses};
 use crate::services::host_ports::HostPorts;
 
-/// The number of witnesses in a cluster that is large enough.
-const WITNESSES: usize = 5;
-
-/// The nodes of the cluster in the order in which equally fit ones take an address. Each address has another order.
+/// The nodes of the cluster, as they concern one address.
 #[derive(Debug, Clone)]
-pub struct Circle<'a>(pub(super) Vec<Fellow<'a>>);
+pub struct Circle<'a> {
+    /// All nodes, in the order in which equally fit ones take the address. Each address has another order.
+    pub(super) fellows: Vec<Fellow<'a>>,
+    /// The witnesses according to this node's intent.
+    pub(crate) listed: Witnesses,
+    /// The witnesses that count: those, or newer ones that a witness names.
+    pub(super) witnesses: Witnesses,
+}
 
 /// What one node knows of another, or of itself.
 #[derive(Debug, Clone)]
@@ -29,6 +34,10 @@ pub(super) struct Fellow<'a> {
     pub(super) answers: Option<bool>,
     /// Whether its agent is there.
     pub(super) is_attended: bool,
+    /// Whether its data path has been asked, and does not answer.
+    pub(super) is_silent: bool,
+    /// Whether its agent is gone as well.
+    pub(super) is_dead: bool,
     /// What it has said last.
     pub(super) last: Option<&'a Advertisement>,
     pub(super) fitness: NodeFitness,
@@ -53,8 +62,19 @@ impl<'a> Circle<'a> {
         Self::new(address, intent, view, Some(me), answers)
     }
 
+    /// The circle as a view alone shows it.
+    pub(crate) fn from_view(
+        address: &FloatingAddress,
+        intent: &'a Intent,
+        view: &'a View,
+        model: Option<NodeId>,
+    ) -> Self {
+        let answers = |node| Some(view.node(node).is_some() && view.presence(node).answers());
+        Self::new(address, intent, view, model, answers)
+    }
+
     /// Nodes of 0.2.0 do not test their routes. They are taken to have those that the node `model` has at its best.
-    pub(super) fn new(
+    fn new(
         address: &FloatingAddress,
         intent: &'a Intent,
         view: &'a View,
@@ -72,10 +92,14 @@ impl<'a> Circle<'a> {
                 is_candidate: is_candidate(address, node),
                 answers: answers(node.id),
                 is_attended: !view.is_unattended(node.id) && !view.is_restarting(node.id),
+                is_silent: !view.presence(node.id).answers() || view.is_dead(node.id),
+                is_dead: view.is_dead(node.id),
                 last: last(node.id),
                 fitness: NodeFitness::advertised(last(node.id), || routes.clone()),
                 misses: view.node(node.id).iter().flat_map(|fact| fact.unreached.keys()).copied().collect(),
             };
+            let missed = fellow.last.filter(|last| last.misses_holder).and_then(|last| last.claim);
+            fellow.misses.extend(missed.map(|claim| claim.holder));
             // Its endpoints tell what it does not, or what it has told before the services changed.
             if fellow.is_older() || !fellow.is_attended {
                 let ports = host_ports.served_by(node, view.endpoints_of(node.id));
@@ -92,12 +116,32 @@ impl<'a> Circle<'a> {
                 hasher.hash(&[fellow.node.id.as_bytes(), address.name.as_str().as_bytes()].concat()),
             )
         });
-        Self(all)
+        let listed = Witnesses::stored(intent, &Witnesses::key(&address.name)).unwrap_or_else(|| Witnesses {
+            current: all.iter().take(MAX_WITNESSES).map(|fellow| fellow.node.id).collect(),
+            ..Witnesses::default()
+        });
+        let mut circle = Self { fellows: all, witnesses: listed.clone(), listed };
+        while let Some(newer) = circle.newer_witnesses() {
+            circle.witnesses = newer.clone();
+        }
+        circle
+    }
+
+    /// A later set that one of the witnesses names. A set ends only when most of its nodes know the next one, so a node that
+    /// has missed a change learns of it from any majority.
+    fn newer_witnesses(&self) -> Option<&'a Witnesses> {
+        let named = self.witnesses.all().filter_map(|node| self.get(node)?.named_witnesses());
+        named.filter(|named| named.serial > self.witnesses.serial).max()
+    }
+
+    /// Whether most of the listed witnesses are there, and have stored that list.
+    pub(crate) fn is_list_confirmed(&self) -> bool {
+        self.listed.most(|node| self.get(node).and_then(Fellow::named_witnesses) == Some(&self.listed))
     }
 
     /// Whether a node is a witness.
     pub fn is_witness(&self, node: NodeId) -> bool {
-        self.witnesses().iter().any(|it| it.node.id == node)
+        self.witnesses.contains(node)
     }
 
     /// Whether a node is a candidate.
@@ -105,31 +149,32 @@ impl<'a> Circle<'a> {
         self.get(node).is_some_and(|it| it.is_candidate)
     }
 
-    pub(super) fn witnesses(&self) -> &[Fellow<'a>] {
-        &self.0[..self.0.len().min(WITNESSES)]
+    pub(super) fn witnesses(&self) -> impl Iterator<Item = &Fellow<'a>> {
+        self.fellows.iter().filter(|fellow| self.is_witness(fellow.node.id))
     }
 
-    /// Whether so many are most of the witnesses.
-    pub(super) fn is_majority(&self, count: usize) -> bool {
-        2 * count > self.witnesses().len()
+    /// Whether more than half of the witnesses agree.
+    pub(super) fn most(&self, agrees: impl Fn(&Fellow<'a>) -> bool) -> bool {
+        self.witnesses.most(|node| self.get(node).is_some_and(&agrees))
+    }
+
+    /// Whether at least half of the witnesses agree.
+    pub(super) fn half(&self, agrees: impl Fn(&Fellow<'a>) -> bool) -> bool {
+        self.witnesses.half(|node| self.get(node).is_some_and(&agrees))
     }
 
     pub(super) fn get(&self, node: NodeId) -> Option<&Fellow<'a>> {
-        self.0.iter().find(|it| it.node.id == node)
+        self.fellows.iter().find(|it| it.node.id == node)
     }
 
     /// All nodes but one.
     pub(super) fn without(&self, node: NodeId) -> impl Iterator<Item = &Fellow<'a>> {
-        self.0.iter().filter(move |it| it.node.id != node)
+        self.fellows.iter().filter(move |it| it.node.id != node)
     }
 
     /// The nodes whose claims count.
     pub(super) fn voices(&self) -> impl Iterator<Item = &Fellow<'a>> {
-        self.0
-            .iter()
-            .enumerate()
-            .filter(|(place, it)| it.is_candidate || *place < WITNESSES)
-            .map(|(_, it)| it)
+        self.fellows.iter().filter(|it| it.is_candidate || self.is_witness(it.node.id))
     }
 
     /// The highest of their claims.
@@ -156,6 +201,22 @@ impl<'a> Fellow<'a> {
     /// Whether its data path and its agent are there.
     pub(super) fn is_present(&self) -> bool {
         self.answers == Some(true) && self.advertisement().is_some()
+    }
+
+    /// The witnesses that it names, if it is there and takes itself for one.
+    fn named_witnesses(&self) -> Option<&'a Witnesses> {
+        if self.is_present() { self.self_test()?.witnesses.as_ref() } else { None }
+    }
+
+    /// Whether it is there, and acts as a witness. A former witness does not, so no outdated list counts it.
+    pub(super) fn votes(&self) -> bool {
+        self.named_witnesses().is_some()
+            || self.is_present() && !witnesses::is_supported_by(&self.node.version)
+    }
+
+    /// Whether it says that the holder does not answer. Nodes up to 0.4.0 stop saying so once gossip takes the holder for dead.
+    pub(super) fn confirms_failure_of(&self, holder: &Self) -> bool {
+        self.misses.contains(&holder.node.id) || holder.is_dead && self.named_witnesses().is_none()
     }
 
     /// Whether it could take the address.

@@ -118,7 +118,9 @@ impl LanTest {
         let is_anchor = |it: &Fellow<'_>| input.card.net.contains(&it.node.addr);
         let may_be_there = |it: &&Fellow<'_>| it.is_candidate && it.fitness.obstacle != Some(Obstacle::NoLan);
         let mut others = Vec::from_iter(input.circle.without(input.me).filter(may_be_there));
-        others.sort_by_key(|it| (!is_anchor(it), Some(it.node.id) != input.holder, !it.node.manager));
+        others.sort_by_key(|it| {
+            (!is_anchor(it), Some(it.node.id) != input.holder, !it.node.manager, it.is_dead)
+        });
         let reference = |fellow| {
             let is_anchor = is_anchor(fellow);
             Reference { fellow, is_anchor, answer: self.ask(fellow, is_anchor, input) }
@@ -192,7 +194,7 @@ impl LanTest {
             return self.place;
         }
         let has = |answer, node| with(answer).any(|it| it.fellow.node.id == node);
-        let known = input.circle.0.iter().map(|it| it.node);
+        let known = input.circle.fellows.iter().map(|it| it.node);
         let known =
             known.filter(|it| it.id == input.me || has(TestResult::Yes, it.id) || has(TestResult::No, it.id));
         match known.min_by_key(|it| (!it.manager, !is_holder(it.id))) {

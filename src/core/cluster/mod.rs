@@ -8,6 +8,7 @@
 //! | [`shared`] | a map whose copies share their entries, and are compared at the cost of their differences |
 //! | [`reachability`] | whether VXLAN packets reach the other nodes |
 //! | [`leadership`] | when a manager may start an election, and when the leader steps down |
+//! | [`witnesses`] | the nodes of which a failover needs a majority |
 //! | [`address`] | whether a host is its node, a clone, or has a new address |
 //! | [`awaited`] | how messages name the nodes that something waits for |
 //! | [`codec`] | the encoding of what nodes store and send to each other |
@@ -21,3 +22,4 @@ pub mod leadership;
 pub mod reachability;
 pub mod shared;
 pub mod typed;
+pub mod witnesses;

@@ -23,6 +23,9 @@ pub enum ConfigError {
     /// The flow table would be too small or too large.
     #[error("max_flows is {flows}: it must be from {} to {}", Config::MAX_FLOWS_RANGE.start(), Config::MAX_FLOWS_RANGE.end())]
     MaxFlows { flows: u32 },
+    /// The node would be removed after a short outage.
+    #[error("ephemeral_timeout is {seconds}s: it must be at least {}", Config::MIN_EPHEMERAL_TIMEOUT)]
+    EphemeralTimeout { seconds: u32 },
     /// Two ports of the same protocol are equal.
     #[error("{first} and {second} are both {protocol} port {port}")]
     SamePort { first: &'static str, second: &'static str, port: u16, protocol: &'static str },
@@ -62,6 +65,9 @@ impl ConfigError {
             Self::ZeroFlowTimeout { .. } => "give it at least 1 second, or leave the setting out".to_owned(),
             Self::MaxFlows { .. } => {
                 "a flow takes about 165 bytes; without max_flows, the host's memory decides".to_owned()
+            }
+            Self::EphemeralTimeout { .. } => {
+                "give a time that is longer than a reboot, such as \"5m\"".to_owned()
             }
             Self::SamePort { second, .. } => format!("give {second} another port"),
             Self::InterfaceName { key, .. } => format!("correct the name, or leave {key} out"),

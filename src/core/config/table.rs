@@ -65,6 +65,18 @@ settings_with_flags! {
         /// `--listen-addr` for `join_managers`: the address of an interface, if a router or a cloud translates `advertise_addr`
         /// to it.
         join_listen_addr: HostAddress;
+        /// Whether this node joins as an [ephemeral worker](../how-to/join-at-boot.md#ephemeral-workers), which the managers remove
+        /// when it is gone. It counts when the node joins.
+        ephemeral: bool = false,
+            flag(
+                "BOOL",
+                "Join as a worker that the managers remove when it is gone",
+                env = "OVERLAY_EPHEMERAL"
+            );
+        /// The time of silence after which the managers remove this node if it joins as an ephemeral worker, in seconds. It is at
+        /// least 10.
+        #[serde(deserialize_with = "time::seconds")]
+        ephemeral_timeout: u32 = 300;
         /// The name of the VXLAN device, at most 15 bytes. The host and its firewall see the endpoints behind this device.
         vxlan_device: String = "overlay0".into();
         /// The name of the TAP device that carries the endpoints' DNS queries to the agent, at most 15 bytes.

@@ -1,6 +1,6 @@
 //! The checks that a configuration must pass in addition to its types.
 
-use overlay_api::model::{HostAddress, Name, check_ifname};
+use overlay_api::model::{HostAddress, Name, Seconds, check_ifname};
 
 use super::{Config, ConfigError, FlowTimeouts};
 
@@ -13,6 +13,9 @@ const SOCKET_PATH_MAX: usize = 107;
 const ZONE_MAX: usize = 253 - "tasks...".len() - 2 * Name::MAX;
 
 impl Config {
+    /// The shortest time of silence after which an ephemeral worker may be removed.
+    pub const MIN_EPHEMERAL_TIMEOUT: Seconds = Seconds(10);
+
     /// Checks all values.
     ///
     /// # Errors
@@ -28,6 +31,9 @@ impl Config {
         self.idle.validate()?;
         if let Some(flows) = self.max_flows.filter(|flows| !Self::MAX_FLOWS_RANGE.contains(flows)) {
             return Err(ConfigError::MaxFlows { flows });
+        }
+        if self.ephemeral_timeout < Self::MIN_EPHEMERAL_TIMEOUT.0 {
+            return Err(ConfigError::EphemeralTimeout { seconds: self.ephemeral_timeout });
         }
         match self.advertise_addr.as_ref().and_then(HostAddress::as_ip) {
             Some(addr) if addr.is_unspecified() || addr.is_multicast() => {

@@ -10,9 +10,10 @@ use overlay_api::model::{Endpoint, NodeId};
 
 use super::Assignment;
 use super::roster::{Roster, is_stopping};
-use crate::cluster::facts::{Presence, SpareState, View};
+use crate::cluster::facts::{MAX_UNREACHED, Presence, SpareState, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::Liveness;
+use crate::cluster::witnesses;
 use crate::services::backends::{Fitness, fitness};
 
 /// For so long a node must have reached most others before a spare starts, and enough containers must have served before it
@@ -154,7 +155,7 @@ impl Election {
         let missing: usize = awaited.map(|(home, count)| count - roster.serving(home)).sum();
         let others =
             Vec::from_iter(roster.spares().filter(|it| *it != me && !situation.is_away(roster, *it)));
-        let is = |node: NodeId, state| roster.is_attended(node) && roster.state(node) == Some(state);
+        let is = |node: NodeId, state| roster.view.is_attended(node) && roster.state(node) == Some(state);
         // A node that has just fallen silent keeps its place until it is lost.
         let stands_in = |node: NodeId| {
             roster.serving(node) > 0
@@ -217,7 +218,7 @@ impl Election {
 
 /// Whether enough containers are known to serve without the spare of `me`. Of two spares that serve, the first one stays.
 fn is_surplus(roster: Roster<'_>, assignment: &Assignment, me: NodeId) -> bool {
-    let known = |node: NodeId| if roster.is_attended(node) { roster.serving(node) } else { 0 };
+    let known = |node: NodeId| if roster.view.is_attended(node) { roster.serving(node) } else { 0 };
     let missing: usize = assignment.wanted().map(|(home, count)| count.saturating_sub(known(home))).sum();
     let yields_to = |other: &NodeId| *other < me || *other != me && roster.serving(me) == 0;
     roster.spares().filter(yields_to).filter(|other| known(*other) > 0).count() >= missing
@@ -225,27 +226,27 @@ fn is_surplus(roster: Roster<'_>, assignment: &Assignment, me: NodeId) -> bool {
 
 impl Situation<'_> {
     fn reaches_most(&self) -> bool {
-        let is_reached =
-            |node: &&NodeId| **node == self.me || self.liveness.get(node) == Some(&Liveness::Answers);
-        self.is_settled && 2 * self.intent.nodes.keys().filter(is_reached).count() > self.intent.nodes.len()
+        self.is_settled && witnesses::reaches_most(self.me, self.intent, self.liveness)
     }
 
     fn is_away(&self, roster: Roster<'_>, node: NodeId) -> bool {
-        roster.leaves(node) || self.is_lost(roster, node)
+        roster.leaves(node) || self.is_lost(node)
     }
 
     /// Whether a data path is lost to this node, and to the others too. They stop naming a node once gossip takes it for dead.
-    fn is_lost(&self, roster: Roster<'_>, node: NodeId) -> bool {
+    fn is_lost(&self, node: NodeId) -> bool {
         if self.liveness.get(&node) != Some(&Liveness::Lost) {
             return false;
         }
         if self.view.node(node).is_none() {
             return true;
         }
-        let witnesses = self.view.nodes().filter(|(it, _)| *it != self.me && roster.is_attended(*it));
-        let (missing, reaching): (Vec<_>, Vec<_>) =
-            witnesses.partition(|(_, fact)| fact.unreached.contains_key(&node));
-        self.view.presence(node) == Presence::Lost && missing.len() >= reaching.len()
+        let others = self.view.nodes().filter(|(it, _)| *it != self.me && self.view.is_attended(*it));
+        let (missing, rest): (Vec<_>, Vec<_>) =
+            others.partition(|(_, fact)| fact.unreached.contains_key(&node));
+        // A full list says nothing about the nodes that it lacks.
+        let reaching = rest.iter().filter(|(_, fact)| fact.unreached.len() < MAX_UNREACHED).count();
+        self.view.presence(node) == Presence::Lost && missing.len() >= reaching
     }
 }
 

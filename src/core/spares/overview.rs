@@ -90,7 +90,7 @@ pub fn is_covered(intent: &Intent, view: &View, node: NodeId) -> bool {
     let services = BTreeSet::from_iter(view.endpoints_of(node).filter_map(compose_service));
     services.into_iter().all(|(project, name)| {
         let roster = Roster { intent, view, service: &format!("{project}/{name}") };
-        let is_able = |it: &NodeId| *it != node && roster.is_attended(*it) && !roster.leaves(*it);
+        let is_able = |it: &NodeId| *it != node && roster.view.is_attended(*it) && !roster.leaves(*it);
         let (serving, idle): (Vec<_>, Vec<_>) =
             roster.spares().filter(is_able).partition(|it| roster.serving(*it) > 0);
         let can_help = |node: &&NodeId| {

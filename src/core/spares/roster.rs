@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use overlay_api::model::{Availability, CONTAINER_LABEL, ContainerState, Endpoint, NodeId};
 
 use super::Assignment;
-use crate::cluster::facts::{NodeFact, Presence, SpareState, View};
+use crate::cluster::facts::{NodeFact, SpareState, View};
 use crate::cluster::intent::Intent;
 use crate::services::outdated;
 
@@ -56,7 +56,7 @@ impl<'a> Roster<'a> {
     pub(super) fn has_lost_containers(self, node: NodeId, count: usize) -> bool {
         let left =
             self.endpoints(node).filter(|it| !is_stopping(it)).map(|it| it.labels.get(CONTAINER_LABEL));
-        self.is_attended(node)
+        self.view.is_attended(node)
             && self.view.node(node).is_some_and(|fact| fact.spares.is_docker_down)
             && BTreeSet::from_iter(left).len() < count
     }
@@ -67,12 +67,5 @@ impl<'a> Roster<'a> {
         self.intent.nodes.get(&node).is_none_or(|it| it.availability == Availability::Drain)
             || self.view.node(node).is_some_and(goes)
             || self.view.departed().any(|(other, fact)| other == node && fact.shuts_down)
-    }
-
-    /// Whether the node's facts are current, because its agent and its data path answer.
-    pub(super) fn is_attended(self, node: NodeId) -> bool {
-        self.view.node(node).is_some()
-            && self.view.presence(node) == Presence::Present
-            && !self.view.is_restarting(node)
     }
 }

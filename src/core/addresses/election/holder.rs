@@ -26,11 +26,10 @@ impl Election {
 
     /// Whether the holder announces. It goes on until another node has claimed, so a handover leaves no gap.
     fn goes_on(&mut self, situation: &Situation<'_>) -> bool {
-        let Situation { circle, fitness, announce, now, .. } = *situation;
-        let present = situation.present_witnesses().count();
+        let Situation { fitness, announce, now, .. } = *situation;
         if announce != Announcement::Arp {
             // Without half of the witnesses, another node may have claimed, and the two would undo each other's work.
-            let is_backed = 2 * present >= circle.witnesses().len();
+            let is_backed = situation.blocks_other_quorums();
             return fitness.obstacle != Some(Obstacle::NoHook)
                 && if situation.is_settled { is_backed } else { self.announces };
         }
@@ -45,7 +44,7 @@ impl Election {
         }
         let is_last_resort = || situation.able_others().next().is_none();
         let may = situation.is_settled && fitness.obstacle.is_none_or(|it| it.is_mild() && is_last_resort());
-        self.needs_probe = may && !circle.is_majority(present);
+        self.needs_probe = may && !situation.has_quorum();
         may && (!self.needs_probe || situation.is_free_on_lan)
     }
 
@@ -64,7 +63,7 @@ impl Election {
     pub(super) fn outbids(&self, claim: Claim, situation: &Situation<'_>) -> bool {
         let Situation { me, circle, fitness, announce, is_settled, .. } = *situation;
         let serves = self.is_holder(me) && (self.announces || self.seen.silenced_at.is_some());
-        let is_backed = 2 * situation.backers() >= circle.witnesses().len();
+        let is_backed = circle.half(|witness| situation.is_backed_by(witness));
         let Some(rival) = circle.without(me).find(|it| it.node.id == claim.holder) else { return false };
         // A node that has started while it was cut off may be on another LAN.
         let may_be_astray =

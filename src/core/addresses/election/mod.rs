@@ -124,13 +124,22 @@ impl Election {
     pub fn advertisement(&self, situation: &Situation<'_>) -> Advertisement {
         let Situation { me, circle, fitness, announce, .. } = *situation;
         let abilities = fitness.abilities.clone();
-        let tells_claim = circle.is_witness(me) || self.is_holder(me) || self.seen.claimed_at.is_some();
+        let is_witness = circle.is_witness(me);
+        let holder = self.claim.and_then(|claim| circle.get(claim.holder));
+        let witnesses = is_witness.then(|| circle.listed.clone());
+        let tells_claim = is_witness || self.is_holder(me) || self.seen.claimed_at.is_some();
         let is_routed = announce != Announcement::Hook || self.hook.leads_here();
         Advertisement {
             obstacle: fitness.obstacle,
             claim: self.claim.filter(|_| tells_claim),
+            misses_holder: is_witness && holder.is_some_and(|it| it.is_silent && it.answers == Some(false)),
             announces: self.announces && is_routed || self.is_interrupted(situation.now),
-            self_test: Some(SelfTest { abilities, hook: self.hook.report(), ..SelfTest::default() }),
+            self_test: Some(SelfTest {
+                abilities,
+                hook: self.hook.report(),
+                witnesses,
+                ..SelfTest::default()
+            }),
             ..Advertisement::default()
         }
     }

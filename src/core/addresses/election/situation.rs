@@ -22,6 +22,8 @@ pub struct Situation<'a> {
     pub fitness: &'a NodeFitness,
     /// Whether this node has had the time to hear of all others, and to test itself.
     pub is_settled: bool,
+    /// Whether this node [reaches most](crate::cluster::witnesses::reaches_most) of the cluster.
+    pub reaches_most: bool,
     /// Whether nobody has just answered for the address on the LAN, although this node is not cut off.
     pub is_free_on_lan: bool,
     /// Whether the data path has stopped answering for the address, because another machine has announced it.
@@ -37,18 +39,33 @@ pub struct Situation<'a> {
 }
 
 impl<'a> Situation<'a> {
-    pub(super) fn present_witnesses(&self) -> impl Iterator<Item = &'a Fellow<'a>> {
-        self.circle.witnesses().iter().filter(|it| it.node.id == self.me || it.is_present())
+    /// Whether this node has the vote of a witness.
+    pub(super) fn hears(&self, witness: &Fellow<'_>) -> bool {
+        witness.node.id == self.me || witness.votes()
     }
 
-    /// How many witnesses reach this node.
-    pub(super) fn backers(&self) -> usize {
-        self.present_witnesses().filter(|it| !it.misses.contains(&self.me)).count()
+    /// Whether this node hears most witnesses.
+    pub(super) fn has_quorum(&self) -> bool {
+        self.circle.most(|witness| self.hears(witness))
+    }
+
+    /// Whether no other side of a split can have a quorum.
+    pub(super) fn blocks_other_quorums(&self) -> bool {
+        // The holder may hear of a change a moment before the new witnesses do.
+        let is_arriving = |witness: &Fellow<'_>| {
+            !self.circle.witnesses.current.contains(&witness.node.id) && witness.answers == Some(true)
+        };
+        self.circle.half(|witness| self.hears(witness) || is_arriving(witness))
+    }
+
+    /// Whether a witness and this node reach each other.
+    pub(super) fn is_backed_by(&self, witness: &Fellow<'_>) -> bool {
+        self.hears(witness) && !witness.misses.contains(&self.me)
     }
 
     /// Whether this node could keep the address. Otherwise the others would take it for failed.
     pub(super) fn is_reached(&self) -> bool {
-        self.circle.is_majority(self.backers())
+        self.circle.most(|witness| self.is_backed_by(witness))
     }
 
     /// The other nodes that could take the address.

@@ -55,12 +55,12 @@ impl Election {
                 fellow.node.id != situation.me && !self.is_holder(fellow.node.id) && fellow.is_able();
             competes && (theirs > own || theirs == own && is_earlier)
         };
-        situation.circle.0.iter().filter(is_before).take(LAST_RANK).count()
+        situation.circle.fellows.iter().filter(is_before).take(LAST_RANK).count()
     }
 
     /// Why a node should take an address that no member has, if one should.
     fn reason_to_begin(&mut self, situation: &Situation<'_>) -> Option<MoveReason> {
-        let has_quorum = situation.circle.is_majority(situation.present_witnesses().count());
+        let has_quorum = situation.has_quorum();
         self.needs_probe = !has_quorum;
         let reason = if self.claim.is_some() { MoveReason::HandedOver } else { MoveReason::New };
         (has_quorum || situation.is_free_on_lan).then_some(reason)
@@ -69,8 +69,9 @@ impl Election {
     /// Why this node should replace the holder, if it should.
     fn reason_to_replace(&mut self, holder: &Fellow<'_>, situation: &Situation<'_>) -> Option<MoveReason> {
         let Situation { circle, fitness, now, .. } = *situation;
-        let others = situation.present_witnesses().filter(|it| it.node.id != holder.node.id).count();
-        if circle.is_majority(others) {
+        let could_confirm =
+            circle.most(|witness| witness.node.id != holder.node.id && situation.hears(witness));
+        if could_confirm {
             self.seen.last_majority = Some(now);
         }
         // What it has said before its claim does not count.
@@ -81,25 +82,24 @@ impl Election {
         if let Some(since) = track(&mut self.seen.silent_since, holder.answers == Some(false), now) {
             return self.has_failed(holder, since, situation).then_some(MoveReason::NodeFailed);
         }
-        let is_unfit = is_heard && !holder.fitness.is_fit()
-            || !holder.is_candidate && circle.is_majority(situation.present_witnesses().count());
+        let is_unfit = is_heard && !holder.fitness.is_fit() || !holder.is_candidate && situation.has_quorum();
         if is_unfit || is_fitter || may_improve && self.may_help(holder, situation) {
             return Some(MoveReason::HandedOver);
         }
         // Its data path still does all that it did.
         let is_away = self.has_come(away_since? + situation.patience, now);
-        (is_away && circle.is_majority(others) && fitness.covers(&holder.fitness))
-            .then_some(MoveReason::AgentAway)
+        (is_away && could_confirm && fitness.covers(&holder.fitness)).then_some(MoveReason::AgentAway)
     }
 
     /// Whether most witnesses, or else the LAN, confirm the failure of a holder that has been silent `since`.
     fn has_failed(&mut self, holder: &Fellow<'_>, since: Duration, situation: &Situation<'_>) -> bool {
-        let others = || situation.present_witnesses().filter(|it| it.node.id != holder.node.id);
-        let confirms = |it: &&Fellow<'_>| it.node.id == situation.me || it.misses.contains(&holder.node.id);
+        let Situation { me, circle, reaches_most, is_free_on_lan, .. } = *situation;
+        let is_heard = |witness: &Fellow<'_>| witness.node.id != holder.node.id && situation.hears(witness);
+        let confirms = |witness: &Fellow<'_>| witness.node.id == me || witness.confirms_failure_of(holder);
         let is_alone_for_long = self.seen.last_majority.is_none_or(|last| last + SAME_FAULT < since);
-        self.needs_probe = is_alone_for_long && others().all(|it| confirms(&it));
-        situation.circle.is_majority(others().filter(confirms).count())
-            || self.needs_probe && situation.is_free_on_lan
+        let has_lost_witnesses = is_alone_for_long || reaches_most && holder.is_dead;
+        self.needs_probe = has_lost_witnesses && circle.witnesses().filter(|it| is_heard(it)).all(confirms);
+        circle.most(|witness| is_heard(witness) && confirms(witness)) || self.needs_probe && is_free_on_lan
     }
 
     /// Whether this node should try its hook, because the holder's fails. If the address still leads to the holder, the cloud's API

@@ -10,6 +10,7 @@ use crate::addresses::circle::{Fellow, is_candidate};
 use crate::addresses::egress_ip::announced_egress_ip;
 use crate::cluster::facts::{Ability, Obstacle, SelfTest};
 use crate::cluster::intent::Intent;
+use crate::cluster::witnesses::MAX_WITNESSES;
 use crate::services::host_ports::HostPorts;
 
 /// Something that is wrong with an address.
@@ -66,6 +67,10 @@ impl<'a> Overview<'a> {
                 return Vec::new();
             }
             let mut causes = self.handicaps(self.candidates());
+            let is_elected = self.address.announce != Announcement::Bgp || self.claim.is_some();
+            if is_elected && !self.circle.most(|witness| self.is_available(witness)) {
+                causes.insert(0, self.lack_of_witnesses());
+            }
             causes.extend(unmet_constraints(self.address, self.intent));
             return vec![AddressFault { kind: AddressFaultKind::Unannounced, causes }];
         }
@@ -128,7 +133,7 @@ impl<'a> Overview<'a> {
     fn abilities_of_any_node(&self) -> BTreeSet<Ability> {
         let host_ports = HostPorts::on(&self.address.ips, self.intent);
         let mut all = BTreeSet::new();
-        for Fellow { node, fitness, .. } in self.circle.0.iter().filter(|it| it.answers == Some(true)) {
+        for Fellow { node, fitness, .. } in self.circle.fellows.iter().filter(|it| it.answers == Some(true)) {
             all.extend(fitness.abilities.iter().copied().filter(Ability::is_route));
             all.extend(
                 host_ports
@@ -140,24 +145,39 @@ impl<'a> Overview<'a> {
         all
     }
 
+    /// Whether a witness is there, or will be in a moment.
+    fn is_available(&self, witness: &Fellow<'_>) -> bool {
+        witness.is_present() || self.is_undecided(witness)
+    }
+
+    fn lack_of_witnesses(&self) -> String {
+        let absent = self.circle.witnesses().filter(|witness| !self.is_available(witness));
+        let mut absent: Vec<_> = absent.map(|witness| &witness.node.hostname).collect();
+        absent.sort();
+        let rule = format!("with {}, most witnesses must confirm a failure", self.address.announce);
+        if absent.is_empty() {
+            return format!("{rule}, which takes three running nodes or more that are not ephemeral");
+        }
+        format!(
+            "{rule}, and these are away: {}; start them, or remove workers that are gone for good with `overlayctl node prune`",
+            list(&absent, MAX_WITNESSES)
+        )
+    }
+
     fn lack_of_standby(&self) -> Option<AddressFault> {
         let [holder] = Vec::from_iter(self.announcers())[..] else { return None };
         if self.intent.nodes.len() == 1 {
             return None;
         }
         let others = || self.circle.without(holder.node.id).filter(|it| it.is_candidate);
-        let witnesses = self.circle.witnesses().iter().filter(|it| it.node.id != holder.node.id);
-        let witnesses = witnesses.filter(|it| it.is_present() || self.is_undecided(it)).count();
+        let could_confirm = |it: &Fellow<'_>| it.node.id != holder.node.id && self.is_available(it);
         let needs_witnesses = self.address.announce != Announcement::Arp && self.claim.is_some();
         let causes = if others().next().is_none() {
             vec!["no other node meets its constraints".to_owned()]
         } else if !others().any(|it| self.is_undecided(it) || self.handicap(it).is_none()) {
             self.handicaps(others())
-        } else if needs_witnesses && !self.circle.is_majority(witnesses) {
-            let announce = self.address.announce;
-            vec![format!(
-                "with {announce}, most witnesses must confirm a failure, which takes three running nodes or more"
-            )]
+        } else if needs_witnesses && !self.circle.most(could_confirm) {
+            vec![self.lack_of_witnesses()]
         } else {
             return None;
         };

@@ -46,8 +46,7 @@ impl<'a> Overview<'a> {
         let claim = all().filter_map(|(_, it)| it.claim).max();
         let tested = all().filter(|(_, it)| it.self_test.is_some());
         let model = tested.max_by_key(|(_, it)| (it.obstacle.is_none(), it.announces)).map(|(node, _)| node);
-        let answers = |node| Some(view.node(node).is_some() && view.presence(node).answers());
-        Self { address, intent, view, circle: Circle::new(address, intent, view, model, answers), claim }
+        Self { address, intent, view, circle: Circle::from_view(address, intent, view, model), claim }
     }
 
     /// The address for users.
@@ -56,6 +55,8 @@ impl<'a> Overview<'a> {
         row.reason = self.claim.map(|claim| claim.reason);
         row.moved_at = self.claim.map(|claim| claim.since);
         row.nodes = self.nodes();
+        row.witnesses = self.circle.witnesses().map(|witness| witness.node.hostname.clone()).collect();
+        row.witnesses.sort();
         row.rival = self.rival().map(|mac| mac.to_string());
         let is_drained = |it: &Fellow<'_>| it.node.availability == Availability::Drain;
         row.is_leaving =
@@ -104,12 +105,12 @@ impl<'a> Overview<'a> {
     }
 
     fn candidates(&self) -> impl Iterator<Item = &Fellow<'a>> {
-        self.circle.0.iter().filter(|it| it.is_candidate)
+        self.circle.fellows.iter().filter(|it| it.is_candidate)
     }
 
     fn announcers(&self) -> impl Iterator<Item = &Fellow<'a>> {
         let may = |it: &&Fellow<'a>| self.claim.is_none_or(|claim| claim.holder == it.node.id);
-        self.circle.0.iter().filter(|it| it.answers == Some(true) && it.announces()).filter(may)
+        self.circle.fellows.iter().filter(|it| it.answers == Some(true) && it.announces()).filter(may)
     }
 
     /// Whether a node will say in a moment how fit it is.

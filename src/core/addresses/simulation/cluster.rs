@@ -1,23 +1,23 @@
 //! Runs the agents of a [`World`] in ticks. Echoes and gossip take their real times, and gossip is late by chance.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::Duration;
 
-use overlay_api::model::{Announcement, Node, NodeId};
+use overlay_api::model::{Announcement, FloatingAddress, Name, NodeId};
 
 use super::agent::{Agent, OnLan};
 use super::cloud::Cloud;
 use super::world::{Fault, Faults, World, card};
-use crate::addresses::circle::Fellow;
-use crate::addresses::{Circle, Neighbour, NodeFitness, Situation, TestResult};
-use crate::cluster::facts::{Ability, Advertisement, Claim, Obstacle};
-use crate::fixtures::node_id;
+use crate::addresses::{Circle, Neighbour, NodeFitness, Situation, TestResult, key};
+use crate::cluster::facts::simulation::Observer;
+use crate::cluster::facts::{Ability, Advertisement, Claim, NodeFact, Obstacle};
+use crate::cluster::intent::Intent;
+use crate::cluster::witnesses;
+use crate::fixtures::{apply, cluster, fact, node_id};
+use crate::membership::WitnessChoice;
 
 const TICK: Duration = Duration::from_millis(100);
-/// The ticks until echoes find a node silent, until gossip finds an agent away, and until an agent that starts has all facts.
-const SILENT_AFTER: u32 = 8;
-const AWAY_AFTER: u32 = 30;
+/// The ticks until an agent that starts has tested itself.
 const SETTLED_AFTER: u32 = 10;
 /// The ticks until a card on the LAN counts as silent.
 const UNANSWERED_AFTER: u32 = 12;
@@ -26,17 +26,6 @@ const RESYNC: u32 = 50;
 const PATIENCE: Duration = Duration::from_secs(20);
 /// After so many ticks, all nodes know that the address works on a node, or that it would not.
 const KNOWN_AFTER: u32 = 100;
-
-/// What a node has last heard from another one.
-#[derive(Clone, Default)]
-struct Heard {
-    advertisement: Option<Rc<Advertisement>>,
-    misses: Vec<NodeId>,
-    /// Rises with each change of these two.
-    version: u32,
-    ticks_without_echo: u32,
-    ticks_without_gossip: u32,
-}
 
 struct Host {
     agent: Agent,
@@ -52,13 +41,19 @@ struct Host {
     /// For how long the address has worked on it, and for how long it would not have.
     ticks_serving: u32,
     ticks_useless: u32,
-    own: Heard,
-    heard: Vec<Heard>,
+    /// Its replica of the intent.
+    intent: Intent,
+    /// What its agent knows, or has known when it stopped.
+    observer: Observer,
+    /// Whose gossip was late in the last tick.
+    is_late: Vec<bool>,
 }
 
 pub(super) struct Cluster {
     world: World,
-    members: Vec<Node>,
+    address: FloatingAddress,
+    /// The state of the manager, which is node 0.
+    choice: WitnessChoice,
     hosts: Vec<Host>,
     ticks: u32,
     faults: Faults,
@@ -73,6 +68,10 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(world: World) -> Self {
+        let address = FloatingAddress::new(Name::fit("front"), [[192, 0, 2, 250].into()], world.announce);
+        let mut intent = cluster(1);
+        intent.nodes = (0..world.size).map(|n| (node_id(n as u8), world.member(n))).collect();
+        intent.floating.insert(address.name.clone(), address.clone());
         let host = |n| Host {
             agent: Agent::start(world.is_older(n), None, false, false),
             answers: false,
@@ -83,12 +82,14 @@ impl Cluster {
             ticks_unanswered: BTreeMap::new(),
             ticks_serving: 0,
             ticks_useless: 0,
-            own: Heard::default(),
-            heard: vec![Heard::default(); world.size],
+            intent: intent.clone(),
+            observer: Observer::start(node_id(n as u8), Duration::ZERO),
+            is_late: vec![false; world.size],
         };
         let mut cluster = Self {
             world,
-            members: (0..world.size).map(|n| world.member(n)).collect(),
+            address,
+            choice: WitnessChoice::new(&intent),
             hosts: (0..world.size).map(host).collect(),
             ticks: 0,
             faults: Faults::default(),
@@ -106,6 +107,12 @@ impl Cluster {
         (0..self.hosts.len())
             .filter(|n| self.hosts[*n].answers && self.hosts[*n].silenced_by.is_none())
             .collect()
+    }
+
+    /// The witnesses that the manager has stored.
+    pub(super) fn witnesses(&self) -> Vec<usize> {
+        let Host { intent, observer, .. } = &self.hosts[0];
+        Circle::from_view(&self.address, intent, &observer.view, None).listed.all().map(number).collect()
     }
 
     /// Whether the address would work on a node.
@@ -148,7 +155,7 @@ impl Cluster {
     /// Notes a harm if the address has just left this node for one where it does not work.
     fn judge(&mut self, n: usize) {
         let host = &self.hosts[n];
-        let holder = host.agent.claim().map(|claim| usize::from(claim.holder.as_bytes()[0]));
+        let holder = host.agent.claim().map(|claim| number(claim.holder));
         let silencer = host.silenced_by.filter(|_| !self.faults.runs(n));
         let successor = [self.cloud.leads_to, holder, silencer].into_iter().flatten().find(|it| *it != n);
         let is_good = self.can_serve(n) && self.faults.is_available(n);
@@ -175,13 +182,13 @@ impl Cluster {
         host.agent = Agent::start(self.world.is_older(me), claim, announces, is_routed);
         host.ticks_running = 0;
         host.ticks_unanswered.clear();
-        host.heard.fill(Heard::default());
     }
 
     /// As in the agent, a step needs a cause.
     fn tick(&mut self, me: usize) {
-        self.listen(me);
         let now = TICK * self.ticks;
+        self.listen(me, now);
+        self.follow_manager(me, now);
         let host = &mut self.hosts[me];
         for (verb, answer) in self.cloud.answers_for(me, self.ticks) {
             host.agent.hook_answered(verb, answer, now);
@@ -211,13 +218,17 @@ impl Cluster {
         host.ticks_probing =
             if host.agent.needs_probe() && !is_answered { host.ticks_probing + 1 } else { 0 };
         let obstacle = self.faults.has(Fault::Drain(me)).then_some(Obstacle::Drained);
+        let Observer { view, report, is_settled, .. } = &host.observer;
+        let mut circle = Circle::of(&self.address, node_id(me as u8), &host.intent, view, &report.liveness);
+        arrange(&mut circle, &self.world, &self.faults);
         let situation = Situation {
             me: node_id(me as u8),
-            circle: &circle(&self.world, &self.members, &host.heard, &self.faults),
+            circle: &circle,
             announce: self.world.announce,
             is_egress_ip: false,
             fitness: &NodeFitness { obstacle, abilities: self.faults.abilities(me) },
-            is_settled: host.ticks_running > SETTLED_AFTER,
+            is_settled: *is_settled && host.ticks_running > SETTLED_AFTER,
+            reaches_most: witnesses::reaches_most(node_id(me as u8), &host.intent, &report.liveness),
             is_free_on_lan: is_arp && host.ticks_probing >= 3,
             is_silenced: host.silenced_by.is_some(),
             moved_to: self.user_moves.take_if(|(asked, _)| *asked == me).map(|(_, to)| node_id(to as u8)),
@@ -230,18 +241,18 @@ impl Cluster {
         for verb in calls {
             self.cloud.call(me, verb, self.faults.service(me), self.ticks);
         }
-        self.publish(me, advertisement);
+        let is_informed =
+            situation.is_settled || host.agent.claim().is_none_or(|it| it.holder != situation.me);
+        self.publish(me, is_informed.then_some(advertisement));
     }
 
-    fn publish(&mut self, me: usize, advertisement: Advertisement) {
+    fn publish(&mut self, me: usize, advertisement: Option<Advertisement>) {
         let host = &mut self.hosts[me];
         let claim = host.agent.claim();
-        let is_informed =
-            host.ticks_running > SETTLED_AFTER || claim.is_none_or(|it| it.holder != node_id(me as u8));
-        if is_informed && host.own.advertisement.as_deref() != Some(&advertisement) {
-            host.own.advertisement = Some(advertisement.into());
-            host.own.version += 1;
-        }
+        let node = &host.intent.nodes[&node_id(me as u8)];
+        let mut own = NodeFact { vtep: node.addr, version: node.version.clone(), ..fact(0, 1500) };
+        own.advertisements.extend(advertisement.map(|it| (key(&self.address), it)));
+        host.observer.announce(own, Vec::new());
         host.has_news |= !host.agent.neighbours().iter().all(|it| host.ticks_unanswered.contains_key(it));
         let is_news = host.agent.announces() && (!host.answers || self.ticks.is_multiple_of(100));
         host.answers = host.agent.announces();
@@ -273,63 +284,52 @@ impl Cluster {
         self.hosts[me].ticks_unanswered.iter().filter_map(answer).collect()
     }
 
-    fn listen(&mut self, me: usize) {
+    fn listen(&mut self, me: usize, now: Duration) {
+        if self.hosts[me].ticks_running == 0 {
+            self.hosts[me].observer = Observer::start(node_id(me as u8), now);
+        }
         let faults = &self.faults;
-        let mut has_news = false;
         for other in (0..self.hosts.len()).filter(|other| *other != me) {
             self.world.chance = self.world.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let echoes = faults.reaches(me, other);
             let relays = |n| faults.runs(n) && faults.reaches(me, n) && faults.reaches(n, other);
-            let has_relay = echoes || (0..self.hosts.len()).any(relays);
+            let has_way = faults.reaches(me, other) || (0..self.hosts.len()).any(relays);
             let [host, speaker] = self.hosts.get_disjoint_mut([me, other]).unwrap();
-            let heard = &mut host.heard[other];
-            let before = heard.state();
-            let is_told = has_relay && (self.world.chance >> 62 != 0 || heard.ticks_without_gossip > 0);
-            // The last facts of a host stay while it answers.
-            if is_told && heard.version != speaker.own.version {
-                *heard = Heard {
-                    ticks_without_gossip: heard.ticks_without_gossip,
-                    ticks_without_echo: heard.ticks_without_echo,
-                    ..speaker.own.clone()
-                };
+            host.is_late[other] = self.world.chance >> 62 == 0 && !host.is_late[other];
+            if has_way && !host.is_late[other] {
+                host.observer.hear(&speaker.observer, speaker.ticks_running > 0);
             }
-            heard.ticks_without_echo = if echoes { 0 } else { heard.ticks_without_echo + 1 };
-            heard.ticks_without_gossip =
-                if is_told && faults.runs(other) { 0 } else { heard.ticks_without_gossip + 1 };
-            has_news |= heard.state() != before;
         }
         let host = &mut self.hosts[me];
-        if has_news || host.heard[me].version != host.own.version {
-            let silent = (0..).zip(&host.heard).filter(|(_, heard)| heard.ticks_without_echo >= SILENT_AFTER);
-            let misses = Vec::from_iter(silent.map(|(n, _)| node_id(n)));
-            host.own.version += u32::from(misses != host.own.misses);
-            host.own.misses = misses;
-            host.heard[me] = host.own.clone();
-            host.has_news = true;
+        host.has_news |= host.observer.advance(&host.intent, |node| faults.reaches(me, number(node)), now);
+    }
+
+    /// The manager chooses the witnesses. Only the nodes that reach it get its intent.
+    fn follow_manager(&mut self, me: usize, now: Duration) {
+        let manager = &mut self.hosts[0];
+        if manager.ticks_running == 0 {
+            self.choice = WitnessChoice::new(&manager.intent);
+        } else if me == 0 && manager.observer.is_settled && self.ticks.is_multiple_of(10) {
+            for command in self.choice.step(&manager.intent, &manager.observer.view, now) {
+                apply(&mut manager.intent, &command).unwrap();
+                manager.has_news = true;
+            }
+        } else if manager.intent.version > self.hosts[me].intent.version && self.faults.reaches(me, 0) {
+            self.hosts[me].intent = self.hosts[0].intent.clone();
+            self.hosts[me].has_news = true;
         }
     }
 }
 
-impl Heard {
-    /// What the election sees of it: the version of the facts, and whether the data path and the agent are there.
-    const fn state(&self) -> (u32, bool, bool) {
-        (self.version, self.ticks_without_echo < SILENT_AFTER, self.ticks_without_gossip < AWAY_AFTER)
-    }
+fn number(node: NodeId) -> usize {
+    node.as_bytes()[0].into()
 }
 
-fn circle<'a>(world: &World, members: &'a [Node], heard: &'a [Heard], faults: &Faults) -> Circle<'a> {
-    let fellow = |n: usize| {
-        let last = heard[n].advertisement.as_deref();
-        let presumed = || faults.abilities(n).into_iter().chain([Ability::RouteV4]).collect();
-        Fellow {
-            node: &members[n],
-            is_candidate: true,
-            answers: Some(heard[n].ticks_without_echo < SILENT_AFTER),
-            is_attended: heard[n].ticks_without_gossip < AWAY_AFTER,
-            last,
-            fitness: NodeFitness::advertised(last, presumed),
-            misses: heard[n].misses.clone(),
-        }
-    };
-    Circle((0..world.size).map(|place| fellow((world.first + place) % world.size)).collect())
+/// Gives a circle the world's order, and the backends that endpoints would show: the simulation has none.
+fn arrange(circle: &mut Circle<'_>, world: &World, faults: &Faults) {
+    circle.fellows.sort_by_key(|it| (number(it.node.id) + world.size - world.first) % world.size);
+    for fellow in &mut circle.fellows {
+        let presumed =
+            || faults.abilities(number(fellow.node.id)).into_iter().chain([Ability::RouteV4]).collect();
+        fellow.fitness = NodeFitness::advertised(fellow.last, presumed);
+    }
 }

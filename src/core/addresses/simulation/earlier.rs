@@ -84,9 +84,9 @@ impl EarlierElection {
 
     fn holds(&mut self, situation: &Situation<'_>, obstacle: Option<Obstacle>) -> bool {
         let Situation { me, circle, announce, now, .. } = *situation;
-        let present = 2 * present_witnesses(situation).count();
+        let is_heard = |it: &Fellow<'_>| is_heard(situation, it);
         if announce != Announcement::Arp {
-            return if situation.is_settled { present >= circle.witnesses().len() } else { self.announces };
+            return if situation.is_settled { circle.half(is_heard) } else { self.announces };
         }
         if self.announces && !situation.is_silenced {
             return true;
@@ -98,7 +98,7 @@ impl EarlierElection {
             return false;
         }
         let may = situation.is_settled && (obstacle.is_none() || !circle.without(me).any(is_able));
-        self.needs_probe = may && present <= circle.witnesses().len();
+        self.needs_probe = may && !circle.most(is_heard);
         may && (!self.needs_probe || situation.is_free_on_lan)
     }
 
@@ -111,7 +111,7 @@ impl EarlierElection {
             return;
         };
         let holder = self.claim.map(|claim| claim.holder);
-        let before = circle.0.iter().take_while(|it| it.node.id != me);
+        let before = circle.fellows.iter().take_while(|it| it.node.id != me);
         let better = before.filter(|it| is_able(it) && Some(it.node.id) != holder).count();
         let place = better + usize::from(reason == MoveReason::New);
         if now >= *self.vacant_since.get_or_insert(now) + STAGGER * place as u32 {
@@ -123,21 +123,22 @@ impl EarlierElection {
     fn vacancy(&mut self, situation: &Situation<'_>) -> Option<MoveReason> {
         let Situation { me, circle, now, .. } = *situation;
         let Some(holder) = self.claim.and_then(|claim| circle.get(claim.holder)) else {
-            self.needs_probe = !circle.is_majority(present_witnesses(situation).count());
+            self.needs_probe = !circle.most(|it| is_heard(situation, it));
             return (!self.needs_probe || situation.is_free_on_lan).then_some(MoveReason::New);
         };
-        let others = || present_witnesses(situation).filter(|it| it.node.id != holder.node.id);
-        if circle.is_majority(others().count()) {
+        let is_other = |it: &Fellow<'_>| is_heard(situation, it) && it.node.id != holder.node.id;
+        if circle.most(is_other) {
             self.last_majority = Some(now);
         }
         let keep_if = |since: Option<Duration>, holds: bool| holds.then(|| since.unwrap_or(now));
         self.away_since = keep_if(self.away_since, holder.advertisement().is_none());
         self.silent_since = keep_if(self.silent_since, holder.answers == Some(false));
         if let Some(since) = self.silent_since {
-            let confirms = |it: &&Fellow<'_>| it.node.id == me || it.misses.contains(&holder.node.id);
+            let confirms = |it: &Fellow<'_>| it.node.id == me || it.misses.contains(&holder.node.id);
             let is_alone_for_long = self.last_majority.is_none_or(|last| last + SAME_FAULT < since);
-            self.needs_probe = is_alone_for_long && others().all(|it| confirms(&it));
-            let is_confirmed = circle.is_majority(others().filter(confirms).count());
+            self.needs_probe =
+                is_alone_for_long && circle.witnesses().filter(|it| is_other(it)).all(confirms);
+            let is_confirmed = circle.most(|it| is_other(it) && confirms(it));
             return (is_confirmed || self.needs_probe && situation.is_free_on_lan)
                 .then_some(MoveReason::NodeFailed);
         }
@@ -145,12 +146,12 @@ impl EarlierElection {
             return Some(MoveReason::HandedOver);
         }
         let is_away = now >= self.away_since? + situation.patience;
-        (is_away && circle.is_majority(others().count())).then_some(MoveReason::AgentAway)
+        (is_away && circle.most(is_other)).then_some(MoveReason::AgentAway)
     }
 }
 
-fn present_witnesses<'a>(situation: &Situation<'a>) -> impl Iterator<Item = &'a Fellow<'a>> {
-    situation.circle.witnesses().iter().filter(|it| it.node.id == situation.me || it.is_present())
+fn is_heard(situation: &Situation<'_>, it: &Fellow<'_>) -> bool {
+    it.node.id == situation.me || it.is_present()
 }
 
 fn is_able(it: &Fellow<'_>) -> bool {

@@ -5,12 +5,14 @@
 //! | `world`, `cloud` | the hosts, their LANs, the cloud's API, and their faults |
 //! | `agent`, `earlier` | the agents of this version and of 0.2.0 |
 //! | `cluster` | runs them, and notes each move that does harm |
+//! | `past` | histories after which nodes stay dead, or split |
 //! | `situations` | single histories |
 
 mod agent;
 mod cloud;
 mod cluster;
 mod earlier;
+mod past;
 mod situations;
 mod world;
 

@@ -18,6 +18,8 @@ pub(super) enum Fault {
     /// The node reaches no other one, not even by ARP, but still its router.
     CutOff(usize),
     BrokenPath(usize, usize),
+    /// The nodes with a bit in this mask reach only each other.
+    Split(u32),
     NoRoute(usize),
     /// The node has no backend for a port with `mode=host`.
     NoBackend(usize),
@@ -52,7 +54,7 @@ impl World {
     }
 
     pub(super) const fn is_older(&self, n: usize) -> bool {
-        self.older & (1 << n) != 0
+        n < 8 && self.older & (1 << n) != 0
     }
 
     pub(super) fn is_at_home(&self, n: usize) -> bool {
@@ -65,7 +67,8 @@ impl World {
         } else {
             [203, 0, 113, n as u8]
         };
-        Node { addr: addr.into(), manager: n == 0, ..node(n as u8) }
+        let version = if self.is_older(n) { "0.2.0" } else { "0.5.0" }.to_owned();
+        Node { addr: addr.into(), manager: n == 0, version, ..node(n as u8) }
     }
 }
 
@@ -87,6 +90,7 @@ impl Faults {
         self.0.iter().all(|fault| match *fault {
             Fault::PowerCut(n) | Fault::CutOff(n) => n != one && n != other,
             Fault::BrokenPath(a, b) => (a, b) != (one, other) && (b, a) != (one, other),
+            Fault::Split(mask) => mask >> one & 1 == mask >> other & 1,
             _ => true,
         })
     }
@@ -96,6 +100,7 @@ impl Faults {
         self.0.iter().all(|fault| match *fault {
             Fault::PowerCut(it) | Fault::CutOff(it) | Fault::Drain(it) => it != n,
             Fault::BrokenPath(one, other) => one != n && other != n,
+            Fault::Split(_) => false,
             _ => true,
         })
     }

@@ -15,6 +15,10 @@ pub struct Advertisement {
     /// The highest claim that it knows, if it is a witness, or the claim's holder or author.
     #[serde(rename = "c", skip_serializing_if = "Option::is_none")]
     pub claim: Option<Claim>,
+    /// Whether it is a witness, and the holder of that claim does not answer it. The node's list of unreached peers may be full,
+    /// and has no dead ones.
+    #[serde(rename = "m", skip_serializing_if = "std::ops::Not::not")]
+    pub misses_holder: bool,
     /// Whether it announces the address. With a hook, that means that the address is known to lead to it.
     #[serde(rename = "a", skip_serializing_if = "std::ops::Not::not")]
     pub announces: bool,

@@ -9,6 +9,7 @@ use overlay_api::model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::RecordKey;
+use crate::cluster::witnesses::Witnesses;
 
 pub(super) const KIND: u8 = 8;
 
@@ -33,6 +34,9 @@ pub struct SelfTest {
     pub unheard_holder: Option<NodeId>,
     /// How its hook fares.
     pub hook: HookReport,
+    /// The witnesses according to its intent, if it is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub witnesses: Option<Witnesses>,
 }
 
 /// Something that works on one node, and may not on another.

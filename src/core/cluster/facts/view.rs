@@ -141,6 +141,17 @@ impl View {
         self.doubts.get(&node) == Some(&Presence::Unattended)
     }
 
+    /// Whether both the agent and the data path of `node` answer, so that its facts are current.
+    pub fn is_attended(&self, node: NodeId) -> bool {
+        self.node(node).is_some() && self.presence(node) == Presence::Present && !self.is_restarting(node)
+    }
+
+    /// Whether it is known that neither the agent nor the data path of `node` answers.
+    pub fn is_dead(&self, node: NodeId) -> bool {
+        self.departed.contains_key(&node)
+            || self.unheard.contains_key(&node) && self.presence(node) == Presence::Lost
+    }
+
     /// Records what this node has observed of `node`.
     pub fn set_presence(&mut self, node: NodeId, presence: Presence) {
         match presence {

@@ -10,6 +10,7 @@ use super::kinds::FindingKind;
 use super::text::list;
 use crate::cluster::facts::{Knock, NodeFact, Path};
 use crate::datapath::tunnel::public_address;
+use crate::membership::ephemeral_timeout;
 use crate::projects::ProjectRecord;
 
 /// The cure for a node whose handshakes WireGuard takes for replays, unless the node has found it by itself.
@@ -126,26 +127,34 @@ fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
     let is_drained = |node| examination.intent.nodes[node].availability == Availability::Drain;
     let is_behind_nat = |node| examination.intent.nodes[node].nat().is_some();
     let behind_nat = nodes.iter().any(is_behind_nat).then(|| format!(", and {}", allow_tunnel(examination)));
-    // Names of hosts need not be unique, or safe in a shell.
-    let id = if nodes.len() <= 5 {
-        Vec::from_iter(nodes.iter().map(|node| node.short())).join(" ")
-    } else {
-        "NODE".to_owned()
-    };
     let intent = examination.intent;
     let records = ProjectRecord::all(intent.nodes.values());
     let has_data = records.values().flat_map(|it| &it.data).any(|it| nodes.contains(&it.node));
+    let expires = |node| !has_data && ephemeral_timeout(&intent.nodes[node]).is_some();
     let force = if has_data || nodes.iter().any(|node| intent.is_manager(*node)) { "--force " } else { "" };
+    // Names of hosts need not be unique, or safe in a shell.
+    let removal = if nodes.len() <= 5 {
+        format!("rm {force}{}", Vec::from_iter(nodes.iter().map(|node| node.short())).join(" "))
+    } else {
+        "prune".to_owned()
+    };
+    let hint = if nodes.iter().all(expires) {
+        "the managers remove an ephemeral worker after its timeout; `overlayctl node prune` does that at once"
+            .to_owned()
+    } else {
+        format!(
+            "start the host or fix its network{}; if it is gone for good, run `overlayctl node {removal}` on a manager",
+            behind_nat.unwrap_or_default()
+        )
+    };
     let verb = if nodes.len() == 1 { "is" } else { "are" };
     Finding {
-        severity: FindingKind::NodeDown.severity_unless(nodes.iter().all(is_drained)),
+        severity: FindingKind::NodeDown
+            .severity_unless(nodes.iter().all(|node| is_drained(node) || expires(node))),
         summary: format!("{} {verb} down or cut off", list(&place.nodes)),
         evidence: vec!["neither the agent nor the data path answers".to_owned()],
         affected: "the containers there, and clients that connect to that host".to_owned(),
-        hint: format!(
-            "start the host or fix its network{}; if it is gone for good, run `overlayctl node rm {force}{id}` on a manager",
-            behind_nat.unwrap_or_default()
-        ),
+        hint,
         ..FindingKind::NodeDown.finding(place)
     }
 }

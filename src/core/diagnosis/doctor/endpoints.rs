@@ -37,6 +37,8 @@ const REPAIR: &str =
 pub enum EndpointObservation {
     /// Its network namespace does not exist. This is its name, for users.
     Missing(String),
+    /// The agent has detached it, because its address was given away.
+    Evicted,
     /// Its network namespace exists.
     Present {
         /// The endpoint's interface.
@@ -87,6 +89,7 @@ impl EndpointObservation {
     ) -> Option<Symptom> {
         let network = intent.networks.get(&endpoint.network)?;
         let found = match self {
+            Self::Evicted => Some(evicted(network, endpoint)),
             Self::Missing(netns) => Some(missing(netns)),
             Self::Present { interface, listeners } => rejected(intent, me, network, endpoint)
                 .into_iter()
@@ -119,6 +122,18 @@ fn missing(netns: &str) -> Symptom {
     Symptom {
         evidence: vec![format!("{netns} does not exist")],
         ..symptom(FindingKind::NamespaceMissing, texts)
+    }
+}
+
+fn evicted(network: &Network, endpoint: &Endpoint) -> Symptom {
+    let texts = [
+        "a container's address was given away while this ephemeral worker was removed",
+        &format!("that container is no longer in {}", network.name),
+        "restart the container, or attach its namespace again",
+    ];
+    Symptom {
+        evidence: endpoint.addresses().map(|address| format!("{} had {address}", endpoint.name)).collect(),
+        ..symptom(FindingKind::EndpointEvicted, texts)
     }
 }
 

@@ -116,7 +116,7 @@ kinds! {
         CertificateRefused = "certificate_refused", Error, "TLS fails between nodes, mostly because of a clock.";
     }
     Node {
-        NodeDown = "node_down", Error, "A host does not answer.", mild if "the node is drained";
+        NodeDown = "node_down", Error, "A host does not answer.", mild if "the node is drained, or is ephemeral and has no data";
         NodeCutOff = "node_cut_off", Error, "The host that examines reaches no other host.";
         AgentAway = "agent_away", Error, "The host answers, and its agent does not run or is not heard.";
         AgentFrozen = "agent_frozen", Error, "The agent runs, but does not answer.";
@@ -236,6 +236,8 @@ kinds! {
         EndpointRejected = "endpoint_rejected", Error,
             "An endpoint has an address that is reserved or not granted to its node, so the other nodes ignore it.",
             hides [EndpointUngranted];
+        EndpointEvicted = "endpoint_evicted", Error,
+            "A container has lost its address while its ephemeral worker was removed.";
         EndpointUngranted = "endpoint_ungranted", Warning,
             "The node that examines ignores an endpoint, because it knows no grant of the endpoint's address to its node.";
         ConstraintUnmet = "constraint_unmet", Error,

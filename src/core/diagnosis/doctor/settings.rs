@@ -9,6 +9,7 @@ use overlay_api::{Finding, Place};
 use super::Examination;
 use super::kinds::FindingKind;
 use super::text::list;
+use crate::membership::held_by_dead_nodes;
 
 pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
     let subnets = examination.intent.networks.values().flat_map(|network| {
@@ -23,7 +24,12 @@ fn exhausted(examination: &Examination<'_>, network: &Network, subnet: &Subnet) 
     let addresses = endpoints.flat_map(|(_, endpoint)| endpoint.addresses());
     let used = addresses.filter(|address| subnet.net.contains(address)).count();
     let mut evidence = vec![format!("running containers have {used} of its {granted} addresses")];
-    if used < granted {
+    let mut hint =
+        "remove containers that you do not need, or move them to a network with a larger subnet".to_owned();
+    if let Some(held) = held_by_dead_nodes(examination.intent, examination.view, &network.name, subnet.net) {
+        evidence.push(held.cause);
+        hint = held.hint;
+    } else if used < granted {
         evidence.push(
             "the rest is kept for stopped containers, or by nodes that have not given it back".to_owned(),
         );
@@ -33,8 +39,7 @@ fn exhausted(examination: &Examination<'_>, network: &Network, subnet: &Subnet) 
         summary: format!("The subnet {} of the network {} has no free address", subnet.net, network.name),
         evidence,
         affected: format!("new containers and services in {}", network.name),
-        hint: "remove containers that you do not need, or move them to a network with a larger subnet"
-            .to_owned(),
+        hint,
         ..FindingKind::SubnetExhausted
             .finding(Place { network: Some(network.name.to_string()), ..Place::default() })
     })

@@ -1,27 +1,24 @@
 //! Hosts with Docker and agents. The real elections run on views that lag behind, as those of gossip and the echoes do.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use overlay_api::model::{
     Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, HealthState, Network, NodeId,
 };
 
-use crate::cluster::facts::{NodeFact, NodeView, Presence, SpareFacts, View};
+use crate::cluster::facts::simulation::Observer;
+use crate::cluster::facts::{NodeFact, SpareFacts};
 use crate::cluster::intent::Intent;
-use crate::cluster::reachability::Liveness;
-use crate::fixtures::{attachment, cluster, create, fact, network, node_id, set_release};
+use crate::cluster::witnesses::{WITNESSES_LABEL, Witnesses};
+use crate::fixtures::{apply, attachment, cluster, create, fact, network, node_id, set_release};
+use crate::membership::WitnessChoice;
 use crate::spares::{Action, Assignment, Container, Election, Situation, is_covered};
 
 const SERVICE: &str = "shop/web";
 const TICK: Duration = Duration::from_millis(500);
 
-/// In ticks: until a container serves, a data path is silent and lost, gossip misses an agent, and a new agent is settled.
+/// In ticks: until a container serves.
 const START: u32 = 2;
-const SILENT: u32 = 2;
-const LOST: u32 = 10;
-const DEAD: u32 = 8;
-const SETTLED: u32 = 2;
 /// In ticks: until an agent takes its Docker for down.
 const DOCKER_DOWN: u32 = 10;
 
@@ -63,15 +60,14 @@ struct Host {
     agent: Option<Agent>,
 }
 
-#[derive(Default)]
 struct Agent {
     age: u32,
     election: Election,
     /// For how many ticks its Docker has not answered.
     without_docker: u32,
-    /// The last facts of each node, and for how many ticks its data path and its agent have not answered.
-    facts: BTreeMap<usize, NodeView>,
-    unanswered: BTreeMap<usize, [u32; 2]>,
+    observer: Observer,
+    /// Only the first node, which is the manager, uses this.
+    choice: WitnessChoice,
 }
 
 pub(super) struct Cluster {
@@ -96,6 +92,7 @@ impl Cluster {
     pub(super) fn new(homes: &[u16], spares: usize, others: usize) -> Self {
         let size = homes.len() + spares + others;
         let mut intent = cluster(size.try_into().unwrap());
+        intent.nodes.values_mut().for_each(|node| "0.5.0".clone_into(&mut node.version));
         let network = network(&mut intent, create(1, "shop", &["10.1.0.0/24"])).unwrap();
         let host = |n: usize| Host {
             regular: homes.get(n).copied().unwrap_or_default(),
@@ -135,6 +132,7 @@ impl Cluster {
             self.shortage += self.lacking();
             if self.elects {
                 self.gossip();
+                self.choose_witnesses();
                 (0..self.hosts.len()).for_each(|n| self.elect(n));
             }
         }
@@ -158,7 +156,7 @@ impl Cluster {
     }
 
     pub(super) fn is_covered(&self, n: usize) -> bool {
-        is_covered(&self.intent, &self.hosts[n].agent.as_ref().unwrap().view(), id(n))
+        is_covered(&self.intent, &self.hosts[n].agent.as_ref().unwrap().observer.view, id(n))
     }
 
     fn has(&self, fault: Fault) -> bool {
@@ -205,7 +203,14 @@ impl Cluster {
             .or((host.regular > 0 && has_docker).then_some(0))
             .filter(|_| !is_off && !ends);
         host.is_draining &= host.age.is_some();
-        host.agent = has_agent.then(|| host.agent.take().unwrap_or_default());
+        let start = || Agent {
+            age: 0,
+            election: Election::default(),
+            without_docker: 0,
+            observer: Observer::start(id(n), self.now),
+            choice: WitnessChoice::new(&self.intent),
+        };
+        host.agent = has_agent.then(|| host.agent.take().unwrap_or_else(start));
         if let Some(agent) = &mut host.agent {
             agent.without_docker = if has_docker { 0 } else { agent.without_docker + 1 };
         }
@@ -214,26 +219,35 @@ impl Cluster {
     /// Facts also travel by way of a third node.
     fn gossip(&mut self) {
         let all = 0..self.hosts.len();
-        let announced = Vec::from_iter(all.clone().map(|n| self.announced(n)));
-        for (n, other) in all.clone().flat_map(|n| all.clone().map(move |other| (n, other))) {
-            let mut ways = all.clone().filter(|by| announced[*by].is_some());
-            let is_heard = ways.any(|by| self.reaches(n, by) && self.reaches(by, other));
-            let (answers, facts) = (self.reaches(n, other), announced[other].as_ref().filter(|_| is_heard));
-            let Some(agent) = &mut self.hosts[n].agent else { continue };
-            let [echoes, pings] = agent.unanswered.entry(other).or_default();
-            *echoes = if answers { 0 } else { *echoes + 1 };
-            *pings = if facts.is_some() { 0 } else { *pings + 1 };
-            agent.facts.extend(facts.map(|facts| (other, facts.clone())));
+        for n in all.clone() {
+            if let (Some((fact, endpoints)), Some(agent)) = (self.announced(n), &mut self.hosts[n].agent) {
+                agent.observer.announce(fact, endpoints);
+            }
+        }
+        for n in all.clone() {
+            let Some(mut agent) = self.hosts[n].agent.take() else { continue };
+            let others = || all.clone().filter_map(|other| Some((other, self.hosts[other].agent.as_ref()?)));
+            for (other, speaker) in others() {
+                if others().any(|(by, _)| self.reaches(n, by) && self.reaches(by, other)) {
+                    agent.observer.hear(&speaker.observer, true);
+                }
+            }
+            let reaches = |node: NodeId| self.reaches(n, usize::from(node.as_bytes()[0]) - 1);
+            agent.observer.advance(&self.intent, reaches, self.now);
+            self.hosts[n].agent = Some(agent);
         }
     }
 
-    fn announced(&self, n: usize) -> Option<NodeView> {
+    fn choose_witnesses(&mut self) {
+        let Some(manager) = self.hosts[0].agent.as_mut().filter(|it| it.observer.is_settled) else { return };
+        for command in manager.choice.step(&self.intent, &manager.observer.view, self.now) {
+            apply(&mut self.intent, &command).unwrap();
+        }
+    }
+
+    fn announced(&self, n: usize) -> Option<(NodeFact, Vec<Endpoint>)> {
         let (host, number) = (&self.hosts[n], u8::try_from(n + 1).unwrap());
         let agent = host.agent.as_ref()?;
-        let missed = agent
-            .unanswered
-            .iter()
-            .filter(|(_, [echoes, pings])| *echoes >= SILENT && (*echoes < LOST || *pings < DEAD));
         let spares = SpareFacts {
             states: (host.has_spare && agent.age > 0)
                 .then(|| (SERVICE.to_owned(), agent.election.state()))
@@ -242,11 +256,7 @@ impl Cluster {
             asks_for_cover: self.has(Fault::AsksForCover(n)),
             is_docker_down: agent.without_docker >= DOCKER_DOWN,
         };
-        let unreached = missed.map(|(other, _)| (id(*other), 0)).collect();
-        let mut facts = NodeView {
-            fact: Some(NodeFact { unreached, spares, ..fact(number, 1500) }),
-            ..NodeView::default()
-        };
+        let mut endpoints = Vec::new();
         for container in (0..host.regular.max(1)).filter(|_| host.age.is_some()) {
             let last = number * 10 + u8::try_from(container).unwrap();
             let info = ContainerInfo {
@@ -260,9 +270,9 @@ impl Cluster {
             };
             set_release(&mut endpoint, "r1/amd64/a");
             endpoint.labels.insert(CONTAINER_LABEL.to_owned(), last.to_string());
-            facts.endpoints.insert(endpoint.id, endpoint);
+            endpoints.push(endpoint);
         }
-        Some(facts)
+        Some((NodeFact { spares, ..fact(number, 1500) }, endpoints))
     }
 
     fn elect(&mut self, n: usize) {
@@ -270,15 +280,13 @@ impl Cluster {
         let host = &mut self.hosts[n];
         let Some(agent) = host.agent.as_mut().filter(|_| host.has_spare) else { return };
         agent.age += 1;
-        let liveness =
-            agent.unanswered.iter().map(|(other, [echoes, _])| (id(*other), liveness(*echoes))).collect();
-        let (view, is_settled) = (agent.view(), agent.age > SETTLED);
+        let Observer { view, report, is_settled, .. } = &agent.observer;
         let situation = Situation {
             me: id(n),
             intent: &self.intent,
-            view: &view,
-            liveness: &liveness,
-            is_settled,
+            view,
+            liveness: &report.liveness,
+            is_settled: *is_settled,
             now: self.now,
         };
         let container = match host.age {
@@ -288,11 +296,11 @@ impl Cluster {
         };
         match agent.election.step(&situation, SERVICE, container) {
             Some(Action::Start) => {
-                let reached = agent.unanswered.values().filter(|[echoes, _]| *echoes < SILENT).count();
-                assert!(
-                    2 * reached > self.intent.nodes.len(),
-                    "a node that is cut off has started its spare"
-                );
+                let witnesses = Witnesses::stored(&self.intent, WITNESSES_LABEL).unwrap_or_default();
+                let has_witnesses =
+                    witnesses.most(|node| node == id(n) || report.answers(node) == Some(true));
+                let is_most = 2 * (report.reached + 1) > self.intent.nodes.len();
+                assert!(is_most || has_witnesses, "a node that is cut off has started its spare");
                 host.age = Some(0);
                 self.starts += 1;
             }
@@ -303,35 +311,5 @@ impl Cluster {
             }
             None => {}
         }
-    }
-}
-
-const fn liveness(unanswered: u32) -> Liveness {
-    match unanswered {
-        0..SILENT => Liveness::Answers,
-        SILENT..LOST => Liveness::Silent,
-        _ => Liveness::Lost,
-    }
-}
-
-impl Agent {
-    fn view(&self) -> View {
-        let mut view = View::default();
-        for (n, facts) in &self.facts {
-            let [echoes, pings] = self.unanswered[n];
-            let presence = match liveness(echoes) {
-                Liveness::Lost if pings >= DEAD => {
-                    view.add_departed(id(*n), facts.fact.clone().unwrap());
-                    continue;
-                }
-                Liveness::Lost => Presence::Lost,
-                Liveness::Silent => Presence::Silent,
-                _ if pings >= DEAD => Presence::Unattended,
-                _ => Presence::Present,
-            };
-            view.node_view_mut(id(*n)).clone_from(facts);
-            view.set_presence(id(*n), presence);
-        }
-        view
     }
 }

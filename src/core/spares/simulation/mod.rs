@@ -34,11 +34,17 @@ fn history(size: usize) -> impl Strategy<Value = History> {
     prop::collection::vec((prop::collection::vec(fault, 0..3), 1..30_u32), 1..6)
 }
 
+fn histories() -> usize {
+    std::env::var("SPARE_HISTORIES").map_or(100, |count| count.parse().unwrap())
+}
+
+fn runner() -> TestRunner {
+    TestRunner::new(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })
+}
+
 #[test]
 fn a_healed_cluster_ends_with_exactly_the_containers_of_the_file() {
-    let count = std::env::var("SPARE_HISTORIES").map_or(100, |count| count.parse().unwrap());
-    let mut runner =
-        TestRunner::new(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() });
+    let (count, mut runner) = (histories(), runner());
     let (mut starts, mut shortages) = (0, [0, 0]);
     for (homes, spares, others) in LAYOUTS.into_iter().cycle().take(count) {
         let history = history(homes.len() + spares + others).new_tree(&mut runner).unwrap().current();
@@ -159,4 +165,33 @@ fn a_container_that_has_outlived_docker_is_replaced_when_it_exits() {
     assert_eq!((cluster.lacking(), cluster.running()), (0, vec![1]));
     cluster.run(&[Fault::LiveRestore(0), Fault::DockerStops(1)], 10);
     assert_eq!((cluster.lacking(), cluster.running()), (0, vec![2]));
+}
+
+#[test]
+fn dead_workers_keep_no_spare_from_starting() {
+    for workers in [1, 2, 8] {
+        let mut cluster = Cluster::new(&[1], 1, 1 + workers);
+        let dead = |servers: &[usize]| {
+            Vec::from_iter(servers.iter().copied().chain(3..3 + workers).map(Fault::PowerCut))
+        };
+        cluster.run(&dead(&[]), 15);
+        cluster.run(&dead(&[0]), 12);
+        assert_eq!(cluster.running(), [1], "beside {workers}");
+        cluster.run(&dead(&[0, 1]), 20);
+        cluster.run(&dead(&[0]), 25);
+        assert_eq!(cluster.running(), [1], "after a boot beside {workers}");
+    }
+}
+
+#[test]
+fn a_cluster_that_is_left_alone_with_a_dead_home_ends_with_its_spares_running() {
+    let mut runner = runner();
+    for (homes, spares, others) in LAYOUTS.into_iter().cycle().take(histories() / 2) {
+        let history = history(homes.len() + spares + others).new_tree(&mut runner).unwrap().current();
+        let dead = [Fault::PowerCut(homes.len() - 1)];
+        let mut cluster = Cluster::new(homes, spares, others);
+        history.iter().for_each(|(faults, seconds)| cluster.run(&[faults, &dead[..]].concat(), *seconds));
+        cluster.run(&dead, 70);
+        assert_eq!((cluster.running().len(), cluster.lacking()), (1, 0), "{homes:?} {history:?}");
+    }
 }

@@ -1,0 +1,148 @@
+use std::time::Duration;
+
+use overlay_api::model::{Announcement, FloatingAddress, Level, Name};
+
+use super::*;
+use crate::cluster::facts::{NodeFact, Presence, View};
+use crate::cluster::intent::{Command, Intent};
+use crate::cluster::witnesses::{WITNESSES_LABEL, Witnesses};
+use crate::fixtures::{apply, cluster, fact, node_id};
+
+const FRONT: &str = "overlay.witnesses.front";
+
+/// The leader is node 1.
+struct Leader {
+    intent: Intent,
+    choice: WitnessChoice,
+    expiry: Expiry,
+    now: Duration,
+}
+
+impl Leader {
+    fn of(nodes: u8, ephemeral: &[u8]) -> Self {
+        let mut intent = cluster(nodes);
+        intent.cluster.as_mut().unwrap().level = Level::FIFTH;
+        intent.nodes.values_mut().for_each(|node| "0.5.0".clone_into(&mut node.version));
+        let choice = WitnessChoice::new(&intent);
+        let mut leader = Self { intent, choice, expiry: Expiry::default(), now: Duration::ZERO };
+        ephemeral.iter().for_each(|n| leader.label(*n, EPHEMERAL_LABEL, "1m"));
+        leader
+    }
+
+    fn label(&mut self, n: u8, key: &str, value: &str) {
+        self.intent.nodes.get_mut(&node_id(n)).unwrap().labels.insert(key.to_owned(), value.to_owned());
+    }
+
+    fn create_address(&mut self) {
+        let address = FloatingAddress::new(Name::fit("front"), [[192, 0, 2, 250].into()], Announcement::Hook);
+        self.intent.floating.insert(address.name.clone(), address);
+    }
+
+    fn view(&self, dead: &[u8]) -> View {
+        let mut view = View::default();
+        for node in self.intent.nodes.values() {
+            let n = node.id.as_bytes()[0];
+            let fact = NodeFact { version: node.version.clone(), ..fact(n, 1500) };
+            if dead.contains(&n) {
+                view.add_departed(node.id, fact);
+            } else {
+                view.node_view_mut(node.id).fact = Some(fact);
+            }
+        }
+        view
+    }
+
+    /// Returns the workers whose time is over at the end.
+    fn watch(&mut self, view: &View, seconds: u32) -> Vec<u8> {
+        let mut due = Vec::new();
+        for _ in 0..seconds {
+            self.now += Duration::from_secs(1);
+            for command in self.choice.step(&self.intent, view, self.now) {
+                assert_eq!(command.level(), Level::BASE);
+                apply(&mut self.intent, &command).unwrap();
+            }
+            let nodes = self.expiry.step(node_id(1), &self.intent, view, self.now);
+            due = nodes.iter().map(|node| node.id.as_bytes()[0]).collect();
+        }
+        due
+    }
+
+    fn run(&mut self, dead: &[u8], seconds: u32) -> Vec<u8> {
+        self.watch(&self.view(dead), seconds)
+    }
+
+    fn witnesses(&self, key: &str) -> Vec<u8> {
+        Witnesses::stored(&self.intent, key).unwrap_or_default().all().map(|it| it.as_bytes()[0]).collect()
+    }
+}
+
+#[test]
+fn only_an_ephemeral_worker_without_data_expires_and_only_after_unbroken_silence() {
+    let mut leader = Leader::of(6, &[4, 5, 6]);
+    leader.label(5, "overlay.compose.shop", r#"{"services":["db"],"data":{"db":["shop_data"]}}"#);
+    leader.intent.nodes.get_mut(&node_id(6)).unwrap().manager = true;
+    assert!(leader.run(&[3, 4, 5, 6], 59).is_empty());
+    leader.run(&[3, 5, 6], 1);
+    assert!(leader.run(&[3, 4, 5, 6], 60).is_empty());
+    assert_eq!(leader.run(&[3, 4, 5, 6], 1), [4]);
+}
+
+#[test]
+fn doubt_removes_nobody() {
+    let mut leader = Leader::of(3, &[3]);
+    for presence in [Presence::Unattended, Presence::Lost] {
+        let mut view = leader.view(&[]);
+        view.set_presence(node_id(3), presence);
+        assert!(leader.watch(&view, 100).is_empty(), "half of the worker answers");
+    }
+    assert!(leader.run(&[2, 3], 100).is_empty(), "the leader may be cut off");
+    leader.run(&[3], 1);
+    leader.now += Duration::from_secs(3600);
+    assert!(leader.run(&[3], 1).is_empty(), "the leader was frozen");
+    assert_eq!(Leader::of(3, &[2, 3]).run(&[2, 3], 61), [2, 3], "an autoscaler may go down to zero");
+}
+
+#[test]
+fn a_new_address_gets_living_witnesses_that_stay_and_the_managers_first() {
+    let mut leader = Leader::of(12, &[2, 3]);
+    leader.intent.nodes.get_mut(&node_id(12)).unwrap().manager = true;
+    let (dead, version) = ([4, 5, 6, 7, 8, 9], leader.intent.version);
+    leader.run(&dead, 1);
+    assert_eq!(leader.intent.version, version, "nothing needs witnesses yet");
+    leader.create_address();
+    leader.run(&dead, 1);
+    assert_eq!(leader.witnesses(FRONT), [1, 10, 12]);
+    let version = leader.intent.version;
+    leader.run(&dead, 100);
+    assert_eq!(leader.intent.version, version);
+    leader.intent.floating.remove(&Name::fit("front"));
+    leader.run(&dead, 1);
+    assert!(leader.intent.managers().all(|node| node.labels.is_empty()));
+}
+
+#[test]
+fn only_a_removal_takes_the_votes_of_most_witnesses() {
+    let mut leader = Leader::of(9, &[]);
+    leader.create_address();
+    leader.run(&[], 1);
+    leader.run(&[3, 4, 5], 100);
+    assert_eq!(leader.witnesses(FRONT), [1, 2, 3, 4, 5]);
+    assert_eq!(leader.witnesses(WITNESSES_LABEL), [1, 2, 6, 7, 8]);
+    for n in [3, 4, 5] {
+        apply(&mut leader.intent, &Command::RemoveNode { id: node_id(n), force: false }).unwrap();
+    }
+    leader.run(&[], 1);
+    assert_eq!(leader.witnesses(FRONT), [1, 2, 6, 7, 8]);
+}
+
+#[test]
+fn an_address_has_no_chosen_witnesses_while_an_older_node_runs() {
+    let mut leader = Leader::of(4, &[]);
+    "0.4.0".clone_into(&mut leader.intent.nodes.get_mut(&node_id(4)).unwrap().version);
+    leader.create_address();
+    leader.run(&[4], 1);
+    assert_eq!(leader.witnesses(FRONT), [1, 2, 3]);
+    leader.run(&[], 1);
+    assert!(leader.witnesses(FRONT).is_empty());
+    assert_eq!(leader.witnesses(WITNESSES_LABEL), [1, 2, 3]);
+}
