@@ -7,11 +7,12 @@ use hyper::StatusCode;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::{Intent, IntentError};
+use overlay_core::membership::EPHEMERAL_LABEL;
 
 use super::replica;
 use crate::identity::{CertificateRequest, Identity, IdentityError, Token, joining_client_config};
 use crate::peers::client::{ClientError, post};
-use crate::peers::table::JOIN;
+use crate::peers::table::{JOIN, JOIN_EPHEMERAL};
 use crate::peers::wire::{JoinRefusal, JoinRequest, JoinResponse};
 use crate::store::{Key, Store, StoreError};
 
@@ -49,14 +50,20 @@ pub async fn join(token: &Token, manager: SocketAddr, node: Node) -> Result<NewM
     let id = request.node();
     let node = Node { id, ..node };
     let tls = joining_client_config(token.ca)?;
+    let is_ephemeral = node.labels.contains_key(EPHEMERAL_LABEL);
+    let route = if is_ephemeral { JOIN_EPHEMERAL } else { JOIN };
     let query = JoinRequest { secret: token.secret.to_string(), csr: request.csr().to_owned(), node };
-    let mut response = post(manager, &tls, JOIN, &query).await;
+    let mut response = post(manager, &tls, route, &query).await;
     if matches!(response, Err(ClientError::NoResponse(_))) {
         // The node may be a member already. The managers answer the same request again in the same way.
-        response = post(manager, &tls, JOIN, &query).await;
+        response = post(manager, &tls, route, &query).await;
     }
-    let response: Result<JoinResponse, JoinRefusal> =
-        response.map_err(|error| JoinError::from_client(manager, error))?;
+    let response: Result<JoinResponse, JoinRefusal> = response.map_err(|error| match error {
+        ClientError::Status { status: StatusCode::NOT_FOUND, .. } if is_ephemeral => {
+            JoinError::NoEphemeral { addr: manager }
+        }
+        error => JoinError::from_client(manager, error),
+    })?;
     let response = response.map_err(|refusal| match refusal {
         JoinRefusal::WrongSecret => JoinError::WrongSecret { addr: manager },
         JoinRefusal::AlreadyMember => JoinError::AlreadyMember(id),
@@ -95,6 +102,12 @@ pub enum JoinError {
     /// The node at the address is not a manager.
     #[error("the node at {addr} is not a manager")]
     NoManager {
+        /// The address.
+        addr: SocketAddr,
+    },
+    /// The manager is too old for an ephemeral worker.
+    #[error("the node at {addr} admits no ephemeral worker, which needs a manager of version 0.5.0")]
+    NoEphemeral {
         /// The address.
         addr: SocketAddr,
     },
@@ -177,6 +190,7 @@ impl JoinError {
             Self::NoManager { .. } => {
                 "name a manager; on a node of the cluster, `overlayctl node ls` lists them".to_owned()
             }
+            Self::NoEphemeral { .. } => "upgrade the managers with `overlayctl node upgrade`".to_owned(),
             Self::WrongCluster { .. } => {
                 "the token and the address must be of one cluster; compare both with the output of `overlayctl cluster \
                  init`"
@@ -203,7 +217,7 @@ impl From<JoinError> for ApiError {
             JoinError::NoManager { .. } | JoinError::WrongCluster { .. } | JoinError::WrongSecret { .. } => {
                 ErrorCode::Invalid
             }
-            JoinError::AlreadyMember(_) => ErrorCode::Conflict,
+            JoinError::AlreadyMember(_) | JoinError::NoEphemeral { .. } => ErrorCode::Conflict,
             JoinError::Refused(error) => error.code(),
             JoinError::Failed { .. } | JoinError::Identity(_) => ErrorCode::Internal,
         };

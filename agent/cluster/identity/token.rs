@@ -6,8 +6,10 @@
 use std::fmt;
 use std::str::FromStr;
 
+use overlay_api::model::NodeId;
 use overlay_api::{ApiError, ErrorCode, hex};
 use ring::digest::{SHA256, digest};
+use ring::hmac;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -44,6 +46,13 @@ impl Secret {
     /// Generates a new secret.
     pub fn random() -> Self {
         Self(rand::random())
+    }
+
+    /// The ticket with which an ephemeral worker returns after its removal. It admits no other node, and ends with this secret.
+    #[must_use]
+    pub fn ticket_for(&self, node: NodeId) -> Self {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), node.as_bytes());
+        Self(std::array::from_fn(|index| tag.as_ref()[index]))
     }
 
     /// Whether `text` is this secret in hexadecimal. The comparison takes the same time whichever byte differs, so that

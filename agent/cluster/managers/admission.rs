@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
-use overlay_api::model::{Availability, Labels, Level, Nat, Node, NodeId, Seconds, Tunnel};
+use overlay_api::model::{Availability, Level, Nat, Node, NodeId, Seconds, Tunnel};
 use overlay_core::cluster::intent::{
     AdmitNode, Cluster, Command, EncryptionError, Intent, IntentError, Secrets,
 };
+use overlay_core::membership::{EPHEMERAL_LABEL, check_ephemeral, ephemeral_timeout};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -21,8 +22,10 @@ use super::raft::{CommandResult, ManagerRole, RaftRequestError};
 use crate::identity::{Authority, Secret, SignedCertificate};
 use crate::limits::rates::{RateLimits, RejectReason};
 use crate::peers::access::too_many_guesses;
-use crate::peers::table::{JOIN, RENEW, SIGHT};
-use crate::peers::wire::{JoinRefusal, JoinRequest, JoinResponse, RenewRequest, Sight, SightRequest};
+use crate::peers::table::{JOIN, JOIN_EPHEMERAL, REJOIN, RENEW, SIGHT, TICKET};
+use crate::peers::wire::{
+    JoinRefusal, JoinRequest, JoinResponse, RejoinRequest, RenewRequest, Sight, SightRequest,
+};
 use crate::peers::{AnswerError, Answers, Asker, HttpError};
 
 #[derive(Clone)]
@@ -45,6 +48,9 @@ pub(super) fn add_answers(
 ) {
     let context = JoinContext { role: role.clone(), limits, listen };
     answers.add(JOIN, &context, join);
+    answers.add(JOIN_EPHEMERAL, &context, join);
+    answers.add(REJOIN, &context, rejoin);
+    answers.add(TICKET, role, ticket);
     answers.add(SIGHT, &context, sight);
     answers.add(RENEW, role, renew);
 }
@@ -126,22 +132,17 @@ async fn admit(
         manager,
         availability: Availability::Active,
         drained_at: 0,
-        labels: Labels::new(),
         ca_generation: 0,
         key,
         tunnel: tunnel(&intent, from, &request.node),
         ..request.node
     };
-    let replaces = replaced_member(&intent, from, &node);
-    if let Err(error) = intent.check_newcomer(&node, replaces) {
-        return Ok(Err(refusal_for(&node, error)));
-    }
-    let admit = AdmitNode { node, issuer: authority.cert().to_owned(), replaces };
-    let CommandResult { version, outcome } = context.role.propose(&Command::AdmitNode(admit)).await?;
+    let CommandResult { version, outcome } =
+        enrol(&context.role, &intent, from, node.clone(), &authority).await?;
     match outcome {
         Ok(_) => {}
         Err(IntentError::NodeExists { .. }) => return Ok(Err(JoinRefusal::AlreadyMember)),
-        Err(error) => return Ok(Err(JoinRefusal::Refused(error))),
+        Err(error) => return Ok(Err(refusal_for(&node, error))),
     }
     // The leader has applied the command. This manager applies it a moment later.
     let mut intent = running.intent;
@@ -150,6 +151,64 @@ async fn admit(
         Err(_) => return Err(RaftRequestError::NotManager.into()),
     };
     Ok(Ok(JoinResponse { chain, ca: authority.cert().to_owned(), intent }))
+}
+
+/// Adds a node to the intent. Of its labels, it keeps only the one that makes it ephemeral.
+async fn enrol(
+    role: &ManagerRole,
+    intent: &Intent,
+    from: IpAddr,
+    mut node: Node,
+    authority: &Authority,
+) -> Result<CommandResult, HttpError> {
+    node.labels.retain(|key, _| key == EPHEMERAL_LABEL);
+    let replaces = replaced_member(intent, from, &node);
+    let ephemeral =
+        node.labels.values().try_for_each(|timeout| check_ephemeral(intent, node.manager, timeout));
+    let ephemeral =
+        ephemeral.map_err(|refusal| IntentError::Limit { cause: refusal.cause, hint: refusal.hint });
+    if let Err(error) = ephemeral.and_then(|()| intent.check_newcomer(&node, replaces)) {
+        return Ok(CommandResult { version: intent.version, outcome: Err(error) });
+    }
+    let admit = AdmitNode { node, issuer: authority.cert().to_owned(), replaces };
+    let result = role.propose(&Command::AdmitNode(admit)).await?;
+    // Clouds give the address of a destroyed worker to the next one, often before its time is over.
+    if let Some(former) = replaces.filter(|id| ephemeral_timeout(&intent.nodes[id]).is_some())
+        && result.outcome.is_ok()
+        && let Err(error) = role.propose(&Command::ForgetNodes([former].into())).await
+    {
+        tracing::warn!(%error, "cannot forget a replaced ephemeral worker");
+    }
+    Ok(result)
+}
+
+async fn ticket(role: ManagerRole, (): (), asker: Asker) -> Result<Option<String>, AnswerError> {
+    let node = asker.node()?;
+    let ticket = ticket_for(&role.running()?.secrets.borrow(), node.id);
+    Ok(ephemeral_timeout(node).and(ticket).map(|ticket| ticket.to_string()))
+}
+
+fn ticket_for(secrets: &Secrets, node: NodeId) -> Option<Secret> {
+    Some(secrets.worker_secret.0.parse::<Secret>().ok()?.ticket_for(node))
+}
+
+/// A node that a user has removed does not get here, because TLS rejects its certificate.
+async fn rejoin(
+    context: JoinContext,
+    RejoinRequest { ticket, node }: RejoinRequest,
+    asker: Asker,
+) -> Result<Result<(), IntentError>, AnswerError> {
+    let running = context.role.running()?;
+    let secrets = Arc::clone(&running.secrets.borrow());
+    let id = node.id;
+    if asker.id() != Some(id) || !ticket_for(&secrets, id).is_some_and(|valid| valid.matches(&ticket)) {
+        let cause = "the workers' join token has changed since this node was last a member".to_owned();
+        return Err(asker.reject(&context.limits, RejectReason::JoinRefused, cause).into());
+    }
+    let intent = Arc::clone(&running.intent.borrow());
+    let node = Node { manager: false, tunnel: tunnel(&intent, asker.addr(), &node), ..node };
+    let outcome = enrol(&context.role, &intent, asker.addr(), node, &signing_ca(&secrets)?).await?.outcome;
+    Ok(outcome.map(|_| tracing::info!(node = %id, "an ephemeral worker joined again")))
 }
 
 /// The new node's end of the tunnel, if the cluster has one. A node is behind NAT if it names a private address, or if it allows

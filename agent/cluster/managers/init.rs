@@ -110,6 +110,7 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
             Key::Leftovers,
             Key::ConnectionRecords,
             Key::Claims,
+            Key::Ticket,
             Key::Recall,
             Key::RemovedFor,
         ];

@@ -6,12 +6,12 @@
 //! | module | is |
 //! |---|---|
 //! | `routes` | [`serve`]: starts a node's API server, with the routes to propose, read and watch |
-//! | `admission` | the routes to join the cluster and to renew a certificate |
+//! | `admission` | the routes to join the cluster, to return to it, and to renew a certificate |
 //! | `permissions` | which commands a node may propose |
 //! | `quotas` | proposes a worker's commands, unless they exceed its quotas |
 //! | `pruning` | forgets removed nodes once their certificates have expired |
 //! | `raft` | [`ManagerRole`]: the Raft log, its storage, and when it runs on this node |
-//! | `leader_tasks` | the leader's background tasks: rotation of the CA and of the gossip keys |
+//! | `leader_tasks` | the leader's background tasks: rotation of the CA and of the gossip keys, and the watch for absent members |
 //! | `init` | creates a cluster with this node as its first manager, and deletes a node's membership |
 //! | `recovery` | restores a cluster from a backup, or from one manager after the majority was lost |
 //! | `error` | why a cluster could not be created or recovered |
@@ -31,7 +31,7 @@ mod tests;
 
 pub use error::{BackupError, ClusterError};
 pub use init::{NewCluster, delete_membership, init_cluster};
-pub use leader_tasks::{CaRotation, GossipKeyRotation};
+pub use leader_tasks::{AbsenceWatch, CaRotation, GossipKeyRotation};
 pub use pruning::prune_removed_nodes;
 pub use raft::{ManagerRole, ManagerRoleTask, RaftNodeStatus, RaftRequestError};
 pub use recovery::{

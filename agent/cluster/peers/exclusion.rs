@@ -50,7 +50,8 @@ impl fmt::Display for Exclusion {
             }
             Self::Removed => "this node was removed from the cluster",
             Self::Unknown => {
-                "the managers do not know this node: it may have joined after the backup that they were restored from"
+                "the managers do not know this node: it may have joined after the backup that they were restored from, or be \
+                 an ephemeral worker whose log says why it has not joined again"
             }
             Self::CertificateExpired => "this node's certificate expired before it could be renewed",
         })

@@ -31,8 +31,8 @@ use super::wire::{
     Examined, HistoryRequest, InspectRequest, IntentStream, JoinRefusal, JoinRequest, JoinResponse,
     LanFinding, LanRequest, LookUpRequest, MAX_JOIN_REQUEST, MAX_RAFT_REQUEST, MAX_REQUEST, MoveRequest,
     NeedRequest, OfRaft, OpenConnectionsRequest, PoliciesRequest, PortInUse, ProposeResponse,
-    RaftGroupStatus, RecallRequest, RenewRequest, ReplicaResponse, SendProbeRequest, Sight, SightRequest,
-    TunnelObstacle, WatchProbeRequest, WatchQuery, WayOutRequest,
+    RaftGroupStatus, RecallRequest, RejoinRequest, RenewRequest, ReplicaResponse, SendProbeRequest, Sight,
+    SightRequest, TunnelObstacle, WatchProbeRequest, WatchQuery, WayOutRequest,
 };
 
 macro_rules! requests {
@@ -63,6 +63,14 @@ requests! {
         max_body(MAX_JOIN_REQUEST);
     /// How the manager sees a host that is about to join. `None` for a wrong secret.
     pub(crate) SIGHT: "/v1/join/sight", SightRequest => Option<Sight>, Anybody, 10 s;
+    /// As [`JOIN`], for a worker whose description has the label of an ephemeral one. An older manager would drop that label.
+    pub(crate) JOIN_EPHEMERAL: "/v1/join/ephemeral", JoinRequest => Result<JoinResponse, JoinRefusal>, Anybody, 10 s,
+        max_body(MAX_JOIN_REQUEST);
+    /// The ticket for [`REJOIN`], if an ephemeral worker asks.
+    pub TICKET: "/v1/join/ticket", () => Option<String>, Member, 3 s, ignoring_body(), even_if_away();
+    /// Admits an ephemeral worker again, under the id in its certificate.
+    pub REJOIN: "/v1/join/again", RejoinRequest => Result<(), IntentError>, Anybody, 10 s,
+        max_body(MAX_JOIN_REQUEST), even_if_away();
     /// A new certificate and its CA's, PEM.
     pub(crate) RENEW: "/v1/renew", RenewRequest => String, Member, 10 s;
     /// Executes a command. `managers::permissions` says which commands a worker may propose.

@@ -96,6 +96,15 @@ pub(crate) struct JoinRequest {
     pub(crate) node: Node,
 }
 
+/// An ephemeral worker that the managers have removed asks to be a member again.
+#[derive(Serialize, Deserialize)]
+pub struct RejoinRequest {
+    /// Its ticket, hexadecimal.
+    pub ticket: String,
+    /// Its former entry in the intent.
+    pub node: Node,
+}
+
 /// A host that is about to join asks how the manager sees it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SightRequest {

@@ -88,6 +88,8 @@ pub enum Key {
     Quarantine,
     /// The highest claim to each floating address that this node has known.
     Claims,
+    /// The ticket with which this ephemeral worker returns after its removal.
+    Ticket,
 }
 
 impl Key {
@@ -98,6 +100,7 @@ impl Key {
             Self::Writer => WRITER_KEY,
             Self::ConnectionRecords => "talks",
             Self::Claims => "claims",
+            Self::Ticket => "ticket",
             Self::Quarantine => "quarantine",
             Self::RemovedFor => "removed-for",
             Self::Identity => "identity",

@@ -12,6 +12,7 @@ use overlay_core::cluster::shared::SharedMap;
 use overlay_core::containers::attach;
 use overlay_core::datapath::reconcile::scope;
 use overlay_core::datapath::tunnel::TRIAL;
+use overlay_core::membership;
 use overlay_core::services::preference;
 use overlayd_kernel::clock;
 use tokio::time::Instant;
@@ -84,6 +85,9 @@ impl EventLoop {
         self.find_underlay().await;
         self.follow_groups().await;
         if let Some(member) = &self.member {
+            let endpoints = self.attachments.present().values().map(|attachment| &attachment.endpoint);
+            let displaced = membership::displaced(member.node(), &member.intent(), endpoints);
+            self.attachments.evict(&displaced);
             self.attachments.choose_primaries(member.node(), &member.intent());
         }
         self.follow_holds();
@@ -315,6 +319,7 @@ impl EventLoop {
                 tunnel: self.reconciler.tunnel().cloned(),
                 reachability: self.monitor.report(),
                 drops,
+                evicted: self.attachments.evicted().to_vec(),
                 is_serving: self.is_serving,
                 shuts_down: self.shuts_down,
                 is_docker_down: self.spares.is_docker_down,

@@ -182,6 +182,7 @@ impl LocalApi {
             stopping.send_replace(true);
         };
         tasks::spawn_finite("first join", cluster::first_join::run(context.clone()));
+        tasks::spawn_finite("rejoin", cluster::rejoin::run(context.clone()));
         let dashboard = diagnosis::dashboard::start(&context, self.dashboard);
         let router = router::router(context).layer(axum::Extension(Arc::clone(&dashboard)));
         axum::serve(self.listener, router.into_make_service_with_connect_info::<audit::Caller>())

@@ -87,6 +87,7 @@ fn routes(
         .route(DOCTOR, doctor::examine)
         .route(INIT_CLUSTER, membership::init)
         .route(JOIN_CLUSTER, membership::join)
+        .route(JOIN_EPHEMERAL, membership::join_ephemeral)
         .route(CHECK_INIT, membership_check::init)
         .route(CHECK_JOIN, membership_check::join)
         .route(LEAVE_CLUSTER, membership::leave)

@@ -31,6 +31,8 @@ pub struct Attachments {
     missing: Arc<Endpoints>,
     /// The present and the missing endpoints as the store has them, if that is known.
     saved: Option<[Arc<Endpoints>; 2]>,
+    /// The endpoints that [`Attachments::evict`] has detached, while their containers run without a replacement.
+    evicted: Vec<Attachment>,
     mounts: MountWatch,
     /// The endpoints whose namespaces may go without a change of the mount table, or have not been looked at since one. `None` is all.
     unverified: Mutex<Option<BTreeSet<EndpointId>>>,
@@ -62,6 +64,7 @@ impl Attachments {
             present: Arc::new(present),
             missing: Arc::default(),
             saved: None,
+            evicted: Vec::new(),
             mounts: MountWatch::new()?,
             unverified: Mutex::default(),
             processes,
@@ -149,7 +152,7 @@ impl Attachments {
 
     /// Removes all endpoints. Call [`Attachments::save`] afterwards to store the change.
     pub fn clear(&mut self) {
-        (self.present, self.missing) = Default::default();
+        (self.present, self.missing, self.evicted) = Default::default();
         self.processes.clear();
     }
 
@@ -253,6 +256,33 @@ impl Attachments {
         }
         self.save_or_warn();
         withdrawn
+    }
+
+    /// Detaches these endpoints, because others have their addresses now.
+    pub fn evict(&mut self, ids: &[EndpointId]) {
+        let is_back = |former: &Attachment| {
+            self.present
+                .values()
+                .any(|it| (it.netns.id, it.endpoint.network) == (former.netns.id, former.endpoint.network))
+        };
+        self.evicted.retain(|former| netns::exists(&former.netns) && !is_back(former));
+        for id in ids {
+            if let Some(attachment) = self.remove(*id) {
+                log(
+                    &attachment,
+                    "the address was given away while this node was removed; the endpoint is detached",
+                );
+                self.evicted.push(attachment);
+            }
+        }
+        if !ids.is_empty() {
+            self.save_or_warn();
+        }
+    }
+
+    /// The evicted endpoints whose containers still lack their network.
+    pub fn evicted(&self) -> &[Attachment] {
+        &self.evicted
     }
 
     /// Prepares the endpoints of a container that has a new namespace: they are missing until [`Attachments::restore`] finds it.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use overlay_abi::DropReason;
-use overlay_api::model::{EndpointId, NetnsId, NodeId, TunnelKey};
+use overlay_api::model::{Attachment, EndpointId, NetnsId, NodeId, TunnelKey};
 use overlay_api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
 use overlay_core::cluster::address::{Addresses, Standing};
 use overlay_core::cluster::intent::{Encryption, Intent, Revision};
@@ -103,6 +103,8 @@ pub struct LocalState {
     pub tunnel: Option<TunnelState>,
     /// The peers whose data ports reply.
     pub reachability: ReachabilityReport,
+    /// The endpoints that were detached because others have their addresses now.
+    pub evicted: Vec<Attachment>,
     /// The number of dropped packets, by reason.
     pub drops: BTreeMap<DropReason, u64>,
     /// Whether the data path has had all that it needs, at any time since the host's boot.

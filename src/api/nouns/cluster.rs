@@ -18,6 +18,9 @@ routes! {
     /// Joins this node to a cluster.
     JOIN_CLUSTER: POST "/v1/cluster/join",
         takes Json<ClusterJoin>, gives Json<ClusterJoined>, secrets(&["/token"]);
+    /// Makes this node an ephemeral worker of a cluster. The managers remove it after a time of silence.
+    JOIN_EPHEMERAL: POST "/v1/cluster/join-ephemeral",
+        takes Json<EphemeralJoin>, gives Json<ClusterJoined>, secrets(&["/join/token"]);
     /// Succeeds if this request for `POST /v1/cluster/init` is fulfilled already. Changes nothing.
     CHECK_INIT: POST "/v1/cluster/check-init",
         takes Json<Extended<ClusterInit, ClusterOptions>>, gives Json<ClusterInitialized>, only_reads, gives_secrets;
@@ -104,6 +107,24 @@ pub struct ClusterJoin {
     /// The address of an interface of this node, if a router or a cloud translates `advertise_addr` to it.
     #[serde(default)]
     pub listen_addr: Option<IpAddr>,
+}
+
+/// Joins a cluster as an ephemeral worker.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct EphemeralJoin {
+    /// How to join. The token must be the one for workers.
+    pub join: ClusterJoin,
+    /// The time of silence after which the managers remove the node. The default is the setting `ephemeral_timeout`.
+    #[serde(default)]
+    pub timeout: Option<Seconds>,
+}
+
+impl EphemeralJoin {
+    /// Makes the request.
+    pub const fn new(join: ClusterJoin, timeout: Option<Seconds>) -> Self {
+        Self { join, timeout }
+    }
 }
 
 /// The response to [`ClusterJoin`].

@@ -15,7 +15,7 @@ use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL};
 use serde_json::Value;
 
 use self::Sign::{EndpointLabel, Field, Key, NetworkLabel, Route, ServiceLabel, WildcardName};
-use super::release::{BUILD_0B44F1C, Release, V0_2_0, V0_3_0};
+use super::release::{BUILD_0B44F1C, Release, V0_2_0, V0_3_0, V0_5_0};
 
 /// A command or an option that came with a later release than the first.
 #[derive(Debug)]
@@ -129,6 +129,8 @@ static FEATURES: &[Feature] = &[
     row(V0_3_0, "`address update`", &[Route(UPDATE_FLOATING.info)]),
     row(V0_3_0, "holding connections", &[Route(CHANGE_HOLD.info), Route(INSPECT_HOLD.info)]),
     row(V0_3_0, "a dry run of policies, or such a change of them", &[Route(EDIT_POLICIES.info)]),
+
+    row(V0_5_0, "--ephemeral", &[Route(JOIN_EPHEMERAL.info)]),
 ];
 
 impl Feature {

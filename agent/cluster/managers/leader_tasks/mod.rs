@@ -4,13 +4,16 @@
 //!
 //! | module | is |
 //! |---|---|
+//! | `absent` | replaces witnesses that are gone, and removes silent ephemeral workers |
 //! | `ca` | completes a rotation of the cluster's CA |
 //! | `keys` | rotates the gossip keys |
 //! | `confirmation` | asks nodes whether they have applied a version of the intent |
 
+mod absent;
 mod ca;
 mod confirmation;
 mod keys;
 
+pub use absent::AbsenceWatch;
 pub use ca::CaRotation;
 pub use keys::GossipKeyRotation;

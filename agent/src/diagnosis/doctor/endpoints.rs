@@ -31,6 +31,7 @@ pub(super) async fn observe(
     let missing = state.missing.values().filter(|it| !it.netns.is_reservation());
     let mut observed: Vec<_> = missing
         .map(|it| (it.clone(), EndpointObservation::Missing(netns::display_name(&it.netns.path))))
+        .chain(state.local.evicted.iter().map(|it| (it.clone(), EndpointObservation::Evicted)))
         .collect();
     let Some(netlink) = (!state.attachments.is_empty()).then(Netlink::open).and_then(Result::ok) else {
         return observed;

@@ -126,7 +126,7 @@ impl Attempt {
         let route = Netlink::open().map_err(internal)?.source_towards(peer).await;
         route.map_err(|error| ApiError::new(ErrorCode::Unavailable, format!("{error:#}")))?;
         let request = ClusterJoin { token: token.to_string(), manager, advertise_addr, listen_addr };
-        match membership::join_with(context, request).await {
+        match membership::join(context.clone(), request).await {
             Ok(joined) => {
                 info!(%manager, role = %joined.role, "joined the cluster");
                 Ok(())
@@ -140,7 +140,7 @@ impl Attempt {
     }
 }
 
-fn read_token(file: &Path) -> Result<Token, ApiError> {
+pub(super) fn read_token(file: &Path) -> Result<Token, ApiError> {
     let invalid = |cause: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::Invalid, format!("{}: {cause}", file.display()))
             .hint("save the output of `overlayctl cluster join-token -q worker` there")

@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_api::http::Extended;
-use overlay_api::model::{ClusterOptions, Nat, Node, NodeId, Role, Tunnel};
+use overlay_api::model::{ClusterOptions, Nat, Node, NodeId, Role, Seconds, Tunnel};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
-    ErrorCode,
+    EphemeralJoin, ErrorCode,
 };
 use overlay_core::cluster::address::Standing;
 use overlay_core::cluster::intent::{Cluster, Command, EncryptionError, IntentError};
+use overlay_core::membership::EPHEMERAL_LABEL;
 use overlay_core::projects::data_on;
 use overlayd_cluster::follower::{self, JoinError, NewMembership, ProposeError};
 use overlayd_cluster::identity::Token;
@@ -65,10 +66,24 @@ fn not_for_members(member: &MemberHandle) -> ApiError {
 }
 
 pub(crate) async fn join(context: Context, request: ClusterJoin) -> Result<ClusterJoined, ApiError> {
-    join_with(&context, request).await
+    let timeout = context.config.ephemeral.then_some(Seconds(context.config.ephemeral_timeout));
+    join_with(&context, request, timeout).await
 }
 
-pub(crate) async fn join_with(context: &Context, request: ClusterJoin) -> Result<ClusterJoined, ApiError> {
+pub(crate) async fn join_ephemeral(
+    context: Context,
+    request: EphemeralJoin,
+) -> Result<ClusterJoined, ApiError> {
+    let timeout = request.timeout.unwrap_or(Seconds(context.config.ephemeral_timeout));
+    join_with(&context, request.join, Some(timeout)).await
+}
+
+/// With a `timeout`, the node joins as an ephemeral worker.
+async fn join_with(
+    context: &Context,
+    request: ClusterJoin,
+    timeout: Option<Seconds>,
+) -> Result<ClusterJoined, ApiError> {
     let _entering = context.entering.lock().await;
     if let Ok(member) = context.member() {
         return Err(not_for_members(&member));
@@ -77,7 +92,8 @@ pub(crate) async fn join_with(context: &Context, request: ClusterJoin) -> Result
     let approach = approach::find(context, &token, &request).await?;
     let Approach { manager, addresses, .. } = approach;
     let addr = store_listen_addr(context, addresses)?;
-    let node = describe_this_node(context, NodeId::default(), addr, false).await?;
+    let mut node = describe_this_node(context, NodeId::default(), addr, false).await?;
+    node.labels.extend(timeout.map(|timeout| (EPHEMERAL_LABEL.to_owned(), timeout.to_string())));
     let joined = match follower::join(&token, manager, node.clone()).await {
         Err(JoinError::Refused(IntentError::Encryption(EncryptionError::NoTunnel { .. }))) => {
             let tunnel = first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {

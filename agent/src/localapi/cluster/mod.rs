@@ -10,6 +10,7 @@ pub(crate) mod membership;
 pub(crate) mod membership_check;
 pub(crate) mod nodes;
 pub(crate) mod recovery;
+pub(crate) mod rejoin;
 pub(crate) mod rotation;
 pub(crate) mod set_address;
 pub(crate) mod settings;

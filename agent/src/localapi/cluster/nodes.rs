@@ -11,6 +11,7 @@ use overlay_api::{
 };
 use overlay_core::cluster::intent::{Command, Intent, NodeChange};
 use overlay_core::containers::attach::forget_drains_of_node;
+use overlay_core::membership::{EPHEMERAL_LABEL, check_ephemeral};
 use overlay_core::projects::data_on;
 use overlayd_cluster::gossip::Snapshot;
 use overlayd_cluster::peers::RaftGroupStatus;
@@ -79,6 +80,10 @@ pub(crate) async fn update(
     consistency::sync_replica(&member).await?;
     let found = consistency::find_node(&member.intent(), &member, &reference)?.clone();
     let node = found.id;
+    if let Some(timeout) = labels_add.get(EPHEMERAL_LABEL) {
+        check_ephemeral(&member.intent(), found.manager, timeout)
+            .map_err(|refusal| ApiError::new(ErrorCode::Invalid, refusal.cause).hint(refusal.hint))?;
+    }
     if availability == Some(Availability::Drain) && found.availability != Availability::Drain {
         match node == member.node {
             true => cover::of_this_node(&context.requests, context.state.clone()).await,
@@ -111,6 +116,11 @@ pub(crate) async fn set_role(
     let node = consistency::find_node(&member.intent(), &member, &reference)?.id;
     let manager = role == Role::Manager;
     member.log.propose(Command::SetRole { node, manager }).await?;
+    if manager && member.intent().nodes.get(&node).is_some_and(|it| it.labels.contains_key(EPHEMERAL_LABEL)) {
+        // It must not expire after a later demotion.
+        let change = NodeChange { labels_rm: vec![EPHEMERAL_LABEL.to_owned()], ..NodeChange::default() };
+        member.log.propose(Command::UpdateNode { node, change, at: 0 }).await?;
+    }
     wait_for_role(&member, node, manager).await?;
     let is_applied = |intent: &Intent| intent.nodes.get(&node).is_some_and(|node| node.manager == manager);
     version_after(&member, is_applied).await

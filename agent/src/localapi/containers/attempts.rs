@@ -6,7 +6,9 @@ use std::time::Duration;
 use ipnet::IpNet;
 use overlay_api::model::NetnsRef;
 use overlay_api::{ApiError, ErrorCode};
-use overlay_core::cluster::intent::{Command, GrantBlock, Reply};
+use overlay_core::cluster::intent::{Command, GrantBlock, IntentError, Reply};
+use overlay_core::membership::held_by_dead_nodes;
+use overlayd_cluster::follower::ProposeError;
 use overlayd_kernel::netlink::Netlink;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -160,7 +162,7 @@ async fn request_grant(
     command: Command,
     grant_lock: &mut GrantLock<'_>,
 ) -> Result<(), ApiError> {
-    let granted = member.log.propose(command).await.map_err(ApiError::from);
+    let granted = member.log.propose(command).await.map_err(|error| explain(member, error));
     if let Err(error) = &granted
         && error.code == ErrorCode::Unavailable
     {
@@ -174,4 +176,17 @@ async fn request_grant(
     })
     .await;
     Ok(())
+}
+
+/// Adds to the refusal of a grant that dead nodes have the addresses, if they do. The managers' state does not show that.
+fn explain(member: &MemberHandle, error: ProposeError) -> ApiError {
+    let ProposeError::Refused(IntentError::SubnetExhausted { network, subnet }) = &error else {
+        return error.into();
+    };
+    let held = held_by_dead_nodes(&member.intent(), &member.snapshot().view, network, *subnet);
+    let error = ApiError::from(error);
+    match held {
+        Some(held) => ApiError::new(error.code, format!("{}: {}", error.error, held.cause)).hint(held.hint),
+        None => error,
+    }
 }

@@ -25,7 +25,8 @@ use overlayd_cluster::gossip::{FactsKey, Gossip, GossipConfig, GossipPeer, Keys,
 use overlayd_cluster::granted::GrantedFacts;
 use overlayd_cluster::identity::{Credentials, Identity};
 use overlayd_cluster::managers::{
-    self, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask, RecallTask,
+    self, AbsenceWatch, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask,
+    RecallTask,
 };
 use overlayd_cluster::peers::{Answers, Peers, Server, add_common_answers};
 use overlayd_cluster::store::{Key, Store};
@@ -160,6 +161,12 @@ impl Member {
             facts: gossip.watch(),
             applied: applied.subscribe(),
         };
+        let absences = AbsenceWatch {
+            me: node,
+            log: Arc::clone(&log),
+            peers: Arc::clone(&peers),
+            facts: gossip.watch(),
+        };
         let lag_watch = LagWatch {
             me: node,
             intent: log.watch(),
@@ -196,6 +203,7 @@ impl Member {
                 role.clone().while_leading(move || keys_steward.clone().run()),
             ),
             tasks::spawn_finite("CA rotation", role.clone().while_leading(move || ca.clone().run())),
+            tasks::spawn_finite("absent members", role.clone().while_leading(move || absences.clone().run())),
         ];
         let intent = log.watch();
         info!(node = %node.short(), addr = %addresses.advertised, "started the membership");

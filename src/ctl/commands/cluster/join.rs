@@ -7,10 +7,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use overlay_api::model::{HostAddress, ManagerHost, Nat};
+use overlay_api::model::{HostAddress, ManagerHost, Nat, Seconds};
 use overlay_api::text::Hinted;
-use overlay_api::{ApiError, ClusterJoin, ClusterJoined, EncryptionState, ErrorCode, Status, routes};
-use overlay_core::config::SizeLimit;
+use overlay_api::{
+    ApiError, ClusterJoin, ClusterJoined, EncryptionState, EphemeralJoin, ErrorCode, Status, routes,
+};
+use overlay_core::config::{Config, SizeLimit};
+use overlay_core::membership::EPHEMERAL_LABEL;
 
 use super::encryption;
 use super::membership::{addresses, is_member, manager_address};
@@ -43,6 +46,12 @@ pub(crate) struct JoinArgs {
     /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
     #[arg(long, value_name = "IP|INTERFACE")]
     listen_addr: Option<HostAddress>,
+    /// Join as a worker that the managers remove when it is gone, unless it has a project's data
+    #[arg(long)]
+    ephemeral: bool,
+    /// Time of silence after which they remove it [default: the setting ephemeral_timeout, which is 5m]
+    #[arg(long, value_name = "DURATION", requires = "ephemeral")]
+    ephemeral_timeout: Option<Seconds>,
 }
 
 pub(super) const JOIN_EXAMPLES: &str = "\
@@ -50,6 +59,7 @@ Examples:
   overlayctl cluster join --token TOKEN 10.0.0.1
   overlayctl cluster join --token TOKEN n1.example.com
   overlayctl cluster join --token TOKEN '[fd00::1]:2377'
+  overlayctl cluster join --token TOKEN --ephemeral 10.0.0.1
   overlayctl cluster join --token-file /etc/overlay/join-token --if-not-exists 10.0.0.1";
 
 pub(super) fn join(
@@ -64,17 +74,40 @@ pub(super) fn join(
         addresses(client, [&args.advertise_addr, &args.listen_addr], Some(manager.ip()))?;
     let request = ClusterJoin { token, manager, advertise_addr, listen_addr };
     let find = || is_member(client)?.then(|| client.call(routes::CHECK_JOIN.request(&request))).transpose();
-    match create_or_find(args.if_not_exists, || client.call(routes::JOIN_CLUSTER.request(&request)), find)? {
+    let call = match args.ephemeral {
+        true => routes::JOIN_EPHEMERAL.request(&EphemeralJoin::new(request.clone(), args.ephemeral_timeout)),
+        false => routes::JOIN_CLUSTER.request(&request),
+    };
+    match create_or_find(args.if_not_exists, || client.call(call), find)? {
         Outcome::Created(cluster) => {
             out.write_all(cluster_joined(&cluster).as_bytes())?;
             // The node has joined, whatever becomes of these requests.
             settled_status(client).map_or(Ok(()), |status| remark(&status, &request, progress))
         }
         Outcome::Found(cluster) => {
+            if args.ephemeral {
+                check_is_ephemeral(client, args.ephemeral_timeout)?;
+            }
             let found = format!("this node is in the cluster already, as a {}", cluster.role);
             Outcome::Found(()).report(&found, progress)
         }
     }
+}
+
+fn check_is_ephemeral(client: &Client, wanted: Option<Seconds>) -> Result<(), Error> {
+    let own = client.call(routes::INSPECT_NODE.request("self"))?;
+    let difference = match own.labels.get(EPHEMERAL_LABEL).and_then(|text| text.parse::<Seconds>().ok()) {
+        Some(timeout) if wanted.is_none_or(|wanted| wanted == timeout) => return Ok(()),
+        Some(timeout) => format!("with the timeout {timeout}"),
+        None => "and is not ephemeral".to_owned(),
+    };
+    let label =
+        format!("{EPHEMERAL_LABEL}={}", wanted.unwrap_or(Seconds(Config::default().ephemeral_timeout)));
+    let hint =
+        format!("run `overlayctl node update {} --label-add {label}` on a manager", own.row.id.short());
+    Err(ApiError::new(ErrorCode::Conflict, format!("this node is in the cluster already, {difference}"))
+        .hint(hint)
+        .into())
 }
 
 /// Waits until containers' packets are known to reach the other nodes, or for a few seconds.
