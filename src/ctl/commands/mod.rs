@@ -7,6 +7,7 @@ pub(crate) mod address;
 pub(crate) mod capture;
 pub(crate) mod cluster;
 pub(crate) mod compose;
+mod consent;
 pub(crate) mod context;
 pub(crate) mod convert_stack;
 pub(crate) mod dashboard;

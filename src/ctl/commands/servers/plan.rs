@@ -1,12 +1,13 @@
 //! Shows a plan or the refusals, and asks.
 
-use std::io::{self, IsTerminal as _, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
 use overlay_api::text::Hinted;
 
-use crate::error::{Error, failure};
+use crate::commands::consent;
+use crate::error::Error;
 use crate::output::{list, printable};
 
 /// The flags of all commands that change servers.
@@ -45,17 +46,7 @@ impl PlanArgs {
         if self.dry_run || self.yes {
             return Ok(!self.dry_run);
         }
-        if !io::stdin().is_terminal() {
-            return Err(failure("there is no terminal to ask on, so no server was changed", "add --yes"));
-        }
-        write!(progress, "Carry this plan out? [y/N] ")?;
-        progress.flush()?;
-        let mut answer = String::new();
-        io::stdin().read_line(&mut answer)?;
-        match answer.trim().to_lowercase().as_str() {
-            "y" | "yes" => Ok(true),
-            _ => Err(failure("no server was changed", "run the command again, and answer y")),
-        }
+        consent::ask("no server was changed", out, progress).map(|()| true)
     }
 }
 

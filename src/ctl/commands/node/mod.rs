@@ -1,5 +1,7 @@
 //! `overlayctl node …`
 
+mod prune;
+
 use std::io::{self, Write};
 use std::thread;
 
@@ -78,6 +80,12 @@ pub(crate) enum NodeCommand {
     /// alive, run "overlayctl cluster leave" on it instead.
     #[command(after_help = RM_EXAMPLES)]
     Rm(NodeRmArgs),
+    /// Remove the workers that are down, after showing a plan
+    ///
+    /// That frees their addresses, and nothing waits for them any longer. A node stays if it is a manager, has a project's data,
+    /// or still forwards packets. A removed node that comes back must leave and join again.
+    #[command(after_help = prune::EXAMPLES)]
+    Prune(prune::PruneArgs),
 }
 
 pub(crate) fn run(
@@ -99,6 +107,7 @@ pub(crate) fn run(
         NodeCommand::Promote(args) => set_role(client, args, Role::Manager, out),
         NodeCommand::Demote(args) => set_role(client, args, Role::Worker, out),
         NodeCommand::Rm(args) => rm(client, args, out),
+        NodeCommand::Prune(args) => prune::run(client, args, out, progress),
     }
 }
 
