@@ -14,7 +14,10 @@ mod long_fitness;
 mod long_flooding;
 #[cfg(feature = "long")]
 mod long_moves;
+#[cfg(feature = "long")]
+mod long_witnesses;
 mod operator;
+mod witnesses;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener};
 

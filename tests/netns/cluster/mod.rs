@@ -5,6 +5,7 @@ pub(crate) mod automation;
 pub(crate) mod boot;
 pub(crate) mod cleanup;
 pub(crate) mod clones;
+pub(crate) mod dead_workers;
 pub(crate) mod excluded_nodes;
 pub(crate) mod liveness;
 pub(crate) mod managers;

@@ -1,5 +1,7 @@
 //! `overlayctl compose` from a laptop, over the real sshd, on a manager and its workers. `make test-labs` runs `core`.
 
+#[cfg(feature = "runtimes")]
+mod autoscaling;
 mod core;
 #[cfg(feature = "runtimes")]
 mod data;
