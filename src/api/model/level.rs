@@ -21,10 +21,8 @@ impl Level {
     pub const FOURTH: Self = Self(4);
     /// The level of policies, and of the command that sets any option of the cluster.
     pub const FIFTH: Self = Self(5);
-    /// The level of ephemeral workers, and of the witnesses that the managers choose.
-    pub const SIXTH: Self = Self(6);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::SIXTH;
+    pub const SUPPORTED: Self = Self::FIFTH;
 
     const IN_VERSION: &str = ".level";
 
