@@ -28,12 +28,15 @@ pub(super) fn candidates(
     addresses
 }
 
-/// The managers that a worker would rather follow than this one, the best first. It stays with one that the intent does not
-/// list: that one has recovered the cluster, or has a new address.
+/// The managers that a node would rather follow than this one, the best first. A manager prefers only itself. A node stays with
+/// one that the intent does not list: that one has recovered the cluster, or has a new address.
 pub(super) fn preferred_to(own: &OwnAddress, intent: &Intent, followed: SocketAddr) -> Vec<SocketAddr> {
     let mut managers = ranked(own, intent);
-    let rank = managers.iter().position(|addr| *addr == followed).filter(|_| !intent.is_manager(own.node));
-    managers.truncate(rank.unwrap_or(0));
+    let Some(rank) = managers.iter().position(|addr| *addr == followed) else { return Vec::new() };
+    match own_addr(own, intent) {
+        Some(own) => managers.retain(|addr| *addr == own && own != followed),
+        None => managers.truncate(rank),
+    }
     managers
 }
 

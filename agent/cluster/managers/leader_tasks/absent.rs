@@ -40,8 +40,8 @@ pub struct AbsenceWatch {
 impl AbsenceWatch {
     /// Runs until the future is dropped.
     pub async fn run(mut self) {
-        // Until a read has succeeded, the replica may lack the last steps of the former leader.
-        while self.log.read().await.is_err() {
+        // The replica must have the last steps of the former leader.
+        while !self.log.read().await.is_ok_and(|group| self.state().0.version >= group.version) {
             sleep(INTERVAL).await;
         }
         let choice = WitnessChoice::new(&self.state().0);
