@@ -143,7 +143,7 @@ reference: ## Writes what is generated from the code: docs/reference
 # Named together, the packages share one build of their dependencies.
 SIMULATE := cargo test --release --lib -p overlay-core -p overlay-deploy -p overlayd-cluster
 sim: setup ## Simulates the gossip of 1,000 nodes, managers with disk and network failures, floating addresses, spares, and deployments
-	ADDRESS_HISTORIES=5000 $(SIMULATE) addresses::simulation
+	ADDRESS_HISTORIES=2000 $(SIMULATE) addresses::simulation
 	SPARE_HISTORIES=5000 $(SIMULATE) spares::simulation
 	ROLLOUT_HISTORIES=10000 $(SIMULATE) rollout::histories -- --nocapture
 	$(SIMULATE) a_thousand_nodes -- --test-threads 1 --nocapture

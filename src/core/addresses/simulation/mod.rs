@@ -99,7 +99,7 @@ fn is_stuck(cluster: &Cluster, world: World) -> bool {
 }
 
 fn histories() -> u32 {
-    std::env::var("ADDRESS_HISTORIES").map_or(100, |it| it.parse().unwrap())
+    std::env::var("ADDRESS_HISTORIES").map_or(40, |it| it.parse().unwrap())
 }
 
 proptest! {
@@ -172,7 +172,7 @@ fn the_election_of_the_earlier_version_does_harm_in_such_histories() {
     let mut runner = TestRunner::deterministic();
     let mut harmful = 0;
     let mut stuck = 0;
-    let count = histories() / 4;
+    let count = (histories() / 4).max(10);
     for _ in 0..count {
         let (world, lacks, history) = story().new_tree(&mut runner).unwrap().current();
         let cluster = live_through(World { older: u8::MAX, ..world }, &lacks, &history);
