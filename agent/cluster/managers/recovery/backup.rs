@@ -17,7 +17,9 @@ use crate::version;
 /// # Errors
 /// This node is not a manager, or its manager role does not run.
 pub async fn backup(role: &ManagerRole) -> Result<Backup, RaftRequestError> {
-    let state = role.state().await?;
+    let mut state = role.state().await?;
+    // Managers that were upgraded apart mark one version differently, and a restore begins a new history.
+    state.intent.mark = None;
     let text =
         serde_json::to_string(&state).map_err(|error| RaftRequestError::NotExecuted(error.to_string()))?;
     let level = state.intent.level();

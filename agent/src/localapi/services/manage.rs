@@ -200,7 +200,7 @@ pub(crate) async fn confirm(
         match answer {
             // A node of an earlier release does not know that itself.
             Ok(_) if member.role.forked_at(id).is_some() => {
-                outcome.missing.push(UnconfirmedNode { hostname, cause: OTHER_HISTORY.to_owned() })
+                outcome.missing.push(UnconfirmedNode { hostname, cause: OTHER_HISTORY.to_owned() });
             }
             Ok(held) if held >= version => outcome.confirmed.push(hostname),
             Ok(_) => outcome
