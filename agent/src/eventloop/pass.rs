@@ -118,8 +118,11 @@ impl EventLoop {
             } else {
                 self.reconciler.surroundings(&intent).await
             };
-            // If the kernel cannot be read, the reconciler says so.
-            if let Ok(host) = host {
+            // Removed nodes may be most of the witnesses that they know, and would fight the cluster for its addresses. If the
+            // kernel cannot be read, the reconciler says so.
+            if member.is_removed() {
+                self.addresses.clear();
+            } else if let Ok(host) = host {
                 let is_drained = self.addresses.follow_drain(member.node(), &intent);
                 self.addresses.decide(&ElectionInput {
                     me: member.node(),

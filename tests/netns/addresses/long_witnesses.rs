@@ -1,11 +1,12 @@
-//! Failovers whose witnesses come late, or have just been upgraded.
+//! Failovers whose witnesses come late, were removed, or have just been upgraded.
 
-use overlay_harness::{Lab, Topology, binaries, release};
+use anyhow::ensure;
+use overlay_harness::{Lab, Topology, binaries, eventually, release};
 
 use super::hook::IP;
 use super::witnesses::{start_in_cloud, wait_for_witnesses};
-use super::{wait_for_holder, wait_until_served};
-use crate::steps::{TIMEOUT, wait_for_finding};
+use super::{front, wait_for_holder, wait_until_served};
+use crate::steps::{TIMEOUT, wait_for_finding, wait_until_told};
 
 #[test]
 fn a_witness_that_starts_after_the_holders_death_confirms_it() {
@@ -51,5 +52,26 @@ fn an_upgrade_alone_takes_the_votes_of_dead_workers() {
         lab.disconnect(n1)?;
         wait_for_holder(lab, n3, "node-failed", Some(n1))?;
         wait_until_served(site.external.client(), &[IP])
+    });
+}
+
+#[test]
+fn removed_nodes_give_the_address_up_although_they_are_most_of_its_witnesses() {
+    Lab::run(Topology::of(3), |lab| {
+        let [n1, n2, n3] = lab.nodes();
+        let _site = start_in_cloud(lab)?;
+        n1.ctl(&["address", "move", "front", "n2"])?;
+        lab.disconnect(n1)?;
+        n1.ctl(&["node", "rm", "--force", "n2", "n3"])?;
+        lab.reconnect(n1)?;
+        wait_until_told(n2, "was removed")?;
+        eventually("only the member announces it", 3 * TIMEOUT, || {
+            let rows = [front(n1)?, front(n2)?, front(n3)?];
+            ensure!(
+                rows[0].nodes == ["n1"] && rows.iter().flat_map(|row| &row.nodes).all(|node| node == "n1"),
+                "{rows:?}"
+            );
+            Ok(())
+        })
     });
 }

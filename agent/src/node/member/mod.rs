@@ -28,7 +28,7 @@ use overlayd_cluster::managers::{
     self, AbsenceWatch, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask,
     RecallTask,
 };
-use overlayd_cluster::peers::{Answers, Peers, Server, add_common_answers};
+use overlayd_cluster::peers::{Answers, Exclusion, Peers, Server, add_common_answers};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::version;
 use overlayd_kernel::clock;
@@ -284,6 +284,11 @@ impl Member {
         let underlay = found?;
         anyhow::ensure!(is_node, "this host does not speak for its node");
         Ok(underlay)
+    }
+
+    /// Whether a manager has said that this node was removed.
+    pub fn is_removed(&self) -> bool {
+        self.follower.status().borrow().excluded == Some(Exclusion::Removed)
     }
 
     /// Whether the membership must start again, with another address or as a clone.
