@@ -1,12 +1,9 @@
 //! An agent does all of its work, or exits.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 use overlay_harness::{Lab, Node, Topology, binaries, command};
-
-use crate::steps::{attach_each, create_network, wait_for_ping};
 
 /// Lets a shell run this line before each later start of the node's agent.
 fn start_after(node: &Node, line: &str) -> Result<()> {
@@ -21,9 +18,16 @@ fn start_after(node: &Node, line: &str) -> Result<()> {
     Ok(std::fs::write(node.config(), config)?)
 }
 
-/// Only a debug build of the agent knows `OVERLAY_PANIC_IN`.
+/// Only a debug build of the agent knows `OVERLAY_PANIC_IN`. The evidence of the failed lab takes long to save.
+#[cfg(feature = "long")]
 #[test]
-fn a_panic_ends_the_agent_and_fails_the_lab_but_traffic_goes_on() -> Result<()> {
+fn long_a_panic_ends_the_agent_and_fails_the_lab_but_traffic_goes_on() -> Result<()> {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use anyhow::{Context as _, ensure};
+
+    use crate::steps::{attach_each, create_network, wait_for_ping};
+
     let mut has_passed = false;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         Lab::run(Topology::of(2), |lab| {

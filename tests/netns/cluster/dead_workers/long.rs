@@ -5,14 +5,14 @@ use std::fs;
 use anyhow::ensure;
 use overlay_harness::{Home, Lab, Topology, Tunnel};
 
-use super::{join_as_ephemeral, wait_for_log, wait_for_members};
+use super::{init_cluster, join_as_ephemeral, wait_for_log, wait_for_members};
 use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping, wait_until_told};
 
 #[test]
 fn a_new_token_locks_out_only_the_workers_that_are_gone() {
     Lab::run(Topology::of(4).over_ipv6(), |lab| {
         let [n1, gone, present, excluded] = lab.nodes();
-        let token = lab.form_cluster_of(&[n1])?;
+        let token = init_cluster(n1)?;
         let file = lab.folder().join("token");
         fs::write(&file, &token)?;
         let settings = format!(
@@ -51,7 +51,7 @@ fn ephemeral_workers_return_to_a_cluster_that_encrypts_also_from_behind_nat() {
         let _tunnels = Tunnel::on_all(lab)?;
         let home = Home::new(lab, 100, true)?;
         home.take_in(lab, at_home.name(), at_home.netns(), 10)?;
-        let token = lab.form_cluster_of(&[n1])?;
+        let token = init_cluster(n1)?;
         n2.start()?;
         join_as_ephemeral(n2, &token, n1)?;
         create_network(n1, "blue", &[], &[n1, n2])?;

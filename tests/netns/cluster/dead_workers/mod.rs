@@ -11,6 +11,13 @@ use crate::steps::{
     TIMEOUT, attach_each, create_network, expect_error, wait_for_finding, wait_for_node_status, wait_for_ping,
 };
 
+/// Creates a cluster at the level that users get, and returns the token for workers.
+fn init_cluster(manager: &Node) -> Result<String> {
+    manager.start()?;
+    let token = manager.ctl(&["cluster", "init", "-q", "--advertise-addr", &manager.addr().to_string()])?;
+    Ok(token.trim().to_owned())
+}
+
 /// Lets a node with a running agent join with the shortest timeout.
 fn join_as_ephemeral(worker: &Node, token: &str, manager: &Node) -> Result<()> {
     let manager = std::net::SocketAddr::new(manager.addr(), 2377).to_string();
@@ -37,7 +44,7 @@ fn wait_for_members(at: &Node, expected: &[&str]) -> Result<()> {
 fn an_ephemeral_worker_that_was_cut_off_returns_with_the_addresses_that_are_still_free() {
     Lab::run(Topology::of(2), |lab| {
         let nodes @ [n1, n2] = lab.nodes();
-        let token = lab.form_cluster_of(&[n1])?;
+        let token = init_cluster(n1)?;
         n2.start()?;
         let of_managers = n1.ctl(&["cluster", "join-token", "-q", "manager"])?;
         let join = ["cluster", "join", "--ephemeral", "--token", of_managers.trim(), &n1.addr().to_string()];
