@@ -166,6 +166,11 @@ impl RunningRaft {
     }
 
     async fn execute(&self, command: &Command, deadline: Instant) -> Result<CommandResult, RaftRequestError> {
+        // A leader that removes itself leads until that is committed, and would never learn the outcome of a later entry.
+        let me = self.raft.metrics().borrow().id;
+        if !self.is_in_raft_group(me) {
+            return Err(RaftRequestError::NotExecuted("this manager is handing over the lead".to_owned()));
+        }
         if command.level() > self.intent.borrow().level() {
             let rise = self.raise_level_for(command, deadline).await?;
             if rise.outcome.is_err() {
