@@ -49,18 +49,18 @@ fn the_site_survives_power_cuts_after_two_hundred_workers_were_destroyed() {
         churn(lab, &stage)?;
         let after = measure_rest(&stage)?;
         println!("bytes of a backup, and packets at rest: {before:?} before, and {after:?} after");
-        ensure!(10 * after.0 <= 11 * before.0 && 4 * after.1 <= 5 * before.1);
 
         // The second server of a pair returns.
         for servers in [&[0][..], &[1], &[2], &[0, 1], &[0, 2], &[1, 0]] {
             cut_power(lab, &mut stage, servers).with_context(|| format!("the power cut of {servers:?}"))?;
         }
+        ensure!(10 * after.0 <= 11 * before.0 && 4 * after.1 <= 5 * before.1);
         Ok(())
     });
 }
 
 fn churn(lab: &Lab, stage: &Stage) -> Result<()> {
-    let token = stage.sh("overlayctl cluster join-token -q worker")?;
+    let token = stage.hosts[0].run("overlayctl cluster join-token -q worker")?;
     let (token, manager) = (token.trim(), stage.hosts[0].address());
     for first in (0..WORKERS).step_by(AT_A_TIME.into()) {
         std::thread::scope(|scope| {
@@ -129,7 +129,7 @@ fn cut_power(lab: &Lab, stage: &mut Stage, servers: &[usize]) -> Result<()> {
     if let &[first, second] = servers {
         let last = &stage.hosts[3 - first - second];
         eventually("both count as dead", 6 * TIMEOUT, || {
-            last.run("overlayctl status | grep 'reaches no other node'")
+            last.run("overlayctl status -o json | grep node_cut_off")
         })?;
         switch_on(stage, second)?;
     }
