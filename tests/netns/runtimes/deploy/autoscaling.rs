@@ -85,6 +85,9 @@ fn live(lab: &Lab, host: &Node, number: usize, token: &str, manager: &str) -> Re
     host.netns().ip_batch(&format!("address flush dev eth0\naddress add {address}/24 dev eth0\n"))?;
     host.start()?;
     lab.reconnect(host)?;
+    eventually("the link is up", 3 * TIMEOUT, || {
+        host.netns().output(Command::new("ping").args(["-c1", "-W1", manager]))
+    })?;
     let ephemeral = ["--ephemeral", "--ephemeral-timeout=10s", "--advertise-addr", &address];
     host.ctl(&[&["cluster", "join", "--token", token, manager][..], &ephemeral].concat())?;
     let jobs = (0..3).map(|job| lab.attach(host, "shop_default", &format!("job{number}-{job}"), &[]));
