@@ -75,7 +75,7 @@ fn check_service_stats(lab: &Lab, hook: Hook) -> Result<()> {
 
     n3.freeze(true)?;
     let stderr = n1.ctl_stderr(&["service", "stats"])?;
-    ensure!(stderr.contains("the node n3"), "{stderr}");
+    ensure!(stderr.contains("the counters of n3 are missing"), "{stderr}");
     n3.freeze(false)
 }
 
