@@ -1,7 +1,10 @@
-//! Lists, starts and stops this host's spares for the agent.
+//! Lists, starts and stops this host's spares for the agent, and finds the containers of projects that have failed.
+
+use std::collections::BTreeSet;
 
 use anyhow::Result;
 use overlay_api::ContainerSpec;
+use overlay_core::cluster::typed::release::REVISION_LABEL;
 use overlay_core::services::declared::Declared;
 use overlay_core::spares::SPARE_LABEL;
 use serde::Deserialize;
@@ -29,6 +32,25 @@ struct Listed {
     container: Container,
     #[serde(rename = "State")]
     state: String,
+    /// Such as `Exited (1) 5 seconds ago`. The list has the exit code nowhere else.
+    #[serde(rename = "Status", default)]
+    status: String,
+}
+
+/// Returns each `PROJECT/SERVICE` with a regular container that has exited with a code other than 0.
+///
+/// # Errors
+/// Docker does not answer.
+pub async fn failed_services() -> Result<BTreeSet<String>> {
+    let filters = json!({"label": [REVISION_LABEL, "com.docker.compose.oneoff=False"], "status": ["exited", "restarting"]});
+    let mut listed: Vec<Listed> = Dockerd::new().containers(&filters).await?;
+    listed.retain(|entry| !entry.status.contains("(0)") && !entry.container.labels.contains_key(SPARE_LABEL));
+    Ok(listed.iter().filter_map(|entry| service_of(&entry.container)).collect())
+}
+
+fn service_of(container: &Container) -> Option<String> {
+    let label = |key: &str| container.labels.get(&format!("com.docker.compose.{key}"));
+    Some(format!("{}/{}", label("project")?, label("service")?))
 }
 
 impl SpareContainer {
@@ -38,11 +60,10 @@ impl SpareContainer {
     /// Docker does not answer.
     pub async fn list() -> Result<Vec<Self>> {
         let listed: Vec<Listed> = Dockerd::new().containers(&json!({"label": [SPARE_LABEL]})).await?;
-        let read = |Listed { container, state }: Listed| {
+        let read = |Listed { container, state, .. }: Listed| {
             container.labels.get(SPARE_LABEL).filter(|name| *name == container.name())?;
-            let of_compose = |key: &str| container.labels.get(&format!("com.docker.compose.{key}"));
             Some(Self {
-                service: format!("{}/{}", of_compose("project")?, of_compose("service")?),
+                service: service_of(&container)?,
                 spec: container.spec(Declared::default()),
                 networks: container.networks().cloned().collect(),
                 runs: ["running", "paused"].contains(&state.as_str()),

@@ -186,6 +186,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     tasks::spawn("attached containers", attached::follow(requests.clone(), state.clone()));
     tasks::spawn("spares", spares::Keeper::new(&config, state.clone(), requests.clone()).run());
     tasks::spawn("Docker monitor", spares::docker::monitor(requests.clone(), state.clone()));
+    tasks::spawn("exit codes", spares::docker::report_exits(requests.clone(), state.clone()));
     catalog::start(&config, state.clone());
     if let Some(listener) = health_checks {
         tasks::spawn("health checks", health_check::serve(listener, state.clone()));

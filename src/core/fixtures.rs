@@ -18,9 +18,10 @@ use crate::cluster::intent::{
 };
 use crate::cluster::reachability::RoundTrips;
 use crate::cluster::typed::TypedMap;
-use crate::cluster::typed::release::{Mark, RELEASE_LABEL};
+use crate::cluster::typed::release::RELEASE_LABEL;
 use crate::containers::attach::AttachContext;
 use crate::containers::quarantine::Quarantine;
+use crate::projects::{Assignment, HostChange, compat};
 
 pub(crate) fn node_id(n: u8) -> NodeId {
     NodeId::from_bytes([n; 16])
@@ -244,7 +245,12 @@ pub(crate) fn set_release(endpoint: &mut Endpoint, release: &str) {
 
 /// Gives node `n` a mark for the service of [`release_labels`].
 pub(crate) fn set_mark(intent: &mut Intent, n: u8, mark: &str) {
-    intent.nodes.get_mut(&node_id(n)).unwrap().labels.insert(Mark::key("shop", "web"), mark.to_owned());
+    intent
+        .nodes
+        .get_mut(&node_id(n))
+        .unwrap()
+        .labels
+        .insert("overlay.current.shop.web".to_owned(), mark.to_owned());
 }
 
 /// The state that one node knows.
@@ -316,4 +322,12 @@ impl World {
             exhausted: &self.exhausted,
         }
     }
+}
+
+/// Gives a node a spare of `PROJECT/SERVICE`.
+pub(crate) fn assign(node: &mut Node, service: &str, assignment: Assignment) {
+    let (project, service) = service.split_once('/').unwrap();
+    node.labels.extend(
+        compat::update(project, [HostChange::Spare(service.to_owned(), Some(assignment))]).labels_add,
+    );
 }

@@ -6,9 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use overlay_api::NodeDetail;
-use overlay_core::projects::stamped;
 use overlay_deploy::compose::{
-    Access, ClusterSurvey, Footprint, History, HostSurvey, Release, SurveyedHost, UpOptions, plan,
+    Access, ClusterSurvey, History, HostSurvey, Release, SurveyedHost, UpOptions, plan,
 };
 use overlay_harness::{binaries, command};
 use serde::de::DeserializeOwned;
@@ -53,7 +52,10 @@ fn changes(release: &Release, cluster: &ClusterSurvey) -> Result<Option<Vec<Stri
 
 fn host(fixture: &Path, node: NodeDetail) -> Result<SurveyedHost> {
     let host = SurveyedHost::new("shop", node);
-    assert_eq!(host.footprint.label(), stamped(&host.node.labels[&Footprint::key("shop")]));
+    assert_eq!(
+        json!(host.footprint),
+        serde_json::from_str::<Value>(&host.node.labels["overlay.compose.shop"])?
+    );
     let folder = fixture.join(host.name());
     let survey = HostSurvey {
         engine: read(&folder, "engine.json")?,

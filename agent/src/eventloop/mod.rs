@@ -92,6 +92,8 @@ pub enum Request {
     Spares(BTreeMap<String, SpareState>),
     /// Whether this host's Docker is down.
     DockerDown(bool),
+    /// The Compose services that have a failed container on this host.
+    FailedServices(BTreeSet<String>),
     /// Publishes the current state, with current counters.
     Refresh(Reply<()>),
     /// Runs a pass with an audit, and returns the services whose tables it has found changed.
@@ -415,6 +417,10 @@ impl EventLoop {
                 }
                 Request::Spares(states) => {
                     self.spares.states = states;
+                    self.reconcile().await;
+                }
+                Request::FailedServices(services) => {
+                    self.spares.failed = services;
                     self.reconcile().await;
                 }
                 Request::DockerDown(is_down) => {

@@ -97,6 +97,7 @@ fn routes(
         .route(SET_ADDRESS, set_address::set)
         .route(FIND_ADDRESS, addresses::find)
         .route(FIND_MANAGER, addresses::find_manager)
+        .route(RAISE_LEVEL, settings::raise_level)
         .route(UPDATE_CLUSTER, settings::update)
         .route(CLUSTER_OPTIONS, settings::options)
         .route(PREPARE_SHUTDOWN, nodes::prepare_shutdown)

@@ -15,13 +15,16 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::eventloop::Request;
-use crate::node::state::AgentState;
+use crate::node::state::{AgentState, MemberHandle};
 
 /// The pause between two questions to Docker.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// A Docker that has not answered for so long is down.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time between two looks for failed containers.
+const EXIT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs as long as the agent.
 pub(crate) async fn monitor(requests: mpsc::Sender<Request>, state: watch::Receiver<Arc<AgentState>>) {
@@ -43,6 +46,23 @@ pub(crate) async fn monitor(requests: mpsc::Sender<Request>, state: watch::Recei
             _ => continue,
         }
         drop(requests.send(Request::DockerDown(is_down)).await);
+    }
+}
+
+/// Announces the Compose services with a failed container. Runs as long as the agent.
+pub(crate) async fn report_exits(requests: mpsc::Sender<Request>, state: watch::Receiver<Arc<AgentState>>) {
+    let has_projects = |member: &MemberHandle| !member.intent().projects_on(member.node).projects.is_empty();
+    let mut announced = BTreeSet::new();
+    loop {
+        sleep(EXIT_INTERVAL).await;
+        let is_needed = !announced.is_empty() || state.borrow().member.as_ref().is_some_and(has_projects);
+        if is_needed
+            && let Ok(failed) = overlayd_docker::failed_services().await
+            && failed != announced
+        {
+            announced.clone_from(&failed);
+            drop(requests.send(Request::FailedServices(failed)).await);
+        }
     }
 }
 

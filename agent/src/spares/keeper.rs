@@ -9,7 +9,7 @@ use overlay_api::{ContainerStep, routes};
 use overlay_core::cluster::facts::SpareState;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
-use overlay_core::spares::{Action, Assignment, Container, Election, Situation};
+use overlay_core::spares::{Action, Container, Election, Situation};
 use overlayd_docker::{Agent, SpareContainer};
 use overlayd_kernel::clock;
 use overlayd_kernel::process::tasks;
@@ -114,8 +114,7 @@ impl Keeper {
     fn services(&self, state: &AgentState) -> BTreeSet<String> {
         let Some(member) = &state.member else { return BTreeSet::new() };
         let intent = member.intent();
-        let assigned =
-            intent.nodes.get(&member.node).into_iter().flat_map(|own| Assignment::all(&own.labels));
+        let assigned = intent.projects_on(member.node).assignments();
         let running = self.containers.iter().flatten().filter(|it| it.runs).map(|it| it.service.clone());
         assigned.map(|(service, _)| service).chain(running).chain(self.switching.iter().cloned()).collect()
     }

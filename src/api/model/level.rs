@@ -21,8 +21,10 @@ impl Level {
     pub const FOURTH: Self = Self(4);
     /// The level of policies, and of the command that sets any option of the cluster.
     pub const FIFTH: Self = Self(5);
+    /// The level of the table of Compose projects.
+    pub const SIXTH: Self = Self(6);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::FIFTH;
+    pub const SUPPORTED: Self = Self::SIXTH;
 
     const IN_VERSION: &str = ".level";
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::routes;
 use crate::model::{
-    ClusterOptions, HostAddress, ManagerAddress, ManagerHost, Node, NodeId, PortRange, Role, Seconds,
+    ClusterOptions, HostAddress, Level, ManagerAddress, ManagerHost, Node, NodeId, PortRange, Role, Seconds,
 };
 use crate::schema::SocketAddrText;
 
@@ -44,6 +44,8 @@ routes! {
     /// Changes options of the cluster: all that are given, or none.
     UPDATE_CLUSTER: POST "/v1/cluster/update",
         takes Json<Extended<ClusterUpdate, ClusterOptions>>, gives Json<ClusterSettings>;
+    /// Raises the cluster's level, if all nodes support the new one. That cannot be undone.
+    RAISE_LEVEL: POST "/v1/cluster/level", takes Json<ClusterLevel>, gives Json<ClusterLevel>;
     /// Returns the options of the cluster that do not have their defaults, as this node knows them.
     CLUSTER_OPTIONS: GET "/v1/cluster/options", gives Json<ClusterOptions>;
     /// Returns the progress of the CA's rotation.
@@ -176,6 +178,13 @@ pub struct ClusterLeft {
     /// Whether this host may be a clone, and has therefore only deleted its own state. The node is still a member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_locally: bool,
+}
+
+/// The level of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterLevel {
+    /// The level.
+    pub level: Level,
 }
 
 /// Gives this node another address. It keeps its id, its role and its endpoints.

@@ -6,6 +6,7 @@
 //! | [`facts`] | what each node announces about itself, its encoding and its merge rule |
 //! | [`typed`] | the options that are stored and sent as labels, as typed values |
 //! | [`shared`] | a map whose copies share their entries, and are compared at the cost of their differences |
+//! | [`projects`] | the intent's table of Compose projects |
 //! | [`reachability`] | whether VXLAN packets reach the other nodes |
 //! | [`leadership`] | when a manager may start an election, and when the leader steps down |
 //! | [`witnesses`] | the nodes of which a failover needs a majority |
@@ -19,6 +20,7 @@ pub mod codec;
 pub mod facts;
 pub mod intent;
 pub mod leadership;
+pub mod projects;
 pub mod reachability;
 pub mod shared;
 pub mod typed;

@@ -84,7 +84,7 @@ impl Expiry {
             .is_some_and(|(silence, timeout)| silence >= timeout.duration())
             && view.is_dead(node)
             && intent.level() >= Level::FOURTH
-            && data_on(intent.nodes.values(), node).is_none()
+            && data_on(&intent.projects(), node).is_none()
     }
 
     /// Records that a worker has answered in another way.

@@ -14,8 +14,6 @@ use crate::addresses::{Circle, is_candidate};
 use crate::cluster::facts::View;
 use crate::cluster::intent::{Command, Intent, NodeChange};
 use crate::cluster::witnesses::{MAX_WITNESSES, WITNESSES_LABEL, Witnesses, is_supported_by};
-use crate::projects::FOOTPRINT_PREFIX;
-use crate::spares::Assignment;
 
 /// For so long a witness may be away before another node takes its place.
 const MAX_ABSENCE: Duration = Duration::from_secs(10);
@@ -53,7 +51,8 @@ impl WitnessChoice {
     }
 
     fn labels(&self, intent: &Intent, view: &View) -> Labels {
-        let has_spares = || intent.nodes.values().any(|node| Assignment::all(&node.labels).next().is_some());
+        let has_spares =
+            || intent.nodes.values().any(|node| intent.projects_on(node.id).assignments().next().is_some());
         if intent.floating.is_empty() && !has_spares() {
             return Labels::new();
         }
@@ -110,7 +109,7 @@ impl WitnessChoice {
         let mut nodes: Vec<&Node> =
             intent.nodes.values().filter(|node| ephemeral_timeout(node).is_none()).collect();
         nodes.sort_by_cached_key(|node| {
-            let has_project = node.labels.keys().any(|key| key.starts_with(FOOTPRINT_PREFIX));
+            let has_project = intent.projects_on(node.id).footprints().next().is_some();
             let merits = [
                 absence(node).is_none(),
                 is_candidate(node),

@@ -4,8 +4,8 @@
 use overlay_api::LockRequest;
 use overlay_api::model::NodeId;
 
+use super::Lifetime;
 use super::busy::lock_name;
-use super::record::{Lifetime, ProjectRecord};
 use crate::cluster::intent::{Intent, NodeChange};
 
 /// How those releases begin the name of a lock's holder. Later ones must not. Agents of 0.3.0 would refuse a new field.
@@ -17,7 +17,8 @@ pub fn after_former_client(intent: &Intent, request: &LockRequest) -> Option<(No
     if !request.holder.starts_with(FORMER_HOLDER) {
         return None;
     }
-    let records = ProjectRecord::all(intent.nodes.values());
+    let projects = intent.projects();
+    let records = projects.records();
     let (project, known) = records.iter().find(|(project, _)| lock_name(project) == request.name)?;
     let mut record = known.clone();
     for service in record.services.values_mut() {
@@ -28,5 +29,5 @@ pub fn after_former_client(intent: &Intent, request: &LockRequest) -> Option<(No
     if record == *known {
         return None;
     }
-    record.store(project, &Vec::from_iter(intent.nodes.values()), None).into_iter().next()
+    projects.store(project, record, None).into_iter().next().map(|(node, update)| (node, update.into()))
 }

@@ -1,18 +1,24 @@
-//! What must be said and stored before a node is removed, because its labels go with it.
+//! What must be said and stored before a node is removed, because its footprints go with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::RecoveryReport;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::text::{Hinted, list};
 
-use super::record::ProjectRecord;
+use super::Projects;
 use crate::cluster::intent::{AdmitNode, Command, Intent, NodeChange, State, apply, report_projects_of};
 
-/// Names the current data of all projects on one of the `nodes`, and how to take it off. The old copy of a move does not
+/// Names the current data of all projects on a node, and how to take it off. The old copy of a move does not
 /// count, and neither does data without which the user has started its service elsewhere.
-pub fn data_on<'a>(nodes: impl IntoIterator<Item = &'a Node>, node: NodeId) -> Option<Hinted> {
-    let records = ProjectRecord::all(nodes);
+pub fn data_on(projects: &Projects<'_>, node: NodeId) -> Option<Hinted> {
+    let (member, rows) = projects.hosts().find(|(member, _)| member.id == node)?;
+    if let Some(damage) =
+        rows.projects.iter().find_map(|(project, row)| row.damage(project, &member.hostname))
+    {
+        return Some(damage);
+    }
+    let records = projects.records();
     let (mut host, mut data, mut cures) = (None, Vec::new(), Vec::new());
     for (project, record) in &records {
         for place in record.data.iter().filter(|it| it.node == node) {
@@ -42,12 +48,13 @@ pub fn before_removal(intent: &Intent, command: &Command) -> Vec<Command> {
     else {
         return Vec::new();
     };
-    let nodes = Vec::from_iter(intent.nodes.values());
+    let projects = intent.projects();
+    let mut concerned: BTreeSet<String> =
+        Projects::from_labels(intent.nodes.get(id)).records().into_keys().collect();
+    concerned.extend(intent.projects_on(*id).footprints().map(|(project, _)| project.to_owned()));
     let mut changes = BTreeMap::<NodeId, NodeChange>::new();
-    for project in ProjectRecord::all(intent.nodes.get(id)).into_keys() {
-        for (node, change) in
-            ProjectRecord::read(project, intent.nodes.values()).store(project, &nodes, Some(*id))
-        {
+    for project in &concerned {
+        for (node, change) in projects.store(project, projects.record(project), Some(*id)) {
             let all = changes.entry(node).or_default();
             all.labels_rm.extend(change.labels_rm);
             all.labels_add.extend(change.labels_add);
@@ -61,7 +68,7 @@ pub fn before_replacement(intent: Intent, node: &Node, report: &mut RecoveryRepo
     let mut state = State::without_secrets(intent.clone());
     for replaced in intent.nodes.into_values().filter(|other| other.id != node.id && other.addr == node.addr)
     {
-        report_projects_of(&replaced, report);
+        report_projects_of(&state.intent, &replaced, report);
         let removal = Command::RemoveNode { id: replaced.id, force: true };
         for record in before_removal(&state.intent, &removal) {
             // Only a change of a node that is no member is refused.

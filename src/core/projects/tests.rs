@@ -1,18 +1,20 @@
 //! The record through removals, moves, and commands of 0.3.0.
 
+use overlay_api::model::{Level, Node};
 use overlay_api::{LockAction, LockRequest};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::cluster::intent::{Command, Intent, Recovered, Witness, recover};
+use crate::cluster::codec;
+use crate::cluster::intent::{Command, Intent, IntentDelta, NodeChange, Recovered, Witness, recover};
 use crate::fixtures::{apply, cluster, node, node_id};
 
 /// Changes the record of shop, as a command does.
 pub(crate) fn update(intent: &mut Intent, change: impl FnOnce(&mut ProjectRecord)) {
     let mut record = read(intent);
     change(&mut record);
-    for (node, change) in record.store("shop", &Vec::from_iter(intent.nodes.values()), None) {
-        apply(intent, &Command::UpdateNode { node, change, at: 0 }).unwrap();
+    for (node, change) in Projects::from_labels(&for_clients(intent)).store("shop", record, None) {
+        apply(intent, &Command::UpdateNode { node, change: change.into(), at: 0 }).unwrap();
     }
 }
 
@@ -35,7 +37,7 @@ pub(crate) fn remove(intent: &mut Intent, n: u8) {
 
 pub(crate) fn lock(intent: &mut Intent, action: LockAction, now: u64) -> bool {
     let request = LockRequest::new(busy::lock_name("shop"), "ann".to_owned(), action);
-    let change = busy::after_request(&intent.nodes[&node_id(1)].labels, &request, now);
+    let change = busy::after_request(intent.projects_on(node_id(1)), &request, now);
     change
         .is_some_and(|change| apply(intent, &Command::UpdateNode { node: node_id(1), change, at: 0 }).is_ok())
 }
@@ -50,7 +52,7 @@ pub(crate) fn wanted(homes: &[(u8, u16)]) -> WantedService {
 }
 
 fn read(intent: &Intent) -> ProjectRecord {
-    ProjectRecord::read("shop", intent.nodes.values())
+    intent.projects().record("shop")
 }
 
 fn with_db(recorded: bool) -> Value {
@@ -131,7 +133,7 @@ fn after_a_former_client_only_what_is_stopped_is_unknown() {
 #[test]
 fn only_current_data_of_the_host_keeps_a_node() {
     let mut intent = deployed();
-    let on = |intent: &Intent, n| data_on(intent.nodes.values(), node_id(n));
+    let on = |intent: &Intent, n| data_on(&intent.projects(), node_id(n));
     let refusal = on(&intent, 2).unwrap();
     assert_eq!(refusal.cause, "host-2 has the data of shop/db (shop_data)");
     assert!(refusal.hint.contains("`overlayctl compose move db NODE -p shop`") && on(&intent, 1).is_none());
@@ -148,12 +150,11 @@ fn only_current_data_of_the_host_keeps_a_node() {
 #[test]
 fn the_records_of_many_projects_spread_over_the_nodes() {
     let intent = cluster(50);
-    let record = ProjectRecord {
-        services: [("db".to_owned(), wanted(&[(99, 1)]))].into(),
-        ..ProjectRecord::default()
-    };
+    let mut record = ProjectRecord::default();
+    record.services.insert("db".to_owned(), wanted(&[(99, 1)]));
     let nodes = Vec::from_iter(intent.nodes.values());
-    let copies = Vec::from_iter((0..50).flat_map(|n| record.clone().store(&format!("p{n}"), &nodes, None)));
+    let copies =
+        Vec::from_iter((0..50).flat_map(|n| intent.projects().store(&format!("p{n}"), record.clone(), None)));
     assert_eq!(copies.len(), 150);
     assert!(nodes.iter().all(|node| copies.iter().filter(|(id, _)| *id == node.id).count() < 15));
 }
@@ -182,7 +183,7 @@ fn recovered(replicas: &[(u8, &Intent)]) -> Recovered {
 #[test]
 fn a_recovery_brings_back_a_project_that_two_nodes_or_the_only_one_know() {
     let mut later = deployed();
-    let spare = crate::spares::Assignment::key("shop/db");
+    let spare = "overlay.spare.shop.db".to_owned();
     later.nodes.get_mut(&node_id(3)).unwrap().labels.insert(spare, "{}".to_owned());
     for replicas in [&[(2, &later), (3, &later)][..], &[(4, &later)]] {
         let Recovered { intent, report, .. } = recovered(replicas);
@@ -202,9 +203,89 @@ fn a_host_that_restores_in_the_place_of_a_member_names_its_projects_and_keeps_th
     let mut intent = cluster(3);
     set_footprint(&mut intent, 2, &with_db(false));
     let mut report = overlay_api::RecoveryReport::default();
-    let mut intent =
-        before_replacement(intent, &overlay_api::model::Node { id: node_id(9), ..node(2) }, &mut report);
+    let mut intent = before_replacement(intent, &Node { id: node_id(9), ..node(2) }, &mut report);
     intent.nodes.remove(&node_id(2));
     assert_eq!(hosts_with_data(&intent), ["host-2"]);
     assert!(report.unrecovered.concat().contains("project shop had on the former node host-2"), "{report:?}");
+}
+
+fn for_clients(intent: &Intent) -> Vec<Node> {
+    intent
+        .nodes
+        .values()
+        .map(|node| Node { labels: intent.labels_for_clients(node), ..node.clone() })
+        .collect()
+}
+
+fn label(intent: &mut Intent, n: u8, key: &str, value: &str) {
+    let change =
+        NodeChange { labels_add: [(key.to_owned(), value.to_owned())].into(), ..NodeChange::default() };
+    apply(intent, &Command::UpdateNode { node: node_id(n), change: change.clone(), at: 0 }).unwrap();
+    assert!(intent.has_applied(node_id(n), &change));
+}
+
+fn raised(intent: &Intent) -> Intent {
+    let mut intent = intent.clone();
+    intent.nodes.values_mut().for_each(|node| node.version = Level::version_of_build("1a2b3c4"));
+    apply(&mut intent, &Command::RaiseLevel(Level::SIXTH)).unwrap();
+    intent
+}
+
+#[test]
+fn the_sixth_level_moves_all_labels_of_projects_into_the_table_and_clients_still_see_them() {
+    let labels = [
+        ("overlay.record.shop", "17"),
+        ("overlay.attempt.shop", "3"),
+        ("overlay.spare.shop.web.v2", r#"{"homes":{}}"#),
+        ("overlay.current.shop.web", "r1/amd64/a new-image"),
+        ("overlay.busy.compose.shop", "1040"),
+        ("overlay.compose.blog", "cut"),
+        ("zone", "a"),
+    ];
+    let mut before = deployed();
+    let mut written_later = raised(&before);
+    for (key, value) in labels {
+        label(&mut before, 2, key, value);
+        label(&mut written_later, 2, key, value);
+    }
+    let after = raised(&before);
+    assert_eq!(after, written_later);
+    assert_eq!(Vec::from_iter(after.nodes.values().flat_map(|node| node.labels.keys())), ["zone"]);
+    assert_eq!(after.project_table, before.projects().table);
+    let shown = for_clients(&after);
+    assert!(labels.iter().all(|(key, value)| shown[1].labels[*key] == *value));
+    assert_eq!(Projects::from_labels(&shown).table, after.project_table);
+
+    assert_eq!(codec::decode::<Intent>(&codec::encode(&after).unwrap()).unwrap(), after);
+    let delta: IntentDelta = serde_json::from_value(json!(IntentDelta::between(&before, &after))).unwrap();
+    delta.apply_to(&mut before).unwrap();
+    assert_eq!(before, after);
+}
+
+#[test]
+fn the_table_keeps_the_data_of_a_removed_node_and_ends_empty() {
+    let mut intent = raised(&cluster(4));
+    label(&mut intent, 2, "overlay.compose.shop", &with_db(true).to_string());
+    remove(&mut intent, 2);
+    assert_eq!(hosts_with_data(&intent), ["host-2"]);
+    update(&mut intent, |it| *it = ProjectRecord::default());
+    assert!(intent.project_table.is_empty());
+}
+
+#[test]
+fn what_cannot_be_read_does_not_count_as_none() {
+    for mut intent in [cluster(4), raised(&cluster(4))] {
+        label(&mut intent, 2, "overlay.compose.shop", "{");
+        label(&mut intent, 4, "overlay.project.shop", "{");
+        assert!(data_on(&intent.projects(), node_id(2)).unwrap().cause.starts_with("cannot read"));
+        assert!(intent.projects().damage("shop").unwrap().hint.contains("--label-rm overlay.project.shop"));
+    }
+}
+
+#[test]
+fn a_recovery_from_a_backup_of_a_lower_level_brings_the_table_back() {
+    let later = raised(&deployed());
+    let Recovered { intent, report, .. } = recovered(&[(2, &later), (3, &later)]);
+    assert_eq!((intent.level(), &intent.project_table), (Level::SIXTH, &later.project_table));
+    assert_eq!(report.unrecovered, [""; 0]);
 }

@@ -21,8 +21,9 @@ pub fn among<'a>(
     intent: &Intent,
     endpoints: impl IntoIterator<Item = (NodeId, &'a Endpoint)>,
 ) -> BTreeSet<EndpointId> {
-    let has_marks =
-        |node: &NodeId| intent.nodes.get(node).is_some_and(|it| Mark::services(&it.labels).next().is_some());
+    let has_marks = |node: &NodeId| {
+        intent.projects_on(*node).projects.values().any(|project| !project.current.is_empty())
+    };
     let endpoints = Vec::from_iter(endpoints);
     if !endpoints.iter().any(|(node, _)| has_marks(node)) {
         return BTreeSet::new();
@@ -33,7 +34,7 @@ pub fn among<'a>(
         let Some((project, service)) = compose_service(endpoint) else { continue };
         let release = Release::of_endpoint(&endpoint.labels);
         let key = release.map(|it| (project, service, it.revision, it.image));
-        match intent.nodes.get(&node).and_then(|it| Mark::of(&it.labels, project, service)) {
+        match Mark::of(intent.projects_on(node), project, service) {
             Some(mark) if mark.outdates(release) => suspects.push((endpoint.id, key)),
             None if fitness(endpoint) == Fitness::Healthy => deployed.extend(key),
             _ => {}
@@ -48,7 +49,7 @@ pub fn among<'a>(
 pub fn starts_outdated(intent: &Intent, node: NodeId, labels: &Labels) -> bool {
     let mark = || {
         let (project, service) = labels.get(IDENTITY_LABEL)?.split_once('/')?;
-        Mark::of(&intent.nodes.get(&node)?.labels, project, service)
+        Mark::of(intent.projects_on(node), project, service)
     };
     Release::of_endpoint(labels)
         .is_some_and(|release| mark().is_some_and(|mark| mark.outdates(Some(release))))

@@ -5,13 +5,11 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `assignment` | the label of a node that says whose containers its spare stands in for |
 //! | `roster` | what the intent and the facts say about the nodes of a service |
 //! | `election` | when a node starts, drains and stops its spare |
 //! | `needs` | the dependencies that no spare covers |
 //! | `overview` | what stands in for what, and whether a node that leaves is covered |
 
-mod assignment;
 mod election;
 mod needs;
 mod overview;
@@ -19,8 +17,16 @@ mod roster;
 #[cfg(test)]
 mod simulation;
 
-pub use self::assignment::{Assignment, SPARE_LABEL, can_run_spares};
 pub use self::election::{Action, Container, Election, Situation};
 pub use self::needs::{all_needs, uncovered_needs};
 pub use self::overview::{Condition, Spare, is_covered, outlooks};
 pub use self::roster::is_stopping;
+pub use crate::cluster::projects::Assignment;
+
+/// The label of a spare's container. Its value is the name that the container gets once it has all its files.
+pub const SPARE_LABEL: &str = "overlay.compose.spare";
+
+/// Whether an agent of this version starts spares.
+pub fn can_run_spares(version: &str) -> bool {
+    !["0.1.", "0.2."].iter().any(|older| version.starts_with(older))
+}

@@ -2,10 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::Node;
-
-use super::Assignment;
-use crate::projects::ProjectRecord;
+use crate::projects::Projects;
 
 /// The services that one needs, directly or through others. A job passes its needs on: a service that waits for a migration
 /// uses its database.
@@ -23,11 +20,11 @@ pub fn all_needs<'a, I: IntoIterator<Item = &'a str>>(
 
 /// For each `PROJECT/SERVICE` with a spare: the services that it needs, and that have one host and no spare. Each comes with
 /// the name of that host.
-pub fn uncovered_needs<'a>(nodes: &[&'a Node]) -> BTreeMap<String, Vec<(String, &'a str)>> {
+pub fn uncovered_needs<'a>(projects: &Projects<'a>) -> BTreeMap<String, Vec<(String, &'a str)>> {
     let covered = BTreeSet::from_iter(
-        nodes.iter().flat_map(|it| Assignment::all(&it.labels)).map(|(service, _)| service),
+        projects.hosts().flat_map(|(_, host)| host.assignments()).map(|(service, _)| service),
     );
-    let records = ProjectRecord::all(nodes.iter().copied());
+    let records = projects.records();
     let of_service = |name: &String| {
         let (project, service) = name.split_once('/')?;
         let services = &records.get(project)?.services;
@@ -39,7 +36,7 @@ pub fn uncovered_needs<'a>(nodes: &[&'a Node]) -> BTreeMap<String, Vec<(String, 
                 .get(need)
                 .filter(|it| it.count() > 0 && !covered.contains(&format!("{project}/{need}")))?;
             let (home, _) = wanted.homes.iter().find(|(_, count)| usize::from(**count) == wanted.count())?;
-            Some((need.to_owned(), nodes.iter().copied().find(|it| it.id == *home)?.hostname.as_str()))
+            Some((need.to_owned(), projects.members.get(home).copied()?.hostname.as_str()))
         };
         Some((name.clone(), needs.into_iter().filter_map(on_one_host).collect()))
     };

@@ -47,12 +47,14 @@ impl Spare {
     pub fn all(intent: &Intent, view: &View) -> Vec<Self> {
         let mut spares = Vec::new();
         for node in intent.nodes.values() {
-            for (service, assignment) in Assignment::all(&node.labels).filter(|(_, it)| !it.stopped) {
-                let condition = condition(Roster { intent, view, service: &service }, node.id, &assignment);
+            for (service, assignment) in
+                intent.projects_on(node.id).assignments().filter(|(_, it)| !it.stopped)
+            {
+                let condition = condition(Roster { intent, view, service: &service }, node.id, assignment);
                 spares.push(Self {
                     service,
                     node: node.id,
-                    homes: assignment.homes.into_keys().collect(),
+                    homes: assignment.homes.keys().copied().collect(),
                     condition,
                 });
             }
@@ -118,7 +120,7 @@ pub fn outlooks<'a>(intent: &Intent, view: &'a View) -> BTreeMap<&'a Name, Strin
         }
     }
     let spares = Spare::all(intent, view);
-    let uncovered = uncovered_needs(&Vec::from_iter(intent.nodes.values()));
+    let uncovered = uncovered_needs(&intent.projects());
     let hostnames = |nodes: &[NodeId]| list(&Vec::from_iter(nodes.iter().map(|it| intent.hostname(*it))), 5);
     let outlook = |(service, (nodes, names)): (&'a Name, (BTreeSet<NodeId>, BTreeSet<String>))| {
         let sentence = |spare: &Spare| {

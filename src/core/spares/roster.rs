@@ -24,13 +24,12 @@ pub(super) struct Roster<'a> {
 
 impl<'a> Roster<'a> {
     pub(super) fn assignment(self, node: NodeId) -> Option<Assignment> {
-        Assignment::of(&self.intent.nodes.get(&node)?.labels, self.service)
+        self.intent.projects_on(node).assignment(self.service).cloned()
     }
 
     /// The nodes with a spare, in the order in which they start it.
     pub(super) fn spares(self) -> impl Iterator<Item = NodeId> {
-        let key = Assignment::key(self.service);
-        self.intent.nodes.values().filter(move |node| node.labels.contains_key(&key)).map(|node| node.id)
+        self.intent.nodes.keys().copied().filter(move |node| self.assignment(*node).is_some())
     }
 
     pub(super) fn state(self, node: NodeId) -> Option<SpareState> {

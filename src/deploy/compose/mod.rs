@@ -8,7 +8,6 @@
 //! | `survey` | what the hosts have |
 //! | `absence` | why a host has not told that, and whether a change may go on without it |
 //! | `image` | which image a name stands for, and what is pulled and built |
-//! | `footprint` | what the cluster remembers of a host, for the time when the host does not answer |
 //! | `places` | the volumes and paths of a host, and what the host itself remembers of them |
 //! | `plan` | where each service runs, and the changes that lead there |
 //! | `render` | the file that Compose gets for one service on one host |
@@ -24,7 +23,6 @@
 
 mod absence;
 mod error;
-mod footprint;
 mod history;
 mod image;
 mod json;
@@ -46,33 +44,35 @@ mod teardown;
 mod tests;
 
 use std::hash::Hasher as _;
+use std::path::Path;
 use std::time::Duration;
 
 use overlay_core::cluster::typed::release::{IMAGE_LABEL, REVISION_LABEL};
+pub use overlay_core::projects::{AnonymousVolume, CopyState, Footprint, MoveMark, Starting};
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 use siphasher::sip128::{Hasher128 as _, SipHasher};
 
 pub use self::absence::Absence;
 pub use self::error::ComposeError;
-pub use self::footprint::{Footprint, Starting};
 pub use self::history::{
-    AttemptLabel, EditedFiles, History, KeptImage, Release, ReleasePart, RollbackTarget, check_data,
-    follow_data,
+    Attempt, EditedFiles, History, KeptImage, Release, ReleasePart, RollbackTarget, StoredHistory,
+    check_data, check_origin, follow_data,
 };
 pub use self::image::{
     ArchiveManifest, Build, Delivery, Image, ImageRequest, ImageTags, ImageUse, Pull, PullGroup, PullPolicy,
-    Renewal, deliveries, passed_over,
+    Renewal, deliveries, is_trusted, passed_over,
 };
 pub use self::moving::{
-    CopyContent, CopyKind, CopyState, DataCopy, FreeSpace, MoveEvent, MoveMark, MoveOutcome, MovePlan,
-    MoveRequest, MoveState, MoveStep, placeholder, plan_move, revive_old_copy,
+    CopyContent, CopyKind, DataCopy, FreeSpace, MoveEvent, MoveOutcome, MovePlan, MoveRequest, MoveState,
+    MoveStep, placeholder, plan_move, revive_old_copy,
 };
 pub use self::one_off::{OneOff, OneOffInput, RUN_LABEL};
 pub use self::outdated::{
-    MarkChange, is_deployed_elsewhere, is_marked, is_outdated, marks_after, marks_before, obsolete_marks,
+    is_deployed_elsewhere, is_marked, is_outdated, marks_after, marks_before, obsolete_marks,
 };
 pub use self::outline::Outline;
-pub use self::places::{AnonymousVolume, HostRecord, RecordState, with_volumes};
+pub use self::places::{HostRecord, RecordState, with_volumes};
 pub use self::plan::{
     Change, ClusterSurvey, Copied, DataFolder, FileSums, FolderEdit, Front, Holder, HostPlan, ImageSource,
     PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions, VolumeDriver, path_in,
@@ -88,7 +88,9 @@ pub use self::rollout::{
 };
 pub use self::serving::{Observation, Patience, Progress, retry_time};
 pub use self::spare::{Failover, InjectedFile, RequiredServices, as_spare, spare_name, without_failover};
-pub use self::survey::{Access, ComposeContainer, Engine, FOLDER_LABEL, HostSurvey, SurveyedHost, node_of};
+pub use self::survey::{
+    Access, ComposeContainer, Engine, FOLDER_LABEL, HostSurvey, SurveyedHost, node_of, record_of,
+};
 pub use self::switch::{Located, Switch, SwitchPlan, Turn, Verb};
 pub use self::teardown::{Fate, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};
 
@@ -103,6 +105,11 @@ pub const POLICIES_KEY: &str = overlay_core::services::manifest::COMPOSE_KEY;
 /// How long the connections of a drained container may take to end by themselves, before the container is stopped.
 pub const DRAIN_TIME: Duration = Duration::from_secs(5);
 
+/// The SHA-256 of some bytes, hexadecimal.
+pub fn sha256(bytes: impl AsRef<[u8]>) -> String {
+    overlay_api::hex::encode(&Sha256::digest(bytes))
+}
+
 /// Sums up bytes, to tell whether they have changed. The result is the same on all machines and in all releases.
 #[derive(Debug, Default)]
 pub struct Fingerprint(SipHasher);
@@ -116,6 +123,15 @@ impl Fingerprint {
     /// Adds bytes.
     pub fn add(&mut self, bytes: &[u8]) {
         self.0.write(bytes);
+    }
+
+    /// Adds a file, a directory or a link. The `length` bytes of a file must follow.
+    pub fn add_entry(&mut self, name: &Path, link: &Path, mode: u32, length: u64) {
+        self.add(
+            &[name.as_os_str().as_encoded_bytes(), b"\0", link.as_os_str().as_encoded_bytes(), b"\0"]
+                .concat(),
+        );
+        self.add(&[mode.into(), length].map(u64::to_le_bytes).concat());
     }
 
     fn of(mut value: Value) -> String {

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::json::{entries, items, section, text};
 use super::project::{HostConstraint, Scale};
 use super::{
-    Access, ClusterSurvey, ComposeContainer, ComposeError, Condition, Footprint, HostSurvey, IMAGE_LABEL,
-    PolicyPlan, Project, ProjectPlan, REVISION_LABEL, SurveyedHost, UpOptions, plan,
+    Access, ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Condition, Footprint, HostSurvey,
+    IMAGE_LABEL, PolicyPlan, Project, ProjectPlan, REVISION_LABEL, Store, SurveyedHost, UpOptions, plan,
 };
 
 /// The label of a container that `overlayctl compose run` has made. Its value is new for each.
@@ -53,6 +53,26 @@ impl<'a> OneOff<'a> {
         }
         needed.retain(|name| name != self.service && !cluster.hosts.iter().any(|host| may_run(host, name)));
         needed
+    }
+
+    /// The running services that have their own copies of what it is about to write for the first time. They must mount the data.
+    pub fn readers(&self, project: &Project, cluster: &ClusterSurvey) -> BTreeSet<String> {
+        let writers = |store| project.services.values().filter(move |it| it.stores.get(store) == Some(&true));
+        let shares = |reader: &ComposeService, store| {
+            let name = project.describe(store);
+            !store.contains(&Store::Folder(project.folder.clone()))
+                && writers(store).map(|it| it.name.as_str()).eq([self.service])
+                && !cluster
+                    .hosts
+                    .iter()
+                    .any(|host| host.footprint.data.get(&reader.name).is_some_and(|it| it.contains(&name)))
+        };
+        let running =
+            project.services.values().filter(|it| cluster.hosts.iter().any(|host| may_run(host, &it.name)));
+        let readers = running.filter(|it| {
+            it.name != self.service && !it.deploy.is_spread() && it.data.iter().any(|store| shares(it, store))
+        });
+        readers.map(|it| it.name.clone()).collect()
     }
 
     /// Checks that the container's name is none by which clients find a service.

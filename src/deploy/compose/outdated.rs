@@ -3,23 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::Labels;
 use overlay_core::cluster::typed::release::{Mark, Release, Renewal};
+use overlay_core::projects::HostChange;
 
-use super::{
-    AttemptLabel, ClusterSurvey, ComposeContainer, Footprint, HostPlan, HostSurvey, ServicePlan, SurveyedHost,
-};
+use super::{ClusterSurvey, ComposeContainer, Footprint, HostPlan, HostSurvey, ServicePlan, SurveyedHost};
 
-/// A change of a node's label.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MarkChange {
-    /// The host, by its place in [`ClusterSurvey::hosts`].
-    pub host: usize,
-    /// The label's key.
-    pub key: String,
-    /// Its value. `None` removes it.
-    pub value: Option<String>,
-}
+/// A change for the host at this place of [`ClusterSurvey::hosts`].
+type MarkChange = (usize, HostChange);
 
 /// The changes before the first container of a service starts. On a host that has come back, the new containers must count as
 /// current. Its outdated ones stay outdated, because the run may fail.
@@ -28,7 +18,8 @@ pub fn marks_before(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'
     let widened = |(index, _): (&usize, &HostPlan<'_>)| {
         let host = &cluster.hosts[*index];
         let images = images(host.survey()?, plan, &plan.hosts[index]);
-        let mut mark = Mark::of(&host.node.labels, project, service)?;
+        let rows = host.projects();
+        let mut mark = Mark::of(&rows, project, service)?;
         for release in images.iter().filter_map(|image| image.release(plan)) {
             if mark.outdates(Some(release)) {
                 mark.releases.insert(release);
@@ -36,7 +27,7 @@ pub fn marks_before(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'
         }
         // An agent of 0.2.0 tells no releases, so nobody could tell its new containers from the old ones.
         mark.renewal = Renewal::Unknown;
-        change(*index, host, Mark::key(project, service), Some(mark.to_string()))
+        change(*index, host, project, service, Some(mark.to_string()))
     };
     plan.hosts.iter().filter(|(_, on_host)| on_host.starts()).filter_map(widened).collect()
 }
@@ -64,43 +55,46 @@ pub fn marks_after(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'_
     }
     let of_host = |(index, host): (usize, &SurveyedHost)| {
         let is_left_out = host.survey().is_none() && host.footprint.services.contains(service);
-        let former = Mark::of(&host.node.labels, project, service).unwrap_or_default();
+        let rows = host.projects();
+        let former = Mark::of(&rows, project, service).unwrap_or_default();
         let value = is_left_out.then(|| renewed(&former, &current, &replaced, &plan.revision).to_string());
-        change(index, host, Mark::key(project, service), value)
+        change(index, host, project, service, value)
     };
     cluster.hosts.iter().enumerate().filter_map(of_host).collect()
 }
 
-/// The keys of the marks on a node whose services have no containers there any more, and of the [`AttemptLabel`] once the
-/// project has left the node.
-pub fn obsolete_marks(project: &str, node_labels: &Labels, footprint: &Footprint) -> Vec<String> {
-    let marked = Mark::services(node_labels).filter(|(owner, _)| *owner == project);
-    let gone = marked.filter(|(_, service)| !footprint.services.contains(*service));
-    let attempt = footprint.is_empty().then(|| AttemptLabel::of(project).key);
-    let attempt = attempt.filter(|key| node_labels.contains_key(key));
-    gone.map(|(_, service)| Mark::key(project, service)).chain(attempt).collect()
+/// The changes that remove the marks of services without containers on a host, and the [attempt](super::Attempt) once the project
+/// has left it.
+pub fn obsolete_marks(project: &str, host: &SurveyedHost, footprint: &Footprint) -> Vec<HostChange> {
+    let row = host.project(project);
+    let gone = row.current.into_keys().filter(|service| !footprint.services.contains(service));
+    let mut changes: Vec<_> = gone.map(|service| HostChange::Current(service, None)).collect();
+    if footprint.is_empty() && row.attempt.is_some() {
+        changes.push(HostChange::Attempt(None));
+    }
+    changes
 }
 
 /// Whether a node has a mark for the service of a container. If not, the container is current.
-pub fn is_marked(node_labels: &Labels, project: &str, container: &ComposeContainer) -> bool {
-    Mark::of(node_labels, project, container.service()).is_some()
+pub fn is_marked(host: &SurveyedHost, project: &str, container: &ComposeContainer) -> bool {
+    Mark::of(&host.projects(), project, container.service()).is_some()
 }
 
 /// Whether the mark of its node outdates a container. `image_architecture` is empty if it is unknown.
 pub fn is_outdated(
-    node_labels: &Labels,
+    host: &SurveyedHost,
     project: &str,
     container: &ComposeContainer,
     image_architecture: &str,
 ) -> bool {
     let release = Release::new(container.revision(), image_architecture, container.image_fingerprint());
-    Mark::of(node_labels, project, container.service()).is_some_and(|mark| mark.outdates(release))
+    Mark::of(&host.projects(), project, container.service()).is_some_and(|mark| mark.outdates(release))
 }
 
 /// Whether a healthy container on a node without a mark has the same release. It is current then, whatever its own node's mark
 /// says: see [`overlay_core::services::outdated::among`].
 pub fn is_deployed_elsewhere(hosts: &[SurveyedHost], project: &str, container: &ComposeContainer) -> bool {
-    let unmarked = hosts.iter().filter(|host| !is_marked(&host.node.labels, project, container));
+    let unmarked = hosts.iter().filter(|host| !is_marked(host, project, container));
     unmarked.flat_map(|host| host.containers_of(container.service())).any(|other| {
         other.status() == "running"
             && other.health().is_none_or(|health| health == "healthy")
@@ -168,6 +162,13 @@ fn renewed<'a>(
     mark
 }
 
-fn change(index: usize, host: &SurveyedHost, key: String, value: Option<String>) -> Option<MarkChange> {
-    (host.node.labels.get(&key) != value.as_ref()).then_some(MarkChange { host: index, key, value })
+fn change(
+    index: usize,
+    host: &SurveyedHost,
+    project: &str,
+    service: &str,
+    mark: Option<String>,
+) -> Option<MarkChange> {
+    (host.project(project).current.get(service) != mark.as_ref())
+        .then(|| (index, HostChange::Current(service.to_owned(), mark)))
 }

@@ -136,7 +136,12 @@ fn document(
         for key in items(service.setting(kind)).iter().map(|it| text(&it["source"])) {
             let mut definition = project.document[kind][key].clone();
             if let Some(file) = definition.get_mut("file") {
-                *file = placing.copy(Path::new(text(file))).to_string_lossy().into();
+                let path = match service.shared_files.get(Path::new(text(file))) {
+                    Some(Source::Data(path)) => data_path(placing.folder, &project.folder, path),
+                    Some(Source::Host(path)) => path.clone(),
+                    Some(Source::Copy(_)) | None => placing.copy(Path::new(text(file))),
+                };
+                *file = path.to_string_lossy().into();
             }
             section(&mut document, kind).insert(key.to_owned(), definition);
         }

@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use overlay_api::model::{Availability, Node, parse_duration};
-use overlay_core::projects::{Lifetime, ProjectRecord};
-use overlay_core::spares::{Assignment, SPARE_LABEL, all_needs, uncovered_needs};
+use overlay_core::projects::{Lifetime, Projects};
+use overlay_core::spares::{SPARE_LABEL, all_needs, uncovered_needs};
 use serde_json::{Map, Value};
 
 use super::json::{items, section, text};
 use super::render::has_check;
 use super::{
     ComposeContainer, ComposeService, Dependencies, Footprint, HostSurvey, Image, Project, SurveyedHost,
+    record_of,
 };
 
 /// The `interval` of a spare's health check on a Docker without `start_interval`, in seconds.
@@ -52,7 +53,7 @@ impl RequiredServices {
         for (service, other, _) in labelled.edges().filter(|(.., need)| need.condition.is_required) {
             needs.entry(service.to_owned()).or_default().insert(other.to_owned());
         }
-        let recorded = ProjectRecord::read(project, hosts.iter().map(|it| &it.node)).services.into_iter();
+        let recorded = record_of(project, hosts).services.into_iter();
         needs.extend(
             recorded.filter(|(_, it)| it.lifetime != Lifetime::Unknown).map(|(name, it)| (name, it.needs)),
         );
@@ -72,9 +73,7 @@ impl Failover {
             return Self::default();
         }
         let service = container.service();
-        let assignment = |host: &SurveyedHost, service: &str| {
-            Assignment::of(&host.node.labels, &format!("{project}/{service}"))
-        };
+        let assignment = |host: &SurveyedHost, service: &str| host.project(project).spares.remove(service);
         let (own, others): (Vec<_>, Vec<_>) = hosts
             .iter()
             .partition(|host| host.containers().iter().chain(host.spares()).any(|it| it.id == container.id));
@@ -119,16 +118,16 @@ pub fn without_failover(nodes: &[&Node]) -> Vec<String> {
     let mut hosts = BTreeMap::<String, Vec<&str>>::new();
     let has_choice = nodes.len() > 1;
     let mut covered = BTreeSet::new();
-    for Node { hostname, labels, .. } in nodes {
-        covered.extend(Assignment::all(labels).map(|(service, _)| service));
-        for project in Footprint::projects(labels) {
-            let Footprint { services, completed, .. } = Footprint::of(project, labels);
-            for service in services.difference(&completed) {
+    let projects = Projects::from_labels(nodes.iter().copied());
+    for (Node { hostname, .. }, host) in projects.hosts() {
+        covered.extend(host.assignments().map(|(service, _)| service));
+        for (project, Footprint { services, completed, .. }) in host.footprints() {
+            for service in services.difference(completed) {
                 hosts.entry(format!("{project}/{service}")).or_default().push(hostname);
             }
         }
     }
-    let uncovered = uncovered_needs(nodes);
+    let uncovered = uncovered_needs(&projects);
     hosts.retain(|service, hosts| {
         let needs_host = uncovered.get(service).into_iter().flatten().any(|(_, host)| hosts.contains(host));
         has_choice && hosts.len() == 1 && (needs_host || !covered.contains(service))

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_api::NodeDetail;
 use overlay_api::model::{Availability, Labels, Node, Protocol};
+use overlay_core::projects::{HostProjects, ProjectOnHost, ProjectRecord, Projects};
 use overlay_core::spares::SPARE_LABEL;
 use serde::Deserialize;
 use serde_json::Value;
@@ -73,6 +74,8 @@ pub struct HostSurvey {
     pub networks: BTreeSet<String>,
     /// The project's images by their names.
     pub images: BTreeMap<String, Image>,
+    /// Whether those images have files at the [paths in question](SurveyedHost::idle_volume_paths), by name and path.
+    pub has_image_files: BTreeMap<(String, String), bool>,
     /// The folder for the project's files.
     pub folder: PathBuf,
     /// Those of [`Project::paths_to_check`](super::Project::paths_to_check) that exist.
@@ -134,6 +137,11 @@ impl HostSurvey {
     }
 }
 
+/// The record of a project in the cluster of these hosts.
+pub fn record_of(project: &str, hosts: &[SurveyedHost]) -> ProjectRecord {
+    Projects::from_labels(hosts.iter().map(|host| &host.node)).record(project)
+}
+
 /// A node, as far as constraints and records ask for it.
 pub fn node_of(NodeDetail { row, labels, underlay, tunnel, .. }: NodeDetail) -> Node {
     Node {
@@ -167,6 +175,16 @@ impl SurveyedHost {
         };
         host.read_records(project, "");
         host
+    }
+
+    /// What the managers know of all projects on the host.
+    pub fn projects(&self) -> HostProjects {
+        HostProjects::from_labels(&self.node.labels)
+    }
+
+    /// What the managers know of one project on the host.
+    pub fn project(&self, name: &str) -> ProjectOnHost {
+        self.projects().projects.remove(name).unwrap_or_default()
     }
 
     /// The node's host name.
@@ -281,6 +299,7 @@ pub struct ComposeContainer {
     /// The container's id.
     pub id: String,
     name: String,
+    created: String,
     /// The id of its image.
     pub image: String,
     /// How often Docker has started it again by itself.
@@ -298,6 +317,7 @@ pub(super) struct ProcessState {
     pub(super) exit_code: i32,
     pub(super) error: String,
     started_at: String,
+    finished_at: String,
     pub(super) health: Value,
 }
 
@@ -410,6 +430,13 @@ impl ComposeContainer {
     /// When it has started last, in milliseconds since the Unix epoch.
     pub fn started(&self) -> Option<i64> {
         unix_millis(&self.state.started_at)
+    }
+
+    /// Whether it has run at a time when the other container existed.
+    pub(super) fn has_run_beside(&self, other: &Self) -> bool {
+        unix_millis(&other.created)
+            .zip(unix_millis(&self.state.finished_at))
+            .is_some_and(|(created, end)| created < end)
     }
 
     /// Whether its labels make it a backend of a service of the cluster.

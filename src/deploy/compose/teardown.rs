@@ -243,7 +243,7 @@ impl Teardown<'_> {
     /// The footprint of a host on which its plan has been carried out.
     pub(super) fn footprint_after(&self, before: &Footprint, plan: &HostTeardown<'_>) -> Footprint {
         let mut after = before.clone();
-        after.note_anonymous(plan.containers.iter().copied());
+        after.note_anonymous(ComposeContainer::anonymous_volumes_of(plan.containers.iter().copied()));
         if self.volumes {
             // The user asks for a fresh start, also where Compose would not delete the volume.
             let is_spared = |name: &str| {

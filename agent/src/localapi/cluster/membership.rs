@@ -173,7 +173,7 @@ pub(crate) async fn leave(
 fn check_can_leave(context: &Context, member: &MemberHandle) -> Result<(), ApiError> {
     let conflict = |text: String, hint: &str| Err(ApiError::new(ErrorCode::Conflict, text).hint(hint));
     // This comes first, because the other hints offer --force.
-    if let Some(data) = data_on(member.intent().nodes.values(), member.node) {
+    if let Some(data) = data_on(&member.intent().projects(), member.node) {
         return conflict(data.cause, &format!("first {}. If the data is not needed, use --force", data.hint));
     }
     if member.intent().is_manager(member.node) {

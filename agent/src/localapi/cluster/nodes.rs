@@ -62,7 +62,7 @@ pub(crate) async fn list_details(
 fn detail(rows: &Rows<'_>, node: &Node) -> NodeDetail {
     NodeDetail {
         row: rows.row(node),
-        labels: node.labels.clone(),
+        labels: rows.intent.labels_for_clients(node),
         gossip_port: node.gossip_port,
         api_port: node.api_port,
         data_port: node.data_port,
@@ -93,8 +93,7 @@ pub(crate) async fn update(
     let change = NodeChange { availability, labels_rm, labels_add };
     let at = clock::unix_seconds();
     member.log.propose(Command::UpdateNode { node, change: change.clone(), at }).await?;
-    let is_applied = |intent: &Intent| intent.nodes.get(&node).is_some_and(|node| change.is_applied_to(node));
-    version_after(&member, is_applied).await
+    version_after(&member, |intent| intent.has_applied(node, &change)).await
 }
 
 pub(crate) async fn prepare_shutdown(context: Context) -> Result<ShutdownPrepared, ApiError> {
@@ -159,7 +158,7 @@ pub(crate) async fn remove(
         return Err(conflict("this node cannot remove itself")
             .hint("run `overlayctl cluster leave` to take it out of the cluster"));
     }
-    if !force && let Some(data) = data_on(rows.intent.nodes.values(), row.id) {
+    if !force && let Some(data) = data_on(&rows.intent.projects(), row.id) {
         let first = if row.status == NodeStatus::Down { "bring it back, and" } else { "first" };
         return Err(conflict(data.cause).hint(format!(
             "{first} {}. If the data is lost or not needed, run `overlayctl node rm --force {}`",

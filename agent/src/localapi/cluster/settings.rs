@@ -1,8 +1,9 @@
 //! Shows and changes the options of the whole cluster.
 
 use overlay_api::http::Extended;
-use overlay_api::model::ClusterOptions;
-use overlay_api::{ApiError, ClusterSettings, ClusterUpdate};
+use overlay_api::model::{ClusterOptions, Level};
+use overlay_api::{ApiError, ClusterLevel, ClusterSettings, ClusterUpdate, ErrorCode};
+use overlay_core::cluster::intent::Command;
 
 use crate::localapi::{Context, consistency};
 
@@ -22,4 +23,22 @@ pub(crate) async fn update(
         member.log.propose(command).await?;
     }
     Ok(ClusterSettings { worker_ports: wanted.or(intent.options()).worker_ports().into_limit() })
+}
+
+pub(crate) async fn raise_level(
+    context: Context,
+    ClusterLevel { level }: ClusterLevel,
+) -> Result<ClusterLevel, ApiError> {
+    let member = context.member()?;
+    consistency::sync_replica(&member).await?;
+    let (current, highest) = (member.intent().level(), Level::SUPPORTED);
+    if !(current..=highest).contains(&level) {
+        let cause = format!("the cluster cannot go from level {current} to level {level}");
+        let hint = format!("a level never falls, and the highest one of this agent is {highest}");
+        return Err(ApiError::new(ErrorCode::Invalid, cause).hint(hint));
+    }
+    if level > current {
+        member.log.propose(Command::RaiseLevel(level)).await?;
+    }
+    Ok(ClusterLevel { level })
 }

@@ -92,7 +92,7 @@ pub(crate) async fn change_lock(context: Context, request: LockRequest) -> Resul
 /// Tells all nodes that containers may come and go. If that fails, the lock still holds, and its next renewal tries again.
 async fn announce_lock(member: &MemberHandle, request: &LockRequest) {
     let (node, at) = (member.node, clock::unix_seconds());
-    let change = member.intent().nodes.get(&node).and_then(|it| busy::after_request(&it.labels, request, at));
+    let change = busy::after_request(member.intent().projects_on(node), request, at);
     let changes = [change.map(|it| (node, it)), after_former_client(&member.intent(), request)];
     let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
     for (node, change) in changes.into_iter().flatten() {

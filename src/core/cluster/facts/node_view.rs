@@ -46,7 +46,7 @@ impl NodeView {
                 group::KIND => {
                     view.fact.iter_mut().for_each(|fact| group::decode_into(&mut fact.groups, body));
                 }
-                kind @ (spare::STATE | spare::COVER | spare::DOCKER_DOWN) => {
+                kind @ (spare::STATE | spare::COVER | spare::DOCKER_DOWN | spare::FAILED) => {
                     view.fact.iter_mut().for_each(|fact| fact.spares.decode(kind, body));
                 }
                 _ => {}

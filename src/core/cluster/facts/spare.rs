@@ -1,7 +1,7 @@
 //! Record type 9: the state of one of the node's [spares](crate::spares). Record type 10, without a body: the node asks for cover.
-//! Record type 11, without a body: its Docker is down.
+//! Record type 11, without a body: its Docker is down. Record type 12: a Compose service with a container that has failed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip128::SipHasher13;
@@ -11,11 +11,12 @@ use super::RecordKey;
 pub(super) const STATE: u8 = 9;
 pub(super) const COVER: u8 = 10;
 pub(super) const DOCKER_DOWN: u8 = 11;
+pub(super) const FAILED: u8 = 12;
 
-/// How many spares a node announces at most.
+/// How many spares, and how many failed services, a node announces at most.
 const MAX_SPARES: usize = 1024;
 
-/// What a node announces about spares.
+/// What a node announces about spares and other containers that do not run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SpareFacts {
     /// The states of its own spares, by `PROJECT/SERVICE`.
@@ -24,6 +25,8 @@ pub struct SpareFacts {
     pub asks_for_cover: bool,
     /// Whether its Docker does not answer, and so restarts no container. Its endpoints tell which containers still run.
     pub is_docker_down: bool,
+    /// Each `PROJECT/SERVICE` with a regular container that has exited with a code other than 0.
+    pub failed: BTreeSet<String>,
 }
 
 /// What a spare does.
@@ -51,12 +54,24 @@ pub enum SpareState {
 
 impl SpareFacts {
     pub(super) fn encode(&self) -> impl Iterator<Item = (RecordKey, Vec<u8>)> {
-        let states = self.states.iter().take(MAX_SPARES).map(|(service, state)| {
-            let id = SipHasher13::new().hash(service.as_bytes()).as_bytes();
-            (RecordKey { kind: STATE, id }, super::encode(&(service, state)))
-        });
+        let key = |kind, service: &str| RecordKey {
+            kind,
+            id: SipHasher13::new().hash(service.as_bytes()).as_bytes(),
+        };
+        let states = self
+            .states
+            .iter()
+            .take(MAX_SPARES)
+            .map(move |entry| (key(STATE, entry.0), super::encode(&entry)));
+        let failed = self
+            .failed
+            .iter()
+            .take(MAX_SPARES)
+            .map(move |service| (key(FAILED, service), super::encode(service)));
         let flags = [self.asks_for_cover.then_some(COVER), self.is_docker_down.then_some(DOCKER_DOWN)];
-        states.chain(flags.into_iter().flatten().map(|kind| (RecordKey { kind, id: [0; 16] }, Vec::new())))
+        states
+            .chain(failed)
+            .chain(flags.into_iter().flatten().map(|kind| (RecordKey { kind, id: [0; 16] }, Vec::new())))
     }
 
     /// Adds a record, within the limit.
@@ -65,6 +80,10 @@ impl SpareFacts {
             self.asks_for_cover = true;
         } else if kind == DOCKER_DOWN {
             self.is_docker_down = true;
+        } else if kind == FAILED {
+            if self.failed.len() < MAX_SPARES {
+                self.failed.extend(super::decode::<String>(body));
+            }
         } else if self.states.len() < MAX_SPARES {
             self.states.extend(super::decode::<(String, SpareState)>(body));
         }
@@ -82,7 +101,12 @@ mod tests {
         let [mut owner, mut other] = [1, 2].map(|n| FactStore::new(node_id(n), 1));
         let states = [("shop/web".to_owned(), SpareState::Late), ("shop/api".to_owned(), SpareState::Ready)];
         for spares in [
-            SpareFacts { states: states.into(), asks_for_cover: true, is_docker_down: true },
+            SpareFacts {
+                states: states.into(),
+                asks_for_cover: true,
+                is_docker_down: true,
+                failed: ["shop/setup".to_owned()].into(),
+            },
             SpareFacts::default(),
         ] {
             let sent = NodeFact { spares, ..fact(1, 1500) };

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use overlay_api::NetworkUpdate;
 use overlay_api::model::{
     Availability, ClusterOptions, Constraint, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId,
     NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions,
     ServiceOptionsChange,
 };
+use overlay_api::{NetworkUpdate, NodeUpdate};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -223,15 +223,15 @@ pub struct NodeChange {
     pub labels_add: Labels,
 }
 
-impl NodeChange {
-    /// Whether the change would leave `node` as it is.
-    pub fn is_applied_to(&self, node: &Node) -> bool {
-        let mut changed = node.clone();
-        self.apply_to(&mut changed, 0);
-        changed == *node
+impl From<NodeUpdate> for NodeChange {
+    fn from(NodeUpdate { availability, labels_rm, labels_add }: NodeUpdate) -> Self {
+        Self { availability, labels_rm, labels_add }
     }
+}
 
-    pub(super) fn apply_to(&self, node: &mut Node, at: u64) {
+impl NodeChange {
+    /// Changes a node. `at` is the time of the request, in seconds since the Unix epoch.
+    pub fn apply_to(&self, node: &mut Node, at: u64) {
         let availability = self.availability.unwrap_or(node.availability);
         if availability == Availability::Drain && node.availability != Availability::Drain {
             node.drained_at = at;

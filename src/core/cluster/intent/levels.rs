@@ -144,6 +144,9 @@ pub(super) fn raise(intent: &mut Intent, level: Level) -> Result<bool, IntentErr
     let cluster = intent.cluster.as_mut().ok_or(IntentError::NotInitialized)?;
     let rises = cluster.level < level;
     cluster.level = cluster.level.max(level);
+    if rises {
+        intent.move_projects_to_table();
+    }
     Ok(rises)
 }
 

@@ -6,6 +6,7 @@ use overlay_api::model::{Level, Node, NodeId, UnderlayFamily};
 
 use super::subnets::underlay_overlap;
 use super::{AdmitNode, Intent, IntentError, NodeChange, TrustError, encryption, levels, services};
+use crate::cluster::projects::compat;
 
 /// The largest number of managers in a cluster. More managers would slow down every change and add little resilience.
 pub const MAX_MANAGERS: usize = 5;
@@ -118,6 +119,7 @@ pub(super) fn delete(intent: &mut Intent, id: NodeId) {
     for grants in intent.grants.values_mut() {
         grants.blocks.retain(|block| block.node != id);
     }
+    intent.project_table.hosts.remove(&id);
     intent.removed.insert(id);
     if let Some(cluster) = &mut intent.cluster {
         cluster.gossip.wanted = true;
@@ -150,10 +152,15 @@ pub(super) fn update(
     change: &NodeChange,
     at: u64,
 ) -> Result<bool, IntentError> {
+    let has_table = intent.level() >= Level::SIXTH;
     let node = intent.nodes.get_mut(&id).ok_or(IntentError::NoSuchNode { node: id })?;
-    let before = node.clone();
+    let (before, table) = (node.clone(), intent.project_table.clone());
     change.apply_to(node, at);
-    Ok(*node != before)
+    if has_table {
+        node.labels.retain(|key, _| !compat::is_of_table(key));
+        intent.project_table.relabel(id, &change.labels_rm, &change.labels_add);
+    }
+    Ok(*node != before || intent.project_table != table)
 }
 
 pub(super) fn set_certificate_issuer(

@@ -20,6 +20,7 @@
 //! | `levels` | the cluster's level, and which one a command needs |
 //! | `limits` | what a node may ask for: its address, a worker's ports and quotas |
 //! | `options` | the options of the whole cluster |
+//! | `projects` | the table of Compose projects at each level |
 //! | `recovery` | what the nodes' replicas add to a backup |
 //! | `history` | whether an intent continues another one |
 //! | `delta` | the difference between two intents |
@@ -45,6 +46,7 @@ mod multicast;
 mod networks;
 mod options;
 mod policies;
+mod projects;
 mod recovery;
 mod services;
 mod state;
@@ -90,6 +92,9 @@ pub use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};
 pub use subnets::warning_of_docker_pool;
 
+use super::projects::ProjectTable;
+use super::typed::TypedMap;
+
 /// Everything that users asked for, as of one version. A copy is cheap, because it shares its objects with the original.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
@@ -101,7 +106,7 @@ pub struct Intent {
     /// The cluster's id, CA certificates and gossip keys; `None` before [`Command::InitCluster`].
     pub cluster: Option<Cluster>,
     /// The nodes that are members of the cluster.
-    pub nodes: SharedMap<NodeId, Node>,
+    pub nodes: TypedMap<NodeId, Node>,
     /// The ids of removed nodes. Such an id cannot become a member again, until its certificates have expired and the
     /// managers [forget](Command::ForgetNodes) it.
     pub removed: BTreeSet<NodeId>,
@@ -117,6 +122,9 @@ pub struct Intent {
     /// The floating addresses.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub floating: SharedMap<Name, FloatingAddress>,
+    /// The Compose projects, from level 6 on. [`Intent::projects`] reads them at any level.
+    #[serde(default, skip_serializing_if = "ProjectTable::is_empty")]
+    pub project_table: ProjectTable,
 }
 
 impl Intent {

@@ -1,12 +1,14 @@
 //! The release of a container that `overlayctl compose` has made, and the releases that are current on a node.
 //!
 //! A deployment leaves only current containers on the hosts that it reaches. So only a node that it could not reach gets a
-//! *mark*: a label that lists the current releases of one service.
+//! *mark*: a list of the current releases of one service.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use overlay_api::model::Labels;
+
+use crate::cluster::projects::HostProjects;
 
 /// The label of a container with the digest of its settings.
 pub const REVISION_LABEL: &str = "overlay.compose.revision";
@@ -14,9 +16,6 @@ pub const REVISION_LABEL: &str = "overlay.compose.revision";
 pub const IMAGE_LABEL: &str = "overlay.compose.image";
 /// The label of an endpoint with its container's [`Release`].
 pub const RELEASE_LABEL: &str = "docker.release";
-
-/// The start of a mark's key. An `overlayctl` of 0.2.0 would take a key below `overlay.compose.` for a project.
-const MARK_PREFIX: &str = "overlay.current.";
 
 /// The longest part of a release, in bytes. The release travels in the record of each endpoint.
 const MAX_PART: usize = 64;
@@ -81,7 +80,7 @@ impl Renewal {
     const WORDS: [(Self, &'static str); 2] = [(Self::Settings, "new-settings"), (Self::Image, "new-image")];
 }
 
-/// The releases of one service that are current on a node. `Display` prints the value of the label.
+/// The releases of one service that are current on a node. `Display` prints the stored text.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mark<'a> {
     /// One for each architecture that is known, and those that a deployment is starting on the node.
@@ -91,19 +90,9 @@ pub struct Mark<'a> {
 }
 
 impl<'a> Mark<'a> {
-    /// The key of the label. The name of a project has no dot.
-    pub fn key(project: &str, service: &str) -> String {
-        format!("{MARK_PREFIX}{project}.{service}")
-    }
-
-    /// The projects and services that have a mark in the labels of a node.
-    pub fn services(labels: &Labels) -> impl Iterator<Item = (&str, &str)> {
-        labels.keys().filter_map(|key| key.strip_prefix(MARK_PREFIX)?.split_once('.'))
-    }
-
-    /// The mark in the labels of a node.
-    pub fn of(labels: &'a Labels, project: &str, service: &str) -> Option<Self> {
-        Self::parse(labels.get(&Self::key(project, service))?)
+    /// The mark of a service on a node.
+    pub fn of(host: &'a HostProjects, project: &str, service: &str) -> Option<Self> {
+        Self::parse(host.projects.get(project)?.current.get(service)?)
     }
 
     /// Unknown words are skipped. A text without any release is no mark, so it outdates nothing.

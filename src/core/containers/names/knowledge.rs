@@ -12,6 +12,7 @@ use crate::cluster::facts::{NodeFact, NodeView, Presence, Report, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::RoundTrips;
 use crate::cluster::typed::{Labelled, TypedMap};
+use crate::projects::ProjectTable;
 
 /// What one node knows about names at one moment.
 #[derive(Debug, Clone)]
@@ -187,6 +188,7 @@ fn names_in(intent: &Intent, networks: &BTreeSet<NetworkId>) -> Intent {
     Intent {
         policies: intent.policies.clone(),
         nodes: intent.nodes.clone(),
+        project_table: ProjectTable { hosts: intent.project_table.hosts.clone(), ..ProjectTable::default() },
         networks: intent.networks.clone(),
         services: services.map(|service| (service.id, service.clone())).collect(),
         ..Intent::default()
@@ -198,6 +200,7 @@ fn names_differ(before: &Intent, after: &Intent, networks: &BTreeSet<NetworkId>)
     let changes = after.services.changes_since(&before.services);
     let mut services = changes.flat_map(|(_, old, new)| [old, new]).flatten();
     (&before.policies, &before.nodes, &before.networks) != (&after.policies, &after.nodes, &after.networks)
+        || before.project_table.hosts != after.project_table.hosts
         || services.any(|service| service.networks.iter().any(|network| networks.contains(network)))
 }
 

@@ -11,7 +11,6 @@ use super::text::list;
 use crate::cluster::facts::{Knock, NodeFact, Path};
 use crate::datapath::tunnel::public_address;
 use crate::membership::ephemeral_timeout;
-use crate::projects::ProjectRecord;
 
 /// The cure for a node whose handshakes WireGuard takes for replays, unless the node has found it by itself.
 pub(super) const AFTER_CLOCK_STEP: &str =
@@ -128,7 +127,7 @@ fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
     let is_behind_nat = |node| examination.intent.nodes[node].nat().is_some();
     let behind_nat = nodes.iter().any(is_behind_nat).then(|| format!(", and {}", allow_tunnel(examination)));
     let intent = examination.intent;
-    let records = ProjectRecord::all(intent.nodes.values());
+    let records = intent.projects().records();
     let has_data = records.values().flat_map(|it| &it.data).any(|it| nodes.contains(&it.node));
     let expires = |node| !has_data && ephemeral_timeout(&intent.nodes[node]).is_some();
     let force = if has_data || nodes.iter().any(|node| intent.is_manager(*node)) { "--force " } else { "" };

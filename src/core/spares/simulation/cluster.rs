@@ -124,7 +124,9 @@ impl Cluster {
             let node = self.intent.nodes.get_mut(&id(n)).unwrap();
             node.availability =
                 if faults.contains(&Fault::Drain(n)) { Availability::Drain } else { Availability::Active };
-            node.labels.extend(host.has_spare.then(|| (Assignment::key(SERVICE), assignment.label())));
+            if host.has_spare {
+                crate::fixtures::assign(node, SERVICE, assignment.clone());
+            }
         }
         for _ in 0..2 * seconds {
             self.now += TICK;
@@ -253,6 +255,7 @@ impl Cluster {
                 .then(|| (SERVICE.to_owned(), agent.election.state()))
                 .into_iter()
                 .collect(),
+            failed: Default::default(),
             asks_for_cover: self.has(Fault::AsksForCover(n)),
             is_docker_down: agent.without_docker >= DOCKER_DOWN,
         };

@@ -71,7 +71,7 @@ pub(crate) enum ClusterCommand {
     ///
     /// Run this on a manager. "overlayctl status" shows the settings that you have changed.
     #[command(after_help = options::UPDATE_EXAMPLES, mut_group(options::GROUP, |flags| flags.required(true)))]
-    Update(options::OptionFlags),
+    Update(options::UpdateArgs),
     /// Replace the certificate authority (CA) of the cluster
     #[command(subcommand, disable_help_subcommand = true)]
     Ca(CaCommand),

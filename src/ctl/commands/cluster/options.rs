@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::{Arg, ArgGroup, ArgMatches, Args, Command, FromArgMatches};
 use overlay_api::http::Extended;
 use overlay_api::model::{AllowedPorts, ClusterOption, ClusterOptions, Level};
-use overlay_api::{ClusterUpdate, Status, routes};
+use overlay_api::{ClusterLevel, ClusterUpdate, Status, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -43,21 +43,35 @@ impl FromArgMatches for OptionFlags {
     }
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    options: OptionFlags,
+    /// Raise the cluster's level; nodes can then no longer go back to a version without it
+    #[arg(long, value_name = "NUMBER", group = GROUP)]
+    level: Option<u8>,
+}
+
 pub(super) const UPDATE_EXAMPLES: &str = "\
 Examples:
   overlayctl cluster update --worker-ports 80,443,8000-8999
   overlayctl cluster update --worker-ports none
-  overlayctl cluster update --worker-ports all";
+  overlayctl cluster update --worker-ports all
+  overlayctl cluster update --level 6";
 
 pub(super) fn update(
     client: &Client,
-    OptionFlags(options): &OptionFlags,
+    UpdateArgs { options: OptionFlags(options), level }: &UpdateArgs,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
     let request = Extended { base: ClusterUpdate::default(), more: options.clone() };
     client.call(routes::UPDATE_CLUSTER.request(&request))?;
     for (ClusterOption { shown_as: (subject, words), .. }, value) in options.given() {
         writeln!(out, "{subject} {words}: {value}")?;
+    }
+    if let Some(level) = level.map(Level) {
+        client.call(routes::RAISE_LEVEL.request(&ClusterLevel { level }))?;
+        writeln!(out, "The cluster has level {level}.")?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use overlay_api::routes;
 use overlay_api::text::list;
-use overlay_deploy::compose::{ComposeContainer, Footprint, Hook, PROJECT_LABEL, Placing};
+use overlay_deploy::compose::{ComposeContainer, Hook, PROJECT_LABEL, Placing, SurveyedHost};
 
 use super::clients::Clients;
 use super::hosts::{DOCKER, Host};
@@ -53,7 +53,7 @@ fn read(
 ) -> Result<Vec<Hook>, Error> {
     let doing = format!("read the {key} of {}", container.name());
     let node = clients.manager.call(routes::INSPECT_NODE.request(host.name.as_str()))?;
-    let folder = Footprint::of(container.label(PROJECT_LABEL), &node.labels).folder;
+    let folder = SurveyedHost::new(container.label(PROJECT_LABEL), node).footprint.folder;
     // Version 0.2.0 has kept the file only for a service that stops before its successor starts.
     let missing =
         |cause: &str| Hook::is_in(container).map_or(Ok(Vec::new()), |_| Err(host.error(&doing, cause)));

@@ -3,10 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use overlay_api::{NodeUpdate, routes};
-use overlay_deploy::compose::{
-    self, ClusterSurvey, ComposeContainer, MarkChange, Project, ServicePlan, SurveyedHost,
-};
+use overlay_core::projects::HostChange;
+use overlay_deploy::compose::{self, ClusterSurvey, ComposeContainer, Project, ServicePlan, SurveyedHost};
 
 use super::hosts::Host;
 use crate::commands::wait::confirm;
@@ -22,7 +20,7 @@ pub(super) fn admit(
     cluster: &ClusterSurvey,
     plan: &ServicePlan<'_>,
 ) -> Result<(), Error> {
-    apply(manager, cluster, compose::marks_before(&project.name, cluster, plan))
+    apply(manager, project, cluster, compose::marks_before(&project.name, cluster, plan))
 }
 
 /// Makes the release of a plan that has succeeded the current one.
@@ -32,7 +30,7 @@ pub(super) fn record(
     cluster: &ClusterSurvey,
     plan: &ServicePlan<'_>,
 ) -> Result<(), Error> {
-    apply(manager, cluster, compose::marks_after(&project.name, cluster, plan))
+    apply(manager, project, cluster, compose::marks_after(&project.name, cluster, plan))
 }
 
 /// Whether a container of `host` is of an earlier release.
@@ -44,26 +42,25 @@ pub(super) fn is_outdated(
 ) -> Result<bool, Error> {
     let has_it =
         |it: &&SurveyedHost| it.name() == host.name && it.containers().iter().any(|it| it.id == container.id);
-    let labels = hosts.iter().find(has_it).map(|it| &it.node.labels);
-    let Some(labels) = labels.filter(|labels| compose::is_marked(labels, project, container)) else {
+    let surveyed = hosts.iter().find(has_it);
+    let Some(surveyed) = surveyed.filter(|surveyed| compose::is_marked(surveyed, project, container)) else {
         return Ok(false);
     };
     let image = host.image(&container.image)?;
     let architecture = image.as_ref().map_or("", |image| image.architecture());
-    Ok(compose::is_outdated(labels, project, container, architecture)
+    Ok(compose::is_outdated(surveyed, project, container, architecture)
         && !compose::is_deployed_elsewhere(hosts, project, container))
 }
 
-fn apply(manager: &Host, cluster: &ClusterSurvey, changes: Vec<MarkChange>) -> Result<(), Error> {
+fn apply(
+    manager: &Host,
+    project: &Project,
+    cluster: &ClusterSurvey,
+    changes: Vec<(usize, HostChange)>,
+) -> Result<(), Error> {
     let mut last = None;
-    for MarkChange { host, key, value } in changes {
-        let mut update = NodeUpdate::default();
-        match value {
-            Some(value) => drop(update.labels_add.insert(key, value)),
-            None => update.labels_rm.push(key),
-        }
-        let node = cluster.hosts[host].node.id.to_string();
-        last = Some(manager.call(routes::UPDATE_NODE.request(&node, &update))?);
+    for (host, change) in changes {
+        last = Some(manager.change_project(&project.name, &cluster.hosts[host], vec![change])?);
     }
     last.map_or(Ok(()), |version| confirm(manager.agent(), version, CONFIRM_TIMEOUT, &mut io::sink()))
 }

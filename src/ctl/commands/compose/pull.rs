@@ -69,9 +69,13 @@ pub(super) fn run(
     });
     let mut errors = Vec::new();
     let mut unbuilt = Vec::new();
-    for (pull, (_, error)) in pulls.iter().zip(outcomes) {
+    for (pull, (pulled, error)) in pulls.iter().zip(outcomes) {
+        pulled.iter().for_each(|(host, image)| cluster.add_digest(*host, pull.image.name, image));
         unbuilt.extend((error.is_some() && pull.image.is_built).then_some(pull.image.name));
         errors.extend(error);
+    }
+    if let Some(lock) = &deployer.lock {
+        lock.record(|record| record.images = cluster.digests)?;
     }
     if !unbuilt.is_empty() {
         warn(

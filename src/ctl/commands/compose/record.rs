@@ -1,7 +1,7 @@
 //! Keeps the project's record, by which the nodes know what should run.
 
-use overlay_api::{NodeUpdate, routes};
-use overlay_core::projects::ProjectRecord;
+use overlay_api::routes;
+use overlay_core::projects::{ProjectRecord, Projects};
 use overlay_deploy::compose::node_of;
 
 use super::hosts::Host;
@@ -14,11 +14,11 @@ pub(super) fn update(
     change: impl FnOnce(&mut ProjectRecord),
 ) -> Result<(), Error> {
     let nodes = Vec::from_iter(manager.call(routes::LIST_NODE_DETAILS.request())?.into_iter().map(node_of));
-    let mut record = ProjectRecord::read(project, &nodes);
+    let projects = Projects::from_labels(&nodes);
+    projects.damage(project).map_or(Ok(()), |damage| Err(Error::Step(damage)))?;
+    let mut record = projects.record(project);
     change(&mut record);
-    for (node, change) in record.store(project, &Vec::from_iter(&nodes), None) {
-        let update =
-            NodeUpdate { availability: None, labels_rm: change.labels_rm, labels_add: change.labels_add };
+    for (node, update) in projects.store(project, record, None) {
         manager.call(routes::UPDATE_NODE.request(&node.to_string(), &update))?;
     }
     Ok(())

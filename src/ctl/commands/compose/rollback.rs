@@ -9,7 +9,7 @@ use overlay_api::routes;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
     ClusterSurvey, ComposeError, EditedFiles, Project, ProjectPlan, ReleasePart, RollbackTarget,
-    SurveyedHost, UpOptions, check_data, follow_data, plan,
+    SurveyedHost, UpOptions, check_data, check_origin, follow_data, plan,
 };
 
 use super::clients::Clients;
@@ -64,7 +64,7 @@ pub(super) fn run(
     let mut hosts = Reporter::show(progress, |_| deployer.logins.survey(name, None))?;
     check_access(&hosts, None, &[])?;
     deployer.logins.warn_if_unknown(name, &hosts, progress)?;
-    let archive = &Reporter::show(progress, |_| Archive::read(&deployer.logins, name, &hosts));
+    let archive = &Reporter::show(progress, |_| Archive::read(&deployer.logins, name, &hosts))?;
     archive.check_complete(&hosts)?;
     let history = match attempt::has_failed(&deployer.manager, name)? {
         true => &archive.history.after_failed_up(),
@@ -76,15 +76,19 @@ pub(super) fn run(
     let mut replays = Vec::new();
     for part in &target.release.parts {
         let source = Source::of_release(source, part.variables.clone());
-        let mut project = part.project().map_err(|error| refusal(&error))?;
-        let notes = follow_data(&mut project, &hosts);
+        let mut project =
+            part.project().and_then(|project| project.settled(&hosts)).map_err(|error| refusal(&error))?;
+        let mut notes = follow_data(&mut project, &hosts);
         let options = UpOptions {
-            services: part.services(),
+            services: part.deployable(history.releases().next().unwrap_or(target.release)),
             removed: removed.clone(),
             recreated: history.recreated(target),
             is_rollback: true,
             ..UpOptions::default()
         };
+        for name in &part.services() - &options.services {
+            notes.push(format!("{name} stays as it is: no host that answers has its unaltered settings"));
+        }
         let mut replay = Replay {
             deployer,
             archive,
@@ -167,6 +171,7 @@ impl Replay<'_> {
             .and_then(|it| check_data(project, cluster, &it))
             .map_err(|it| refusal(&it))?;
         let mut plan = self.deployer.plan(&self.source, project, cluster, options)?;
+        check_origin(self.part, &cluster.hosts, &plan, &options.removed).map_err(Error::Step)?;
         plan.notes.extend(self.notes.iter().cloned());
         self.archive.check_files(cluster, &plan).map(|()| plan)
     }

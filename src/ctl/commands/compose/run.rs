@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use overlay_api::routes;
+use overlay_api::text::list;
 use overlay_deploy::compose::{
     ClusterSurvey, ComposeError, ImageRequest, OneOff, OneOffInput, Project, RUN_LABEL, UpOptions,
 };
@@ -27,6 +28,7 @@ use super::source::Source;
 use super::up::{Deployer, Deployment};
 use crate::client::Client;
 use crate::error::{Error, failure};
+use crate::output::warn;
 use crate::shell::kill_tree;
 use crate::ssh;
 use crate::steps::Reporter;
@@ -127,10 +129,24 @@ pub(super) fn run(
     args.name.iter().try_for_each(|name| OneOff::check_name(project, name)).map_err(Error::Step)?;
 
     let mut deployer = Deployer::open(client, &project.name, true, progress)?;
+    let project = &deployer.settle(source, project.clone(), progress)?;
     let mut options = UpOptions { services, ..UpOptions::default() };
     let mut cluster = deployer.survey(source, project, &options, progress)?;
-    let missing = if args.no_deps { BTreeSet::new() } else { one_off.missing(project, &cluster) };
+    let mut missing = if args.no_deps { BTreeSet::new() } else { one_off.missing(project, &cluster) };
+    let readers = one_off.readers(project, &cluster);
+    missing.extend(readers.iter().cloned());
     options.services = missing.iter().chain(names).cloned().collect();
+    if !readers.is_empty() {
+        let readers = list(&Vec::from_iter(readers), 10);
+        warn(
+            &[format!(
+                "{readers} must see what {} writes, and so runs only on the host of that data from now on",
+                names[0]
+            )],
+            progress,
+        )?;
+        cluster = deployer.survey(source, project, &options, progress)?;
+    }
     let request = ImageRequest { build: args.build, ..ImageRequest::default() };
     deployer.renew(source, project, &mut options, &mut cluster, request, progress)?;
     // A refusal comes before any change.

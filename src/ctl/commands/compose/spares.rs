@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use overlay_api::{NodeUpdate, routes};
+use overlay_core::projects::HostChange;
 use overlay_core::spares::Assignment;
 use overlay_deploy::compose::SurveyedHost;
 
@@ -14,20 +14,16 @@ use crate::error::Error;
 /// How long all nodes may take to know an assignment.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Gives a node an assignment for `PROJECT/SERVICE`, or takes it away. The node need not answer.
+/// Gives a node an assignment for a service, or takes it away. The node need not answer.
 pub(super) fn assign(
     manager: &Host,
+    project: &str,
     host: &SurveyedHost,
     service: &str,
-    assignment: Option<&Assignment>,
+    assignment: Option<Assignment>,
 ) -> Result<(), Error> {
-    let key = Assignment::key(service);
-    let mut update = NodeUpdate::default();
-    match assignment {
-        Some(assignment) => drop(update.labels_add.insert(key, assignment.label())),
-        None => update.labels_rm.push(key),
-    }
-    let version = manager.call(routes::UPDATE_NODE.request(&host.node.id.to_string(), &update))?;
+    let version =
+        manager.change_project(project, host, vec![HostChange::Spare(service.to_owned(), assignment)])?;
     confirm(manager.agent(), version, CONFIRM_TIMEOUT, &mut io::sink())
 }
 
@@ -39,13 +35,10 @@ pub(super) fn reassign(
     change: impl Fn(&str, Assignment) -> Option<Assignment>,
 ) -> Result<(), Error> {
     for host in hosts {
-        for (service, former) in Assignment::all(&host.node.labels) {
-            let Some((_, name)) = service.split_once('/').filter(|(owner, _)| *owner == project) else {
-                continue;
-            };
-            let changed = change(name, former.clone());
+        for (service, former) in host.project(project).spares {
+            let changed = change(&service, former.clone());
             if changed != Some(former) {
-                assign(manager, host, &service, changed.as_ref())?;
+                assign(manager, project, host, &service, changed)?;
             }
         }
     }

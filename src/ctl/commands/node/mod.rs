@@ -12,7 +12,7 @@ use overlay_api::{
     ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity,
     ShutdownPrepared, routes,
 };
-use overlay_core::projects::data_on;
+use overlay_core::projects::{Projects, data_on};
 use overlay_deploy::compose::node_of;
 
 use super::wait::{WaitArgs, wait_for_handover, wait_for_nodes};
@@ -304,7 +304,8 @@ fn warn_of_data(client: &Client, node: &str, progress: &mut dyn Write) -> Result
     // The change has been made, whatever happens here.
     let Ok(node) = client.call(routes::INSPECT_NODE.request(node)) else { return Ok(()) };
     let nodes = client.call(routes::LIST_NODE_DETAILS.request()).unwrap_or_default();
-    let Some(data) = data_on(&Vec::from_iter(nodes.into_iter().map(node_of)), node.row.id) else {
+    let nodes: Vec<_> = nodes.into_iter().map(node_of).collect();
+    let Some(data) = data_on(&Projects::from_labels(&nodes), node.row.id) else {
         return Ok(());
     };
     warn(

@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::Args;
 use overlay_api::model::Node;
 use overlay_api::{NodeRemove, NodeRow, NodeStatus, routes};
-use overlay_core::projects::data_on;
+use overlay_core::projects::{Projects, data_on};
 use overlay_deploy::compose::node_of;
 
 use super::LabelledNode;
@@ -92,7 +92,7 @@ fn reason_to_keep(node: &NodeRow, members: &[Node]) -> Option<String> {
         Some(true) => Some("it still forwards packets, so only its agent is away".to_owned()),
         None => Some("it is not known yet whether it still forwards packets".to_owned()),
         Some(false) if node.manager.is_some() => Some(by_force("it is a manager")),
-        Some(false) => data_on(members, node.id).map(|data| by_force(&data.cause)),
+        Some(false) => data_on(&Projects::from_labels(members), node.id).map(|data| by_force(&data.cause)),
     }
 }
 

@@ -7,15 +7,18 @@ mod attempt;
 mod data;
 mod edits;
 mod release;
+mod settings;
+mod stored;
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::attempt::AttemptLabel;
+pub use self::attempt::Attempt;
 pub use self::data::{check_data, follow_data};
 pub use self::edits::EditedFiles;
 pub use self::release::{KeptImage, Release, ReleasePart};
+pub use self::stored::{StoredHistory, check_origin};
 use super::{ProjectPlan, SurveyedHost};
 
 /// The last two releases of a project.
@@ -47,7 +50,7 @@ pub struct RollbackTarget<'a> {
 impl History {
     /// The newest of the histories that the hosts have, with a serial number that no host exceeds. `found` has `None` for a host
     /// that could not tell. If such a host has a newer one, the history is empty, and that host is returned too.
-    pub fn newest(hosts: &[SurveyedHost], found: &[Option<&Self>]) -> (Self, Option<usize>) {
+    pub(super) fn newest(hosts: &[SurveyedHost], found: &[Option<&Self>]) -> (Self, Option<usize>) {
         let newest = found.iter().flatten().max_by_key(|history| history.serial);
         let serial = newest.map_or(0, |history| history.serial);
         let announced = |host: usize| hosts[host].footprint.history;

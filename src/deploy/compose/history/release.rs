@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use overlay_api::model::NodeId;
 use overlay_core::services::manifest::Strictness;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -35,7 +36,7 @@ pub struct ReleasePart {
     /// When that was, for people.
     pub time: String,
     /// What [`Project::read`] has got.
-    outputs: [String; 2],
+    pub(super) outputs: [String; 2],
     folder: PathBuf,
     /// The fingerprint of each of [`ComposeService::copies`](crate::compose::ComposeService::copies).
     pub copies: BTreeMap<PathBuf, String>,
@@ -45,12 +46,24 @@ pub struct ReleasePart {
     policies: String,
     /// Whether the run was for all services of its file.
     pub(super) is_whole: bool,
-    services: BTreeMap<String, DeployedService>,
+    pub(super) services: BTreeMap<String, DeployedService>,
+    /// Whether the first run of a tool would change its containers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_idle_tools: bool,
+    /// The workers on whose word it rests, if neither a digest nor a trusted host has confirmed it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) vouchers: BTreeSet<NodeId>,
+    /// The [settings](super::settings) of its services, as far as a host has supplied them.
+    #[serde(skip)]
+    pub(super) settings: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-struct DeployedService {
+pub(super) struct DeployedService {
+    /// The digest of its [settings](super::settings).
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) digest: String,
     revision: String,
     /// Sums up where its containers run, which the revision leaves out.
     placement: String,
@@ -161,10 +174,12 @@ impl Release {
 
     /// Whether one of its services has containers, and none of them is of this release.
     pub(super) fn is_displaced(&self, hosts: &[SurveyedHost]) -> bool {
-        self.parts.iter().flat_map(|part| &part.services).any(|(name, service)| {
-            let mut containers = hosts.iter().flat_map(|host| host.containers_of(name)).peekable();
-            containers.peek().is_some() && !containers.any(|container| service.has_made(container))
-        })
+        self.parts.iter().filter(|part| !part.has_idle_tools).flat_map(|part| &part.services).any(
+            |(name, service)| {
+                let mut containers = hosts.iter().flat_map(|host| host.containers_of(name)).peekable();
+                containers.peek().is_some() && !containers.any(|container| service.has_made(container))
+            },
+        )
     }
 
     fn service(&self, name: &str) -> Option<&DeployedService> {
@@ -186,14 +201,14 @@ impl ReleasePart {
         let service =
             |it: &ServicePlan<'_>| (it.service.name.clone(), DeployedService::new(project, cluster, it));
         Self {
-            time: String::new(),
             outputs: project.outputs.clone(),
             folder: project.folder.clone(),
             copies: cluster.copies.clone(),
-            variables: BTreeMap::new(),
             policies: Fingerprint::of(project.document[POLICIES_KEY].clone()),
             is_whole: plan.services.len() == project.services.len(),
             services: plan.services.iter().map(service).collect(),
+            has_idle_tools: project.has_idle_tools,
+            ..Self::default()
         }
     }
 
@@ -203,7 +218,8 @@ impl ReleasePart {
     /// The record is damaged, or has a setting that this version refuses.
     pub fn project(&self) -> Result<Project, ComposeError> {
         let [config, unresolved] = &self.outputs;
-        let mut project = Project::read_as(config, unresolved, &self.folder, Strictness::AsWritten)?;
+        let mut project =
+            Project::read_as(config, unresolved, &self.folder, Strictness::AsWritten, &BTreeSet::new())?;
         for (name, service) in &self.services {
             project.service(name)?;
             service.replicas.map_or(Ok(()), |replicas| project.scale(name, replicas))?;
@@ -214,6 +230,17 @@ impl ReleasePart {
     /// The names of the services that it still stands for.
     pub fn services(&self) -> BTreeSet<String> {
         self.services.keys().cloned().collect()
+    }
+
+    /// The services that a rollback deploys. It leaves out those without settings that the `current` release has in the same way.
+    pub fn deployable(&self, current: &Release) -> BTreeSet<String> {
+        let is_needed = |(name, service): &(&String, &DeployedService)| {
+            self.settings.contains_key(*name)
+                || current
+                    .service(name)
+                    .is_none_or(|now| now.differs_from(service) || now.layout() != service.layout())
+        };
+        self.services.iter().filter(is_needed).map(|(name, _)| name.clone()).collect()
     }
 
     /// The images of those services.
@@ -273,6 +300,7 @@ impl DeployedService {
             items(service.setting(kind)).iter().map(move |it| &project.document[kind][text(&it["source"])])
         });
         Self {
+            digest: String::new(),
             revision: plan.revision.clone(),
             placement: Fingerprint::of(json!(BTreeMap::from_iter(entries(&deploy["placement"])))),
             replicas: match service.deploy.scale {

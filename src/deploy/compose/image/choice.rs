@@ -20,6 +20,8 @@ pub struct Delivery<'a> {
     pub reference: String,
     /// Whether it has come from a registry. A copy does not tell that.
     pub is_pulled: bool,
+    /// The fingerprint that it must have on arrival, if another host supplies it.
+    pub fingerprint: Option<String>,
 }
 
 /// How the user's image compares with the newest one that a host has under the same name.
@@ -173,8 +175,15 @@ impl ImageUse<'_> {
             .find(|image| image.architecture == self.architecture(cluster, host))
     }
 
-    /// The images that the hosts of one architecture have under the name. One of them may have built it for other hosts.
+    /// The hosts' images that may run on a host.
     fn peers<'c>(&self, cluster: &'c ClusterSurvey, host: usize) -> Vec<(usize, &'c Image)> {
+        let mut images = self.on_hosts(cluster, host);
+        self.retain_trusted(cluster, host, &mut images);
+        images
+    }
+
+    /// The images that the hosts of one architecture have under the name. One of them may have built it for other hosts.
+    fn on_hosts<'c>(&self, cluster: &'c ClusterSurvey, host: usize) -> Vec<(usize, &'c Image)> {
         (0..cluster.hosts.len())
             .filter(|other| cluster.architecture(*other) == cluster.architecture(host))
             .filter_map(|other| Some((other, cluster.hosts[other].survey()?.images.get(self.name)?)))
@@ -224,6 +233,10 @@ pub fn deliveries<'a>(
                     let is_pulled = counting.is_some_and(|it| it.origin() == Origin::Pulled);
                     let sibling = counting.and_then(|it| it.sibling_tag(&project.name, image.name));
                     let reference = sibling.unwrap_or_else(|| image.name.to_owned());
+                    let fingerprint = match source {
+                        ImageSource::Copy { from: Holder::Host(_), .. } => counting.map(Image::fingerprint),
+                        _ => None,
+                    };
                     let delivery = Delivery {
                         host,
                         name: image.name,
@@ -231,6 +244,7 @@ pub fn deliveries<'a>(
                         source,
                         reference,
                         is_pulled,
+                        fingerprint,
                     };
                     deliveries.entry((host, image.name)).or_insert(delivery);
                 }
@@ -240,7 +254,7 @@ pub fn deliveries<'a>(
     deliveries.into_values().collect()
 }
 
-/// Names the images that the user has built or loaded, and that a plan leaves aside for newer ones.
+/// Names the built or loaded images that a plan leaves aside: the user's if it is older, and a worker's although it is newer.
 pub fn passed_over(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> BTreeSet<String> {
     let note = |image: ImageUse<'_>, host: usize| {
         let users = image.users(cluster, host).filter(|users| users.origin() != Origin::Pulled)?;
@@ -252,10 +266,23 @@ pub fn passed_over(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPla
         (!newer.is_chosen && newer.fingerprint() != users.fingerprint())
             .then(|| format!("{holder} has a newer {name} than this machine, so that one counts; {way}"))
     };
+    let distrusted = |image: ImageUse<'_>, host: usize| {
+        let (holder, newest) =
+            newest(image.on_hosts(cluster, host)).filter(|(_, it)| it.origin() != Origin::Pulled)?;
+        let is_other = |(_, used): (_, &Image)| {
+            used.fingerprint() != newest.fingerprint() && used.renewed() <= newest.renewed()
+        };
+        let is_ignored = image.peers(cluster, host).iter().all(|(trusted, _)| *trusted != holder);
+        let (name, holder) = (image.name, cluster.hosts[holder].name());
+        (is_ignored && image.counting(cluster, host).is_none_or(is_other)).then(|| {
+format!("the {name} of the worker {holder} counts for no other host; to deploy it, connect to {holder} with -H")
+})
+    };
     let mut notes = BTreeSet::new();
     for service in &plan.services {
         let hosts = service.hosts.iter().filter(|(_, on_host)| on_host.count > 0);
-        notes.extend(hosts.filter_map(|(host, _)| note(project.image_of(service.service), *host)));
+        let image = project.image_of(service.service);
+        notes.extend(hosts.filter_map(|(host, _)| note(image, *host).or_else(|| distrusted(image, *host))));
     }
     notes
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `uses` | which images a service needs, and when its file wants them pulled |
 //! | `choice` | which image a name stands for, and where a host gets it |
+//! | `trust` | whose images may run on other hosts |
 //! | `renewal` | what is pulled and built before a plan |
 //! | `build` | what Compose is told to build for one architecture |
 //! | `layers` | which layers a copy leaves out |
@@ -14,6 +15,7 @@ mod choice;
 mod layers;
 mod renewal;
 mod tags;
+mod trust;
 mod uses;
 
 use std::collections::BTreeSet;
@@ -26,6 +28,8 @@ pub use self::choice::{Delivery, deliveries, passed_over};
 pub use self::layers::ArchiveManifest;
 pub use self::renewal::{ImageRequest, Pull, PullGroup, Renewal};
 pub use self::tags::ImageTags;
+pub use self::trust::is_trusted;
+pub(super) use self::trust::record_images;
 pub use self::uses::{ImageUse, PullPolicy};
 use super::Fingerprint;
 use super::json::{entries, items, tcp_ports, unix_millis};
@@ -100,6 +104,11 @@ impl Image {
     /// Whether it has this name, among others.
     pub fn has_tag(&self, tag: &str) -> bool {
         self.tags().any(|it| it == tag)
+    }
+
+    /// All its names: its tags, and those with a digest.
+    fn references(&self) -> impl Iterator<Item = &str> {
+        self.tags().chain(self.repo_digests.iter().flatten().map(String::as_str))
     }
 
     /// The architecture that it is for, such as `amd64`.

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use super::Image;
 use crate::compose::Fingerprint;
 
 /// The ends of the tags that also say where an image came from.
 const PULLED: &str = ".pulled";
 const BUILT: &str = ".built";
 const BUILT_WITH_ARGUMENTS: &str = ".built-with-arguments";
+const NAMED: &str = ".named-";
 
 /// The tags of one project. The project's name is part of the tag, because not every such name is valid for a repository.
 #[derive(Debug, Clone)]
@@ -40,6 +42,24 @@ impl ImageTags {
     /// The tag that says that the image with this fingerprint was pulled.
     pub fn pulled(&self, fingerprint: &str) -> String {
         self.kept(fingerprint) + PULLED
+    }
+
+    /// The tag that says that a deployment has given the image this name, which the host did not have.
+    pub fn named(&self, fingerprint: &str, name: &str) -> String {
+        format!("{}{NAMED}{}", self.kept(fingerprint), &sum(familiar(name))[..12])
+    }
+
+    /// Whether a tag is one of [`ImageTags::named`].
+    pub fn says_named(tag: &str) -> bool {
+        tag.contains(NAMED)
+    }
+
+    /// The names that the project's deployments have given to an image. There are none while another project keeps it.
+    pub fn given_names<'a>(&self, image: &'a Image) -> Vec<&'a str> {
+        if image.tags().any(|tag| is_ours(tag) && !tag.starts_with(&self.prefix)) {
+            return Vec::new();
+        }
+        image.references().filter(|name| image.has_tag(&self.named(&image.fingerprint(), name))).collect()
     }
 
     /// The tag for the result of `compose build`. It tells the next `up` when that was, and whether the file alone would
@@ -80,6 +100,16 @@ pub(super) fn says_pulled(tag: &str) -> bool {
 
 pub(super) fn says_built_with_arguments(tag: &str) -> bool {
     is_ours(tag) && tag.ends_with(BUILT_WITH_ARGUMENTS)
+}
+
+/// The part of a name that is the same however it is written.
+fn familiar(name: &str) -> &str {
+    let name = name.strip_prefix("docker.io/").unwrap_or(name);
+    let name = name.strip_prefix("library/").unwrap_or(name);
+    match name.split_once('@') {
+        Some((_, digest)) => digest,
+        None => name.trim_end_matches(":latest"),
+    }
 }
 
 fn sum(text: &str) -> String {

@@ -3,7 +3,6 @@
 //!
 //! | module | decides |
 //! |---|---|
-//! | `marks` | how the cluster remembers the copies that do not count |
 //! | `plan` | which services move, and from where |
 //! | `checks` | whether the target can run them as they run now |
 //! | `copies` | which volumes and folders are copied, and whether the target has room for them |
@@ -11,16 +10,16 @@
 //! | `placeholder` | how a new container gets the copies of anonymous volumes |
 //! | `steps` | the order of the steps, and what follows a failure |
 
+use super::{CopyState, MoveMark};
+
 mod checks;
 mod copies;
-mod marks;
 mod placeholder;
 mod plan;
 mod records;
 mod steps;
 
 pub use self::copies::{CopyContent, CopyKind, DataCopy, FreeSpace};
-pub use self::marks::{CopyState, MoveMark};
 pub use self::placeholder::placeholder;
 pub use self::plan::{MovePlan, MoveRequest, plan_move};
 pub use self::records::revive_old_copy;

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use super::{CopyState, DataCopy, MoveMark, MovePlan, MoveStep};
 use crate::compose::survey::is_anonymous;
-use crate::compose::{Absence, Access, ClusterSurvey, ComposeError, Footprint, Project, SurveyedHost};
+use crate::compose::{
+    Absence, Access, ClusterSurvey, ComposeContainer, ComposeError, Footprint, Project, SurveyedHost,
+};
 
 impl MovePlan {
     /// The host whose footprint a step changes, if it changes one.
@@ -54,7 +56,7 @@ impl MovePlan {
             MoveStep::MarkOld => {
                 self.unmark(footprint);
                 footprint.moves.push(mark(CopyState::Old, target, stores(|it| it.is_data)));
-                footprint.note_anonymous(&self.old);
+                footprint.note_anonymous(ComposeContainer::anonymous_volumes_of(&self.old));
                 // A tool, or a service under its former name, has had the same places.
                 for store in stores(|it| it.is_data) {
                     footprint.data.retain(|_, stores| !(stores.remove(&store) && stores.is_empty()));

@@ -3,28 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::compose::json::{section, text};
 use crate::compose::survey::is_anonymous;
-use crate::compose::{ComposeContainer, Footprint, SurveyedHost};
-
-/// An anonymous volume that a service has written to.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct AnonymousVolume {
-    /// The service.
-    pub service: String,
-    /// Its path in the container.
-    pub path: String,
-    /// The name that Docker has made up.
-    pub name: String,
-    /// Whether a later release has succeeded without it. A rollback may need it again.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_left: bool,
-}
+use crate::compose::{AnonymousVolume, ComposeContainer, Footprint, Project, SurveyedHost};
 
 impl ComposeContainer {
+    /// The anonymous volumes of several containers.
+    pub fn anonymous_volumes_of<'a>(containers: impl IntoIterator<Item = &'a Self>) -> Vec<AnonymousVolume> {
+        containers.into_iter().flat_map(Self::anonymous_volumes).collect()
+    }
+
     /// The anonymous volumes that it writes to. They include those of `volumes_from`.
     pub fn anonymous_volumes(&self) -> Vec<AnonymousVolume> {
         let mounts = self.written_mounts().filter(|it| !self.is_of_run() && is_anonymous(&it.name));
@@ -38,42 +28,35 @@ impl ComposeContainer {
     }
 }
 
-impl Footprint {
-    /// Notes the anonymous volumes of containers. Of each of their services, they must be all that the host has.
-    pub fn note_anonymous<'a>(&mut self, containers: impl IntoIterator<Item = &'a ComposeContainer>) {
-        let mounted = Vec::from_iter(containers.into_iter().flat_map(ComposeContainer::anonymous_volumes));
-        self.anonymous
-            .retain(|old| !mounted.iter().any(|it| it.service == old.service && it.path == old.path));
-        self.anonymous.extend(mounted);
-    }
-
-    /// These containers of a service have succeeded, so it no longer needs the volumes that they lack.
-    pub(crate) fn leave_anonymous(&mut self, service: &str, containers: &[ComposeContainer]) {
-        for mut volume in std::mem::take(&mut self.anonymous) {
-            volume.is_left |=
-                volume.service == service && !containers.iter().any(|it| it.mounts_volume(&volume.name));
-            self.anonymous.insert(volume);
-        }
-    }
-
-    /// Whether a service has an anonymous volume here that it has not left, and that no move has marked.
-    pub(crate) fn has_anonymous(&self, service: &str) -> bool {
-        let mut own = self.anonymous.iter().filter(|it| it.service == service);
-        own.any(|it| !it.is_left && self.mark_of_store(&it.name).is_none())
-    }
-
-    /// The service has left the host. Only the old copies of a move may count again.
-    pub(crate) fn forget_anonymous(&mut self, service: &str) {
-        let is_marked = |name: &str| self.moves.iter().any(|mark| mark.stores.contains(name));
-        self.anonymous.retain(|it| it.service != service || is_marked(&it.name));
-    }
-}
-
 impl SurveyedHost {
+    /// The images of this host, each with a path at which its service could get an anonymous volume that it does not mount now.
+    pub fn idle_volume_paths(&self, project: &Project) -> BTreeSet<(String, String)> {
+        let volumes = self.anonymous_volumes();
+        let mut paths = BTreeSet::new();
+        for service in project.services.values() {
+            let Some(image) = self.survey().and_then(|survey| survey.images.get(&service.image)) else {
+                continue;
+            };
+            let mut targets = service.mount_targets();
+            targets.extend(image.volumes().map(|path| path.trim_end_matches('/')));
+            let is_idle = |volume: &&AnonymousVolume| {
+                (volume.service == service.name || !project.has_in_any_profile(&volume.service))
+                    && targets.contains(&volume.path.as_str())
+                    && !self
+                        .containers_of(&service.name)
+                        .any(|container| container.mounts_volume(&volume.name))
+            };
+            paths.extend(
+                volumes.iter().filter(is_idle).map(|volume| (service.image.clone(), volume.path.clone())),
+            );
+        }
+        paths
+    }
+
     /// The anonymous volumes of the project, by its containers and by its footprint.
     pub(crate) fn anonymous_volumes(&self) -> BTreeSet<AnonymousVolume> {
         let mut footprint = Footprint { anonymous: self.footprint.anonymous.clone(), ..Footprint::default() };
-        footprint.note_anonymous(self.containers());
+        footprint.note_anonymous(ComposeContainer::anonymous_volumes_of(self.containers()));
         footprint.anonymous
     }
 }

@@ -11,7 +11,7 @@ mod record;
 
 use std::path::{Path, PathBuf};
 
-pub use self::anonymous::{AnonymousVolume, with_volumes};
+pub use self::anonymous::with_volumes;
 pub use self::record::{HostRecord, RecordState};
 use super::survey::MountPoint;
 use super::{ComposeContainer, HostSurvey, PROJECT_LABEL};

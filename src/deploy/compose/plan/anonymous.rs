@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::doubts::Doubt;
-use super::{Planner, ServicePlan};
+use super::{ImageSource, Planner, ServicePlan};
 use crate::compose::json::{items, text};
 use crate::compose::{AnonymousVolume, ComposeService, Store, SurveyedHost};
 
@@ -20,7 +20,7 @@ impl<'a> Planner<'a> {
         else {
             return Vec::new();
         };
-        let mut had = host.anonymous_volumes();
+        let mut had = Vec::from_iter(host.anonymous_volumes());
         had.retain(|it| {
             it.service == service.name
                 && (paths.contains(it.path.as_str()) || !borrowed.contains(it.path.as_str()))
@@ -28,13 +28,36 @@ impl<'a> Planner<'a> {
                 && !service.stores.contains_key(&Store::Volume(it.name.clone()))
                 && (!it.is_left || survey.volumes.contains(&it.name))
         });
-        let new_paths = Vec::from_iter(paths.iter().filter(|path| had.iter().all(|it| it.path != **path)));
+        let is_mounted = |id: &str| host.containers_of(&service.name).any(|it| it.mounts_volume(id));
+        // A volume that Docker fills from the image is no data, as with `node_modules`. Until the image has arrived, that is unknown.
+        let is_filled = |path: &str| match on_host.image {
+            ImageSource::Present => {
+                survey.has_image_files.get(&(service.image.clone(), path.to_owned())) == Some(&true)
+            }
+            _ => false,
+        };
+        let is_renewed =
+            |it: &mut AnonymousVolume| plan.renews_volumes || !is_mounted(&it.name) && is_filled(&it.path);
+        for AnonymousVolume { name: id, path, .. } in had.extract_if(.., is_renewed) {
+            plan.notes.push(format!(
+                "its volume at {path} on {name} begins with the image's files; the old one stays as {id}"
+            ));
+        }
+        if plan.renews_volumes
+            || on_host.image != ImageSource::Present
+                && had.iter().any(|it| !it.is_left && !is_mounted(&it.name))
+        {
+            return Vec::new();
+        }
+        let new_paths = Vec::from_iter(
+            paths.iter().filter(|path| !is_filled(path) && had.iter().all(|it| it.path != **path)),
+        );
         let mut doubts = Vec::from_iter(new_paths.iter().flat_map(|path| self.elsewhere(plan, index, path)));
         doubts.extend(new_paths.first().and_then(|path| self.bypassed_mount(service, index, path)));
         let mut passed = Vec::new();
         for volume in &had {
             let AnonymousVolume { name: id, path, .. } = volume;
-            let is_mounted = host.containers_of(&service.name).any(|it| it.mounts_volume(id));
+            let is_mounted = is_mounted(id);
             let is_single = on_host.count == 1 && had.iter().filter(|it| it.path == *path).count() == 1;
             let has_content = self.has_content(host, &Store::Volume(id.clone()));
             if paths.contains(path.as_str()) {

@@ -90,6 +90,7 @@ impl<'a> Planner<'a> {
             Some(match container {
                 _ if container.is_spare() => "it is a spare".to_owned(),
                 _ if self.options.force_recreate => "--force-recreate".to_owned(),
+                _ if plan.renews_volumes => "--renew-anon-volumes".to_owned(),
                 _ if container.status() == "created" => "it has never started".to_owned(),
                 _ if container.revision() != plan.revision => "its settings or files have changed".to_owned(),
                 _ if !edits.is_empty() => self.describe_edits(&edits),

@@ -130,7 +130,9 @@ impl<'a> Planner<'a> {
         }
         let is_found = here == Presence::Content;
         if !is_found {
-            doubts.extend(self.former_mount(service, host, store));
+            doubts.extend(
+                self.former_mount(service, host, store).or_else(|| self.abandoned_path(service, store)),
+            );
             // A container mounts a path of its host whether or not this user can look into it.
             let is_mounted_anyway = here == Presence::Hidden && matches!(store, Store::HostPath(_));
             doubts.extend(self.places_on(host, store).into_iter().filter(|_| !is_mounted_anyway));
@@ -262,6 +264,37 @@ impl<'a> Planner<'a> {
             }
         }
         notes
+    }
+
+    /// A path with data of the service that the file no longer has, while it has this new one. A path outside of the project may
+    /// differ only because somebody else deploys, as with `${HOME}`.
+    fn abandoned_path(self, service: &ComposeService, store: &Store) -> Option<Doubt> {
+        let current: Vec<_> = self
+            .project
+            .services
+            .values()
+            .flat_map(|it| &it.data)
+            .map(|it| self.project.describe(it))
+            .collect();
+        let is_abandoned = |path: &&String| {
+            let may_differ = match store {
+                Store::HostPath(_) => path.starts_with(['/', '.']),
+                Store::Folder(_) => path.starts_with('/'),
+                Store::Volume(_) | Store::Network(_) => false,
+            };
+            may_differ && !current.iter().any(|root| Path::new(path).starts_with(root))
+        };
+        self.hosts().find_map(|(_, host)| {
+            let path = host.footprint.data.get(&service.name)?.iter().find(is_abandoned)?;
+            Some(Doubt::Elsewhere {
+                cause: format!(
+                    "it has had {path} on {}, and now has {}",
+                    host.name(),
+                    self.project.describe(store)
+                ),
+                cure: format!("write {path} in the file"),
+            })
+        })
     }
 
     /// A container of plain Compose that has another path of its host where the file has this one, as with `~/data`.

@@ -10,7 +10,7 @@ use overlay_api::text::list;
 use serde::{Deserialize, Serialize};
 
 use super::{DataFolder, Planner, ServicePlan};
-use crate::compose::project::{Source, data_path};
+use crate::compose::project::data_path;
 use crate::compose::{ComposeService, Fingerprint, Store, SurveyedHost};
 
 /// The files that only keep an empty folder in a repository.
@@ -218,7 +218,7 @@ impl<'a> Planner<'a> {
             let sees = |service: &ComposeService| {
                 let is_changed =
                     |path: &Path| changed.iter().any(|file| path_in(origin, file).starts_with(path));
-                service.binds.values().any(|source| matches!(source, Source::Data(path) if is_changed(path)))
+                service.written_paths().any(is_changed)
             };
             if !sees(service) || copied.obstacle(seed, own, self.has_writer(origin)).is_some() {
                 continue;

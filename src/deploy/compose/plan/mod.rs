@@ -46,6 +46,7 @@ use std::time::Duration;
 use overlay_api::NetworkCreate;
 use overlay_api::model::{Name, Network, Policy, Publish, Service};
 use overlay_core::cluster::awaited::by_cause;
+use overlay_core::projects::ImageDigests;
 
 pub use self::changes::{Change, DataFolder, HostPlan};
 pub use self::edits::{Copied, FileSums, FolderEdit, PLACEHOLDERS, Seed, path_in};
@@ -70,6 +71,8 @@ pub struct ClusterSurvey {
     pub policies: Vec<Policy>,
     /// The project's images on the user's machine, by their names.
     pub images: BTreeMap<String, Image>,
+    /// The images that the managers know, and those that this command has brought to hosts.
+    pub digests: ImageDigests,
     /// The fingerprint of each of [`ComposeService::copies`].
     pub copies: BTreeMap<PathBuf, String>,
     /// What the user has at each of [`Project::data_folders`]. A path that is not here gets no edits.
@@ -89,6 +92,8 @@ pub struct UpOptions {
     pub recreated: BTreeSet<String>,
     /// The services that may start although their data may be elsewhere.
     pub start_empty: BTreeSet<String>,
+    /// The services that get new anonymous volumes.
+    pub renew_volumes: BTreeSet<String>,
     /// Whether the plan is for the container of `run`, which the user starts beside all others.
     pub is_one_off: bool,
     /// Whether the plan is for an earlier release, whose file the user cannot correct.
@@ -141,6 +146,8 @@ pub struct ServicePlan<'a> {
     pub takes_data_of: BTreeSet<&'a str>,
     /// Whether another service waits for its end.
     pub is_job: bool,
+    /// Whether its containers are replaced by ones with new anonymous volumes.
+    pub renews_volumes: bool,
     /// How many containers are replaced at once.
     pub parallelism: usize,
     /// The pause after those.
@@ -350,6 +357,7 @@ impl<'a> Planner<'a> {
                 takes_ports_of: BTreeSet::new(),
                 takes_data_of: BTreeSet::new(),
                 is_job,
+                renews_volumes: anonymous.is_some() && self.options.renew_volumes.contains(&service.name),
                 parallelism: service.deploy.parallelism,
                 delay: service.deploy.delay,
                 networks,

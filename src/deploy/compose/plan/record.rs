@@ -2,18 +2,17 @@
 
 use overlay_api::model::NodeId;
 use overlay_core::projects::{DataPlace, Lifetime, ProjectRecord, WantedService};
-use serde_json::Value;
 
 use super::doubts::Doubt;
 use super::{ClusterSurvey, Planner, ProjectPlan, ServicePlan};
+use crate::compose::image::record_images;
 use crate::compose::json::text;
 use crate::compose::project::Scale;
-use crate::compose::render::has_check;
-use crate::compose::{ComposeService, Project};
+use crate::compose::{ComposeService, Project, record_of};
 
 impl<'a> Planner<'a> {
     fn record(self) -> ProjectRecord {
-        ProjectRecord::read(&self.project.name, self.hosts().map(|(_, host)| &host.node))
+        record_of(&self.project.name, &self.cluster.hosts)
     }
 
     /// For how many containers of a service the cluster has had room on hosts that are now lost, drained or removed.
@@ -85,6 +84,8 @@ impl ProjectPlan<'_> {
         has_succeeded: impl Fn(usize) -> bool,
         record: &mut ProjectRecord,
     ) {
+        record.home = project.home().or(record.home.take());
+        record_images(project, cluster, self, &mut record.images);
         // No container is left by which `--remove-orphans` would find these.
         for (_, orphan) in
             record.services.iter_mut().filter(|(name, _)| !project.services.contains_key(*name))
@@ -109,7 +110,7 @@ impl ProjectPlan<'_> {
             }
             let is_new = || cluster.hosts.iter().all(|host| !host.footprint.services.contains(name));
             if has_succeeded(index) || is_new() {
-                record.services.insert(name.clone(), plan.wanted(project, cluster));
+                record.services.insert(name.clone(), plan.wanted(cluster));
             } else if let Some(former) = record.services.get_mut(name) {
                 (former.stopped, former.may_be_stopped) = (false, false);
             }
@@ -118,12 +119,12 @@ impl ProjectPlan<'_> {
 }
 
 impl ServicePlan<'_> {
-    fn wanted(&self, project: &Project, cluster: &ClusterSurvey) -> WantedService {
+    fn wanted(&self, cluster: &ClusterSurvey) -> WantedService {
         let service = self.service;
         let required = service.dependencies.iter().filter(|(_, on)| on.is_required).map(|(name, _)| name);
         let mut wanted = WantedService {
             needs: required.chain(&service.joins).cloned().collect(),
-            lifetime: self.lifetime(project),
+            lifetime: self.lifetime(),
             network: self.networks.first().cloned(),
             front: self.front.as_ref().map(|it| it.name.clone()),
             ..WantedService::default()
@@ -152,16 +153,14 @@ impl ServicePlan<'_> {
         wanted
     }
 
-    /// No agent knows the code with which a container has exited, so the file must tell a server from a job.
-    fn lifetime(&self, project: &Project) -> Lifetime {
+    /// A server also exits with 0 after `docker stop`, so the exit code counts only where the file allows an end.
+    fn lifetime(&self) -> Lifetime {
         let service = self.service;
         let policies =
             [service.setting("restart"), &service.setting("deploy")["restart_policy"]["condition"]];
         let is_server = policies.iter().any(|it| ["always", "unless-stopped", "any"].contains(&text(it)))
-            || ["ports", "expose"].iter().any(|key| !service.setting(key).is_null())
-            || has_check(service.setting("healthcheck"), &Value::Null)
-            || service.spares > 0
-            || project.services.values().any(|it| it.dependencies.contains_key(&service.name));
+            || !service.setting("ports").is_null()
+            || service.spares > 0;
         match (self.is_job, is_server) {
             (true, _) => Lifetime::Job,
             (false, true) => Lifetime::Permanent,

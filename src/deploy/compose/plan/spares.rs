@@ -30,7 +30,7 @@ pub struct SparePlan {
 impl SparePlan {
     /// Takes a service's spare from a host, if that has anything of one. One that does not answer loses only its assignment.
     pub(in crate::compose) fn removal(project: &str, service: &str, host: &SurveyedHost) -> Option<Self> {
-        let is_reassigned = host.node.labels.contains_key(&Assignment::key(&format!("{project}/{service}")));
+        let is_reassigned = host.project(project).spares.contains_key(service);
         let old = Vec::from_iter(host.spares_of(service).cloned());
         let plan = Self { assignment: None, is_reassigned, kept: None, old, image: ImageSource::Present };
         plan.has_changes().then_some(plan)
@@ -122,7 +122,7 @@ impl<'a> Planner<'a> {
                 && can_run_spares(&host.node.version)
                 && (host.survey().is_none() || paths.iter().all(|path| self.has(host, path)))
         });
-        let others = |host: &SurveyedHost| Assignment::all(&host.node.labels).count();
+        let others = |host: &SurveyedHost| host.projects().assignments().count();
         hosts.sort_by_key(|index| {
             (!all[*index].footprint.spares.contains(&service.name), others(&all[*index]))
         });
@@ -150,7 +150,7 @@ impl<'a> Planner<'a> {
         };
         let mut old = Vec::from_iter(host.spares_of(&service.name).cloned());
         let kept = old.iter().position(is_current).map(|place| old.remove(place));
-        let former = Assignment::of(&host.node.labels, &format!("{}/{}", self.project.name, service.name));
+        let former = host.project(&self.project.name).spares.remove(&service.name);
         let is_reassigned = former.as_ref() != Some(assignment);
         Some((
             index,

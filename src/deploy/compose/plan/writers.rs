@@ -11,7 +11,8 @@ use crate::compose::places::Place;
 use crate::compose::project::{Scale, Source};
 use crate::compose::survey::{MountPoint, Presence};
 use crate::compose::{
-    ComposeContainer, ComposeError, ComposeService, HostSurvey, MovePlan, PROJECT_LABEL, Store, SurveyedHost,
+    ComposeContainer, ComposeError, ComposeService, HostSurvey, Image, MovePlan, PROJECT_LABEL, Store,
+    SurveyedHost,
 };
 
 /// The label by which a file says that containers of other projects may write to the data of a service, and its value.
@@ -104,7 +105,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Applications share directories on purpose, so only a container that looks like a second one of the service is refused: one
-    /// with the same place at the same path, or with the same place and any version of the same image.
+    /// with any version of the same image or, at the service's first start there, with a `VOLUME` at the same path.
     fn check_other_writers(
         self,
         plan: &mut ServicePlan<'a>,
@@ -117,9 +118,20 @@ impl<'a> Planner<'a> {
         };
         for container in survey.others.iter().filter(|it| it.may_run() && !self.is_own_tool(it)) {
             let is_twin = |mount: &MountPoint| {
-                let is_alike = mount.destination == written.target
-                    || program(container.image_name()) == program(&service.image);
-                is_alike
+                let has_volume =
+                    |image: &Image| image.volumes().any(|path| path.trim_end_matches('/') == written.target);
+                let is_same_kind = mount.destination == written.target
+                    && container.declares_volume(&mount.destination)
+                    && self
+                        .cluster
+                        .images
+                        .get(&service.image)
+                        .or(survey.images.get(&service.image))
+                        .is_some_and(has_volume)
+                    && !self.is_recorded(host, &written.store);
+                (is_same_kind
+                    || program(container.image_name(), container.label(PROJECT_LABEL))
+                        == program(&service.image, &self.project.name))
                     && (survey.place_of(mount) == written.place
                         || self.may_have_moved(survey, mount, written))
             };
@@ -191,7 +203,7 @@ impl<'a> Planner<'a> {
         self.hosts().filter(|(_, it)| is_remote || it.node.id == host.node.id).any(|(_, host)| {
             let is_job = host.footprint.completed.contains(&service.name);
             let mut own = host.containers_of(&service.name).filter(|it| writes(host, it, &written.place));
-            own.any(|it| it.is_up() || is_job || !other.is_up())
+            own.any(|it| it.is_up() || is_job || !other.is_up() || it.has_run_beside(other))
         })
     }
 
@@ -249,7 +261,8 @@ fn writes(host: &SurveyedHost, container: &ComposeContainer, place: &Place) -> b
     host.survey().is_some_and(|survey| mounts.any(|mount| survey.place_of(mount).overlaps(place)))
 }
 
-/// The name of an image without its registry, its owner and its version.
-fn program(image: &str) -> Option<&str> {
-    image.rsplit('/').next()?.split([':', '@']).next()
+/// The name of an image without its registry, its owner, its version, and the project that has built it.
+fn program<'i>(image: &'i str, project: &str) -> &'i str {
+    let name = image.rsplit('/').next().and_then(|last| last.split([':', '@']).next()).unwrap_or(image);
+    name.strip_prefix(&format!("{project}-")).unwrap_or(name)
 }

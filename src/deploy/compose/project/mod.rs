@@ -11,6 +11,7 @@
 //! | `ports` | which ports are open on all hosts |
 //! | `mounts` | which files are copied, and which are data |
 //! | `profiles` | what the services of inactive profiles write to |
+//! | `settled` | what only the hosts tell: whether those have run, and what `~` stands for |
 //! | `networks` | which networks become the cluster's |
 //! | `policies` | the policies, with the names that they have in the cluster |
 
@@ -25,6 +26,7 @@ mod policies;
 mod ports;
 mod profiles;
 mod service;
+mod settled;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -60,6 +62,12 @@ pub struct Project {
     pub warnings: Vec<String>,
     /// The services of inactive profiles, each with what it writes to.
     pub(super) inactive: BTreeMap<String, BTreeSet<Store>>,
+    /// The stores that are data only because those services write to them.
+    tool_data: BTreeSet<Store>,
+    /// Whether further stores would be data once such a service has run.
+    pub(super) has_idle_tools: bool,
+    /// The bind mounts whose source begins with `~`.
+    home_mounts: Vec<settled::HomeMount>,
     /// The networks by their keys.
     pub(super) networks: BTreeMap<String, ProjectNetwork>,
     /// The policies by the keys that lead to them in the file.
@@ -78,14 +86,16 @@ impl Project {
     /// # Errors
     /// The text is not Compose's, or a setting cannot work on several hosts.
     pub fn read(config: &str, unresolved: &str, folder: &Path) -> Result<Self, ComposeError> {
-        Self::read_as(config, unresolved, folder, Strictness::Strict)
+        Self::read_as(config, unresolved, folder, Strictness::Strict, &BTreeSet::new())
     }
 
+    /// `idle` has the stores that only services would write to which have never run.
     pub(super) fn read_as(
         config: &str,
         unresolved: &str,
         folder: &Path,
         strictness: Strictness,
+        idle: &BTreeSet<Store>,
     ) -> Result<Self, ComposeError> {
         let outputs = [config, unresolved].map(str::to_owned);
         // Compose prints a file that it could read again.
@@ -126,6 +136,9 @@ impl Project {
             services: BTreeMap::new(),
             warnings: Vec::new(),
             inactive: BTreeMap::new(),
+            tool_data: BTreeSet::new(),
+            has_idle_tools: !idle.is_empty(),
+            home_mounts: settled::home_mounts(&document, &unresolved),
             networks,
             policies: Default::default(),
             document,
@@ -141,8 +154,8 @@ impl Project {
             services.insert(name.clone(), ComposeService::read(&project, name, settings, unresolved)?);
         }
         project.inactive = profiles::read(&project, &unresolved);
-        let of_inactive = profiles::read_by_active(&project, &services);
-        mounts::find_data(&mut services, of_inactive);
+        project.tool_data = &profiles::read_by_active(&project, &services) - idle;
+        mounts::find_data(&mut services, project.tool_data.clone(), folder);
         ports::check_unique(&services)?;
         project.services = services;
         let mut warnings = Vec::new();

@@ -194,12 +194,42 @@ pub(super) fn read(project: &Project, service: &mut ComposeService, settings: &V
 
 /// Makes one store of each path that a service writes to and all paths below it. A path of the project that nobody writes to is
 /// no store, because each host can have a copy. `written` has the stores that other services than these write to.
-pub(super) fn find_data(services: &mut BTreeMap<String, ComposeService>, mut written: BTreeSet<Store>) {
+pub(super) fn find_data(
+    services: &mut BTreeMap<String, ComposeService>,
+    mut written: BTreeSet<Store>,
+    project: &Path,
+) {
     let stores = services.values().flat_map(|service| &service.stores);
     written.extend(stores.filter(|(_, writes)| **writes).map(|(store, _)| store.clone()));
     // The order has each path before those below it.
     let root_of = |store: &Store| written.iter().find(|root| root.contains(store));
     for service in services.values_mut() {
+        // A service that mounts the whole project does not make all its secrets data, and one on several hosts cannot share any.
+        let can_share = !service.deploy.is_spread() && service.spares == 0;
+        for path in Vec::from_iter(service.files.keys().cloned()) {
+            let mut kinds = [
+                (Store::Folder(path.clone()), Source::Data(path.clone())),
+                (Store::HostPath(path.clone()), Source::Host(path.clone())),
+            ]
+            .into_iter();
+            let Some((root, source)) = kinds.find_map(|(store, source)| Some((root_of(&store)?, source)))
+            else {
+                continue;
+            };
+            if can_share
+                && !matches!(root, Store::Folder(root) | Store::HostPath(root) if project.starts_with(root))
+                && !root.is_on_every_host()
+            {
+                service.stores.entry(root.clone()).or_default();
+                service.files.remove(&path);
+                service.shared_files.insert(path, source);
+            } else if matches!(source, Source::Data(_)) {
+                service.notes.push(format!(
+                    "it gets your {}, without what containers write to it",
+                    relative(project, &path).display()
+                ));
+            }
+        }
         for (store, writes) in std::mem::take(&mut service.stores) {
             match root_of(&store) {
                 Some(root) => *service.stores.entry(root.clone()).or_default() |= writes,

@@ -1,4 +1,4 @@
-//! What the services of inactive profiles write to. That is data for the services that read it, as if the profile were active:
+//! What the services of inactive profiles write to. Once such a tool has run, that is data for the services that read it:
 //! a web server must see the certificate that a tool renews.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,8 +48,13 @@ pub(super) fn read_by_active(
     let mounts =
         || active.values().flat_map(|it| it.stores.iter().map(move |(store, writes)| (it, store, *writes)));
     let is_data = |root: &&Store| {
-        let mut below = mounts().filter(|(_, store, _)| root.contains(store));
-        !root.contains(&whole)
+        let mut below = mounts().filter(|(_, store, _)| root.contains(store)).peekable();
+        let has_file = active
+            .values()
+            .flat_map(|it| it.files.keys())
+            .any(|file| root.contains(&Store::Folder(file.clone())));
+        (below.peek().is_some() || has_file)
+            && !root.contains(&whole)
             && !root.is_on_every_host()
             && !below.any(|(it, _, writes)| writes || it.deploy.is_spread())
     };

@@ -69,6 +69,8 @@ pub struct ComposeService {
     pub(crate) binds: BTreeMap<String, Source>,
     /// The files of its configs and secrets, with the name of their setting.
     pub(crate) files: BTreeMap<PathBuf, &'static str>,
+    /// The files of its configs and secrets that containers write to. The hosts get no copy of these.
+    pub(crate) shared_files: BTreeMap<PathBuf, Source>,
     /// What works differently than on one host.
     pub(crate) notes: Vec<String>,
     /// What Compose gets of it.
@@ -155,6 +157,7 @@ impl ComposeService {
             anonymous_volume: None,
             binds: BTreeMap::new(),
             files: BTreeMap::new(),
+            shared_files: BTreeMap::new(),
             notes: Vec::new(),
             settings: for_compose(settings),
         };
@@ -317,7 +320,7 @@ impl ComposeService {
 
     /// The paths of the user's machine that it writes to, and that so become data in the project's directory.
     pub fn written_paths(&self) -> impl Iterator<Item = &Path> {
-        self.binds.values().filter_map(|source| match source {
+        self.binds.values().chain(self.shared_files.values()).filter_map(|source| match source {
             Source::Data(path) => Some(path.as_path()),
             Source::Copy(_) | Source::Host(_) => None,
         })

@@ -368,7 +368,10 @@ impl<'a> Rollout<'a> {
         let mut operations = Vec::new();
         for host in Vec::from_iter(self.footprints.keys().copied()) {
             let footprint = footprint_of(self, host);
-            if self.behind.remove(&host) || footprint.label() != self.footprints[&host].label() {
+            let stored = &self.footprints[&host];
+            let has_changed =
+                footprint != *stored && (footprint.is_worth_keeping() || stored.is_worth_keeping());
+            if self.behind.remove(&host) || has_changed {
                 operations.push(Operation::Host(host, HostAction::Record(footprint.clone().into())));
             }
             self.footprints.insert(host, footprint);
@@ -378,7 +381,8 @@ impl<'a> Rollout<'a> {
 
     fn footprint_at_start(&self, host: usize) -> Footprint {
         let mut footprint = self.footprints[&host].clone();
-        footprint.note_anonymous(self.cluster.hosts[host].containers());
+        footprint
+            .note_anonymous(ComposeContainer::anonymous_volumes_of(self.cluster.hosts[host].containers()));
         self.plan.record_start(host, &mut footprint);
         for (plan, listened) in self.plan.services.iter().zip(&self.listened) {
             if plan.hosts.get(&host).is_some_and(|it| it.starts()) {
@@ -394,7 +398,9 @@ impl<'a> Rollout<'a> {
 
     fn footprint_at_end(&self, host: usize) -> Footprint {
         let mut footprint = self.footprints[&host].clone();
-        footprint.note_anonymous(self.created.iter().filter(|((on, _), _)| *on == host).flat_map(|it| it.1));
+        footprint.note_anonymous(ComposeContainer::anonymous_volumes_of(
+            self.created.iter().filter(|((on, _), _)| *on == host).flat_map(|it| it.1),
+        ));
         self.removed.iter().for_each(|service| footprint.remove_containers(service));
         footprint.spares.retain(|service| self.has_failed || !self.orphans.contains(service));
         for (index, (plan, rollout)) in self.plan.services.iter().zip(&self.services).enumerate() {
@@ -406,7 +412,8 @@ impl<'a> Rollout<'a> {
             }
             if rollout.stage.has_succeeded() {
                 if let Some(containers) = self.created.get(&(host, index)) {
-                    footprint.leave_anonymous(name, containers);
+                    footprint
+                        .leave_anonymous(name, |volume| containers.iter().any(|it| it.mounts_volume(volume)));
                 }
                 plan.record_end(host, &mut footprint);
             }

@@ -17,11 +17,14 @@ mod serving;
 mod settings;
 mod spares;
 mod teardown;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use overlay_api::model::{Availability, Node, NodeId};
+use overlay_core::cluster::intent::NodeChange;
+use overlay_core::projects::{HostChange, ProjectRecord, Projects, compat};
 use serde_json::{Value, json};
 
 use super::*;
@@ -249,4 +252,24 @@ fn port(published: u16, target: u16) -> Value {
 
 fn on(host: usize) -> Value {
     json!({"placement": {"constraints": [format!("node.hostname == host-{host}")]}})
+}
+
+impl SurveyedHost {
+    /// Changes what the managers know of shop.
+    fn change(&mut self, change: HostChange) {
+        NodeChange::from(compat::update("shop", [change])).apply_to(&mut self.node, 0);
+    }
+
+    fn store_footprint(&mut self) {
+        self.change(HostChange::Footprint(self.footprint.clone().into(), 1));
+    }
+}
+
+/// Gives the managers the footprints and a record of shop.
+fn store_record(hosts: &mut [SurveyedHost], record: ProjectRecord) {
+    hosts.iter_mut().for_each(SurveyedHost::store_footprint);
+    for (node, update) in Projects::from_labels(hosts.iter().map(|it| &it.node)).store("shop", record, None) {
+        NodeChange::from(update)
+            .apply_to(&mut hosts.iter_mut().find(|it| it.node.id == node).unwrap().node, 0);
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-type Decision = fn(&str, &ClusterSurvey, &ServicePlan<'_>) -> Vec<MarkChange>;
+type Decision = fn(&str, &ClusterSurvey, &ServicePlan<'_>) -> Vec<(usize, HostChange)>;
 
 /// A container of `web` on each host, with the image `one`. The host `arm` has another architecture.
 fn deployed(arm: Option<usize>) -> Stage {
@@ -20,15 +20,13 @@ fn set_image(stage: &mut Stage, n: usize, layer: &str) {
     stage.host(n).images.insert("app".to_owned(), image(layer, json!({})));
 }
 
-fn decide(stage: &Stage, decision: Decision) -> Vec<MarkChange> {
+fn decide(stage: &Stage, decision: Decision) -> Vec<(usize, HostChange)> {
     stage.with_plan(|_, plan| decision("shop", &stage.cluster, &plan.services[0])).unwrap()
 }
 
-fn apply(stage: &mut Stage, changes: Vec<MarkChange>) {
-    for MarkChange { host, key, value } in changes {
-        let labels = &mut stage.cluster.hosts[host].node.labels;
-        labels.remove(&key);
-        labels.extend(value.map(|value| (key, value)));
+fn apply(stage: &mut Stage, changes: Vec<(usize, HostChange)>) {
+    for (host, change) in changes {
+        stage.cluster.hosts[host].change(change);
     }
 }
 
@@ -50,7 +48,7 @@ fn without_third(stage: &mut Stage, work: impl FnOnce(&mut Stage)) {
 fn outdated(stage: &Stage) -> Vec<bool> {
     let host = &stage.cluster.hosts[2];
     let architecture = host.survey().unwrap().engine.image_architecture();
-    host.containers().iter().map(|it| is_outdated(&host.node.labels, "shop", it, architecture)).collect()
+    host.containers().iter().map(|it| is_outdated(host, "shop", it, architecture)).collect()
 }
 
 fn change_settings(stage: &mut Stage) {
@@ -108,11 +106,10 @@ fn a_mark_goes_with_the_containers_of_its_service() {
     without_third(&mut stage, change_settings);
     let obsolete = |stage: &Stage, project| {
         let host = &stage.cluster.hosts[2];
-        obsolete_marks(project, &host.node.labels, &host.footprint)
+        obsolete_marks(project, host, &host.footprint)
     };
     assert!(obsolete(&stage, "shop").is_empty());
-    assert_eq!(Footprint::projects(&stage.cluster.hosts[2].node.labels).count(), 0);
     stage.down();
-    assert_eq!(obsolete(&stage, "shop"), ["overlay.current.shop.web"]);
+    assert_eq!(obsolete(&stage, "shop"), [HostChange::Current("web".into(), None)]);
     assert!(obsolete(&stage, "sho").is_empty());
 }

@@ -146,6 +146,7 @@ fn the_users_own_image_counts_and_otherwise_the_newest() {
             json!({"RepoDigests": [format!("app@{layer}")], "Created": format!("{year}-01-01T00:00:00Z")}),
         )
     };
+    stage.host(2).node.manager = true;
     stage.cluster.images.insert("app".into(), pulled("old", 2024));
     stage.host(2).images.insert("app".into(), pulled("new", 2025));
     let of_host = ImageSource::Copy { from: Holder::Host(1), digest: Some("app@new".into()) };
@@ -197,8 +198,8 @@ fn a_service_comes_back_after_down_and_a_new_one_joins_the_data() {
     let footprints = down.footprints_after(&stage.cluster.hosts, &(0..3).map(|host| (host, &plan)).collect());
     stage.down();
     for (host, footprint) in stage.cluster.hosts.iter_mut().zip(footprints) {
-        let labels = footprint.label().map(|label| (Footprint::key("shop"), label));
-        host.footprint = Footprint::of("shop", &labels.into_iter().collect());
+        host.change(HostChange::Footprint(footprint.into(), 1));
+        host.read_records("shop", "");
     }
     stage.set("worker", "command", json!(["work"]));
     assert_eq!(stage.up(), "db+1@2 web+1@1 worker+1@2");

@@ -1,24 +1,18 @@
 //! What plans write into the project's record, and the data of removed nodes.
 
-use overlay_core::projects::{Lifetime, ProjectRecord};
+use overlay_core::projects::Lifetime;
 
 use super::*;
 
 /// Deploys, and stores the footprints and the record in the nodes' labels.
-fn deploy(stage: &mut Stage) -> ProjectRecord {
-    let read = |stage: &Stage| ProjectRecord::read("shop", stage.cluster.hosts.iter().map(|it| &it.node));
+pub(super) fn deploy(stage: &mut Stage) -> ProjectRecord {
+    let read = |stage: &Stage| record_of("shop", &stage.cluster.hosts);
     let mut record = read(stage);
     stage
         .with_plan(|project, plan| plan.record_wanted(project, &stage.cluster, |_| true, &mut record))
         .unwrap();
     stage.up();
-    let hosts = &mut stage.cluster.hosts;
-    for host in &mut *hosts {
-        host.node.labels.extend(host.footprint.label().map(|label| (Footprint::key("shop"), label)));
-    }
-    for (node, change) in record.store("shop", &Vec::from_iter(hosts.iter().map(|it| &it.node)), None) {
-        hosts.iter_mut().find(|it| it.node.id == node).unwrap().node.labels.extend(change.labels_add);
-    }
+    store_record(&mut stage.cluster.hosts, record);
     read(stage)
 }
 

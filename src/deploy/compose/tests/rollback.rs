@@ -29,6 +29,8 @@ enum Reached {
     End,
 }
 
+const ATTEMPT: Attempt<'_> = Attempt { project: "shop" };
+
 const STEPS: [Reached; 5] =
     [Reached::Lock, Reached::History, Reached::Edits, Reached::Containers, Reached::End];
 
@@ -72,7 +74,7 @@ impl World {
     /// It knows only what the history has. Returns whether that has a release to go to.
     fn roll_back(&mut self, reached: Reached) -> bool {
         let hosts = &self.stage.cluster.hosts;
-        let has_failed = AttemptLabel::of("shop").is_set(hosts);
+        let has_failed = ATTEMPT.is_open(hosts);
         let history = if has_failed { self.history.after_failed_up() } else { self.history.clone() };
         let Some(target) = history.target(hosts) else { return false };
         let part = &target.release.parts[0];
@@ -152,9 +154,8 @@ impl World {
 
     fn label(&mut self, is_wanted: bool) {
         let hosts = &mut self.stage.cluster.hosts;
-        for (host, change) in AttemptLabel::of("shop").changes(hosts, is_wanted) {
-            hosts[host].node.labels.retain(|key, _| !change.labels_rm.contains(key));
-            hosts[host].node.labels.extend(change.labels_add);
+        for (host, change) in ATTEMPT.changes(hosts, is_wanted) {
+            hosts[host].change(change);
         }
     }
 }
@@ -231,11 +232,8 @@ fn an_attempt_lapses_when_an_older_client_deploys_and_goes_with_the_project() {
     let mut world = World::new(&with_files("a=1"));
     world.up(&with_files("a=2"), false, Reached::Lock);
     let hosts = &mut world.stage.cluster.hosts;
-    assert!(AttemptLabel::of("shop").is_set(hosts));
+    assert!(ATTEMPT.is_open(hosts));
     hosts[0].footprint.history += 2;
-    assert!(!AttemptLabel::of("shop").is_set(hosts));
-    assert_eq!(
-        obsolete_marks("shop", &hosts[0].node.labels, &Footprint::default()),
-        ["overlay.attempt.shop"]
-    );
+    assert!(!ATTEMPT.is_open(hosts));
+    assert_eq!(obsolete_marks("shop", &hosts[0], &Footprint::default()), [HostChange::Attempt(None)]);
 }

@@ -292,7 +292,7 @@ fn an_empty_restriction_is_refused_unless_it_is_deployed() {
     let stage = Stage::new(json!({"web": {"labels": {"mine": "", "overlay.allow-from": ""}}}));
     assert!(stage.refusal().starts_with("services.web.labels: the label overlay.allow-from is empty"));
     let as_deployed = overlay_core::services::manifest::Strictness::AsWritten;
-    Project::read_as(&stage.document.to_string(), "", "/p".as_ref(), as_deployed).unwrap();
+    Project::read_as(&stage.document.to_string(), "", "/p".as_ref(), as_deployed, &[].into()).unwrap();
 }
 
 #[test]

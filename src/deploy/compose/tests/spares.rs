@@ -1,6 +1,6 @@
 //! Which services get spares, where, and what those are made from.
 
-use overlay_core::spares::{Assignment, SPARE_LABEL};
+use overlay_core::spares::SPARE_LABEL;
 
 use super::*;
 
@@ -20,9 +20,7 @@ impl Stage {
         let ((spares, revision, note), mut told) = (planned.unwrap(), Vec::new());
         self.up();
         for (index, spare) in spares {
-            let (labels, key) = (&mut self.cluster.hosts[index].node.labels, Assignment::key("shop/web"));
-            labels.remove(&key);
-            labels.extend(spare.assignment.as_ref().map(|it| (key, it.label())));
+            self.cluster.hosts[index].change(HostChange::Spare("web".into(), spare.assignment.clone()));
             told.extend((!spare.old.is_empty()).then(|| format!("-{}", index + 1)));
             told.extend(spare.creates().then(|| format!("+{}", index + 1)));
             if let Access::Answered(survey) = &mut self.cluster.hosts[index].access {
@@ -43,7 +41,10 @@ impl Stage {
     }
 
     fn homes(&self, n: usize) -> Vec<NodeId> {
-        Assignment::of(&self.cluster.hosts[n - 1].node.labels, "shop/web")
+        self.cluster.hosts[n - 1]
+            .project("shop")
+            .spares
+            .remove("web")
             .unwrap_or_default()
             .homes
             .into_keys()
@@ -196,7 +197,7 @@ fn a_service_on_one_host_without_a_spare_is_named() {
     stage.set("proxy", "deploy", json!({"replicas": 2}));
     stage.up_with_spares();
     for host in &mut stage.cluster.hosts {
-        host.node.labels.extend(host.footprint.label().map(|label| (Footprint::key("shop"), label)));
+        host.store_footprint();
     }
     let named = |hosts: &[SurveyedHost]| without_failover(&Vec::from_iter(hosts.iter().map(|it| &it.node)));
     assert_eq!(named(&stage.cluster.hosts), ["shop/db on host-1"]);

@@ -83,8 +83,7 @@ fn the_record_of_0_2_0_needs_the_file() {
     let mut stage = deployed();
     let label =
         r#"{"services":["db","web"],"data":{"db":["shop_data"]},"folder":"/var/lib/overlay-compose/shop"}"#;
-    stage.cluster.hosts[0].footprint =
-        Footprint::of("shop", &[(Footprint::key("shop"), label.into())].into());
+    stage.cluster.hosts[0].footprint = serde_json::from_str(label).unwrap();
     let own = with_volume("shop_data", "shop");
     assert_eq!(fate(&stage, &KnownFile::Missing, 1, &own), Some(Fate::NeedsFile));
     assert_eq!(fate(&stage, &file_of(&stage), 1, &own), Some(Fate::Goes));

@@ -343,6 +343,20 @@ fn a_cluster_of_7b6202d_comes_up_whole() {
     comes_up_at_level_5("7b6202d");
 }
 
+#[test]
+fn a_cluster_of_format_6_comes_up_whole() {
+    Lab::run(Topology::of(4), |lab| {
+        let _tunnels = Tunnel::on_all(lab)?;
+        super::comes_up_whole(lab, "format6", 6)?;
+        let nodes = lab.all_nodes()[3].ctl(&["node", "inspect", "n2", "n3", "-o", "json"])?;
+        ensure!(
+            ["shop_data", "overlay.spare.shop.db", "db:17"].iter().all(|it| nodes.contains(it)),
+            "{nodes}"
+        );
+        Ok(())
+    });
+}
+
 fn comes_up_at_level_5(fixture: &str) {
     Lab::run(Topology::of(4), |lab| {
         let _tunnels = Tunnel::on_all(lab)?;

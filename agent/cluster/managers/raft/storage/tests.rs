@@ -126,6 +126,11 @@ fn entries_of_level_5_keep_their_encoding() {
     is_encoded_as_in("7b6202d");
 }
 
+#[test]
+fn entries_of_level_6_keep_their_encoding() {
+    is_encoded_as_in("format6");
+}
+
 fn is_encoded_as_in(release: &str) {
     let fixture = fixture(release);
     let dir = fixture.path().join("n1/state");

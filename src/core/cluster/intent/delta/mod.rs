@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use self::changes::{MapDelta, SetDelta};
 use super::{Block, Cluster, Grants, Intent, Mark};
+use crate::cluster::projects::{HostProjects, ProjectRecord};
 
 /// The revision of an intent, written `EPOCH.VERSION`. Within a history, intents of the same revision are equal, and
 /// the one with the higher revision is newer. A [`Mark`] identifies the history.
@@ -102,6 +103,10 @@ pub struct IntentDelta {
     policies: MapDelta<Name, Policy>,
     #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
     floating: MapDelta<Name, FloatingAddress>,
+    #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
+    project_records: MapDelta<String, ProjectRecord>,
+    #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
+    project_hosts: MapDelta<NodeId, HostProjects>,
 }
 
 impl IntentDelta {
@@ -124,6 +129,8 @@ impl IntentDelta {
             services: MapDelta::between(&old.services, &new.services),
             policies: MapDelta::between(&old.policies, &new.policies),
             floating: MapDelta::between(&old.floating, &new.floating),
+            project_records: MapDelta::between(&old.project_table.records, &new.project_table.records),
+            project_hosts: MapDelta::between(&old.project_table.hosts, &new.project_table.hosts),
         }
     }
 
@@ -146,7 +153,7 @@ impl IntentDelta {
         if let Some(cluster) = self.cluster {
             intent.cluster = cluster;
         }
-        self.nodes.apply_to(&mut intent.nodes);
+        self.nodes.apply_to_typed(&mut intent.nodes);
         self.removed.apply_to(&mut intent.removed);
         self.networks.apply_to_indexed(&mut intent.networks);
         for id in self.grants_gone {
@@ -158,6 +165,8 @@ impl IntentDelta {
         self.services.apply_to_indexed(&mut intent.services);
         self.policies.apply_to(&mut intent.policies);
         self.floating.apply_to(&mut intent.floating);
+        self.project_records.apply_to(&mut intent.project_table.records);
+        self.project_hosts.apply_to(&mut intent.project_table.hosts);
         Ok(())
     }
 }

@@ -8,14 +8,7 @@ use overlay_api::model::{Labels, Node};
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Sources};
 use crate::cluster::intent::{Intent, Revision};
-
-/// The start of the key that says what a project has on a host.
-const FOOTPRINT_PREFIX: &str = "overlay.compose.";
-
-/// The starts of the keys that belong to a project. Its name follows, and has no dot.
-const PROJECT_PREFIXES: [&str; 3] = [FOOTPRINT_PREFIX, "overlay.project.", "overlay.spare."];
-/// The start of the keys that end by themselves within a minute.
-const BUSY_PREFIX: &str = "overlay.busy.";
+use crate::cluster::projects::compat::{is_of_table, project_of};
 
 /// Gives the nodes the newest labels that two witnesses confirm. For those of projects, the only witness is enough. The others
 /// could let that witness into a network that it was shut out of.
@@ -26,8 +19,7 @@ pub(super) fn recover(intent: &mut Intent, sources: &Sources<'_>, report: &mut R
             recover_part(node, sources, sources.needed(), |key| project_of(key).is_some());
         recovered.extend(changed.iter().filter_map(|key| project_of(key)));
         doubted.extend(unconfirmed.iter().filter_map(|key| project_of(key)));
-        let is_operators = |key: &str| project_of(key).is_none() && !key.starts_with(BUSY_PREFIX);
-        let (changed, unconfirmed) = recover_part(node, sources, CONFIRMED, is_operators);
+        let (changed, unconfirmed) = recover_part(node, sources, CONFIRMED, |key| !is_of_table(key));
         if !changed.is_empty() {
             report.recovered.push(format!("labels of node {}", node.hostname));
         }
@@ -46,7 +38,7 @@ pub(super) fn recover(intent: &mut Intent, sources: &Sources<'_>, report: &mut R
         )
     }));
     for node in sources.best().nodes.values().filter(|node| !intent.nodes.contains_key(&node.id)) {
-        report_projects_of(node, report);
+        report_projects_of(sources.best(), node, report);
     }
 }
 
@@ -57,15 +49,20 @@ fn recover_part(
     needed: usize,
     in_part: fn(&str) -> bool,
 ) -> (Vec<String>, Vec<String>) {
-    let part =
-        |node: &Node| -> Labels { node.labels.clone().into_iter().filter(|(key, _)| in_part(key)).collect() };
+    let part = |labels: Labels| -> Labels { labels.into_iter().filter(|(key, _)| in_part(key)).collect() };
     let statements: Vec<(Revision, Labels, usize)> = sources
         .all()
-        .filter_map(|it| Some((Revision::of(it.intent), part(it.intent.nodes.get(&node.id)?), it.weight)))
+        .filter_map(|it| {
+            Some((
+                Revision::of(it.intent),
+                part(it.intent.labels_for_clients(it.intent.nodes.get(&node.id)?)),
+                it.weight,
+            ))
+        })
         .collect();
     let weight =
         |labels: &Labels| statements.iter().filter(|it| it.1 == *labels).map(|it| it.2).sum::<usize>();
-    let old = part(node);
+    let old = part(node.labels.clone());
     let new = statements.iter().filter(|it| weight(&it.1) >= needed).max().map_or(&old, |it| &it.1);
     node.labels.retain(|key, _| !in_part(key));
     node.labels.extend(new.clone());
@@ -76,14 +73,9 @@ fn recover_part(
 }
 
 /// Names the projects that had containers or data on a node which is no member after the recovery.
-pub(crate) fn report_projects_of(lost: &Node, report: &mut RecoveryReport) {
-    let projects = lost.labels.keys().filter_map(|key| key.strip_prefix(FOOTPRINT_PREFIX));
-    report.unrecovered.extend(projects.map(|project| {
+pub(crate) fn report_projects_of(before: &Intent, lost: &Node, report: &mut RecoveryReport) {
+    report.unrecovered.extend(before.projects_on(lost.id).footprints().map(|(project, _)| {
         let node = lost.display_name();
         format!("what project {project} had on the former node {node}; run `overlayctl compose up` for it")
     }));
-}
-
-fn project_of(key: &str) -> Option<String> {
-    PROJECT_PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix))?.split('.').next().map(str::to_owned)
 }

@@ -51,6 +51,7 @@ pub struct Recovered {
 /// second witness. `now` is in seconds since the Unix epoch.
 pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Recovered {
     let mut intent = Intent { mark: None, ..old.clone() };
+    intent.move_projects_to_labels();
     let witnesses = sources::rank_lost_history_first(old, witnesses);
     let mut report = RecoveryReport::default();
     let mut witnesses: Vec<&Witness> = witnesses.iter().filter(|it| it.is_usable(old, now)).collect();
@@ -68,6 +69,7 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     recover_whole(&mut intent.floating, |it| &it.floating, "floating IPs", &sources, &mut report);
     constraints::raise_level(&mut intent, &sources);
     labels::recover(&mut intent, &sources, &mut report);
+    intent.move_projects_to_table();
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
     if intent.level() > old.level().max(Level::BASE) {

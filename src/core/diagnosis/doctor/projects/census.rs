@@ -12,7 +12,6 @@ use crate::projects::{WantedService, busy};
 use crate::services::backends::{Fitness, fitness};
 use crate::services::outdated::compose_service;
 use crate::services::stand_in::Awaited;
-use crate::spares::Assignment;
 
 /// The endpoints of all projects, by project and service.
 pub(super) struct Census<'a> {
@@ -52,15 +51,15 @@ impl<'a> Census<'a> {
         let none = BTreeMap::new();
         let seen = self.endpoints.get(&(project, name)).unwrap_or(&none);
         // On any other node, containers with these names are another application's.
-        let key = Assignment::key(&format!("{project}/{name}"));
-        let has_spare =
-            |node: &&NodeId| intent.nodes.get(*node).is_some_and(|it| it.labels.contains_key(&key));
+        let key = format!("{project}/{name}");
+        let has_spare = |node: &&NodeId| intent.projects_on(**node).assignment(&key).is_some();
         let mut tally = Tally::default();
         for node in BTreeSet::from_iter(service.homes.keys().chain(seen.keys().filter(has_spare))) {
             let wanted = service.homes.get(node).copied().map_or(0, usize::from);
             let endpoints = seen.get(node).map_or(&[][..], Vec::as_slice);
             let [running, serving] = containers(endpoints);
             let is_docker_down = view.node(*node).is_some_and(|it| it.spares.is_docker_down);
+            let has_failed = view.node(*node).is_some_and(|fact| fact.spares.failed.contains(&key));
             let (running, serving, reason) = match self.absent.get(node) {
                 _ if !intent.nodes.contains_key(node) => (0, 0, "has been removed from the cluster"),
                 Some((Absence::Down, _)) => (0, 0, "is down or cut off"),
@@ -70,6 +69,9 @@ impl<'a> Census<'a> {
                 }
                 _ if is_docker_down && (service.network.is_some() || !endpoints.is_empty()) => {
                     (running, serving, "has lost its Docker")
+                }
+                _ if has_failed && running < wanted && !is_busy && !service.may_be_stopped => {
+                    (running, serving, "has a container of it that has exited with an error")
                 }
                 _ if !must_be_seen => (wanted.max(running), wanted.max(serving), ""),
                 _ if running == 0 => (0, 0, "runs no container of it"),

@@ -18,7 +18,7 @@ use crate::projects::{Lifetime, ProjectRecord, WantedService};
 /// The services that are down come first, and of those the ones that most others need. `causes` are all other findings.
 pub(super) fn findings(examination: &Examination<'_>, absent: &Absent, causes: &[Finding]) -> Vec<Finding> {
     let intent = examination.intent;
-    let records = ProjectRecord::all(intent.nodes.values());
+    let records = intent.projects().records();
     // A node that hears nobody does not know what runs elsewhere.
     if records.is_empty()
         || !examination.is_settled

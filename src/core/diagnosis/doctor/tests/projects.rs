@@ -102,8 +102,8 @@ fn spares_count_and_are_one_finding() {
     change(&mut cluster, "web", |it| *it = wanted(&[(1, 1), (2, 1)]));
     run(&mut cluster, 3, &["web", "worker"]);
     for service in ["shop/web", "shop/worker"] {
-        let label = Assignment { homes: [(node_id(2), 1)].into(), ..Assignment::default() }.label();
-        cluster.intent.nodes.get_mut(&node_id(3)).unwrap().labels.insert(Assignment::key(service), label);
+        let assignment = Assignment { homes: [(node_id(2), 1)].into(), ..Assignment::default() };
+        crate::fixtures::assign(cluster.intent.nodes.get_mut(&node_id(3)).unwrap(), service, assignment);
         let fact = cluster.view.node_view_mut(node_id(3)).fact.as_mut().unwrap();
         fact.spares.states.insert(service.to_owned(), SpareState::Serving);
     }
@@ -162,4 +162,22 @@ fn a_host_that_was_left_out_returns_with_a_second_worker() {
     run(&mut cluster, 1, &["web", "worker"]);
     assert_eq!(cluster.named(), ["replicas_surplus 2"]);
     assert!(cluster.findings()[0].summary.ends_with("2 instead of 1"));
+}
+
+#[test]
+fn a_container_that_may_finish_is_down_only_after_an_exit_with_an_error() {
+    let mut cluster = shop();
+    change(&mut cluster, "worker", |worker| worker.lifetime = Lifetime::MayFinish);
+    run(&mut cluster, 2, &["web", "db"]);
+    assert_eq!(cluster.findings(), []);
+    cluster
+        .view
+        .node_view_mut(node_id(2))
+        .fact
+        .as_mut()
+        .unwrap()
+        .spares
+        .failed
+        .insert("shop/worker".to_owned());
+    assert_eq!(cluster.named(), ["service_down 2"]);
 }

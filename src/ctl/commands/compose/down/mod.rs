@@ -116,7 +116,8 @@ pub(super) fn run(
         // Only the containers lead to the anonymous volumes that no earlier command has recorded.
         steps::try_map(&sites, |site| {
             let mut footprint = site.surveyed.footprint.clone();
-            footprint.note_anonymous(site.plan.containers.iter().copied());
+            footprint
+                .note_anonymous(ComposeContainer::anonymous_volumes_of(site.plan.containers.iter().copied()));
             if footprint == site.surveyed.footprint {
                 return Ok(());
             }

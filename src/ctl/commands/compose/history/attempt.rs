@@ -1,6 +1,6 @@
 //! Remembers that an `up` has not succeeded, so that the `rollback` after it does not take a good release back.
 //!
-//! The cluster has a label for that. Until the command has set it, an empty file on this machine stands in: the login may fail,
+//! The cluster records that. Until the command has told it, an empty file on this machine stands in: the login may fail,
 //! another command may have the lock, and a broken Compose file does not tell the project's name. The file's extension
 //! is the id of a node, so it counts only for that node's cluster. While no node is known, it counts for all clusters.
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use overlay_api::model::NodeId;
 use overlay_api::routes;
-use overlay_deploy::compose::{AttemptLabel, Fingerprint, SurveyedHost};
+use overlay_deploy::compose::{Attempt, Fingerprint, SurveyedHost};
 
 use crate::client::Client;
 use crate::commands::compose::hosts::Host;
@@ -41,17 +41,17 @@ pub(in crate::commands::compose) fn has_failed(manager: &Host, project: &str) ->
         written.is_ok_and(|time| time.elapsed().unwrap_or_default() < NOTE_LIFETIME)
     };
     let hosts = nodes(manager, project)?;
-    Ok(AttemptLabel::of(project).is_set(&hosts) || note_paths(project, &hosts).any(is_recent))
+    Ok(Attempt { project }.is_open(&hosts) || note_paths(project, &hosts).any(is_recent))
 }
 
 /// Tells the cluster that an `up` has begun. That must be repeated when the history gets a new number.
 pub(in crate::commands::compose) fn record(manager: &Host, project: &str) -> Result<(), Error> {
-    set_label(manager, project, true)
+    set(manager, project, true)
 }
 
 /// Tells the cluster that the project runs its current release.
 pub(in crate::commands::compose) fn clear(manager: &Host, project: &str) -> Result<(), Error> {
-    set_label(manager, project, false)
+    set(manager, project, false)
 }
 
 /// Removes this machine's notes, once the cluster knows as much.
@@ -60,14 +60,15 @@ pub(in crate::commands::compose) fn remove_notes(manager: &Host, project: &str) 
         .for_each(|path| drop(fs::remove_file(path)));
 }
 
-fn set_label(manager: &Host, project: &str, is_wanted: bool) -> Result<(), Error> {
+fn set(manager: &Host, project: &str, is_open: bool) -> Result<(), Error> {
     let hosts = nodes(manager, project)?;
-    AttemptLabel::of(project).changes(&hosts, is_wanted).iter().try_for_each(|(host, change)| {
-        manager.call(routes::UPDATE_NODE.request(&hosts[*host].node.id.to_string(), change)).map(drop)
-    })
+    let changes = Attempt { project }.changes(&hosts, is_open);
+    changes
+        .into_iter()
+        .try_for_each(|(host, change)| manager.change_project(project, &hosts[host], vec![change]).map(drop))
 }
 
-/// The label is compared only with what the managers know. After a restore, the hosts have other numbers.
+/// The attempt is compared only with what the managers know. After a restore, the hosts have other numbers.
 fn nodes(manager: &Host, project: &str) -> Result<Vec<SurveyedHost>, Error> {
     let nodes = manager.call(routes::LIST_NODE_DETAILS.request())?;
     Ok(nodes.into_iter().map(|node| SurveyedHost::new(project, node)).collect())

@@ -5,15 +5,22 @@
 //! | `attempt` | remembers that an `up` has not succeeded |
 //! | `shelf` | reads and writes what one host keeps |
 //! | `restore` | puts the files and images of a release back in their places |
+//! | `verify` | checks the files that come from a worker |
 
 pub(super) mod attempt;
 mod restore;
 mod shelf;
+mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Read as _;
 use std::time::SystemTime;
 
-use overlay_deploy::compose::{ClusterSurvey, History, Project, ProjectPlan, ReleasePart, SurveyedHost};
+use overlay_deploy::compose::{
+    ClusterSurvey, History, Project, ProjectPlan, ReleasePart, StoredHistory, SurveyedHost, is_trusted,
+    record_of, sha256,
+};
 use serde_json::{Value, json};
 
 pub(super) use self::restore::Renames;
@@ -36,6 +43,10 @@ pub(super) struct Archive<'a> {
     pub(super) history: History,
     /// A host that could not tell its history, which is newer than the others'.
     ahead: Option<usize>,
+    /// The hosts whose files need no check.
+    trusted: BTreeSet<usize>,
+    /// The secret from which the salts of new digests come.
+    seed: String,
 }
 
 /// What one command writes into the history.
@@ -43,28 +54,37 @@ pub(super) struct Entry<'a> {
     archive: &'a Archive<'a>,
     begun: History,
     done: History,
-    /// The hosts that get it. There are none if all have it already.
-    keepers: Vec<usize>,
+    /// The hosts that get it, each with its two files. There are none if all have it already.
+    keepers: BTreeMap<usize, [StoredHistory; 2]>,
 }
 
 impl<'a> Archive<'a> {
     /// Asks the hosts that have answered.
-    pub(super) fn read(logins: &'a Logins<'a>, project: &'a str, hosts: &[SurveyedHost]) -> Self {
+    pub(super) fn read(
+        logins: &'a Logins<'a>,
+        project: &'a str,
+        hosts: &[SurveyedHost],
+    ) -> Result<Self, Error> {
+        let mut random = [0; 32];
+        File::open("/dev/urandom")?.read_exact(&mut random)?;
+        let seed = sha256(random);
         let shelves = steps::map(&Vec::from_iter(hosts.iter().enumerate()), |(index, host)| {
             let survey = host.survey().ok_or("it does not answer")?;
             let shelf = logins.host(*index).and_then(|login| Shelf::read(&login, &survey.folder));
             shelf.map_err(|error| error.to_string())
         });
         let found = Vec::from_iter(shelves.iter().map(|shelf| shelf.as_ref().ok()?.history.as_ref()));
-        let (history, ahead) = History::newest(hosts, &found);
-        Self { logins, project, shelves, history, ahead }
+        let (history, ahead) = History::gather(project, hosts, &found, &seed);
+        let trusted = (0..hosts.len()).filter(|host| is_trusted(hosts, *host)).collect();
+        Ok(Self { logins, project, shelves, history, ahead, trusted, seed })
     }
 
     /// Fails if the newest history is on a host that could not tell it.
     pub(super) fn check_complete(&self, hosts: &[SurveyedHost]) -> Result<(), Error> {
         let Some(index) = self.ahead else { return Ok(()) };
         let name = hosts[index].name();
-        let cause = self.shelves[index].as_ref().err().map_or("its record is damaged", String::as_str);
+        let cause =
+            self.shelves[index].as_ref().err().map_or("its record is damaged or altered", String::as_str);
         let cure =
             if self.shelves[index].is_err() { format!("bring {name} back, or ") } else { String::new() };
         Err(failure(
@@ -76,23 +96,55 @@ impl<'a> Archive<'a> {
     /// Prepares the histories of a command with these plans. All hosts get them that the project has used, or will use.
     pub(super) fn entry(
         &'a self,
-        [begun, done]: [History; 2],
+        histories: [History; 2],
         hosts: &[SurveyedHost],
         plans: &[&ProjectPlan<'_>],
     ) -> Entry<'a> {
-        let planned = plans.iter().flat_map(|plan| &plan.services).flat_map(|service| service.hosts.keys());
+        let planned = plans
+            .iter()
+            .flat_map(|plan| &plan.services)
+            .flat_map(|service| service.hosts.keys().chain(service.spares.keys()));
         let planned = BTreeSet::from_iter(planned);
         let stored = |host: &usize| self.shelves[*host].as_ref().ok()?.history.as_ref();
         let is_keeper = |host: &usize| {
             let is_used = planned.contains(host) || !hosts[*host].footprint.is_empty();
-            hosts[*host].survey().is_some() && (is_used || stored(host).is_some_and(|it| it.serial > 0))
+            hosts[*host].survey().is_some() && (is_used || stored(host).is_some_and(|it| !it.is_empty()))
         };
-        let mut keepers = Vec::from_iter((0..hosts.len()).filter(is_keeper));
-        let has_it = |host: &usize| stored(host).is_some_and(|it| it.says_the_same(&done));
+        let [begun, done] = histories.map(|history| history.sealed(&self.seed));
+        let file =
+            |history: &History, host: usize| history.for_host(hosts, host, stored(&host), plans, &self.seed);
+        let mut keepers: BTreeMap<_, _> = (0..hosts.len())
+            .filter(is_keeper)
+            .map(|host| (host, [file(&begun, host), file(&done, host)]))
+            .collect();
+        let digests = record_of(self.project, hosts).histories;
+        let has_it = |(host, [_, wanted]): (&usize, &[StoredHistory; 2])| {
+            stored(host).is_some_and(|it| {
+                it.says_the_same(wanted) && digests.values().any(|digest| *digest == it.digest())
+            })
+        };
         if begun.says_the_same(&done) && keepers.iter().all(has_it) {
             keepers.clear();
         }
         Entry { archive: self, begun, done, keepers }
+    }
+
+    /// Lets the settings of services follow their move. The history stays the same.
+    pub(super) fn hand_over(
+        &self,
+        hosts: &[SurveyedHost],
+        plan: &ProjectPlan<'_>,
+        lock: &ProjectLock,
+        reporter: &Reporter,
+    ) -> Result<(), Error> {
+        if !self.history.has_release() {
+            return Ok(());
+        }
+        let entry = self.entry([self.history.clone(), self.history.clone()], hosts, &[plan]);
+        entry.record_digests(lock)?;
+        entry
+            .on_keepers(lock, reporter, |index, host, shelf| shelf.write(host, &entry.keepers[&index][1]))
+            .map(drop)
     }
 
     fn shelf(&self, host: usize) -> Result<&Shelf, Error> {
@@ -110,7 +162,22 @@ impl Entry<'_> {
         hosts: &mut [SurveyedHost],
         reporter: &Reporter,
     ) -> Result<(), Error> {
-        let written = self.on_keepers(lock, reporter, |_, host, shelf| shelf.write(host, &self.begun))?;
+        if !self.keepers.is_empty() {
+            // The command may end before a host has the new history.
+            lock.record(|record| {
+                record.histories.retain(|_, digest| {
+                    self.archive
+                        .shelves
+                        .iter()
+                        .flatten()
+                        .flat_map(|shelf| &shelf.history)
+                        .any(|file| file.digest() == *digest)
+                });
+                record.histories.insert(self.begun.serial, self.begun.digest());
+            })?;
+        }
+        let written = self
+            .on_keepers(lock, reporter, |index, host, shelf| shelf.write(host, &self.keepers[&index][0]))?;
         written.iter().for_each(|index| hosts[*index].footprint.history = self.begun.serial);
         // The rollout writes the label of a host that has none yet.
         let labelled =
@@ -129,15 +196,25 @@ impl Entry<'_> {
         reporter: &Reporter,
     ) -> Result<(), Error> {
         let project = self.archive.project;
+        self.record_digests(lock)?;
         self.on_keepers(lock, reporter, |index, host, shelf| {
             let named = hosts[index].survey().into_iter().flat_map(|survey| survey.images.values());
-            shelf.write(host, &self.done)?;
+            shelf.write(host, &self.keepers[&index][1])?;
             shelf.stock(host, project, &self.done, &Vec::from_iter(named))
         })?;
         if let Err(error) = attempt::clear(manager, project) {
             reporter.warn(format!("{error}; the next rollback may stay at this release"));
         }
         Ok(())
+    }
+
+    fn record_digests(&self, lock: &ProjectLock) -> Result<(), Error> {
+        if self.keepers.is_empty() {
+            return Ok(());
+        }
+        lock.record(|record| {
+            record.histories = [&self.begun, &self.done].map(|it| (it.serial, it.digest())).into()
+        })
     }
 
     /// Returns the hosts on which the work has succeeded. A full disk must not stop the deployment that mends it.
@@ -150,7 +227,7 @@ impl Entry<'_> {
         if !self.keepers.is_empty() {
             lock.check()?;
         }
-        let succeeded = steps::map(&self.keepers, |index| {
+        let succeeded = steps::map(&Vec::from_iter(self.keepers.keys().copied()), |index| {
             let host = self.archive.logins.host(*index);
             let result = host.and_then(|host| work(*index, &host, self.archive.shelf(*index)?));
             result

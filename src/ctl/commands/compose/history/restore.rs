@@ -40,7 +40,12 @@ impl Archive<'_> {
             let tag = ImageTags::of(self.project).kept(&kept.fingerprint);
             let found = steps::try_map(&hosts, |host| match named(*host) {
                 Some(image) => Ok(Some((*host, image, false))),
-                None => Ok(self.logins.host(*host)?.image(&tag)?.map(|image| (*host, image, true))),
+                None => Ok(self
+                    .logins
+                    .host(*host)?
+                    .image(&tag)?
+                    .filter(|image| image.fingerprint() == kept.fingerprint)
+                    .map(|image| (*host, image, true))),
             })?;
             let mut found = Vec::from_iter(found.into_iter().flatten());
             if let Some(first) = hosts.first().filter(|_| found.is_empty()) {
@@ -65,6 +70,9 @@ impl Archive<'_> {
         let store = ImageStore { host: &host, project: self.project };
         let pulled = store.pull(digest, &kept.name, kept.platform.as_deref(), reporter);
         let image = pulled.map_err(|error| failure(format!("{lost}, and {error}"), HINT))?;
+        if image.fingerprint() != kept.fingerprint {
+            return Err(failure(format!("{lost}, and {digest} is another one"), HINT));
+        }
         store.keep(&image).map(|()| image)
     }
 
@@ -126,7 +134,7 @@ impl Archive<'_> {
         let host = self.logins.host(index)?;
         let holder = self.logins.host(from)?;
         reporter.say(&host.name, format!("copying the release's files from {}", holder.name));
-        self.shelf(index)?.fetch(&host, copy, self.shelf(from)?, &holder)
+        self.shelf(index)?.fetch(&host, copy, self.shelf(from)?, &holder, self.trusted.contains(&from))
     }
 
     fn holder(&self, copy: &str) -> Option<usize> {

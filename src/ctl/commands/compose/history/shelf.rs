@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use overlay_deploy::compose::{History, Image, ImageTags, Placing};
+use overlay_deploy::compose::{History, Image, ImageTags, Placing, StoredHistory};
 
+use super::verify::verified;
 use crate::commands::compose::hosts::{Host, ImageStore};
-use crate::error::Error;
+use crate::error::{Error, failure};
 
 const SCRIPT: &str = concat!(include_str!("../up/sums.sh"), include_str!("shelf.sh"));
 
@@ -18,7 +19,7 @@ pub(in crate::commands::compose) const KEPT_FILES: &str = "releases/files";
 pub(super) struct Shelf {
     folder: String,
     /// An empty one if the host has none, and `None` if it is damaged. The next `up` replaces that.
-    pub(super) history: Option<History>,
+    pub(super) history: Option<StoredHistory>,
     /// The fingerprints of the copies that the host keeps for releases.
     pub(super) copies: BTreeSet<String>,
 }
@@ -31,12 +32,12 @@ impl Shelf {
             output.lines().next().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
         let history = match output.split_once('\n') {
             Some((_, json)) => serde_json::from_str(json).ok(),
-            None => Some(History::default()),
+            None => Some(StoredHistory::default()),
         };
         Ok(Self { folder, history, copies })
     }
 
-    pub(super) fn write(&self, host: &Host, history: &History) -> Result<(), Error> {
+    pub(super) fn write(&self, host: &Host, history: &StoredHistory) -> Result<(), Error> {
         let doing = "record the release";
         let json = serde_json::to_string(history).map_err(|error| host.error(doing, &error.to_string()))?;
         let words = ["record", &self.folder, &json.len().to_string()];
@@ -67,7 +68,7 @@ impl Shelf {
             .filter(|image| current.contains(&image.fingerprint()))
             .try_for_each(|image| store.keep(image))?;
         needed.extend(named.iter().map(|image| image.fingerprint()));
-        untag(host, &ImageTags::of(project).unneeded(&tags(host)?, &needed))?;
+        remove_images(host, project, ImageTags::of(project).unneeded(&tags(host)?, &needed))?;
 
         let copies = parts().flat_map(|part| part.copies.values()).map(String::as_str);
         let edited = history.releases().flat_map(|release| release.edited.contents());
@@ -89,17 +90,37 @@ impl Shelf {
             .is_empty())
     }
 
-    /// Gets a copy from the shelf of another host.
-    pub(super) fn fetch(&self, host: &Host, copy: &str, from: &Self, holder: &Host) -> Result<(), Error> {
+    /// Gets a copy from the shelf of another host. Unless that `is_trusted`, the copy must match its name.
+    pub(super) fn fetch(
+        &self,
+        host: &Host,
+        copy: &str,
+        from: &Self,
+        holder: &Host,
+        is_trusted: bool,
+    ) -> Result<(), Error> {
         let doing = format!("get the release's files from {}", holder.name);
+        let altered = || {
+            failure(
+                format!("the release's files on {} have been altered", holder.name),
+                "run `overlayctl compose up` with the sources of that release",
+            )
+        };
         let mut fed = Ok(String::new());
         let send = ["send", &from.folder, copy];
         let sent =
             holder.files(&from.folder).stream("read the release's files", SCRIPT, &send, &mut |archive| {
                 let words = ["receive", &self.folder];
-                fed = host
-                    .files(&self.folder)
-                    .create(&doing, SCRIPT, &words, &mut |input| io::copy(archive, input).map(drop));
+                let receive = |archive: &mut dyn io::Read| {
+                    host.files(&self.folder)
+                        .create(&doing, SCRIPT, &words, &mut |input| io::copy(archive, input).map(drop))
+                };
+                fed = match is_trusted {
+                    true => receive(archive),
+                    false => verified(archive, copy)?
+                        .ok_or_else(altered)
+                        .and_then(|archive| receive(&mut &archive[..])),
+                };
                 Ok(())
             });
         fed.and(sent)?;
@@ -121,6 +142,22 @@ pub(in crate::commands::compose) fn forget(host: &Host, project: &str, folder: &
 fn tags(host: &Host) -> Result<String, Error> {
     let script = "docker image ls --format '{{.Repository}}:{{.Tag}}' -- \"$1\"";
     host.script("list the images", script, &[ImageTags::REPOSITORY])
+}
+
+/// Takes tags from images, with the names that deployments have given to these. An image with a container keeps its names for now.
+fn remove_images(host: &Host, project: &str, tags: Vec<&str>) -> Result<(), Error> {
+    let (marks, others): (Vec<_>, Vec<_>) = tags.into_iter().partition(|tag| ImageTags::says_named(tag));
+    untag(host, &others)?;
+    for mark in marks {
+        let Some(image) = host.image(mark)? else { continue };
+        if host
+            .run("list the containers", &["docker", "ps", "-aq", "-f", &format!("ancestor={}", image.id)])?
+            .is_empty()
+        {
+            untag(host, &[ImageTags::of(project).given_names(&image), vec![mark]].concat())?;
+        }
+    }
+    Ok(())
 }
 
 /// Docker refuses to take the last tag from an image that a container has. That tag goes at a later time.

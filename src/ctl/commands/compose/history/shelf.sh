@@ -47,7 +47,7 @@ unpack() {
 
 # send FOLDER NAME: prints a kept copy as an archive.
 send() {
-    tar -c --numeric-owner -C "$1/releases/files" -f - -- "$2"
+    tar -c --numeric-owner --hard-dereference -C "$1/releases/files" -f - -- "$2"
 }
 
 # receive FOLDER: unpacks such an archive. Only the sender knows whether it was whole.

@@ -209,6 +209,10 @@ impl Host {
                     let user = session.as_ref().and_then(|it| it.destination().user.as_deref());
                     format!("run `usermod -aG docker {}` as root on {}", user.unwrap_or("USER"), self.name)
                 }
+_ if cause.to_lowercase().contains("no space left on device") => format!(
+"free 20 MB on {}, plus the size of what it is to receive, and run the command again. `df -h` shows the full disk; \
+                     `docker builder prune` and `journalctl --vacuum-size=20M` touch no container's data",
+self.name),
                 Some(session) if cause.contains("docker.sock") || cause.contains("not found") => {
                     format!("check that `{} docker ps` works", session.destination().login_command())
                 }

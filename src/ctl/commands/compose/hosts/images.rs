@@ -75,11 +75,41 @@ impl ImageStore<'_> {
         reference: &str,
         name: &str,
         platform: Option<&str>,
+        fingerprint: Option<&str>,
         reporter: &Reporter,
     ) -> Result<Image, Error> {
-        let image = self.pull(reference, name, platform, reporter)?;
-        self.tag(&image.id, name)?;
-        self.arrived(name)
+        self.bring(name, fingerprint, || self.tag(&self.pull(reference, name, platform, reporter)?.id, name))
+    }
+
+    /// Lets `transfer` put an image under a name. If that lacks the expected fingerprint, the name gets its former meaning back.
+    pub(crate) fn bring(
+        &self,
+        name: &str,
+        fingerprint: Option<&str>,
+        transfer: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<Image, Error> {
+        let former = self.host.image(name)?;
+        transfer()?;
+        let image = self.arrived(name)?;
+        if fingerprint.is_some_and(|expected| expected != image.fingerprint()) {
+            match former {
+                Some(former) => self.tag(&former.id, name)?,
+                None => _ = self.host.run("remove an image", &["docker", "rmi", "--", name])?,
+            }
+            let cause = format!(
+                "{}: the {name} that has arrived is not the one that its source has shown",
+                self.host.name
+            );
+            return Err(failure(
+                cause,
+                "build, pull or load the image on this machine, and run the command again",
+            ));
+        }
+        let tags = ImageTags::of(self.project);
+        if former.is_none_or(|former| former.has_tag(&tags.named(&former.fingerprint(), name))) {
+            self.tag(&image.id, &tags.named(&image.fingerprint(), name))?;
+        }
+        Ok(image)
     }
 
     pub(crate) fn arrived(&self, name: &str) -> Result<Image, Error> {

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use overlay_deploy::compose::{
-    ComposeContainer, FOLDER_LABEL, Footprint, HostSurvey, PLACEHOLDERS, PROJECT_LABEL, Project,
+    Access, ComposeContainer, FOLDER_LABEL, Footprint, HostSurvey, PLACEHOLDERS, PROJECT_LABEL, Project,
+    SurveyedHost,
 };
 use serde_json::{Value, json};
 
@@ -98,6 +99,21 @@ pub(super) fn look(
         survey.others = all_containers(host)?.into_iter().filter(|it| !is_own(&it.id)).collect();
     }
     follow_links(host, project, survey)
+}
+
+/// Finds out whether the host's images have files where their services have had anonymous volumes.
+pub(in crate::commands::compose) fn look_into_images(
+    host: &Host,
+    project: &Project,
+    surveyed: &mut SurveyedHost,
+) -> Result<(), Error> {
+    let paths = surveyed.idle_volume_paths(project);
+    let Access::Answered(survey) = &mut surveyed.access else { return Ok(()) };
+    for (image, path) in paths {
+        let file = host.script(&format!("look into {image}"), SCRIPT, &["image_files", &image, &path])?;
+        survey.has_image_files.insert((image, path), !file.is_empty());
+    }
+    Ok(())
 }
 
 /// Two paths may be one place. Of the containers' mounts, only those in the directories of projects are followed, because any

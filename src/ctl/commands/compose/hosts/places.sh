@@ -38,6 +38,14 @@ look() {
     done
 }
 
+# image_files IMAGE PATH: prints the first file that a new volume at PATH would get from the image. The container never starts.
+# Empty and hidden files do not count: they are placeholders, or what each home directory has.
+image_files() {
+    id=$(docker create --pull never --network none --label overlay.compose.files=true --entrypoint none --volume "$2" -- "$1")
+    trap 'docker rm --volumes "$id" >/dev/null' EXIT
+    docker cp --follow-link "$id:$2" - | tar -tv | awk '$1 ~ /^-/ && $3 > 0 && $0 !~ /\/\.[^\/]*$/ { print; exit }'
+}
+
 # is_missing PATH: succeeds if the path is known not to exist.
 is_missing() {
     case $(LC_ALL=C stat -L "$1" 2>&1) in *'No such file'* | *'Not a directory'*) ;; *) false ;; esac

@@ -1,9 +1,10 @@
-//! Stores what a project has on a host: in the labels of its node, and in a file of the host.
+//! Stores what a project has on a host: with the managers, and in a file of the host.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use overlay_api::{NodeUpdate, routes};
+use overlay_api::{IntentVersion, routes};
+use overlay_core::projects::{HostChange, compat};
 use overlay_deploy::compose::{Footprint, HostRecord, SurveyedHost, obsolete_marks};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -30,8 +31,20 @@ fn path(project: &str) -> String {
     format!("{BASE}/{project}.json")
 }
 
+impl Host {
+    /// Lets this manager change what the cluster knows of a project on a host, which need not answer.
+    pub(crate) fn change_project(
+        &self,
+        project: &str,
+        host: &SurveyedHost,
+        changes: Vec<HostChange>,
+    ) -> Result<IntentVersion, Error> {
+        self.call(routes::UPDATE_NODE.request(&host.node.id.to_string(), &compat::update(project, changes)))
+    }
+}
+
 impl Logins<'_> {
-    /// Stores a footprint. The label is enough to go on, since a full disk must not stop the move that mends it.
+    /// Stores a footprint. The managers' copy is enough to go on, since a full disk must not stop the move that mends it.
     pub(crate) fn record(
         &self,
         manager: &Host,
@@ -44,14 +57,9 @@ impl Logins<'_> {
             return Err(Error::Step(damage.clone()));
         }
         let record = HostRecord { serial: next_serial(host.record.serial), footprint: footprint.clone() };
-        let keys = [Footprint::key(project), HostRecord::serial_key(project)];
-        let mut change = NodeUpdate::default();
-        match footprint.label() {
-            Some(label) => change.labels_add.extend(keys.into_iter().zip([label, record.serial.to_string()])),
-            None => change.labels_rm.extend(keys),
-        }
-        change.labels_rm.extend(obsolete_marks(project, &host.node.labels, footprint));
-        manager.call(routes::UPDATE_NODE.request(&host.node.id.to_string(), &change))?;
+        let mut changes = obsolete_marks(project, host, footprint);
+        changes.push(HostChange::Footprint(footprint.clone().into(), record.serial));
+        manager.change_project(project, host, changes)?;
         if let Err(error) = self.store(project, host, &record) {
             reporter.warn(format!(
                 "{error}; until the next `overlayctl compose up`, only the managers know what {project} has on {}",

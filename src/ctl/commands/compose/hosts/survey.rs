@@ -64,7 +64,10 @@ impl Logins<'_> {
     /// of plain Compose.
     pub(crate) fn find(&self, name: &str) -> Result<Vec<SurveyedHost>, Error> {
         let mut hosts = self.ask_relevant(name, None)?;
-        let is_recorded = self.nodes.iter().any(|node| !Footprint::of(name, &node.labels).is_empty());
+        let is_recorded = hosts
+            .iter()
+            .filter_map(|host| host.project(name).footprint)
+            .any(|footprint| !footprint.is_empty());
         if !is_recorded && hosts.iter().all(|host| host.containers().is_empty()) {
             hosts.iter_mut().for_each(SurveyedHost::adopt_foreign);
         }
@@ -81,7 +84,7 @@ impl Logins<'_> {
         if hosts.iter().any(|host| !host.footprint.is_empty() || !host.containers().is_empty()) {
             return Ok(());
         }
-        let known = BTreeSet::from_iter(self.nodes.iter().flat_map(|node| Footprint::projects(&node.labels)));
+        let known = BTreeSet::from_iter(hosts.iter().flat_map(|host| host.projects().projects.into_keys()));
         let others = if known.is_empty() { "none".to_owned() } else { list(&Vec::from_iter(known), 20) };
         warn(&[format!("the cluster has no project {name}; it has {others}")], progress)
     }
@@ -158,7 +161,9 @@ fn survey(
     if let Some(project) = project {
         survey = for_plan(host, project, &surveyed.footprint, survey)?;
     }
-    Ok(SurveyedHost { access: Access::Answered(survey.into()), ..surveyed })
+    surveyed.access = Access::Answered(survey.into());
+    project.map_or(Ok(()), |project| places::look_into_images(host, project, &mut surveyed))?;
+    Ok(surveyed)
 }
 
 /// Adds what a plan needs to a survey that has the containers.

@@ -29,6 +29,7 @@ use self::helper::Helper;
 use self::places::Origin;
 use self::transfer::{Transfer, arrival};
 use super::clients::Clients;
+use super::history::Archive;
 use super::source::{Source, SourceArgs};
 use super::up::{Deployer, Deployment};
 use crate::client::Client;
@@ -71,6 +72,7 @@ pub(super) fn run(
     let service = args.service.as_str();
     project.service(service).map_err(blame)?;
     let deployer = &Deployer::open(client, &project.name, !args.dry_run, progress)?;
+    let project = &deployer.settle(source, project.clone(), progress)?;
     let all = UpOptions { services: project.services.keys().cloned().collect(), ..UpOptions::default() };
     let mut cluster = deployer.survey(source, project, &all, progress)?;
     let target = find_node(&cluster, &args.node)?;
@@ -127,6 +129,10 @@ pub(super) fn run(
         let deployment =
             Deployment::new(source, &moving.project, &moving.after, logins, clients, lock, args.wait_timeout);
         transfer.switch(&moving, &deployment)
+    })?;
+    Reporter::show(progress, |reporter| {
+        let archive = Archive::read(&deployer.logins, &project.name, &cluster.hosts)?;
+        archive.hand_over(&cluster.hosts, &arrival(source, &moving, &options)?, lock, reporter)
     })?;
     Ok(out.write_all(text::summary(&moving).as_bytes())?)
 }

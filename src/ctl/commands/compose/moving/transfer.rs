@@ -8,7 +8,7 @@ use overlay_api::routes;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
     ClusterSurvey, ComposeContainer, Footprint, HOOK_LABEL, MoveEvent, MoveOutcome, MovePlan, MoveState,
-    MoveStep, PolicyPlan, ProjectPlan, UpOptions, placeholder, plan,
+    MoveStep, PolicyPlan, ProjectPlan, SurveyedHost, UpOptions, placeholder, plan,
 };
 
 use super::data;
@@ -200,11 +200,10 @@ impl<'a> Transfer<'a> {
                 // The deployment may have changed the footprint.
                 let nodes = clients.manager.call(routes::LIST_NODE_DETAILS.request())?;
                 let id = self.before.hosts[moving.source].node.id;
-                if let Some(node) = nodes.iter().find(|node| node.row.id == id) {
-                    let latest = Footprint::read(&moving.project.name, &node.labels).map_err(|error| {
-                        clients.manager.error("read the project's record", &error.to_string())
-                    })?;
-                    self.footprints.insert(moving.source, latest);
+                if let Some(node) = nodes.into_iter().find(|node| node.row.id == id) {
+                    let latest = SurveyedHost::new(&moving.project.name, node);
+                    latest.record.damage.map_or(Ok(()), |damage| Err(Error::Step(damage)))?;
+                    self.footprints.insert(moving.source, latest.footprint);
                 }
                 self.record(moving, step)
             }

@@ -120,14 +120,15 @@ impl<'a> Site<'a> {
                     format!("{} of {name}", count(number, "container"))
                 };
                 self.say(format!("starting {what}"));
-                self.compose(file, [start, "--no-recreate"], self.containers()?.len() + number)
+                self.compose(file, &[start, "--no-recreate"], self.containers()?.len() + number)
             }
             Creation::Recreate(number) => {
                 let _pause = Pause::begin(self.name, OnSignal::Warn);
                 self.say(format!("stopping and replacing {name}"));
                 let old = Vec::from_iter(self.deployment.cluster.hosts[self.index].containers_of(name));
                 lifecycle::pre_stop(self.clients, &self.host, &old);
-                self.compose(file, [start, "--force-recreate"], number)
+                let renew = format!("--renew-anon-volumes={}", self.plan.renews_volumes);
+                self.compose(file, &[start, "--force-recreate", &renew], number)
             }
         }
     }
@@ -143,10 +144,10 @@ impl<'a> Site<'a> {
         let _pause = Pause::begin(self.name, OnSignal::Warn);
         self.say(format!("going back to the former {}", self.name));
         front::ensure(self.clients.manager, &self.deployment.project.name, self.plan, Some(awaited))?;
-        self.compose(&file, ["--detach", "--force-recreate"], count)
+        self.compose(&file, &["--detach", "--force-recreate"], count)
     }
 
-    fn compose(&self, file: &str, options: [&str; 2], scale: usize) -> Result<(), Error> {
+    fn compose(&self, file: &str, options: &[&str], scale: usize) -> Result<(), Error> {
         compose_up(self.deployment, &self.host, self.name, file, options, scale)
     }
 
@@ -203,7 +204,7 @@ pub(super) fn compose_up(
     host: &Host,
     name: &str,
     file: &str,
-    options: [&str; 2],
+    options: &[&str],
     scale: usize,
 ) -> Result<(), Error> {
     let mut command = deployment.source.for_rendered(&deployment.project.name)?;

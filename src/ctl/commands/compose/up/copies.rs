@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
 use std::io::{self, Read as _, Write};
-use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -50,15 +49,14 @@ pub(super) fn fingerprints(
     Ok(sums)
 }
 
-fn fingerprint(root: &Path) -> io::Result<String> {
+pub(in crate::commands::compose) fn fingerprint(root: &Path) -> io::Result<String> {
     let mut sum = Fingerprint::default();
     let mut buffer = vec![0; 64 << 10];
     for (path, metadata) in walk(root)? {
         let length = if metadata.is_file() { metadata.len() } else { 0 };
         let link = if metadata.is_symlink() { path.read_link()? } else { PathBuf::new() };
         let name = path.strip_prefix(root).unwrap_or(&path);
-        sum.add(&[name.as_os_str().as_bytes(), b"\0", link.as_os_str().as_bytes(), b"\0"].concat());
-        sum.add(&[u64::from(metadata.mode()), length].map(u64::to_le_bytes).concat());
+        sum.add_entry(name, &link, metadata.mode(), length);
         if metadata.is_file() {
             let mut file = File::open(&path)?;
             while let length @ 1.. = file.read(&mut buffer)? {

@@ -7,14 +7,14 @@ use std::time::SystemTime;
 
 use overlay_api::routes;
 use overlay_deploy::compose::{
-    Access, ClusterSurvey, ComposeError, Holder, ImageRequest, Project, ProjectPlan, PullPolicy, Renewal,
-    UpOptions, deliveries, passed_over, plan,
+    Access, ClusterSurvey, ComposeError, Delivery, Holder, ImageRequest, ImageSource, Project, ProjectPlan,
+    PullPolicy, Renewal, UpOptions, deliveries, passed_over, plan, record_of,
 };
 
 use super::workshop::Workshop;
 use super::{copies, images};
 use crate::client::Client;
-use crate::commands::compose::hosts::{Host, Logins, check_access, foreign_note};
+use crate::commands::compose::hosts::{Host, Logins, check_access, foreign_note, look_into_images};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::policies;
 use crate::commands::compose::source::Source;
@@ -45,6 +45,20 @@ impl<'a> Deployer<'a> {
         // The command that had the lock may have changed the footprints.
         logins.refresh()?;
         Ok(Self { lock, manager, workshop: Workshop::new(logins.host(0)?), logins })
+    }
+
+    /// Corrects a project by what its hosts have, if the file alone does not tell where its data is.
+    pub(crate) fn settle(
+        &self,
+        source: &Source<'_>,
+        project: Project,
+        progress: &mut dyn Write,
+    ) -> Result<Project, Error> {
+        if !project.depends_on_hosts() {
+            return Ok(project);
+        }
+        let hosts = Reporter::show(progress, |_| self.logins.survey(&project.name, Some(&project)))?;
+        project.settled(&hosts).map_err(|error| source.blame(&error))
     }
 
     /// Finds out all that a plan needs, also of the user's files.
@@ -88,6 +102,7 @@ impl<'a> Deployer<'a> {
             manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service).collect();
         cluster.policies = policies::all(manager)?.into_iter().map(|row| row.policy).collect();
         cluster.hosts = self.logins.survey(&project.name, Some(project))?;
+        cluster.digests = record_of(&project.name, &cluster.hosts).images;
         self.ask_further(project, options, cluster)
     }
 
@@ -196,12 +211,25 @@ impl<'a> Deployer<'a> {
         project: &Project,
         cluster: &ClusterSurvey,
         options: &UpOptions,
-        plan: &ProjectPlan<'_>,
+        first_plan: &ProjectPlan<'_>,
         reporter: &Reporter,
     ) -> Result<ClusterSurvey, Error> {
-        let needs = deliveries(project, cluster, plan);
-        let mut cluster =
-            images::deliver(&self.logins, &self.workshop, &project.name, cluster, &needs, reporter)?;
+        let deliver = |cluster: &ClusterSurvey, needs: &[Delivery<'_>]| {
+            let mut cluster =
+                images::deliver(&self.logins, &self.workshop, &project.name, cluster, needs, reporter)?;
+            for index in needs.iter().map(|need| need.host).collect::<BTreeSet<_>>() {
+                look_into_images(&*self.logins.host(index)?, project, &mut cluster.hosts[index])?;
+            }
+            Ok::<_, Error>(cluster)
+        };
+        let needs = deliveries(project, cluster, first_plan);
+        let mut cluster = deliver(cluster, &needs)?;
+        // What one host has pulled counts before what a worker had under the name.
+        if needs.iter().any(|need| need.source == ImageSource::Registry)
+            && let Ok(second_plan) = plan(project, &cluster, options)
+        {
+            cluster = deliver(&cluster, &deliveries(project, &cluster, &second_plan))?;
+        }
         // An image may turn out to have a volume, whose data any host could have.
         self.ask_further(project, options, &mut cluster)?;
         Ok(cluster)

@@ -50,7 +50,7 @@ pub(in crate::commands::compose) fn pull_all(
         if !cluster.hosts[index].containers().is_empty() {
             store.keep_named(name)?;
         }
-        store.pull_as(name, name, pull.image.platform, reporter).map(|image| (index, image))
+        store.pull_as(name, name, pull.image.platform, None, reporter).map(|image| (index, image))
     };
     let in_group = |pull: &Pull<'_>, group: &PullGroup| {
         let mut results = steps::map(&group.hosts, |host| on_host(pull, *host));
@@ -102,37 +102,41 @@ pub(super) fn deliver(
         }
         SavedImage::new(docker, reference).map(Arc::new).inspect(|saved| *shared = Arc::downgrade(saved))
     };
-    let bring = |Delivery { host, name, platform, source, reference, is_pulled }: &Delivery<'_>| {
-        let host = logins.host(*host)?;
-        let store = ImageStore { host: &host, project };
-        store.keep_named(name)?;
-        match source {
-            // An image that is named by its digest cannot get that name in any other way.
-            ImageSource::Copy { from, digest } if !name.contains('@') => {
-                if let Some(Ok(image)) =
-                    digest.as_ref().map(|it| store.pull_as(it, name, *platform, reporter))
-                {
-                    return Ok(image);
+    let bring =
+        |Delivery { host, name, platform, source, reference, is_pulled, fingerprint }: &Delivery<'_>| {
+            let host = logins.host(*host)?;
+            let store = ImageStore { host: &host, project };
+            store.keep_named(name)?;
+            match source {
+                // An image that is named by its digest cannot get that name in any other way.
+                ImageSource::Copy { from, digest } if !name.contains('@') => {
+                    if let Some(Ok(image)) = digest
+                        .as_ref()
+                        .map(|it| store.pull_as(it, name, *platform, fingerprint.as_deref(), reporter))
+                    {
+                        return Ok(image);
+                    }
+                    reporter.say(&host.name, format!("preparing a copy of {name}"));
+                    let image = store.bring(name, fingerprint.as_deref(), || {
+                        save(*from, reference)?.send(&host, name, reporter)?;
+                        // The classic store does not note when it has loaded an image, but when it has tagged one.
+                        store.tag(reference, name)
+                    })?;
+                    if *is_pulled {
+                        store.mark_pulled(&image)?;
+                    } else {
+                        store.keep(&image)?;
+                    }
+                    store.arrived(name)
                 }
-                reporter.say(&host.name, format!("preparing a copy of {name}"));
-                save(*from, reference)?.send(&host, name, reporter)?;
-                // The classic store does not note when it has loaded an image, but when it has tagged one.
-                store.tag(reference, name)?;
-                let image = store.arrived(name)?;
-                if *is_pulled {
-                    store.mark_pulled(&image)?;
-                } else {
-                    store.keep(&image)?;
-                }
-                store.arrived(name)
+                _ => store.pull_as(name, name, *platform, None, reporter),
             }
-            _ => store.pull_as(name, name, *platform, reporter),
-        }
-    };
+        };
     let by_host = Vec::from_iter(deliveries.chunk_by(|one, other| one.host == other.host));
     let arrived = steps::try_map(&by_host, |due| due.iter().map(bring).collect::<Result<Vec<_>, Error>>())?;
     let mut cluster = cluster.clone();
     for (delivery, image) in deliveries.iter().zip(arrived.concat()) {
+        cluster.add_digest(delivery.host, delivery.name, &image);
         if let Access::Answered(survey) = &mut cluster.hosts[delivery.host].access {
             survey.images.insert(delivery.name.to_owned(), image);
         }

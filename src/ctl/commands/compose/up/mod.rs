@@ -19,7 +19,7 @@
 //! | `front` | keeps the cluster's service for a service of the file |
 
 mod containers;
-mod copies;
+pub(super) mod copies;
 mod deployer;
 mod deployment;
 pub(super) mod edits;
@@ -76,6 +76,9 @@ pub(super) struct UpArgs {
     /// Replace also the containers that are up to date
     #[arg(long)]
     force_recreate: bool,
+    /// Replace the containers of the named services, or of all, that have anonymous volumes, and give them new ones; the old volumes stay
+    #[arg(short = 'V', long)]
+    renew_anon_volumes: bool,
     /// Leave out the services that the named ones depend on
     #[arg(long)]
     no_deps: bool,
@@ -158,6 +161,11 @@ fn read<'a>(source: &'a SourceArgs, args: &UpArgs, progress: &mut dyn Write) -> 
     args.scale.iter().try_for_each(|(service, count)| project.scale(service, *count)).map_err(blame)?;
     let options = UpOptions {
         services: project.select(&args.services, !args.no_deps).map_err(blame)?,
+        renew_volumes: match args.renew_anon_volumes {
+            true if args.services.is_empty() => project.services.keys().cloned().collect(),
+            true => args.services.iter().cloned().collect(),
+            false => BTreeSet::new(),
+        },
         force_recreate: args.force_recreate,
         start_empty: project.named_or_all(&args.start_empty).map_err(blame)?,
         ..UpOptions::default()
@@ -186,8 +194,13 @@ fn deploy(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let Input { ref source, ref project, mut options, mut cluster } = input;
+    let Input { ref source, project, mut options, mut cluster } = input;
     let blame = |error: ComposeError| source.blame(&error);
+    let may_change = project.depends_on_hosts();
+    let project = &deployer.settle(source, project, progress)?;
+    if may_change {
+        cluster.copies = copies::fingerprints(project, &options.services).map_err(blame)?;
+    }
     let logins = &deployer.logins;
     deployer.look(project, &options, &mut cluster, progress)?;
     let request = ImageRequest { build: args.build, pull: args.pull == "always", is_dry_run: args.dry_run };
@@ -205,7 +218,7 @@ fn deploy(
     let summary = Reporter::show(progress, |reporter| {
         // Only an image itself tells whether it has volumes, so the plan is made again with those that were missing.
         let mut cluster = deployer.distribute(project, &cluster, &options, &first_plan, reporter)?;
-        let archive = Archive::read(logins, &project.name, &cluster.hosts);
+        let archive = Archive::read(logins, &project.name, &cluster.hosts)?;
         let planned = plan(project, &cluster, &options).map_err(blame)?;
         let part = history::part(source, project, &cluster, &planned)?;
         let histories = archive.history.around_up(&cluster.hosts, &planned, &options.removed, part);

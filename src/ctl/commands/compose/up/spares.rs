@@ -29,12 +29,13 @@ impl Deployment<'_> {
         spare: &SparePlan,
     ) -> Result<(), Error> {
         if spare.is_reassigned {
-            let service = format!("{}/{service}", self.project.name);
+            let host = &self.cluster.hosts[index];
             spares::assign(
                 self.clients.manager,
-                &self.cluster.hosts[index],
-                &service,
-                spare.assignment.as_ref(),
+                &self.project.name,
+                host,
+                service,
+                spare.assignment.clone(),
             )?;
         }
         if spare.old.is_empty() && spare.assignment.is_none() {
@@ -71,7 +72,7 @@ impl Deployment<'_> {
         self.provide(index, &[plan])?;
         let file = as_spare(&self.file(plan, index)?, service, &name, self.survey(index)?);
         let file = file.ok_or_else(|| host.error(&doing, "its settings are invalid"))?;
-        compose_up(self, host, service, &file, ["--no-start", "--no-recreate"], 1)?;
+        compose_up(self, host, service, &file, &["--no-start", "--no-recreate"], 1)?;
         let created =
             host.containers(&self.project.name, Some(service))?.into_iter().find(ComposeContainer::is_spare);
         let created =

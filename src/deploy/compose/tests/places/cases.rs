@@ -9,7 +9,7 @@ fn writer(project: &str, service: &str, place: &str, target: &str) -> ComposeCon
         "Id": format!("{project}-{service}"),
         "Name": format!("/{project}-{service}-1"),
         "State": {"Status": "running"},
-        "Config": {"Labels": {PROJECT_LABEL: project, SERVICE_LABEL: service, REVISION_LABEL: "1"}, "Volumes": {target: {}}},
+        "Config": {"Image": format!("{project}-app"), "Labels": {PROJECT_LABEL: project, SERVICE_LABEL: service, REVISION_LABEL: "1"}, "Volumes": {target: {}}},
         "Mounts": [{"Type": kind, key: place, "Destination": target, "RW": true}],
     });
     serde_json::from_value(container).unwrap()
@@ -118,7 +118,9 @@ fn an_anonymous_volume_that_cannot_come_back_stops_the_start() {
     let name = "a".repeat(64);
     let mut stage = Stage::new(json!({"db": {"deploy": on(1)}}));
     stage.host(1).images.insert("app".into(), image("a", json!({"Config": {"Volumes": {"/data/": {}}}})));
-    stage.cluster.hosts[0].footprint.note_anonymous([&writer("shop", "db", &name, "/data")]);
+    stage.cluster.hosts[0]
+        .footprint
+        .note_anonymous(ComposeContainer::anonymous_volumes_of([&writer("shop", "db", &name, "/data")]));
     assert!(stage.refusal().ends_with("and no longer has it"));
     stage.host(1).volumes.insert(name.clone());
     assert!(stage.notes().contains("it gets its anonymous volume at /data on host-1 again"));
@@ -140,7 +142,9 @@ fn a_service_that_borrows_volumes_gets_only_its_own_again() {
     }));
     stage.host(1).images.insert("app".into(), image("a", json!({"Config": {"Volumes": {"/lent": {}}}})));
     for (service, name, path) in [("app", &lent, "/lent"), ("db", &lent, "/lent"), ("db", &own, "/own")] {
-        stage.cluster.hosts[0].footprint.note_anonymous([&writer("shop", service, name, path)]);
+        stage.cluster.hosts[0]
+            .footprint
+            .note_anonymous(ComposeContainer::anonymous_volumes_of([&writer("shop", service, name, path)]));
         stage.host(1).volumes.insert(name.clone());
     }
     let passed = stage.with_plan(|_, plan| plan.services[1].hosts[&0].anonymous.clone()).unwrap();
@@ -152,7 +156,7 @@ fn a_service_that_borrows_volumes_gets_only_its_own_again() {
 fn with_records(label: &str, file: Option<Value>) -> SurveyedHost {
     let mut host = Stage::new(json!({})).cluster.hosts.remove(0);
     host.node.labels =
-        [(Footprint::key("shop"), label.into()), (HostRecord::serial_key("shop"), "5".into())].into();
+        [("overlay.compose.shop".into(), label.into()), ("overlay.record.shop".into(), "5".into())].into();
     host.read_records("shop", &file.map(|it| format!("/shop.json\t{it}")).unwrap_or_default());
     host
 }

@@ -433,7 +433,12 @@ impl History {
     }
 }
 
-fn rendered(project: &Project, cluster: &ClusterSurvey, plan: &ServicePlan<'_>, host: usize) -> String {
+pub(super) fn rendered(
+    project: &Project,
+    cluster: &ClusterSurvey,
+    plan: &ServicePlan<'_>,
+    host: usize,
+) -> String {
     let survey = cluster.hosts[host].survey().unwrap();
     let image = &survey.images[&plan.service.image].fingerprint();
     let placing = Placing {

@@ -3,6 +3,7 @@
 
 mod cases;
 mod history;
+mod shapes;
 mod world;
 
 use self::history::History;

@@ -11,8 +11,15 @@ use crate::compose::json::{items, text};
 pub(super) type Rows = BTreeSet<usize>;
 
 /// The images, each with its `VOLUME`.
-pub(super) const IMAGES: [(&str, Option<&str>); 4] =
-    [("db:17", Some("/old")), ("db:18", Some("/new")), ("db:broken", None), ("app", None)];
+pub(super) const IMAGES: [(&str, Option<&str>); 7] = [
+    ("db:17", Some("/old")),
+    ("db:18", Some("/new")),
+    ("db:broken", None),
+    ("app", None),
+    ("app:1", None),
+    ("app:2", None),
+    ("tool", None),
+];
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Machine {
@@ -65,8 +72,8 @@ impl World {
 
     pub(super) fn record(&mut self, project: &str, host: usize, footprint: &Footprint) {
         let serial = self.tick() as u64;
-        self.labels[host].insert(Footprint::key(project), footprint.label().unwrap_or("{}".into()));
-        self.labels[host].insert(HostRecord::serial_key(project), serial.to_string());
+        self.labels[host].insert(format!("overlay.compose.{project}"), json!(footprint).to_string());
+        self.labels[host].insert(format!("overlay.record.{project}"), serial.to_string());
         if !self.hosts[host].is_off {
             let record = HostRecord { serial, footprint: footprint.clone() };
             self.hosts[host].records.insert(project.to_owned(), json!(record).to_string());
@@ -84,12 +91,15 @@ impl World {
         let document: Value = serde_json::from_str(file).unwrap();
         let (service, settings) = document["services"].as_object().unwrap().iter().next().unwrap();
         let mut mounts = BTreeMap::new();
-        for mount in items(&settings["volumes"]) {
+        let (anonymous, named): (Vec<_>, Vec<_>) =
+            items(&settings["volumes"]).iter().partition(|it| it["source"].is_null());
+        for mount in named {
             let source = text(&mount["source"]);
             let place = document["volumes"][source]["name"].as_str().unwrap_or(source).to_owned();
             mounts.insert(text(&mount["target"]), (place, mount["read_only"] != true));
         }
-        if let Some(path) = volume_of(text(&settings["image"])) {
+        for path in anonymous.iter().map(|it| text(&it["target"])).chain(volume_of(text(&settings["image"])))
+        {
             let inherited = former.iter().find_map(|it| place_at(it, path));
             mounts.entry(path).or_insert((inherited.unwrap_or(format!("{:064}", self.tick())), true));
         }
@@ -104,7 +114,7 @@ impl World {
             "Id": self.tick().to_string(),
             "Name": format!("/{project}-{service}-1"),
             "State": {"Status": "created"},
-            "Config": {"Labels": labels, "Image": settings["image"]},
+            "Config": {"Labels": labels, "Image": settings["image"], "Volumes": volume_of(text(&settings["image"])).map(|path| json!({path: {}}))},
             "Mounts": mounts,
         });
         serde_json::from_value(container).unwrap()

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_core::spares::{Assignment, SPARE_LABEL};
+use overlay_core::projects::HostChange;
+use overlay_core::spares::SPARE_LABEL;
 use serde_json::json;
 
 use super::{Promise, Verdict, ensure};
@@ -126,7 +127,7 @@ impl World {
         self.hosts.iter().zip(&self.cluster.hosts).flat_map(move |(machine, host)| {
             let own =
                 machine.processes.iter().filter(move |it| !it.is_hook && it.container.service() == service);
-            own.map(|it| (it, is_outdated(&host.node.labels, "shop", &it.container, "amd64")))
+            own.map(|it| (it, is_outdated(host, "shop", &it.container, "amd64")))
         })
     }
 
@@ -166,8 +167,8 @@ impl World {
 
     /// A spare whose creation `is_cut` does not get its name.
     fn change_spare(&mut self, plan: &ServicePlan<'_>, host: usize, spare: &SparePlan, is_cut: bool) {
-        let key = Assignment::key(&format!("shop/{}", plan.service.name));
-        self.mark(vec![MarkChange { host, key, value: spare.assignment.as_ref().map(Assignment::label) }]);
+        self.cluster.hosts[host]
+            .change(HostChange::Spare(plan.service.name.clone(), spare.assignment.clone()));
         self.hosts[host].processes.retain(|it| spare.old.iter().all(|old| old.id != it.container.id));
         if spare.creates() {
             let container =
@@ -184,8 +185,7 @@ impl World {
     /// Whether a service has exactly one spare, which is of this revision and has its assignment.
     pub(super) fn has_spare(&self, service: &str, revision: &str) -> bool {
         let hosts = self.survey().hosts;
-        let has_assignment =
-            |host: &SurveyedHost| Assignment::of(&host.node.labels, &format!("shop/{service}")).is_some();
+        let has_assignment = |host: &SurveyedHost| host.project("shop").spares.contains_key(service);
         let is_right = |host: &SurveyedHost| match Vec::from_iter(host.spares_of(service))[..] {
             [spare] => has_assignment(host) && spare.is_complete_spare() && spare.revision() == revision,
             ref spares => spares.is_empty() && !has_assignment(host),
@@ -194,11 +194,9 @@ impl World {
             && hosts.iter().filter(|it| has_assignment(it)).count() == 1
     }
 
-    fn mark(&mut self, changes: Vec<MarkChange>) {
-        for MarkChange { host, key, value } in changes {
-            let labels = &mut self.cluster.hosts[host].node.labels;
-            labels.remove(&key);
-            labels.extend(value.map(|value| (key, value)));
+    fn mark(&mut self, changes: Vec<(usize, HostChange)>) {
+        for (host, change) in changes {
+            self.cluster.hosts[host].change(change);
         }
     }
 

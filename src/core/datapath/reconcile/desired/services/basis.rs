@@ -13,6 +13,7 @@ use crate::cluster::reachability::RoundTrips;
 use crate::datapath::reconcile::links::Underlay;
 use crate::datapath::reconcile::scope::Changed;
 use crate::datapath::reconcile::tables::AddressEntry;
+use crate::projects::HostProjects;
 
 /// The input of one pass. Whatever [`super::services`] reads must be in here.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,6 +38,7 @@ struct Common {
     lost_for: BTreeMap<IpAddr, Duration>,
     round_trips: RoundTrips,
     nodes: SharedMap<NodeId, Node>,
+    projects: SharedMap<NodeId, HostProjects>,
     has_floating: bool,
     local_networks: BTreeMap<NetworkId, Option<Network>>,
     /// The local endpoints with ports of their own.
@@ -67,7 +69,8 @@ impl Basis {
             direct: found.direct.clone(),
             lost_for: found.lost_for.clone(),
             round_trips: found.round_trips.clone(),
-            nodes: intent.nodes.clone(),
+            nodes: SharedMap::clone(&intent.nodes),
+            projects: intent.project_table.hosts.clone(),
             has_floating: !intent.floating.is_empty(),
             local_networks: local_networks
                 .into_iter()

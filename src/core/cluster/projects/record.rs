@@ -9,9 +9,7 @@ use std::path::Path;
 use overlay_api::model::{Name, Node, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::footprint::FootprintSummary;
-use crate::cluster::intent::Intent;
-use crate::services::stand_in::Awaited;
+use super::Footprint;
 
 /// What a project should run, and where its data is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +23,19 @@ pub struct ProjectRecord {
     pub data: Vec<DataPlace>,
     /// The volumes and paths that do not go with a host, such as those of a file server.
     pub shared: BTreeSet<String>,
+    /// The directory that `~` stands for in the project's mounts, whoever deploys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
+    /// The fingerprint of the image that each name stands for, by the hosts' architecture.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: ImageDigests,
+    /// The digests of the genuine histories of releases, by their serial numbers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub histories: BTreeMap<u64, String>,
 }
+
+/// Fingerprints of images, by name and architecture.
+pub type ImageDigests = BTreeMap<String, BTreeMap<String, String>>;
 
 /// What should run of one service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +71,7 @@ pub struct WantedService {
 pub enum Lifetime {
     /// Until a command stops them.
     Permanent,
-    /// Nothing in the file tells them from a long job.
+    /// Until they exit. Only the exit code tells a failure from finished work.
     MayFinish,
     /// Until they have done their work.
     Job,
@@ -91,15 +101,6 @@ impl WantedService {
             return 0;
         }
         self.homes.values().copied().chain([self.unplaced]).map(usize::from).sum()
-    }
-
-    /// Whether a container that is gone may have been stopped, or have done its work. One that a deployment has seen
-    /// listening is a server.
-    pub fn may_have_finished(&self, intent: &Intent) -> bool {
-        let front = self.front.as_ref().and_then(|name| intent.service_named(name));
-        let listens =
-            front.is_some_and(|it| matches!(intent.services.typed(it.id).awaited, Some(Awaited::Ports(_))));
-        self.may_be_stopped || self.lifetime != Lifetime::Permanent && !listens
     }
 }
 
@@ -145,7 +146,7 @@ impl ProjectRecord {
     }
 
     /// Takes over what the members' footprints say, because a command may end before it has written the record.
-    pub(super) fn follow(&mut self, footprints: &[(&Node, FootprintSummary)], members: &BTreeSet<NodeId>) {
+    pub(super) fn follow(&mut self, footprints: &[(&Node, &Footprint)], members: &BTreeSet<NodeId>) {
         let mut hosts = BTreeMap::<&String, BTreeSet<NodeId>>::new();
         for (node, footprint) in footprints {
             for name in &footprint.services {
@@ -181,7 +182,7 @@ impl ProjectRecord {
     }
 
     /// The data of a removed node counts until its service has begun on another one.
-    fn follow_data(&mut self, footprints: &[(&Node, FootprintSummary)], members: &BTreeSet<NodeId>) {
+    fn follow_data(&mut self, footprints: &[(&Node, &Footprint)], members: &BTreeSet<NodeId>) {
         let (known, mut removed): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.data).into_iter().partition(|it| members.contains(&it.node));
         let known = BTreeSet::from_iter(known.iter().map(|it| (it.node, &it.service)));

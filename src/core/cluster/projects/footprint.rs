@@ -1,13 +1,10 @@
-//! What a project has on a host. A label of the node keeps it, so it is known while the host does not answer. The host has a
-//! [copy](super::HostRecord).
+//! What a project has on a host. The managers keep it, so it is known while the host does not answer. The host has a copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::Labels;
-use overlay_core::projects::{FOOTPRINT_PREFIX, stamped};
 use serde::{Deserialize, Serialize};
 
-use super::{AnonymousVolume, MoveMark};
+use super::MoveMark;
 
 /// What a project has on a host. It is recorded before the host changes, so it may name more than there is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +52,20 @@ pub struct Footprint {
     pub history: u64,
 }
 
+/// An anonymous volume that a service has written to.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct AnonymousVolume {
+    /// The service.
+    pub service: String,
+    /// Its path in the container.
+    pub path: String,
+    /// The name that Docker has made up.
+    pub name: String,
+    /// Whether a later release has succeeded without it. A rollback may need it again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_left: bool,
+}
+
 /// What a run has expected of the containers that it has started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -70,34 +81,6 @@ const fn is_zero(number: &u64) -> bool {
 }
 
 impl Footprint {
-    /// The key of the label.
-    pub fn key(project: &str) -> String {
-        format!("{FOOTPRINT_PREFIX}{project}")
-    }
-
-    /// The projects that have a footprint in the labels of a node.
-    pub fn projects(labels: &Labels) -> impl Iterator<Item = &str> {
-        labels.keys().filter_map(|key| key.strip_prefix(FOOTPRINT_PREFIX))
-    }
-
-    /// Reads the footprint from the labels of a node.
-    ///
-    /// # Errors
-    /// The label is damaged, or of a later version.
-    pub fn read(project: &str, labels: &Labels) -> Result<Self, serde_json::Error> {
-        labels.get(&Self::key(project)).map_or_else(|| Ok(Self::default()), |text| serde_json::from_str(text))
-    }
-
-    /// The same for a caller that never writes the footprint back. A label that cannot be read tells it nothing.
-    pub fn of(project: &str, labels: &Labels) -> Self {
-        Self::read(project, labels).unwrap_or_default()
-    }
-
-    /// The value of the label, unless there is nothing to remember of the host.
-    pub fn label(&self) -> Option<String> {
-        stamped(&serde_json::to_string(self).ok()?).filter(|_| !self.is_empty() || !self.former.is_empty())
-    }
-
     /// Whether the project has neither containers nor data on the host.
     pub fn is_empty(&self) -> bool {
         self.services.is_empty()
@@ -108,8 +91,13 @@ impl Footprint {
             && self.anonymous.is_empty()
     }
 
+    /// Whether there is anything to remember of the host.
+    pub fn is_worth_keeping(&self) -> bool {
+        !self.is_empty() || !self.former.is_empty()
+    }
+
     /// Whether a service of the project has used a volume on the host.
-    pub(super) fn has_volume(&self, volume: &str) -> bool {
+    pub fn has_volume(&self, volume: &str) -> bool {
         self.volumes.contains(volume) || self.data.values().any(|stores| stores.contains(volume))
     }
 
@@ -130,5 +118,32 @@ impl Footprint {
         self.stopped_at.remove(volume);
         self.unmark_store(volume);
         self.data.retain(|_, stores| !(stores.remove(volume) && stores.is_empty()));
+    }
+
+    /// Records the anonymous volumes that containers mount. Of each of their services, they must be all that the host has.
+    pub fn note_anonymous(&mut self, mounted: Vec<AnonymousVolume>) {
+        self.anonymous
+            .retain(|old| !mounted.iter().any(|it| it.service == old.service && it.path == old.path));
+        self.anonymous.extend(mounted);
+    }
+
+    /// Marks the anonymous volumes without which the new containers of a service have succeeded.
+    pub fn leave_anonymous(&mut self, service: &str, is_mounted: impl Fn(&str) -> bool) {
+        for mut volume in std::mem::take(&mut self.anonymous) {
+            volume.is_left |= volume.service == service && !is_mounted(&volume.name);
+            self.anonymous.insert(volume);
+        }
+    }
+
+    /// Whether a service has an anonymous volume here that it has not left, and that no move has marked.
+    pub fn has_anonymous(&self, service: &str) -> bool {
+        let mut own = self.anonymous.iter().filter(|it| it.service == service);
+        own.any(|it| !it.is_left && self.mark_of_store(&it.name).is_none())
+    }
+
+    /// The service has left the host. Only the old copies of a move may count again.
+    pub fn forget_anonymous(&mut self, service: &str) {
+        let is_marked = |name: &str| self.moves.iter().any(|mark| mark.stores.contains(name));
+        self.anonymous.retain(|it| it.service != service || is_marked(&it.name));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::compose::Footprint;
+use super::Footprint;
 
 /// A copy that `compose move` is making, or has left behind. No container may start on it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

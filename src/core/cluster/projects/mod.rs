@@ -1,0 +1,89 @@
+//! The table of Compose projects. From level 6 on it is a part of the intent, and below that it is read from the nodes' labels.
+//!
+//! | module | content |
+//! |---|---|
+//! | `record` | what a project should run, and its digests; it outlives the project's nodes |
+//! | `host` | what projects have on one node |
+//! | `footprint`, `moves` | a project's containers and data on a node, and the copies that moves have left there |
+//! | [`compat`] | the table as labels, for lower levels and for clients |
+
+pub mod compat;
+mod footprint;
+mod host;
+mod moves;
+mod record;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_api::model::{Node, NodeId};
+use serde::{Deserialize, Serialize};
+
+pub use self::footprint::{AnonymousVolume, Footprint, Starting};
+pub use self::host::{Assignment, HostChange, HostProjects, ProjectOnHost};
+pub use self::moves::{CopyState, MoveMark};
+pub use self::record::{DataPlace, ImageDigests, Lifetime, ProjectRecord, WantedService};
+use super::shared::SharedMap;
+
+/// The stored table. Each node has an entry of its own, so a change on one host of a large project makes a small delta.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectTable {
+    /// The records by their projects, as they were last written.
+    pub records: SharedMap<String, ProjectRecord>,
+    /// What the projects have on each member.
+    pub hosts: SharedMap<NodeId, HostProjects>,
+}
+
+impl ProjectTable {
+    /// Whether there is no row.
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty() && self.hosts.is_empty()
+    }
+}
+
+/// The table, joined with the cluster's members.
+#[derive(Debug, Clone)]
+pub struct Projects<'a> {
+    pub(crate) table: ProjectTable,
+    pub(crate) members: BTreeMap<NodeId, &'a Node>,
+}
+
+impl<'a> Projects<'a> {
+    /// The members on which any project has something.
+    pub fn hosts(&self) -> impl Iterator<Item = (&'a Node, &HostProjects)> {
+        self.table.hosts.iter().filter_map(|(id, host)| Some((*self.members.get(id)?, host)))
+    }
+
+    /// The record of a project, corrected by its footprints. It is empty if there is no such project.
+    pub fn record(&self, project: &str) -> ProjectRecord {
+        let mut record = self.stored(project);
+        if self.hosts_of(project).any(|(_, host)| host.outdates_record) {
+            record.services.clear();
+            record.images.clear();
+        }
+        self.follow(project, &mut record);
+        record
+    }
+
+    /// The records of all projects, by their names.
+    pub fn records(&self) -> BTreeMap<String, ProjectRecord> {
+        let on_hosts = self.hosts().flat_map(|(_, host)| host.footprints()).map(|(project, _)| project);
+        let names: BTreeSet<&str> = self.table.records.keys().map(String::as_str).chain(on_hosts).collect();
+        names.into_iter().map(|project| (project.to_owned(), self.record(project))).collect()
+    }
+
+    fn hosts_of(&self, project: &str) -> impl Iterator<Item = (&'a Node, &ProjectOnHost)> {
+        self.hosts().filter_map(move |(node, host)| Some((node, host.projects.get(project)?)))
+    }
+
+    fn stored(&self, project: &str) -> ProjectRecord {
+        self.table.records.get(&project.to_owned()).cloned().unwrap_or_default()
+    }
+
+    fn follow(&self, project: &str, record: &mut ProjectRecord) {
+        let footprints: Vec<_> = self
+            .hosts_of(project)
+            .filter_map(|(node, host)| Some((node, host.footprint.as_ref()?)))
+            .collect();
+        record.follow(&footprints, &self.members.keys().copied().collect());
+    }
+}
