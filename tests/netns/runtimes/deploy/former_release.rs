@@ -49,7 +49,8 @@ const COLLECT: &str = "
     docker volume ls -q >volumes";
 
 #[test]
-fn a_project_of_the_former_release_is_upgraded_and_rolled_back() {
+fn a_project_of_the_former_release_goes_through_the_upgrade_the_new_level_a_restore_a_power_cut_and_a_rollback()
+ {
     with_project(|_, stage| {
         let before = stage.containers("")?;
         stage.laptop.become_laptop_for(&stage.hosts)?;
@@ -62,7 +63,34 @@ fn a_project_of_the_former_release_is_upgraded_and_rolled_back() {
         stage.write("compose.yaml", &FILE.replace("1.0/24", "1.1/24"))?;
         stage.expect("compose up", &["is read as the subnet 192.168.1.0/24", "is up to date"])?;
         ensure!(stage.containers("")? == before, "a container was replaced");
-        stage.expect("compose rollback", &["shop is rolled back"])?;
+
+        stage.expect(
+            "overlayctl status; overlayctl cluster update --level 6",
+            &["a cluster of level 5", "has level 6"],
+        )?;
+        stage.laptop.copy(&release(FORMER_RELEASE)?.join("overlayctl"), "/root/former")?;
+        stage.expect("/root/former compose up", &["is up to date"])?;
+        stage.sh("compose exec db sh -c 'echo precious >>/data/rows; sync'")?;
+        let manager = &mut stage.hosts[0];
+        manager.run("systemctl stop overlayd; rm -r /var/lib/overlay/*; systemctl start overlayd")?;
+        let restored = manager.run(&format!(
+            "overlayctl cluster restore /root/before.json --advertise-addr {} 2>&1",
+            manager.address()
+        ))?;
+        ensure!(restored.contains("project shop") && restored.contains("level 6"), "{restored}");
+        manager.wait_ready()?;
+        manager.switch_off();
+        let has_spare = |host: &Machine| host.run("docker ps | grep api-spare").is_ok();
+        eventually("the spare stands in", READY_TIMEOUT, || {
+            ensure!(stage.hosts[1..].iter().any(has_spare));
+            Ok(())
+        })?;
+        stage.hosts[0].switch_on()?;
+        stage.hosts.iter().try_for_each(Machine::wait_ready)?;
+        stage.expect(
+            "compose rollback; compose exec db cat /data/rows",
+            &["shop is rolled back", "precious"],
+        )?;
         ensure!(page(stage, PATIENCE)? == "one motd-one token-one\n");
         Ok(())
     });
@@ -93,11 +121,11 @@ fn write_the_fixture_of_a_project() {
 }
 
 /// A spare needs three hosts.
-fn with_project(test: impl FnOnce(&Lab, &Stage<3>) -> Result<()>) {
+fn with_project(test: impl FnOnce(&Lab, &mut Stage<3>) -> Result<()>) {
     Lab::run(Topology::of(4).without_capture(), |lab| {
         let (former, external) = (release(FORMER_RELEASE)?, ExternalNetwork::of(lab)?);
         let [hosts @ .., laptop]: [_; 4] = Machine::boot_all(lab, System::Sid)?;
-        let stage = Stage { laptop, hosts, external };
+        let mut stage = Stage { laptop, hosts, external };
         for host in &stage.hosts {
             host.copy(&former.join("overlayd.deb"), "/root/former.deb")?;
             host.run("dpkg --install /root/former.deb")?;
@@ -108,11 +136,12 @@ fn with_project(test: impl FnOnce(&Lab, &Stage<3>) -> Result<()>) {
         stage.laptop.let_log_in_on(&stage.hosts)?;
         stage.laptop.run("mkdir /root/shop")?;
         stage.write("compose.yaml", FILE)?;
+        stage.hosts[0].run("overlayctl cluster backup /root/before.json")?;
         for name in ["one", "two"] {
             stage.write("motd", &format!("motd-{name}\n"))?;
             stage.write(".env", &format!("RELEASE={name}\nTOKEN=token-{name}\n"))?;
             stage.expect("compose up", &["shop is deployed"])?;
         }
-        test(lab, &stage)
+        test(lab, &mut stage)
     });
 }

@@ -36,6 +36,8 @@ mod requests;
 #[cfg(feature = "runtimes")]
 mod settings;
 #[cfg(feature = "runtimes")]
+mod shapes;
+#[cfg(feature = "runtimes")]
 mod slow;
 #[cfg(feature = "runtimes")]
 mod spares;
@@ -43,6 +45,8 @@ mod spares;
 mod takeover;
 #[cfg(feature = "runtimes")]
 mod team;
+#[cfg(feature = "runtimes")]
+mod trust;
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
