@@ -55,6 +55,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         underlay_mtu,
         version: "0.1.0".to_owned(),
         unreached: BTreeMap::new(),
+        lossy: Default::default(),
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),

@@ -91,6 +91,7 @@ impl ServiceCluster {
             underlay_mtu: 1500,
             version: String::new(),
             unreached: BTreeMap::new(),
+            lossy: Default::default(),
             shuts_down: false,
             private: Vec::new(),
             ejected: Default::default(),

@@ -317,6 +317,7 @@ pub(crate) fn delta() -> Delta {
         underlay_mtu: 1500,
         version: "0.1.0".to_owned(),
         unreached: BTreeMap::new(),
+        lossy: Default::default(),
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),

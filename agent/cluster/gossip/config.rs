@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use overlay_api::model::NodeId;
+use overlay_api::hex;
+use overlay_api::model::{Node, NodeId};
+use overlay_core::cluster::intent::Intent;
 use tokio::sync::watch;
 
 use super::keys::Keys;
@@ -42,6 +44,18 @@ pub struct GossipPeer {
     pub addr: SocketAddr,
     /// The public key that verifies the node's facts. Without it, none of the node's facts are accepted.
     pub facts_key: Option<FactsKey>,
+}
+
+impl GossipPeer {
+    /// The nodes of an intent.
+    pub fn all_of(intent: &Intent) -> Vec<Self> {
+        let peer = |node: &Node| Self {
+            node: node.id,
+            addr: SocketAddr::new(node.addr, node.gossip_port),
+            facts_key: hex::decode(&node.facts_key),
+        };
+        intent.nodes.values().map(peer).collect()
+    }
 }
 
 /// Why gossip did not start.

@@ -220,7 +220,11 @@ impl Driver {
 }
 
 /// Connects to a peer, verifies that it is the expected node, and runs an exchange with it.
-async fn initiate(credentials: &Credentials, peer: &GossipPeer, handle: &NodeHandle) -> anyhow::Result<()> {
+pub(super) async fn initiate(
+    credentials: &Credentials,
+    peer: &GossipPeer,
+    handle: &NodeHandle,
+) -> anyhow::Result<()> {
     let connect = async {
         let stream = TcpStream::connect(peer.addr).await?;
         TlsConnector::from(credentials.client_config()).connect(server_name(), stream).await

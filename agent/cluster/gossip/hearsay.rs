@@ -37,7 +37,7 @@ impl MemberIdentity {
         NodeId::from_bytes(self.node)
     }
 
-    fn outbids(&self, other: &Self) -> bool {
+    pub(super) fn outbids(&self, other: &Self) -> bool {
         let rank = |it: &Self| (it.generation, it.renewal, it.addr);
         rank(self) > rank(other)
     }

@@ -2,7 +2,7 @@
 //! it. The crate does no I/O. It collects the packets to send, the timers to set and its notifications, and the
 //! node handles them after every call.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::ops::Deref;
@@ -17,18 +17,30 @@ use super::wire::MAX_SWIM;
 
 /// How often each node probes one other member. With the library's default of one second, one in fifty failed nodes is
 /// not probed for four seconds, however many nodes there are.
-const PROBE_PERIOD: Duration = Duration::from_millis(500);
+pub(super) const PROBE_PERIOD: Duration = Duration::from_millis(500);
 /// How long a node waits for the answer to a probe. Then it asks other members to probe the same one, in the rest of
 /// the period.
 const PROBE_RTT: Duration = Duration::from_millis(200);
 
 /// How long a suspected member has to announce that it is alive, before it is declared down.
-const SUSPECT_TO_DOWN: Duration = Duration::from_secs(3);
+pub(super) const SUSPECT_TO_DOWN: Duration = Duration::from_secs(3);
 
 /// How many times more often than by default the library repeats an update about a member. By default, the news of
 /// every tenth failure does not reach one of 20 nodes, which then needs a whole round of probes to notice it. Updates
 /// are rare and small.
 const UPDATE_REPETITION_FACTOR: NonZeroU8 = NonZeroU8::new(4).unwrap();
+
+/// A node misses an update that all others repeat so often with a chance of one in nine million, whatever their number.
+const MAX_TRANSMISSIONS: NonZeroU8 = NonZeroU8::new(16).unwrap();
+
+/// What a packet leaves for the node to handle.
+#[derive(Default)]
+pub(super) struct Received {
+    /// The member whose answer to a request of this node it carries.
+    pub(super) answer_of: Option<NodeId>,
+    /// Its updates that would take active members down.
+    pub(super) verdicts: Vec<foca::Member<MemberIdentity>>,
+}
 
 /// The state of the SWIM library.
 pub(super) struct Membership {
@@ -67,7 +79,7 @@ impl Membership {
         packet: &[u8],
         signer: Option<NodeId>,
         now: Duration,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Received> {
         let (header, rest) = postcard::take_from_bytes::<foca::Header<MemberIdentity>>(packet)?;
         if signer == Some(header.src.node()) {
             self.drop_false_identity(&header.src, now);
@@ -81,8 +93,9 @@ impl Membership {
             _ => None,
         };
         if !is_believed(&header.src) || third.is_some_and(|third| !is_believed(third)) {
-            return Ok(());
+            return Ok(Received::default());
         }
+        let mut verdicts = Vec::new();
         // The header may be followed by the number of updates, big endian, and the updates.
         if let Some((count, mut rest)) = rest.split_first_chunk() {
             let mut kept = 0_u16;
@@ -94,8 +107,12 @@ impl Membership {
                 if believed.len() + count.len() + updates.len() + update.len() <= MAX_SWIM
                     && is_believed(member.id())
                 {
-                    updates.extend_from_slice(update);
-                    kept += 1;
+                    if self.takes_down(&member) {
+                        verdicts.push(member);
+                    } else {
+                        updates.extend_from_slice(update);
+                        kept += 1;
+                    }
                 }
                 rest = after;
             }
@@ -105,7 +122,35 @@ impl Membership {
         self.foca.handle_data(&believed, &mut self.pending).map_err(|error| anyhow::anyhow!("{error}"))?;
         self.open_probe
             .take_if(|(member, number)| header.src == *member && header.message == Message::Ack(*number));
-        Ok(())
+        // As for the library, the word of a member that is down does not count.
+        if self.active(header.src.node()).is_none_or(|sender| *sender.id() != header.src) {
+            return Ok(Received::default());
+        }
+        let answer_of = match header.message {
+            Message::Ack(_) | Message::Feed => Some(header.src.node()),
+            Message::ForwardedAck { origin, .. } => Some(origin.node()),
+            _ => None,
+        };
+        Ok(Received { answer_of, verdicts })
+    }
+
+    /// The state of another member, unless it is down or unknown.
+    pub(super) fn active(&self, node: NodeId) -> Option<&foca::Member<MemberIdentity>> {
+        self.foca.iter_members().find(|member| member.id().node() == node)
+    }
+
+    /// The members that are suspected.
+    pub(super) fn suspects(&self) -> Vec<NodeId> {
+        self.foca
+            .iter_members()
+            .filter(|it| it.state() == foca::State::Suspect)
+            .map(|it| it.id().node())
+            .collect()
+    }
+
+    fn takes_down(&self, update: &foca::Member<MemberIdentity>) -> bool {
+        update.state() == foca::State::Down
+            && self.active(update.id().node()).is_some_and(|known| !known.id().outbids(update.id()))
     }
 
     /// The next packet to send, and its receiver.
@@ -136,7 +181,7 @@ impl Membership {
         {
             tracing::warn!(node = %signed.node(), "some member has spread a false identity of this node");
             // The library forgets only members that are down.
-            self.apply(vec![foca::Member::new(known.clone(), 0, foca::State::Down)]);
+            self.apply(vec![foca::Member::new(known.clone(), 0, foca::State::Down)], false);
             self.timer(foca::Timer::RemoveDown(known));
         }
     }
@@ -182,21 +227,31 @@ impl Membership {
     }
 
     /// Merges another node's [member states](Self::member_states). This node does not pass the changes on, since the
-    /// SWIM protocol has already spread them.
-    pub(super) fn merge(&mut self, mut members: Vec<foca::Member<MemberIdentity>>) {
+    /// SWIM protocol has already spread them. Returns the states that would take active members down.
+    pub(super) fn merge(
+        &mut self,
+        mut members: Vec<foca::Member<MemberIdentity>>,
+    ) -> Vec<foca::Member<MemberIdentity>> {
+        // The library searches all members for each state, and most are known.
+        let known: BTreeMap<_, _> =
+            self.foca.iter_membership_state().map(|it| (it.id().node(), it)).collect();
+        members.retain(|member| known.get(&member.id().node()) != Some(&member));
         let mut is_believed = self.filter();
         members.retain(move |member| is_believed(member.id()));
-        self.apply(members);
+        let (verdicts, others) = members.into_iter().partition(|member| self.takes_down(member));
+        self.apply(others, false);
+        verdicts
     }
 
-    fn apply(&mut self, members: Vec<foca::Member<MemberIdentity>>) {
-        if let Err(error) = self.foca.apply_many(members.into_iter(), false, &mut self.pending) {
+    /// Takes these states, and passes the changes on if they are to be `spread`.
+    pub(super) fn apply(&mut self, members: Vec<foca::Member<MemberIdentity>>, spread: bool) {
+        if let Err(error) = self.foca.apply_many(members.into_iter(), spread, &mut self.pending) {
             tracing::warn!(%error, "cannot merge another node's member list");
         }
     }
 }
 
-fn config(nodes: usize) -> foca::Config {
+pub(super) fn config(nodes: usize) -> foca::Config {
     let nodes = u32::try_from(nodes).ok().and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN);
     let lan = foca::Config::new_lan(nodes);
     foca::Config {
@@ -204,7 +259,10 @@ fn config(nodes: usize) -> foca::Config {
         probe_rtt: PROBE_RTT,
         suspect_to_down_after: SUSPECT_TO_DOWN,
         max_packet_size: NonZeroUsize::new(MAX_SWIM).unwrap_or(NonZeroUsize::MIN),
-        max_transmissions: lan.max_transmissions.saturating_mul(UPDATE_REPETITION_FACTOR),
+        max_transmissions: lan
+            .max_transmissions
+            .saturating_mul(UPDATE_REPETITION_FACTOR)
+            .min(MAX_TRANSMISSIONS),
         notify_down_members: true,
         ..lan
     }

@@ -50,6 +50,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         underlay_mtu: 1500,
         version: "0.1.0".into(),
         unreached: Default::default(),
+        lossy: Default::default(),
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),

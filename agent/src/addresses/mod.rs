@@ -16,7 +16,7 @@ mod neighbours;
 mod routes;
 mod tended;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -171,6 +171,13 @@ impl Addresses {
     /// The holders whose failure this node has to confirm.
     pub(crate) fn watched(&self) -> impl Iterator<Item = NodeId> {
         self.tended.values().filter(|it| it.is_witness).filter_map(|it| Some(it.election.claim()?.holder))
+    }
+
+    /// Whether an election depends on who misses these nodes.
+    pub(crate) fn depend_on(&self, me: NodeId, missed: &BTreeSet<NodeId>) -> bool {
+        let is_held_there =
+            |it: &Tended| it.election.claim().is_some_and(|claim| missed.contains(&claim.holder));
+        self.tended.values().any(|it| missed.contains(&me) || is_held_there(it))
     }
 
     /// The time until a step is due without an event.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use overlay_api::model::{Announcement, FloatingAddress, NodeId};
 use overlay_core::addresses::{
-    Circle, EgressIpId, Election, LanInput, LanTest, NodeFitness, Situation, check_interval, is_candidate,
-    key,
+    Circle, EgressIpId, Election, LanInput, LanTest, LossTest, NodeFitness, Situation, check_interval,
+    is_candidate, key,
 };
 use overlay_core::cluster::facts::{Ability, Advertisement, Card, Claim, Obstacle, View};
 use overlay_core::cluster::intent::Intent;
@@ -55,6 +55,7 @@ pub(super) struct Tended {
     pub(super) advertisement: Option<Advertisement>,
     pub(super) is_witness: bool,
     lan_test: LanTest,
+    loss_test: LossTest,
     neighbours: NeighbourWatch,
     hook: HookCalls,
     duty: Duty,
@@ -79,6 +80,7 @@ impl Tended {
             advertisement: None,
             is_witness: false,
             lan_test: LanTest::default(),
+            loss_test: LossTest::default(),
             neighbours: NeighbourWatch::new(Arc::clone(news)),
             hook: HookCalls::new(input.config.address_hook.clone(), address.ips.clone(), Arc::clone(news)),
             duty: Duty::None,
@@ -96,7 +98,11 @@ impl Tended {
         let circle = Circle::of(&self.address, *me, intent, input.view, input.liveness);
         let card = self.test_lan(&circle, input, routes);
         let (is_egress_ip_here, is_egress_ip) = self.is_egress_ip_by_bgp(input);
-        let fitness = self.fitness(&circle, input, routes, is_egress_ip);
+        let mut fitness = self.fitness(&circle, input, routes, is_egress_ip);
+        let holder = self.election.claim().map(|claim| claim.holder);
+        if self.loss_test.fails(*me, &circle, input.view, holder, now) {
+            fitness.obstacle.get_or_insert(Obstacle::Lossy);
+        }
         let has_rival = |ip| host.entries.get(ip).is_some_and(|entry| entry.rival.is_some());
         let situation = Situation {
             me: *me,

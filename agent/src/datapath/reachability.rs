@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::{NodeId, TunnelStage};
+use overlay_core::cluster::facts::NodeFact;
 use overlay_core::cluster::reachability::{Peer, Reachability, ReachabilityReport, SMALL_ECHO};
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlayd_kernel::bpf::EchoClient;
@@ -112,8 +113,8 @@ impl Monitor {
         self.shared.state().peers.reached(clock::since_boot())
     }
 
-    /// The peers that do not reply, and since when, in seconds since the Unix epoch.
-    pub fn unreached_since(&self) -> BTreeMap<NodeId, u64> {
+    /// Adds the peers that do not reply, and the lossy ones, to this node's fact.
+    pub fn add_observations(&self, fact: &mut NodeFact) {
         let mut state = self.shared.state();
         let now = clock::since_boot();
         // The announced times must not change with every call. But the two clocks are not read at the same moment, and
@@ -122,8 +123,10 @@ impl Monitor {
         if boot_time.abs_diff(state.boot_time) > CLOCK_STEP {
             state.boot_time = boot_time;
         }
-        let unreached = state.peers.reached(now).unreached;
-        unreached.into_iter().map(|(node, since)| (node, (state.boot_time + since).as_secs())).collect()
+        let ReachabilityReport { unreached, lossy, .. } = state.peers.reached(now);
+        fact.lossy = lossy;
+        fact.unreached =
+            unreached.into_iter().map(|(node, since)| (node, (state.boot_time + since).as_secs())).collect();
     }
 
     /// Waits until the results have changed since the last call.
@@ -191,6 +194,9 @@ fn log_changes(before: &ReachabilityReport, now: &ReachabilityReport) {
     }
     for node in before.unreached.keys().filter(|node| !now.unreached.contains_key(node)) {
         info!(node = %node.short(), "the node's data port replies again, or the node is gone");
+    }
+    for node in now.lossy.difference(&before.lossy) {
+        warn!(node = %node.short(), "the node loses many echoes");
     }
     for (vtep, mtu) in &now.path_mtus {
         if before.path_mtus.get(vtep).is_some_and(|before| before != mtu) {

@@ -20,7 +20,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef, NodeId};
 use overlay_api::{ApiError, EndpointUpdate, HoldRequest};
-use overlay_core::cluster::facts::{SpareFacts, SpareState, View};
+use overlay_core::cluster::facts::{SpareFacts, SpareState, Suppression, View};
 use overlay_core::cluster::intent::{Command, Encryption, Intent};
 use overlay_core::config::Config;
 use overlay_core::containers::attach;
@@ -197,6 +197,9 @@ pub struct EventLoop {
     /// The endpoints as the last pass has shown them.
     shown: Shown,
     announced: Announced,
+    suppression: Suppression,
+    /// When an observation is due that was left to other nodes so far.
+    next_announcement: Option<Instant>,
     proposals: JoinSet<()>,
     /// The running check whether a majority of the managers answers.
     majority_check: JoinSet<bool>,
@@ -255,6 +258,8 @@ impl EventLoop {
             holds: Holds::default(),
             shown: Shown::default(),
             announced: Announced::default(),
+            suppression: Suppression::default(),
+            next_announcement: None,
             proposals: JoinSet::default(),
             majority_check: JoinSet::default(),
             reclaims: JoinSet::default(),
@@ -337,6 +342,10 @@ impl EventLoop {
                 }
                 () = self.reconciler.firewall_changed() => {}
                 () = sleep_until(self.next_pass) => {}
+                () = sleep_until(self.next_announcement) => {
+                    self.announce_again();
+                    continue;
+                }
                 _ = tick.tick() => {
                     if self.reconciler.resync() {
                         self.attachments.resync();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::{Attachment, Name, Nat, NodeId};
-use overlay_core::cluster::facts::{MAX_PRIVATE, NodeFact, SpareFacts, View};
+use overlay_core::cluster::facts::{MAX_PRIVATE, NodeFact, Reporters, SpareFacts, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::Peer;
 use overlay_core::cluster::shared::SharedMap;
@@ -58,10 +58,18 @@ impl EventLoop {
     pub(super) fn set_examined(&mut self, examined: Arc<Examinations>) {
         let has_news = examined.history.announced() != self.examined.history.announced();
         self.examined = examined;
-        if let Some(intent) = self.member.as_ref().filter(|_| has_news).map(Member::intent) {
-            self.announce(&intent);
+        if has_news {
+            self.announce_again();
         }
         self.publish();
+    }
+
+    /// Announces this node's facts without a pass.
+    pub(super) fn announce_again(&mut self) {
+        self.next_announcement = None;
+        if let Some(intent) = self.member.as_ref().map(Member::intent) {
+            self.announce(&intent);
+        }
     }
 
     /// Returns whether the multicast groups of this node's containers have changed.
@@ -230,8 +238,8 @@ impl EventLoop {
         peers
     }
 
-    /// Follows the current intent and facts if these differ from those of the last pass in endpoints at most, and returns whether
-    /// it has. The snapshot also contains gossip's counters, which need no pass at all.
+    /// Follows the current intent and facts if these differ from those of the last pass in endpoints and observations at most, and
+    /// returns whether it has. The snapshot also contains gossip's counters, which need no pass at all.
     pub(super) fn follow_without_whole_pass(&mut self) -> bool {
         let Some(member) = &self.member else {
             return false;
@@ -248,6 +256,10 @@ impl EventLoop {
             return true;
         }
         let Some(nodes) = scope::only_endpoints(me, view, &snapshot.view) else { return false };
+        let missed = snapshot.view.changed_misses(view);
+        if self.addresses.depend_on(me, &missed) {
+            return false;
+        }
         let changed = snapshot.view.only(&nodes);
         let none = SharedMap::default();
         let is_replaced = |it: &Attachment| attach::is_replaced(&it.endpoint, me, intent, &changed, &none);
@@ -273,6 +285,10 @@ impl EventLoop {
             return false;
         }
         *view = Arc::clone(&snapshot.view);
+        if !missed.is_empty() {
+            self.monitor.set_peers(self.underlay.as_ref(), &self.peers(me, &snapshot.view));
+            self.announce_again();
+        }
         // The state itself is the same, but its readers also wait for new facts.
         self.state.send_modify(|_| {});
         true
@@ -284,7 +300,7 @@ impl EventLoop {
         let Some(underlay) = &self.underlay else { return };
         let endpoints = self.announced.update(&self.shown.endpoints, intent);
         let private = self.reconciler.private_addresses(underlay).into_iter().map(|net| net.addr());
-        let fact = NodeFact {
+        let mut fact = NodeFact {
             shuts_down: self.shuts_down,
             private: private.filter(|address| *address != underlay.advertised).take(MAX_PRIVATE).collect(),
             ejected: self.verdicts.ejected.clone(),
@@ -296,8 +312,12 @@ impl EventLoop {
                 asks_for_cover: self.cover_until.is_some_and(|end| Instant::now() < end),
                 ..self.spares.clone()
             },
-            ..node_fact(underlay, self.monitor.unreached_since())
+            ..node_fact(underlay)
         };
+        self.monitor.add_observations(&mut fact);
+        let now = clock::since_boot();
+        self.suppression.apply(member.node(), &Reporters::new(&member.snapshot().view), &mut fact, now);
+        self.next_announcement = self.suppression.next(now).map(|delay| Instant::now() + delay);
         member.gossip().announce(fact, endpoints);
     }
 

@@ -50,6 +50,7 @@ pub(crate) struct Context {
     requests: mpsc::Sender<Request>,
     connections: Arc<Connections>,
     examine: Examine,
+    doctor_progress: Arc<parking_lot::Mutex<overlay_api::DoctorProgress>>,
     events: Arc<Events>,
     meter: Arc<Meter>,
     /// Locked by the one request that may ask for grants at a time. It also holds when the managers last failed to
@@ -168,6 +169,7 @@ impl LocalApi {
             requests,
             connections,
             examine: self.examine,
+            doctor_progress: Arc::default(),
             events,
             meter,
             grant_lock: Arc::default(),

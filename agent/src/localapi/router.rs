@@ -85,6 +85,7 @@ fn routes(
         .route(FLUSH_FLOWS, flows::flush)
         .route(STATUS, status::report)
         .route(DOCTOR, doctor::examine)
+        .route(DOCTOR_PROGRESS, doctor::progress)
         .route(INIT_CLUSTER, membership::init)
         .route(JOIN_CLUSTER, membership::join)
         .route(JOIN_EPHEMERAL, membership::join_ephemeral)

@@ -10,6 +10,18 @@ use crate::model::Severity;
 routes! {
     /// Has all nodes examine themselves, and returns what is wrong in the cluster.
     DOCTOR: POST "/v1/doctor", takes Json<DoctorRequest>, gives Json<Diagnosis>;
+    /// Tells how far the latest examination through this agent has come.
+    DOCTOR_PROGRESS: GET "/v1/doctor/progress", gives Json<DoctorProgress>;
+}
+
+/// How far an examination of the cluster has come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DoctorProgress {
+    /// The number of other nodes.
+    pub nodes: usize,
+    /// How many of them have answered.
+    pub answered: usize,
 }
 
 /// Asks all nodes to examine themselves.

@@ -7,6 +7,7 @@
 //! | `circle` | says which nodes take part for an address, and what this node knows of them |
 //! | `hook` | decides when the user's hook runs, and what its answers mean |
 //! | `lan` | tells the address's LAN from another one with the same subnet |
+//! | `loss` | decides whether a node that loses packets leaves it to others |
 //! | `election` | decides who has it |
 //! | `egress_ip` | says which containers must leave from it |
 //! | `overview` | tells where it is, what is wrong, and whether a user can move it |
@@ -19,6 +20,7 @@ mod election;
 mod fitness;
 mod hook;
 mod lan;
+mod loss;
 mod overview;
 #[cfg(test)]
 mod simulation;
@@ -34,6 +36,7 @@ pub use self::election::{Election, Situation};
 pub use self::fitness::{NodeFitness, TestResult};
 pub use self::hook::{HOOK_TIMEOUT, HookVerb, check_interval};
 pub use self::lan::{LanInput, LanTest, Neighbour};
+pub use self::loss::LossTest;
 pub use self::overview::{AddressFault, AddressFaultKind, Overview, overview, unmet_constraints};
 
 /// The IP address under which nodes advertise it.

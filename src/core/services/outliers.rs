@@ -1,6 +1,7 @@
 //! Which backends of a service are out on a suspicion: because they leave clients unanswered, or because their default checks
 //! time out. Overload looks the same, and taking backends out makes it worse. So at most half of those that serve a port are out,
-//! and none if all are suspected.
+//! and none if all are suspected. Those on lossy nodes are out only while at least half of all fare well: a full link loses
+//! packets too.
 //!
 //! Every node decides this from the same facts, so all make the same choice. What is certain, such as a refused check, is no
 //! matter of this module.
@@ -35,6 +36,8 @@ struct Member<'a> {
     may_have_more: bool,
     /// Whether its node ejects it as a whole.
     is_ejected: bool,
+    /// Whether its node loses packets.
+    is_lossy: bool,
 }
 
 /// Which suspicions take effect. Backends are named by their primary endpoints.
@@ -44,6 +47,8 @@ pub struct Standing {
     ejected: BTreeMap<EndpointId, BTreeSet<u16>>,
     /// The backends that are out on all ports.
     wholly: BTreeSet<EndpointId>,
+    /// Those of them that are out because their nodes lose packets.
+    lossy: BTreeSet<EndpointId>,
     /// The ports on which a backend gets clients although its checks time out.
     spared: BTreeMap<EndpointId, BTreeSet<u16>>,
 }
@@ -77,6 +82,7 @@ impl<'a> Siblings<'a> {
                 troubles: fact.map(|fact| troubles_of(id, &fact.troubles)).unwrap_or_default(),
                 may_have_more: fact.is_some_and(|fact| fact.troubles.len() >= MAX_TROUBLES),
                 is_ejected: view.is_ejected(node, id),
+                is_lossy: view.is_lossy(node),
             });
             let health = endpoint.service.as_ref().and_then(|membership| membership.health.as_ref());
             member.refused.extend(health.into_iter().flat_map(|it| it.closed_ports.difference(&silent)));
@@ -119,6 +125,10 @@ impl<'a> Siblings<'a> {
                 ports => standing.ejected_ports(*id).count() == ports,
             };
             standing.wholly.extend(is_out.then_some(*id));
+        }
+        if 2 * self.members.values().filter(is_well).filter(|it| !it.is_lossy).count() >= self.members.len() {
+            standing.lossy = self.members.iter().filter(|(_, it)| it.is_lossy).map(|(id, _)| *id).collect();
+            standing.wholly.extend(&standing.lossy);
         }
         standing
     }
@@ -172,7 +182,8 @@ impl Member<'_> {
 impl Standing {
     /// Whether anything is announced against an endpoint that [`Siblings::standing`] would look at.
     pub(crate) fn may_concern(view: &View, node: NodeId, endpoint: &Endpoint) -> bool {
-        view.is_ejected_on_any_port(node, endpoint.backend_id())
+        view.is_lossy(node)
+            || view.is_ejected_on_any_port(node, endpoint.backend_id())
             || !PortFaults::of(endpoint).silent.is_empty()
     }
 
@@ -194,6 +205,9 @@ impl Standing {
     /// Why a backend is out by ejection, for users.
     pub fn ejection(&self, backend: EndpointId) -> Option<String> {
         const MAX_NAMED: usize = 4;
+        if self.lossy.contains(&backend) {
+            return Some(format!("{}: its node loses packets", BackendRow::EJECTED));
+        }
         let ports: Vec<u16> = self.ejected_ports(backend).collect();
         let place = match ports.len() {
             0 => String::new(),

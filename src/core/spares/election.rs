@@ -10,7 +10,7 @@ use overlay_api::model::{Endpoint, NodeId};
 
 use super::Assignment;
 use super::roster::{Roster, is_stopping};
-use crate::cluster::facts::{MAX_UNREACHED, Presence, SpareState, View};
+use crate::cluster::facts::{MAX_UNREACHED, Presence, Reporters, SpareState, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::Liveness;
 use crate::cluster::witnesses;
@@ -246,7 +246,9 @@ impl Situation<'_> {
             others.partition(|(_, fact)| fact.unreached.contains_key(&node));
         // A full list says nothing about the nodes that it lacks.
         let reaching = rest.iter().filter(|(_, fact)| fact.unreached.len() < MAX_UNREACHED).count();
-        self.view.presence(node) == Presence::Lost && missing.len() >= reaching
+        let reporters = Reporters::new(self.view);
+        let is_reported = !reporters.are_all_needed() && reporters.miss(node);
+        self.view.presence(node) == Presence::Lost && (missing.len() >= reaching || is_reported)
     }
 }
 

@@ -130,6 +130,7 @@ static FEATURES: &[Feature] = &[
     row(V0_3_0, "holding connections", &[Route(CHANGE_HOLD.info), Route(INSPECT_HOLD.info)]),
     row(V0_3_0, "a dry run of policies, or such a change of them", &[Route(EDIT_POLICIES.info)]),
 
+    row(V0_5_0, "the progress of `doctor`", &[Route(DOCTOR_PROGRESS.info)]),
     row(V0_5_0, "--level", &[Route(RAISE_LEVEL.info)]),
     row(V0_5_0, "--ephemeral", &[Route(JOIN_EPHEMERAL.info)]),
 ];

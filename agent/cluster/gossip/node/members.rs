@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use foca::OwnedNotification;
 use overlay_api::model::NodeId;
+use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
 use super::{Node, PULL_INTERVAL, Timer};
@@ -17,6 +18,8 @@ const REJOIN_FANOUT: usize = 3;
 /// How long after a member came up this node starts an exchange with it, in milliseconds. If several members come up in
 /// this time, only the first one gets an exchange.
 const SYNC_AFTER_UP_MS: Range<u64> = 100..300;
+/// About so many of all nodes do that. The others rely on adverts.
+const SYNCS_AFTER_UP: usize = 8;
 /// How long a failed member still counts as alive, unless it has asked for more.
 const MIN_HOLD: Duration = Duration::from_secs(1);
 
@@ -26,6 +29,7 @@ impl Node {
         self.intent = peers.into_iter().map(|peer| (peer.node, peer)).collect();
         self.intent.remove(&self.me);
         self.heard_at.retain(|node, _| self.intent.contains_key(node));
+        self.verdicts.retain(|node| self.intent.contains_key(node));
         self.synced_with.retain(|node| self.intent.contains_key(node));
         self.membership.set_cluster_size(self.intent.len() + 1);
         self.membership.hearsay.set_listed(self.intent.keys().copied().chain([self.me]).collect());
@@ -63,9 +67,9 @@ impl Node {
     pub(super) fn drain_membership(&mut self, now: Duration) {
         while let Some(notification) = self.membership.pending.to_notify() {
             match notification {
-                OwnedNotification::MemberUp(member) => self.member_up(member, now),
-                OwnedNotification::Rename(_, member) if self.up.contains_key(&member.node()) => {
-                    self.member_up(member, now);
+                OwnedNotification::MemberUp(member) => self.member_up(&member, now),
+                OwnedNotification::Rename(_, member) if self.membership.active(member.node()).is_some() => {
+                    self.member_up(&member, now);
                 }
                 OwnedNotification::MemberDown(member) => self.member_down(&member, now),
                 OwnedNotification::Rejoin(_) => self.contact_absent_nodes(),
@@ -80,19 +84,24 @@ impl Node {
         }
     }
 
-    fn member_up(&mut self, member: MemberIdentity, now: Duration) {
+    pub(super) fn member_up(&mut self, member: &MemberIdentity, now: Duration) {
         let node = member.node();
+        // A member that has only refuted somebody's verdict has missed nothing of this node.
+        let former = self.up.insert(node, member.clone());
+        if former.is_some_and(|it| (it.generation, it.addr) == (member.generation, member.addr)) {
+            return;
+        }
         tracing::info!(%node, addr = %member.addr, generation = member.generation, "member is up");
         self.held_until.remove(&node);
         self.on_probation.remove(&node);
-        self.up.insert(node, member);
         self.snapshot_outdated = true;
         let head = self.store.head();
         if head > 0 {
             let advert = self.own_payloads(head, head);
             self.push(Some(node), advert, now);
         }
-        if !std::mem::replace(&mut self.sync_after_up_scheduled, true) {
+        let is_chosen = self.rng.random_range(0..self.up.len()) < SYNCS_AFTER_UP;
+        if is_chosen && !std::mem::replace(&mut self.sync_after_up_scheduled, true) {
             self.set_random_timer(now, SYNC_AFTER_UP_MS, Timer::SyncWith(node));
         }
         // This node may already know that it lacks changes of the member, but could not ask for them while the member
@@ -100,10 +109,10 @@ impl Node {
         self.schedule_pull(now + PULL_INTERVAL);
     }
 
-    fn member_down(&mut self, member: &MemberIdentity, now: Duration) {
+    pub(super) fn member_down(&mut self, member: &MemberIdentity, now: Duration) {
         let node = member.node();
-        tracing::info!(%node, "member is down");
         if self.up.remove(&node).is_some() {
+            tracing::info!(%node, "member is down");
             self.snapshot_outdated = true;
             self.hold(node, self.store.restart_hold(node).unwrap_or_default().max(MIN_HOLD), now);
         }

@@ -18,6 +18,7 @@
 //! | `push_pull` | sends changes, and asks for missing ones |
 //! | `anti_entropy` | chooses the peers of exchanges, and decides what is sent in them |
 //! | `members` | follows which members are up, and contacts the others |
+//! | `verdicts` | decides which verdicts that a member is down are spread, and which are believed |
 //! | `presence` | decides whose facts are shown |
 //! | `signatures` | signs own facts, and accepts others' facts only with their owner's signature |
 //! | `snapshots` | publishes what the node knows |
@@ -33,6 +34,7 @@ pub(super) mod push_pull;
 mod refused;
 mod signatures;
 mod snapshots;
+mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -49,10 +51,11 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use self::io::ReceiveError;
 pub(super) use self::io::{Input, Output};
+use self::verdicts::Verdicts;
 use super::config::GossipPeer;
 use super::hearsay::MemberIdentity;
 use super::keys::Keys;
-use super::membership::Membership;
+use super::membership::{Membership, Received};
 use super::seal::{Freshness, Opened, Opener, Sealer};
 use super::signing::{FactsSignature, Sha256Digest, Signer};
 use super::snapshot::{Counters, Snapshot};
@@ -64,7 +67,7 @@ const COALESCE_MS: Range<u64> = 5..20;
 /// How often a node contacts nodes that are not live members, in milliseconds.
 const REJOIN_INTERVAL_MS: Range<u64> = 1000..2000;
 /// How often a node starts an exchange with a random member, in milliseconds.
-const SYNC_INTERVAL_MS: Range<u64> = 5000..10_000;
+pub(super) const SYNC_INTERVAL_MS: Range<u64> = 5000..10_000;
 /// When a node is settled at the latest. A node that was not heard of by then is taken for dead. This is more than
 /// twice as long as it takes to notice the failure of a known member.
 const SETTLED_AFTER: Duration = Duration::from_secs(15);
@@ -80,6 +83,8 @@ const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 enum Timer {
     /// A timer of the SWIM library.
     Swim(foca::Timer<MemberIdentity>),
+    /// Ask a member that another node has declared down, at most so many more times.
+    CheckVerdict { verdict: foca::Member<MemberIdentity>, spread: bool, left: u8 },
     /// Contact nodes that are not live members.
     Rejoin,
     /// Push the changes of this node's facts.
@@ -113,6 +118,7 @@ pub(super) struct Node {
     generation: u64,
     store: FactStore,
     membership: Membership,
+    verdicts: Verdicts,
     sealer: Sealer,
     opener: Opener,
     rng: SmallRng,
@@ -194,6 +200,7 @@ impl Node {
             generation: me.generation,
             store: FactStore::new(node, me.generation),
             membership,
+            verdicts: Verdicts::default(),
             sealer: Sealer::new(&keys, node, me.generation),
             opener: Opener::new(keys),
             rng,
@@ -297,7 +304,11 @@ impl Node {
                 self.got_everything |= offer.settled;
                 self.snapshot_outdated |= !self.synced;
             }
-            Input::Members(members) => self.membership.merge(members),
+            Input::Members(members) => {
+                for verdict in self.membership.merge(members) {
+                    self.verdict_arrived(verdict, false, now);
+                }
+            }
             Input::ExchangeEnded(peer, succeeded) => {
                 self.syncing.remove(&peer);
                 self.pull_attempts.remove(&peer);
@@ -329,7 +340,8 @@ impl Node {
 
     fn fire(&mut self, timer: Timer, now: Duration) {
         match timer {
-            Timer::Swim(timer) => self.membership.timer(timer),
+            Timer::Swim(timer) => self.swim_timer(timer, now),
+            Timer::CheckVerdict { verdict, spread, left } => self.check_verdict(verdict, spread, left, now),
             Timer::Rejoin => {
                 self.contact_absent_nodes();
                 self.set_random_timer(now, REJOIN_INTERVAL_MS, Timer::Rejoin);
@@ -376,9 +388,15 @@ impl Node {
         }
         match Payload::decode(payload) {
             Some(Payload::Swim(packet)) => {
-                if let Err(error) = self.membership.receive(packet, is_signed.then_some(sender), now) {
-                    tracing::debug!(%error, %sender, "refused a membership packet");
-                    self.refuse(ReceiveError::Malformed, from, now);
+                match self.membership.receive(packet, is_signed.then_some(sender), now) {
+                    Ok(Received { answer_of, verdicts }) => {
+                        answer_of.into_iter().for_each(|node| self.answered(node, now));
+                        verdicts.into_iter().for_each(|verdict| self.verdict_arrived(verdict, true, now));
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, %sender, "refused a membership packet");
+                        self.refuse(ReceiveError::Malformed, from, now);
+                    }
                 }
             }
             Some(Payload::Push(push)) => self.receive_push(push, sender, from, now),
@@ -410,7 +428,8 @@ impl Node {
     fn send_all(&mut self, to: Option<NodeId>, payloads: &[Vec<u8>]) {
         for payload in payloads {
             let datagram: Arc<[u8]> = self.seal(payload).into();
-            let receivers = self.up.values().filter(|member| to.is_none_or(|to| member.node() == to));
+            let receivers =
+                to.map_or_else(|| self.up.range(..), |to| self.up.range(to..=to)).map(|(_, member)| member);
             self.outputs
                 .extend(receivers.map(|member| Output::Send { to: member.addr, datagram: datagram.clone() }));
             self.counters.pushes_sent += 1;

@@ -13,7 +13,7 @@ use crate::gossip::wire::{MAX_DELTA, Payload};
 
 /// How long after a push it is repeated, since datagrams can get lost. With 1 % loss, one of 1,000 nodes misses the first two
 /// copies of every tenth change. The last copy outlasts a short outage.
-const REPEAT_AFTER: [Duration; 3] =
+pub(in crate::gossip) const REPEAT_AFTER: [Duration; 3] =
     [Duration::from_millis(30), Duration::from_millis(70), Duration::from_millis(180)];
 /// How long a push takes, including its repetitions.
 pub(in crate::gossip) const PUSH_DURATION: Duration = Duration::from_millis(200);

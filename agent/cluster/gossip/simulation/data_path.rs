@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::NodeId;
-use overlay_core::cluster::facts::{NodeFact, Presence, View};
+use overlay_core::cluster::facts::{NodeFact, Presence, Reporters, Suppression, View};
 use overlay_core::cluster::reachability::{Liveness, Reachability, ReachabilityReport, Reply};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -14,7 +14,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::size::signed_facts;
 use super::world::{World, addr, id, index_of};
 use crate::gossip::node::Input;
-use crate::gossip::samples::{by_id, endpoint, fact};
+use crate::gossip::samples::{by_id, endpoint};
 
 /// The resolution of time.
 const STEP: Duration = Duration::from_millis(10);
@@ -28,6 +28,8 @@ pub(super) struct Hosts {
     off: BTreeSet<usize>,
     /// From where to where the data port is blocked.
     pub(super) blocked: BTreeSet<(usize, usize)>,
+    /// The share of the echoes that each host loses.
+    pub(super) loss: BTreeMap<usize, f64>,
     pub(super) round_trip: Duration,
     /// The chance that an agent gets no CPU for a while when it wakes, and for how long at most.
     pub(super) stalls: (f64, Duration),
@@ -37,6 +39,9 @@ pub(super) struct Hosts {
 #[derive(Default)]
 struct Agent {
     checks: Reachability,
+    suppression: Suppression,
+    /// When it must announce again.
+    announce_at: Option<Duration>,
     view: Arc<View>,
     report: ReachabilityReport,
     wake: Duration,
@@ -54,6 +59,7 @@ impl Hosts {
             agents: (0..size).map(|_| Agent::default()).collect(),
             off: BTreeSet::new(),
             blocked: BTreeSet::new(),
+            loss: BTreeMap::new(),
             round_trip: Duration::from_millis(1),
             stalls: (0.0, Duration::ZERO),
             rng: SmallRng::seed_from_u64(3),
@@ -131,7 +137,7 @@ impl Hosts {
             }
             if !Arc::ptr_eq(&view, &agent.view) {
                 agent.checks.set_peers(&view.peers_to_check(id(index), addr(index).ip(), MTU));
-                (agent.view, agent.wake) = (view, now);
+                (agent.view, agent.wake, agent.announce_at) = (view, now, Some(now));
             }
             if now < agent.wake {
                 continue;
@@ -156,8 +162,10 @@ impl Hosts {
                 && !self.blocked.contains(&(index, peer))
                 && !self.blocked.contains(&(peer, index));
             agent.requests += requests.sizes.len() + usize::from(requests.direct);
+            let passing: f64 =
+                [index, peer].iter().map(|it| 1.0 - self.loss.get(it).unwrap_or(&self.world.loss)).product();
             for size in requests.sizes {
-                if is_open && self.rng.random_bool((1.0 - self.world.loss).powi(2)) {
+                if is_open && self.rng.random_bool(passing) {
                     agent
                         .replies
                         .insert((requests.vtep, now + self.round_trip), Reply { sent_at: now, size });
@@ -166,7 +174,10 @@ impl Hosts {
         }
         agent.wake = agent.checks.next(now).unwrap_or(Duration::MAX);
         let before = std::mem::replace(&mut agent.report, agent.checks.reached(now));
-        if before.liveness != agent.report.liveness {
+        if before.liveness != agent.report.liveness
+            || before.lossy != agent.report.lossy
+            || agent.announce_at.is_some_and(|at| at <= now)
+        {
             self.world.input(index, Input::Liveness(agent.report.liveness.clone()));
             self.announce(index);
         }
@@ -176,11 +187,14 @@ impl Hosts {
         let unreached = self.agents[index].report.unreached.iter();
         let unreached: BTreeMap<NodeId, u64> =
             unreached.map(|(node, since)| (*node, since.as_secs())).collect();
-        let fact = NodeFact { unreached, ..own_fact(index) };
+        let (agent, now) = (&mut self.agents[index], self.world.now);
+        let mut fact = NodeFact { unreached, lossy: agent.report.lossy.clone(), ..own_fact(index) };
+        agent.suppression.apply(id(index), &Reporters::new(&agent.view), &mut fact, now);
+        agent.announce_at = agent.suppression.next(now).map(|delay| now + delay);
         self.world.input(index, Input::Announce(Box::new(fact), by_id([endpoint(1)])));
     }
 }
 
 fn own_fact(index: usize) -> NodeFact {
-    NodeFact { vtep: addr(index).ip(), ..fact(0) }
+    NodeFact::new(addr(index).ip(), MTU, crate::version::current())
 }

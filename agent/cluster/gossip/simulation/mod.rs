@@ -20,6 +20,7 @@ mod joiner;
 mod liveness;
 mod readiness;
 mod rotation;
+mod sickness;
 mod size;
 mod world;
 

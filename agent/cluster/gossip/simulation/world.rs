@@ -64,6 +64,11 @@ pub(super) struct World {
     pub(super) keys: Keys,
     /// The nodes on one side of a network partition. All others are on the other side.
     pub(super) partition: BTreeSet<usize>,
+    /// The nodes that receive nothing, and those whose packets never leave.
+    pub(super) deaf: BTreeSet<usize>,
+    pub(super) mute: BTreeSet<usize>,
+    /// The datagrams sent so far.
+    pub(super) datagrams: usize,
     /// The bytes sent so far, in datagrams and in exchanges. The latter do not include TLS.
     pub(super) bytes_sent: (usize, usize),
     /// How often a timer has woken a node.
@@ -85,6 +90,9 @@ impl World {
             signs: size <= 5,
             keys: keys(),
             partition: BTreeSet::new(),
+            deaf: BTreeSet::new(),
+            mute: BTreeSet::new(),
+            datagrams: 0,
             bytes_sent: (0, 0),
             wakes: 0,
             check: Box::new(|_, _| ()),
@@ -197,6 +205,8 @@ impl World {
 
     fn reaches(&self, from: usize, to: usize) -> bool {
         self.partition.contains(&from) == self.partition.contains(&to)
+            && !self.mute.contains(&from)
+            && !self.deaf.contains(&to)
     }
 
     fn schedule(&mut self, at: Duration, event: Event) {
@@ -217,6 +227,7 @@ impl World {
         for output in outputs {
             match output {
                 Output::Send { to, datagram } => {
+                    self.datagrams += 1;
                     self.bytes_sent.0 += datagram.len();
                     if !self.rng.random_bool(self.loss) {
                         let delay = Duration::from_micros(self.rng.random_range(100..3000));
@@ -233,7 +244,7 @@ impl World {
     /// Runs a whole exchange at once, through the nodes' methods instead of a stream.
     fn exchange(&mut self, from: usize, boot: u64, peer: &GossipPeer) {
         let to = index_of(peer.addr);
-        if !self.tcp || !self.reaches(from, to) || self.nodes[to].is_none() {
+        if !self.tcp || !self.reaches(from, to) || !self.reaches(to, from) || self.nodes[to].is_none() {
             let failed = Event::ExchangeFailed { at: from, boot, with: peer.node };
             return self.schedule(self.now + CONNECT_TIMEOUT, failed);
         }

@@ -131,6 +131,7 @@ pub struct Reconciler {
     service_index: Option<desired::ServiceIndex>,
     visits: Visits,
     resyncs: Resyncs,
+    service_resyncs: Resyncs,
     policies: Policies,
     /// The floating addresses whose routes are there.
     floating: Option<DesiredFloating>,
@@ -196,6 +197,7 @@ impl Reconciler {
             service_index: None,
             visits: Visits::default(),
             resyncs: Resyncs::default(),
+            service_resyncs: Resyncs::default(),
             policies: Policies::start(),
             floating: None,
             takeovers: Takeovers::default(),
@@ -253,9 +255,10 @@ impl Reconciler {
             .tables
             .take()
             .filter(|tables| !self.resyncs.next_reads(tables.fdb.len() + tables.neighbours.len()));
+        let services = self.services.take_if(|it| !self.service_resyncs.next_reads(it.backends.len()));
         self.policies.resync();
         self.forget_all_but_policies();
-        self.tables = kept;
+        (self.tables, self.services) = (kept, services);
         visits_all
     }
 

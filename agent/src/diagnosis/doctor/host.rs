@@ -91,6 +91,7 @@ impl Host {
         HostObservation {
             disk,
             conntrack,
+            neighbours: neighbours(state),
             egress_ports: egress_ports(state, conntrack, before, depth).await,
             held_ports,
             closed_ports: closed_ports.unwrap_or_default(),
@@ -170,6 +171,18 @@ fn conntrack() -> Option<Usage> {
         fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?.trim().parse().ok()
     };
     Some(Usage { used: read("count")?, size: read("max")? })
+}
+
+/// Each node in one of the host's subnets gets echoes, and so stays a neighbour. Only the first network namespace shows the limit.
+fn neighbours(state: &AgentState) -> Option<(Usage, &'static str)> {
+    let member = state.member.as_ref()?;
+    let intent = member.intent();
+    let own = intent.nodes.get(&member.node)?;
+    let family = if own.addr.is_ipv4() { "ipv4" } else { "ipv6" };
+    let limit = fs::read_to_string(format!("/proc/sys/net/{family}/neigh/default/gc_thresh3")).ok()?;
+    let on_link =
+        intent.nodes.values().filter(|node| own.underlay.iter().any(|net| net.contains(&node.addr)));
+    Some((Usage { used: on_link.count() as u64, size: limit.trim().parse().ok()? }, family))
 }
 
 /// The table of connections may be large, so a routine reads it only while ports are short.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use overlay_api::model::{Node, NodeId};
-use overlay_core::cluster::facts::{Path, Report, View};
+use overlay_core::cluster::facts::{Path, Report, Reporters, View};
 use overlay_core::cluster::reachability::{Liveness, SMALL_ECHO};
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::diagnosis::doctor::{self, BURST, Depth, SAMPLE};
@@ -90,6 +90,9 @@ impl Prober {
         let peers: Vec<NodeId> = intent.nodes.keys().copied().filter(|node| *node != member.node).collect();
         let faulty = before.paths.iter().filter(|path| path.is_faulty()).map(|path| path.to);
         let mut suspects: BTreeSet<NodeId> = self.suspects.iter().copied().chain(faulty).collect();
+        let reporters = Reporters::new(&snapshot.view);
+        let is_covered = |node: &NodeId| reporters.cover_path(member.node, *node);
+        suspects.retain(|node| !is_covered(node));
         if depth == Depth::Thorough {
             let is_missed = |node: &&NodeId| !snapshot.alive.contains(node) || !answers(&state, **node);
             suspects.extend(peers.iter().filter(is_missed).chain(intent.managers().map(|node| &node.id)));
@@ -115,6 +118,10 @@ impl Prober {
                 .and_then(|it| doctor::loss_percent(it.sent, it.received()));
         }
         self.remember(&echoes, is_steady);
+        // Bursts from all nodes would add to a host's loss.
+        for node in self.suspects.extract_if(.., is_covered) {
+            self.measured.entry(node).and_modify(|path| path.loss = None);
+        }
         self.check_narrow(&mut paths, &snapshot.view, underlay).await;
         paths
     }

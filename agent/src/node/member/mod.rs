@@ -5,15 +5,14 @@ pub mod address;
 pub mod description;
 mod lag;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use overlay_api::ApiError;
 use overlay_api::model::{Node, NodeId};
-use overlay_api::{ApiError, hex};
 use overlay_core::cluster::address::Addresses;
-use overlay_core::cluster::facts::{NodeFact, Report};
+use overlay_core::cluster::facts::NodeFact;
 use overlay_core::cluster::intent::{Command, Intent};
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::Underlay;
@@ -114,7 +113,7 @@ impl Member {
         .await?;
         debug_assert!(server.unanswered().is_empty(), "no handler for {:?}", server.unanswered());
         let intent = Arc::clone(&log.watch().borrow());
-        let (peers_sender, peers_receiver) = watch::channel(gossip_peers(&intent));
+        let (peers_sender, peers_receiver) = watch::channel(GossipPeer::all_of(&intent));
         let (keys_sender, keys_receiver) = watch::channel(gossip_keys(&intent)?);
         let gossip =
             start_gossip(config, store, Arc::clone(&credentials), addresses, peers_receiver, keys_receiver)
@@ -244,11 +243,11 @@ impl Member {
         let addresses = address.addresses;
         let intent = stored_intent(store)?;
         let underlay = Netlink::open()?.underlay(addresses.listen, addresses.advertised).await?;
-        let (_peers_sender, peers_receiver) = watch::channel(gossip_peers(&intent));
+        let (_peers_sender, peers_receiver) = watch::channel(GossipPeer::all_of(&intent));
         let (_keys_sender, keys_receiver) = watch::channel(gossip_keys(&intent)?);
         let gossip =
             start_gossip(config, store, credentials, addresses, peers_receiver, keys_receiver).await?;
-        gossip.announce(node_fact(&underlay, BTreeMap::new()), Default::default());
+        gossip.announce(node_fact(&underlay), Default::default());
         let has_all = |snapshot: &Snapshot| snapshot.synced && snapshot.alive.len() >= intent.nodes.len();
         drop(tokio::time::timeout(WITHDRAW_TIMEOUT, gossip.watch().wait_for(|now| has_all(now))).await);
         gossip.wait_until_pushed().await;
@@ -374,23 +373,9 @@ fn endpoint_owner(facts: Arc<OnceLock<GrantedFacts>>) -> EndpointOwnerLookup {
     })
 }
 
-/// Returns the fact that this node announces about itself. `unreached` has the nodes whose data ports do not reply, see
-/// [`NodeFact::unreached`].
-pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeFact {
-    NodeFact {
-        vtep: underlay.advertised,
-        underlay_mtu: underlay.mtu,
-        version: version::current().to_owned(),
-        unreached,
-        shuts_down: false,
-        private: Vec::new(),
-        ejected: BTreeSet::new(),
-        troubles: Default::default(),
-        advertisements: [].into(),
-        groups: Default::default(),
-        spares: Default::default(),
-        report: Report::default(),
-    }
+/// Returns what this node always announces about itself.
+pub fn node_fact(underlay: &Underlay) -> NodeFact {
+    NodeFact::new(underlay.advertised, underlay.mtu, version::current())
 }
 
 async fn start_gossip(
@@ -425,7 +410,7 @@ async fn update_gossip(
 ) {
     loop {
         let now = Arc::clone(&intent.borrow_and_update());
-        peers.send_replace(gossip_peers(&now));
+        peers.send_replace(GossipPeer::all_of(&now));
         match gossip_keys(&now) {
             Ok(now) => {
                 keys.send_if_modified(|known| {
@@ -441,15 +426,6 @@ async fn update_gossip(
             return;
         }
     }
-}
-
-fn gossip_peers(intent: &Intent) -> Vec<GossipPeer> {
-    let peer = |node: &Node| GossipPeer {
-        node: node.id,
-        addr: SocketAddr::new(node.addr, node.gossip_port),
-        facts_key: hex::decode(&node.facts_key),
-    };
-    intent.nodes.values().map(peer).collect()
 }
 
 fn gossip_keys(intent: &Intent) -> Result<Keys, ApiError> {

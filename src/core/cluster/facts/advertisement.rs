@@ -78,6 +78,8 @@ pub enum Obstacle {
     HookFails,
     #[error("knows no healthy backend of a published port")]
     NoBackend,
+    #[error("loses packets")]
+    Lossy,
     #[error("is not ready")]
     #[serde(other)]
     NotReady,
@@ -86,6 +88,6 @@ pub enum Obstacle {
 impl Obstacle {
     /// Whether the node could still announce the address, if no other one can.
     pub const fn is_mild(self) -> bool {
-        matches!(self, Self::Drained | Self::ShuttingDown | Self::NoRouter | Self::HookFails)
+        matches!(self, Self::Drained | Self::ShuttingDown | Self::Lossy | Self::NoRouter | Self::HookFails)
     }
 }

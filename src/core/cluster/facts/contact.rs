@@ -70,6 +70,7 @@ impl FactStore {
             }
             view.set_presence(node, contact.presence());
         }
+        view.find_lossy(self.me);
         view
     }
 }

@@ -12,6 +12,7 @@
 //! | `view`, `node_view`, `shards` | the decoded facts |
 //! | `granted`, `vteps` | the check of endpoints and VTEPs against the intent |
 //! | `presence` | how far each node can be relied on |
+//! | `reporters` | which nodes announce what they observe of a peer |
 //!
 //! # The algorithm
 //!
@@ -68,6 +69,7 @@ mod node_view;
 mod presence;
 mod record;
 mod report;
+mod reporters;
 mod restart;
 mod self_test;
 mod shards;
@@ -90,6 +92,7 @@ pub use node_view::NodeView;
 pub use presence::Presence;
 pub use record::{Delta, Pull, Record, RecordKey};
 pub use report::{Knock, MAX_ANNOUNCED, Path, Report, Symptom};
+pub use reporters::{REPORTERS, Reporters, Suppression};
 pub use self_test::{Ability, Card, HookReport, SelfTest};
 pub use spare::{SpareFacts, SpareState};
 pub use store::{FactStore, MergeOutcome, OwnEndpoints, RETENTION};

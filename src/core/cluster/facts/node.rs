@@ -10,6 +10,7 @@ use super::{Advertisement, RecordKey, Report, SpareFacts, self_test};
 use crate::cluster::intent::MAX_FLOATING;
 
 pub(super) const KIND: u8 = 1;
+pub(super) const LOSSY: u8 = 13;
 pub(super) const KEY: RecordKey = RecordKey { kind: KIND, id: [0; 16] };
 
 /// What a node announces about itself.
@@ -22,8 +23,11 @@ pub struct NodeFact {
     /// The version of the node's agent.
     pub version: String,
     /// The peers whose data port does not reply to this node. Each value is the start of that condition, in seconds
-    /// since the Unix epoch. Only the first [`MAX_UNREACHED`] entries are announced.
+    /// since the Unix epoch. Only the first [`MAX_UNREACHED`] entries are announced, and only those that it does not
+    /// leave to the peer's [`Reporters`](super::Reporters).
     pub unreached: BTreeMap<NodeId, u64>,
+    /// The watched peers that lose far more of its echoes than the others do. Each is a record of type 13, without a body.
+    pub lossy: BTreeSet<NodeId>,
     /// Whether the node's host is about to shut down.
     pub shuts_down: bool,
     /// Its addresses in private networks, through which the tunnel may lead. Only the first [`MAX_PRIVATE`] count.
@@ -88,6 +92,37 @@ struct EncodedNode {
 }
 
 impl NodeFact {
+    /// The fact of a node that has nothing else to say.
+    pub fn new(vtep: IpAddr, underlay_mtu: u16, version: &str) -> Self {
+        Self {
+            vtep,
+            underlay_mtu,
+            version: version.to_owned(),
+            unreached: BTreeMap::new(),
+            lossy: BTreeSet::new(),
+            shuts_down: false,
+            private: Vec::new(),
+            ejected: BTreeSet::new(),
+            troubles: Troubles::new(),
+            advertisements: BTreeMap::new(),
+            report: Report::default(),
+            groups: BTreeSet::new(),
+            spares: SpareFacts::default(),
+        }
+    }
+
+    /// The records of its lossy peers.
+    pub(super) fn encode_lossy(&self) -> impl Iterator<Item = (RecordKey, Vec<u8>)> {
+        self.lossy.iter().map(|node| (RecordKey { kind: LOSSY, id: *node.as_bytes() }, Vec::new()))
+    }
+
+    /// Adds such a record, within the limit.
+    pub(super) fn decode_lossy(&mut self, key: &RecordKey) {
+        if self.lossy.len() < MAX_UNREACHED {
+            self.lossy.insert(NodeId::from_bytes(key.id));
+        }
+    }
+
     /// The records of the tests in its advertisements.
     pub(super) fn encode_self_tests(&self) -> impl Iterator<Item = (RecordKey, Vec<u8>)> {
         let all = self.advertisements.iter();
@@ -119,6 +154,7 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         ejected,
         troubles,
         advertisements,
+        lossy: _,
         report: _,
         groups: _,
         spares: _,
@@ -169,6 +205,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         private,
         ejected,
         troubles: troubles.collect(),
+        lossy: BTreeSet::new(),
         advertisements: advertisements.into_iter().take(MAX_FLOATING).collect(),
         groups: Default::default(),
         spares: Default::default(),
@@ -189,6 +226,7 @@ mod tests {
             underlay_mtu: 1500,
             version: "0.1.0".into(),
             unreached: BTreeMap::from([(NodeId::from_bytes([7; 16]), 300)]),
+            lossy: Default::default(),
             shuts_down: true,
             private: vec!["10.0.0.7".parse().unwrap()],
             ejected: [EndpointId::from_bytes([8; 16])].into(),
@@ -225,6 +263,7 @@ mod tests {
             underlay_mtu: 9000,
             version: "9".into(),
             unreached: BTreeMap::new(),
+            lossy: Default::default(),
             shuts_down: false,
             private: Vec::new(),
             ejected: BTreeSet::new(),

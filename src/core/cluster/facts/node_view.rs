@@ -43,6 +43,7 @@ impl NodeView {
                     }
                 }
                 self_test::KIND => view.fact.iter_mut().for_each(|fact| fact.decode_self_test(key, body)),
+                node::LOSSY => view.fact.iter_mut().for_each(|fact| fact.decode_lossy(key)),
                 group::KIND => {
                     view.fact.iter_mut().for_each(|fact| group::decode_into(&mut fact.groups, body));
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Endpoint, NodeId};
 
-use super::{AgentContact, Contact, FactStore, NodeFact, View};
+use super::{AgentContact, Contact, FactStore, NodeFact, Reporters, Suppression, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::{Liveness, Reachability, ReachabilityReport, Reply};
 
@@ -22,6 +22,7 @@ pub(crate) struct Observer {
     store: FactStore,
     announced: Option<(NodeFact, Vec<Endpoint>)>,
     echoes: Reachability,
+    suppression: Suppression,
     heard_at: BTreeMap<NodeId, Duration>,
     has_news: bool,
     pub(crate) report: ReachabilityReport,
@@ -38,6 +39,7 @@ impl Observer {
             store: FactStore::new(me, now.as_millis() as u64),
             announced: None,
             echoes: Reachability::default(),
+            suppression: Suppression::default(),
             heard_at: BTreeMap::new(),
             has_news: true,
             report: ReachabilityReport::default(),
@@ -49,6 +51,7 @@ impl Observer {
     /// Announces these facts, and the peers that the echoes miss.
     pub(crate) fn announce(&mut self, mut fact: NodeFact, endpoints: Vec<Endpoint>) {
         fact.unreached = self.report.unreached.iter().map(|(node, since)| (*node, since.as_secs())).collect();
+        self.suppression.apply(self.me, &Reporters::new(&self.view), &mut fact, self.now);
         let facts = (fact, endpoints);
         if self.announced.as_ref() != Some(&facts) {
             self.has_news |= self.store.announce(&facts.0, &facts.1).is_some();
@@ -77,6 +80,7 @@ impl Observer {
         now: Duration,
     ) -> bool {
         self.echo(reaches, now);
+        self.has_news |= self.suppression.next(self.now).is_some_and(|delay| self.now + delay <= now);
         self.now = now;
         self.has_news |= self.heard_at.extract_if(.., |_, at| now >= *at + AWAY_AFTER).count() > 0;
         if !self.is_settled {

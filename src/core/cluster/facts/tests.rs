@@ -30,6 +30,7 @@ fn fact() -> NodeFact {
         underlay_mtu: 1500,
         version: String::new(),
         unreached: BTreeMap::new(),
+        lossy: Default::default(),
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId};
 
 use super::shards::Shards;
-use super::{NodeFact, NodeView, Presence};
+use super::{NodeFact, NodeView, Presence, Report, Reporters};
 use crate::cluster::shared::SharedMap;
 
 /// The facts of all nodes that are alive.
@@ -21,6 +21,9 @@ pub struct View {
     doubts: BTreeMap<NodeId, Presence>,
     departed: BTreeMap<NodeId, NodeFact>,
     unheard: BTreeMap<NodeId, IpAddr>,
+    /// The other nodes that their reporters find lossy, and whether they find this one so.
+    pub(crate) lossy: BTreeSet<NodeId>,
+    pub(crate) is_self_lossy: bool,
 }
 
 impl View {
@@ -40,21 +43,59 @@ impl View {
         self.nodes.changed_since(&before.nodes)
     }
 
-    /// Returns [`View::changed_nodes`] if the views differ in nothing but endpoints and their multicast groups.
+    /// Returns [`View::changed_nodes`] if the views differ in nothing but endpoints, their multicast groups, and the
+    /// nodes' observations, which change no table.
     pub fn only_endpoints_changed(&self, before: &Self) -> Option<Vec<NodeId>> {
-        let Self { nodes: _, doubts, departed, unheard } = self;
-        if (doubts, departed, unheard) != (&before.doubts, &before.departed, &before.unheard) {
+        let Self { nodes: _, doubts, departed, unheard, lossy, is_self_lossy } = self;
+        if (doubts, departed, unheard) != (&before.doubts, &before.departed, &before.unheard)
+            || (lossy, *is_self_lossy) != (&before.lossy, before.is_self_lossy)
+        {
             return None;
         }
         let is_same_node = |node: &NodeId| {
             let both = before.node_view(*node).zip(self.node_view(*node));
-            let rest =
-                |node: &NodeView| node.fact.clone().map(|fact| NodeFact { groups: BTreeSet::new(), ..fact });
+            let rest = |node: &NodeView| {
+                node.fact.clone().map(|fact| NodeFact {
+                    groups: BTreeSet::new(),
+                    unreached: BTreeMap::new(),
+                    lossy: BTreeSet::new(),
+                    report: Report::default(),
+                    ..fact
+                })
+            };
             both.is_some_and(|(old, new)| {
                 (old.fact == new.fact || rest(old) == rest(new)) && old.restart_hold == new.restart_hold
             })
         };
         Some(self.changed_nodes(before)).filter(|nodes| nodes.iter().all(is_same_node))
+    }
+
+    /// The peers that some node has begun or ceased to miss since the view `before`.
+    pub fn changed_misses(&self, before: &Self) -> BTreeSet<NodeId> {
+        let mut peers = BTreeSet::new();
+        for node in self.changed_nodes(before) {
+            let [old, new] = [before, self].map(|view| {
+                BTreeSet::from_iter(view.node(node).into_iter().flat_map(|fact| &fact.unreached))
+            });
+            peers.extend(old.symmetric_difference(&new).map(|(peer, _)| **peer));
+        }
+        peers
+    }
+
+    /// Whether another node loses so many packets that its backends are the second choice. For its own clients, they are not.
+    pub fn is_lossy(&self, node: NodeId) -> bool {
+        self.lossy.contains(&node)
+    }
+
+    /// Counts the reporters' votes on loss, for the node `me`.
+    pub(crate) fn find_lossy(&mut self, me: NodeId) {
+        let mut named: BTreeSet<NodeId> = self.nodes().flat_map(|(_, fact)| &fact.lossy).copied().collect();
+        if !named.is_empty() {
+            let reporters = Reporters::new(self);
+            named.retain(|node| reporters.find_lossy(*node));
+        }
+        self.is_self_lossy = named.remove(&me);
+        self.lossy = named;
     }
 
     /// A view of nothing but the facts of these nodes.
@@ -133,7 +174,10 @@ impl View {
         let ejected = || {
             self.is_ejected_on_any_port(node, backend).then_some("ejected: it has left clients unanswered")
         };
-        self.presence(node).doubt().or_else(ejected)
+        self.presence(node)
+            .doubt()
+            .or_else(ejected)
+            .or_else(|| self.is_lossy(node).then_some("its node loses packets"))
     }
 
     /// Whether only the data path of `node` answers, and not its agent.

@@ -66,6 +66,10 @@ impl PeerCheck {
         if peer.hearsay != self.peer.hearsay && !peer.hearsay.has_departed {
             self.urgent = REQUESTS_AFTER_NEWS;
         }
+        // Gaps from the rare rounds would be minutes old.
+        if peer.is_watched != self.peer.is_watched {
+            self.pulse.loss.restart();
+        }
         self.peer = peer;
         self.mtu.set_limit(peer.mtu);
     }

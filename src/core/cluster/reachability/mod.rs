@@ -5,11 +5,12 @@
 //! replies. All times are measured from the host's boot.
 //!
 //! Each peer gets a *round* of requests every few seconds, which also measures the path. A few peers are *watched*: they get a
-//! small request several times a second. A node announces the peers that it misses, and the others then ask these at once. So
+//! small request several times a second. A peer's reporters announce that they miss it, and the others then ask it at once. So
 //! all nodes soon notice a failure, each by its own requests, although none asks all others often.
 
 mod check;
 mod distances;
+mod loss;
 mod path_mtu;
 mod pulse;
 
@@ -92,6 +93,8 @@ pub struct ReachabilityReport {
     pub unreached: BTreeMap<NodeId, Duration>,
     /// The same for the peers that are lost, by their VTEPs.
     pub lost_since: BTreeMap<IpAddr, Duration>,
+    /// The watched peers that lose far more echoes than the others do.
+    pub lossy: BTreeSet<NodeId>,
     /// The VTEPs of the peers whose packets arrive here also if they have a foreign source address. Such peers can reply
     /// to clients in the name of this node.
     pub direct: BTreeSet<IpAddr>,
@@ -160,6 +163,11 @@ impl Reachability {
 
     /// Returns the requests to send now, and records them.
     pub fn due(&mut self, now: Duration) -> Vec<Requests> {
+        let watched = self
+            .peers
+            .values_mut()
+            .filter(|it| it.peer.is_watched && it.pulse.liveness(now) != Liveness::Lost);
+        loss::judge(watched.map(|check| &mut check.pulse.loss).collect(), now);
         self.peers.values_mut().filter_map(|check| check.take_due(now)).collect()
     }
 
@@ -188,6 +196,7 @@ impl Reachability {
                     all.unreached.extend(check.pulse.unanswered_since().map(|since| (*node, since)));
                 }
             }
+            all.lossy.extend(check.pulse.loss.is_lossy().then_some(*node));
             match check.is_direct(now) {
                 Some(true) => direct.push(check.peer.vtep),
                 Some(false) => all.not_direct += usize::from(liveness == Liveness::Answers),

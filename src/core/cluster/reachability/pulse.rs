@@ -5,6 +5,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::loss::Loss;
+
 /// How often replies are read while some are awaited, and how often a request is repeated whose reply is overdue.
 pub(super) const TICK: Duration = Duration::from_millis(40);
 
@@ -42,6 +44,7 @@ pub(super) struct Pulse {
     open: VecDeque<Duration>,
     /// How long replies take at least. `None` until the first one.
     round_trip: Option<Duration>,
+    pub(super) loss: Loss,
 }
 
 impl Pulse {
@@ -56,6 +59,7 @@ impl Pulse {
         if self.unanswered_since().is_none_or(|first| sent_at < first) {
             return;
         }
+        self.loss.replied(self.unanswered_since() != Some(sent_at));
         self.open.retain(|request| *request > sent_at);
         // A reply that was read late must not delay the next verdict.
         let most = self.round_trip.map_or(MAX_ROUND_TRIP, |before| (before * 2 + TICK).min(MAX_ROUND_TRIP));

@@ -133,6 +133,14 @@ impl Directory {
         self.view.is_ejected(node, endpoint.backend_id())
     }
 
+    /// Leaves out the endpoints on lossy nodes, if at least half of all remain.
+    pub(super) fn drop_lossy(&self, endpoints: &mut Vec<(NodeId, &Endpoint)>) {
+        let is_sound = |(node, it): &&(NodeId, &Endpoint)| !self.view.is_lossy(*node) && it.is_healthy();
+        if 2 * endpoints.iter().filter(is_sound).count() >= endpoints.len() {
+            endpoints.retain(|(node, _)| !self.view.is_lossy(*node));
+        }
+    }
+
     pub(super) fn serves(&self, node: NodeId, endpoint: &Endpoint) -> bool {
         outdated::serves(&self.intent, &self.view, node, endpoint)
     }

@@ -8,7 +8,7 @@ use overlay_api::model::{Attachment, Endpoint, EndpointId, NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::DockerContainers;
-use crate::cluster::facts::{NodeFact, NodeView, Presence, Report, View};
+use crate::cluster::facts::{NodeFact, NodeView, Presence, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::RoundTrips;
 use crate::cluster::typed::{Labelled, TypedMap};
@@ -47,6 +47,9 @@ pub struct Update {
     nodes: Vec<NodeNames>,
     /// The nodes that are not simply present.
     doubts: Vec<(NodeId, Presence)>,
+    /// The nodes that lose packets.
+    #[serde(default)]
+    lossy: BTreeSet<NodeId>,
     /// Whether the lists of attachments and endpoints have only those that are new or changed.
     #[serde(default)]
     is_partial: bool,
@@ -107,6 +110,7 @@ impl Knowledge {
                 .is_none_or(|it| it.round_trips != self.round_trips)
                 .then(|| (*self.round_trips).clone()),
             nodes: BTreeSet::from_iter(nodes).into_iter().map(names).collect(),
+            lossy: self.view.lossy.clone(),
             doubts: presences.filter(|(_, presence)| *presence != Presence::Present).collect(),
         };
         let is_empty = update.intent.is_none()
@@ -125,28 +129,26 @@ impl Knowledge {
 impl Update {
     /// The knowledge of somebody who had `before`.
     pub fn apply(self, before: Option<Knowledge>) -> Knowledge {
-        let Self { me, host, intent, attachments, docker, round_trips, nodes, doubts, is_partial, outdated } =
-            self;
+        let Self {
+            me,
+            host,
+            intent,
+            attachments,
+            docker,
+            round_trips,
+            nodes,
+            doubts,
+            lossy,
+            is_partial,
+            outdated,
+        } = self;
         let had = before
             .map(|it| (it.intent, it.view, it.attachments, it.docker, it.round_trips))
             .unwrap_or_default();
         let mut view = Arc::unwrap_or_clone(had.1);
+        view.lossy = lossy;
         for NodeNames { node, endpoints, ejected, outdated } in nodes {
-            let report = Report::default();
-            let fact = NodeFact {
-                vtep: host,
-                underlay_mtu: 0,
-                version: String::new(),
-                unreached: Default::default(),
-                shuts_down: false,
-                private: Vec::new(),
-                ejected,
-                troubles: Default::default(),
-                advertisements: [].into(),
-                groups: Default::default(),
-                spares: Default::default(),
-                report,
-            };
+            let fact = NodeFact { ejected, ..NodeFact::new(host, 0, "") };
             let known = view.node_view(node).filter(|_| is_partial).map(|it| &it.endpoints);
             let endpoints = patched(known, &outdated, endpoints.into_iter().map(|it| (it.id, it)));
             *view.node_view_mut(node) = NodeView { fact: Some(fact), endpoints, ..NodeView::default() };

@@ -171,8 +171,9 @@ impl Directory {
         let meant = named
             .into_iter()
             .filter(|(node, endpoint)| *node == asker.node || !is_here || !is_namesake(endpoint));
-        Some(without_nodes(self.most_present(meant.collect(), Presence::Unattended)))
-            .filter(|meant| !meant.is_empty())
+        let mut meant = self.most_present(meant.collect(), Presence::Unattended);
+        self.drop_lossy(&mut meant);
+        Some(without_nodes(meant)).filter(|meant| !meant.is_empty())
     }
 
     /// Those of a group of endpoints that the asker gets to know. Clients get the healthy ones. The members of a database
@@ -195,6 +196,7 @@ impl Directory {
         if fit.iter().any(|(node, endpoint)| !self.is_ejected(*node, endpoint)) {
             fit.retain(|(node, endpoint)| !self.is_ejected(*node, endpoint));
         }
+        self.drop_lossy(&mut fit);
         let mut best = self.most_present(fit, Presence::Present);
         keep_preferred(&mut best, prefer, asker.node, &self.round_trips, |(node, _)| Some(*node));
         without_nodes(best)

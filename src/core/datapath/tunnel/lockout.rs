@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Node, NodeId, TunnelKey};
 
-use crate::cluster::facts::View;
+use crate::cluster::facts::{Reporters, View};
 use crate::cluster::intent::{Encryption, Intent};
 
 /// How long a node seems locked out before it replaces its key. WireGuard tries four handshakes meanwhile.
@@ -66,10 +66,13 @@ impl Contacts<'_> {
         if silent_managers.len() <= heard.iter().filter(|node| node.manager).count() {
             return Access::Open;
         }
+        let reporters = Reporters::new(view);
         // A new key interrupts the sessions that work. Peers begin a handshake with a node that is not behind NAT by themselves.
         let forbids_new_key = |peer: &&Node| {
-            let misses =
-                |it: &&&Node| view.node(peer.id).is_some_and(|fact| fact.unreached.contains_key(&it.id));
+            let misses = |it: &&&Node| {
+                view.node(peer.id).is_some_and(|fact| fact.unreached.contains_key(&it.id))
+                    || !reporters.reports_on(peer.id, it.id) && reporters.miss(it.id)
+            };
             let blames_managers = peer.nat().is_none() && silent_managers.iter().any(misses);
             own.nat().is_none() || blames_managers || !alive.contains(&peer.id)
         };

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::model::NodeId;
 
 use super::probing::MAX_PROBED;
+use crate::cluster::facts::{REPORTERS, Reporters};
 
 /// Where a fault is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,11 +28,15 @@ pub(super) struct Blamed {
 }
 
 /// Explains the pairs, in which the order does not matter, by as few causes as possible. `present` nodes have taken part.
-pub(super) fn blame(pairs: Vec<(NodeId, NodeId)>, present: usize) -> Vec<Blamed> {
+pub(super) fn blame(pairs: Vec<(NodeId, NodeId)>, present: usize, reporters: &Reporters<'_>) -> Vec<Blamed> {
     // A measurement may miss a fault now and then.
     let nearly_all = (present.saturating_sub(1).min(MAX_PROBED) * 9).div_ceil(10).max(2);
     let partners = partners(&pairs);
-    let hubs = partners.iter().filter(|(_, partners)| partners.len() >= nearly_all);
+    // The nodes that agree with a node's reporters do not say so.
+    let is_reported = |node: NodeId| {
+        reporters.of(node).filter(|(reporter, _)| partners[&node].contains(reporter)).count() == REPORTERS
+    };
+    let hubs = partners.iter().filter(|(node, partners)| partners.len() >= nearly_all || is_reported(**node));
     let hubs: BTreeSet<NodeId> = hubs.map(|(node, _)| *node).collect();
     if hubs.len() == present {
         return vec![Blamed { spot: Spot::Everywhere, nodes: hubs, pairs }];

@@ -77,12 +77,15 @@ impl History {
         let is_over =
             |kind: &str| [FindingKind::NotMember, FindingKind::PortsClosed].iter().any(|it| it.is(kind));
         report.symptoms.retain(|symptom| !concerns_all_nodes(&symptom.kind) && !is_over(&symptom.kind));
+        // All nodes of a subnet find this at the same time.
+        report.symptoms.retain(|symptom| !FindingKind::NeighbourLimit.is(&symptom.kind));
         report
     }
 
     /// Whether the next examination should come soon, because something is wrong or has just been.
     pub fn is_uneasy(&self) -> bool {
-        !self.latest.symptoms.is_empty() || self.latest.paths.iter().any(Path::is_faulty)
+        self.latest.symptoms.iter().any(|it| !FindingKind::NeighbourLimit.is(&it.kind))
+            || self.latest.paths.iter().any(Path::is_faulty)
     }
 }
 

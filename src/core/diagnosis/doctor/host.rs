@@ -31,6 +31,8 @@ pub struct HostObservation {
     pub failed_lookups: Option<Symptom>,
     /// The kernel's table of tracked connections.
     pub conntrack: Option<Usage>,
+    /// The nodes in its subnets, the kernel's limit of neighbours, and the family in that sysctl's name.
+    pub neighbours: Option<(Usage, &'static str)>,
     /// The symptom of source ports that run out for containers' connections to the outside.
     pub egress_ports: Option<Symptom>,
     /// How many flows a full table has evicted or refused since the last observation.
@@ -109,6 +111,7 @@ impl HostObservation {
             // A resolver on the host or in its LAN may have lost the same way out.
             self.failed_lookups.clone().filter(|_| self.surroundings.dead_ends[0].is_none()),
             self.conntrack(),
+            self.neighbours(),
             self.egress_ports.clone(),
             self.flow_table(),
             self.docker(agent),
@@ -208,6 +211,22 @@ impl HostObservation {
         shown_by([format!("it has {used} of {size} entries")], symptom(FindingKind::TableFull, texts))
     }
 
+    /// The containers' neighbours count against the same limit.
+    fn neighbours(&self) -> Option<Symptom> {
+        let (Usage { used, size }, family) = self.neighbours.filter(|(it, _)| it.used * 10 >= it.size * 7)?;
+        let (name, limit) = (format!("net.{family}.neigh.default.gc_thresh"), (used * 8).next_power_of_two());
+        let texts = [
+            "the other nodes nearly fill the kernel's table of neighbours",
+            "once it is full, packets to further hosts and containers are dropped",
+            &format!(
+                "run `sysctl -w {name}2={} {name}3={limit}` there, and add both to /etc/sysctl.d",
+                limit / 2
+            ),
+        ];
+        let evidence = format!("{used} nodes are in its subnet, and the table holds {size} entries");
+        shown_by([evidence], symptom(FindingKind::NeighbourLimit, texts))
+    }
+
     fn flow_table(&self) -> Option<Symptom> {
         let texts = [
             "the flow table is full",
@@ -288,5 +307,20 @@ impl HostObservation {
                 ..symptom(FindingKind::PortHeld, [&text, &affected, hint])
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flat_network_gets_a_warning_before_the_table_of_neighbours_is_full() {
+        let symptom = |used, size| {
+            HostObservation { neighbours: Some((Usage { used, size }, "ipv4")), ..Default::default() }
+                .neighbours()
+        };
+        assert!(symptom(750, 1024).unwrap().hint.contains("net.ipv4.neigh.default.gc_thresh3=8192"));
+        assert_eq!([symptom(500, 1024), symptom(1000, 8192)], [None, None]);
     }
 }

@@ -143,6 +143,8 @@ kinds! {
             mild if "many names fail, but only in one or two domains that fail as a whole";
         TableFull = "table_full", Error,
             "The kernel's table of tracked connections is 95 % full, or the flow table forgets flows in use or refuses new ones.";
+        NeighbourLimit = "neighbour_limit", Warning,
+            "The nodes in the host's own subnet take 70 % of the neighbours that its kernel keeps (`gc_thresh3`).";
         EgressPortsExhausted = "egress_ports_exhausted", Error,
             "Containers' connections to one server outside use 90 % of the source ports of a floating IP or of the host.",
             mild if "fewer than 97 % are in use";

@@ -10,7 +10,7 @@ use super::blame::{Blamed, Spot, blame};
 use super::examination::{Examination, Paths};
 use super::kinds::FindingKind;
 use super::text::list;
-use crate::cluster::facts::{Knock, Path};
+use crate::cluster::facts::{Knock, Path, Reporters};
 use crate::cluster::intent::Intent;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,9 +128,10 @@ pub(super) fn findings(examination: &Examination<'_>, mut paths: Paths, absent: 
         }
     }
     let present = examination.intent.nodes.len() - absent.len();
-    let causes = pairs
-        .into_iter()
-        .flat_map(|(fault, pairs)| blame(pairs, present).into_iter().map(move |blamed| (fault, blamed)));
+    let reporters = Reporters::new(examination.view);
+    let causes = pairs.into_iter().flat_map(|(fault, pairs)| {
+        blame(pairs, present, &reporters).into_iter().map(move |blamed| (fault, blamed))
+    });
     causes.map(|(fault, blamed)| finding(examination, fault, &blamed, &paths)).collect()
 }
 

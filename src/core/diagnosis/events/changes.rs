@@ -319,6 +319,7 @@ fn standing(view: &View, node: NodeId) -> &'static str {
         Presence::ShuttingDown => "shuts down",
         Presence::Unattended => "has lost its agent; its data path goes on",
         Presence::Present if view.is_restarting(node) => "has stopped its agent; its data path goes on",
+        Presence::Present if view.is_lossy(node) => "loses packets",
         Presence::Present => "is up",
     }
 }

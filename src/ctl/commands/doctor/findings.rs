@@ -1,21 +1,33 @@
 //! The output of `doctor`, and the findings in `status`.
 
+use std::collections::BTreeMap;
+
 use overlay_api::model::Seconds;
+use overlay_api::text::list;
 use overlay_api::{Diagnosis, Finding, Severity};
 
 use crate::output;
 
 /// `doctor`: first the verdict, then each finding with its evidence and its cure.
 pub(crate) fn diagnosis(diagnosis: &Diagnosis) -> String {
-    let Diagnosis { findings, unexamined, repaired, .. } = diagnosis;
+    let Diagnosis { findings, examined, unexamined, repaired } = diagnosis;
     let mut parts = vec![verdict(diagnosis)];
     if !repaired.is_empty() {
         parts.push(output::list("Repaired", repaired));
     }
     parts.extend(findings.iter().map(details));
     if !unexamined.is_empty() {
-        let lines: Vec<_> =
-            unexamined.iter().map(|node| format!("{}: {}", node.hostname, node.cause)).collect();
+        let mut by_cause = BTreeMap::<_, Vec<_>>::new();
+        unexamined.iter().for_each(|node| by_cause.entry(&node.cause).or_default().push(&node.hostname));
+        let mut lines =
+            Vec::from_iter(by_cause.iter().map(|(cause, nodes)| format!("{}: {cause}", list(nodes, 10))));
+        if *examined > 0 {
+            lines.push(format!(
+                "For {} of {} nodes, only what they have announced before counts.",
+                unexamined.len(),
+                unexamined.len() + examined
+            ));
+        }
         parts.push(output::list("Unknown, because they could not be examined", &lines));
         if findings.is_empty() {
             parts.push(

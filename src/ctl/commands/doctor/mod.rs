@@ -2,9 +2,11 @@
 
 pub(super) mod findings;
 
-use std::io::Write;
+use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
+use std::time::Duration;
 
 use clap::Args;
 use overlay_api::text::list;
@@ -35,6 +37,8 @@ pub(crate) struct DoctorArgs {
     format: StatusFormat,
 }
 
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
 const EXAMPLES: &str = "\
 Exit codes:
   0   all nodes were examined, and nothing was found
@@ -52,11 +56,10 @@ pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Re
 
 /// Examines the cluster, and prints the findings.
 pub(crate) fn print(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Result<Diagnosis, Error> {
-    let diagnosis =
-        match client.watchful().call(routes::DOCTOR.request(&DoctorRequest { repair: args.repair })) {
-            Ok(diagnosis) => diagnosis,
-            Err(error) => without_agent(client, args, error)?,
-        };
+    let diagnosis = match examine(client, args) {
+        Ok(diagnosis) => diagnosis,
+        Err(error) => without_agent(client, args, error)?,
+    };
     let text = match args.format {
         StatusFormat::Text if diagnosis.findings.is_empty() => {
             findings::diagnosis(&diagnosis) + &single_hosts(client)
@@ -67,6 +70,29 @@ pub(crate) fn print(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> 
     out.write_all(text.as_bytes())?;
     out.flush()?;
     Ok(diagnosis)
+}
+
+/// Asks the agent. Meanwhile, a terminal shows how many nodes have answered.
+fn examine(client: &Client, args: &DoctorArgs) -> Result<Diagnosis, Error> {
+    let (_running, ended) = mpsc::channel::<()>();
+    if io::stderr().is_terminal() {
+        let client = client.watchful();
+        std::thread::spawn(move || {
+            while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout)
+                && let Ok(progress) = client.call(routes::DOCTOR_PROGRESS.request())
+                && progress.answered < progress.nodes
+                && ended.try_recv() == Err(TryRecvError::Empty)
+            {
+                drop(writeln!(
+                    io::stderr(),
+                    "{} of {} other nodes have answered",
+                    progress.answered,
+                    progress.nodes
+                ));
+            }
+        });
+    }
+    client.watchful().call(routes::DOCTOR.request(&DoctorRequest { repair: args.repair }))
 }
 
 /// The error that gives the exit code for a diagnosis.

@@ -83,6 +83,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
                 underlay_mtu: 0,
                 version: String::new(),
                 unreached: Default::default(),
+                lossy: Default::default(),
                 shuts_down: false,
                 private: Vec::new(),
                 ejected: Default::default(),

@@ -37,7 +37,7 @@ pub struct MergeOutcome {
 /// All facts that a node knows.
 #[derive(Debug, Clone)]
 pub struct FactStore {
-    me: NodeId,
+    pub(super) me: NodeId,
     generation: u64,
     /// What this node has last announced: its endpoints, and the keys of its other records.
     own_endpoints: OwnEndpoints,
@@ -124,6 +124,7 @@ impl FactStore {
         wanted.extend(report::encode(&fact.report));
         wanted.extend(group::encode(&fact.groups));
         wanted.extend(fact.encode_self_tests());
+        wanted.extend(fact.encode_lossy());
         wanted.extend(fact.spares.encode());
         let mut former = std::mem::replace(&mut self.own_keys, wanted.keys().copied().collect());
         former.insert(restart::KEY);
@@ -341,6 +342,7 @@ impl FactStore {
         for owner in owners {
             view.insert(*owner, self.owners.get(owner).map(OwnerFacts::view).cloned().unwrap_or_default());
         }
+        view.find_lossy(self.me);
         view
     }
 

@@ -13,6 +13,7 @@ fn first_delta(generation: u64) -> Delta {
         underlay_mtu: 1500,
         version: String::new(),
         unreached: Default::default(),
+        lossy: Default::default(),
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),

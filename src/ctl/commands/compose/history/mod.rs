@@ -213,7 +213,7 @@ impl Entry<'_> {
             return Ok(());
         }
         lock.record(|record| {
-            record.histories = [&self.begun, &self.done].map(|it| (it.serial, it.digest())).into()
+            record.histories = [&self.begun, &self.done].map(|it| (it.serial, it.digest())).into();
         })
     }
 

@@ -125,3 +125,18 @@ fn an_older_node_ejects_its_backend_only_while_the_siblings_fare_well() {
     announce(&mut world, 11, 80, Trouble::Strained);
     assert_eq!(chosen(&world), [11, 12]);
 }
+
+#[test]
+fn the_backends_of_a_lossy_node_are_out_while_half_of_all_fare_well() {
+    let lossy = |last| {
+        let mut world = world_of(last);
+        world.view.lossy.insert(node_id(2));
+        world
+    };
+    assert_eq!(chosen(&lossy(13)), [11, 12, 13]);
+    let mut world = lossy(12);
+    assert_eq!(chosen(&world), [11]);
+    assert_eq!(after(&world, &ServiceTables::default()).backends.len(), 2, "its connections stay");
+    announce(&mut world, 11, 80, Trouble::Strained);
+    assert_eq!(chosen(&world), [11, 12]);
+}
