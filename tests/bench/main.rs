@@ -14,6 +14,7 @@ mod compare;
 mod crowd;
 mod docker;
 mod endpoints;
+mod fleet;
 mod floor_programs;
 mod guarded;
 mod host;
@@ -74,6 +75,8 @@ const PARTS_BY_NAME: &[(&str, Part)] = &[
     ("netkit", |effort, _| netkit::print(effort)),
     ("ingress-instructions", |_, filter| ingress::print_instructions(filter)),
     ("crowd", |effort, _| crowd::print(effort)),
+    ("fleet", fleet::print),
+    ("fleet-check", |effort, _| fleet::print_check(effort)),
 ];
 
 /// How many rounds the measurements take, and how long they last. Each number of rounds is odd, so that the median is

@@ -53,13 +53,14 @@
 //!
 //! For tests and fuzzing: `samples` makes nodes and facts, `fuzzing` runs an exchange with a hostile peer, `hostile`
 //! and `forgery` test what a malicious member can do, `simulation` runs many nodes in simulated time, and `tests` runs
-//! a few nodes with real sockets.
+//! a few nodes with real sockets. `hollow` gossips for the [hollow members](crate::hollow) of a benchmark.
 
 mod config;
 mod driver;
 mod exchange;
 pub mod fuzzing;
 mod hearsay;
+pub(crate) mod hollow;
 mod keys;
 mod membership;
 mod messages;

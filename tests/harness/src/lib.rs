@@ -42,6 +42,7 @@ mod evidence;
 pub mod external;
 pub mod firewall;
 pub mod firewalld;
+pub mod fleet;
 mod foreign_program;
 mod goodput;
 mod home;
