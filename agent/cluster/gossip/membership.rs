@@ -105,6 +105,7 @@ impl Membership {
                 let update = &rest[..rest.len() - after.len()];
                 // Versions that sign no datagrams fill larger packets than the library accepts here.
                 if believed.len() + count.len() + updates.len() + update.len() <= MAX_SWIM
+                    && !self.brings_suspect(&member)
                     && is_believed(member.id())
                 {
                     if self.takes_down(&member) {
@@ -146,6 +147,14 @@ impl Membership {
             .filter(|it| it.state() == foca::State::Suspect)
             .map(|it| it.id().node())
             .collect()
+    }
+
+    /// A node that has doubted itself still lists the dead as suspects, which would count as up here.
+    fn brings_suspect(&self, update: &foca::Member<MemberIdentity>) -> bool {
+        let node = update.id().node();
+        update.state() == foca::State::Suspect
+            && node != self.foca.identity().node()
+            && self.active(node).is_none()
     }
 
     fn takes_down(&self, update: &foca::Member<MemberIdentity>) -> bool {
@@ -235,7 +244,8 @@ impl Membership {
         // The library searches all members for each state, and most are known.
         let known: BTreeMap<_, _> =
             self.foca.iter_membership_state().map(|it| (it.id().node(), it)).collect();
-        members.retain(|member| known.get(&member.id().node()) != Some(&member));
+        members
+            .retain(|member| known.get(&member.id().node()) != Some(&member) && !self.brings_suspect(member));
         let mut is_believed = self.filter();
         members.retain(move |member| is_believed(member.id()));
         let (verdicts, others) = members.into_iter().partition(|member| self.takes_down(member));

@@ -100,3 +100,14 @@ fn a_failure_between_two_nodes_is_announced_although_neither_reports_on_the_othe
         |hosts: &Hosts| hosts.world.snapshot(3).view.node(id(0)).unwrap().unreached.contains_key(&id(7));
     assert!(hosts.run_until("the announcement", is_known) < seconds(2));
 }
+
+#[test]
+fn a_sole_survivor_does_not_pass_the_dead_on_as_alive() {
+    let mut world = Hosts::new(3).world;
+    (world.nodes[1], world.nodes[2]) = (None, None);
+    world.run_for(seconds(10));
+    world.check = Box::new(|_, snapshot| assert!(!snapshot.alive.contains(&id(2))));
+    world.boot(1, 2);
+    world.run_for(seconds(10));
+    assert_eq!(world.snapshot(0).alive.len(), 2);
+}
