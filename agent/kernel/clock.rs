@@ -25,3 +25,10 @@ pub fn unix_ms() -> u64 {
 pub fn since_boot() -> Duration {
     clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap_or_default()
 }
+
+/// Runs `work`, and returns its result with the CPU time that it has taken on this thread.
+pub fn with_cpu_time<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let used = || clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default();
+    let before = used();
+    (work(), used().saturating_sub(before))
+}

@@ -164,6 +164,8 @@ impl ServiceCluster {
             mtu: 1500,
             bond: None,
             has_vlans: false,
+            vlan: None,
+            has_multi_buffer_xdp: false,
             gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
             tunnel: overlay_api::model::TunnelStage::Off,

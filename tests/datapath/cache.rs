@@ -1,8 +1,9 @@
 //! The cache of finished headers must never change what becomes of a packet. So after each hit, the same packet takes the slow path,
 //! and both results are compared.
 
+mod lasting;
 mod mixed;
-mod traffic;
+pub(crate) mod traffic;
 mod validity;
 mod ways;
 
@@ -12,7 +13,7 @@ use overlay_packet::ip::protocol;
 
 use crate::node::{Case, MARK, RunOutput, TestNode, hex};
 
-/// The fifth packet makes the entry, and the next one hits. The thread may move to another CPU meanwhile.
+/// The fifth packet makes the entry, and the next one hits.
 const REPETITIONS: usize = 8;
 
 impl TestNode {
@@ -23,9 +24,9 @@ impl TestNode {
         if self.data_path.cache_hits().unwrap() == hits {
             return (cached, false);
         }
-        self.data_path.use_cache(false).unwrap();
+        self.data_path.use_cache(false);
         let slow = self.run_without_counters(program, case, &case.packet);
-        self.data_path.use_cache(true).unwrap();
+        self.data_path.use_cache(true);
         let has_next_hop_expired = (cached.mark, slow.mark) == (!MARK, MARK);
         assert!(
             has_next_hop_expired || cached == slow,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Barrier;
 
 use overlay_abi::Address;
-use overlay_abi::flow_table::{PROBES, Stamp, WAYS};
+use overlay_abi::flow_table::{PROBES, Stamp, WAYS, bucket, hash};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlayd_kernel::bpf::DataPath;
 use overlayd_kernel::clock;
@@ -139,7 +139,7 @@ fn a_new_flow_evicts_the_longest_idle_one_of_the_first_kind() {
     }
     let (mut flows, mut kinds) = (data_path.flows().unwrap(), BTreeSet::new());
     for new in numbers.take(1000).map(key) {
-        let buckets = (0..PROBES).map(|probe| table.bucket(table.hash(&new), probe));
+        let buckets = (0..PROBES).map(|probe| bucket(hash(&new, &table.secret), probe, table.buckets));
         let slots = buckets.flat_map(|bucket| bucket * WAYS..(bucket + 1) * WAYS);
         let expected = slots.map(|slot| rank(&flows[slot as usize], now)).min().unwrap();
         let counted = observer.evicted_total().unwrap();

@@ -126,6 +126,38 @@ fn physical_devices_get_packets_back_without_a_redirect() {
 }
 
 #[test]
+fn below_a_vlan_only_its_frames_are_served_and_all_keep_their_tags() {
+    let node = &mut services(false).node;
+    let entry = NodeEntry {
+        xdp_tx: true,
+        xdp_vlan: 7.try_into().ok(),
+        ..node.data_path.observe().unwrap().node.unwrap()
+    };
+    node.data_path.apply(&TableAction::PutNode(entry)).unwrap();
+    assert_eq!(node.data_path.observe().unwrap().node, Some(entry));
+    let tagged = |frame: &[u8], id: u8| [&frame[..12], &[0x81, 0, 0xa0, id], &frame[12..]].concat();
+    for (protocol, v6) in PROTOCOLS {
+        let [packet, of_host] =
+            [REMOTE_PORT, UNPUBLISHED_PORT].map(|port| protocol.packet(client(v6), (node_ip(1, v6), port)));
+        let case = case("client packet", tagged(&from_router(&packet), 7), Expect::Pass);
+        let expected =
+            tagged(&encap_frame(&frame(gateway_mac(VNI), mac(2), &packet), 0, false, NEXT_HOP_MAC), 7);
+        eventually("the packet is sent back with its tag", || {
+            teach_next_hop(node, false, NEXT_HOP_MAC, MARK);
+            let mut output = node.run(Program::XdpUnderlay, &case, &case.packet);
+            output.packet[38..40].copy_from_slice(&[0xc0, 0]);
+            output.verdict == SENT_BACK && output.packet == expected
+        });
+        for other in
+            [from_router(&packet), tagged(&from_router(&packet), 8), tagged(&from_router(&of_host), 7)]
+        {
+            let output = node.run_without_counters(Program::XdpUnderlay, &case, &other);
+            assert_eq!((output.verdict, output.packet), (PASS, other));
+        }
+    }
+}
+
+#[test]
 fn flows_continue_at_a_node_that_has_not_seen_their_start() {
     let mut services = services(false);
     for flags in [0x02, 0x10, 0x18, 0x11, 0x04] {

@@ -57,7 +57,7 @@ fn connect(services: &mut TestServices) {
 
 /// The kernel's own account of the maps that the programs use.
 #[test]
-fn an_idle_node_with_the_smallest_flow_table_has_less_than_18_mib() {
+fn an_idle_node_with_the_smallest_flow_table_has_less_than_18_mib_beside_the_8_of_the_cache() {
     let bpffs = Bpffs::new();
     let data_path = DataPath::open(&bpffs.dir(), map::MIN_FLOWS / 4).unwrap().load().unwrap();
     let programs = [Program::TcEndpoint, Program::TcUnderlay, Program::TcGuard, Program::XdpUnderlay];
@@ -73,7 +73,7 @@ fn an_idle_node_with_the_smallest_flow_table_has_less_than_18_mib() {
         if is_per_cpu { 0 } else { bytes }
     };
     let total: u64 = std::collections::BTreeSet::from_iter(ids).into_iter().map(memory).sum();
-    assert!((MIB..18 * MIB).contains(&total), "{total} bytes");
+    assert!((MIB..18 * MIB).contains(&(total - 8 * MIB)), "{total} bytes");
 }
 
 #[test]

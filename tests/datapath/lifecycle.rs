@@ -3,7 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use aya::maps::{MapInfo, PerCpuArray, PerCpuValues};
 use aya::programs::{SchedClassifier, TcAttachType};
+use overlay_abi::{DropReason, map};
 use overlay_core::config::FlowTimeouts;
 use overlay_core::datapath::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
 use overlay_harness::pinned_maps;
@@ -25,6 +27,7 @@ pub(crate) fn node_entry(v6: bool) -> NodeEntry {
         data_port: 4789,
         mark: 1,
         xdp_tx: false,
+        xdp_vlan: None,
         ipsec: false,
         uplinks: [0; 4],
         idle,
@@ -205,7 +208,7 @@ fn lost_pins_are_restored() {
     assert_eq!(data_path.repair_pins().unwrap(), ["NODE", "FDB"]);
     assert_eq!(bpffs.data_path().observe().unwrap().node, Some(node));
     bpf::remove(&bpffs.dir()).unwrap();
-    assert_eq!(data_path.repair_pins().unwrap().len(), overlay_abi::map::ALL.len());
+    assert_eq!(data_path.repair_pins().unwrap().len(), map::ALL.len());
 }
 
 #[test]
@@ -241,6 +244,19 @@ fn programs_stay_far_below_the_verifiers_limit() {
         println!("{}: {count} instructions verified", bpf::program_name(program));
         assert!(count < 150_000, "{program:?}: {count} instructions; the verifier's limit is a million");
     }
+}
+
+#[test]
+fn the_drop_counters_of_an_earlier_release_get_more_room_and_keep_their_counts() {
+    let (bpffs, cpus) = (Bpffs::new(), aya::util::nr_cpus().unwrap());
+    drop(bpffs.data_path());
+    let pin = pinned_maps(&bpffs.dir()).join(map::DROPS);
+    fs::remove_file(&pin).unwrap();
+    let mut former = PerCpuArray::<_, u64>::create(64, 0).unwrap();
+    former.set(DropReason::Policy as u32, PerCpuValues::try_from(vec![1; cpus]).unwrap(), 0).unwrap();
+    former.pin(&pin).unwrap();
+    assert_eq!(bpffs.data_path().drops().unwrap(), [(DropReason::Policy, cpus as u64)].into());
+    assert!(MapInfo::from_pin(&pin).unwrap().max_entries() > 64);
 }
 
 #[test]

@@ -161,6 +161,7 @@ impl TestNode {
                 data_port: DATA_PORT,
                 mark: MARK,
                 xdp_tx: false,
+                xdp_vlan: None,
                 ipsec: false,
                 uplinks: [0; 4],
                 idle: FlowTimeouts::default(),

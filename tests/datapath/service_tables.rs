@@ -131,6 +131,7 @@ fn the_next_agent_can_read_and_remove_all_entries() {
         data_port: 4789,
         mark: 1,
         xdp_tx: false,
+        xdp_vlan: None,
         ipsec: false,
         uplinks: [0; 4],
         idle: FlowTimeouts::default(),

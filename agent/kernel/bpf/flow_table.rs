@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::mem::offset_of;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
@@ -11,6 +12,7 @@ use aya::maps::{Array, Map, MapData, MapInfo};
 use overlay_abi::LocalEndpoint;
 use overlay_abi::flow_table::{FlowShare, FlowSlot, FlowTable, Stamp, flows_in};
 use overlay_abi::map::{FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE};
+use overlay_abi::notes::{FIRST_WAITING_ROW, NOTES, WAITING_ROWS};
 use overlay_abi::services::{Flow, FlowKey, share};
 use overlay_api::model::{MacAddr, Vni};
 use overlay_core::datapath::flows::FlowUser;
@@ -43,7 +45,7 @@ pub(super) fn admit_new_flows(maps: &Path, admit: bool) -> Result<()> {
 /// A whole copy of a slot that has a flow. The flow may have expired.
 pub(super) struct Entry<'a> {
     bytes: &'a [u8],
-    stamp: Stamp,
+    pub(super) stamp: Stamp,
     present_stamp: &'a AtomicU64,
 }
 
@@ -64,9 +66,8 @@ impl Entry<'_> {
         (key(&self.bytes[offset_of!(FlowSlot, key)..]), flow)
     }
 
-    /// Gives the flow another state, or deletes it. False if it has changed since it was read, if only in its time.
-    pub(super) fn replace(&self, by: Option<&Flow>) -> bool {
-        let Stamp(new) = by.map_or(self.stamp.without_flow(), |flow| self.stamp.with(flow));
+    /// Gives the flow another stamp. False if it has changed since it was read, if only in its time.
+    pub(super) fn replace(&self, Stamp(new): Stamp) -> bool {
         self.present_stamp.compare_exchange(self.stamp.0, new, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 
@@ -89,14 +90,29 @@ pub(super) fn for_each_entry(entries: &MapData, visit: impl FnMut(Entry<'_>) -> 
 pub(super) fn for_each_entry_where(
     entries: &MapData,
     is_wanted: impl Fn(Stamp) -> bool,
+    visit: impl FnMut(Entry<'_>) -> Result<()>,
+) -> Result<()> {
+    for_each_slot(entries, 0..u32::MAX, is_wanted, visit)
+        .with_context(|| format!("reading the BPF map {FLOW_ENTRIES}"))
+}
+
+/// Calls `visit` for each flow in the waiting room.
+pub(super) fn for_each_waiting(notes: &MapData, visit: impl FnMut(Entry<'_>) -> Result<()>) -> Result<()> {
+    for_each_slot(notes, FIRST_WAITING_ROW..FIRST_WAITING_ROW + WAITING_ROWS, |_| true, visit)
+        .with_context(|| format!("reading the BPF map {NOTES}"))
+}
+
+fn for_each_slot(
+    array: &MapData,
+    range: Range<u32>,
+    is_wanted: impl Fn(Stamp) -> bool,
     mut visit: impl FnMut(Entry<'_>) -> Result<()>,
 ) -> Result<()> {
     let mut bytes = Vec::new();
-    mmap::for_each_element(entries, |words| match copy_whole(words, &is_wanted, &mut bytes) {
+    mmap::for_each_element(array, range, |words| match copy_whole(words, &is_wanted, &mut bytes) {
         Some(stamp) => visit(Entry { bytes: &bytes, stamp, present_stamp: &words[0] }),
         None => Ok(()),
     })
-    .with_context(|| format!("reading the BPF map {FLOW_ENTRIES}"))
 }
 
 /// Copies a slot, and returns its stamp. `None` if it has no flow that is wanted.

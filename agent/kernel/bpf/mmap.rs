@@ -8,6 +8,7 @@ use std::ffi::c_void;
 use std::io;
 use std::marker::PhantomData;
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
@@ -67,14 +68,15 @@ impl<V: Pod> Elements<V> {
     }
 }
 
-/// Calls `visit` with the words of each element, which programs may change at any time. Only a part of the array is mapped at once,
+/// Calls `visit` with the words of each element in a range, which programs may change at any time. Only a part of the array is mapped at once,
 /// because all of a mapping counts as the agent's memory.
 pub(super) fn for_each_element(
     array: &MapData,
+    range: Range<u32>,
     mut visit: impl FnMut(&[AtomicU64]) -> Result<()>,
 ) -> Result<()> {
     let info = array.info()?;
-    let length = info.max_entries() as usize;
+    let length = info.max_entries().min(range.end) as usize;
     let words = (info.value_size() as usize).div_ceil(8);
     for first in (0..length).step_by(ALIGNMENT / 8) {
         let offset = first * words * 8;
@@ -82,7 +84,7 @@ pub(super) fn for_each_element(
         let mapping = Mapping::open(array, offset, count * 8, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE)?;
         // SAFETY: so many words stay mapped until `mapping` is dropped, and the start of a page is aligned for them.
         let part = unsafe { std::slice::from_raw_parts(mapping.start.cast().as_ptr(), count) };
-        part.chunks(words).try_for_each(&mut visit)?;
+        part.chunks(words).skip((range.start as usize).saturating_sub(first)).try_for_each(&mut visit)?;
     }
     Ok(())
 }

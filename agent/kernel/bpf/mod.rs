@@ -47,7 +47,7 @@ use overlay_core::datapath::reconcile::tables::{
 use overlay_core::services::lb::{BackendSlot, Region};
 
 pub use bpffs::{ensure_bpffs, remove};
-use cache::Object;
+use cache::{Object, Reach};
 pub use echo::{EchoClient, Probes};
 pub use events::{Injector, PacketEvents, PacketKinds, Reported, Steering};
 use handover::Handover;
@@ -131,7 +131,11 @@ impl DataPath {
         for path in [&map_pins, &link_pins] {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
         }
+        let former_drops = growth::unpin_short_drops(&map_pins)?;
         let ebpf = Object::new(object::open(&bpffs::Staging::new(dir)?, &map_pins, &sizes::first(flows)?)?)?;
+        if let Some(former) = former_drops {
+            batch::read_all(&former)?.write_to(tables::data(tables::map(&ebpf, map::DROPS)?)?)?;
+        }
         flow_table::admit_new_flows(&map_pins, true)?;
         echo::forget_former_peers(&ebpf)?;
         let handover = Handover::prepare(dir, &ebpf)?;
@@ -186,7 +190,8 @@ impl DataPath {
     /// # Errors
     /// The kernel refuses, for example because a map is full at its full size.
     pub fn apply(&mut self, action: &TableAction) -> Result<()> {
-        action.write(self).with_context(|| format!("applying {action:?}"))
+        self.within(Reach::from_table_action(action), |maps| action.write(maps))
+            .with_context(|| format!("applying {action:?}"))
     }
 
     /// Reads the tables of services, without the content of the Maglev tables.
@@ -203,7 +208,7 @@ impl DataPath {
     /// # Errors
     /// As for [`DataPath::apply`].
     pub fn apply_service(&mut self, action: &ServiceAction) -> Result<()> {
-        action.write(self)
+        self.within(Reach::from_service_action(action, &self.ebpf), |maps| action.write(maps))
     }
 
     /// Reads the tables of policies.
@@ -219,7 +224,8 @@ impl DataPath {
     /// # Errors
     /// As for [`DataPath::apply`].
     pub fn apply_policy(&mut self, action: &PolicyAction) -> Result<()> {
-        action.write(self)
+        let reach = Reach::from_policy_action(action, &mut self.ebpf);
+        self.within(reach, |maps| action.write(maps))
     }
 
     /// Returns a handle to the addresses that containers have got from DNS.

@@ -21,8 +21,13 @@ impl Notes {
 
     /// Adds 1 to a number that no program writes.
     pub(super) fn raise(&mut self, count: Count) -> Result<()> {
+        self.write(count, self.read(count)? + 1)
+    }
+
+    /// Sets such a number.
+    pub(super) fn write(&mut self, count: Count, value: u64) -> Result<()> {
         let mut row = Row::default();
-        row[0] = self.read(count)? + 1;
+        row[0] = value;
         self.0.set(count as u32, row, 0).with_context(|| format!("writing to the BPF map {NOTES}"))
     }
 }

@@ -5,15 +5,13 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, Result};
 use nix::sys::sysinfo::sysinfo;
-use overlay_abi::cache::CacheEntry;
-use overlay_abi::cache::map::CACHE_SIZE;
 use overlay_abi::flow_table::{buckets_for, entries_for};
 use overlay_abi::map::{
     self, BACKENDS_SIZE, COUNTERS, FLOW_BUCKETS, FLOW_ENTRIES, FLOW_SHARES, FLOW_SHARES_SIZE, FLOW_TABLE,
     FRAGMENTS, FRAGMENTS_SIZE, Group, MIN_FLOWS,
 };
 
-use super::{batch, tables};
+use super::tables;
 
 /// Names of maps, with numbers of entries.
 pub(super) type Sizes = Vec<(&'static str, u32)>;
@@ -30,18 +28,6 @@ const MAX_FIRST_FLOWS: u32 = 3 << 15;
 const FLOW_GROWTH: u32 = 4;
 /// Each CPU sets up to 128 entries of an LRU map aside, so a smaller one would forget early.
 const MIN_LRU_SIZE: u32 = 4096;
-
-/// The memory for the caches of all CPUs, in bytes. Each possible CPU has its own, and some virtual machines have hundreds of them.
-const CACHE_MEMORY: usize = 4 << 20;
-
-/// The entries of each CPU's cache of finished headers.
-pub(super) fn of_cache() -> Result<u32> {
-    Ok(cache_entries_for(batch::possible_cpus()?).try_into()?)
-}
-
-fn cache_entries_for(cpus: usize) -> usize {
-    (CACHE_MEMORY / size_of::<CacheEntry>() / cpus.max(1)).clamp(1, CACHE_SIZE as usize)
-}
 
 /// The full sizes of the maps of a group.
 pub(super) fn full(group: Group) -> Result<Sizes> {
@@ -105,11 +91,6 @@ pub const fn next_flow_table_size(flows: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn many_cpus_share_the_memory_of_the_cache() {
-        assert_eq!([2, 16, 64, 256, 1024].map(cache_entries_for), [1024, 1024, 292, 73, 18]);
-    }
 
     #[test]
     fn the_flow_table_follows_the_memory() {

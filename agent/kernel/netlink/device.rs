@@ -1,7 +1,8 @@
 //! Reads the kernel's description of a device.
 
 use netlink_packet_route::link::{
-    InfoBond, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
+    InfoBond, InfoData, InfoKind, InfoVlan, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    State, VlanProtocol,
 };
 use overlay_api::text::Hinted;
 use overlay_core::datapath::reconcile::bond::Bond;
@@ -39,6 +40,8 @@ pub(crate) struct Device {
     pub(crate) vxlan: Option<VxlanDevice>,
     /// The settings of a bond, without its members; `None` for other devices.
     pub(crate) bond: Option<Bond>,
+    /// The id of a VLAN with 802.1Q tags; `None` for other devices.
+    pub(crate) vlan_id: Option<u16>,
 }
 
 /// The settings of a VXLAN device.
@@ -178,6 +181,13 @@ impl Device {
                 LinkInfo::Kind(kind) => self.kind = Some(kind),
                 LinkInfo::Data(InfoData::Vxlan(data)) => self.vxlan = Some(VxlanDevice::from(data)),
                 LinkInfo::Data(InfoData::Bond(data)) => self.bond = Some(read_bond(data)),
+                LinkInfo::Data(InfoData::Vlan(data))
+                    if data.contains(&InfoVlan::Protocol(VlanProtocol::Ieee8021Q)) =>
+                {
+                    self.vlan_id = data
+                        .iter()
+                        .find_map(|info| if let InfoVlan::Id(id) = info { Some(*id) } else { None });
+                }
                 _ => {}
             }
         }

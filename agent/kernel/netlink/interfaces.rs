@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
+use overlay_api::Offload;
 use overlay_api::model::{Attachment, TunnelStage};
 use overlay_api::text::Hinted;
 use overlay_core::cluster::shared::SharedMap;
@@ -17,11 +18,11 @@ use overlay_core::datapath::reconcile::bond::{Bond, BondMember};
 use overlay_core::datapath::reconcile::floating::Lan;
 use overlay_core::datapath::reconcile::links::{
     BridgePort, GatewayDevice, HostDevice, Links, TunnelDevice, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth,
-    Vpn, Vxlan,
+    Vlan, Vpn, Vxlan,
 };
 
 use super::routes::{Address, RoutedDevices};
-use super::{Device, InsideChange, Netlink, NetlinkEvent};
+use super::{Device, InsideChange, Netlink, NetlinkEvent, generic};
 use crate::driver;
 
 /// The length of an Ethernet device's address.
@@ -259,6 +260,8 @@ impl Interfaces {
                 .collect(),
             others: others.map(|other| Uplink { device: other.name.clone(), ifindex: other.index }).collect(),
             has_vlans: members.clone().chain([device]).any(has_vlans),
+            vlan: self.vlan_on_nic(device),
+            has_multi_buffer_xdp: kind.is_none() && generic::has_multi_buffer_xdp(device.index) == Some(true),
             bond: device
                 .bond
                 .clone()
@@ -272,6 +275,19 @@ impl Interfaces {
             ipsec: false,
             tunnel: TunnelStage::Off,
         })
+    }
+
+    /// Describes a device that is a VLAN directly on a NIC of this namespace.
+    fn vlan_on_nic(&self, device: &Device) -> Option<Vlan> {
+        let (id, nic) = (device.vlan_id?.try_into().ok()?, self.devices.get(&device.peer?)?);
+        if device.peer_netns.is_some() || nic.kind().is_some() {
+            return None;
+        }
+        let keeps_tag = matches!(
+            driver::offloads(&nic.name, ["rx-vlan-hw-parse"]),
+            [Offload::Off | Offload::Unavailable]
+        );
+        Some(Vlan { id, nic: nic.name.clone(), nic_ifindex: nic.index, keeps_tag })
     }
 
     /// Finds the veth pairs of others that lead into the same namespace as the one with an index.

@@ -28,6 +28,7 @@
 //! | `next_hops` | finds the default routers, and asks them and other neighbours for floating addresses |
 //! | `interfaces` | keeps the devices and addresses that were last read, and finds the underlay |
 //! | `cards` | finds the network cards below the underlay, and what they segment |
+//! | `generic` | finds families of generic netlink, and asks what a device's XDP can do |
 //! | `monitor` | reports changes of devices and addresses |
 
 mod cards;
@@ -38,6 +39,7 @@ pub(super) mod exchange;
 mod far_end;
 mod floating;
 mod gateway;
+pub(super) mod generic;
 mod host_routes;
 mod inside;
 mod interfaces;

@@ -22,6 +22,7 @@ pub(super) fn check() -> Vec<Hinted> {
         features::check(fs::read(BTF).ok().as_deref()),
         check_btf(Path::new(BTF)),
         check_bpffs(&read("/proc/filesystems")),
+        check_preemption(&read("/proc/sys/kernel/version")),
     ]
     .into_iter()
     .flatten()
@@ -71,6 +72,16 @@ fn check_bpffs(filesystems: &str) -> Option<Hinted> {
     })
 }
 
+/// The programs keep a packet's data in memory of their CPU. With `PREEMPT_RT`, the program of another packet may interrupt them.
+fn check_preemption(version: &str) -> Option<Hinted> {
+    version.split_whitespace().any(|word| word == "PREEMPT_RT").then(|| {
+        Hinted::new(
+            "this is a real-time kernel (PREEMPT_RT), on which the data path would mix packets up",
+            "boot a kernel without PREEMPT_RT; `uname -v` shows it",
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,6 +99,12 @@ mod tests {
         assert_eq!(of("0000000000201000"), "");
         assert_eq!(of("0000000000000000"), "overlayd lacks CAP_NET_ADMIN, CAP_SYS_ADMIN, CAP_BPF");
         assert_eq!(of("0000008000200000"), "overlayd lacks CAP_NET_ADMIN");
+    }
+
+    #[test]
+    fn a_real_time_kernel_is_refused() {
+        assert!(check_preemption("#1 SMP PREEMPT_RT Debian 6.1.76-1 (2024-02-01)\n").is_some());
+        assert!(check_preemption("#1 SMP PREEMPT_DYNAMIC Debian 6.1.76-1 (2024-02-01)\n").is_none());
     }
 
     #[test]

@@ -1,27 +1,23 @@
 //! The kernel's WireGuard, over generic netlink (`linux/wireguard.h`).
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::time::Duration;
 
 use anyhow::Result;
 use ipnet::IpNet;
-use netlink_packet_core::{Emitable, ParseableParametrized as _};
-use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
-use netlink_packet_generic::ctrl::{GenlCtrl, GenlCtrlCmd};
-use netlink_packet_generic::{GenlFamily, GenlHeader};
+use netlink_packet_core::ParseableParametrized as _;
+use netlink_packet_generic::{GenlFamily as _, GenlHeader};
 use netlink_packet_wireguard::{
     WireguardAddressFamily as Family, WireguardAllowedIp, WireguardAllowedIpAttr as AllowedAttribute,
     WireguardAttribute as Attribute, WireguardCmd, WireguardMessage, WireguardPeer,
     WireguardPeerAttribute as PeerAttribute, WireguardPeerFlags,
 };
-use netlink_sys::protocols::NETLINK_GENERIC;
 use overlay_api::model::TunnelKey;
 use overlay_core::datapath::tunnel::{Device, Peer, SecretKey, Step, allowed_addresses};
 
-use crate::netlink::exchange::{Exchange, attributes};
+use crate::netlink::exchange::Exchange;
+use crate::netlink::generic::{self, HEADER, encode};
 
-/// The length of generic netlink's header.
-const HEADER: usize = 4;
 /// The steps in one request. An attribute has at most 64 KiB.
 const BATCH: usize = 128;
 
@@ -32,21 +28,7 @@ pub fn is_available() -> bool {
 
 /// Returns a socket, and the number that the kernel has given to WireGuard's messages.
 fn open() -> io::Result<(Exchange, u16)> {
-    let exchange = Exchange::open(NETLINK_GENERIC)?;
-    let name = GenlCtrlAttrs::FamilyName(WireguardMessage::family_name().to_owned());
-    let request = encode(&GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas: vec![name] });
-    let answer = exchange.get(libc::GENL_ID_CTRL as u16, &request)?;
-    let family = attributes(answer.body().get(HEADER..).unwrap_or_default())
-        .find(|(kind, _)| i32::from(*kind) == libc::CTRL_ATTR_FAMILY_ID)
-        .and_then(|(_, value)| value.first_chunk().copied());
-    Ok((exchange, u16::from_ne_bytes(family.ok_or(ErrorKind::InvalidData)?)))
-}
-
-fn encode(message: &(impl GenlFamily + Emitable)) -> Vec<u8> {
-    let mut bytes = vec![0; HEADER + message.buffer_len()];
-    GenlHeader { cmd: message.command(), version: message.version() }.emit(&mut bytes);
-    message.emit(&mut bytes[HEADER..]);
-    bytes
+    generic::open(WireguardMessage::family_name())
 }
 
 pub(super) fn read(name: &str) -> Result<Device> {

@@ -1,6 +1,11 @@
-//! The cache of finished headers. Each CPU has an array of entries, and a hash of the packet's headers selects one.
+//! The cache of finished headers. All CPUs share one array of entries, and a hash of the packet's headers selects a bucket of them.
 
-use crate::Address;
+use crate::{Address, Mac};
+
+/// The entries of a bucket.
+pub const WAYS: u32 = 4;
+/// The number of buckets. A connection has an entry for each direction.
+pub const BUCKETS: u32 = 8192;
 
 /// Names and sizes of the maps.
 pub mod map {
@@ -11,27 +16,55 @@ pub mod map {
         CACHE_STATE;
     }
 
-    /// Per-CPU array of [`super::CacheEntry`]. It is not pinned.
+    /// Array of [`super::CacheEntry`]. It is not pinned.
     pub const CACHE: &str = "CACHE";
     /// Per-CPU array with the programs' memory for the current packet. Its element begins with a number of hits (`u64`). It is not pinned.
     pub const SCRATCH: &str = "SCRATCH";
 
-    /// The most entries that a CPU has. More would push other data out of the processor's own cache.
-    pub const CACHE_SIZE: u32 = 1024;
+    /// The number of entries.
+    pub const CACHE_SIZE: u32 = super::BUCKETS * super::WAYS;
     /// The words of CACHE_STATE.
     pub const CACHE_STATE_SIZE: u32 = super::word::FIRST_STORES + super::word::STORES;
 }
 
 /// Indexes in CACHE_STATE.
 pub mod word {
-    /// Raising this number voids all entries.
+    /// The count of changes. Adding 1 voids all entries, and adding [`super::Subject::CHANGE`] those of some subjects.
     pub const GENERATION: u32 = 0;
-    /// The number of entries that each CPU has. While it is 0, all packets take the slow path.
+    /// While this is 0, all packets take the slow path. The programs of 0.4.0 read it as the number of entries of each CPU.
     pub const ENTRIES: u32 = 1;
     /// The first of the counters of stored flows. They are in other cache lines than the generation.
     pub const FIRST_STORES: u32 = 8;
     /// The number of these counters. A flow's hash selects one.
     pub const STORES: u32 = 1024;
+}
+
+/// An address whose entries a change voids, by a hash. The [notes](crate::notes) have the generation of its latest change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Subject(pub u32);
+
+impl Subject {
+    /// The number of subjects.
+    pub const COUNT: u32 = 4096;
+    /// What the change of a subject adds to the generation.
+    pub const CHANGE: u64 = 1 << 32;
+
+    /// The subject of a MAC address.
+    #[inline(always)]
+    pub const fn from_mac([_, _, end @ ..]: Mac) -> Self {
+        Self::from_end(u32::from_ne_bytes(end))
+    }
+
+    /// The subject of an IP address.
+    #[inline(always)]
+    pub const fn from_address(address: &Address) -> Self {
+        Self::from_end(address.as_words()[3])
+    }
+
+    #[inline(always)]
+    const fn from_end(last_bytes: u32) -> Self {
+        Self(u32::from_be(last_bytes).wrapping_mul(0x9e37_79b9) >> (u32::BITS - Self::COUNT.ilog2()))
+    }
 }
 
 /// Values of [`Decision::exit`].
@@ -59,6 +92,10 @@ pub const DEPENDENCIES: usize = 6;
 
 /// In [`Dependency::index`]: the other bits are a slot of the flow table. Without it, they are an index in CACHE_STATE.
 pub const OF_FLOW_SLOT: u32 = 1 << 31;
+/// Beside [`OF_FLOW_SLOT`]: the packets belong to that flow, and renew it.
+pub const RENEWS: u32 = 1 << 30;
+/// Beside [`RENEWS`]: they come from the flow's server.
+pub const AS_REPLY: u32 = 1 << 29;
 
 shared! {
     /// All that the slow path may look at in a packet that the cache takes, apart from its size. Bytes of the packet are as the CPU
@@ -79,7 +116,7 @@ shared! {
     }
 
     /// What the slow path has made of a packet.
-    Decision: 80 {
+    Decision: 128 {
         /// The Ethernet header, behind two zeros.
         link: [u64; 2] = 0,
         /// The source address.
@@ -104,8 +141,10 @@ shared! {
         changes: u8 = 77,
         /// 1 if the packet stood for several on the wire. Some ways take only single packets.
         was_merged: u8 = 78,
-        /// Zero.
-        padding: u8 = 79,
+        /// 1 if the slow path must see a packet in each period.
+        is_brief: u8 = 79,
+        /// The flows that the slow path has looked up.
+        dependencies: [Dependency; DEPENDENCIES] = 80,
     }
 
     /// A number that changes when the result of a flow's lookup does: the stamp of a flow that was found, or else a counter of
@@ -118,17 +157,19 @@ shared! {
     }
 
     /// An entry.
-    CacheEntry: 224 {
-        /// When it ends, in nanoseconds since the boot.
-        expires: u64 = 0,
-        /// The generation in which the slow path began.
+    CacheEntry: 256 {
+        /// A sequence lock, which is odd while a program writes the entry.
+        version: u64 = 0,
+        /// The latest generation in which it is known to hold.
         generation: u64 = 8,
+        /// From when on a packet must renew its flows, in nanoseconds since the boot.
+        renewal: u64 = 16,
         /// The packet as it has arrived.
-        key: CacheKey = 16,
+        key: CacheKey = 24,
         /// The packet as it has left.
-        decision: Decision = 96,
-        /// The flows that the slow path has looked up.
-        dependencies: [Dependency; DEPENDENCIES] = 176,
+        decision: Decision = 104,
+        /// Zeros, up to the end of a cache line.
+        padding: [u64; 3] = 232,
     }
 }
 
@@ -152,18 +193,5 @@ impl CacheKey {
     #[inline(always)]
     pub const fn protocol(&self) -> u8 {
         (self.transport >> 32) as u8
-    }
-
-    /// Compares without the function that compares single bytes.
-    #[inline(always)]
-    pub fn equals_by_words(&self, other: &Self) -> bool {
-        let (own, other) = (self.as_words(), other.as_words());
-        (0..own.len()).fold(0, |difference, n| difference | own[n] ^ other[n]) == 0
-    }
-
-    #[inline(always)]
-    const fn as_words(&self) -> &[u64; 10] {
-        // SAFETY: both types have the same size and alignment, and the struct has no padding.
-        unsafe { &*core::ptr::from_ref(self).cast() }
     }
 }

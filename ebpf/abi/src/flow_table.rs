@@ -4,7 +4,7 @@
 //! byte of each flow's hash. A flow's hash gives a sequence of buckets, its *probes*, and most flows are in the first one. So a
 //! lookup reads one bucket, and then one entry or none.
 
-use crate::services::{Flow, FlowKey, state};
+use crate::services::{Flow, FlowKey, scope, state};
 
 /// The slots of a bucket.
 pub const WAYS: u32 = 8;
@@ -90,7 +90,7 @@ const _: () =
     assert!(core::mem::offset_of!(FlowSlot, key) == 8 && core::mem::offset_of!(FlowSlot, flow) == 64);
 
 /// The sequence numbers that a TCP connection's client and server are expected to send next, by the other end's latest acknowledgment.
-/// Packets that the cache serves do not change them, so they may lag. A flow of 0.3.0 has any numbers until its next packets.
+/// Most packets that the cache serves do not change them, so they may lag. A flow of 0.3.0 has any numbers until its next packets.
 #[repr(C, align(8))]
 #[derive(Clone, Copy)]
 pub struct Expected(pub [u32; 2]);
@@ -149,6 +149,7 @@ impl Stamp {
     const RESETS_SHIFT: u32 = 3;
     const RESETS: u64 = 0b11;
     const WHOLE_STATE: u64 = Self::STATE | state::REFINED as u64;
+    const SWEPT: u64 = (state::RST | state::REFINED) as u64 + 1;
     const BUSY: u64 = 1 << 5;
     const SEEN_SHIFT: u32 = 28;
     const VERSION: u64 = (1 << Self::SEEN_SHIFT) - Self::BUSY;
@@ -237,6 +238,24 @@ impl Stamp {
         Self(time >> Self::STEP_BITS << Self::SEEN_SHIFT | self.without_time() as u64)
     }
 
+    /// The stamp of a flow whose socket the sweep has missed. Its state is [`state::RST`], so any new flow may take its slot. Until
+    /// then, a late packet of the other end still reaches the container, which answers with a reset.
+    #[must_use]
+    pub const fn swept(self) -> Self {
+        Self(self.0 & !Self::WHOLE_STATE | Self::SWEPT)
+    }
+
+    /// Whether a TCP flow in this scope lives as long as an established one, although it looks ended. No node knows whether a doubted
+    /// reset was accepted, and an ingress node may not know whether the server has closed, too.
+    #[inline(always)]
+    pub const fn lingers(self, scope: u8) -> bool {
+        match self.state() {
+            state::DOUBTED => true,
+            state::FIN | state::RST => scope == scope::INGRESS || self.0 & Self::WHOLE_STATE == Self::SWEPT,
+            _ => false,
+        }
+    }
+
     /// The stamp of this version after the flow was deleted.
     #[inline(always)]
     #[must_use]
@@ -259,30 +278,23 @@ impl FlowTable {
         let buckets = buckets_for(flows);
         Self { secret, buckets, size: flows, epoch_bits, padding: 0, stored: 0, endpoints: 0, admits: 1 }
     }
+}
 
-    /// The hash of a key. It is NH, the universal hash of UMAC (RFC 4418, section 5.2.2).
-    #[inline(always)]
-    pub fn hash(&self, key: &FlowKey) -> u64 {
-        let word = |n: usize| u64::from(key.word(n).wrapping_add(self.secret[n]));
-        let pair = |n: usize| word(n).wrapping_mul(word(n + 1));
-        let sum =
-            [pair(0), pair(2), pair(4), pair(6), pair(8), pair(10)].into_iter().fold(0, u64::wrapping_add);
-        sum ^ sum >> 32
-    }
+/// The hash of a key, with the words of [`FlowTable::secret`]. It is NH, the universal hash of UMAC (RFC 4418, section 5.2.2).
+#[inline(always)]
+pub fn hash(key: &FlowKey, secret: &[u32; 12]) -> u64 {
+    let word = |n: usize| u64::from(key.word(n).wrapping_add(secret[n]));
+    let pair = |n: usize| word(n).wrapping_mul(word(n + 1));
+    let sum = [pair(0), pair(2), pair(4), pair(6), pair(8), pair(10)].into_iter().fold(0, u64::wrapping_add);
+    sum ^ sum >> 32
+}
 
-    /// The index of the bucket that is a probe of a hash.
-    #[inline(always)]
-    pub const fn bucket(&self, hash: u64, probe: u32) -> u32 {
-        let mixed =
-            (hash ^ (probe as u64).wrapping_mul(0xd6e8_feb8_6659_fd93)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        (((mixed >> 32) * self.buckets as u64) >> 32) as u32
-    }
-
-    /// The present epoch. The table's clock counts new flows, so that a flow's age says how soon its slot is needed.
-    #[inline(always)]
-    pub const fn epoch(&self) -> u8 {
-        self.stored.wrapping_shr(self.epoch_bits) as u8
-    }
+/// The index of the bucket that is a probe of a hash, among so many buckets.
+#[inline(always)]
+pub const fn bucket(hash: u64, probe: u32, buckets: u32) -> u32 {
+    let mixed =
+        (hash ^ (probe as u64).wrapping_mul(0xd6e8_feb8_6659_fd93)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (((mixed >> 32) * buckets as u64) >> 32) as u32
 }
 
 /// The way that a flow takes if it can. A lookup fetches that entry while it waits for the bucket.

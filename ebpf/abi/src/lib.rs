@@ -180,7 +180,7 @@ pub mod map {
     /// Fields of the structs that are carried over.
     pub const LAYOUT_SIZE: u32 = 256;
     /// Drop reasons. There are fewer, so that a new one does not change the map.
-    pub const DROPS_SIZE: u32 = 64;
+    pub const DROPS_SIZE: u32 = 128;
 }
 
 /// The mark of a packet that the agent sends through a packet socket without a next hop. `tc_guard` has the kernel find the

@@ -1,6 +1,7 @@
 //! The programs' *notes*: counters and small tables that all CPUs share, and that need not outlast the programs. They are areas of one
 //! array, because a program may use only 64 maps.
 
+use crate::cache::Subject;
 use crate::flow_table::FlowSlot;
 
 /// Array of [`Row`]. It is not pinned.
@@ -24,7 +25,19 @@ pub enum Count {
     FlowsReclaimed,
     /// The idle connections that lost their SNAT port, because nearly all were taken.
     PortsReclaimed,
+    /// The flows of UDP that had paused, and gave their slot to a new one.
+    FlowsPaused,
+    /// The id of the VLAN whose frames XDP serves, or 0 for those without a tag. The agent writes it.
+    XdpVlan,
+    /// The latest generation of the cache whose [`Subject`]s are in these notes. An agent of another build writes to other notes.
+    NotedGeneration,
 }
 
 /// The rows that are kept for them.
 pub const COUNT_ROWS: u32 = 16;
+/// The words of a row.
+pub const ROW_WORDS: u32 = size_of::<Row>() as u32 / 8;
+/// The first row of the flow table's waiting room. Between the numbers and that, each [`Subject`] has a word.
+pub const FIRST_WAITING_ROW: u32 = COUNT_ROWS + Subject::COUNT / ROW_WORDS;
+/// The rows of the waiting room.
+pub const WAITING_ROWS: u32 = 4096;

@@ -1,15 +1,16 @@
 //! Atomic changes of numbers that programs on several CPUs share. Rust's atomic types lack them for BPF.
 
 use core::arch::asm;
+use core::cell::UnsafeCell;
 
 /// Adds to a number, and returns its old value.
 #[inline(always)]
-pub fn add(number: &mut u64, mut change: i64) -> u64 {
+pub fn add(number: &UnsafeCell<u64>, mut change: i64) -> u64 {
     // SAFETY: the instruction reads and writes the number alone, and does not touch the stack.
     unsafe {
         asm!(
             "{change} = atomic_fetch_add((u64 *)({number} + 0), {change})",
-            number = in(reg) core::ptr::from_mut(number),
+            number = in(reg) number.get(),
             change = inout(reg) change,
             options(nostack),
         );
@@ -19,33 +20,18 @@ pub fn add(number: &mut u64, mut change: i64) -> u64 {
 
 /// Writes `new` if the number is `expected`. Returns what it was.
 #[inline(always)]
-pub fn compare_exchange(number: &mut u64, mut expected: u64, new: u64) -> u64 {
+pub fn compare_exchange(number: &UnsafeCell<u64>, mut expected: u64, new: u64) -> u64 {
     // SAFETY: as in `add`. The instruction always uses r0.
     unsafe {
         asm!(
             "r0 = cmpxchg_64({number} + 0, r0, {new})",
-            number = in(reg) core::ptr::from_mut(number),
+            number = in(reg) number.get(),
             new = in(reg) new,
             inout("r0") expected,
             options(nostack),
         );
     }
     expected
-}
-
-/// Reads a number exactly once.
-#[inline(always)]
-pub fn load(number: &u64) -> u64 {
-    // SAFETY: the reference is valid.
-    unsafe { core::ptr::read_volatile(number) }
-}
-
-/// Writes a number, which other CPUs see only after all earlier writes.
-#[inline(always)]
-pub fn release(number: &mut u64, value: u64) {
-    fence();
-    // SAFETY: the reference is valid.
-    unsafe { core::ptr::write_volatile(number, value) };
 }
 
 /// Keeps earlier reads before later reads, and all earlier accesses before later writes.
@@ -56,7 +42,7 @@ pub fn fence() {
     if cfg!(bpf_target_arch = "x86_64") {
         barrier();
     } else {
-        add(&mut 0, 0);
+        add(&UnsafeCell::new(0), 0);
     }
 }
 

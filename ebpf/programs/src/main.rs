@@ -12,7 +12,7 @@
 //! | `state` | flows, NAT, next hops |
 //! | `packet` | reading and changing packets |
 //!
-//! A folder imports only from those below it, and from `maps`, `scratch`, `clock` and `atomic`; `make check` verifies that.
+//! A folder imports only from those below it, and from `maps`, `scratch`, `shared`, `clock` and `atomic`; `make check` verifies that.
 //!
 //! A function returns a `DropReason` for a packet that must be dropped. Only this file counts drops and knows the kernel's
 //! verdicts.
@@ -33,6 +33,7 @@ mod policy;
 mod reply;
 mod scratch;
 mod service;
+mod shared;
 mod state;
 mod tunnel;
 

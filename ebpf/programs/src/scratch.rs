@@ -1,5 +1,7 @@
 //! Memory of each CPU for what the stack has no room for. It is one map, because a program may use only 64.
 
+use core::arch::asm;
+
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::PerCpuArray;
 
@@ -9,16 +11,16 @@ use crate::atomic;
 pub struct Part<const START: usize, const END: usize>;
 
 /// The agent reads the start of this one.
-pub const CONTEXT: Part<0, 5120> = Part;
-pub const SPARE_CONTEXT: Part<5120, 10_240> = Part;
-pub const FIRST_SEARCH: Part<10_240, 10_560> = Part;
-pub const SECOND_SEARCH: Part<10_560, 10_880> = Part;
-pub const THIRD_SEARCH: Part<10_880, 11_200> = Part;
-pub const ATTEMPT: Part<11_200, 11_520> = Part;
-pub const EVENT: Part<11_520, 11_840> = Part;
-pub const TASKS: Part<11_840, 12_096> = Part;
-pub const REPLY: Part<12_096, SIZE> = Part;
-const SIZE: usize = 12_800;
+pub const CONTEXT: Part<0, 1024> = Part;
+pub const SPARE_CONTEXT: Part<1024, 2048> = Part;
+pub const FIRST_SEARCH: Part<2048, 2368> = Part;
+pub const SECOND_SEARCH: Part<2368, 2688> = Part;
+pub const THIRD_SEARCH: Part<2688, 3008> = Part;
+pub const ATTEMPT: Part<3008, 3328> = Part;
+pub const EVENT: Part<3328, 3648> = Part;
+pub const TASKS: Part<3648, 3904> = Part;
+pub const REPLY: Part<3904, SIZE> = Part;
+const SIZE: usize = 4608;
 
 #[map]
 static SCRATCH: PerCpuArray<[u64; SIZE / 8]> = PerCpuArray::with_max_entries(1, 0);
@@ -34,5 +36,19 @@ impl<const START: usize, const END: usize> Part<START, END> {
         let memory = atomic::checked(SCRATCH.get_ptr_mut(0)?);
         // SAFETY: the part has room for a `T`, and no other program runs on this CPU until this one ends.
         Some(unsafe { &mut *memory.byte_add(START).cast() })
+    }
+
+    /// Returns the part that a global function has got as an argument, such that the verifier knows it as a map's value.
+    ///
+    /// # Safety
+    /// `part` is from a mutable reference to this part, which its owner does not use while the result lives.
+    #[inline(always)]
+    pub unsafe fn reborrow<'a, T>(self, mut part: *mut T) -> Option<&'a mut T> {
+        let same = atomic::checked(SCRATCH.get_ptr_mut(0)?).wrapping_byte_add(START);
+        // SAFETY: both addresses are equal, so the instruction leaves the caller's pointer as it is.
+        unsafe {
+            asm!("{part} = {same}", part = inout(reg) part, same = in(reg) same, options(nostack));
+            Some(&mut *part)
+        }
     }
 }

@@ -6,14 +6,15 @@ use etherparse::{NetSlice, SlicedPacket, TransportSlice};
 use overlay_abi::{gateway_mac, ingress_mac};
 use overlay_api::model::SourceIp;
 use overlay_core::datapath::flows::sweep::Sockets;
-use overlay_core::datapath::reconcile::tables::Program;
+use overlay_core::datapath::reconcile::tables::{Program, ServiceAction};
+use overlay_core::services::lb::Generation;
 
 use crate::frames::{IpPacket, frame};
 use crate::golden_mesh::{FIRST_PORT, TARGET_PORT, VNI, from_router, node_ip, services};
 use crate::golden_snat::from_peer;
 use crate::lab::{DATA_PORT, address};
 use crate::node::{Case, DEVICES, Expect, PASS, REDIRECT, mac};
-use crate::services::{TestServices, vip};
+use crate::services::{TestServices, backend_slot, vip};
 
 pub(super) const FIN: u8 = 0x01 | ACK;
 pub(super) const SYN: u8 = 0x02;
@@ -113,6 +114,21 @@ impl Node {
             Some(sockets)
         };
         self.services.node.data_path.observer().sweep(read).unwrap();
+    }
+
+    /// Replaces the backend of a way by another one with the same addresses.
+    pub(super) fn replace_backend(&mut self, way: Way) {
+        let slot = backend_slot(way.backend());
+        let mut backend = self.services.node.data_path.observe_services().unwrap().backends[&slot];
+        backend.generation = Generation::from_number(backend.generation.number() + 1).unwrap();
+        self.services.apply(&ServiceAction::PutBackend(slot, backend));
+    }
+
+    /// A new client of UDP that has got an answer.
+    pub(super) fn open_udp(&mut self, way: Way) -> Connection {
+        let mut session = Connection { is_udp: true, ..self.client(way, false) };
+        assert!(session.play(self, REQUEST), "no answer: {session:?}");
+        session
     }
 
     /// A new client, which has sent nothing yet. Every eighth one has a port that SNAT must change.

@@ -62,7 +62,9 @@ fn the_socket_settles_a_doubted_reset() {
     node.services.node.data_path.observer().sweep(|_| None).unwrap();
     assert_eq!(states(&node), [state::DOUBTED; 4]);
     node.sweep(connections[..1].iter());
-    assert_eq!(states(&node), [state::ESTABLISHED; 2]);
+    let mut settled = states(&node);
+    settled.sort_unstable();
+    assert_eq!(settled, [state::ESTABLISHED, state::ESTABLISHED, state::RST, state::RST]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::connection::End::{Client, Server};
 use super::connection::{
     ACK, Connection, DATA, FIN, HANDSHAKE, HOUR, Node, PUSH, REQUEST, RST, SLEEP, SYN, Script, WAYS, Way,
 };
-use crate::golden_mesh::FIRST_PORT;
+use crate::golden_mesh::{FIRST_PORT, node_ip};
 use crate::netns::FLOWS;
 
 /// The states of conntrack (net/netfilter/nf_conntrack_proto_tcp.c) that a connection reaches before its handshake is complete.
@@ -72,6 +72,30 @@ fn living(node: &mut Node) -> Vec<(Connection, Script)> {
     WAYS.into_iter().flat_map(|way| kinds.map(|kind| (way, kind))).map(open).collect()
 }
 
+/// Lets UDP sessions pause while other clients come. Their servers speak next.
+fn pause_udp_sessions(node: &mut Node, day: u32) {
+    let sessions = WAYS.map(|way| node.open_udp(way));
+    node.wait(20);
+    (0..FLOWS / 32).for_each(|_| _ = node.open(Way::Ingress { returns: false }));
+    for mut session in sessions {
+        assert!(session.play(node, PUSH), "day {day}: {session:?}");
+    }
+}
+
+/// The floating IP leaves, a backend is replaced, and the address returns. Meanwhile, a proxy has connected again from the same ports.
+fn move_address(node: &mut Node, day: u32) {
+    let way = Way::Ingress { returns: true };
+    let of_proxy = ENDINGS.map(|(_, ending)| {
+        let mut connection = node.open(way);
+        assert!(connection.play(node, ending));
+        connection
+    });
+    node.replace_backend(way);
+    for mut connection in of_proxy {
+        assert!(connection.play(node, REQUEST), "day {day}: {connection:?}");
+    }
+}
+
 /// The flows that keep their slots, of connections with a container on the node.
 fn held_slots(node: &Node) -> usize {
     let data_path = &node.services.node.data_path;
@@ -92,9 +116,16 @@ fn held_slots(node: &Node) -> usize {
 /// Returns the most slots that dead connections of the node's containers have held after two minutes.
 fn month(seed: u64, has_agent: bool) -> usize {
     let (mut node, mut random) = (Node::new(), StdRng::seed_from_u64(seed));
+    for v6 in [false, true] {
+        node.services.float(node_ip(1, v6));
+    }
     let mut living = living(&mut node);
     let (needed, mut most, mut former) = (held_slots(&node), 0, Vec::<Connection>::new());
     for day in 1..=30 {
+        pause_udp_sessions(&mut node, day);
+        if day % 7 == 0 {
+            move_address(&mut node, day);
+        }
         // Some of yesterday's clients return from the same port: they wake up, or begin anew.
         for mut client in former.into_iter().step_by(10) {
             client.seen = None;

@@ -61,6 +61,34 @@ fn an_ingress_node_loses_only_flows_that_repeat_maglevs_choice() {
 }
 
 #[test]
+fn dead_clients_of_an_ingress_node_go_before_udp_sessions_that_pause() {
+    let (mut node, way) = (Node::new(), Way::Ingress { returns: false });
+    (0..2 * FLOWS).for_each(|_| _ = node.open(way));
+    node.wait(10);
+    let mut sessions: Vec<_> = (0..100).map(|_| node.open_udp(BACKEND)).collect();
+    node.wait(2);
+    // Half of them become streams.
+    assert_eq!(working(&mut node, &mut sessions[..50]), 50);
+    node.wait(20);
+    (0..FLOWS / 4).for_each(|_| _ = (node.open(way), node.open_udp(way)));
+    assert_eq!(working(&mut node, &mut sessions), 100);
+}
+
+#[test]
+fn udp_sessions_that_lose_their_slots_are_counted() {
+    let mut node = Node::new();
+    (0..2 * FLOWS).for_each(|_| _ = node.open_udp(BACKEND));
+    node.wait(20);
+    let observer = node.services.node.data_path.observer();
+    let lost = || {
+        observer.removed_flows().unwrap().into_iter().find(|(reason, _)| *reason == "paused_udp").unwrap().1
+    };
+    let before = lost();
+    (0..50).for_each(|_| _ = node.open(BACKEND));
+    assert!(lost() > before);
+}
+
+#[test]
 fn only_a_completed_handshake_evicts_an_open_connection() {
     let mut node = Node::new();
     let observer = node.services.node.data_path.observer();
@@ -77,6 +105,9 @@ fn only_a_completed_handshake_evicts_an_open_connection() {
     };
     flood(&mut node, FLOWS);
     assert!(node.services.node.data_path.flows().unwrap() == flows);
+    let mut listed = 0;
+    observer.for_each_flow(|_| listed += 1).unwrap();
+    assert!(listed > flows.len(), "the waiting room is not listed");
 
     let mut clients = Vec::from_iter((0..50).map(|_| node.open(BACKEND)));
     assert_eq!(observer.evicted_total().unwrap() - evicted, 50);

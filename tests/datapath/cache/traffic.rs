@@ -59,7 +59,7 @@ pub(super) fn allow_all(direction: Direction) -> RuleEntry {
 }
 
 /// Gives both local endpoints a policy that allows everything.
-pub(super) fn add_policies(node: &mut TestNode) {
+pub(crate) fn add_policies(node: &mut TestNode) {
     let rules = [Direction::In, Direction::Out].map(|direction| PolicyAction::PutRule(allow_all(direction)));
     let devices = ["ep0", "ep1"].map(|name| node.netns.ifindex(name));
     let guards = devices.map(|device| PolicyAction::PutGuard(device, guard(device)));

@@ -12,7 +12,7 @@ use overlay_abi::layout::Described;
 use overlay_abi::map::{AFFINITY, BACKENDS, FLOW_ENTRIES, FLOWS, FRAGMENTS, LAYOUT};
 use overlay_abi::policies::map::NAMED;
 use overlay_abi::services::{
-    Affinity, AffinityKey, Backend, Flow, FlowKey, FragmentKey, FragmentPorts, scope, state,
+    Affinity, AffinityKey, Backend, Flow, FlowKey, FragmentKey, FragmentPorts, state,
 };
 use overlay_api::FlowState;
 use overlay_core::config::FlowTimeouts;
@@ -139,11 +139,9 @@ impl FormerMaps {
                 flow.backend = *slot;
                 flow.generation = backend.generation;
             }
-            // An ingress node may not know whether the server has closed, too, and no node whether a doubted reset was accepted.
-            let is_unsure =
-                key.scope == scope::INGRESS && state::has_ended(flow.state) || flow.state == state::DOUBTED;
+            let lingers = Stamp(0).with(&flow).lingers(key.scope);
             let lives = liveness(&key, &flow, now).is_ok_and(|(state, idle_for)| {
-                is_live(if is_unsure { FlowState::Established } else { state }, idle_for, idle)
+                is_live(if lingers { FlowState::Established } else { state }, idle_for, idle)
             });
             if lives { visit(key, flow) } else { Ok(()) }
         })

@@ -24,7 +24,7 @@ use overlay_api::text::Hinted;
 
 pub(super) use self::apart::{RUN_BY_AGENT, load_apart};
 use super::bpffs::Staging;
-use super::sizes::{self, Sizes};
+use super::sizes::Sizes;
 use super::tables;
 
 /// The BPF object with all programs, built by `build.rs`.
@@ -79,7 +79,6 @@ pub(super) fn open_again(staging: &Staging, map_pins: &Path, sizes: &Sizes, form
 
 fn open_with(staging: &Staging, map_pins: &Path, sizes: &Sizes, unpinned: &Unpinned) -> Result<Ebpf> {
     let mut loader = loader();
-    loader.map_max_entries(CACHE, sizes::of_cache()?);
     for (name, size) in sizes {
         loader.map_max_entries(name, *size);
     }

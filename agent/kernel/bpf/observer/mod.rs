@@ -7,6 +7,7 @@ mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
 use aya::Ebpf;
@@ -17,13 +18,13 @@ use overlay_abi::flow_table::FlowTable;
 use overlay_abi::map::{
     BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, SERVICE_DROPS, SERVICES,
 };
-use overlay_abi::notes::Count;
+use overlay_abi::notes::{Count, NOTES};
 use overlay_abi::policies::map::GUARDS;
 use overlay_abi::services::{Counter, Flow, FlowKey, scope};
-use overlay_api::Counts;
 use overlay_api::model::ServiceId;
+use overlay_api::{Counts, FlowState};
 use overlay_core::config::FlowTimeouts;
-use overlay_core::datapath::flows::{Backend, BackendIndex, FlowCount, FlowEntry, FlowUser};
+use overlay_core::datapath::flows::{Backend, BackendIndex, FlowCount, FlowEntry, FlowUser, is_live};
 use overlay_core::datapath::reconcile::tables::{BackendEntry, ServiceEntry};
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::services::lb::{BackendSlot, ServiceSlot};
@@ -37,12 +38,19 @@ use super::{flow_table, tables};
 use crate::clock;
 
 /// Reads flows and counters, and deletes flows. Its methods block, for up to a second.
-pub struct Observer(Mutex<Arc<Maps>>);
+pub struct Observer {
+    maps: Mutex<Arc<Maps>>,
+    /// The flows that sweeps have ended.
+    swept: AtomicU64,
+    /// The flows that were deleted on request.
+    flushed: AtomicU64,
+}
 
 struct Maps {
     flows: MapData,
     flow_table: Map,
     notes: Notes,
+    waiting_room: MapData,
     flow_shares: MapData,
     endpoints: MapData,
     guards: MapData,
@@ -63,6 +71,7 @@ impl Maps {
             flows: data(FLOW_ENTRIES)?,
             flow_table: Map::Array(data(FLOW_TABLE)?),
             notes: Notes::of(ebpf)?,
+            waiting_room: data(NOTES)?,
             flow_shares: data(FLOW_SHARES)?,
             endpoints: data(ENDPOINTS)?,
             guards: data(GUARDS)?,
@@ -80,17 +89,17 @@ impl Maps {
 
 impl Observer {
     pub(super) fn of(ebpf: &Ebpf) -> Result<Self> {
-        Ok(Self(Mutex::new(Arc::new(Maps::of(ebpf)?))))
+        Ok(Self { maps: Mutex::new(Arc::new(Maps::of(ebpf)?)), swept: 0.into(), flushed: 0.into() })
     }
 
     /// Reads the maps of this object from now on.
     pub(super) fn follow(&self, ebpf: &Ebpf) -> Result<()> {
-        *self.0.lock() = Arc::new(Maps::of(ebpf)?);
+        *self.maps.lock() = Arc::new(Maps::of(ebpf)?);
         Ok(())
     }
 
     fn maps(&self) -> Arc<Maps> {
-        Arc::clone(&self.0.lock())
+        Arc::clone(&self.maps.lock())
     }
 
     /// Returns the size and state of the flow table. This does not block.
@@ -213,6 +222,19 @@ impl Observer {
         self.for_each_entry(|_, flow| visit(flow))
     }
 
+    /// Calls `visit` for every flow of a service that the programs still follow.
+    ///
+    /// # Errors
+    /// As for [`Observer::backends`].
+    pub fn for_each_valid_flow(&self, idle: &FlowTimeouts, mut visit: impl FnMut(FlowEntry)) -> Result<()> {
+        self.for_each_entry(|entry, flow| {
+            let lingers = entry.stamp.lingers(entry.read().0.scope);
+            if is_live(if lingers { FlowState::Established } else { flow.state }, flow.idle, idle) {
+                visit(flow);
+            }
+        })
+    }
+
     /// Deletes the flows for which `is_selected` returns true, and returns their number. The next packet of a deleted
     /// flow starts a new flow.
     ///
@@ -221,6 +243,7 @@ impl Observer {
     pub fn delete_flows(&self, mut is_selected: impl FnMut(&FlowEntry) -> bool) -> Result<usize> {
         let mut deleted = 0;
         self.for_each_entry(|entry, flow| deleted += usize::from(is_selected(&flow) && entry.delete()))?;
+        self.flushed.fetch_add(deleted as u64, Ordering::Relaxed);
         Ok(deleted)
     }
 
@@ -237,12 +260,14 @@ impl Observer {
 
     fn for_each_entry(&self, mut visit: impl FnMut(&flow_table::Entry<'_>, FlowEntry)) -> Result<()> {
         let now = clock::since_boot();
-        flow_table::for_each_entry(&self.maps().flows, |entry| {
+        let mut decode = |entry: flow_table::Entry<'_>| {
             let (key, flow) = entry.read();
             if key.scope == scope::GUARDED {
                 return Ok(());
             }
             decode_flow(&key, &flow, now).map(|flow| visit(&entry, flow))
-        })
+        };
+        flow_table::for_each_waiting(&self.maps().waiting_room, &mut decode)?;
+        flow_table::for_each_entry(&self.maps().flows, decode)
     }
 }

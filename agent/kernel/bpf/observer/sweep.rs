@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::Ordering;
 
 use anyhow::Result;
 use overlay_abi::flow_table::Stamp;
@@ -18,7 +19,7 @@ use crate::bpf::{batch, mmap, tables};
 use crate::clock;
 
 impl Observer {
-    /// Deletes the TCP flows whose container no longer has their socket, and returns their number. A flow that has outlived a doubted
+    /// [Ends](Stamp::swept) the TCP flows whose container no longer has their socket, and returns their number. A flow that has outlived a doubted
     /// reset is established again. `read` lists the sockets of a container, as [`Sweep::list`] needs them.
     ///
     /// # Errors
@@ -27,12 +28,12 @@ impl Observer {
         let maps = self.maps();
         let idle_since = clock::since_boot().saturating_sub(MIN_IDLE).as_nanos() as i64;
         let devices = Devices::read(&maps)?;
-        let (mut sweep, mut partners, mut deleted) = (Sweep::default(), Partners::default(), 0);
+        let (mut sweep, mut partners, mut ended) = (Sweep::default(), Partners::default(), 0);
         for round in 0..=LISTINGS {
             for_each_idle(&maps, idle_since, |entry, key, flow| {
                 let liveness = devices.judge(&mut sweep, key, flow);
                 if apply(entry, flow, liveness) {
-                    deleted += usize::from(liveness == Liveness::Gone);
+                    ended += usize::from(liveness == Liveness::Gone);
                     partners.note(key, flow, liveness);
                 }
             })?;
@@ -44,10 +45,11 @@ impl Observer {
             let backends = mmap::read(tables::data(&maps.backends)?)?;
             for_each_idle(&maps, idle_since, |entry, key, flow| {
                 let liveness = partners.judge(key, flow, &backends);
-                deleted += usize::from(apply(entry, flow, liveness) && liveness == Liveness::Gone);
+                ended += usize::from(apply(entry, flow, liveness) && liveness == Liveness::Gone);
             })?;
         }
-        Ok(deleted)
+        self.swept.fetch_add(ended as u64, Ordering::Relaxed);
+        Ok(ended)
     }
 }
 
@@ -65,9 +67,9 @@ fn for_each_idle(maps: &Maps, since: i64, mut visit: impl FnMut(&Entry<'_>, &Flo
 /// Returns whether the flow has changed. One that has just had a packet stays as it is.
 fn apply(entry: &Entry<'_>, flow: &Flow, liveness: Liveness) -> bool {
     match liveness {
-        Liveness::Gone => entry.replace(None),
+        Liveness::Gone => entry.replace(entry.stamp.swept()),
         Liveness::Alive if flow.state == state::DOUBTED => {
-            entry.replace(Some(&Flow { state: state::ESTABLISHED, ..*flow }))
+            entry.replace(entry.stamp.with(&Flow { state: state::ESTABLISHED, ..*flow }))
         }
         _ => false,
     }
@@ -111,7 +113,6 @@ impl Devices {
     /// Judges a flow that has the addresses of a container's socket.
     fn judge(&self, sweep: &mut Sweep, key: &FlowKey, flow: &Flow) -> Liveness {
         let (device, (own, other)) = match key.scope {
-            // If the device comes back, the socket restores the flow.
             scope::GUARDED if !self.0.contains_key(&key.vni) => return Liveness::Gone,
             scope::GUARDED => (key.vni, ends(key)),
             scope::REPLY => (0, ends(key)),

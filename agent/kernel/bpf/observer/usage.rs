@@ -1,5 +1,7 @@
 //! How full the maps are whose entries grow with the cluster or its traffic.
 
+use std::sync::atomic::Ordering;
+
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::MapData;
@@ -83,6 +85,23 @@ impl Observer {
             reclaimed: notes.read(Count::FlowsReclaimed)?,
             ports: notes.read(Count::PortsReclaimed)?,
         })
+    }
+
+    /// Returns the numbers of flows that were removed before their connection had ended, by reason.
+    ///
+    /// # Errors
+    /// A map cannot be read.
+    pub fn removed_flows(&self) -> Result<Vec<(&'static str, u64)>> {
+        let Shortages { displaced, reclaimed, ports, .. } = self.shortages()?;
+        Ok(vec![
+            ("cheap", reclaimed),
+            ("paused_udp", self.maps().notes.read(Count::FlowsPaused)?),
+            ("in_use", self.evicted_total()?),
+            ("displaced", displaced),
+            ("snat_port", ports),
+            ("no_socket", self.swept.load(Ordering::Relaxed)),
+            ("flushed", self.flushed.load(Ordering::Relaxed)),
+        ])
     }
 
     /// The sum of [`Observer::evicted_flows`], but with the flows of endpoints that are gone.

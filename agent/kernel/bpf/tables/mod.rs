@@ -138,7 +138,7 @@ fn entries<KI: Pod + Default, VI: Pod + Default, K: Ord, V>(
     Ok(entries)
 }
 
-fn get<V: Pod>(ebpf: &Ebpf, name: &str, index: u32) -> Result<V> {
+pub(super) fn get<V: Pod>(ebpf: &Ebpf, name: &str, index: u32) -> Result<V> {
     let array: Array<_, V> = Array::try_from(map(ebpf, name)?)?;
     array.get(&index, 0).with_context(|| format!("reading the BPF map {name}"))
 }

@@ -1,12 +1,13 @@
-//! This node's own entries, in the maps NODE and TUNNEL.
+//! This node's own entries, in the maps NODE, TUNNEL and NOTES.
 
 use std::net::IpAddr;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 
 use anyhow::{Error, Result};
 use aya::Ebpf;
 use overlay_abi as abi;
 use overlay_abi::map::{NODE, TUNNEL};
+use overlay_abi::notes::Count;
 use overlay_abi::services::node_flag;
 use overlay_api::model::TunnelStage;
 use overlay_core::config::FlowTimeouts;
@@ -15,11 +16,15 @@ use overlay_core::datapath::reconcile::tables::{Lookups, NodeEntry, Set, TunnelE
 use super::{get, set};
 use crate::bpf::DataPath;
 use crate::bpf::encode::{Encode, flag};
+use crate::bpf::notes::Notes;
 
 pub(in crate::bpf) fn node_entry(ebpf: &Ebpf) -> Result<Option<NodeEntry>> {
     let node: abi::Node = get(ebpf, NODE, 0)?;
     let tunnel = decode_tunnel(&node, &get(ebpf, TUNNEL, 0)?);
-    (node.underlay_ifindex != 0).then(|| Ok(NodeEntry { tunnel, ..NodeEntry::decode(&node)? })).transpose()
+    let xdp_vlan = NonZeroU16::new(Notes::of(ebpf)?.read(Count::XdpVlan)?.try_into()?);
+    (node.underlay_ifindex != 0)
+        .then(|| Ok(NodeEntry { tunnel, xdp_vlan, ..NodeEntry::decode(&node)? }))
+        .transpose()
 }
 
 pub(in crate::bpf) fn lookups(ebpf: &Ebpf) -> Result<Lookups> {
@@ -31,6 +36,7 @@ impl Set<NodeEntry> for DataPath {
 
     fn set(&mut self, entry: NodeEntry) -> Result<()> {
         set(&mut self.ebpf.change(), TUNNEL, 0, encode_tunnel(entry.tunnel))?;
+        Notes::of(&self.ebpf)?.write(Count::XdpVlan, entry.xdp_vlan.map_or(0, |id| id.get().into()))?;
         let new = entry.encode();
         change_node(&mut self.ebpf.change(), |node| {
             *node = abi::Node { flags: node.flags & !node_flag::TUNNEL | new.flags, ..new };
@@ -92,6 +98,7 @@ impl Encode for NodeEntry {
             uplinks: raw.uplinks,
             idle: FlowTimeouts::decode(&raw.idle)?,
             tunnel: None,
+            xdp_vlan: None,
         })
     }
 }

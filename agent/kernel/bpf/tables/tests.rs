@@ -28,6 +28,7 @@ fn decoding_returns_the_encoded_entry() {
                 data_port: 4789,
                 mark: 0x6f76,
                 xdp_tx: vxlan_ifindex.is_some(),
+                xdp_vlan: None,
                 ipsec: vxlan_ifindex.is_none(),
                 uplinks: [5, 0, 0, 0],
                 idle: FlowTimeouts {

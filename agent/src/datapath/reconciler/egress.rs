@@ -143,6 +143,6 @@ async fn keep_udp(connections: Connections) -> Result<()> {
 /// Such work mostly fails because the container has just stopped.
 pub(super) async fn logged(work: impl Future<Output = Result<()>>) {
     if let Err(error) = work.await {
-        debug!(error = format!("{error:#}"), "cannot look after a container's connections with the outside");
+        debug!(error = format!("{error:#}"), "cannot look after a container's connections");
     }
 }

@@ -107,9 +107,9 @@ impl Reconciler {
     ) -> anyhow::Result<bool> {
         let published = self.services.as_ref().is_some_and(|services| !services.ports.is_empty())
             || !input.floating.entries.is_empty();
-        let ifindex = input.underlay.map(|underlay| underlay.ifindex);
+        let ifindex = input.underlay.map(|underlay| underlay.xdp_device().1);
         let underlay_is_awaited = input.underlay_is_awaited();
-        let xdp_hook = input.underlay.map(|underlay| (Program::XdpEntry, underlay.device.clone()));
+        let xdp_hook = input.underlay.map(|underlay| (Program::XdpEntry, underlay.xdp_device().0.to_owned()));
         let xdp_runs = xdp_hook.as_ref().is_some_and(|hook @ (program, device)| match &self.hooks {
             Some(hooks) if !hooks.contains_key(hook) => false,
             // A device that was created again under its name has lost the program.

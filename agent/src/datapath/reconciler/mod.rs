@@ -16,6 +16,7 @@ mod links;
 mod moves;
 mod observation;
 mod policies;
+mod stranded;
 mod tables;
 mod takeovers;
 mod tunnel;
@@ -58,6 +59,7 @@ use overlayd_kernel::{clock, resolved};
 use self::egress::Egress;
 use self::observation::ToNodes;
 use self::policies::Policies;
+use self::stranded::Stranded;
 use self::takeovers::Takeovers;
 use self::tunnel::Tunnel;
 use self::visits::Visits;
@@ -138,6 +140,7 @@ pub struct Reconciler {
     takeovers: Takeovers,
     egress: Egress,
     moves: Moves,
+    stranded: Stranded,
     /// The multicast groups. Unless there are none, they are read again like the tables.
     groups: Option<GroupTables>,
     /// The ids of the endpoints' namespaces, as the data path has them.
@@ -203,6 +206,7 @@ impl Reconciler {
             takeovers: Takeovers::default(),
             egress: Egress::default(),
             moves: Moves::default(),
+            stranded: Stranded::default(),
             groups: None,
             namespaces: None,
             bridges: None,

@@ -113,7 +113,7 @@ impl Reconciler {
         let host = input.host(&self.config, self.mark);
         let (desired, observed) = index.follow_backends(input.for_services(&host, found))?;
         let mut all = self.services.take()?;
-        let is_written = self.write_services(plan::plan_services(&desired, &observed), &mut all, pass);
+        let is_written = self.write_services(input, plan::plan_services(&desired, &observed), &mut all, pass);
         self.services = Some(all);
         is_written.then(|| self.service_index = Some(index))
     }
@@ -122,6 +122,7 @@ impl Reconciler {
     /// pass continues.
     fn write_services(
         &mut self,
+        input: &ReconcileInput<'_>,
         plan: Vec<ServiceAction>,
         observed: &mut ServiceTables,
         pass: &mut Pass,
@@ -132,8 +133,10 @@ impl Reconciler {
                 pass.record_failure(&action, &error);
                 return false;
             }
+            self.note_backend(input, &action, observed);
             observed.apply(&action);
         }
+        self.reset_stranded(input);
         true
     }
 
@@ -204,6 +207,7 @@ impl Reconciler {
             }
         }
         let complete = self.write_services(
+            input,
             plan::plan_services(&desired, observed.as_ref().unwrap_or(&now)),
             &mut now,
             pass,

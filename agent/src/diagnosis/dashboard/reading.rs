@@ -45,6 +45,7 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
         maps: observer.usage(flows.live, config.max_flows)?,
         repairs: repairs::count(),
         evicted_flows: observer.evicted_total()?,
+        removed_flows: observer.removed_flows()?,
         shortages: observer.shortages()?,
         ..Reading::default()
     };

@@ -111,6 +111,7 @@ metrics! {
     MAP_CAPACITY: Gauge "map_capacity" ["map"] of node, "Entries that a BPF map has room for",
         "For a map that grows, this is its full size.";
     MAP_ENTRIES: Gauge "map_entries" ["map"] of node, "Entries in a BPF map";
+    REMOVED_FLOWS: Counter "removed_flows" ["reason"] of node, "Flows that were removed before their end: by a full table (cheap, paused_udp, in_use, displaced), for their SNAT port (snat_port), because their container had no socket (no_socket), or on request (flushed)";
     EVICTED_FLOWS: Counter "evicted_flows" [] of node, "Flows in use that were forgotten because the flow table was full";
     RECLAIMED_FLOWS: Counter "reclaimed_flows" [] of node, "Flows that gave their slot to a new one because they were cheap to lose. This is normal on an ingress node";
     WAITING_FLOWS: Counter "waiting_flows" [] of node, "New flows that were served from the waiting room of a full flow table";

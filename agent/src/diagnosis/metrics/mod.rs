@@ -174,6 +174,10 @@ fn tables(out: &mut Families, reading: &Reading) {
         entries.set([&name], map.entries as f64);
         capacity.set([&name], map.capacity.into());
     }
+    let removed = out.counter(&declared::REMOVED_FLOWS);
+    for (reason, flows) in &reading.removed_flows {
+        removed.add([reason], *flows);
+    }
     out.counter(&declared::EVICTED_FLOWS).add([], reading.evicted_flows);
     out.counter(&declared::RECLAIMED_FLOWS).add([], reading.shortages.reclaimed);
     out.counter(&declared::WAITING_FLOWS).add([], reading.shortages.waited);

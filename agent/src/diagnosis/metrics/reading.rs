@@ -35,6 +35,7 @@ pub(crate) struct Reading {
     pub(crate) dns: Vec<(&'static str, u64)>,
     pub(crate) maps: Vec<MapUsage>,
     pub(crate) evicted_flows: u64,
+    pub(crate) removed_flows: Vec<(&'static str, u64)>,
     pub(crate) shortages: Shortages,
     /// Nothing if the node is in no cluster.
     pub(crate) managers: Option<Managers>,

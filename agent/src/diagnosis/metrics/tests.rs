@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_abi::map::DROPS_SIZE;
+use overlay_abi::DropReason;
 use overlay_api::FloatingRow;
 use overlay_api::model::{Announcement, FloatingAddress, MoveReason};
 use overlay_api::{Finding, Outcomes, Place};
@@ -64,7 +64,7 @@ fn reading(size: usize) -> Reading {
         services: names("service").map(service).collect(),
         handshakes: names("n").map(|to| (to, 1)).collect(),
         subnets: names("network").map(subnet).collect(),
-        drops: (0..=DROPS_SIZE).map(|reason| (reason.to_string(), 0)).collect(),
+        drops: (0..=DropReason::ALL.len()).map(|reason| (reason.to_string(), 0)).collect(),
         endpoint_drops: names("endpoint").map(|name| (name, [("spoofed".to_owned(), 1)].into())).collect(),
         dns: counters::read().collect(),
         maps: overlay_abi::map::ALL.map(|name| MapUsage { name, entries: 1, capacity: 2 }).into(),
@@ -75,6 +75,7 @@ fn reading(size: usize) -> Reading {
             raft: Some((true, 1, 1)),
         }),
         certificates: vec![("node", 1), ("ca", 1)],
+        removed_flows: vec![("cheap", 1)],
         ..Reading::default()
     }
 }

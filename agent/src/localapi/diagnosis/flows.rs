@@ -28,8 +28,8 @@ pub(crate) async fn list(context: Context, query: FlowQueryBody) -> Result<FlowL
     let mut recent = RecentFlows::new(limit.min(FlowQuery::MAX_LIMIT));
     let (recent, backends) = run_blocking(&context, move |observer| {
         let backends = observer.backends()?;
-        observer.for_each_flow(|flow| {
-            if flow.is_live(&idle) && filter.matches(&flow, backends.owner(&flow)) {
+        observer.for_each_valid_flow(&idle, |flow| {
+            if filter.matches(&flow, backends.owner(&flow)) {
                 recent.add(flow);
             }
         })?;

@@ -1,83 +1,82 @@
 //! Finds the entry of the key in the draft.
 
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::cache::{CacheEntry, Decision, exit, word};
 use overlay_packet::{ethernet, ip};
 
-use crate::packet::context::{PacketContext, Tags};
+use super::{renew, table};
+use crate::packet::context::PacketContext;
 use crate::packet::skb;
 use crate::packet::transport::Transport;
+use crate::shared::{Shared, field};
 use crate::state::{cache_state, events, flow_table};
 use crate::tunnel::encap;
 use crate::{atomic, clock};
 
-/// A connection takes an element after so many packets in a row there. Otherwise short connections, and many more busy ones than there
-/// are elements, would write entries that nobody reads.
-const PACKETS_BEFORE_ENTRY: u8 = 4;
-
-/// The agent sets the size.
-#[map]
-static CACHE: PerCpuArray<CacheEntry> = PerCpuArray::with_max_entries(1, 0);
-
+/// Copies the decision that holds for the frame at `offset` into the draft. Without one, the draft is opened if the connection may
+/// have an entry.
 #[inline(always)]
-pub(super) fn entry(index: u32) -> Option<&'static mut CacheEntry> {
-    // SAFETY: no other program runs on this CPU until this one ends.
-    CACHE.get_ptr_mut(index).map(|entry| unsafe { &mut *entry })
-}
-
-/// The decision that holds for the frame at `offset`. Without one, the draft is opened if the connection may have the element.
-#[inline(always)]
-pub(super) fn decision(
-    ctx: &TcContext,
-    packet: &mut PacketContext,
-    offset: usize,
-) -> Option<&'static Decision> {
-    let entries = cache_state::read(word::ENTRIES);
+pub(super) fn decision(ctx: &TcContext, packet: &mut PacketContext, offset: usize) -> Option<()> {
     // A trace takes other ways than other packets, and a monitor must see the reasons.
-    if entries == 0 || events::wanted() != 0 {
+    if cache_state::read(word::ENTRIES) == 0 || events::wanted() != 0 {
         return None;
     }
     let hash = packet.draft.key.hash();
-    let (index, tag) = ((u64::from(hash) * entries) >> u32::BITS, hash as u16);
-    if !may_have(packet.cache_tags.get_mut(index as usize)?, tag) {
+    let bucket = table::bucket(hash)?;
+    let way = bucket.find(hash);
+    if way.is_none() && !bucket.admits(hash) {
         return None;
     }
-    (packet.draft.index, packet.draft.tag) = (index as u32, tag);
-    let (generation, now) = (cache_state::read(word::GENERATION), clock::now());
     let (protocol, (source_port, destination_port)) = (packet.draft.key.protocol(), packet.draft.key.ports());
     let at = ethernet::LEN + if packet.ip().is_v4() { ip::V4_LEN } else { ip::V6_LEN };
-    packet.transport = Transport { protocol, at, source_port, destination_port, ..Transport::unread(now) };
-    let entry = entry(packet.draft.index)?;
-    if entry.generation == generation
-        && now < entry.expires
-        && entry.key.equals_by_words(&packet.draft.key)
-        && has_fitting_size(ctx, packet, &entry.decision, offset)
-        && flow_table::are_unchanged(&entry.dependencies)
+    packet.transport =
+        Transport { protocol, at, source_port, destination_port, ..Transport::unread(clock::now()) };
+    (packet.draft.hash, packet.draft.generation) = (hash, cache_state::read(word::GENERATION));
+    // Nothing that is read from here on may be older than the generation.
+    atomic::fence();
+    if let Some(way) = way
+        && holds(ctx, packet, table::entry(hash, way)?, offset)
     {
         packet.cache_hits += 1;
-        return Some(&entry.decision);
+        return Some(());
     }
     flow_table::trail()?.start();
     let draft = &mut packet.draft;
-    draft.generation = generation;
     (draft.is_open, draft.backend, draft.header) = (true, 0, packet.headers.ip);
-    // The slow path must not read tables that are older than the generation.
-    atomic::fence();
     None
 }
 
-/// Whether the connection has the element, or has just sent enough packets to take it.
+/// Copies an entry's decision, and returns whether the slow path would make the same one.
 #[inline(always)]
-fn may_have(tags: &mut Tags, tag: u16) -> bool {
-    if tags.owner == tag {
-        tags.packets = 0;
-        return true;
+fn holds(ctx: &TcContext, packet: &mut PacketContext, entry: &Shared<CacheEntry>, offset: usize) -> bool {
+    let version = field!(entry.version).get() & !1;
+    atomic::fence();
+    field!(entry.decision).copy_to(&mut packet.draft.decision);
+    let generation = field!(entry.generation).get();
+    if !field!(entry.key).equals(&packet.draft.key) {
+        return false;
     }
-    let earlier = if tags.rival == tag as u8 { tags.packets } else { 0 };
-    (tags.rival, tags.packets) = (tag as u8, earlier.wrapping_add(1));
-    earlier >= PACKETS_BEFORE_ENTRY
+    atomic::fence();
+    if field!(entry.version).get() != version
+        || !flow_table::are_unchanged(&packet.draft.decision.dependencies)
+    {
+        return false;
+    }
+    if generation != packet.draft.generation {
+        if !renew::is_unaffected(packet, generation) {
+            return false;
+        }
+        entry.change(version, || field!(entry.generation).set(packet.draft.generation));
+    }
+    let now = packet.transport.now;
+    if now >= field!(entry.renewal).get() {
+        if !renew::renew_flows(ctx.skb.skb, packet, offset) {
+            return false;
+        }
+        // This needs no lock: a connection that has just taken the entry has written the same time.
+        field!(entry.renewal).set(renew::next_time(now));
+    }
+    has_fitting_size(ctx, packet, &packet.draft.decision, offset)
 }
 
 /// Only frames without outer headers go to peers.

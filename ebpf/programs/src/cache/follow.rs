@@ -1,10 +1,9 @@
-//! Does to a packet what the entry says that has just been found. The frame starts with its own Ethernet header.
+//! Does to a packet what the decision in its draft says. The frame starts with its own Ethernet header.
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::DropReason;
 use overlay_abi::cache::{Decision, change, exit};
 
-use super::find;
 use crate::maps;
 use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::rewrite;
@@ -16,38 +15,38 @@ use crate::tunnel::route_out;
 #[inline(never)]
 pub(super) fn send(ctx: &TcContext) -> Outcome {
     let packet = context::get().ok_or(DropReason::NoNode)?;
-    let decision = &find::entry(packet.draft.index).ok_or(DropReason::NoNode)?.decision;
+    let decision = &packet.draft.decision;
     if decision.backend != 0 {
         maps::count_packets(decision.backend.into(), skb::packets(ctx), skb::bytes(ctx));
     }
-    leave(ctx, packet, decision).inspect_err(|reason| count_drop(decision, *reason))
+    leave(ctx, packet).inspect_err(|reason| count_drop(&packet.draft.decision, *reason))
 }
 
 /// For a packet from a peer, which is always for an endpoint. Behind removed headers, the frame still has the outer Ethernet header.
 #[inline(always)]
-pub(super) fn deliver(
-    ctx: &TcContext,
-    packet: &mut PacketContext,
-    decision: &Decision,
-    had_outer_headers: bool,
-) -> Outcome {
-    change_headers(ctx, packet, decision)?;
-    enter(ctx, packet, decision, had_outer_headers)
+pub(super) fn deliver(ctx: &TcContext, packet: &mut PacketContext, had_outer_headers: bool) -> Outcome {
+    change_headers(ctx, packet)?;
+    enter(ctx, packet, had_outer_headers)
 }
 
 #[inline(always)]
-fn leave(ctx: &TcContext, packet: &mut PacketContext, decision: &Decision) -> Outcome {
-    change_headers(ctx, packet, decision)?;
-    match decision.exit {
-        exit::PEER => encap::send(ctx, packet, decision.target, &decision.vtep, Passage::Whole)?,
+fn leave(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
+    change_headers(ctx, packet)?;
+    let Decision { exit, target, ref vtep, .. } = packet.draft.decision;
+    match exit {
+        exit::PEER => {
+            let peer = vtep.copy_by_words();
+            encap::send(ctx, packet, target, &peer, Passage::Whole)?;
+        }
         exit::OUTSIDE => route_out::send(ctx, packet)?,
-        _ => return enter(ctx, packet, decision, false),
+        _ => return enter(ctx, packet, false),
     }
     Ok(Verdict::Redirect)
 }
 
 #[inline(always)]
-fn enter(ctx: &TcContext, packet: &PacketContext, decision: &Decision, must_write: bool) -> Outcome {
+fn enter(ctx: &TcContext, packet: &PacketContext, must_write: bool) -> Outcome {
+    let decision = &packet.draft.decision;
     if must_write || decision.changes != 0 {
         packet.headers.write(ctx)?;
     }
@@ -55,17 +54,15 @@ fn enter(ctx: &TcContext, packet: &PacketContext, decision: &Decision, must_writ
 }
 
 #[inline(always)]
-fn change_headers(
-    ctx: &TcContext,
-    packet: &mut PacketContext,
-    decision: &Decision,
-) -> Result<(), DropReason> {
+fn change_headers(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
+    let decision = &packet.draft.decision;
     packet.headers.set_link(&decision.link);
     if decision.changes & change::DESTINATION != 0 {
         let address = decision.destination.copy_by_words();
         packet.change = Change { end: End::Destination, address, port: decision.destination_port };
         rewrite::apply(ctx, packet)?;
     }
+    let decision = &packet.draft.decision;
     if decision.changes & change::SOURCE != 0 {
         let address = decision.source.copy_by_words();
         packet.change = Change { end: End::Source, address, port: decision.source_port };

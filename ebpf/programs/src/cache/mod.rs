@@ -1,11 +1,11 @@
-//! The cache of finished headers. Most packets belong to a connection about which everything is decided. So each CPU keeps what the
+//! The cache of finished headers. Most packets belong to a connection about which everything is decided. So the node keeps what the
 //! slow path has made of a packet, and does the same to the next ones without asking the tables.
 //!
 //! The cache knows nothing of services and policies, and must never change what becomes of a packet. An entry holds while
 //!
-//! - the generation stays, which the agent raises after each write to a map;
+//! - the agent writes nothing to the maps that may concern its addresses;
 //! - the flows on its [trail](crate::state::flow_table::trail()) stay;
-//! - the present quarter of a second lasts. The slow path then renews the flows.
+//! - no busier connection needs its place.
 //!
 //! It has the packet's own headers. The functions of the slow path add outer headers and next hops to each packet.
 //!
@@ -13,6 +13,8 @@
 //! |---|---|
 //! | `read` | reads a packet's key and headers |
 //! | `find` | finds a packet's entry, or begins a draft |
+//! | `renew` | renews an entry's flows, and checks it against the agent's changes |
+//! | `table` | owns the entries, and decides who gets one |
 //! | `keep` | makes an entry of the draft, where the slow path asks for that |
 //! | `follow` | does what an entry says |
 
@@ -20,6 +22,8 @@ mod find;
 mod follow;
 mod keep;
 mod read;
+mod renew;
+mod table;
 
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
@@ -63,9 +67,9 @@ extern "C" fn receive_from_cache(skb: *mut __sk_buff) -> u32 {
     let ctx = &TcContext::new(skb);
     let served = || {
         let (packet, offset) = read::vxlan(ctx)?;
-        let decision = find::decision(ctx, packet, offset)?;
+        find::decision(ctx, packet, offset)?;
         let removed = decap::remove_outer_headers(ctx, offset, packet.ip());
-        Some(removed.and_then(|()| follow::deliver(ctx, packet, decision, true)))
+        Some(removed.and_then(|()| follow::deliver(ctx, packet, true)))
     };
     or_pass(served())
 }
@@ -83,8 +87,8 @@ extern "C" fn deliver_from_cache(
         // SAFETY: `receive_restored` passes references. The verifier demands the checks for null.
         let (packet, peer) = unsafe { (packet.as_mut()?, peer.as_ref()?) };
         read::frame(ctx, packet, vni, peer)?;
-        let decision = find::decision(ctx, packet, 0)?;
-        Some(follow::deliver(ctx, packet, decision, false))
+        find::decision(ctx, packet, 0)?;
+        Some(follow::deliver(ctx, packet, false))
     };
     or_pass(served())
 }

@@ -38,3 +38,4 @@ pub mod tc_vpn_guard;
 pub mod xdp_entry;
 mod xdp_snat_reply;
 pub mod xdp_underlay;
+mod xdp_vlan;

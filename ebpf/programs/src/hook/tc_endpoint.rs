@@ -36,7 +36,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
         packet.headers.check(ctx, 0)?;
     }
     if !is_usual(&packet.headers, endpoint) {
-        match global::outcome_from_number(inspect_packet(ctx.skb.skb))? {
+        match global::outcome_from_number(inspect_packet(ctx.skb.skb, packet))? {
             Verdict::Pass => {}
             decided => return Ok(decided),
         }
@@ -87,15 +87,16 @@ fn is_usual(Headers { ethernet, ip: header, .. }: &Headers, endpoint: &LocalEndp
 /// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn inspect_packet(skb: *mut __sk_buff) -> u32 {
-    global::outcome_to_number(inspect(&TcContext::new(skb)))
+extern "C" fn inspect_packet(skb: *mut __sk_buff, packet: *mut PacketContext) -> u32 {
+    // SAFETY: the caller lends its context.
+    let packet = unsafe { context::of_caller(packet) }.ok_or(DropReason::NoNode);
+    global::outcome_to_number(packet.and_then(|packet| inspect(&TcContext::new(skb), &packet.headers)))
 }
 
 /// Decides on a packet that is not [usual](is_usual). One with [`Verdict::Pass`] goes on as if it were.
 #[inline(always)]
-fn inspect(ctx: &TcContext) -> Outcome {
+fn inspect(ctx: &TcContext, Headers { ethernet, ip: header, .. }: &Headers) -> Outcome {
     let endpoint = maps::endpoint(skb::metadata(ctx).ifindex).ok_or(DropReason::UnknownSource)?;
-    let Headers { ethernet, ip: header, .. } = &context::get().ok_or(DropReason::NoNode)?.headers;
     if ethernet.ethertype() == ethernet::ARP {
         return neighbour::reply_to_arp(ctx, endpoint);
     }

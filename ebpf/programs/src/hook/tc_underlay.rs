@@ -70,7 +70,8 @@ pub fn run(ctx: &TcContext) -> Outcome {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn receive_vxlan(skb: *mut __sk_buff, packet: *mut PacketContext, vni: u32) -> u32 {
-    let packet = context::of_caller(packet).ok_or(DropReason::NoNode);
+    // SAFETY: the caller lends its context.
+    let packet = unsafe { context::of_caller(packet) }.ok_or(DropReason::NoNode);
     global::outcome_to_number(packet.and_then(|packet| decapsulate(&TcContext::new(skb), packet, vni)))
 }
 

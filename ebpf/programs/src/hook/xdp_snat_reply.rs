@@ -14,7 +14,7 @@ use crate::packet::xdp::{self, OldEnd, PlainIp};
 use crate::service::select;
 use crate::state::next_hop::{self, ClientNextHop, XDP_RENEWAL_INTERVAL};
 use crate::state::{events, flow, flow_table};
-use crate::{clock, maps};
+use crate::{atomic, clock, maps};
 
 /// The offset of the outer IP header.
 const IP_AT: usize = ethernet::LEN;
@@ -56,9 +56,10 @@ fn forward<const V4: bool>(ctx: &XdpContext) -> Option<xdp_action::Type> {
     let room = if V4 { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN };
     let node = maps::node().filter(|node| !node.refuses_clear())?;
     let reply = read::<V4>(ctx, node, room)?;
+    let reply = atomic::opaque(&reply);
     let now = reply.transport.now;
     let flow = flow_table::find(&reply.key, now)?;
-    let (client, port) = (flow.address.copy_by_words(), flow.port);
+    let port = flow.port;
     let udp = reply.key.protocol == ip::protocol::UDP;
     // tc drops what would look like VXLAN.
     if !select::is_from_backend(flow, reply.vni, &reply.peer, reply.backend) || udp && port == node.data_port
@@ -66,11 +67,11 @@ fn forward<const V4: bool>(ctx: &XdpContext) -> Option<xdp_action::Type> {
         return None;
     }
     // Processes of this host have no next hop. tc delivers their replies.
-    let next_hop = next_hop::to_client(&(reply.key.source, client), now, XDP_RENEWAL_INTERVAL)?;
+    let next_hop = find_next_hop(&reply.key.source, &flow.address, now)?;
     let at = room + ethernet::LEN;
     let own =
         OldEnd { is_destination: true, address: &reply.key.destination, port: reply.key.destination_port };
-    if !xdp::rewrite(ctx, at, (reply.header.v4, udp), own, &client, port) {
+    if !xdp::rewrite(ctx, at, (reply.header.v4, udp), own, &flow.address, port) {
         return None;
     }
     flow::track_reply(flow, &reply.transport);
@@ -78,7 +79,13 @@ fn forward<const V4: bool>(ctx: &XdpContext) -> Option<xdp_action::Type> {
         events::count_drop(DropReason::DecapFailed);
         return Some(xdp_action::XDP_DROP);
     }
-    Some(next_hop::transmit_from_xdp(node, next_hop.device))
+    Some(next_hop::transmit_from_xdp(node, next_hop.device()))
+}
+
+/// Not inlined, so that its copies of the addresses do not stay on the stack.
+#[inline(never)]
+fn find_next_hop(from: &Address, client: &Address, now: u64) -> Option<&'static ClientNextHop> {
+    next_hop::to_client(&[from.copy_by_words(), client.copy_by_words()], now, XDP_RENEWAL_INTERVAL)
 }
 
 /// Reads a whole, plain packet to a gateway that has hops left and no congestion mark.
@@ -116,5 +123,5 @@ fn read<const V4: bool>(ctx: &XdpContext, node: &Node, room: usize) -> Option<Re
 /// Removes the outer headers and writes the next hop's MAC addresses. The ethertype stays.
 #[inline(always)]
 fn decap(ctx: &XdpContext, room: usize, next_hop: &ClientNextHop) -> bool {
-    xdp::move_start(ctx, room as i32) && xdp::store(ctx, 0, next_hop.headers)
+    xdp::move_start(ctx, room as i32) && xdp::store(ctx, 0, next_hop.headers().get())
 }

@@ -11,7 +11,7 @@ use overlay_abi::services::{Backend, FlowKey, Port, scope};
 use overlay_packet::transport::tcp;
 use overlay_packet::{ethernet, ip, vxlan};
 
-use super::{report, xdp_snat_reply};
+use super::{report, xdp_snat_reply, xdp_vlan};
 use crate::packet::outer::{self, Fields, Template};
 use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
@@ -46,6 +46,7 @@ struct Selected {
 
 #[inline(always)]
 pub fn run(ctx: &XdpContext) -> xdp_action::Type {
+    let Some(tag) = xdp_vlan::remove_tag(ctx) else { return xdp_action::XDP_PASS };
     report::before_xdp(ctx);
     let action = forward(ctx);
     follow_up::run();
@@ -53,7 +54,7 @@ pub fn run(ctx: &XdpContext) -> xdp_action::Type {
     if action != xdp_action::XDP_PASS {
         report::after_xdp(ctx, action != xdp_action::XDP_DROP);
     }
-    action
+    xdp_vlan::restore_tag(ctx, tag, action)
 }
 
 #[inline(always)]
@@ -104,15 +105,15 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
         return None;
     }
     let encapped = match room == vxlan::OUTER4_LEN {
-        true => encap::<true>(ctx, backend, packet, &next_hop.headers),
-        false => encap::<false>(ctx, backend, packet, &next_hop.headers),
+        true => encap::<true>(ctx, backend, packet, next_hop.headers()),
+        false => encap::<false>(ctx, backend, packet, next_hop.headers()),
     };
     if !encapped {
         events::count_drop(DropReason::EncapFailed);
         return Some(xdp_action::XDP_DROP);
     }
     maps::count_packets(slot, 1, length as u64);
-    Some(next_hop::transmit_from_xdp(node, next_hop.device))
+    Some(next_hop::transmit_from_xdp(node, next_hop.device()))
 }
 
 /// Drops the packet of a client that may not use the port, unless the host only forwards it.

@@ -2,8 +2,7 @@
 
 use aya_ebpf::bindings::{__sk_buff, bpf_fib_lookup};
 use aya_ebpf::programs::TcContext;
-use overlay_abi::cache::CacheKey;
-use overlay_abi::cache::map::CACHE_SIZE;
+use overlay_abi::cache::{CacheKey, Decision};
 use overlay_abi::services::{Flow, FlowKey};
 use overlay_abi::{Address, DropReason};
 use overlay_packet::ip;
@@ -54,31 +53,22 @@ pub struct PacketContext {
     pub vni: u32,
     /// The parameters of a route lookup, in the [`spare`] context. A program may use only 64 maps, so they have none of their own.
     pub route: bpf_fib_lookup,
-    /// Who has each element of this CPU's cache. This outlasts the packet, and has no map of its own for the same reason.
-    pub cache_tags: [Tags; CACHE_SIZE as usize],
 }
 
-/// The packet as it has arrived, and its slot in the cache.
+/// The packet as it has arrived, and what the cache does with it.
 pub struct Draft {
     pub key: CacheKey,
+    /// A copy from the entry that was found, or that of the entry that is being made.
+    pub decision: Decision,
     pub header: ip::Header,
     /// The generation before any table was read.
     pub generation: u64,
-    pub index: u32,
-    pub tag: u16,
+    /// The hash of the key.
+    pub hash: u32,
     /// The slot of the backend whose counters have counted the packet, or 0.
     pub backend: u16,
     /// Whether the decision on the packet may become an entry. The program's last step clears it.
     pub is_open: bool,
-}
-
-/// Parts of the hashes of two keys. They spare other connections the reading of the entry.
-pub struct Tags {
-    pub owner: u16,
-    /// The latest other key that has wanted the element.
-    pub rival: u8,
-    /// The rival's packets since the last one of any other key.
-    pub packets: u8,
 }
 
 /// One end of a packet.
@@ -112,12 +102,23 @@ pub fn spare() -> Option<&'static mut PacketContext> {
 
 /// The context that a program has passed to a global function. The verifier of Linux 6.1 accepts no part of an argument as the key of a
 /// map, but a part of a map's value.
+///
+/// # Safety
+/// `packet` is the result of [`get`], which the caller does not use until the function returns.
 #[inline(always)]
-pub fn of_caller(packet: *mut PacketContext) -> Option<&'static mut PacketContext> {
-    // Otherwise the compiler may conclude that the function leaves the caller's context as it is.
-    core::hint::black_box(packet);
-    // SAFETY: this is the caller's context, which the caller does not use until the function returns.
-    unsafe { scratch::CONTEXT.get() }
+pub unsafe fn of_caller<'a>(packet: *mut PacketContext) -> Option<&'a mut PacketContext> {
+    // SAFETY: the caller vouches for the pointer.
+    unsafe { scratch::CONTEXT.reborrow(packet) }
+}
+
+/// The spare context that a program has passed to a global function.
+///
+/// # Safety
+/// As for [`of_caller`], with the result of [`spare`].
+#[inline(always)]
+pub unsafe fn spare_of_caller<'a>(packet: *mut PacketContext) -> Option<&'a mut PacketContext> {
+    // SAFETY: the caller vouches for the pointer.
+    unsafe { scratch::SPARE_CONTEXT.reborrow(packet) }
 }
 
 /// A [`global`] function, so the kernel verifies it only once.

@@ -3,9 +3,9 @@
 //! Nearly all bytes in front of the inner IP packet are the same for every packet to a peer. So a next hop keeps them as a
 //! template, and each packet gets a copy in which a few words differ.
 
-use core::ptr::copy_nonoverlapping;
-
 use overlay_packet::{checksum, ethernet, ip, vxlan};
+
+use crate::shared::Shared;
 
 /// The offset of the outer IP header.
 const IP_AT: usize = ethernet::LEN;
@@ -14,7 +14,7 @@ const IP_AT: usize = ethernet::LEN;
 /// the last words are unused.
 ///
 /// In a template, lengths, ports, the VNI, ECN and the inner Ethernet header are those of [`vxlan::OuterHeaders`] with zeros.
-pub type Template = [u16; vxlan::HEADERS6_WORDS];
+pub type Template = Shared<[u16; vxlan::HEADERS6_WORDS]>;
 
 /// The fields of the outer headers that differ from packet to packet.
 pub struct Fields {
@@ -37,9 +37,13 @@ pub unsafe fn copy<const V4: bool>(template: &Template, to: *mut u8) {
     // SAFETY: the template is that long, and aligned for these words. BPF writes at any address.
     unsafe {
         if V4 {
-            copy_nonoverlapping(from.cast::<u64>(), to.cast(), vxlan::HEADERS4_WORDS / 4);
+            for n in 0..vxlan::HEADERS4_WORDS / 4 {
+                to.cast::<u64>().add(n).write(from.cast::<u64>().add(n).read_volatile());
+            }
         } else {
-            copy_nonoverlapping(from.cast::<u32>(), to.cast(), vxlan::HEADERS6_WORDS / 2);
+            for n in 0..vxlan::HEADERS6_WORDS / 2 {
+                to.cast::<u32>().add(n).write(from.cast::<u32>().add(n).read_volatile());
+            }
         }
     }
 }
@@ -55,7 +59,7 @@ pub fn patch<const V4: bool>(
     let room = if V4 { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN };
     // The length from an offset to the packet's end, as a header's length field has it.
     let length = |from: usize| u16::try_from(room + fields.inner_length - from).unwrap_or(0).to_be();
-    let known = |at: usize| template[at / 2];
+    let known = |at: usize| template.at(at / 2).get();
     if V4 {
         let (first, total) = (u16::from_ne_bytes([0x45, fields.ecn]), length(IP_AT));
         let checksum = checksum::update(known(IP_AT + 10), known(IP_AT), first);

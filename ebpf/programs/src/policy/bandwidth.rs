@@ -9,8 +9,8 @@ use overlay_abi::DropReason;
 use overlay_abi::policies::Limit;
 use overlay_abi::policies::map::GUARDS_SIZE;
 
-use crate::atomic;
 use crate::clock::{self, MILLISECOND, SECOND};
+use crate::shared::{self, field};
 
 /// How far a container may be ahead. It is longer than TCP's shortest retransmission timeout, so a stream that has lost all its
 /// packets is back before it has missed any of its bandwidth.
@@ -27,21 +27,19 @@ static LIMITS: HashMap<u32, Limit> = HashMap::pinned(GUARDS_SIZE, BPF_F_NO_PREAL
 /// The lowest bit of `way` is the packet's direction.
 #[inline(never)]
 pub fn admit(ctx: &TcContext, container: u32, way: u32) -> Result<(), DropReason> {
-    // SAFETY: the entry stays until the program ends, and its times change only atomically.
-    let Some(limit) = LIMITS.get_ptr_mut(container).map(|limit| unsafe { &mut *limit }) else {
-        return Ok(());
-    };
-    let (rate, paid_until) = (limit.rates[way as usize & 1], &mut limit.paid_until[way as usize & 1]);
+    let Some(limit) = shared::entry(&LIMITS, &container) else { return Ok(()) };
+    let (rate, paid_until) =
+        (field!(limit.rates).at(way as usize).get(), field!(limit.paid_until).at(way as usize));
     if rate == 0 {
         return Ok(());
     }
-    let (now, paid) = (clock::now(), atomic::load(paid_until));
+    let (now, paid) = (clock::now(), paid_until.get());
     if paid > now + BURST && paid > now + LONGEST_BURST.min(MERGED_PACKET_BITS * SECOND / rate) {
         return Err(DropReason::Bandwidth);
     }
     if paid < now {
-        atomic::compare_exchange(paid_until, paid, now);
+        paid_until.compare_exchange(paid, now);
     }
-    atomic::add(paid_until, (u64::from(ctx.len()) * 8 * SECOND / rate).cast_signed());
+    paid_until.add((u64::from(ctx.len()) * 8 * SECOND / rate).cast_signed());
     Ok(())
 }

@@ -41,9 +41,12 @@ pub(super) fn check(
         return unless_enforced(reason);
     }
     set_key(packet, device, way as u8 & judged::DIRECTION);
-    let judged = match follow_connection(device, way) {
+    let judged = match follow_connection(packet, device, way) {
         0 if packet.is_icmp_error() => return unless_enforced(DropReason::UnknownError),
-        0 => open_connection(device, way, backend, find_socket(ctx, packet, guard, way)),
+        0 => {
+            let socket = find_socket(ctx, packet, guard, way);
+            open_connection(packet, device, way, backend, socket)
+        }
         judged => judged,
     };
     if judged as u8 & judged::VERDICT == judged::DENIED {
@@ -59,7 +62,11 @@ pub(super) fn check(
 #[inline(always)]
 fn find_socket(ctx: &TcContext, packet: &PacketContext, guard: &Guard, way: u32) -> u32 {
     let continues = packet.transport.protocol == ip::protocol::TCP && !packet.transport.opens();
-    if continues && way & OWN == 0 { socket::find_socket(ctx.skb.skb, guard.endpoint) } else { 0 }
+    if continues && way & OWN == 0 {
+        socket::find_socket(ctx.skb.skb, &raw const packet.key, guard.endpoint)
+    } else {
+        0
+    }
 }
 
 /// Whether a container that has an egress IP uses a bridge in this direction to go out.
@@ -82,11 +89,11 @@ fn set_key(packet: &mut PacketContext, device: u32, direction: u8) {
 /// Returns [`Flow::judged`] if the packet belongs to a known connection, and otherwise 0.
 ///
 /// This and the next functions without a mangled name are [global](crate::packet::global), so the kernel verifies each only once.
-/// They find the packet in the spare context.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn follow_connection(device: u32, way: u32) -> u32 {
-    let Some(packet) = context::spare() else { return 0 };
+extern "C" fn follow_connection(packet: *mut PacketContext, device: u32, way: u32) -> u32 {
+    // SAFETY: the caller lends the spare context.
+    let Some(packet) = (unsafe { context::spare_of_caller(packet) }) else { return 0 };
     let transport = &packet.transport;
     let Some(mut found) = flow_table::find_expecting(&packet.key, transport.now, !transport.opens()) else {
         return 0;
@@ -97,7 +104,7 @@ extern "C" fn follow_connection(device: u32, way: u32) -> u32 {
     if found.generation != super::generation() {
         // SAFETY: both are valid, and in different maps. An assignment would copy through the stack.
         unsafe { core::ptr::copy_nonoverlapping(&raw const found.flow, &raw mut packet.flow, 1) };
-        rules::judge_connection(device);
+        rules::judge_connection(packet, device);
         flow_table::put(&packet.key, &packet.flow);
         // The entry has another version now, and the former copy could not record this packet's FIN.
         let Some(stored) = flow_table::find(&packet.key, packet.transport.now) else {
@@ -108,7 +115,7 @@ extern "C" fn follow_connection(device: u32, way: u32) -> u32 {
     }
     if found.judged & judged::VERDICT != judged::DENIED {
         if openings::may_be_answer(found, &packet.transport) {
-            openings::count_answer(found, way);
+            openings::count_answer(packet, found, way);
         }
         // The container counts as the server, whoever has opened the connection: it is the other end that may vanish.
         flow::track_either(found, &packet.transport, way as u8 & judged::DIRECTION == direction::OUT);
@@ -128,8 +135,15 @@ fn starts_anew(flow: &Flow, transport: &Transport, direction: u8) -> bool {
 /// Judges the connection that the packet opens, or that its [`Socket`] has, and returns [`Flow::judged`].
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn open_connection(device: u32, way: u32, backend: u32, socket: u32) -> u32 {
-    let (Some(packet), Some(_)) = (context::spare(), super::guard(device)) else {
+extern "C" fn open_connection(
+    packet: *mut PacketContext,
+    device: u32,
+    way: u32,
+    backend: u32,
+    socket: u32,
+) -> u32 {
+    // SAFETY: the caller lends the spare context.
+    let (Some(packet), Some(_)) = (unsafe { context::spare_of_caller(packet) }, super::guard(device)) else {
         return judged::DENIED.into();
     };
     let (direction, transport) = (way as u8 & judged::DIRECTION, &packet.transport);
@@ -148,7 +162,7 @@ extern "C" fn open_connection(device: u32, way: u32, backend: u32, socket: u32) 
     if way & OWN != 0 {
         packet.flow.judged |= judged::OWN | judged::GUESSED;
     }
-    rules::judge_connection(device);
+    rules::judge_connection(packet, device);
     if is_kept && packet.flow.judged & judged::VERDICT != judged::DENIED {
         flow_table::put(&packet.key, &packet.flow);
     }
@@ -175,7 +189,8 @@ fn restore_flow(packet: &mut PacketContext, direction: u8, opener: u8, backend: 
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn draft_connection(packet: *mut PacketContext, direction: u8, opener: u8, backend: u32) -> bool {
-    let Some((packet, guard)) = with_guard(packet) else { return false };
+    // SAFETY: the caller lends the spare context.
+    let Some((packet, guard)) = (unsafe { with_guard(packet) }) else { return false };
     let ethernet = &packet.headers.ethernet;
     let mac = if direction == direction::OUT { &ethernet.destination } else { &ethernet.source };
     let is_endpoint = backend != 0
@@ -200,11 +215,14 @@ extern "C" fn draft_connection(packet: *mut PacketContext, direction: u8, opener
     true
 }
 
-/// The spare context that a caller has passed, and the guard of its key's device. See [`context::of_caller`].
+/// The spare context that a caller has passed, and the guard of its key's device.
+///
+/// # Safety
+/// As for [`context::spare_of_caller`].
 #[inline(always)]
-fn with_guard(packet: *mut PacketContext) -> Option<(&'static mut PacketContext, &'static Guard)> {
-    core::hint::black_box(packet);
-    let packet = context::spare()?;
+unsafe fn with_guard<'a>(packet: *mut PacketContext) -> Option<(&'a mut PacketContext, &'static Guard)> {
+    // SAFETY: the caller vouches for the pointer.
+    let packet = unsafe { context::spare_of_caller(packet) }?;
     let guard = super::guard(packet.key.vni)?;
     Some((packet, guard))
 }
@@ -237,7 +255,7 @@ pub fn adopt(packet: &mut PacketContext, direction: u8) -> bool {
         return false;
     }
     set_flow(packet, guard, direction | if mac.is_some() { judged::ENDPOINT } else { 0 }, backend);
-    rules::judge_connection(device);
+    rules::judge_connection(packet, device);
     flow_table::put(&packet.key, &packet.flow)
 }
 
@@ -245,7 +263,8 @@ pub fn adopt(packet: &mut PacketContext, direction: u8) -> bool {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn backend_of_connection(packet: *mut PacketContext) -> u32 {
-    let Some((packet, guard)) = with_guard(packet) else { return 0 };
+    // SAFETY: the caller lends the spare context.
+    let Some((packet, guard)) = (unsafe { with_guard(packet) }) else { return 0 };
     // The stack has no room for a second key.
     let device = core::mem::replace(&mut packet.key.vni, guard.vni);
     packet.key.scope = scope::VIP;

@@ -71,8 +71,9 @@ pub const MAX_NEIGHBOUR_LENGTH: usize = ip::V6_LEN + 40;
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn read_unusual_ends(skb: *mut __sk_buff, packet: *mut PacketContext, device: u32) -> u32 {
-    core::hint::black_box(packet);
-    context::spare().map_or(0, |packet| global::to_number(read_unusual(&TcContext::new(skb), packet, device)))
+    // SAFETY: the caller lends the spare context.
+    let packet = unsafe { context::spare_of_caller(packet) };
+    packet.map_or(0, |packet| global::to_number(read_unusual(&TcContext::new(skb), packet, device)))
 }
 
 /// Reads what is neither TCP nor UDP, or has extension headers.

@@ -11,9 +11,9 @@ use overlay_packet::ip;
 use overlay_packet::transport::tcp;
 
 use super::ends;
-use crate::atomic;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
+use crate::shared::{self, Shared};
 use crate::state::flow_table::Found;
 
 #[map]
@@ -41,9 +41,11 @@ pub(super) fn may_be_answer(flow: &Flow, transport: &Transport) -> bool {
 /// direction. See [`crate::packet::global`].
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub(super) extern "C" fn count_answer(found: *mut Found, way: u32) -> bool {
-    // SAFETY: the caller passes a reference. The verifier demands the check for null.
-    let (Some(found), Some(packet)) = (unsafe { found.as_ref() }, context::spare()) else { return false };
+pub(super) extern "C" fn count_answer(packet: *mut PacketContext, found: *mut Found, way: u32) -> bool {
+    // SAFETY: the caller passes the spare context and a reference. The verifier demands the check for null.
+    let (Some(found), Some(packet)) = (unsafe { (found.as_ref(), context::spare_of_caller(packet)) }) else {
+        return false;
+    };
     let transport = &packet.transport;
     let is_error = transport.part == Part::Quoted;
     let is_telling = if transport.protocol == ip::protocol::TCP && !is_error {
@@ -78,9 +80,8 @@ fn count(packet: &PacketContext, outcome: u8, is_new: bool) {
     if is_client && OPENINGS.get_ptr(&opening).is_none() && !take_slot_for_client() {
         opening.peer = Address::NONE;
     }
-    if let Some(counter) = counter(&opening).or_else(|| OPENINGS_LOST.get_ptr_mut(0)) {
-        // SAFETY: the entry stays until the program ends.
-        atomic::add(unsafe { &mut *counter }, is_new.into());
+    if let Some(counter) = counter(&opening).or_else(|| shared::element(&OPENINGS_LOST, 0)) {
+        counter.add(is_new.into());
     }
 }
 
@@ -90,18 +91,16 @@ fn count(packet: &PacketContext, outcome: u8, is_new: bool) {
 #[inline(never)]
 extern "C" fn take_slot_for_client() -> bool {
     let Some(taken) = counter(&Opening::default()) else { return false };
-    // SAFETY: the entry stays until the program ends.
-    let taken = unsafe { &mut *taken };
-    let has_room = *taken < CLIENT_OPENINGS;
-    atomic::add(taken, has_room.into());
+    let has_room = taken.get() < CLIENT_OPENINGS;
+    taken.add(has_room.into());
     has_room
 }
 
 /// `None` if the map is full.
 #[inline(always)]
-fn counter(opening: &Opening) -> Option<*mut u64> {
-    OPENINGS.get_ptr_mut(opening).or_else(|| {
+fn counter(opening: &Opening) -> Option<&'static Shared<u64>> {
+    shared::entry(&OPENINGS, opening).or_else(|| {
         let _ = OPENINGS.insert(opening, 0, BPF_NOEXIST.into());
-        OPENINGS.get_ptr_mut(opening)
+        shared::entry(&OPENINGS, opening)
     })
 }

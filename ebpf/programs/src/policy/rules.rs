@@ -1,6 +1,7 @@
 //! Judges a connection by the rules that the agent has compiled. That takes a few lookups, however many rules there are.
 
 use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
+use aya_ebpf::helpers::bpf_map_lookup_elem;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use overlay_abi::Address;
@@ -14,6 +15,7 @@ use super::{ends, openings};
 use crate::atomic;
 use crate::clock::SECOND;
 use crate::packet::context::{self, PacketContext};
+use crate::shared::{Shared, field};
 
 #[map]
 static CLASSES: LpmTrie<SecurityIdentityKey, SecurityIdentity> =
@@ -27,11 +29,15 @@ static NAMED: LpmTrie<NamedKey, Named> = LpmTrie::pinned(NAMED_SIZE, BPF_F_NO_PR
 /// [`crate::packet::global`].
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn judge_connection(device: u32) -> u32 {
+pub extern "C" fn judge_connection(packet: *mut PacketContext, device: u32) -> u32 {
     // The agent changes the generation last. So a verdict from its former tables never has the new one.
     let generation = super::generation();
     atomic::fence();
-    let (Some(packet), Some(guard)) = (context::spare(), super::guard(device)) else { return 0 };
+    // SAFETY: the caller lends the spare context.
+    let (Some(packet), Some(guard)) = (unsafe { context::spare_of_caller(packet) }, super::guard(device))
+    else {
+        return 0;
+    };
     let before = packet.flow.judged;
     let security_identity = security_identity(guard, packet);
     let is_host = security_identity.is_some_and(|security_identity| security_identity.is_host != 0);
@@ -39,8 +45,8 @@ pub extern "C" fn judge_connection(device: u32) -> u32 {
     let mode = guard.modes[usize::from(before & judged::DIRECTION)];
     let is_allowed = mode == mode::OPEN
         || before & judged::OWN != 0
-        || security_identity.is_some_and(|security_identity| allows(guard, &security_identity.id))
-        || allows(guard, &ANYBODY)
+        || security_identity.is_some_and(|security_identity| allows(guard, packet, &security_identity.id))
+        || allows(guard, packet, &ANYBODY)
         || packet.flow.judged & (judged::DIRECTION | judged::ENDPOINT | judged::HOST) == direction::OUT
             && has_allowed_name(guard, packet, before & judged::VERDICT == 0);
     let verdict = match mode {
@@ -74,15 +80,22 @@ pub(super) fn is_near(guard: &Guard, address: &Address) -> bool {
 
 /// Whether a rule for this other end allows the connection in the spare context.
 #[inline(always)]
-fn allows(guard: &Guard, peer: &Id) -> bool {
-    has_rule(guard.policy_set[0], guard.policy_set[1], peer[0], peer[1])
+fn allows(guard: &Guard, packet: &PacketContext, peer: &Id) -> bool {
+    has_rule(packet, guard.policy_set[0], guard.policy_set[1], peer[0], peer[1])
 }
 
 /// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn has_rule(policy_set0: u32, policy_set1: u32, peer0: u32, peer1: u32) -> bool {
-    let Some(packet) = context::spare() else { return false };
+extern "C" fn has_rule(
+    packet: *const PacketContext,
+    policy_set0: u32,
+    policy_set1: u32,
+    peer0: u32,
+    peer1: u32,
+) -> bool {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let Some(packet) = (unsafe { packet.as_ref() }) else { return false };
     let ((protocol, port), direction) = (ends::service(packet), packet.flow.judged & judged::DIRECTION);
     let (policy_set, peer) = ([policy_set0, policy_set1], [peer0, peer1]);
     RULES.get(&whole(RuleKey { policy_set, peer, direction, protocol, port: port.to_be_bytes() })).is_some()
@@ -91,25 +104,36 @@ extern "C" fn has_rule(policy_set0: u32, policy_set1: u32, peer0: u32, peer1: u3
 /// Whether a rule allows one of the names under which the container knows the address. An open connection keeps its name.
 #[inline(always)]
 fn has_allowed_name(guard: &Guard, packet: &mut PacketContext, is_new: bool) -> bool {
-    if packet.flow.name != 0 && allows(guard, &id_of_name(packet.flow.name)) {
+    if packet.flow.name != 0 && allows(guard, packet, &id_of_name(packet.flow.name)) {
         return true;
     }
     let key = NamedKey { container: guard.container, address: packet.flow.address.copy_by_words() };
     let now = (packet.transport.now / SECOND) as u32;
-    let Some(named) = NAMED.get(&whole(key)).filter(|named| !is_new || now <= named.expires) else {
+    let Some(named) = names_of(&whole(key)).filter(|named| !is_new || now <= field!(named.expires).get())
+    else {
         return false;
     };
-    for name in named.ids.iter().copied().take_while(|name| *name != 0) {
-        if allows(guard, &id_of_name(name)) {
+    for name in field!(named.ids).iter().map(Shared::get).take_while(|name| *name != 0) {
+        if allows(guard, packet, &id_of_name(name)) {
             packet.flow.name = name;
             // Programs such as nginx look a name up only once.
-            let expires = core::hint::black_box(&raw const named.expires).cast_mut();
-            // SAFETY: the memory is the map's, and a number of this size is written at once.
-            unsafe { expires.write_volatile(named.expires.max(now + NAME_LIFETIME)) };
+            let expires = field!(named.expires);
+            expires.set(expires.get().max(now + NAME_LIFETIME));
             return true;
         }
     }
     false
+}
+
+/// An entry of NAMED. aya's own lookup returns a reference, through which no program may write.
+#[inline(always)]
+fn names_of(key: &Key<NamedKey>) -> Option<&'static Shared<Named>> {
+    // SAFETY: the key has the map's type, and the helper returns null or a value of the map.
+    unsafe {
+        bpf_map_lookup_elem((&raw const NAMED).cast_mut().cast(), core::ptr::from_ref(key).cast())
+            .cast::<Shared<Named>>()
+            .as_ref()
+    }
 }
 
 #[inline(always)]

@@ -9,9 +9,8 @@ use aya_ebpf::bindings::{
     BPF_TCP_LISTEN, BPF_TCP_SYN_SENT, BPF_TCP_TIME_WAIT,
 };
 use overlay_abi::policies::direction;
-use overlay_abi::services::state;
+use overlay_abi::services::{FlowKey, state};
 
-use crate::packet::context;
 use crate::state::sockets;
 
 /// The first port that Linux gives to clients by default (`ip_local_port_range`).
@@ -35,13 +34,14 @@ impl Socket {
     }
 }
 
-/// Returns the [`Socket`] for the key in the spare context. `endpoint` is a host device of the container.
+/// Returns the [`Socket`] for a key. `endpoint` is a host device of the container.
 ///
 /// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn find_socket(skb: *mut __sk_buff, endpoint: u32) -> u32 {
-    let Some(key) = context::spare().map(|packet| &packet.key) else { return 0 };
+pub extern "C" fn find_socket(skb: *mut __sk_buff, key: *const FlowKey, endpoint: u32) -> u32 {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let Some(key) = (unsafe { key.as_ref() }) else { return 0 };
     let own = (&key.source, key.source_port);
     let state_for = |port| sockets::state::<true>(skb, endpoint, (&key.destination, port), own);
     let found = state_for(key.destination_port);

@@ -100,8 +100,8 @@ fn translate_both_ends(ctx: &TcContext, packet: &mut PacketContext) -> Result<()
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn prepare_change(packet: *mut PacketContext, backend: *const Backend, port: u16) -> u32 {
-    // SAFETY: the caller passes references. The verifier demands the checks for null.
-    match (context::of_caller(packet), unsafe { backend.as_ref() }) {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    match unsafe { (context::of_caller(packet), backend.as_ref()) } {
         (Some(packet), Some(backend)) => global::to_number(find_flow(packet, backend, port)),
         _ => 0,
     }
@@ -206,7 +206,8 @@ pub fn same_port_key(packet: &PacketContext) -> FlowKey {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn find_port_for_client(packet: *mut PacketContext) -> u32 {
-    context::of_caller(packet).map_or(0, |packet| global::to_number(find_other_port(packet)))
+    // SAFETY: the caller lends its context.
+    unsafe { context::of_caller(packet) }.map_or(0, |packet| global::to_number(find_other_port(packet)))
 }
 
 /// Finds another port for a client, with which the backend can tell its connections apart. It is in `packet.snat_port` then. The replies
@@ -374,8 +375,7 @@ fn send_through_ingress(ctx: &TcContext, packet: &mut PacketContext, endpoint: &
         return gateway::reply_too_big(ctx, endpoint, packet.ip(), mtu);
     };
     change_source(ctx, packet, endpoint.vni)?;
-    cache::keep_for_peer(ctx, packet, endpoint.vni, &packet.flow.via, mtu);
-    send_to_ingress(ctx, packet, endpoint.vni, passage)?;
+    send_to_ingress(ctx, packet, endpoint.vni, mtu, passage)?;
     Ok(Verdict::Redirect)
 }
 
@@ -390,8 +390,10 @@ fn send_to_ingress(
     ctx: &TcContext,
     packet: &mut PacketContext,
     vni: u32,
+    mtu: u16,
     passage: Passage,
 ) -> Result<(), DropReason> {
     let via = packet.flow.via;
+    cache::keep_for_peer(ctx, packet, vni, &via, mtu);
     encap::send(ctx, packet, vni, &via, passage)
 }

@@ -81,8 +81,8 @@ extern "C" fn prepare_vip_change(
     packet: *mut PacketContext,
     backend: *const Backend,
 ) -> u32 {
-    // SAFETY: the caller passes references. The verifier demands the checks for null.
-    let (Some(packet), Some(backend)) = (context::of_caller(packet), unsafe { backend.as_ref() }) else {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    let (Some(packet), Some(backend)) = (unsafe { (context::of_caller(packet), backend.as_ref()) }) else {
         return 0;
     };
     let address = if packet.ip().is_v4() { &backend.ip4 } else { &backend.ip6 };
@@ -116,7 +116,8 @@ extern "C" fn prepare_vip_change(
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn direct_needs_port(skb: *mut __sk_buff, packet: *mut PacketContext, vni: u32) -> bool {
-    let Some(packet) = context::of_caller(packet) else { return false };
+    // SAFETY: the caller lends its context.
+    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
     let ctx = &TcContext::new(skb);
     let may_open = packet.ip().protocol() != ip::protocol::TCP || packet.headers.may_open_or_reset(ctx);
     if !(flow_table::has_moved_ports() || may_open && maps::has_vips())
@@ -174,7 +175,8 @@ fn known_port(packet: &PacketContext) -> u16 {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn find_port_for_endpoint(skb: *mut __sk_buff, packet: *mut PacketContext) -> u32 {
-    let Some(packet) = context::of_caller(packet) else { return 0 };
+    // SAFETY: the caller lends its context.
+    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return 0 };
     let (own, known) = (packet.transport.source_port, packet.snat_port);
     packet.flow.client_port = own;
     if packet.is_icmp_error() || known != 0 && take_port_for_endpoint(skb, packet, known) {
@@ -204,7 +206,8 @@ fn draft_port(packet: &mut PacketContext) {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn take_port_for_endpoint(skb: *mut __sk_buff, packet: *mut PacketContext, port: u16) -> bool {
-    let Some(packet) = context::of_caller(packet) else { return false };
+    // SAFETY: the caller lends its context.
+    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
     let ctx = &TcContext::new(skb);
     packet.key.destination_port = port;
     if let Some(found) = flow_table::find(&packet.key, packet.transport.now) {

@@ -20,6 +20,7 @@ use crate::packet::context::{Change, End, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{address, mss};
 use crate::reply::gateway;
+use crate::shared::{self, Shared, field};
 use crate::tunnel::{encap, host};
 use crate::{maps, policy};
 
@@ -59,7 +60,7 @@ pub fn send(
     egress_ip: u32,
 ) -> Outcome {
     host::admit(ctx, packet, endpoint)?;
-    let (node, holder) = (maps::node().ok_or(DropReason::NoNode)?, holder(egress_ip, packet)?);
+    let (node, holder) = (maps::node().ok_or(DropReason::NoNode)?, &holder(egress_ip, packet)?.get());
     if *holder == node.vtep {
         number_client(packet, holder, skb::metadata(ctx).ifindex, egress_ip)?;
         address::replace(ctx, packet)?;
@@ -99,7 +100,7 @@ pub fn receive(ctx: &TcContext, node: &Node, packet: &mut PacketContext, peer: &
 #[inline(never)]
 fn check_reply(packet: &PacketContext, peer: &Address, egress_ip: u32) -> Result<(), DropReason> {
     let device = node_local::ifindex(&packet.ip().destination()).ok_or(DropReason::UnknownDestination)?;
-    if policy::egress_ip(device) == egress_ip && holder(egress_ip, packet)? == peer {
+    if policy::egress_ip(device) == egress_ip && holder(egress_ip, packet)?.equals(peer) {
         Ok(())
     } else {
         Err(DropReason::NoExit)
@@ -115,7 +116,7 @@ fn check_client(
     egress_ip: u32,
 ) -> Result<u32, DropReason> {
     maps::vtep(*peer).ok_or(DropReason::UnknownVtep)?;
-    if *holder(egress_ip, packet)? != node.vtep {
+    if !holder(egress_ip, packet)?.equals(&node.vtep) {
         return Err(DropReason::NoExit);
     }
     let to = packet.ip().destination();
@@ -168,18 +169,17 @@ pub fn is_udp_keepalive(header: &ip::Header) -> bool {
 /// Lets an egress IP lead to another node.
 #[inline(always)]
 pub fn set_holder(egress_ip: u32, holder: &Address) {
-    if let Some(egress_ip) = EXITS.get_ptr_mut(egress_ip) {
-        // SAFETY: the map is not preallocated, so the entry stays whole until the program ends.
-        unsafe { (*egress_ip).holder = holder.copy_by_words() };
+    if let Some(egress_ip) = shared::entry(&EXITS, &egress_ip) {
+        field!(egress_ip.holder).copy_from(holder);
     }
 }
 
 #[inline(always)]
-fn holder(egress_ip: u32, packet: &PacketContext) -> Result<&'static Address, DropReason> {
-    // SAFETY: the map is not preallocated, so the entry stays whole until the program ends.
-    let egress_ip = unsafe { EXITS.get(egress_ip) }.ok_or(DropReason::NoExit)?;
-    let has_family = if packet.ip().is_v4() { egress_ip.has_v4 } else { egress_ip.has_v6 };
-    if has_family == 0 { Err(DropReason::NoExit) } else { Ok(&egress_ip.holder) }
+fn holder(egress_ip: u32, packet: &PacketContext) -> Result<&'static Shared<Address>, DropReason> {
+    let egress_ip = shared::entry(&EXITS, &egress_ip).ok_or(DropReason::NoExit)?;
+    let has_family =
+        if packet.ip().is_v4() { field!(egress_ip.has_v4).get() } else { field!(egress_ip.has_v6).get() };
+    if has_family == 0 { Err(DropReason::NoExit) } else { Ok(field!(egress_ip.holder)) }
 }
 
 #[inline(always)]

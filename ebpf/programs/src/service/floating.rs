@@ -17,6 +17,7 @@ use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::reply::gateway;
+use crate::shared::{self, Shared, field};
 use crate::state::cache_state;
 
 #[map]
@@ -41,9 +42,9 @@ pub fn follow_holder(packet: &mut PacketContext) {
     else {
         return;
     };
-    match find(&packet.change.address) {
-        Some(entry) if entry.holder == node.vtep => packet.flow.via = Address::NONE,
-        Some(entry) if !entry.holder.is_none() => packet.flow.via = entry.holder.copy_by_words(),
+    match find(&packet.change.address).map(|entry| field!(entry.holder).get()) {
+        Some(holder) if holder == node.vtep => packet.flow.via = Address::NONE,
+        Some(holder) if !holder.is_none() => packet.flow.via = holder,
         _ => {}
     }
 }
@@ -56,16 +57,16 @@ pub fn has(address: &Address) -> bool {
 
 /// The floating address that a packet is for. Not inlined, so that its copy of the address does not stay on the stack.
 #[inline(never)]
-pub fn of_destination(packet: &PacketContext) -> Option<&'static Floating> {
-    find(&packet.ip().destination()).map(|entry| &*entry)
+pub fn of_destination(packet: &PacketContext) -> Option<&'static Shared<Floating>> {
+    find(&packet.ip().destination())
 }
 
 /// Notes that another node has taken the address, so this one no longer answers for it.
 #[inline(always)]
 pub fn set_holder(address: &Address, holder: &Address) {
     if let Some(entry) = find(address) {
-        entry.holder = holder.copy_by_words();
-        entry.device = 0;
+        field!(entry.holder).copy_from(holder);
+        field!(entry.device).set(0);
         cache_state::void_all();
     }
 }
@@ -76,9 +77,9 @@ fn exist() -> bool {
 }
 
 #[inline(always)]
-fn find(address: &Address) -> Option<&'static mut Floating> {
-    // SAFETY: the key consists of the address. The map is not preallocated, so the entry stays whole until the program ends.
-    unsafe { FLOATING.get_ptr_mut(&*core::ptr::from_ref(address).cast::<VtepKey>()).map(|entry| &mut *entry) }
+fn find(address: &Address) -> Option<&'static Shared<Floating>> {
+    // SAFETY: the key consists of the address.
+    shared::entry(&FLOATING, unsafe { &*core::ptr::from_ref(address).cast::<VtepKey>() })
 }
 
 /// A [`global`] function, so the kernel verifies it only once.
@@ -108,7 +109,7 @@ fn serve(ctx: &TcContext) -> Outcome {
     if may_be_reply(ctx, packet.ip())
         && let Some(entry) = of_destination(packet)
     {
-        return relay::send(ctx, packet, &entry.holder);
+        return relay::send(ctx, packet, &field!(entry.holder).get());
     }
     let verdict =
         gateway::reply_to_ping(ctx, &packet.headers.ethernet, packet.ip(), DropReason::NotPublished)?;
@@ -123,7 +124,7 @@ fn serve(ctx: &TcContext) -> Outcome {
 #[inline(never)]
 fn is_for_floating(ctx: &TcContext, packet: &PacketContext) -> bool {
     find(&packet.ip().destination()).is_some_and(|entry| {
-        let is_here = maps::node().is_some_and(|node| entry.holder == node.vtep);
+        let is_here = maps::node().is_some_and(|node| field!(entry.holder).equals(&node.vtep));
         !is_here || skb::metadata(ctx).ifindex == skb::LOOPBACK || opens(ctx, packet.ip())
     })
 }
@@ -159,7 +160,7 @@ fn serve_arp(ctx: &TcContext) -> Outcome {
     let Some(entry) = find(&packet.target).filter(|entry| packet.request && answers(ctx, entry)) else {
         return Ok(Verdict::Pass);
     };
-    skb::store(ctx, 0, &arp::reply(&packet, entry.mac))?;
+    skb::store(ctx, 0, &arp::reply(&packet, field!(entry.mac).get()))?;
     Ok(skb::redirect_back(ctx))
 }
 
@@ -183,20 +184,20 @@ fn serve_discovery(ctx: &TcContext, packet: &PacketContext, is_solicitation: boo
     }
     skb::resize(ctx, ndp::ADVERTISEMENT_LEN)?;
     let mut reply = [0; ndp::ADVERTISEMENT_LEN];
-    ndp::write_advertisement(&mut reply, sender_mac, &sender, &target, entry.mac, false);
+    ndp::write_advertisement(&mut reply, sender_mac, &sender, &target, field!(entry.mac).get(), false);
     skb::store(ctx, 0, &reply)?;
     Ok(skb::redirect_back(ctx))
 }
 
 #[inline(always)]
-fn answers(ctx: &TcContext, entry: &Floating) -> bool {
-    entry.device == skb::metadata(ctx).ifindex && entry.rival == [0; 6]
+fn answers(ctx: &TcContext, entry: &Shared<Floating>) -> bool {
+    field!(entry.device).get() == skb::metadata(ctx).ifindex && field!(entry.rival).equals(&[0; 6])
 }
 
 /// Another node may have taken the address while this node's agent is away, or cannot hear it.
 #[inline(always)]
-fn hear(ctx: &TcContext, entry: &mut Floating, announcer: Mac) {
-    if answers(ctx, entry) && announcer != entry.mac {
-        entry.rival = announcer;
+fn hear(ctx: &TcContext, entry: &Shared<Floating>, announcer: Mac) {
+    if answers(ctx, entry) && !field!(entry.mac).equals(&announcer) {
+        field!(entry.rival).set(announcer);
     }
 }

@@ -122,8 +122,8 @@ extern "C" fn address_to_backend(
     slot: u32,
     backend: *const Backend,
 ) -> u32 {
-    // SAFETY: the caller passes references. The verifier demands the checks for null.
-    let (Some(packet), Some(backend)) = (context::of_caller(packet), unsafe { backend.as_ref() }) else {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    let (Some(packet), Some(backend)) = (unsafe { (context::of_caller(packet), backend.as_ref()) }) else {
         return 0;
     };
     global::to_number(translate(&TcContext::new(skb), packet, slot, backend))
@@ -175,8 +175,10 @@ fn is_allowed(packet: &PacketContext, port: &Port, from_this_host: bool) -> bool
 /// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 extern "C" fn find_backend(packet: *mut PacketContext, port: *const Port, from_this_host: bool) -> u32 {
-    // SAFETY: the caller passes a reference. The verifier demands the check for null.
-    let (Some(packet), Some(port)) = (context::of_caller(packet), unsafe { port.as_ref() }) else { return 0 };
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    let (Some(packet), Some(port)) = (unsafe { (context::of_caller(packet), port.as_ref()) }) else {
+        return 0;
+    };
     let asked = (loopback::replace(packet.ip().destination()), packet.transport.destination_port);
     packet.key = FlowKey::new(scope::INGRESS, 0, packet.transport.protocol, packet.source(), asked);
     let snat = select::has_snat(port) || from_this_host;

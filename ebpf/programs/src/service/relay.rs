@@ -8,6 +8,7 @@ use overlay_abi::{Address, DropReason, HOST_MAC, Node};
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::skb::{self, Outcome, Verdict};
+use crate::shared::{Shared, field};
 use crate::tunnel::encap;
 
 /// Sends a packet for a floating address to its holder.
@@ -32,22 +33,23 @@ fn passage(ctx: &TcContext, packet: &PacketContext, holder: &Address) -> Option<
 pub fn receive(
     ctx: &TcContext,
     node: &Node,
-    entry: &Floating,
+    entry: &Shared<Floating>,
     peer: &Address,
     is_introduction: bool,
 ) -> Outcome {
     maps::vtep(*peer).ok_or(DropReason::UnknownVtep)?;
-    if entry.holder != node.vtep && !is_introduction {
+    if !field!(entry.holder).equals(&node.vtep) && !is_introduction {
         return Err(DropReason::NoExit);
     }
-    if entry.device == 0 {
+    let device = field!(entry.device).get();
+    if device == 0 {
         // With `FROM_ENDPOINT`, `tc_underlay` gives the frame to the host whatever its MAC address is, past the published ports.
         skb::set_origin(ctx, if is_introduction { 0 } else { skb::FROM_ENDPOINT });
         skb::redirect_to_ingress(node.underlay_ifindex);
     } else {
-        skb::store(ctx, 0, &entry.mac)?;
+        skb::store(ctx, 0, &field!(entry.mac).get())?;
         skb::set_origin(ctx, 0);
-        skb::redirect_to_ingress(entry.device);
+        skb::redirect_to_ingress(device);
     }
     Ok(Verdict::Redirect)
 }

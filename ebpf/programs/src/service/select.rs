@@ -135,15 +135,23 @@ fn backend_of(key: &FlowKey, flow: &mut Found, transport: &Transport, sees_repli
             }
             slot
         }
-        _ => without_backend(transport),
+        // The connection may have begun while another node had the address.
+        _ if floating::has(&key.destination) => 0,
+        _ => without_backend(flow, transport),
     }
 }
 
-/// The result for a flow whose backend is gone. No other backend can continue a TCP connection, but any can start one.
+/// The result for a flow whose backend is gone. No other backend can continue a TCP connection, but any can start one. A
+/// flow that has ended says nothing about a later connection between its ports.
 #[inline(always)]
-pub fn without_backend(transport: &Transport) -> u32 {
+pub fn without_backend(flow: &Flow, transport: &Transport) -> u32 {
     let is_established = transport.protocol == ip::protocol::TCP && transport.flags & tcp::SYN == 0;
-    if is_established { BACKEND_GONE } else { 0 }
+    if is_established && !may_be_over(flow) { BACKEND_GONE } else { 0 }
+}
+
+#[inline(always)]
+fn may_be_over(flow: &Flow) -> bool {
+    flow::has_ended(flow) || flow.state == state::DOUBTED
 }
 
 /// Selects the backend of a new flow to a published port; 0 if there is none. The flow is stored, unless SNAT does that once it has
@@ -262,15 +270,22 @@ pub fn source_mac(backend: &Backend, is_reachable_for_all: bool) -> Mac {
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn is_reply_of_backend(packet: *mut PacketContext, vni: u32, peer: *const Address) -> bool {
-    // SAFETY: the caller passes references. The verifier demands the checks for null.
-    let (Some(packet), Some(peer)) = (context::of_caller(packet), unsafe { peer.as_ref() }) else {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    let (Some(packet), Some(peer)) = (unsafe { (context::of_caller(packet), peer.as_ref()) }) else {
         return false;
     };
     let protocol = packet.transport.protocol;
     packet.key = FlowKey::new(scope::INGRESS, 0, protocol, packet.destination(), packet.source());
     let mac = packet.headers.ethernet.source;
     if let Some(flow) = flow_table::find(&packet.key, packet.transport.now) {
-        return is_from_backend(flow, vni, peer, mac);
+        if is_from_backend(flow, vni, peer, mac) {
+            return true;
+        }
+        if !may_be_over(flow)
+            && maps::backend(flow.backend).is_some_and(|backend| backend.generation == flow.generation)
+        {
+            return false;
+        }
     }
     let Some(port) = published(protocol, &packet.source()) else { return false };
     let sender =

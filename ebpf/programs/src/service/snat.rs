@@ -69,8 +69,8 @@ pub fn explain(peer: &Address) -> DropReason {
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn reverse_for_peer(packet: *mut PacketContext, vni: u32, peer: *const Address) -> bool {
-    // SAFETY: the caller passes references. The verifier demands the checks for null.
-    let (Some(packet), Some(peer)) = (context::of_caller(packet), unsafe { peer.as_ref() }) else {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    let (Some(packet), Some(peer)) = (unsafe { (context::of_caller(packet), peer.as_ref()) }) else {
         return false;
     };
     let Some(flow) = find_flow(packet) else { return false };

@@ -115,7 +115,7 @@ fn known_backend(packet: &mut PacketContext, vip: &Vip) -> u32 {
             flow::track(flow, &packet.transport);
             packet.flow.backend
         }
-        _ => select::without_backend(&packet.transport),
+        _ => select::without_backend(flow, &packet.transport),
     }
 }
 

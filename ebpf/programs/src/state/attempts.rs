@@ -20,7 +20,8 @@ use crate::clock::{self, MILLISECOND, SECOND, since};
 use crate::packet::extension::UpperLayer;
 use crate::packet::headers::Headers;
 use crate::packet::skb;
-use crate::{atomic, scratch};
+use crate::scratch;
+use crate::shared::{self, Shared, field};
 
 const MICROSECOND: u64 = 1000;
 /// How long an attempt that waits keeps its slot.
@@ -147,7 +148,9 @@ pub extern "C" fn client_asks(
     // SAFETY: the caller passes a reference. The verifier demands the check for null.
     let Some(key) = (unsafe { key.as_ref() }) else { return 0 };
     // In a flood, nearly every SYN ends here.
-    if slot_of_client(key).is_none_or(|it| it.ends.client_port != key.source_port && keeps_slot(it, now)) {
+    if slot_of_client(key).is_none_or(|attempt| {
+        field!(attempt.ends.client_port).get() != key.source_port && keeps_slot(attempt, now)
+    }) {
         return 0;
     }
     let Some(ends) = ends_of(key) else { return 0 };
@@ -184,12 +187,12 @@ pub extern "C" fn reset_is_held(key: *const FlowKey, replies: *const Flow) -> u3
 #[inline(always)]
 pub fn prefetch(key: &FlowKey) {
     if let Some(attempt) = slot_of_client(key) {
-        atomic::load(&attempt.began);
+        field!(attempt.began).get();
     }
 }
 
 #[inline(always)]
-fn slot_of_client(key: &FlowKey) -> Option<&'static mut Attempt> {
+fn slot_of_client(key: &FlowKey) -> Option<&'static Shared<Attempt>> {
     let (client, server) = ((&key.source, key.source_port), (&key.destination, key.destination_port));
     slot_between(client, server, key.destination_port.into(), Way::Ingress as u8)
 }
@@ -210,7 +213,7 @@ fn present_ends() -> Option<&'static mut Ends> {
 }
 
 #[inline(always)]
-fn slot(ends: &Ends, way: u8) -> Option<&'static mut Attempt> {
+fn slot(ends: &Ends, way: u8) -> Option<&'static Shared<Attempt>> {
     slot_between((&ends.client, ends.client_port), (&ends.server, ends.server_port), ends.at, way)
 }
 
@@ -220,73 +223,76 @@ fn slot_between(
     (server, server_port): (&Address, u16),
     at: u32,
     way: u8,
-) -> Option<&'static mut Attempt> {
+) -> Option<&'static Shared<Attempt>> {
     let ports = u32::from(server_port) << 16 | u32::from(client_port);
     let hash = quick_hash(client, server, ports ^ at.rotate_left(20));
     let index = Way::part(way) << PART_BITS | hash >> (u32::BITS - PART_BITS);
-    // SAFETY: the memory is the map's, and any bytes are a valid attempt.
-    ATTEMPTS.get_ptr_mut(index).map(|attempt| unsafe { &mut *attempt })
+    shared::element(&ATTEMPTS, index)
 }
 
 #[inline(always)]
-fn keeps_slot(attempt: &Attempt, now: u64) -> bool {
-    attempt.state == state::WAITING && since(attempt.began, now) < KEPT
-}
-
-#[inline(always)]
-fn has_ends(attempt: &Attempt, ends: &Ends) -> bool {
-    let own = &attempt.ends;
-    (own.client_port, own.server_port, own.at) == (ends.client_port, ends.server_port, ends.at)
-        && own.client == ends.client
-        && own.server == ends.server
+fn keeps_slot(attempt: &Shared<Attempt>, now: u64) -> bool {
+    field!(attempt.state).get() == state::WAITING && since(field!(attempt.began).get(), now) < KEPT
 }
 
 #[inline(always)]
 fn open(ends: &Ends, way: u8, (sequence, header_length): (u32, u8), backend: u32, now: u64) {
     let Some(attempt) = slot(ends, way) else { return };
-    let age = since(attempt.began, now);
-    let has_same_ends = has_ends(attempt, ends);
-    if has_same_ends && attempt.sequence == sequence {
+    let age = since(field!(attempt.began).get(), now);
+    let has_same_ends = field!(attempt.ends).equals(ends);
+    if has_same_ends && field!(attempt.sequence).get() == sequence {
         return repeat(attempt, age);
     }
     if keeps_slot(attempt, now) {
         return;
     }
-    (attempt.ends.client, attempt.ends.server) = (ends.client.copy_by_words(), ends.server.copy_by_words());
-    (attempt.ends.client_port, attempt.ends.server_port) = (ends.client_port, ends.server_port);
-    (attempt.ends.at, attempt.sequence, attempt.backend) = (ends.at, sequence, backend as u16);
+    field!(attempt.ends).copy_from(ends);
+    field!(attempt.sequence).set(sequence);
+    field!(attempt.backend).set(backend as u16);
     // A server that still waits for the end of a handshake between these ports accepts no other SYN (RFC 9293, section 3.10.7.4).
     // Operating systems take a new port for each connection.
     let keeps_its_port = has_same_ends && age < HALF_OPEN && way == Way::Published as u8;
     let is_crafted = header_length >> 4 < USUAL_HEADER_WORDS || keeps_its_port;
-    attempt.marks = if is_crafted { mark::CRAFTED } else { 0 };
-    (attempt.way, attempt.state, attempt.took, attempt.began) = (way, state::WAITING, PATIENCE, now);
+    field!(attempt.marks).set(if is_crafted { mark::CRAFTED } else { 0 });
+    field!(attempt.way).set(way);
+    set_state(attempt, state::WAITING, PATIENCE);
+    field!(attempt.began).set(now);
 }
 
 #[inline(always)]
-fn repeat(attempt: &mut Attempt, age: u64) {
-    let is_of_client = Way::part(attempt.way) == Way::part(Way::Inside as u8);
+fn set_state(attempt: &Shared<Attempt>, state: u8, took: u32) {
+    field!(attempt.state).set(state);
+    field!(attempt.took).set(took);
+}
+
+#[inline(always)]
+fn repeat(attempt: &Shared<Attempt>, age: u64) {
+    let is_of_client = Way::part(field!(attempt.way).get()) == Way::part(Way::Inside as u8);
     // A server that has answered was not late, whatever has become of its answer.
-    if age < SAME_PACKET || !is_of_client && attempt.state != state::WAITING {
+    if age < SAME_PACKET || !is_of_client && field!(attempt.state).get() != state::WAITING {
         return;
     }
-    attempt.marks |= if age < SHORTEST_TIMEOUT { mark::CRAFTED } else { mark::REPEATED };
+    let marks = field!(attempt.marks);
+    marks.set(marks.get() | if age < SHORTEST_TIMEOUT { mark::CRAFTED } else { mark::REPEATED });
     // The answer may have crossed the repeated SYN.
-    let has_had_time = age > u64::from(attempt.took) * MICROSECOND + SHORTEST_TIMEOUT;
-    if is_of_client && attempt.state == state::ANSWERED && has_had_time {
-        (attempt.state, attempt.took) = (state::IGNORED, (age / MICROSECOND) as u32);
+    let has_had_time = age > u64::from(field!(attempt.took).get()) * MICROSECOND + SHORTEST_TIMEOUT;
+    if is_of_client && field!(attempt.state).get() == state::ANSWERED && has_had_time {
+        set_state(attempt, state::IGNORED, (age / MICROSECOND) as u32);
     }
 }
 
 #[inline(always)]
 fn answer(ends: &Ends, way: Way, state: u8, now: u64) {
     let Some(attempt) = slot(ends, way as u8) else { return };
-    let took = since(attempt.began, now) / MICROSECOND;
-    if attempt.state != state::WAITING || took >= u64::from(PATIENCE) || !has_ends(attempt, ends) {
+    let took = since(field!(attempt.began).get(), now) / MICROSECOND;
+    if field!(attempt.state).get() != state::WAITING
+        || took >= u64::from(PATIENCE)
+        || !field!(attempt.ends).equals(ends)
+    {
         return;
     }
-    (attempt.state, attempt.took) = (state, took as u32);
-    count(Account { at: attempt.ends.at, way: attempt.way.into() }, state, took);
+    set_state(attempt, state, took as u32);
+    count(Account { at: ends.at, way: field!(attempt.way).get().into() }, state, took);
 }
 
 #[inline(always)]

@@ -56,8 +56,8 @@ pub fn client(key: &FlowKey, port: &Port) -> AffinityKey {
 
 /// Whether a flow does nothing but name the backend of a client outside.
 #[inline(always)]
-pub const fn only_names_backend(key: &FlowKey, flow: &Flow) -> bool {
-    key.scope == scope::INGRESS && flow.port == 0
+pub const fn only_names_backend(key: &FlowKey, snat_port: u16) -> bool {
+    key.scope == scope::INGRESS && snat_port == 0
 }
 
 /// Whether a connection would fare the same without this flow: its backend is gone, or would be chosen again.
@@ -74,7 +74,7 @@ pub extern "C" fn is_cheap_to_lose(key: *const FlowKey, flow: *const Flow) -> bo
     if maps::backend(flow.backend).is_none_or(|backend| backend.generation != flow.generation) {
         return true;
     }
-    if !only_names_backend(key, flow) {
+    if !only_names_backend(key, flow.port) {
         return false;
     }
     let port = maps::port(key.protocol == ip::protocol::UDP, key.destination_port, &key.destination);

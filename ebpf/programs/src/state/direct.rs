@@ -10,9 +10,10 @@ use overlay_packet::ip;
 use overlay_packet::transport::flow_hash;
 
 use super::notes::DATAGRAMS;
-use super::sockets;
+use super::{flow_table, sockets};
 use crate::clock::SECOND;
 use crate::packet::skb;
+use crate::shared::Shared;
 
 /// For how many seconds a datagram keeps its port.
 const DATAGRAM_LIFETIME: u32 = 120;
@@ -32,24 +33,23 @@ pub fn exists(ctx: &TcContext, key: &FlowKey, now: u64) -> bool {
 /// element, so a key may displace another.
 #[inline(never)]
 pub fn note_datagram(key: &FlowKey, now: u64) -> bool {
+    if let Some(trail) = flow_table::trail() {
+        trail.is_brief = true;
+    }
     let hash = hash(key);
     let Some(element) = DATAGRAMS.by_hash::<u64>(hash) else { return true };
     let note = u64::from(hash) << u32::BITS | u64::from(second(now));
-    // SAFETY: the memory is the map's, and a number of this size is read and written at once.
-    unsafe {
-        if element.read_volatile() == note {
-            return false;
-        }
-        element.write_volatile(note);
+    if element.get() == note {
+        return false;
     }
+    element.set(note);
     true
 }
 
 #[inline(never)]
 fn has_recent_datagram(key: &FlowKey, now: u64) -> bool {
     let hash = hash(key);
-    // SAFETY: as in `note_datagram`.
-    DATAGRAMS.by_hash::<u64>(hash).map(|note| unsafe { *note }).is_some_and(|note| {
+    DATAGRAMS.by_hash::<u64>(hash).map(Shared::get).is_some_and(|note| {
         note >> u32::BITS == u64::from(hash) && second(now).saturating_sub(note as u32) < DATAGRAM_LIFETIME
     })
 }

@@ -14,6 +14,7 @@ use super::notes::{self, SEEN_FLOWS};
 use crate::clock::{self, SECOND};
 use crate::packet::summary::Buffer;
 use crate::scratch;
+use crate::shared::field;
 
 /// The part of the ring buffer that other events than probes may fill, in bytes. So a trace works during a flood.
 const SHARED_ROOM: u64 = EVENTS_SIZE as u64 / 4 * 3;
@@ -110,10 +111,11 @@ pub fn remember_flow(packet: &PacketSummary) -> bool {
     // The sequence number tells a repeated SYN from the next connection between the same ports.
     let hash = source.wrapping_add(destination) ^ packet.sequence;
     let Some(flow) = SEEN_FLOWS.get::<SeenFlow>(hash) else { return false };
-    // SAFETY: the memory is the map's. If two CPUs write at once, a flow is reported twice at worst.
-    let (flow, now) = (unsafe { &mut *flow }, seconds());
-    let is_new = flow.hash != hash || now > flow.seen + FLOW_IDLE;
-    *flow = SeenFlow { hash, seen: now };
+    // If two CPUs write at once, a flow is reported twice at worst.
+    let now = seconds();
+    let is_new = field!(flow.hash).get() != hash || now > field!(flow.seen).get() + FLOW_IDLE;
+    field!(flow.hash).set(hash);
+    field!(flow.seen).set(now);
     is_new
 }
 

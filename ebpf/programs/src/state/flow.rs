@@ -61,6 +61,7 @@ pub fn track_either(found: &mut Found, transport: &Transport, is_reply: bool) {
     if is_ordinary(found, transport) && transport.flags & tcp::ACK != 0 {
         found.expect(!is_reply, u32::from_be(transport.numbers[1]));
     }
+    found.trail.note_renewal(is_reply);
     track_one_way(found, transport, is_reply);
 }
 

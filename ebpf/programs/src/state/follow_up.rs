@@ -43,7 +43,7 @@ extern "C" fn do_task(n: u32, of_all: u32) -> bool {
     let Some(own) = flow_table::reread(task.slot, task.version) else { return true };
     let bits = task.bits | of_all;
     let mut is_proven = bits & tasks::PROVEN != 0;
-    if choice::only_names_backend(&own.key, &own.flow) {
+    if choice::only_names_backend(&own.key, own.port) {
         // Nothing shows here whether a client or its reset is real. So it counts what the loss of the flow would cost.
         is_proven = !choice::is_cheap_to_lose(&own.key, &own.flow);
         if is_proven && own.state == state::RST && flow::sees_no_replies(own) {

@@ -40,7 +40,7 @@ pub mod handshake;
 pub mod holds;
 pub mod nat;
 pub mod next_hop;
-mod notes;
+pub mod notes;
 pub mod pace;
 pub mod port_shortage;
 pub mod route;

@@ -189,7 +189,8 @@ unsafe extern "C" fn try_port(n: u32, search: *mut Search<'_>) -> i64 {
 /// A global function, so that the kernel verifies it once and not for each call.
 #[unsafe(no_mangle)]
 extern "C" fn claim_port(packet: *mut PacketContext, port: u16, n: u32) -> u32 {
-    let Some(packet) = context::of_caller(packet) else { return CONTESTED };
+    // SAFETY: the caller lends its context.
+    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return CONTESTED };
     packet.key.destination_port = port;
     let now = packet.transport.now;
     match flow_table::find(&packet.key, now) {

@@ -19,6 +19,7 @@ use super::{route, xdp_sent};
 use crate::clock::{self, MILLISECOND, since};
 use crate::packet::outer::Template;
 use crate::packet::skb;
+use crate::shared::{Plain, Shared, field};
 
 /// How long an entry is used.
 const LIFETIME: u64 = 500 * MILLISECOND;
@@ -35,7 +36,7 @@ const LEARNING_PERIOD: u64 = 1000 * MILLISECOND;
 const MAC_WORDS: usize = 6;
 type Macs = [u16; MAC_WORDS];
 
-/// A next hop to `To`.
+/// A next hop to `To`. Where two CPUs write one at once, packets go astray until the next renewal at worst.
 #[repr(C, align(8))]
 pub struct NextHop<To, const WORDS: usize> {
     /// When it was read from a packet.
@@ -44,15 +45,15 @@ pub struct NextHop<To, const WORDS: usize> {
     renewal_began: u64,
     to: To,
     /// The first bytes of a packet that is sent there.
-    pub headers: [u16; WORDS],
+    headers: [u16; WORDS],
     /// The index of the device by which it leaves.
-    pub device: u32,
+    device: u32,
 }
 
 /// The next hop to a peer's VTEP, with a [`Template`] of all outer headers.
-pub type PeerNextHop = NextHop<Address, { vxlan::HEADERS6_WORDS }>;
+pub type PeerNextHop = Shared<NextHop<Address, { vxlan::HEADERS6_WORDS }>>;
 /// The next hop from an address of this host to a client's. A route may depend on both.
-pub type ClientNextHop = NextHop<(Address, Address), MAC_WORDS>;
+pub type ClientNextHop = Shared<NextHop<[Address; 2], MAC_WORDS>>;
 
 /// The next hop to a VTEP, unless the kernel shall find it. The tunnel has none.
 #[inline(always)]
@@ -66,12 +67,8 @@ pub fn to_peer(node: &Node, vtep: &Address, now: u64, renewal_interval: u64) -> 
 
 /// The next hop to a client, unless the kernel shall find it.
 #[inline(always)]
-pub fn to_client(
-    ends: &(Address, Address),
-    now: u64,
-    renewal_interval: u64,
-) -> Option<&'static ClientNextHop> {
-    let hop = client(hash(&ends.0, &ends.1))?;
+pub fn to_client(ends: &[Address; 2], now: u64, renewal_interval: u64) -> Option<&'static ClientNextHop> {
+    let hop = client(hash(&ends[0], &ends[1]))?;
     if hop.is_usable(ends, with_jumps(now), renewal_interval) { Some(hop) } else { None }
 }
 
@@ -88,36 +85,33 @@ fn hash(from: &Address, to: &Address) -> u32 {
 }
 
 #[inline(always)]
-fn peer(hash: u32) -> Option<&'static mut PeerNextHop> {
-    // SAFETY: any bytes are a valid value. Where two CPUs write at once, packets go astray until the next renewal at worst.
-    PEER_HOPS.by_hash(hash).map(|hop| unsafe { &mut *hop })
+fn peer(hash: u32) -> Option<&'static PeerNextHop> {
+    PEER_HOPS.by_hash(hash)
 }
 
 #[inline(always)]
-fn client(hash: u32) -> Option<&'static mut ClientNextHop> {
-    // SAFETY: as in `peer`.
-    CLIENT_HOPS.by_hash(hash).map(|hop| unsafe { &mut *hop })
+fn client(hash: u32) -> Option<&'static ClientNextHop> {
+    CLIENT_HOPS.by_hash(hash)
 }
 
 /// The time when a lookup last found no fresh entry; 0 if that never happened.
 #[inline(always)]
-fn latest_miss() -> Option<&'static mut u64> {
-    // SAFETY: any bytes are a valid value, and it does not matter which CPU writes last.
-    LATEST_MISS.get(0).map(|miss| unsafe { &mut *miss })
+fn latest_miss() -> Option<&'static Shared<u64>> {
+    LATEST_MISS.get(0)
 }
 
-impl<To: Copy + PartialEq, const WORDS: usize> NextHop<To, WORDS> {
+impl<To: Plain, const WORDS: usize> Shared<NextHop<To, WORDS>> {
     /// Whether it leads to `to` and is fresh. If not, the packet takes the kernel's way, which is recorded.
     #[inline(always)]
-    fn is_usable(&mut self, to: &To, now: u64, renewal_interval: u64) -> bool {
-        let age = since(self.learnt, now);
-        let renewing = age < LIFETIME && since(self.renewal_began, now) < renewal_interval;
-        if self.to == *to && (age < RENEWAL_AGE || renewing) {
+    fn is_usable(&self, to: &To, now: u64, renewal_interval: u64) -> bool {
+        let age = since(field!(self.learnt).get(), now);
+        let renewing = age < LIFETIME && since(field!(self.renewal_began).get(), now) < renewal_interval;
+        if field!(self.to).equals(to) && (age < RENEWAL_AGE || renewing) {
             return true;
         }
-        self.renewal_began = now;
+        field!(self.renewal_began).set(now);
         if let Some(miss) = latest_miss() {
-            *miss = now;
+            miss.set(now);
         }
         false
     }
@@ -125,28 +119,31 @@ impl<To: Copy + PartialEq, const WORDS: usize> NextHop<To, WORDS> {
     /// Whether the element should be overwritten with what a packet to `to` shows.
     #[inline(always)]
     fn is_outdated(&self, to: &To, macs: &Macs, now: u64) -> bool {
-        let age = since(self.learnt, now);
-        if self.to == *to {
+        let age = since(field!(self.learnt).get(), now);
+        if field!(self.to).equals(to) {
             // Writing for every packet would take the cache line from the other CPUs each time.
-            self.headers[..MAC_WORDS] != *macs || age >= RENEWAL_AGE
+            self.headers().iter().zip(macs).any(|(own, seen)| own.get() != *seen) || age >= RENEWAL_AGE
         } else {
             // Two destinations that share an element would otherwise evict each other with every packet.
             age >= LIFETIME
         }
     }
 
-    /// The MAC addresses with which a packet is sent there.
     #[inline(always)]
-    pub fn macs(&self) -> &Macs {
-        match self.headers.first_chunk() {
-            Some(macs) => macs,
-            None => &[0; MAC_WORDS],
-        }
+    pub fn headers(&self) -> &Shared<[u16; WORDS]> {
+        field!(self.headers)
     }
 
     #[inline(always)]
-    fn set_learnt(&mut self, to: &To, device: u32, now: u64) {
-        (self.to, self.device, self.learnt) = (*to, device, now);
+    pub fn device(&self) -> u32 {
+        field!(self.device).get()
+    }
+
+    #[inline(always)]
+    fn set_learnt(&self, to: &To, device: u32, now: u64) {
+        field!(self.to).copy_from(to);
+        field!(self.device).set(device);
+        field!(self.learnt).set(now);
     }
 }
 
@@ -216,7 +213,7 @@ pub fn mark_with_next_hop(node: &Node) -> u32 {
 /// Learns the next hop from a packet of the data path that the kernel has routed: VXLAN, or a reply to a client.
 #[inline(always)]
 pub fn learn(ctx: &TcContext, node: &Node) {
-    if latest_miss().is_some_and(|miss| *miss != 0) {
+    if latest_miss().is_some_and(|miss| miss.get() != 0) {
         learn_after_miss(ctx, node);
     }
 }
@@ -224,18 +221,18 @@ pub fn learn(ctx: &TcContext, node: &Node) {
 #[inline(never)]
 fn learn_after_miss(ctx: &TcContext, node: &Node) -> Option<()> {
     let now = with_jumps(clock::now());
-    if since(*latest_miss()?, now) > LEARNING_PERIOD {
+    if since(latest_miss()?.get(), now) > LEARNING_PERIOD {
         return None;
     }
     let (macs, device) = (words(&skb::load(ctx, 0).ok()?), skb::metadata(ctx).ifindex);
-    let v4 = skb::metadata(ctx).protocol == u32::from(ethernet::IPV4.to_be());
-    let ends = if v4 { ends4(ctx)? } else { ends6(ctx)? };
-    if ends.0 == node.vtep && is_vxlan(ctx, node) {
-        learn_peer(node, &ends.1, &macs, (device, now))
+    let mut ends = [Address::NONE; 2];
+    read_ends(ctx, &mut ends).ok()?;
+    if ends[0] == node.vtep && is_vxlan(ctx, node) {
+        learn_peer(node, &ends[1], &macs, (device, now))
     } else {
-        let hop = client(hash(&ends.0, &ends.1))?;
+        let hop = client(hash(&ends[0], &ends[1]))?;
         if hop.is_outdated(&ends, &macs, now) {
-            hop.headers = macs;
+            hop.headers().set(macs);
             hop.set_learnt(&ends, device, now);
         }
         Some(())
@@ -246,16 +243,16 @@ fn words(bytes: &[u8; 2 * MAC_WORDS]) -> Macs {
     core::array::from_fn(|n| u16::from_ne_bytes([bytes[2 * n], bytes[2 * n + 1]]))
 }
 
-#[inline(always)]
-fn ends4(ctx: &TcContext) -> Option<(Address, Address)> {
-    let load = |at| skb::load(ctx, ethernet::LEN + at).ok().map(Address::v4);
-    Some((load(12)?, load(16)?))
-}
-
-#[inline(always)]
-fn ends6(ctx: &TcContext) -> Option<(Address, Address)> {
-    let load = |at| skb::load(ctx, ethernet::LEN + at).ok().map(Address);
-    Some((load(8)?, load(24)?))
+/// Reads the source and the destination address. Not inlined, so that its copies do not stay on the stack.
+#[inline(never)]
+fn read_ends(ctx: &TcContext, [from, to]: &mut [Address; 2]) -> Result<(), DropReason> {
+    if skb::metadata(ctx).protocol == u32::from(ethernet::IPV4.to_be()) {
+        let load = |at| skb::load(ctx, ethernet::LEN + at).map(Address::v4);
+        (*from, *to) = (load(12)?, load(16)?);
+        return Ok(());
+    }
+    skb::load_into(ctx, ethernet::LEN + 8, &mut from.0)?;
+    skb::load_into(ctx, ethernet::LEN + 24, &mut to.0)
 }
 
 /// Whether a packet of the data path from the VTEP's address is VXLAN. Its replies to clients never go to the data port.
@@ -274,9 +271,9 @@ fn learn_peer(node: &Node, vtep: &Address, macs: &Macs, (device, now): (u32, u64
         return None;
     }
     if node.vtep.is_v4() {
-        fill_template4(&mut hop.headers, node, *vtep, macs)
+        fill_template4(hop.headers(), node, *vtep, macs)
     } else {
-        fill_template6(&mut hop.headers, node, *vtep, macs)
+        fill_template6(hop.headers(), node, *vtep, macs)
     }
     hop.set_learnt(vtep, device, now);
     Some(())
@@ -284,17 +281,17 @@ fn learn_peer(node: &Node, vtep: &Address, macs: &Macs, (device, now): (u32, u64
 
 /// Another CPU may use the template at this moment. So it is written at once, and stays the same where nothing has changed.
 #[inline(never)]
-fn fill_template4(template: &mut Template, node: &Node, vtep: Address, macs: &Macs) {
+fn fill_template4(template: &Template, node: &Node, vtep: Address, macs: &Macs) {
     let mut headers = outer(node, vtep).v4(&ethernet::Header::EMPTY);
     headers[..MAC_WORDS].copy_from_slice(macs);
-    template[..vxlan::HEADERS4_WORDS].copy_from_slice(&headers);
+    template.iter().zip(&headers).for_each(|(word, value)| word.set(*value));
 }
 
 #[inline(never)]
-fn fill_template6(template: &mut Template, node: &Node, vtep: Address, macs: &Macs) {
+fn fill_template6(template: &Template, node: &Node, vtep: Address, macs: &Macs) {
     let mut headers = outer(node, vtep).v6(&ethernet::Header::EMPTY);
     headers[..MAC_WORDS].copy_from_slice(macs);
-    *template = headers;
+    template.iter().zip(&headers).for_each(|(word, value)| word.set(*value));
 }
 
 #[inline(always)]

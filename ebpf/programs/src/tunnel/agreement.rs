@@ -15,6 +15,7 @@ use overlay_packet::echo::{self, EchoKind, offer};
 use overlay_packet::{ip, translation, vxlan};
 
 use crate::packet::skb;
+use crate::shared::{self, Shared, field};
 
 /// The agent makes an entry once WireGuard has the peer's number among its allowed addresses.
 #[map]
@@ -24,14 +25,14 @@ static TRANSLATIONS: HashMap<u32, Translation> =
 /// The VTEP of the peer with this number.
 #[inline(always)]
 pub fn peer(number: u32) -> Option<&'static Address> {
-    // SAFETY: the map is not preallocated, so the entry stays whole until the program ends.
-    unsafe { TRANSLATIONS.get(number) }.map(|entry| &entry.vtep)
+    // SAFETY: no program writes this field, and the agent replaces an entry as a whole. The former one stays until the program ends.
+    TRANSLATIONS.get_ptr(number).map(|entry| unsafe { &(*entry).vtep })
 }
 
 /// Whether this node and the peer translate.
 #[inline(always)]
 pub fn exists(peer: &Address) -> bool {
-    entry(peer).is_some_and(|entry| entry.is_wanted != 0 && entry.is_offered != 0)
+    entry(peer).is_some_and(|entry| field!(entry.is_wanted).get() != 0 && field!(entry.is_offered).get() != 0)
 }
 
 /// Writes this node's offer into an echo that enters the tunnel, and leaves other packets as they are.
@@ -40,9 +41,9 @@ pub fn offer(ctx: &TcContext, node: &Node, header: &ip::Header) -> Result<(), Dr
     let Some(at) = find_echo(ctx, node, header) else { return Ok(()) };
     let Some(entry) = entry(&header.destination()) else { return Ok(()) };
     if skb::load(ctx, at + echo::KIND_AT)? == EchoKind::Request.bytes() {
-        entry.is_wanted = (skb::load(ctx, at + offer::AT)? == [offer::WANTED]).into();
+        field!(entry.is_wanted).set((skb::load(ctx, at + offer::AT)? == [offer::WANTED]).into());
     }
-    if entry.is_wanted == 0 { Ok(()) } else { skb::store(ctx, at + offer::AT, &[offer::MADE]) }
+    if field!(entry.is_wanted).get() == 0 { Ok(()) } else { skb::store(ctx, at + offer::AT, &[offer::MADE]) }
 }
 
 /// Notes whether an echo from the tunnel has an offer. WireGuard has proved its source address.
@@ -52,15 +53,13 @@ pub fn note_offer(ctx: &TcContext, node: &Node, header: &ip::Header) {
         && let Ok([said]) = skb::load(ctx, at + offer::AT)
         && let Some(entry) = entry(&header.source())
     {
-        entry.is_offered = (said == offer::MADE).into();
+        field!(entry.is_offered).set((said == offer::MADE).into());
     }
 }
 
 #[inline(always)]
-fn entry(peer: &Address) -> Option<&'static mut Translation> {
-    // SAFETY: the entry stays until the program ends, and programs write only numbers that are written at once.
-    let entry = unsafe { &mut *TRANSLATIONS.get_ptr_mut(translation::number(peer))? };
-    (entry.vtep == *peer).then_some(entry)
+fn entry(peer: &Address) -> Option<&'static Shared<Translation>> {
+    shared::entry(&TRANSLATIONS, &translation::number(peer)).filter(|entry| field!(entry.vtep).equals(peer))
 }
 
 /// The offset of the echo message in a packet that begins with its IP header, if it has one.

@@ -11,9 +11,10 @@ use overlay_abi::{Address, DropReason, Node, Probes, VtepKey};
 use overlay_packet::echo::{Echo, EchoKind, FROM_AT, IN_CLEAR, KIND_AT, LEN, TIME_MASK, VNI, is_probe};
 use overlay_packet::{ethernet, ip, vxlan};
 
+use crate::maps;
 use crate::packet::skb::{self, Outcome, Verdict};
+use crate::shared::{self, field};
 use crate::state::next_hop;
-use crate::{atomic, maps};
 
 /// The agent makes the entries, for the peers that it asks.
 #[map]
@@ -55,16 +56,16 @@ pub fn receive(ctx: &TcContext, at: usize, outer: &ip::Header) -> Outcome {
 fn record(peer: &Address, kind: EchoKind, id: u64) {
     // SAFETY: a key is only an address.
     let key = unsafe { &*core::ptr::from_ref(peer).cast::<VtepKey>() };
-    let Some(probes) = PROBES.get_ptr_mut(key) else { return };
-    // SAFETY: the entry stays until the program ends, and the helper only reads the clock.
-    let (probes, now) = unsafe { (&mut *probes, bpf_ktime_get_ns()) };
+    let Some(probes) = shared::entry(&PROBES, key) else { return };
+    // SAFETY: the helper only reads the clock.
+    let now = unsafe { bpf_ktime_get_ns() };
     if kind == EchoKind::Request {
-        probes.last_request = now;
+        field!(probes.last_request).set(now);
     } else if kind == EchoKind::Reply && id == IN_CLEAR {
-        atomic::add(&mut probes.replies_in_clear, 1);
+        field!(probes.replies_in_clear).add(1);
     } else if kind == EchoKind::Reply && is_probe(id) {
-        probes.round_trip = ((now / 1000).wrapping_sub(id) & TIME_MASK) * 1000;
-        atomic::add(&mut probes.replies, 1);
+        field!(probes.round_trip).set(((now / 1000).wrapping_sub(id) & TIME_MASK) * 1000);
+        field!(probes.replies).add(1);
     }
 }
 

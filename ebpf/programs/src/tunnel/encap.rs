@@ -98,7 +98,7 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
     };
     let next_hop = next_hop::to_peer(node, peer, packet.transport.now, TC_RENEWAL_INTERVAL);
     let device = match next_hop {
-        Some(hop) => hop.device,
+        Some(hop) => hop.device(),
         None => route::device_to_peer(ctx, node, peer),
     };
     // Where the program finds no route, the kernel's own network stack decides.
@@ -106,8 +106,8 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
         return send_by_device(ctx, packet, vni, peer, u64::from(BPF_F_DONT_FRAGMENT));
     }
     match (next_hop, v4) {
-        (Some(hop), true) => packet.headers.encap::<true>(&hop.headers, &fields),
-        (Some(hop), false) => packet.headers.encap::<false>(&hop.headers, &fields),
+        (Some(hop), true) => packet.headers.encap::<true>(hop.headers(), &fields),
+        (Some(hop), false) => packet.headers.encap::<false>(hop.headers(), &fields),
         (None, true) => encap_without_next_hop::<true>(packet, node, peer, &fields),
         (None, false) => encap_without_next_hop::<false>(packet, node, peer, &fields),
     }

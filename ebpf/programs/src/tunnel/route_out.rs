@@ -56,9 +56,9 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
     }
     packet.decrement_hop_limit()?;
     if let Some(hop) = next_hop {
-        packet.headers.ethernet.set_macs(hop.macs());
+        packet.headers.ethernet.set_macs(&hop.headers().get());
         packet.headers.write(ctx)?;
-        next_hop::transmit(ctx, node, hop.device);
+        next_hop::transmit(ctx, node, hop.device());
         return Ok(());
     }
     packet.headers.write(ctx)?;
@@ -73,6 +73,6 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
 /// Not inlined: on Linux 6.1, the stack of [`route`] has no room for the lookup.
 #[inline(never)]
 fn find_next_hop(packet: &PacketContext) -> Option<&'static ClientNextHop> {
-    let ends = (packet.ip().source(), packet.ip().destination());
+    let ends = [packet.ip().source(), packet.ip().destination()];
     next_hop::to_client(&ends, packet.transport.now, TC_RENEWAL_INTERVAL)
 }

@@ -85,8 +85,8 @@ pub fn restore(ctx: &TcContext, packet: &mut PacketContext, peer: &mut Address) 
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn restore_frame(skb: *mut __sk_buff, packet: *mut PacketContext, peer: *mut Address) -> u32 {
-    // SAFETY: `restore` passes references. The verifier demands the checks for null.
-    global::to_number(match (context::of_caller(packet), unsafe { peer.as_mut() }) {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    global::to_number(match unsafe { (context::of_caller(packet), peer.as_mut()) } {
         (Some(packet), Some(peer)) => undo(&TcContext::new(skb), packet, peer),
         _ => Err(DropReason::NoNode),
     })

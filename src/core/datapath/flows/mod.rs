@@ -2,6 +2,7 @@
 //!
 //! A connection has an entry for each direction that a BPF program handles, on each node that handles it.
 
+pub mod removed_backends;
 pub mod sweep;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -15,6 +15,15 @@ pub const MIN_IDLE: Duration = Duration::from_secs(3);
 /// A listing may miss a socket while others come and go. So one counts as gone only if so many have missed it.
 pub const LISTINGS: u8 = 2;
 
+/// Sweeps take one part in so many of a core's time.
+const CPU_SHARE: u32 = 100;
+
+/// Returns the pause after a sweep that has taken this CPU time. Each listing walks the sockets of all containers, so the time grows
+/// with the product of both numbers.
+pub fn pause_after(cpu_time: Duration) -> Duration {
+    INTERVAL.max(cpu_time * CPU_SHARE)
+}
+
 /// A container, by one of its addresses.
 pub type Holder = (Vni, IpAddr);
 
@@ -116,6 +125,12 @@ mod tests {
             }
             assert_eq!(verdict, Liveness::Unknown);
         }
+    }
+
+    #[test]
+    fn costly_sweeps_take_a_hundredth_of_a_core() {
+        assert_eq!(pause_after(Duration::from_millis(50)), INTERVAL);
+        assert_eq!(pause_after(Duration::from_secs(2)), Duration::from_secs(200));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::num::NonZeroU16;
 
 use ipnet::IpNet;
 use overlay_api::model::{DefaultRoute, MacAddr, NetnsRef, PortRange, TunnelStage, UnderlayFamily};
@@ -222,6 +223,19 @@ pub struct Vpn {
     pub vteps: BTreeSet<IpAddr>,
 }
 
+/// A VLAN on a NIC.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Vlan {
+    /// The id in its 802.1Q tag.
+    pub id: NonZeroU16,
+    /// The name of the NIC.
+    pub nic: String,
+    /// The NIC's interface index.
+    pub nic_ifindex: u32,
+    /// Whether the NIC is known to leave the tag in the frames that it receives.
+    pub keeps_tag: bool,
+}
+
 /// The underlay: the devices that the kernel's routing uses for packets to the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Underlay {
@@ -242,6 +256,10 @@ pub struct Underlay {
     pub bond: Option<Bond>,
     /// Whether the host has VLANs on the device, or on a member of it.
     pub has_vlans: bool,
+    /// The tag and the NIC, if the device is a VLAN directly on a NIC.
+    pub vlan: Option<Vlan>,
+    /// Whether the kernel says that the device is a NIC whose XDP takes frames of several pages.
+    pub has_multi_buffer_xdp: bool,
     /// The VTEP's address, which this host has.
     pub vtep: IpAddr,
     /// The VTEP's address for the other nodes. It differs if a router or a cloud translates it.
@@ -268,7 +286,12 @@ impl Underlay {
     /// Whether XDP sends with `XDP_TX`, whose packets the other end of a veth does not take. A bond chooses the member for them.
     pub fn takes_xdp_tx(&self) -> bool {
         let has_no_veth = |bond: &Bond| bond.members.iter().all(|it| it.driver.as_deref() != Some("veth"));
-        self.kind.is_none() || self.bond.as_ref().is_some_and(has_no_veth)
+        self.kind.is_none() || self.vlan.is_some() || self.bond.as_ref().is_some_and(has_no_veth)
+    }
+
+    /// The name and the index of the device that gets the XDP program. A VLAN has no XDP of its own.
+    pub fn xdp_device(&self) -> (&str, u32) {
+        self.vlan.as_ref().map_or((&self.device, self.ifindex), |vlan| (&vlan.nic, vlan.nic_ifindex))
     }
 
     /// The VPN that leads to a VTEP, if one does.

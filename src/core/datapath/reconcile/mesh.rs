@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Availability, NodeId};
 
-use super::links::Underlay;
+use super::links::{Underlay, Vlan};
 use crate::cluster::intent::{Encryption, Intent};
 use crate::config::{Config, MeshHook};
 
@@ -14,7 +14,7 @@ use crate::config::{Config, MeshHook};
 /// `docs/how-to/tuning.md` has the reasons against others.
 const FIT_DRIVERS: &[&str] =
     &["bnxt_en", "ena", "i40e", "ice", "igb", "igc", "ixgbe", "mlx4_en", "mlx5_core", "sfc"];
-/// The largest MTU whose packets fit into one page. Several drivers mishandle larger ones in XDP.
+/// The largest MTU whose packets fit into one page. Larger ones need multi-buffer XDP.
 const MAX_MTU: u16 = 3498;
 /// The kernel's errors for most of these do not name XDP. That is why `auto` needs `xdp_on_bonds`.
 const BOND_REFUSALS: &str = "Linux may refuse jumbo frames, a new member, or another mode or hash policy";
@@ -136,7 +136,12 @@ impl Mesh {
         match (config.mesh_hook, xdp) {
             (MeshHook::Tc, _) => in_tc("mesh_hook is set to tc".to_owned()),
             (MeshHook::Auto, _) if let Some(why) = obstacle_to_auto(config, underlay) => in_tc(why),
-            (_, XdpState { error: Some(error), .. }) => in_tc(format!("{device} {error}")),
+            _ if let Some(Vlan { nic, keeps_tag: false, .. }) = &underlay.vlan => in_tc(format!(
+                "{nic} removes the tag of {device} before XDP; run `ethtool -K {nic} rxvlan off`"
+            )),
+            (_, XdpState { error: Some(error), .. }) => {
+                in_tc(format!("{device} {error}{}", hint_for_driver(underlay)))
+            }
             (MeshHook::Xdp, _) => in_xdp("mesh_hook is set to xdp".to_owned()),
             (_, XdpState { attached: false, busy: Some(busy), .. }) => in_tc(busy.explain(device)),
             _ if underlay.bond.is_some() => in_xdp(format!("{device} is a bond of physical devices")),
@@ -166,7 +171,9 @@ fn obstacle_to_auto(config: &Config, underlay: &Underlay) -> Option<String> {
             let of_member = bond.members.iter().find_map(|it| unfit_driver(&it.device, it.driver.as_deref()));
             of_member.or_else(|| bond.obstacle_to_xdp(device))
         }
-        (None, Some("vlan")) => Some(format!("{device} is a VLAN, whose tag the NIC removes before XDP")),
+        _ if let Some(Vlan { nic, .. }) = &underlay.vlan => Some(format!(
+            "{device} is a VLAN, which gets XDP with mesh_hook = \"xdp\" after `ethtool -K {nic} rxvlan off`"
+        )),
         (None, Some("veth")) => Some(format!(
             "{device} is a veth device, where native XDP would slow down other traffic more than it helps"
         )),
@@ -179,12 +186,25 @@ fn obstacle_to_auto(config: &Config, underlay: &Underlay) -> Option<String> {
     if let Some(other) = underlay.others.first() {
         return Some(format!("{} leads to other nodes as well", other.device));
     }
-    if underlay.mtu > MAX_MTU {
-        return Some(format!("{device} has jumbo frames, which several drivers mishandle in XDP"));
+    if underlay.mtu > MAX_MTU && !underlay.has_multi_buffer_xdp {
+        return Some(format!(
+            "{device} has jumbo frames and is not known to have multi-buffer XDP, so XDP needs an MTU of at most {MAX_MTU}{}",
+            hint_for_driver(underlay)
+        ));
     }
     (underlay.bond.is_some() && !config.xdp_on_bonds).then(|| {
         format!("{device} gets XDP with the setting xdp_on_bonds = true, but Linux then refuses some changes of the bond")
     })
+}
+
+/// What else the driver needs for XDP, as the end of a sentence. `ena` sends on queues of its own (`ena_xdp_allowed`, `ena_xdp.h`).
+fn hint_for_driver(Underlay { device, driver, .. }: &Underlay) -> String {
+    if driver.as_deref() != Some("ena") {
+        return String::new();
+    }
+    format!(
+        "; ena needs half of its queues for XDP: run `ethtool -L {device} combined N` with half the maximum of `ethtool -l {device}`"
+    )
 }
 
 fn unfit_driver(device: &str, driver: Option<&str>) -> Option<String> {
@@ -212,6 +232,8 @@ mod tests {
             driver: Some(driver.to_owned()),
             bond: None,
             has_vlans: false,
+            vlan: None,
+            has_multi_buffer_xdp: false,
             vtep: [192, 0, 2, 1].into(),
             advertised: [192, 0, 2, 1].into(),
             mtu: 1500,
@@ -254,7 +276,7 @@ mod tests {
         assert_eq!(decide(None, "igb", XdpState { attached: true, busy: ACTIVE, ..READY }), "");
         for (kind, driver, xdp, why) in [
             (Some("veth"), "veth", READY, "eth0 is a veth device"),
-            (Some("vlan"), "igb", READY, "eth0 is a VLAN, whose tag"),
+            (Some("vlan"), "igb", READY, "eth0 is a vlan device"),
             (Some("bridge"), "igb", READY, "XDP needs a NIC or a bond"),
             (None, "virtio_net", READY, "virtio_net, is not known to work well"),
             (None, "hv_netvsc", READY, "hv_netvsc, is not known to work well"),
@@ -313,6 +335,35 @@ mod tests {
         let igb = underlay(None, "igb");
         for underlay in [Underlay { has_vlans: true, ..igb.clone() }, Underlay { mtu: 9000, ..igb }] {
             assert!(!Mesh::decide(&Config::default(), true, Some(&underlay), READY).is_xdp());
+        }
+    }
+
+    #[test]
+    fn jumbo_frames_get_xdp_where_the_kernel_reports_multi_buffer() {
+        let ice = Underlay { mtu: 9000, has_multi_buffer_xdp: true, ..underlay(None, "ice") };
+        assert!(describe(false, &ice, READY).starts_with("xdp"));
+    }
+
+    #[test]
+    fn a_default_ec2_host_is_told_what_to_change() {
+        let ena = underlay(None, "ena");
+        let refused = describe(false, &ena, XdpState { error: Some("refuses"), ..READY });
+        assert!(refused.contains("ethtool -L eth0 combined"), "{refused}");
+        let jumbo = describe(false, &Underlay { mtu: 9001, ..ena }, READY);
+        assert!(jumbo.contains("at most 3498") && jumbo.contains("ethtool -L eth0 combined"), "{jumbo}");
+    }
+
+    #[test]
+    fn a_vlan_gets_xdp_by_the_setting_if_its_nic_keeps_the_tag() {
+        for (mesh_hook, keeps_tag, is_xdp) in
+            [(MeshHook::Xdp, true, true), (MeshHook::Xdp, false, false), (MeshHook::Auto, true, false)]
+        {
+            let vlan = Vlan { id: 7.try_into().unwrap(), nic: "eno1".into(), nic_ifindex: 1, keeps_tag };
+            let underlay = Underlay { vlan: Some(vlan), ..underlay(Some("vlan"), "") };
+            match Mesh::decide(&Config { mesh_hook, ..Config::default() }, true, Some(&underlay), READY) {
+                Mesh::Tc { why } => assert!(!is_xdp && why.contains("ethtool -K eno1 rxvlan off"), "{why}"),
+                mesh => assert!(is_xdp && mesh.is_xdp()),
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 #[cfg(feature = "long")]
 mod long;
 
+use std::io::{ErrorKind, Read as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use etherparse::TcpHeader;
 use nix::sys::socket::{setsockopt, sockopt};
-use overlay_api::FlowRow;
+use overlay_api::{FlowRow, FlowScope, FlowState};
 use overlay_core::datapath::flows::sweep;
 use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, eventually};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -68,12 +69,13 @@ fn open(from: &Netns, to: SocketAddr, at: &TcpListener) -> Result<Pair> {
     eventually(&format!("{to} answers"), 2 * TIMEOUT, || Ok(connect(from, to, at, 1)?.remove(0)))
 }
 
-/// Waits until no node lists a flow of these clients.
+/// Waits until no node lists a flow of these clients, apart from those that may stay.
 fn wait_until_forgotten(
     lab: &Lab,
     mut clients: Vec<SocketAddr>,
     living: &[Pair],
     timeout: Duration,
+    may_stay: fn(&FlowRow) -> bool,
 ) -> Result<()> {
     // A client may have used one port for two destinations.
     clients.retain(|client| living.iter().all(|it| it.client.local_addr().ok() != Some(*client)));
@@ -81,7 +83,7 @@ fn wait_until_forgotten(
         lab.all_nodes().iter().try_for_each(|node| {
             let mut flows: Vec<FlowRow> = node.ctl_json(&["flow", "ls"])?;
             flows.retain(|flow| clients.contains(&flow.from) || clients.contains(&flow.to));
-            ensure!(flows.is_empty(), "{}: {flows:?}", node.name());
+            ensure!(flows.iter().all(may_stay), "{}: {flows:?}", node.name());
             Ok(())
         })
     })
@@ -120,7 +122,9 @@ fn a_reset_outside_of_the_window_ends_no_connection() {
                 reset.push(pair.client.local_addr()?);
             }
         }
-        wait_until_forgotten(lab, reset, &living, TIMEOUT)?;
+        wait_until_forgotten(lab, reset, &living, TIMEOUT, |flow| {
+            (flow.scope, flow.state) == (FlowScope::Ingress, FlowState::Rst)
+        })?;
         ensure!(hearing(&living)? == living.len(), "a server's message is lost");
         Ok(())
     });
@@ -171,8 +175,35 @@ fn flows_go_with_their_sockets_and_stay_where_these_are_unknown() {
         }
         // An agent sweeps soon after its start.
         [n1, n2].iter().try_for_each(|node| node.stop().and_then(|()| node.start()))?;
-        wait_until_forgotten(lab, dead, &living, sweep::INTERVAL + 2 * TIMEOUT)?;
+        wait_until_forgotten(lab, dead, &living, sweep::INTERVAL + 2 * TIMEOUT, |flow| {
+            flow.state == FlowState::Rst
+        })?;
         ensure!(hearing(&living)? == living.len(), "a server's message is lost");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_container_that_only_listens_is_reset_when_its_backend_is_removed() {
+    Lab::run(Topology::of(2), |lab| {
+        let [_, n2] = lab.nodes();
+        let service = Service::create(lab)?;
+        let neighbour = lab.attach(n2, "blue", "neighbour", &[])?;
+        let mut subscribers = Vec::new();
+        for vip in inspect_service(n2, "web")?.service.vips {
+            for from in [&service.caller, &neighbour] {
+                subscribers.push(open(&from.netns, (vip.address, 81).into(), &service.listener)?);
+            }
+        }
+        let bystander =
+            open(&service.caller.netns, (neighbour.ip4(), 81).into(), &listen(&neighbour.netns, 81)?)?;
+        n2.ctl(&["endpoint", "detach", "web1"])?;
+        for Pair { client, .. } in &mut subscribers {
+            client.set_read_timeout(Some(TIMEOUT))?;
+            let read = client.read_exact(&mut [0]).map_err(|error| error.kind());
+            ensure!(read == Err(ErrorKind::ConnectionReset), "{client:?}: {read:?}");
+        }
+        ensure!(hearing(&[bystander])? == 1, "another connection has ended, too");
         Ok(())
     });
 }

@@ -1,4 +1,4 @@
-//! XDP on a bond. `scripts/kernels` provides four igb NICs, with one cable from eth0 to eth2, and one from eth1 to eth3.
+//! XDP on a bond and on a VLAN. `scripts/kernels` provides four igb NICs, with one cable from eth0 to eth2, and one from eth1 to eth3.
 
 use std::process::Command;
 
@@ -92,6 +92,35 @@ fn xdp_forwards_on_a_bond_whose_members_fail_and_are_added() {
     });
 }
 
+#[test]
+fn xdp_forwards_on_a_vlan_whose_nic_keeps_the_tag() {
+    Lab::run(Topology::of(2).without_capture(), |lab| {
+        let nodes @ [n1, n2] = lab.nodes();
+        let (host, switch, (near, far)) = (n2.netns(), lab.switch()?, CABLES[0]);
+        let external = ExternalNetwork::of(lab)?;
+        host.ip("link del eth0")?;
+        for (netns, nic) in [(host, near), (switch, far)] {
+            command::output(Command::new("ip").args(["link", "set", nic, "netns", netns.name()]))?;
+            netns
+                .ip_batch(&format!("link set {nic} up\nlink add link {nic} name vlan7 up type vlan id 7"))?;
+        }
+        switch.ip("link set vlan7 master br0")?;
+        add_addresses(n2, "vlan7")?;
+        let config = std::fs::read_to_string(n2.config())?;
+        std::fs::write(n2.config(), format!("mesh_hook = \"xdp\"\n{config}"))?;
+        lab.form_cluster()?;
+        create_network(n1, "blue", &[], &nodes)?;
+        create_service(n1, "web", 8080)?;
+        wait_for_hook(n1, "tc", "veth")?;
+        wait_for_hook(n2, "tc", "`ethtool -K eth0 rxvlan off`")?;
+        let _backend = attach_backend(lab, n1, "web", "a", "1")?;
+        wait_for_answers(&external, n2, "while the NIC removes the tag", false)?;
+        host.output(Command::new("ethtool").args(["-K", near, "rxvlan", "off"]))?;
+        wait_for_hook(n2, "xdp", "mesh_hook is set to xdp")?;
+        wait_for_answers(&external, n2, "with the tag", true)
+    });
+}
+
 fn create_bond(netns: &Netns, mode: &str, [one, two]: [&str; 2]) -> Result<()> {
     netns.ip_batch(&format!(
         "link add bond0 type bond miimon 100 mode {mode}
@@ -104,10 +133,14 @@ fn create_bond(netns: &Netns, mode: &str, [one, two]: [&str; 2]) -> Result<()> {
 /// Bonds the node's NICs, and gives the bond the node's addresses and routes.
 fn connect(node: &Node, mode: &str) -> Result<()> {
     create_bond(node.netns(), mode, CABLES.map(|(near, _)| near))?;
+    add_addresses(node, "bond0")
+}
+
+fn add_addresses(node: &Node, device: &str) -> Result<()> {
     let [v4, v6] = [false, true].map(|ipv6| node.address(ipv6));
     node.netns().ip_batch(&format!(
-        "address add {v4}/24 dev bond0
-         address add {v6}/64 dev bond0 nodad
+        "address add {v4}/24 dev {device}
+         address add {v6}/64 dev {device} nodad
          route add default via 198.51.100.254
          route add default via 2001:db8::fe"
     ))

@@ -18,14 +18,19 @@ use overlay_packet::ip;
 use super::arrays;
 use super::lookup::{self, Found};
 use crate::clock::{SECOND, since};
+use crate::shared::{Shared, field};
 use crate::state::{cache_state, choice, notes};
 use crate::{atomic, maps};
 
 /// Flows, in the order in which they go. The first has the highest number.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// It has ended, was only attempted, or was a short exchange.
-    Spent = 10,
+    /// It has ended, or was only attempted.
+    Spent = 12,
+    /// It is cheap to lose, and pauses.
+    Dormant = 11,
+    /// A short exchange of UDP. Its server may still have something to say, and only the client can restore it.
+    Exchange = 10,
     /// A stream of UDP that pauses, or is over.
     Quiet = 9,
     /// One of many recent flows, as in a flood.
@@ -53,7 +58,7 @@ pub const SLOTS: u32 = PROBES * WAYS;
 const KIND_SHIFT: u32 = 59;
 /// How long a flow is [`Kind::Recent`].
 pub const ANSWER_TIME: u64 = SECOND;
-/// The pause after which a stream is [`Kind::Quiet`], and a connection [`Kind::HalfClosed`].
+/// The pause after which a stream is [`Kind::Quiet`], a cheap flow [`Kind::Dormant`], and a connection [`Kind::HalfClosed`].
 const QUIET_TIME: u64 = 5 * SECOND;
 /// The pause after which most connections are dead.
 pub const LONG_IDLE: u64 = 120 * SECOND;
@@ -85,25 +90,43 @@ pub extern "C" fn take_oldest(search: *mut Found, now: u64) -> bool {
         return false;
     };
     let Some(slot) = search.visit(index * WAYS + way) else { return false };
-    let has_room = || arrays::table().is_some_and(|table| table.stored < u64::from(table.size));
-    let is_needed = || {
-        if state::is_living(search.stamp.state()) {
-            has_user(slot)
-        } else {
-            since(search.stamp.seen(), now) < UNSURE_TIME && choice::is_outdated(&slot.key, &slot.flow)
-        }
+    let has_room = || {
+        arrays::table().is_some_and(|table| field!(table.stored).get() < u64::from(field!(table.size).get()))
     };
-    if lookup::is_live(&slot.key, search.stamp, now) && (has_room() || is_needed()) {
+    if lookup::is_live(&slot.class(), search.stamp, now) && (has_room() || is_needed(search, slot, now)) {
         keep_young(search);
         return false;
     }
     search.lock(slot)
 }
 
+/// Whether a connection may still need the flow that the search has reached.
 #[inline(always)]
-fn choose_way(bucket: &FlowBucket, preferred: u32, epoch: u8) -> Option<u32> {
-    let age = |way: usize| u64::from(epoch.wrapping_sub(bucket.epochs[way]));
-    if bucket.tags[preferred as usize] == 0 || age(preferred as usize) >= PREFERRED_AGE {
+fn is_needed(search: &mut Found, slot: &Shared<FlowSlot>, now: u64) -> bool {
+    if state::is_living(search.stamp.state()) {
+        return has_user(slot);
+    }
+    if since(search.stamp.seen(), now) >= UNSURE_TIME || field!(slot.flow.name).get() == 0 {
+        return false;
+    }
+    let (key, flow) = copy(search, slot);
+    choice::is_outdated(key, flow)
+}
+
+/// Copies a slot into the search. If a program writes the slot meanwhile, the search cannot lock it.
+#[inline(always)]
+fn copy<'a>(search: &'a mut Found, slot: &Shared<FlowSlot>) -> (&'a FlowKey, &'a Flow) {
+    field!(slot.key).copy_to(&mut search.key);
+    field!(slot.flow).copy_to(&mut search.flow);
+    // Otherwise the compiler keeps the words on the stack.
+    atomic::barrier();
+    (&search.key, &search.flow)
+}
+
+#[inline(always)]
+fn choose_way(bucket: &Shared<FlowBucket>, preferred: u32, epoch: u8) -> Option<u32> {
+    let age = |way: usize| u64::from(epoch.wrapping_sub(field!(bucket.epochs).at(way).get()));
+    if field!(bucket.tags).at(preferred as usize).get() == 0 || age(preferred as usize) >= PREFERRED_AGE {
         return Some(preferred);
     }
     let unused = arrays::ways_with(bucket, 0);
@@ -129,7 +152,7 @@ pub fn larger(one: u64, other: u64) -> u64 {
 #[inline(always)]
 pub fn keep_young(found: &Found) {
     if let (Some(bucket), Some(table)) = (arrays::bucket(found.slot / WAYS), arrays::table()) {
-        bucket.epochs[(found.slot % WAYS) as usize] = table.epoch();
+        field!(bucket.epochs).at(found.slot as usize).set(table.epoch());
     }
 }
 
@@ -156,7 +179,7 @@ pub extern "C" fn take_any(
     let Some(slot) = search.visit(table.bucket(search.hash, search.probe) * WAYS + n % WAYS) else {
         return false;
     };
-    if lookup::is_live(&slot.key, search.stamp, flow.seen) && has_user(slot) {
+    if lookup::is_live(&slot.class(), search.stamp, flow.seen) && has_user(slot) {
         // The barriers keep the compiler from holding one step's data on the stack for the next.
         atomic::barrier();
         compare_with_victim(key, flow, search, slot, is_proven);
@@ -166,16 +189,22 @@ pub extern "C" fn take_any(
     }
     atomic::barrier();
     let is_good_enough = n == FIRST_SLOTS - 1
-        && (order(Kind::Cheap, LONG_IDLE)..order(Kind::Surplus, 0)).contains(&search.victim.order);
+        && (order(Kind::Dormant, LONG_IDLE)..order(Kind::Spent, 0)).contains(&search.victim.order);
     (is_good_enough || n == SLOTS - 1 && search.victim.order != 0) && take_victim(search)
 }
 
 /// Makes the flow that the search has reached its victim, if that is the best one so far.
 #[inline(always)]
-fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, slot: &FlowSlot, is_proven: bool) {
+fn compare_with_victim(
+    key: &FlowKey,
+    flow: &Flow,
+    search: &mut Found,
+    slot: &Shared<FlowSlot>,
+    is_proven: bool,
+) {
     let least = larger(search.victim.order, lowest_order(flow, is_proven));
     let idle = since(search.stamp.seen(), flow.seen);
-    let mut kind = kind(&slot.key, search.stamp, idle);
+    let mut kind = kind(&slot.class(), search.stamp, idle);
     if kind == Kind::Recent {
         if is_latest(search) {
             return;
@@ -184,15 +213,19 @@ fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, slot: &Fl
         if search.victim.recent > FEW_RECENT {
             kind = Kind::Surplus;
         }
-    } else if (kind as u8) < Kind::Cheap as u8
-        && order(Kind::Cheap, idle) > least
-        && choice::is_cheap_to_lose(&slot.key, &slot.flow)
+    } else if let cheap = cheap_kind(idle)
+        && (kind as u8) < cheap as u8
+        && order(cheap, idle) > least
+        && field!(slot.flow.backend).get() != 0
+        && let (key, flow) = copy(search, slot)
+        && choice::is_cheap_to_lose(key, flow)
     {
-        kind = Kind::Cheap;
+        kind = cheap;
     }
     let order = order(kind, idle);
     // The flows of clients outside have two shares, and a cheap one in either goes before a connection.
-    let has_owner = state::is_living(search.stamp.state()) && (kind != Kind::Cheap || flow.endpoint != 0);
+    let has_owner = state::is_living(search.stamp.state())
+        && (!matches!(kind, Kind::Cheap | Kind::Dormant) || flow.endpoint != 0);
     if order <= least || has_owner && !may_evict(share::of_flow(key, flow.endpoint), user_of(slot), order) {
         return;
     }
@@ -209,7 +242,7 @@ const fn lowest_order(flow: &Flow, is_proven: bool) -> u64 {
         _ if flow.endpoint != 0 => 0,
         true if is_proven => 0,
         true => order(Kind::Recent, 0) - 1,
-        false => order(Kind::Cheap, LONG_IDLE),
+        false => order(Kind::Surplus, 0) - 1,
     }
 }
 
@@ -229,12 +262,14 @@ fn take_victim(search: &mut Found) -> bool {
     }
     note_latest(search);
     let kind = search.victim.order >> KIND_SHIFT;
-    if kind == Kind::Cheap as u64 || search.stamp.state() == state::DOUBTED {
+    if kind == Kind::Cheap as u64 || kind == Kind::Dormant as u64 || search.stamp.state() == state::DOUBTED {
         notes::raise(Count::FlowsReclaimed);
+    } else if kind == Kind::Quiet as u64 || kind == Kind::Exchange as u64 {
+        notes::raise(Count::FlowsPaused);
     } else if (kind == Kind::Abandoned as u64 || is_in_use(search.victim.order))
         && let Some(share) = arrays::share(user_of(slot))
     {
-        atomic::add(&mut share.evicted, 1);
+        field!(share.evicted).add(1);
     }
     true
 }
@@ -270,8 +305,14 @@ const fn kind(key: &FlowKey, stamp: Stamp, idle: u64) -> Kind {
         (_, state::ESTABLISHED) if idle < QUIET_TIME => Kind::Stream,
         (_, state::ESTABLISHED) => Kind::Quiet,
         _ if idle < ANSWER_TIME => Kind::Recent,
+        (_, state::EXCHANGE) => Kind::Exchange,
         _ => Kind::Spent,
     }
+}
+
+#[inline(always)]
+const fn cheap_kind(idle: u64) -> Kind {
+    if idle < QUIET_TIME { Kind::Cheap } else { Kind::Dormant }
 }
 
 /// Whether a living TCP connection goes before the open ones.
@@ -288,8 +329,8 @@ const fn is_in_use(order: u64) -> bool {
 
 /// False if the flow's endpoint is gone.
 #[inline(always)]
-fn has_user(slot: &FlowSlot) -> bool {
-    let endpoint = slot.flow.endpoint;
+fn has_user(slot: &Shared<FlowSlot>) -> bool {
+    let endpoint = field!(slot.flow.endpoint).get();
     endpoint == 0 || maps::endpoint(endpoint).is_some()
 }
 
@@ -303,28 +344,30 @@ fn may_evict(user: u32, owner: u32, order: u64) -> bool {
 /// Whether the endpoint behind a host device may have flows.
 #[inline(always)]
 pub fn has_flows(ifindex: u32) -> bool {
-    arrays::share(share::of_endpoint(ifindex)).is_some_and(|share| share.slots != 0)
+    arrays::share(share::of_endpoint(ifindex)).is_some_and(|share| field!(share.slots).get() != 0)
 }
 
 #[inline(always)]
-const fn user_of(slot: &FlowSlot) -> u32 {
-    share::of_flow(&slot.key, slot.flow.endpoint)
+fn user_of(slot: &Shared<FlowSlot>) -> u32 {
+    share::of_flow(&slot.class(), field!(slot.flow.endpoint).get())
 }
 
 /// Whether a user has all slots of its share, or more.
 #[inline(always)]
 fn has_share(user: u32) -> bool {
-    let Some(slots) = arrays::share(user).map(|share| share.slots) else { return false };
+    let Some(slots) = arrays::share(user).map(|share| field!(share.slots).get()) else { return false };
     let Some(table) = arrays::table() else { return false };
-    let size = u64::from(table.size);
-    let allowed = if user < share::ENDPOINTS { size / 4 } else { size / 2 / table.endpoints.max(1) };
+    let size = u64::from(field!(table.size).get());
+    let allowed =
+        if user < share::ENDPOINTS { size / 4 } else { size / 2 / field!(table.endpoints).get().max(1) };
     slots >= allowed
 }
 
 /// Counts that a new flow takes the slot, which the caller has locked.
 #[inline(always)]
-pub fn change_user(slot: &FlowSlot, key: &FlowKey, flow: &Flow) {
-    let (is_used, former, user) = (slot.key.scope != 0, user_of(slot), share::of_flow(key, flow.endpoint));
+pub fn change_user(slot: &Shared<FlowSlot>, key: &FlowKey, flow: &Flow) {
+    let (is_used, former, user) =
+        (field!(slot.key.scope).get() != 0, user_of(slot), share::of_flow(key, flow.endpoint));
     if is_used && former == user {
         return;
     }
@@ -337,12 +380,12 @@ pub fn change_user(slot: &FlowSlot, key: &FlowKey, flow: &Flow) {
 #[inline(always)]
 fn count_slots(user: u32, change: i64) {
     let Some(share) = arrays::share(user) else { return };
-    let before = atomic::add(&mut share.slots, change);
+    let before = field!(share.slots).add(change);
     if user >= share::ENDPOINTS
         && (before == 0 || before.wrapping_add_signed(change) == 0)
         && let Some(table) = arrays::table()
     {
-        atomic::add(&mut table.endpoints, change);
+        field!(table.endpoints).add(change);
         // The result of `has_flows` changes.
         cache_state::void_all();
     }

@@ -13,10 +13,11 @@ use super::trail::Trail;
 use super::{arrays, waiting_room};
 use crate::clock::{SECOND, since};
 use crate::scratch::{FIRST_SEARCH, Part, SECOND_SEARCH, THIRD_SEARCH};
+use crate::shared::{Shared, field};
 use crate::{atomic, maps};
 
 /// The steps of a lookup: one for each bucket and each entry with the same tag. The rest wait for a program that writes the entry.
-const MAX_STEPS: u32 = 40;
+const MAX_STEPS: u32 = 32;
 /// How often a change is tried while other CPUs change the same flow.
 pub const MAX_ATTEMPTS: u32 = 4;
 
@@ -37,7 +38,7 @@ pub struct Found {
     pub(super) probe: u32,
     pub(super) slot: u32,
     /// The lookups for the present packet. Only the search of [`find`] notes any.
-    trail: Trail,
+    pub trail: Trail,
     /// The best slot so far, if a new flow must evict another.
     pub(super) victim: Victim,
     /// The last four slots that this CPU has taken in a full table, by their lowest 16 bits.
@@ -92,9 +93,8 @@ pub fn second_search() -> Option<&'static mut Found> {
 pub fn reread(index: u32, version: u32) -> Option<&'static mut Found> {
     let found = of_this_cpu(THIRD_SEARCH)?;
     let slot = found.visit_any(index)?;
-    // SAFETY: as in `Found::copy`.
-    unsafe { core::ptr::copy_nonoverlapping(&raw const slot.key, &raw mut found.key, 1) };
-    (found.hash, found.expected) = (slot.hash, *arrays::expected(slot));
+    field!(slot.key).copy_to(&mut found.key);
+    (found.hash, found.expected) = (field!(slot.hash).get(), slot.expected().get());
     (found.copy(slot) && found.stamp.has_flow() && found.stamp.is_unchanged_in(Stamp(version.into())))
         .then_some(found)
 }
@@ -141,32 +141,31 @@ pub fn delete(key: &FlowKey) {
 impl Found {
     /// Moves the search to a slot. What is read of it holds only if its stamp stays the same.
     #[inline(always)]
-    pub(super) fn visit(&mut self, index: u32) -> Option<&'static mut FlowSlot> {
+    pub(super) fn visit(&mut self, index: u32) -> Option<&'static Shared<FlowSlot>> {
         self.slot = index;
         arrays::slot(index).inspect(|slot| self.read_stamp(slot))
     }
 
     /// The same for an index that may be a place in the waiting room.
     #[inline(always)]
-    pub(super) fn visit_any(&mut self, index: u32) -> Option<&'static mut FlowSlot> {
+    pub(super) fn visit_any(&mut self, index: u32) -> Option<&'static Shared<FlowSlot>> {
         self.slot = index;
         arrays::slot_or_place(index).inspect(|slot| self.read_stamp(slot))
     }
 
     #[inline(always)]
-    fn read_stamp(&mut self, slot: &FlowSlot) {
-        self.stamp = Stamp(atomic::load(&slot.stamp.0));
+    fn read_stamp(&mut self, slot: &Shared<FlowSlot>) {
+        self.stamp = slot.stamp();
         atomic::fence();
     }
 
     /// Copies the flow of the visited slot. False if a program has written the slot meanwhile.
     #[inline(always)]
-    fn copy(&mut self, slot: &FlowSlot) -> bool {
-        // SAFETY: both are valid, and in different maps. An assignment would copy through the stack.
-        unsafe { core::ptr::copy_nonoverlapping(&raw const slot.flow, &raw mut self.flow, 1) };
+    fn copy(&mut self, slot: &Shared<FlowSlot>) -> bool {
+        field!(slot.flow).copy_to(&mut self.flow);
         atomic::fence();
         self.stamp.apply(&mut self.flow);
-        self.stamp.is_unchanged_in(Stamp(atomic::load(&slot.stamp.0)))
+        self.stamp.is_unchanged_in(slot.stamp())
     }
 
     #[inline(always)]
@@ -178,7 +177,7 @@ impl Found {
     #[inline(always)]
     pub fn expected(&self, of_server: bool) -> u32 {
         let Some(Expected([client, server])) =
-            arrays::slot_or_place(self.slot).map(|slot| *arrays::expected(slot))
+            arrays::slot_or_place(self.slot).map(|slot| slot.expected().get())
         else {
             return Expected::NOTHING;
         };
@@ -188,24 +187,19 @@ impl Found {
     /// Changes that number. If another flow has just taken the slot, its next packet corrects it.
     #[inline(always)]
     pub fn expect(&self, of_server: bool, sequence: u32) {
-        let Some(Expected([client, server])) = arrays::slot_or_place(self.slot).map(arrays::expected) else {
-            return;
-        };
-        // Each write takes the cache line from the CPU of the other direction.
-        if of_server && *server != sequence {
-            *server = sequence;
-            // Otherwise the compiler computes the place from the flag, whose range the verifier does not know.
-            atomic::barrier();
-        } else if !of_server && *client != sequence {
-            *client = sequence;
+        if let Some(slot) = arrays::slot_or_place(self.slot) {
+            slot.expect(of_server, sequence);
         }
     }
 
     /// Whether the backend sees another port than the client's, if this is a flow of replies.
     #[inline(always)]
     pub fn has_changed_port(&self) -> bool {
-        let is_by_snat = |key: &FlowKey| key.scope == scope::SNAT_REPLY && key.destination_port != self.port;
-        self.client_port != 0 || arrays::slot_or_place(self.slot).is_some_and(|slot| is_by_snat(&slot.key))
+        let is_by_snat = |slot: &Shared<FlowSlot>| {
+            field!(slot.key.scope).get() == scope::SNAT_REPLY
+                && field!(slot.key.destination_port).get() != self.port
+        };
+        self.client_port != 0 || arrays::slot_or_place(self.slot).is_some_and(is_by_snat)
     }
 
     #[inline(always)]
@@ -216,10 +210,8 @@ impl Found {
 
     /// Locks the slot for writing. False if its stamp has changed, or another program writes it.
     #[inline(always)]
-    pub(super) fn lock(&self, slot: &mut FlowSlot) -> bool {
-        let Stamp(expected) = self.stamp;
-        !self.stamp.is_busy()
-            && atomic::compare_exchange(&mut slot.stamp.0, expected, self.stamp.next().0) == expected
+    pub(super) fn lock(&self, slot: &Shared<FlowSlot>) -> bool {
+        !self.stamp.is_busy() && slot.replace_stamp(self.stamp, self.stamp.next()) == self.stamp
     }
 
     /// Writes the copy's time, state and held resets to the table. Other fields change only by [`super::put`].
@@ -242,7 +234,7 @@ impl Found {
             if stamp == self.stamp {
                 break;
             }
-            let present = Stamp(atomic::compare_exchange(&mut slot.stamp.0, self.stamp.0, stamp.0));
+            let present = slot.replace_stamp(self.stamp, stamp);
             if present == self.stamp {
                 self.stamp = stamp;
                 return true;
@@ -259,7 +251,7 @@ impl Found {
     /// The flow's [scope](FlowKey::scope), if it still has its slot.
     #[inline(always)]
     pub fn scope(&self) -> u8 {
-        arrays::slot_or_place(self.slot).map_or(0, |slot| slot.key.scope)
+        arrays::slot_or_place(self.slot).map_or(0, |slot| field!(slot.key.scope).get())
     }
 
     #[inline(always)]
@@ -285,15 +277,14 @@ pub fn is_live(key: &FlowKey, stamp: Stamp, now: u64) -> bool {
     stamp.has_flow() && (idle < SECOND || idle < idle_timeout(key, stamp))
 }
 
-/// How long a flow in this state lives without a packet. An ingress node may not know whether the server has closed, too, or has
-/// accepted a reset. So its flow names the backend until a new flow needs the slot.
+/// How long a flow in this state lives without a packet.
 #[inline(always)]
 fn idle_timeout(key: &FlowKey, stamp: Stamp) -> u64 {
     let field = match (key.protocol, stamp.plain_state()) {
         (ip::protocol::TCP, state::SYN) => offset_of!(Idle, syn),
         (ip::protocol::TCP, state::ESTABLISHED | state::DOUBTED) => offset_of!(Idle, established),
         (ip::protocol::TCP, state::FIN | state::RST)
-            if stamp.state() == state::SERVER_CLOSED || key.scope == scope::INGRESS =>
+            if stamp.state() == state::SERVER_CLOSED || stamp.lingers(key.scope) =>
         {
             offset_of!(Idle, established)
         }
@@ -313,12 +304,12 @@ pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetche
     let (Some(key), Some(found)) = (unsafe { (key.as_ref(), found.as_mut()) }) else { return UNDECIDED };
     let Some(table) = arrays::table() else { return UNDECIDED };
     (found.hash, found.probe, found.others) = (table.hash(key), 0, 0);
-    found.trail.note_search(found.hash);
+    found.trail.note_search(key, found.hash);
     if prefetches
         && let Some(slot) = arrays::slot(table.bucket(found.hash, 0) * WAYS + preferred_way(found.hash))
     {
-        atomic::load(&slot.hash);
-        atomic::load(&slot.flow.seen);
+        field!(slot.hash).get();
+        field!(slot.flow.seen).get();
     }
     for _ in 0..MAX_STEPS {
         // Otherwise the compiler keeps the key's words on the stack.
@@ -343,7 +334,7 @@ fn look_in_waiting_room(key: &FlowKey, found: &mut Found) -> u32 {
     let Some(slot) = waiting_room::find(found.hash).and_then(|place| found.visit_any(place)) else {
         return MISSING;
     };
-    if !found.stamp.has_flow() || !slot.key.equals_by_words(key) {
+    if !found.stamp.has_flow() || !field!(slot.key).equals(key) {
         return MISSING;
     }
     found.trail.abandon();
@@ -352,18 +343,18 @@ fn look_in_waiting_room(key: &FlowKey, found: &mut Found) -> u32 {
 
 /// Reads the next entry that may have the key, or moves on to the next probe.
 #[inline(always)]
-fn step(table: &FlowTable, key: &FlowKey, found: &mut Found) -> u32 {
+fn step(table: &Shared<FlowTable>, key: &FlowKey, found: &mut Found) -> u32 {
     let index = table.bucket(found.hash, found.probe);
     let Some(bucket) = arrays::bucket(index) else { return MISSING };
     let ways = arrays::ways_with(bucket, tag(found.hash)) & !found.others;
     if ways == 0 {
         (found.probe, found.others) = (found.probe + 1, 0);
-        return if bucket.overflow == 0 || found.probe == PROBES { MISSING } else { UNDECIDED };
+        return if field!(bucket.overflow).get() == 0 || found.probe == PROBES { MISSING } else { UNDECIDED };
     }
     let (way, bit) = arrays::first(ways);
     found.others |= bit;
     let Some(slot) = found.visit(index * WAYS + way) else { return MISSING };
-    if !slot.key.equals_by_words(key) {
+    if !field!(slot.key).equals(key) {
         return UNDECIDED;
     }
     if !found.copy(slot) {
@@ -382,7 +373,7 @@ extern "C" fn change_stamp(found: *mut Found, stamp: u64) -> bool {
     let Some(slot) = arrays::slot_or_place(found.slot) else { return false };
     let (stamp, mut expected) = (Stamp(stamp), found.stamp);
     for _ in 0..MAX_ATTEMPTS {
-        let present = Stamp(atomic::compare_exchange(&mut slot.stamp.0, expected.0, stamp.0));
+        let present = slot.replace_stamp(expected, stamp);
         if present == expected {
             found.stamp = stamp;
             return true;

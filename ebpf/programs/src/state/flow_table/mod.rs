@@ -10,6 +10,7 @@
 //! | `waiting_room` | keeps new flows for which a full table has no slot |
 //! | `tasks` | notes what must be done for a flow at the program's end |
 //! | `trail` | notes the lookups on which a cached decision depends |
+//! | `renewal` | keeps the flows of a cached decision from expiring |
 //! | `arrays` | owns the maps |
 //!
 //! Lookups take no lock. The functions that the verifier would otherwise follow for each call are [global](crate::packet::global).
@@ -19,6 +20,7 @@ mod eviction;
 pub mod glance;
 mod lookup;
 mod partner;
+mod renewal;
 mod store;
 pub mod tasks;
 mod trail;
@@ -27,5 +29,6 @@ mod waiting_room;
 pub use eviction::{LONG_IDLE, has_flows, is_half_closed, keep_young, larger};
 pub use lookup::{Found, abandon_trail, delete, draft, find, find_expecting, keep, reread, trail};
 pub use partner::tell_partners;
+pub use renewal::renew_flow;
 pub use store::{admit_flow, carry, claim, has_moved_ports, put};
 pub use trail::are_unchanged;

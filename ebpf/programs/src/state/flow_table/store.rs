@@ -9,9 +9,9 @@ use overlay_abi::notes::Count;
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 
 use super::lookup::{self, Found, MAX_ATTEMPTS, MISSING, PRESENT};
-use super::{arrays, eviction, tasks, waiting_room};
-use crate::atomic;
+use super::{arrays, eviction, tasks, trail, waiting_room};
 use crate::clock::since;
+use crate::shared::{Shared, field};
 use crate::state::{cache_state, choice, notes};
 
 /// How often a program looks at a lock before it gives up, which takes about 0.2 ms. The holder's virtual CPU may be paused.
@@ -38,7 +38,7 @@ pub fn claim(key: &FlowKey, flow: &Flow) -> bool {
 /// Whether any connection of an endpoint has got another source port since the table was made.
 #[inline(always)]
 pub fn has_moved_ports() -> bool {
-    arrays::table().is_some_and(|table| table.padding != 0)
+    arrays::table().is_some_and(|table| field!(table.padding).get() != 0)
 }
 
 /// The steps are functions of their own, because the stack has no room for all of their data at once.
@@ -55,7 +55,7 @@ extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow, overwrites: boo
         return false;
     };
     let is_stored = take_slot(key, flow, search, overwrites) && write_slot(key, flow, search);
-    atomic::release(home, 0);
+    home.release(0);
     if is_stored && search.is_waiting() {
         tasks::add_task(search, tasks::NEW);
     }
@@ -85,15 +85,15 @@ pub extern "C" fn admit_flow(waiting: *mut Found, is_proven: bool) -> bool {
     if is_moved {
         waiting.delete();
     }
-    atomic::release(home, 0);
+    home.release(0);
     is_moved
 }
 
 /// Takes the lock of a bucket, and returns it.
 #[inline(always)]
-fn lock(mut index: u32) -> Option<&'static mut u64> {
-    let lock = &mut arrays::bucket(index)?.lock;
-    if atomic::compare_exchange(lock, 0, 1) == 0 {
+fn lock(mut index: u32) -> Option<&'static Shared<u64>> {
+    let lock = arrays::bucket(index).map(|bucket| field!(bucket.lock))?;
+    if lock.compare_exchange(0, 1) == 0 {
         return Some(lock);
     }
     // SAFETY: `try_lock` gets a pointer to `index`, which outlives the loop.
@@ -105,10 +105,7 @@ fn lock(mut index: u32) -> Option<&'static mut u64> {
 unsafe extern "C" fn try_lock(n: u32, index: *const u32) -> i64 {
     // SAFETY: `lock` passes a valid pointer.
     let Some(bucket) = arrays::bucket(unsafe { *index }) else { return 0 };
-    if n < MAX_SPINS
-        && atomic::load(&bucket.lock) == 0
-        && atomic::compare_exchange(&mut bucket.lock, 0, 1) == 0
-    {
+    if n < MAX_SPINS && field!(bucket.lock).get() == 0 && field!(bucket.lock).compare_exchange(0, 1) == 0 {
         return 1;
     }
     0
@@ -125,7 +122,7 @@ fn take_slot(key: &FlowKey, flow: &Flow, search: &mut Found, overwrites: bool) -
             PRESENT => {
                 let Some(slot) = arrays::slot_or_place(search.slot) else { break };
                 if flow.state != state::SYN && lookup::is_live(key, search.stamp, flow.seen) {
-                    search.expected = *arrays::expected(slot);
+                    search.expected = slot.expected().get();
                 }
                 if search.lock(slot) {
                     return true;
@@ -140,7 +137,7 @@ fn take_slot(key: &FlowKey, flow: &Flow, search: &mut Found, overwrites: bool) -
 /// A table that is being handed over admits no new flows.
 #[inline(always)]
 fn admits() -> bool {
-    arrays::table().is_some_and(|table| table.admits != 0)
+    arrays::table().is_some_and(|table| field!(table.admits).get() != 0)
 }
 
 /// Locks a slot that nobody needs, or else a place in the waiting room.
@@ -166,7 +163,7 @@ extern "C" fn take_place(search: *mut Found, now: u64) -> bool {
     if search.stamp.has_flow()
         && !state::has_ended(search.stamp.state())
         && since(search.stamp.seen(), now) < eviction::ANSWER_TIME
-        && !choice::only_names_backend(&slot.key, &slot.flow)
+        && !choice::only_names_backend(&slot.class(), field!(slot.flow.port).get())
     {
         notes::raise(Count::FlowsDisplaced);
     }
@@ -186,14 +183,15 @@ extern "C" fn write_slot(key: *const FlowKey, flow: *const Flow, search: *mut Fo
     if !search.is_waiting() {
         eviction::change_user(slot, key, flow);
     }
-    // SAFETY: all are valid, and no caller passes a part of the table. An assignment would copy through the stack.
-    unsafe {
-        core::ptr::copy_nonoverlapping(key, &raw mut slot.key, 1);
-        core::ptr::copy_nonoverlapping(flow, &raw mut slot.flow, 1);
-    }
+    field!(slot.key).copy_from(key);
+    field!(slot.flow).copy_from(flow);
+    search.stamp = search.stamp.next().next().with(flow);
     let Some(table) = arrays::table() else { return false };
-    if slot.key.scope == scope::SAME_PORT && slot.flow.endpoint != 0 && table.padding == 0 {
-        table.padding = 1;
+    if field!(slot.key.scope).get() == scope::SAME_PORT
+        && field!(slot.flow.endpoint).get() != 0
+        && field!(table.padding).get() == 0
+    {
+        field!(table.padding).set(1);
         // Until now, direct packets were spared the lookup of such flows.
         cache_state::void_all();
     }
@@ -202,33 +200,36 @@ extern "C" fn write_slot(key: *const FlowKey, flow: *const Flow, search: *mut Fo
     } else {
         enter_in_buckets(table, slot, search);
     }
-    search.stamp = search.stamp.next().next().with(&slot.flow);
-    (slot.hash, *arrays::expected(slot)) = (search.hash, search.expected);
-    atomic::release(&mut slot.stamp.0, search.stamp.0);
-    cache_state::raise(cache_state::stores_of(search.hash));
+    field!(slot.hash).set(search.hash);
+    slot.expected().set(search.expected);
+    let may_be_missed = trail::may_be_missing(field!(slot.key.scope).get());
+    field!(slot.stamp.0).release(search.stamp.0);
+    if may_be_missed {
+        cache_state::raise(cache_state::stores_of(search.hash));
+    }
     true
 }
 
 /// Lets lookups reach the search's slot in place of the flow that it had.
 #[inline(always)]
-fn enter_in_buckets(table: &mut FlowTable, slot: &mut FlowSlot, search: &Found) {
+fn enter_in_buckets(table: &Shared<FlowTable>, slot: &Shared<FlowSlot>, search: &Found) {
     // If the key stays the same, lookups must reach it all the time.
     count_overflow(table, search.hash, search.probe, 1);
-    count_overflow(table, slot.hash, slot.probe, -1);
-    slot.probe = search.probe;
+    count_overflow(table, field!(slot.hash).get(), field!(slot.probe).get(), -1);
+    field!(slot.probe).set(search.probe);
     if let Some(bucket) = arrays::bucket(search.slot / WAYS) {
-        let way = (search.slot % WAYS) as usize;
-        (bucket.tags[way], bucket.epochs[way]) = (tag(search.hash), table.epoch());
+        field!(bucket.tags).at(search.slot as usize).set(tag(search.hash));
+        field!(bucket.epochs).at(search.slot as usize).set(table.epoch());
     }
-    atomic::add(&mut table.stored, 1);
+    field!(table.stored).add(1);
 }
 
 /// Changes the overflow of the buckets that a flow has passed before its probe.
 #[inline(always)]
-fn count_overflow(table: &FlowTable, hash: u64, probe: u32, change: i64) {
+fn count_overflow(table: &Shared<FlowTable>, hash: u64, probe: u32, change: i64) {
     for passed in 0..probe % PROBES {
         if let Some(bucket) = arrays::bucket(table.bucket(hash, passed)) {
-            atomic::add(&mut bucket.overflow, change);
+            field!(bucket.overflow).add(change);
         }
     }
 }

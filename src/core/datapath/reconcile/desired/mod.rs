@@ -90,7 +90,8 @@ pub fn hooks(
         .flat_map(|vxlan| [Program::TcOverlay, Program::TcHost].map(|program| (program, vxlan.name.clone())));
     let gateway = observed.gateway.iter().map(|gateway| (Program::TcGateway, gateway.name.clone()));
     let underlay = host.underlay.into_iter().flat_map(|underlay| {
-        let xdp = [Program::XdpEntry, Program::XdpUnderlay].map(|program| (program, underlay.device.clone()));
+        let xdp = [Program::XdpEntry, Program::XdpUnderlay]
+            .map(|program| (program, underlay.xdp_device().0.to_owned()));
         let xdp = xdp.into_iter().filter(|_| mesh.is_xdp());
         let card = (!underlay.is_vpn()).then_some(&underlay.device);
         let devices = underlay.others.iter().map(|uplink| &uplink.device).chain(card);

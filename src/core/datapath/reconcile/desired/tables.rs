@@ -305,6 +305,7 @@ fn node(host: &Host<'_>, ifindexes: &BTreeMap<String, u32>) -> Option<NodeEntry>
         data_port: host.config.data_port,
         mark: host.mark,
         xdp_tx: underlay.takes_xdp_tx(),
+        xdp_vlan: underlay.vlan.as_ref().map(|vlan| vlan.id),
         ipsec: underlay.ipsec && underlay.tunnel < TunnelStage::Sending,
         idle: host.config.idle,
         tunnel: (underlay.tunnel != TunnelStage::Off).then(|| TunnelEntry {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 
 use overlay_api::model::{MacAddr, TunnelStage, Vni};
 
@@ -85,6 +85,8 @@ pub struct NodeEntry {
     /// Whether XDP sends packets with `XDP_TX`. Every physical device can do that, but a veth device only if its peer
     /// is prepared for it.
     pub xdp_tx: bool,
+    /// The id of the underlay's VLAN. XDP then runs on the NIC below, and serves only the frames with this tag.
+    pub xdp_vlan: Option<NonZeroU16>,
     /// Whether an IPsec policy applies to packets to peers. Then the kernel's VXLAN device sends and receives them all.
     pub ipsec: bool,
     /// The idle timeouts of flows.

@@ -29,6 +29,8 @@ fn underlay(mtu: u16) -> Underlay {
         driver,
         bond: None,
         has_vlans: false,
+        vlan: None,
+        has_multi_buffer_xdp: false,
         vtep,
         advertised: vtep,
         mtu,
