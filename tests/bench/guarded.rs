@@ -21,8 +21,7 @@ const MEASUREMENTS: [Measurement; 3] = [
     CONNECTIONS.with_goals(&[(GUARDED, ToBeside(1.0)), (TWO_NETWORKS, ToBeside(1.0))]),
 ];
 
-/// So many connections get nothing from a cache, and pay for it. Every version has routing rules on the second path, so
-/// that path shows the price alone.
+/// Every version has routing rules on the second path, so that path compares the programs alone.
 const BUSY: Figure = Figure {
     name: "UDP round trip among 10,000 busy connections",
     unit: "us",

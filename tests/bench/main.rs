@@ -11,6 +11,7 @@ mod beside;
 mod big_tcp;
 mod chart;
 mod compare;
+mod connections;
 mod crowd;
 mod docker;
 mod endpoints;
@@ -48,6 +49,7 @@ type Part = fn(&Effort, &str) -> Result<()>;
 const PARTS: &[(&str, Part)] = &[
     ("endpoints", endpoints::print),
     ("guarded", guarded::print),
+    ("connections", connections::print),
     ("tunnel", tunnel::print),
     ("docker", docker::print),
     ("host", |effort, _| host::print(effort)),

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::io::{IoSlice, IoSliceMut, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd as _};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Barrier, OnceLock};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
@@ -229,6 +229,50 @@ impl BusyConnections {
     }
 }
 
+/// Open TCP connections, of which a random one carries each request. One thread serves both ends.
+pub(crate) struct Pool(Vec<[TcpStream; 2]>);
+
+impl Pool {
+    /// The requests that each connection has carried before any is timed.
+    const FIRST_REQUESTS: usize = 8;
+
+    pub(crate) fn open(ends: &ClientServer, connections: usize) -> Result<Self> {
+        let listener = listen_on_server(ends)?;
+        let target = ends.target(listener.local_addr()?);
+        let open = |_| {
+            let streams = [without_delay(connect(target)?)?, accept(&listener)?];
+            (0..Self::FIRST_REQUESTS).try_for_each(|_| Self::exchange(&streams))?;
+            Ok(streams)
+        };
+        ends.client.run(|| (0..connections).map(open).collect()).map(Self)
+    }
+
+    /// Returns the time of a request and its response in microseconds. So many cores work at once, each with its part of the connections.
+    pub(crate) fn round_trip(&self, cores: usize) -> Result<f64> {
+        let start = Barrier::new(cores);
+        let on_core = |core, part: &[[TcpStream; 2]]| {
+            let mut turns: Vec<_> =
+                (0..ROUND_TRIPS).map(|_| &part[rand::random_range(..part.len())]).collect();
+            let pinned = pin_to_core(core);
+            start.wait();
+            pinned.and_then(|()| median_time(ROUND_TRIPS, || turns.pop().map_or(Ok(()), Self::exchange)))
+        };
+        std::thread::scope(|scope| {
+            let parts = self.0.chunks(self.0.len().div_ceil(cores)).enumerate();
+            let threads: Vec<_> =
+                parts.map(|(core, part)| scope.spawn(move || on_core(core, part))).collect();
+            Ok(threads.into_iter().map(join).sum::<Result<f64>>()? / cores as f64)
+        })
+    }
+
+    fn exchange(streams: &[TcpStream; 2]) -> Result<()> {
+        let ([mut client, server], mut buffer) = (streams.each_ref(), [0; SMALL]);
+        client.write_all(&buffer)?;
+        respond(server)?;
+        client.read_exact(&mut buffer).context("no response")
+    }
+}
+
 /// Runs a server whose sockets exist already, and a client in its namespace. Returns the client's result.
 fn converse(
     ends: &ClientServer,
@@ -322,13 +366,17 @@ fn unspecified_address(target: SocketAddr) -> SocketAddr {
     (unspecified, 0).into()
 }
 
-fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
+pub(crate) fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Pins this thread to the first core.
 pub(crate) fn pin_to_first_core() -> Result<()> {
+    pin_to_core(0)
+}
+
+fn pin_to_core(core: usize) -> Result<()> {
     let mut cores = CpuSet::new();
-    cores.set(0)?;
+    cores.set(core)?;
     Ok(sched_setaffinity(Pid::from_raw(0), &cores)?)
 }

@@ -112,11 +112,16 @@ fn received_counters(node: &Netns) -> Result<(u64, u64)> {
 /// Forms a cluster of the lab's two nodes, and attaches an endpoint on each.
 pub(crate) fn overlay(lab: &Lab) -> Result<NetworkPath> {
     lab.form_cluster()?;
+    lab.all_nodes()[0].ctl(&["network", "create", "bench"])?;
+    between_endpoints(lab, OVERLAY, "bench")
+}
+
+/// Attaches an endpoint to a network on each of the lab's two nodes.
+pub(crate) fn between_endpoints(lab: &Lab, name: &'static str, network: &str) -> Result<NetworkPath> {
     let nodes = lab.nodes::<2>();
-    nodes[0].ctl(&["network", "create", "bench"])?;
-    let ends = [lab.attach(nodes[0], "bench", "near", &[])?, lab.attach(nodes[1], "bench", "far", &[])?];
+    let ends = [lab.attach(nodes[0], network, "near", &[])?, lab.attach(nodes[1], network, "far", &[])?];
     let address = ends[1].ip4();
-    let path = NetworkPath::in_lab(OVERLAY, lab, ends.map(|end| end.netns), address);
+    let path = NetworkPath::in_lab(name, lab, ends.map(|end| end.netns), address);
     path.wait_until_open()?;
     Ok(path)
 }
@@ -136,10 +141,16 @@ impl<'a> GuardedNetwork<'a> {
     /// The lab must have a cluster.
     pub(crate) fn create(lab: &'a Lab) -> Result<Self> {
         let manager = &lab.all_nodes()[0];
-        manager.ctl(&["network", "create", Self::NAME, "--subnet", Self::SUBNET])?;
+        let network = Self::without_policy(lab)?;
         let selector = format!("network={}", Self::NAME);
         let rules = ["--for", &selector, "--in", Self::RULE, "--out", Self::RULE, "--wait"];
         manager.ctl(&[&["policy", "create", Self::NAME][..], &rules].concat())?;
+        Ok(network)
+    }
+
+    /// Creates only the network, for a comparison.
+    pub(crate) fn without_policy(lab: &'a Lab) -> Result<Self> {
+        lab.all_nodes()[0].ctl(&["network", "create", Self::NAME, "--subnet", Self::SUBNET])?;
         Ok(Self { lab, services: 0 })
     }
 

@@ -15,7 +15,7 @@ use crate::compare::Goal::ToFirstPath;
 use crate::compare::{self, CONNECTIONS, Figure, Label, Measurement, PACKETS, ROUND_TRIP, STREAM};
 use crate::paths::{self, NetworkPath, OVERLAY};
 use crate::report::progress;
-use crate::{Effort, beside};
+use crate::{Effort, beside, connections};
 
 const OVERLAY_SERVICE: &str = "Overlay, virtual address and policies";
 const OVERLAY_ENCRYPTED: &str = "Overlay, the same encrypted";
@@ -135,6 +135,7 @@ fn print_and_draw(paths: &[NetworkPath], notes: &[&str], effort: &Effort) -> Res
     compare::heading("between Docker containers");
     let results = MEASUREMENTS.iter().map(|measurement| measurement.compare(paths, effort));
     let mut results = results.collect::<Result<Vec<_>>>()?;
+    results.insert(1, connections::THOUSAND.compare(paths, effort)?);
     paths::limit_frames_to_wire_size(paths)?;
     results.push(ON_WIRE.compare(paths, effort)?);
     notes.iter().for_each(|note| println!("{note}"));
