@@ -1,5 +1,6 @@
 //! Finds the entry of the key in the draft.
 
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::cache::{CacheEntry, Decision, exit, word};
 use overlay_packet::{ethernet, ip};
@@ -17,6 +18,19 @@ use crate::{atomic, clock};
 /// have an entry.
 #[inline(always)]
 pub(super) fn decision(ctx: &TcContext, packet: &mut PacketContext, offset: usize) -> Option<()> {
+    find_decision(ctx.skb.skb, packet, offset).then_some(())
+}
+
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn find_decision(skb: *mut __sk_buff, packet: *mut PacketContext, offset: usize) -> bool {
+    // SAFETY: the caller passes a mutable reference. The verifier demands the check for null.
+    unsafe { packet.as_mut() }.and_then(|packet| search(&TcContext::new(skb), packet, offset)).is_some()
+}
+
+#[inline(always)]
+fn search(ctx: &TcContext, packet: &mut PacketContext, offset: usize) -> Option<()> {
     // A trace takes other ways than other packets, and a monitor must see the reasons.
     if cache_state::read(word::ENTRIES) == 0 || events::wanted() != 0 {
         return None;

@@ -124,11 +124,11 @@ fn close(frame: &impl Frame, is_sent: bool) {
         translate::restore_summary(&raw mut event.left, 1);
     }
     if event.kinds & kind::FLOW != 0 {
-        if !events::remember_flow(&event.arrived) {
+        if !events::remember_flow(&raw const event.arrived) {
             event.kinds &= !kind::FLOW;
         }
         // After NAT, the next program sees these addresses, and the replies have them.
-        events::remember_flow(&event.left);
+        events::remember_flow(&raw const event.left);
     }
     if event.kinds != 0 {
         events::report(event);

@@ -104,8 +104,13 @@ fn set_reason(reason: DropReason) {
 }
 
 /// Remembers the packet's flow, in both directions. Returns whether it is new.
+///
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-pub fn remember_flow(packet: &PacketSummary) -> bool {
+pub extern "C" fn remember_flow(packet: *const PacketSummary) -> bool {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let Some(packet) = (unsafe { packet.as_ref() }) else { return false };
     let source = hash_end(&packet.source, packet.source_port, packet.protocol);
     let destination = hash_end(&packet.destination, packet.destination_port, packet.protocol);
     // The sequence number tells a repeated SYN from the next connection between the same ports.
