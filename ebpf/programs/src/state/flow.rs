@@ -58,11 +58,26 @@ pub fn track_reply(found: &mut Found, transport: &Transport) {
 /// Updates a flow for a packet of either end.
 #[inline(always)]
 pub fn track_either(found: &mut Found, transport: &Transport, is_reply: bool) {
-    if is_ordinary(found, transport) && transport.flags & tcp::ACK != 0 {
-        found.expect(!is_reply, u32::from_be(transport.numbers[1]));
+    if is_ordinary(found, transport) {
+        track_ordinary(found, transport.now, transport.flags, transport.numbers[1], is_reply);
+    } else {
+        track_one_way(found, transport, is_reply);
+    }
+}
+
+/// Notes the time and the acknowledgment of an [ordinary](is_ordinary) packet. A [global](crate::packet::global) function.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn track_ordinary(found: *mut Found, now: u64, flags: u8, number: u32, is_reply: bool) -> bool {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let Some(found) = (unsafe { found.as_mut() }) else { return false };
+    if flags & tcp::ACK != 0 {
+        found.expect(!is_reply, u32::from_be(number));
     }
     found.trail.note_renewal(is_reply);
-    track_one_way(found, transport, is_reply);
+    found.flow.seen = now;
+    found.save();
+    true
 }
 
 /// Updates a flow that need not know what the packet acknowledges. An ICMP error changes nothing, since it does not show how the

@@ -17,7 +17,7 @@ use crate::shared::{Shared, field};
 use crate::{atomic, maps};
 
 /// The steps of a lookup: one for each bucket and each entry with the same tag. The rest wait for a program that writes the entry.
-const MAX_STEPS: u32 = 32;
+const MAX_STEPS: u32 = 24;
 /// How often a change is tried while other CPUs change the same flow.
 pub const MAX_ATTEMPTS: u32 = 4;
 
