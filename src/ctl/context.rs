@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::{env, fs, io, process};
 
 use overlay_api::model::NodeId;
+use overlay_core::config::SizeLimit;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, failure};
@@ -30,7 +31,7 @@ impl Contexts {
     pub(crate) fn load() -> Result<Self, Error> {
         use io::ErrorKind::{NotADirectory, NotFound};
         let Some(path) = path() else { return Ok(Self::default()) };
-        match fs::read_to_string(&path) {
+        match files::open(&path, SizeLimit::CONTEXTS).and_then(io::read_to_string) {
             Ok(text) => serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
                 let hint =
                     "delete the file, and run `overlayctl context create NAME USER@HOST` for each cluster";

@@ -15,6 +15,8 @@ pub struct SizeLimit {
 impl SizeLimit {
     /// The agent's configuration file.
     pub const SETTINGS: Self = Self { what: "a file of settings", bytes: 256 << 10 };
+    /// The clusters that `overlayctl` remembers. One of 1,000 nodes takes about 150 KiB.
+    pub const CONTEXTS: Self = Self { what: "the file of contexts", bytes: 16 << 20 };
     /// A backup. No client takes a longer response from an agent, so none is larger.
     pub const BACKUP: Self = Self { what: "a backup", bytes: 64 << 20 };
     /// A token has about 100 bytes.
@@ -100,6 +102,7 @@ mod tests {
         let manual = include_str!("../../../docs/reference/limits.md");
         for limit in [
             It::SETTINGS,
+            It::CONTEXTS,
             It::BACKUP,
             It::TOKEN,
             It::FILE_REQUEST,

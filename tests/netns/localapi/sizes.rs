@@ -18,6 +18,8 @@ fn no_program_reads_a_huge_or_wrong_file_whole() -> Result<()> {
     File::create(at("huge"))?.set_len(3 << 30)?;
     fs::write(at("one-line"), format!("\"\u{1b}[2J{}\"", "a".repeat(200_000)))?;
     fs::write(at("one-string"), format!("\"{}\"", "a".repeat(2_000_000)))?;
+    fs::create_dir_all(at("config/overlay"))?;
+    symlink(at("huge"), at("config/overlay/contexts.json"))?;
     symlink(binaries::overlayd()?, at("overlayd"))?;
     for name in ["overlayctl", "overlay-cni", "overlay"] {
         symlink(binaries::overlayctl()?, at(name))?;
@@ -35,11 +37,15 @@ fn no_program_reads_a_huge_or_wrong_file_whole() -> Result<()> {
         ("overlayctl apply -f huge", "2 MiB"),
         ("overlayctl apply -f one-string", "one-string"),
         ("overlayctl convert-stack /dev/zero", "2 MiB"),
+        ("overlayctl context ls", "16 MiB"),
         ("overlay-cni <huge", "1 MiB"),
         ("overlay create <one-string", "1 MiB"),
     ] {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("ulimit -d 60000; exec ./{line}")]).current_dir(&folder);
+        if line.contains("context") {
+            shell.env("XDG_CONFIG_HOME", at("config"));
+        }
         let output = shell.env("OVERLAY_SOCKET", "missing").env("OVERLAY_HOST", "").output()?;
         let said = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(
