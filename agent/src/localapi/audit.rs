@@ -30,11 +30,11 @@ const REDACTED: &str = "…";
 #[derive(Debug, Clone, Default)]
 pub(super) struct Caller {
     /// The user's name, or the user id if the name is unknown.
-    user: String,
+    pub(super) user: String,
     /// The process id, or 0 if the process is in another PID namespace that this process cannot see.
     pub(super) pid: i32,
     /// The process's command name, or an empty text if the process has ended.
-    command: String,
+    pub(super) command: String,
 }
 
 impl Connected<IncomingStream<'_, UnixListener>> for Caller {
@@ -102,7 +102,31 @@ impl Policy {
     }
 }
 
-/// Logs a request after it was answered.
+/// A request's line in the log. Dropping it writes the line, so a caller cannot avoid that by hanging up.
+struct Entry {
+    caller: Caller,
+    method: Method,
+    path: String,
+    is_read_only: bool,
+    body: String,
+    status: Option<StatusCode>,
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let Self { caller: Caller { user, pid, command }, method, path, body, .. } = &*self;
+        let status = self.status.map(|status| status.as_u16());
+        let message =
+            if status.is_some() { "handled a request" } else { "the caller left before the response" };
+        if self.is_read_only {
+            debug!(%user, pid, %command, %method, path, status, "{message}");
+        } else {
+            info!(%user, pid, %command, %method, path, %body, status, "{message}");
+        }
+    }
+}
+
+/// Logs a request after it was answered or abandoned.
 pub(super) async fn log(
     State(policy): State<Policy>,
     ConnectInfo(caller): ConnectInfo<Caller>,
@@ -114,26 +138,19 @@ pub(super) async fn log(
     let takes_file = policy.route(&method, declared).is_some_and(|route| route.takes_file);
     let limit = if takes_file { SizeLimit::FILE_REQUEST } else { SizeLimit::REQUEST };
     let is_read_only = policy.is_read_only(&method, declared);
-    let record = |body: &str, status: StatusCode| {
-        let (Caller { user, pid, command }, path, status) = (&caller, path.as_str(), status.as_u16());
-        if is_read_only {
-            debug!(%user, pid, %command, %method, path, status, "handled a request");
-        } else {
-            info!(%user, pid, %command, %method, path, %body, status, "handled a request");
-        }
-    };
+    let mut entry = Entry { caller, method, path, is_read_only, body: "unreadable".to_owned(), status: None };
     let (mut parts, body) = request.into_parts();
     let body = match read(body, limit).await {
         Ok(body) => body,
         Err(error) => {
-            record("unreadable", StatusCode::BAD_REQUEST);
+            entry.status = Some(StatusCode::BAD_REQUEST);
             return ErrorResponse(error).into_response();
         }
     };
-    let loggable = policy.loggable(&body);
+    entry.body = policy.loggable(&body);
     parts.extensions.insert(RawBody(body.clone()));
     let response = next.run(Request::from_parts(parts, Body::from(body))).await;
-    record(&loggable, response.status());
+    entry.status = Some(response.status());
     response
 }
 

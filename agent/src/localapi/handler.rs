@@ -7,7 +7,7 @@ use std::convert::Infallible;
 
 use axum::Router;
 use axum::body::{Body, Bytes};
-use axum::extract::{FromRequestParts, Path};
+use axum::extract::{ConnectInfo, FromRequestParts, Path};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -142,8 +142,9 @@ where
 impl FromRequestParts<Self> for Context {
     type Rejection = Infallible;
 
-    async fn from_request_parts(_: &mut Parts, context: &Self) -> Result<Self, Infallible> {
-        Ok(context.clone())
+    async fn from_request_parts(parts: &mut Parts, context: &Self) -> Result<Self, Infallible> {
+        let caller = parts.extensions.get().cloned().map(|ConnectInfo(caller)| caller);
+        Ok(Self { caller, ..context.clone() })
     }
 }
 

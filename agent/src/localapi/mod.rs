@@ -3,6 +3,7 @@
 
 mod addresses;
 mod audit;
+mod audited_log;
 mod cluster;
 mod consistency;
 mod containers;
@@ -63,6 +64,8 @@ pub(crate) struct Context {
     first_join: watch::Sender<Option<String>>,
     /// Whether the agent stops. Then a response that streams must end, because the agent waits for it.
     stopping: watch::Sender<bool>,
+    /// The process that has sent the request. The agent's own tasks have none.
+    caller: Option<audit::Caller>,
 }
 
 impl Context {
@@ -98,7 +101,11 @@ impl Context {
     }
 
     fn member(&self) -> Result<MemberHandle, ApiError> {
-        self.state().member.clone().ok_or_else(not_member)
+        let mut member = self.state().member.clone().ok_or_else(not_member)?;
+        if let Some(author) = self.caller.clone() {
+            member.log = Arc::new(audited_log::AuditedLog { log: member.log, author });
+        }
+        Ok(member)
     }
 }
 
@@ -177,6 +184,7 @@ impl LocalApi {
             entering: Arc::default(),
             first_join: watch::Sender::default(),
             stopping: watch::Sender::default(),
+            caller: None,
         };
         let stopping = context.stopping.clone();
         let stop = async move {

@@ -1,6 +1,7 @@
 //! The local API and the command line: access, errors, and what earlier releases offered.
 
 pub(crate) mod access;
+mod audit;
 mod empty;
 pub(crate) mod errors;
 pub(crate) mod former_api;

@@ -4,11 +4,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use overlay_api::model::{ContainerState, Endpoint, HealthState, Node, NodeId, Service};
+use overlay_api::text::shorten;
 use overlay_api::{EncryptionState, Event, EventKind};
 
 use crate::cluster::facts::{NodeView, Presence, View};
 use crate::cluster::intent::{Change, Intent, SharedMap};
+use crate::diagnosis::redact;
 use crate::services::health::PortFaults;
+use crate::services::manifest::{network_changes, service_changes};
+
+/// The maximum length of the settings in an event.
+const MAX_MESSAGE: usize = 400;
 
 /// The cluster as one node knows it at one moment.
 #[derive(Debug, Clone, Default)]
@@ -157,13 +163,17 @@ impl Changes<'_> {
     fn networks(&mut self) {
         for (_, old, new) in changed(&self.old.intent.networks, &self.new.intent.networks) {
             let (network, what) = match (old, new) {
-                (None, Some(new)) => (new, "created"),
-                (Some(old), None) => (old, "removed"),
-                (Some(_), Some(new)) => (new, "changed"),
+                (None, Some(new)) => (new, "was created".to_owned()),
+                (Some(old), None) => (old, "was removed".to_owned()),
+                (Some(_), Some(network)) => {
+                    (network, network_changes(old, new).unwrap_or_else(|| "was changed".to_owned()))
+                }
                 (None, None) => continue,
             };
             let name = &network.name;
-            self.add(format!("network {name} was {what}"), |event| event.networks.push(name.clone()));
+            self.add(format!("network {name} {}", shorten(&what, MAX_MESSAGE)), |event| {
+                event.networks.push(name.clone());
+            });
         }
     }
 
@@ -179,15 +189,8 @@ impl Changes<'_> {
     }
 
     fn service(&mut self, old: &Service, new: &Service) {
-        let parts = [
-            (old.publish != new.publish, "ports"),
-            (old.networks != new.networks, "networks"),
-            (old.options != new.options, "options"),
-            (old.labels != new.labels, "labels"),
-        ];
-        let parts: Vec<_> = parts.into_iter().filter_map(|(differs, part)| differs.then_some(part)).collect();
-        if !parts.is_empty() {
-            self.add_for_service(new, &format!("has other {} now", parts.join(" and ")));
+        if let Some(what) = service_changes((&self.old.intent, Some(old)), (&self.new.intent, Some(new))) {
+            self.add_for_service(new, &shorten(&redact::text(&what), MAX_MESSAGE));
         }
         if old.drained == new.drained {
             return;

@@ -149,7 +149,7 @@ fn a_change_says_which_backend_went_and_why() {
             service.drained.insert(EndpointId::from_bytes([2; 16]), 1);
             service.publish.clear();
         }),
-        ["service db has other ports now", "backend c2 of db in mynet was drained"]
+        ["service db was changed: --publish 8080:80 -> (unset)", "backend c2 of db in mynet was drained"]
     );
     assert_eq!(
         changes(&|world| world.intent.cluster.as_mut().unwrap().encryption = Encryption::ON),

@@ -17,8 +17,10 @@
 //! | `plan` | decides which batch makes the cluster as a manifest says |
 //! | `refusal` | tries that batch, and tells which line an obstacle concerns |
 //! | `export` | writes the manifest of a cluster |
+//! | `changes` | describes what has changed in a cluster, for the audit log and for events |
 //! | `existing` | compares a request to create something with what exists |
 
+mod changes;
 mod contents;
 mod embedded;
 mod entry;
@@ -38,6 +40,8 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use changes::{describe_changes, describe_command};
+pub(crate) use changes::{network_changes, service_changes};
 pub use embedded::{check_embedded, embedded_section};
 pub use existing::{check_network, check_service, differs};
 pub use export::export;

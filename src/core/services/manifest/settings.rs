@@ -138,6 +138,11 @@ impl Settings {
         differences(&self.all, &wanted.all)
     }
 
+    /// Returns each key that has a value, with that value.
+    pub(super) fn into_pairs(self, with_defaults: bool) -> BTreeSet<(String, String)> {
+        texts(&if with_defaults { self.all } else { self.without_defaults() }).into_iter().collect()
+    }
+
     /// The settings of a new object.
     pub(super) fn into_new(self) -> Vec<Difference> {
         differences(&Map::new(), &self.without_defaults())
