@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use overlay_api::model::Publish;
-use overlayd_kernel::clock;
 use overlayd_kernel::ports::{self, PortHolder};
+use overlayd_kernel::{clock, firewall};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -20,8 +20,26 @@ pub fn add_common_answers(answers: &mut Answers) {
     answers.add(TIME, &(), |(), (), _| async { Ok(clock::since_epoch()) });
 }
 
-/// The lowest port of each range that a process of this node uses. It reads `/proc`, so it blocks.
+/// Returns the ports that a process of this node uses, and then those that its firewall translates. Blocks.
 pub fn ports_in_use(publish: &[Publish]) -> Vec<PortInUse> {
+    [bound_ports(publish), translated_ports(publish)].concat()
+}
+
+/// Returns a port of each range that this node's firewall translates. It runs programs, so it blocks.
+pub fn translated_ports(publish: &[Publish]) -> Vec<PortInUse> {
+    let found = firewall::translated_ports(publish)
+        .inspect_err(|error| tracing::warn!(error = format!("{error:#}"), "cannot read the NAT rules"));
+    let describe = |(protocol, port, chain)| PortInUse {
+        protocol,
+        port,
+        holder: format!("a DNAT rule in {chain}"),
+        program: None,
+    };
+    found.into_iter().flatten().map(describe).collect()
+}
+
+/// Returns the lowest port of each range that a process of this node uses. It reads `/proc`, so it blocks.
+pub fn bound_ports(publish: &[Publish]) -> Vec<PortInUse> {
     let describe = |(protocol, port, holder)| {
         let (holder, program) = match holder {
             PortHolder::Process(process) => (ports::describe_process(process), ports::program_of(process)),

@@ -38,7 +38,7 @@ pub use access::Asker;
 pub use answer::Answers;
 pub use ask::{MAX_CONCURRENT, Peers};
 pub use client::{ClientError, Connection};
-pub use common::{add_common_answers, ports_in_use, wait_until_applied};
+pub use common::{add_common_answers, bound_ports, ports_in_use, translated_ports, wait_until_applied};
 pub use error::{AnswerError, HttpError, PeerError};
 pub use exclusion::Exclusion;
 pub use route::Route;

@@ -24,9 +24,14 @@ const ENTRIES: usize = 40;
 
 /// The tables that exist. To ask for another one would make the kernel create it.
 pub(super) fn tables(family: Family) -> Vec<&'static str> {
+    existing(family, &TABLES)
+}
+
+/// Returns those of the `wanted` tables that exist.
+pub(super) fn existing(family: Family, wanted: &[&'static str]) -> Vec<&'static str> {
     let file = if family == Family::V4 { "ip_tables_names" } else { "ip6_tables_names" };
     let names = fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
-    TABLES.into_iter().filter(|table| names.lines().any(|name| name == *table)).collect()
+    wanted.iter().copied().filter(|table| names.lines().any(|name| name == *table)).collect()
 }
 
 /// A number that changes with the rules and policies.

@@ -14,6 +14,7 @@
 //! | `ruleset` | the agent's rules for endpoints in the tables of others |
 //! | `tunnel` | the same for the tunnel |
 //! | `ports` | finds the agent's ports that these tables close |
+//! | `dnat` | finds the published ports that the host translates |
 //! | `table` | changes one of these tables, and names its rules |
 //! | `iptables`, `nftables` | read them |
 //! | `firewalld` | puts a device into a zone |
@@ -22,6 +23,7 @@
 //! | `netconf` | the same for the settings for forwarding |
 
 pub mod default_deny;
+mod dnat;
 mod features;
 mod firewalld;
 mod iptables;
@@ -48,6 +50,7 @@ use overlay_core::datapath::firewall::TunnelInput;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tokio::sync::watch;
 
+pub use dnat::translated_ports;
 use keeper::{Report, Request, Wanted};
 pub(crate) use own_table::is_node_local;
 pub use own_table::refused_connections;

@@ -39,6 +39,11 @@ pub(super) fn set(table: &str, name: &str) -> Result<String> {
     run(&["list", "set", "inet", table, name], "")
 }
 
+/// Returns one map as JSON, with its elements.
+pub(super) fn map_json(family: &str, table: &str, name: &str) -> Result<String> {
+    run(&["--json", "list", "map", family, table, name], "")
+}
+
 /// Applies a script: either all of it, or nothing.
 ///
 /// # Errors

@@ -11,7 +11,7 @@ use super::table::{Table, TableOwner};
 use super::{legacy, nft, own_table};
 
 /// The families whose chains see IP packets.
-const FAMILIES: [(&str, Option<Family>); 3] =
+pub(super) const FAMILIES: [(&str, Option<Family>); 3] =
     [("inet", None), ("ip", Some(Family::V4)), ("ip6", Some(Family::V6))];
 
 /// Reads the tables of others that see endpoints' packets.

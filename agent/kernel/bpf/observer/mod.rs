@@ -2,6 +2,7 @@
 //! because it takes too long for the event loop.
 
 mod attempts;
+mod policers;
 mod sweep;
 mod usage;
 
@@ -19,7 +20,7 @@ use overlay_abi::map::{
     BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, SERVICE_DROPS, SERVICES,
 };
 use overlay_abi::notes::{Count, NOTES};
-use overlay_abi::policies::map::GUARDS;
+use overlay_abi::policies::map::{GUARDS, LIMITS};
 use overlay_abi::services::{Counter, Flow, FlowKey, scope};
 use overlay_api::model::ServiceId;
 use overlay_api::{Counts, FlowState};
@@ -54,6 +55,7 @@ struct Maps {
     flow_shares: MapData,
     endpoints: MapData,
     guards: MapData,
+    limits: MapData,
     services: MapData,
     backends: Map,
     counters: Map,
@@ -75,6 +77,7 @@ impl Maps {
             flow_shares: data(FLOW_SHARES)?,
             endpoints: data(ENDPOINTS)?,
             guards: data(GUARDS)?,
+            limits: data(LIMITS)?,
             services: data(SERVICES)?,
             backends: Map::Array(data(BACKENDS)?),
             counters: Map::PerCpuArray(data(COUNTERS)?),

@@ -6,20 +6,22 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use overlay_api::model::{EndpointId, Name};
-use overlay_core::cluster::facts::Report;
+use overlay_core::cluster::facts::{Report, Symptom};
 use overlay_core::config::Config;
 use overlay_core::diagnosis::doctor::{
-    Depth, FindingKind, History, drop_symptoms, multicast_symptoms, reuse_symptoms,
+    Depth, FindingKind, Flaps, History, Saturation, drop_symptoms, multicast_symptoms, reuse_symptoms,
 };
 use overlayd_cluster::peers::wire::{ExamineRequest, Examined};
 use overlayd_cluster::store::Store;
 use overlayd_kernel::bpf::EchoClient;
+use overlayd_kernel::process::tasks;
 use overlayd_kernel::{clock, repairs};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::host::Host;
-use super::stalls::Watches;
+use super::stalls::{Watches, scene};
 use super::surroundings::Lookout;
 use super::{agent, endpoints, harm, paths, unsent, vrrp};
 use crate::datapath::connections::Connections;
@@ -73,6 +75,8 @@ pub struct Examiner {
     lookout: Lookout,
     watches: Watches,
     paths: paths::Prober,
+    flaps: Arc<Mutex<Flaps>>,
+    saturation: Saturation,
     history: History,
     /// The result of [`known`] at the last examination.
     known: (usize, usize, bool),
@@ -102,6 +106,8 @@ impl Examiner {
             lookout: Lookout::default(),
             watches: Watches::default(),
             paths,
+            flaps: Arc::default(),
+            saturation: Saturation::default(),
             history: History::default(),
             known: (0, 0, false),
         }
@@ -109,6 +115,7 @@ impl Examiner {
 
     /// Runs until nobody can ask any more.
     pub async fn run(mut self, Inbox(mut inbox): Inbox) {
+        tasks::spawn_finite("outages", record_outages(self.state.clone(), Arc::clone(&self.flaps)));
         let mut questions = Vec::new();
         loop {
             tokio::select! {
@@ -144,6 +151,7 @@ impl Examiner {
 
     async fn examine(&mut self, depth: Depth) {
         let state = self.state();
+        self.read_policers(&state, &[]);
         let before = self.history.latest();
         self.known = known(&state);
         let has_differed = before.symptoms.iter().any(|symptom| FindingKind::KernelDiffers.is(&symptom.kind));
@@ -154,7 +162,7 @@ impl Examiner {
         // With a reading at each end, one examination can show that the host keeps stalling.
         self.host.count();
         let sufferings = self.connections.sufferings();
-        let (audited, harm, unsent, stalls, surroundings, mut host, endpoints, paths) = tokio::join!(
+        let (audited, harm, unsent, stalls, surroundings, mut host, endpoints, mut paths) = tokio::join!(
             audit,
             harm::observe(&self.connections, &self.events, &state, depth),
             unsent::observe(&self.events, &state, before, depth),
@@ -167,6 +175,8 @@ impl Examiner {
         host.hangs = audited.is_none();
         host.damaged_tables = audited.unwrap_or_default();
         host.harm = [harm, unsent, stalls].concat();
+        host.of_endpoints.extend(self.read_policers(&state, &host.harm));
+        self.flaps.lock().apply(&mut paths, clock::since_boot());
         host.of_counters = self.host.count();
         host.surroundings = surroundings;
         let now = clock::unix_seconds();
@@ -194,6 +204,23 @@ impl Examiner {
         drop(self.requests.try_send(Request::Examined(Arc::new(examined))));
     }
 
+    /// Records which containers are at their bandwidth limits. Returns the symptoms of the limits that explain harm.
+    fn read_policers(&mut self, state: &AgentState, harm: &[Symptom]) -> Vec<Symptom> {
+        let Some(member) = &state.member else { return Vec::new() };
+        let (intent, snapshot) = (member.intent(), member.snapshot());
+        let scene = scene(state, member, &intent, &snapshot.view);
+        match self.connections.observer().policers() {
+            Ok(policers) => self.saturation.record(
+                &scene,
+                &policers,
+                &self.connections.lasting_drops(),
+                clock::since_boot(),
+            ),
+            Err(error) => tracing::debug!(error = format!("{error:#}"), "cannot read the bandwidth limits"),
+        }
+        self.saturation.symptoms(&scene, harm)
+    }
+
     /// Has the reconciler put back what it does not put back by itself. Returns what that was, as texts for users.
     async fn repair(&self) -> Vec<String> {
         let state = self.state();
@@ -211,6 +238,13 @@ impl Examiner {
 
     fn state(&self) -> Arc<AgentState> {
         Arc::clone(&self.state.borrow())
+    }
+}
+
+/// Records each outage of a path, also those between two examinations.
+async fn record_outages(mut states: watch::Receiver<Arc<AgentState>>, flaps: Arc<Mutex<Flaps>>) {
+    while states.changed().await.is_ok() {
+        flaps.lock().record(&states.borrow_and_update().local.reachability, clock::since_boot());
     }
 }
 

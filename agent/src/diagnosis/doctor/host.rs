@@ -18,11 +18,12 @@ use overlay_core::containers::names::ResolvConf;
 use overlay_core::diagnosis::doctor::{
     Depth, Disk, FindingKind, HeldPort, HostObservation, Trend, Usage, lack_of_ports, may_lack_ports,
 };
-use overlayd_cluster::peers::{PortInUse, ports_in_use};
+use overlayd_cluster::peers::{PortInUse, bound_ports, translated_ports};
 use overlayd_kernel::bpf::Observer;
 use overlayd_kernel::counters::HostCounters;
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{clock, firewall};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::containers::gateway;
@@ -32,8 +33,11 @@ use crate::node::state::AgentState;
 /// How often a routine asks the host's resolvers, while they answer.
 const RESOLVER_INTERVAL: Duration = Duration::from_secs(120);
 
-/// How long an observation waits for the table of connections.
-const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a routine reads the NAT rules. With kube-proxy, there are many thousand.
+const NAT_INTERVAL: Duration = Duration::from_mins(5);
+
+/// How long an observation waits for the table of connections, or for the NAT rules.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Observes the host.
 pub(super) struct Host {
@@ -42,6 +46,9 @@ pub(super) struct Host {
     /// The result of [`lost_flows`] at the last observation.
     lost_flows: Option<u64>,
     resolvers_asked: Instant,
+    /// The published ports that NAT rules translated when they were last read, and the time of that.
+    translated: Arc<Mutex<Vec<PortInUse>>>,
+    nat_read_at: Instant,
     counters: HostCounters,
     trend: Trend,
 }
@@ -57,6 +64,8 @@ impl Host {
             observer,
             lost_flows,
             resolvers_asked: Instant::now(),
+            translated: Arc::default(),
+            nat_read_at: Instant::now(),
             counters,
             trend,
         }
@@ -77,10 +86,13 @@ impl Host {
     ) -> HostObservation {
         let state_dir = self.config.state_dir.clone();
         let observer = Arc::clone(&self.observer);
-        let shared = Arc::clone(state);
+        let open =
+            state.member.as_ref().map(|member| open_ports(&member.intent(), state)).unwrap_or_default();
+        let ports: Vec<Publish> = open.iter().map(|(_, port)| *port).collect();
+        let translated = self.translated_ports(ports.clone(), depth).await;
         let of_kernel = tokio::task::spawn_blocking(move || {
-            let held_ports = shared.member.as_ref().map(|member| held_ports(&member.intent(), &shared));
-            (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), lost_flows(&observer))
+            let held_ports = held_ports(&open, [bound_ports(&ports), translated].concat());
+            (disk(&state_dir), conntrack(), held_ports, lost_flows(&observer))
         });
         let (of_kernel, (resolvers, failed_lookups), docker) =
             tokio::join!(of_kernel, self.resolvers(before, depth), overlayd_docker::status());
@@ -102,6 +114,20 @@ impl Host {
             lost_flows: lost.zip(lost_before).map_or(0, |(now, before)| now.saturating_sub(before)),
             ..HostObservation::default()
         }
+    }
+
+    /// Returns those of the ports that NAT rules translate. The result of a slow reading goes to the next observation.
+    async fn translated_ports(&mut self, ports: Vec<Publish>, depth: Depth) -> Vec<PortInUse> {
+        if depth == Depth::Thorough || self.nat_read_at.elapsed() >= NAT_INTERVAL {
+            self.nat_read_at = Instant::now();
+            let result = Arc::clone(&self.translated);
+            let reading = tokio::task::spawn_blocking(move || {
+                let found = translated_ports(&ports);
+                *result.lock() = found;
+            });
+            drop(tokio::time::timeout(READ_TIMEOUT, reading).await);
+        }
+        self.translated.lock().clone()
     }
 
     /// A host may have thousands of devices, so a routine reads them only while there is an overlap.
@@ -199,25 +225,28 @@ async fn egress_ports(
         return None;
     }
     let reading = tokio::task::spawn_blocking(overlayd_kernel::conntrack::ports_in_use);
-    let in_use = tokio::time::timeout(CONNTRACK_TIMEOUT, reading).await.ok()?.ok()?.ok()?;
+    let in_use = tokio::time::timeout(READ_TIMEOUT, reading).await.ok()?.ok()?.ok()?;
     lack_of_ports(&in_use, access)
 }
 
-fn held_ports(intent: &Intent, state: &AgentState) -> Vec<HeldPort> {
+/// Returns the ports that are published on this node, with their services.
+fn open_ports(intent: &Intent, state: &AgentState) -> Vec<(Name, Publish)> {
     let is_open = |service: &Service, port: &Publish| {
         port.mode() == PublishMode::Ingress
             || state.attachments.values().any(|it| service.is_backend(&it.endpoint))
     };
     let open =
         intent.services.values().flat_map(|service| service.publish.iter().map(move |port| (service, *port)));
-    let open: Vec<_> = open.filter(|(service, port)| is_open(service, port)).collect();
-    if open.is_empty() {
-        return Vec::new();
-    }
+    open.filter(|(service, port)| is_open(service, port))
+        .map(|(service, port)| (service.name.clone(), port))
+        .collect()
+}
+
+fn held_ports(open: &[(Name, Publish)], in_use: Vec<PortInUse>) -> Vec<HeldPort> {
     let held = |PortInUse { protocol, port, holder, .. }| {
         let (service, _) =
             open.iter().find(|(_, it)| it.protocol() == protocol && it.published().contains(port))?;
-        Some(HeldPort { service: service.name.clone(), protocol, port, holder })
+        Some(HeldPort { service: service.clone(), protocol, port, holder })
     };
-    ports_in_use(&Vec::from_iter(open.iter().map(|(_, port)| *port))).into_iter().filter_map(held).collect()
+    in_use.into_iter().filter_map(held).collect()
 }

@@ -7,7 +7,7 @@ use overlay_api::{ApiError, EndpointAttach, ErrorCode};
 use overlay_core::cluster::awaited::by_cause;
 use overlay_core::cluster::facts::Presence;
 use overlayd_cluster::peers::table::PORTS_IN_USE;
-use overlayd_cluster::peers::{PortInUse, ports_in_use};
+use overlayd_cluster::peers::{PortInUse, bound_ports, ports_in_use};
 
 use crate::error::internal;
 use crate::node::state::MemberHandle;
@@ -18,7 +18,7 @@ const PODMAN: [&str; 3] = ["podman", "conmon", "netavark"];
 /// The labels of endpoints that Podman attaches, by its own plugins or by those of CNI.
 const OF_PODMAN: [&str; 2] = ["podman.container", "cni.container"];
 
-/// Refuses ingress ports that a process uses on a live node. Returns warnings for the nodes that could not be asked.
+/// Refuses ingress ports that a process or a NAT rule uses on a live node. Returns warnings for the nodes that could not be asked.
 /// Ports in host mode are checked later, when a backend is attached.
 pub(crate) async fn check_ingress_ports(
     member: &MemberHandle,
@@ -79,7 +79,10 @@ pub(crate) async fn check_ports_of_endpoint(
     let is_kept = |held: &&PortInUse| {
         by_podman && held.program.as_deref().is_some_and(|program| PODMAN.contains(&program))
     };
-    match used_on_this_node(request.publish.clone()).await?.iter().find(|held| !is_kept(held)) {
+    // NAT rules do not count: a runtime gives the same ports to each network of the container.
+    let ports = request.publish.clone();
+    let bound = tokio::task::spawn_blocking(move || bound_ports(&ports)).await.map_err(internal)?;
+    match bound.iter().find(|held| !is_kept(held)) {
         Some(held) => Err(port_in_use(held, &member.intent().hostname(member.node))),
         None => Ok(()),
     }
@@ -96,5 +99,7 @@ async fn used_on_this_node(ports: Vec<Publish>) -> Result<Vec<PortInUse>, ApiErr
 fn port_in_use(held: &PortInUse, hostname: &str) -> ApiError {
     let PortInUse { protocol, port, holder, .. } = held;
     let error = format!("{} port {port} is in use by {holder} on the node {hostname}", protocol.upper());
-    ApiError::new(ErrorCode::Conflict, error).hint("stop that process, or publish another port")
+    ApiError::new(ErrorCode::Conflict, error).hint(
+        "publish another port, or stop the process, the container, the hostPort or the NodePort that has it",
+    )
 }

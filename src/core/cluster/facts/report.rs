@@ -70,6 +70,9 @@ pub struct Path {
     pub hears: Option<bool>,
     /// How many of 100 echoes are lost, if it is more than by chance.
     pub loss_percent: Option<u8>,
+    /// How often the path has failed within a minute, if the loss comes from that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outages: Option<u8>,
     /// The path's MTU in bytes, if it is less than that of both nodes' devices.
     pub narrow: Option<u16>,
     /// The manager API's port.
@@ -121,7 +124,19 @@ impl Path {
     pub fn new(to: NodeId) -> Self {
         let (since, is_silent, hears, loss_percent, narrow, clock_ahead) = Default::default();
         let [api, gossip_tcp, gossip_udp] = [Knock::Untried; 3];
-        Self { to, since, is_silent, hears, loss_percent, narrow, api, gossip_tcp, gossip_udp, clock_ahead }
+        Self {
+            to,
+            since,
+            is_silent,
+            hears,
+            loss_percent,
+            outages: None,
+            narrow,
+            api,
+            gossip_tcp,
+            gossip_udp,
+            clock_ahead,
+        }
     }
 
     /// The results for all of the agent's ports.

@@ -23,6 +23,7 @@ pub fn parse(listing: &str, device: &str) -> Table {
         let chain = table.chains.entry((*name).to_owned()).or_default();
         if *command == "-P" {
             chain.policy_drops = rest == ["DROP"];
+            chain.is_dnat_hook = *name == "PREROUTING";
             chain.hook = match *name {
                 "FORWARD" => Some(Hook::Forward),
                 "INPUT" => Some(Hook::Input),
@@ -42,7 +43,8 @@ pub fn parse(listing: &str, device: &str) -> Table {
                 let is_comment =
                     |words: &[&str]| words[0] == "--comment" && words[1].trim_matches('"') == TUNNEL_COMMENT;
                 let (id, is_for_tunnel) = (RuleId::Line(line.to_owned()), rest.windows(2).any(is_comment));
-                chain.rules.push(Rule { id, matches: matches(rest), action, is_for_tunnel });
+                let is_dnat = matches!(split_at_target(rest).1, [_, "DNAT" | "REDIRECT", ..]);
+                chain.rules.push(Rule { id, matches: matches(rest), action, is_for_tunnel, is_dnat });
             }
         }
     }
@@ -165,6 +167,7 @@ fn test(option: &str, value: &str) -> Option<Test> {
             .map_or(Test::Unknown, |ports| Test::Port(None, ports)),
         ("--state" | "--ctstate", _) => Test::State(value.split(',').map(str::to_lowercase).collect()),
         ("--match-set", _) => Test::NamedSet,
+        ("--dst-type", "LOCAL") => Test::LocalDestination,
         ("--limit", _) => Test::Limit,
         ("--pkt-type", _) => Test::Unicast(value == "unicast"),
         ("--src-type" | "--dst-type", "BROADCAST" | "MULTICAST" | "ANYCAST") => Test::Unicast(false),

@@ -10,9 +10,11 @@
 //! | [`nftables`] | reads the output of `nft --json` |
 //! | `packet` | decides whether a rule matches a kind of packets |
 //! | `walk` | follows these packets through the chains |
+//! | `dnat` | finds the ports that the host translates |
 //! | `placement` | finds the place for the agent's rules |
 //! | `tunnel` | does the same for the rule that accepts VXLAN from the tunnel |
 
+mod dnat;
 pub mod iptables;
 pub mod nftables;
 mod packet;
@@ -28,6 +30,7 @@ use std::ops::RangeInclusive;
 
 use overlay_api::model::Protocol;
 
+pub use dnat::{Dnat, node_ports};
 pub use packet::{Arrival, Family, Route, TunnelInput};
 pub use tunnel::TunnelChange;
 pub use walk::Blocker;
@@ -88,6 +91,8 @@ struct Chain {
     /// Where the kernel calls the chain, if it matters here.
     hook: Option<Hook>,
     policy_drops: bool,
+    /// Whether the kernel calls it to translate the destinations of packets that arrive.
+    is_dnat_hook: bool,
     rules: Vec<Rule>,
 }
 
@@ -105,6 +110,8 @@ struct Rule {
     action: Action,
     /// Whether it has the [`TUNNEL_COMMENT`].
     is_for_tunnel: bool,
+    /// Whether it translates the destination.
+    is_dnat: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,6 +139,8 @@ enum Test {
     Port(Option<Protocol>, Vec<RangeInclusive<u16>>),
     /// Whether the route back to the source leads to the device on which the packet has arrived.
     ReversePath,
+    /// The destination is an address of the host.
+    LocalDestination,
     /// A rate that the packets stay below.
     Limit,
     /// Whether a part of the packet is in a named set, whose elements are not read.

@@ -83,6 +83,7 @@ pub fn parse(json: &str) -> Result<BTreeMap<TableName, Listed>, serde_json::Erro
             "chain" => {
                 let chain = tables.entry(name).or_default().table.chains.entry(field("name")).or_default();
                 chain.policy_drops = object["policy"] == "drop";
+                chain.is_dnat_hook = object["type"] == "nat" && object["hook"] == "prerouting";
                 chain.hook = match (text(&object["type"]), text(&object["hook"])) {
                     ("filter", "forward") => Some(Hook::Forward),
                     ("filter", "input") => Some(Hook::Input),
@@ -185,7 +186,13 @@ fn add_rule(listed: &mut Listed, rule: &Value) {
                 for element in items(&value["data"]["set"]) {
                     let key = Match { test: test(&value["key"], &element[0]), negated: false };
                     let matches = matches.iter().cloned().chain([key]).collect();
-                    rules.push(Rule { id: id.clone(), matches, action: action(&element[1]), is_for_tunnel });
+                    rules.push(Rule {
+                        id: id.clone(),
+                        matches,
+                        action: action(&element[1]),
+                        is_for_tunnel,
+                        is_dnat: false,
+                    });
                 }
                 return;
             }
@@ -202,7 +209,8 @@ fn add_rule(listed: &mut Listed, rule: &Value) {
             }
         }
     }
-    rules.push(Rule { id, matches, action: last, is_for_tunnel });
+    let is_dnat = matches!(items(&rule["expr"]).last().and_then(tagged), Some(("dnat" | "redirect", _)));
+    rules.push(Rule { id, matches, action: last, is_for_tunnel, is_dnat });
 }
 
 fn action(statement: &Value) -> Action {
@@ -252,6 +260,7 @@ fn test(left: &Value, right: &Value) -> Test {
         ("payload", header @ ("tcp" | "udp" | "th"), "dport") => {
             values().map(ports).collect::<Option<_>>().map(|ports| Test::Port(super::protocol(header), ports))
         }
+        ("fib", ..) if right == "local" && items(&what["flags"]) == ["daddr"] => Some(Test::LocalDestination),
         ("fib", ..) => {
             let has_flags =
                 ["saddr", "iif"].iter().all(|flag| items(&what["flags"]).iter().any(|it| it == flag));

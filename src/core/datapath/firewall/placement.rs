@@ -69,6 +69,7 @@ impl Table {
                                     | Test::Port(..)
                                     | Test::ReversePath
                                     | Test::NamedSet
+                                    | Test::LocalDestination
                                     | Test::Unknown
                             )
                         })

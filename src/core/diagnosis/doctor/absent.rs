@@ -182,7 +182,7 @@ fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeI
             FindingKind::AgentFrozen,
             "is frozen",
             "the host accepts connections, but the agent does not answer them",
-            "run `systemctl restart overlayd` there; look for a lack of memory or a disk that hangs",
+            "run `systemctl restart overlayd` there, or in Kubernetes delete the agent's pod; look for a lack of memory or a disk that hangs",
         ),
         Absence::Moved => {
             (FindingKind::AddressChanged, "runs at a new address", ADDRESS_CHANGED[0], ADDRESS_CHANGED[2])
@@ -191,7 +191,8 @@ fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeI
             FindingKind::AgentAway,
             "does not run",
             "the host answers, but the agent's ports are closed",
-            "run `systemctl start overlayd` there; `journalctl -u overlayd` says why it has exited",
+            "run `systemctl start overlayd` there; `journalctl -u overlayd` says why it has exited, or in Kubernetes \
+             `kubectl -n kube-system logs -l app=overlayd --prefix`",
         ),
         Absence::Unheard | Absence::Down | Absence::NeverArrived => (
             FindingKind::AgentAway,

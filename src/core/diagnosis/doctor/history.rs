@@ -112,6 +112,7 @@ fn merged(symptoms: Vec<Symptom>) -> Vec<Symptom> {
 fn without_measurements(path: &Path) -> Path {
     Path {
         loss_percent: path.loss_percent.map(|_| 0),
+        outages: path.outages.map(|_| 0),
         clock_ahead: path.clock_ahead.map(i64::signum),
         ..path.clone()
     }

@@ -77,7 +77,7 @@ pub struct Usage {
     pub size: u64,
 }
 
-/// A published port on which a process of the host listens.
+/// A published port that a process or a NAT rule of the host uses, too.
 #[derive(Debug, Clone)]
 pub struct HeldPort {
     /// The service that publishes it.
@@ -86,7 +86,7 @@ pub struct HeldPort {
     pub protocol: Protocol,
     /// The port.
     pub port: u16,
-    /// The process, for users.
+    /// The process or the rule, for users.
     pub holder: String,
 }
 
@@ -134,7 +134,7 @@ impl HostObservation {
         let texts = [
             "the agent's event loop does not answer",
             "no change reaches the kernel, and no container can start",
-            "run `systemctl restart overlayd` there",
+            "run `systemctl restart overlayd` there, or in Kubernetes delete the agent's pod",
         ];
         self.hangs.then(|| symptom(FindingKind::AgentFrozen, texts))
     }
@@ -298,9 +298,9 @@ impl HostObservation {
     fn held_ports(&self) -> impl Iterator<Item = Symptom> {
         self.held_ports.iter().map(|HeldPort { service, protocol, port, holder }| {
             let text =
-                format!("a process of the host listens on port {port}/{protocol}, which {service} publishes");
-            let affected = format!("the clients of that process get to {service} instead");
-            let hint = "stop the process, or give one of the two another port";
+                format!("the host has another use for port {port}/{protocol}, which {service} publishes");
+            let affected = format!("its clients get to {service} instead");
+            let hint = "give one of the two another port; a DNAT rule may belong to a container, a pod's hostPort or a NodePort";
             Symptom {
                 service: Some(service.to_string()),
                 evidence: vec![format!("it is {holder}")],

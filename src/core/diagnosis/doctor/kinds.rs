@@ -108,7 +108,7 @@ kinds! {
         ApiPortBlocked = "api_port_blocked", Error, "The port of the API between nodes, TCP 2377, does not pass.",
             mild if "only the ports of workers are blocked";
         // Loss makes any other probe fail now and then.
-        PacketLoss = "packet_loss", Error, "3 % or more of 200 echoes get no reply.",
+        PacketLoss = "packet_loss", Error, "3 % or more of 200 echoes get no reply, or a path has failed three times within a minute.",
             hides [GossipPortBlocked, ApiPortBlocked, SmallMtu];
         SmallMtu = "small_mtu", Warning,
             "A path carries smaller packets than the nodes' devices, or a device smaller ones than those of most nodes.";
@@ -213,7 +213,7 @@ kinds! {
         AddressContested = "address_contested", Error, "A machine outside the cluster answers for a floating IP.";
         VrrpDenied = "vrrp_denied", Error,
             "A policy denies the [VRRP advertisements](../how-to/multicast.md#with-policies) between backends that share an address.";
-        PortHeld = "port_held", Warning, "A process of a host listens on a published port.";
+        PortHeld = "port_held", Warning, "A process of a host listens on a published port, or a NAT rule translates it, as for a `hostPort` or a NodePort.";
         LabelsIgnored = "labels_ignored", Warning, "A service is not as a container's labels say, or the label of an option has a wrong value.";
         ImageLabelsUsed = "image_labels_used", Warning,
             "The labels of a container's image declare its service, in a cluster that nobody has told to allow that.";
@@ -230,6 +230,8 @@ kinds! {
         PacketsDropped = "packets_dropped", Error,
             "A container keeps sending packets that are [dropped](drop-reasons.md), such as from an address that is not its own.",
             mild if "the packets are too big, too many, invalid, or for a port or protocol that is not served";
+        BandwidthExhausted = "bandwidth_exhausted", Warning,
+            "A container is at its [bandwidth limit](../how-to/bandwidth.md), and its connections stall or fail. The finding has the severity of that harm.";
         MulticastOff = "multicast_off", Warning,
             "A container keeps sending broadcasts or multicasts in a network without [`--multicast`](../how-to/multicast.md).";
         MulticastLimit = "multicast_limit", Warning, "Broadcasts or multicasts exceed a [limit](../how-to/multicast.md#limits).";
@@ -274,7 +276,7 @@ kinds! {
         OutsideUnanswered = "outside_unanswered", Error, "A container's connections to the host or the outside fail.",
             mild if "other addresses there answer, or the server refuses them";
         RequestsUnanswered = "requests_unanswered", Error,
-            "A container's program does not accept its clients, never answers them, or ends their connections without a byte.",
+            "A container's program does not accept its clients, stops reading, never answers them, or ends their connections without a byte.",
             mild if "the program may be busy or resets only some connections, or its clients may be giving up a long poll";
         LargePacketsLost = "large_packets_lost", Error,
             "Connections stall because full-size packets are lost without an ICMP error, while small ones pass.",
@@ -393,6 +395,7 @@ pub(super) fn costs_connections(code: &str) -> bool {
                 | InterfaceChanged
                 | EndpointRejected
                 | ConstraintUnmet
+                | BandwidthExhausted
                 | ClientsUnanswered
         )
     )

@@ -9,6 +9,8 @@
 //! | `agent`, `host`, `surroundings`, `endpoints` | make symptoms of what one node observes |
 //! | `harm`, `unsent` | make symptoms of the connections that fail |
 //! | `drops`, `multicast` | make symptoms of the packets that keep being dropped |
+//! | `bandwidth` | makes symptoms of the bandwidth limits that harm connections |
+//! | `flaps` | finds the paths that keep failing for seconds |
 //! | `counters` | makes symptoms of the kernel's counters that keep growing |
 //! | `egress_ports` | makes a symptom of source ports that run out towards a server outside |
 //! | `lookups` | makes a symptom of the names that the host's resolvers fail at |
@@ -40,6 +42,7 @@
 mod absent;
 mod agent;
 mod announced;
+mod bandwidth;
 mod blame;
 mod compat;
 mod constraints;
@@ -48,6 +51,7 @@ mod drops;
 mod egress_ports;
 mod endpoints;
 mod examination;
+mod flaps;
 mod floating;
 mod harm;
 mod history;
@@ -83,6 +87,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use self::absent::{Absence, Absent};
 pub use self::agent::{AgentObservation, Certificate, ManagerContact};
 pub use self::announced::AnnouncedFaults;
+pub use self::bandwidth::{Policer, Saturation};
 pub use self::compat::findings_in;
 pub use self::counters::{AGENT_STALLED, Counters, Trend, UPTIME};
 pub use self::drops::drop_symptoms;
@@ -90,6 +95,7 @@ pub use self::egress_ports::{PortPool, lack_of_ports, may_lack_ports};
 pub use self::endpoints::{EndpointObservation, Interface, Listener, without_egress_ip};
 pub use self::examination::Examination;
 use self::examination::Paths;
+pub use self::flaps::Flaps;
 pub use self::harm::{Complaint, Scene, is_cured};
 pub use self::history::History;
 pub use self::host::{Disk, HeldPort, HostObservation, Usage};
@@ -102,7 +108,7 @@ pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_t
 pub use self::readiness::{FactsProgress, Progress};
 pub use self::routes::{HostRoute, SubnetUse};
 pub use self::stale::reuse_symptoms;
-pub use self::stalls::{AcceptQueue, Container, PINGS, Phase, Reach, TcpSocket, Watch};
+pub use self::stalls::{AcceptQueue, Container, PINGS, Phase, Reach, TcpSocket, Watch, next_turns};
 pub use self::surroundings::{DeadEnd, Surroundings};
 pub use self::symptoms::of_lone_host;
 pub(crate) use self::text::list;

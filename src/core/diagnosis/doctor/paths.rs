@@ -85,7 +85,12 @@ impl Fault {
         let observed = match self {
             Self::Cut => "no answer on any port".to_owned(),
             Self::DataPort | Self::Apart => format!("no reply to echoes on UDP {}", intent.traffic_port(to)),
-            Self::Loss => format!("{} % of the echoes get no reply", path.loss_percent.unwrap_or(0)),
+            Self::Loss => match (path.outages, path.loss_percent.unwrap_or(0)) {
+                (Some(count), percent) => {
+                    format!("{count} outages within a minute, for {percent} % of the time")
+                }
+                (None, percent) => format!("{percent} % of the echoes get no reply"),
+            },
             Self::Narrow => {
                 format!(
                     "packets of {} bytes arrive, and those of full size do not",
@@ -184,6 +189,11 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             format!(
                 "allow UDP {data_port} between all nodes, in the firewalls on the way and the cloud's security rules"
             ),
+        ),
+        Fault::Loss if affected().any(|path| path.outages.is_some()) => (
+            format!("A link keeps failing {at}"),
+            format!("{traffic} stops for seconds"),
+            "look for a link or a route that flaps: `ip monitor link route`, `dmesg`, cables, the switch's log".to_owned(),
         ),
         Fault::Loss => (
             format!("Packets are lost {at}"),

@@ -77,6 +77,13 @@ fn faults_of_services_containers_and_agents_are_named() {
         let holder = n2.netns().run(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080))?))?;
         expect_finding(n1, "port_held", &[n2], &["8080/tcp", "it is process "])?;
         drop(holder);
+        let nft = |script| n2.netns().output(std::process::Command::new("nft").arg(script));
+        nft("add table inet other; add chain inet other ports { type nat hook prerouting priority -100; }
+            add rule inet other ports fib daddr type local meta l4proto { tcp, udp } th dport 8080 redirect to 81")?;
+        expect_finding(n1, "port_held", &[n2], &["8080/tcp", "a DNAT rule in ports"])?;
+        let error = n1.ctl_fails(&["service", "update", "web", "--publish-add", "8080:80/udp"])?;
+        ensure!(error.contains("UDP port 8080 is in use by a DNAT rule in ports on the node n2"), "{error}");
+        nft("delete table inet other")?;
 
         client.netns.ip("link set eth0 down")?;
         expect_finding(n2, "interface_down", &[n1], &["client"])?;

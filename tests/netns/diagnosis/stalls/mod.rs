@@ -2,6 +2,8 @@
 
 #[cfg(feature = "long")]
 mod long;
+#[cfg(feature = "long")]
+mod long_routine;
 mod programs;
 
 use std::net::{Shutdown, SocketAddr, TcpStream, UdpSocket};

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_harness::lab::READY_TIMEOUT;
@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::Application;
 use crate::datapath::reachability::filter;
 use crate::diagnosis::dashboard::{Running, get};
+use crate::steps::create_network;
 
 /// The alerts that are tested wait for a minute.
 const ALERT_TIMEOUT: Duration = Duration::from_secs(150);
@@ -59,6 +60,43 @@ fn prometheus_gets_clean_metrics_fires_alerts_and_answers_grafanas_queries() {
 
         lab.switch()?.output(Command::new("nft").arg("flush ruleset"))?;
         expect("absent(ALERTS{kind='data_port_blocked'})", ALERT_TIMEOUT)
+    });
+}
+
+#[test]
+fn a_frozen_redis_raises_an_alert_while_nobody_runs_doctor() {
+    Lab::run(Topology::of(3).config("dashboard_listen = \"[::]:7948\"\n").without_capture(), |lab| {
+        let nodes @ [n1, n2, _] = lab.nodes();
+        lab.form_cluster()?;
+        create_network(n1, "blue", &[], &nodes)?;
+        let (app, redis) = (lab.attach(n1, "blue", "app", &[])?, lab.attach(n2, "blue", "redis", &[])?);
+        let mut server = Command::new("redis-server");
+        server.args(["--protected-mode", "no", "--pidfile", "redis.pid", "--logfile", "redis.log"]);
+        let _server = Running::start(&redis.netns, server.current_dir(lab.folder()))?;
+        let ping = format!("echo PING | nc -W 1 -w 1 {} 6379 | grep -q PONG", redis.ip4());
+        eventually("Redis answers", READY_TIMEOUT, || {
+            app.netns.output(Command::new("sh").args(["-c", &ping]))
+        })?;
+        let _client = Running::start(
+            &app.netns,
+            Command::new("sh").args(["-c", &format!("while sleep 0.2; do {ping}; done")]),
+        )?;
+        let _prometheus = start_prometheus(lab)?;
+        eventually("all is well", READY_TIMEOUT, || {
+            query(n1.netns(), "sum(overlay_ready) == 3 and sum(overlay_findings) == 0")
+        })?;
+
+        let pid = fs::read_to_string(lab.folder().join("redis.pid"))?;
+        command::output(Command::new("kill").args(["-STOP", pid.trim()]))?;
+        let frozen = Instant::now();
+        eventually("the alert fires", Duration::from_mins(3), || {
+            query(
+                n1.netns(),
+                "ALERTS{alertstate='firing', alertname='OverlayFault', kind='requests_unanswered'}",
+            )
+        })?;
+        println!("the alert fired after {:.0?}", frozen.elapsed());
+        Ok(())
     });
 }
 

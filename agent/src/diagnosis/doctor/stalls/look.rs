@@ -83,6 +83,6 @@ fn list(tables: &Tables, watch: &Mutex<Watch>) -> Result<()> {
     let mut watch = watch.lock();
     watch.list(&tables.queues, &counters, clock::since_boot());
     tables.connections(|socket| watch.see(socket))?;
-    watch.listed_at = Some(clock::since_boot());
+    watch.activity.listed_at = Some(clock::since_boot());
     Ok(())
 }

@@ -16,7 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use overlay_api::model::{EndpointId, Name, NetnsId, NodeId};
 use overlay_core::cluster::facts::{Report, Symptom, View};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::diagnosis::doctor::{Container, Depth, PINGS, Reach, Scene, Watch};
+use overlay_core::diagnosis::doctor::{Container, Depth, PINGS, Reach, Scene, Watch, next_turns};
 use overlayd_cluster::peers::table::BACKENDS_ANSWER;
 use overlayd_cluster::peers::wire::BackendsRequest;
 use overlayd_kernel::mtu::pings;
@@ -50,6 +50,9 @@ const MAX_PINGED: usize = 4;
 /// Of how many containers without a suspicion a routine reads the counters. Each costs a thread.
 const MAX_SAMPLED: usize = 16;
 
+/// The number of these readings that cost as much as a look, and make way for it.
+const SAMPLES_PER_TURN: usize = 2;
+
 /// What this node remembers of its containers' sockets.
 #[derive(Default)]
 pub(super) struct Watches(BTreeMap<NetnsId, Arc<Mutex<Watch>>>);
@@ -69,7 +72,7 @@ impl Watches {
         let mut containers = Container::all(&scene);
         // A crowded node may not get to all of them, so the next examination begins with the others.
         containers.sort_by_cached_key(|it| {
-            let listed_at = self.0.get(&it.netns.id).and_then(|watch| watch.lock().listed_at);
+            let listed_at = self.0.get(&it.netns.id).and_then(|watch| watch.lock().activity.listed_at);
             (!it.is_due(before, Depth::Routine), listed_at, it.service.is_none())
         });
         let present = BTreeSet::from_iter(containers.iter().map(|it| it.netns.id));
@@ -78,7 +81,12 @@ impl Watches {
             let watch = Arc::clone(self.0.entry(container.netns.id).or_default());
             (container, watch)
         }));
-        let due = all.iter().filter(|(it, _)| it.is_due(before, depth)).cloned().collect();
+        let (due, others): (Vec<_>, Vec<_>) =
+            all.iter().partition(|(container, _)| container.is_due(before, depth));
+        let turns =
+            next_turns(others.into_iter().map(|entry| (entry, entry.1.lock().activity)), clock::since_boot());
+        let samples = MAX_SAMPLED.saturating_sub(SAMPLES_PER_TURN * turns.len());
+        let due = due.into_iter().chain(turns).cloned().collect();
         let looks = Look::begin_all(due, start + TIME_TO_BEGIN).await;
         Look::follow(&looks, start + FIRST_LOOK, || false).await;
 
@@ -96,7 +104,7 @@ impl Watches {
         let paths = looks.iter().flat_map(|look| look.watch.lock().paths_to_measure(clock::since_boot()));
         let reaches = measure(BTreeMap::from_iter(paths)).await;
         if depth == Depth::Routine {
-            sample(&all).await;
+            sample(&all, samples).await;
         }
         let now = clock::since_boot();
         let mut symptoms = Vec::new();
@@ -115,17 +123,19 @@ impl Watches {
     }
 }
 
-/// Reads the counters of the suspects, and of the other containers in turn.
-async fn sample(all: &[(Container, Arc<Mutex<Watch>>)]) {
+/// Reads the counters of the suspects, and of `count` other containers in turn.
+async fn sample(all: &[(Container, Arc<Mutex<Watch>>)], count: usize) {
     let mut queue = Vec::from_iter(all);
+    // A look has just read these.
+    queue.retain(|(_, watch)| {
+        watch.lock().trend.read_at().is_none_or(|at| at + 2 * FIRST_LOOK < clock::since_boot())
+    });
     queue.sort_by_cached_key(|(_, watch)| watch.lock().trend.read_at());
     let (suspects, others): (Vec<_>, Vec<_>) =
         queue.into_iter().partition(|(_, watch)| watch.lock().trend.is_suspect(false, clock::since_boot()));
-    for (container, watch) in
-        suspects.into_iter().take(MAX_SUSPECTS).chain(others.into_iter().take(MAX_SAMPLED))
-    {
+    for (container, watch) in suspects.into_iter().take(MAX_SUSPECTS).chain(others.into_iter().take(count)) {
         if let Ok(counters) = netns::run_in(&container.netns, || Ok(counters::read()?)).await {
-            watch.lock().trend.record(&counters, clock::since_boot());
+            watch.lock().count(&counters, clock::since_boot());
         }
     }
 }
@@ -145,7 +155,12 @@ pub(crate) async fn backends_answer(state: &AgentState, request: &BackendsReques
     answers()
 }
 
-fn scene<'a>(state: &'a AgentState, member: &MemberHandle, intent: &'a Intent, view: &'a View) -> Scene<'a> {
+pub(super) fn scene<'a>(
+    state: &'a AgentState,
+    member: &MemberHandle,
+    intent: &'a Intent,
+    view: &'a View,
+) -> Scene<'a> {
     let boot = clock::since_epoch().saturating_sub(clock::since_boot());
     Scene { me: member.node, intent, view, attachments: &state.attachments, boot }
 }

@@ -77,7 +77,7 @@ impl Container {
         all.into_values().filter(|it| !excused.contains(&it.netns.id)).collect()
     }
 
-    /// Whether an examination looks into it. A routine does so only while it has a symptom.
+    /// Whether an examination must look into it. Without a symptom, it waits for its [turn](super::next_turns) in a routine.
     pub fn is_due(&self, before: &Report, depth: Depth) -> bool {
         let names_it =
             |it: &Symptom| is_stall(&it.kind) && it.endpoints.iter().any(|name| name == self.name.as_str());
@@ -121,7 +121,7 @@ impl Container {
         let hint = "run `overlayctl doctor` again, which begins with these; if they remain, look for \"cannot list sockets\" in the agent's log";
         let texts = ["some containers were not examined", "their faults are unknown", hint];
         let symptom = symptom(FindingKind::ContainersUnexamined, texts);
-        let is_unknown = watch.listed_at.is_none_or(|at| now >= at + Duration::from_mins(1));
+        let is_unknown = watch.activity.listed_at.is_none_or(|at| now >= at + Duration::from_mins(1));
         is_unknown.then(|| Symptom { endpoints: vec![self.name.to_string()], ..symptom })
     }
 
@@ -153,6 +153,9 @@ impl Container {
                 "were given up before the program read the request",
                 hangs,
             ),
+            Neglect::StoppedReading => {
+                ("has stopped reading", "had data that the program did not read for 10 s or more", hangs)
+            }
             Neglect::Held | Neglect::Unanswered => (
                 "accepts connections and never answers",
                 "got no byte in answer to a request, and clients give up",

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `socket` | what the kernel tells |
 //! | `serving` | finds programs that leave their clients without an answer |
+//! | `unread` | finds programs that have stopped reading |
+//! | `turns` | chooses the containers that a routine looks into without a symptom |
 //! | `transfers`, `conversation` | find data that the network does not deliver |
 //! | `reach` | judges the pings that measure a path |
 //! | `container` | chooses the containers to look into, and makes symptoms of the above |
@@ -16,6 +18,8 @@ mod socket;
 #[cfg(test)]
 mod tests;
 mod transfers;
+mod turns;
+mod unread;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,6 +30,8 @@ pub use self::reach::{PINGS, Reach};
 use self::serving::Serving;
 pub use self::socket::{AcceptQueue, Phase, TcpSocket};
 use self::transfers::Transfers;
+use self::turns::Activity;
+pub use self::turns::next_turns;
 use super::counters::{Counters, Trend};
 
 /// So many connections must suffer before that is a fault.
@@ -47,8 +53,8 @@ const MAX_PATIENCE: Duration = Duration::from_secs(12);
 pub struct Watch {
     /// The readings of its counters, also from between the looks.
     pub trend: Trend,
-    /// When all its sockets were last listed.
-    pub listed_at: Option<Duration>,
+    /// When it last had traffic, and when its sockets were listed.
+    pub activity: Activity,
     gateways: Vec<IpAddr>,
     serving: Serving,
     transfers: Transfers,
@@ -62,9 +68,15 @@ impl Watch {
         self.transfers.begin(container.subnets.iter().map(|subnet| subnet.net).collect());
     }
 
+    /// Records a reading of the counters.
+    pub fn count(&mut self, counters: &Counters, now: Duration) {
+        self.trend.record(counters, now);
+        self.activity.record(counters, now);
+    }
+
     /// Begins a listing. [`Watch::see`] then gets all open connections.
     pub fn list(&mut self, queues: &[AcceptQueue], counters: &Counters, now: Duration) {
-        self.trend.record(counters, now);
+        self.count(counters, now);
         self.serving.list(queues, counters, now);
         self.transfers.list(now);
     }

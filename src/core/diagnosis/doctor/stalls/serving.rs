@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::socket::{AcceptQueue, Phase, TcpSocket};
+use super::unread::ReceiveQueues;
 use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
 use crate::diagnosis::doctor::counters::Counters;
 
@@ -42,6 +43,8 @@ pub(super) enum Neglect {
     Unaccepted,
     /// It has not read the request when the client gives up.
     Unread,
+    /// It reads nothing on connections that stay open.
+    StoppedReading,
     /// It has read the request, and does not notice that the client gives up.
     Held,
     /// The client gives up.
@@ -94,6 +97,7 @@ struct Port {
     waiting: Vec<(IpAddr, Duration)>,
     has_patient_clients: bool,
     outcomes: Outcomes,
+    receive_queues: ReceiveQueues,
 }
 
 /// How connections have ended in the last looks: after an answer, or with a reset in its place.
@@ -130,6 +134,7 @@ impl Serving {
         for queue in queues {
             let port = self.ports.entry(queue.port).or_insert_with(|| {
                 let mut port = before.remove(&queue.port).unwrap_or_default();
+                port.receive_queues.list();
                 port.failures.retain(|_, failure| now < failure.at + RECENT);
                 if port.outcomes.reset_at.is_none_or(|at| now >= at + RECENT) {
                     port.outcomes = Outcomes::default();
@@ -179,6 +184,7 @@ impl Serving {
             return true;
         }
         port.accepts |= port.queued.remove(&socket.id).is_some() || socket.phase == Phase::Aborted;
+        port.receive_queues.see(socket);
         let listed = self.in_use.remove(&socket.id);
         let has_request = socket.received > 0 && socket.since_received <= MAX_PATIENCE;
         if matches!(socket.phase, Phase::Ended | Phase::Aborted) {
@@ -201,6 +207,7 @@ impl Serving {
             !port.accepts
                 && port.queued.values().any(|it| is_silent(port) || it.since_received >= MIN_PATIENCE)
                 || port.unaccepted().is_some()
+                || port.receive_queues.is_suspect(port.sent_at)
                 || port.failures(now).any(|failure| can_compare || failure.how != Neglect::Closed)
                 || can_compare && is_silent(port) && !port.waiting.is_empty() && !port.has_patient_clients
         };
@@ -244,7 +251,8 @@ impl Serving {
 
     pub(super) fn neglected(&self, now: Duration) -> impl Iterator<Item = Neglected> {
         self.ports.iter().filter_map(move |(number, port)| {
-            let (how, clients, is_certain) = port.unaccepted().or_else(|| port.unanswered(now))?;
+            let (how, clients, is_certain) =
+                port.unaccepted().or_else(|| port.unanswered(now)).or_else(|| port.unread())?;
             let is_queue_full = port.is_queue_full;
             let sibling_answers = port.sibling_answers(now);
             Some(Neglected { port: *number, how, clients, is_certain, is_queue_full, sibling_answers })
@@ -346,6 +354,12 @@ impl Port {
         let is_stuck =
             !self.accepts && longest >= PROMPT && (self.is_queue_full || clients.len() >= MIN_VICTIMS);
         (is_stuck || given_up >= MIN_VICTIMS).then_some((Neglect::Unaccepted, clients, is_certain))
+    }
+
+    fn unread(&self) -> Option<(Neglect, Vec<IpAddr>, bool)> {
+        let clients = self.receive_queues.stalled_clients(self.sent_at)?;
+        let is_certain = clients.len() >= MIN_VICTIMS;
+        Some((Neglect::StoppedReading, clients, is_certain))
     }
 
     fn unanswered(&self, now: Duration) -> Option<(Neglect, Vec<IpAddr>, bool)> {

@@ -156,7 +156,7 @@ fn a_held_or_drained_container_is_not_watched() {
 }
 
 #[test]
-fn a_routine_looks_only_into_containers_with_a_symptom() {
+fn each_routine_looks_into_containers_with_a_symptom() {
     let mut case = Case::new();
     let (container, healthy) = (case.container(), Report::default());
     assert!(container.is_due(&healthy, Depth::Thorough) && !container.is_due(&healthy, Depth::Routine));
@@ -177,7 +177,30 @@ fn a_container_without_a_whole_recent_listing_is_unexamined() {
     let mut case = Case::new();
     let container = case.container();
     assert_eq!(container.unexamined(&case.watch, case.now).unwrap().endpoints, ["c1"]);
-    case.watch.listed_at = Some(case.now);
+    case.watch.activity.listed_at = Some(case.now);
     assert!(container.unexamined(&case.watch, case.now + ms(10_000)).is_none());
     assert!(container.unexamined(&case.watch, case.now + ms(60_000)).is_some());
+}
+
+#[test]
+fn a_program_that_has_stopped_reading_is_told_from_a_slow_one() {
+    let found = |writers, age, bytes_read_meanwhile: u64, serves_others| {
+        let mut case = Case::new();
+        for (later, read) in [(0, 0), (2800, bytes_read_meanwhile)] {
+            case.list_again(ms(later));
+            case.last_id = 0;
+            case.see(
+                writers,
+                TcpSocket { received: 900_000, unread: 100_000 - read, ..case.request(age + later) },
+            );
+            case.see(usize::from(serves_others), case.answered(100));
+        }
+        case.found()
+    };
+    assert_eq!(found(3, 10_000, 0, false), "Error: a backend of web has stopped reading on port 80");
+    assert_eq!(found(1, 30_000, 0, false), "Warning: a backend of web has stopped reading on port 80");
+    assert_eq!(found(1, 10_000, 0, false), "");
+    assert_eq!(found(3, 1000, 0, false), "");
+    assert_eq!(found(3, 30_000, 100, false), "");
+    assert_eq!(found(3, 30_000, 0, true), "");
 }
