@@ -4,6 +4,7 @@
 mod agent_url;
 mod destination;
 mod error;
+mod join_file;
 mod log;
 mod log_targets;
 mod mesh_hook;
@@ -21,6 +22,7 @@ use overlay_api::text::{Hinted, shorten, shorten_lines};
 pub use agent_url::AgentUrl;
 pub use destination::Destination;
 pub use error::ConfigError;
+pub use join_file::JoinFile;
 pub use log::LogFilter;
 pub use log_targets::LOG_TARGETS;
 pub use mesh_hook::MeshHook;

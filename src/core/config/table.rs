@@ -60,7 +60,8 @@ settings_with_flags! {
                 env = "OVERLAY_JOIN_MANAGERS",
                 value_delimiter = ','
             );
-        /// The file with the token for `join_managers`.
+        /// The file with the token for `join_managers`. If it has the whole output of `cluster init` or `cluster join-token`, which
+        /// names a manager, the node also joins without `join_managers`.
         join_token_file: PathBuf = "/etc/overlay/join-token".into(), flag("FILE", "The file with the token for that");
         /// `--listen-addr` for `join_managers`: the address of an interface, if a router or a cloud translates `advertise_addr`
         /// to it.

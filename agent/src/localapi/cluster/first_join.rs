@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use overlay_api::model::ManagerHost;
 use overlay_api::{ApiError, ClusterJoin, ErrorCode};
-use overlay_core::config::SizeLimit;
+use overlay_core::config::{JoinFile, SizeLimit};
 use overlayd_cluster::identity::{Token, TokenError};
 use overlayd_cluster::store::Key;
 use overlayd_kernel::netlink::Netlink;
@@ -34,9 +34,7 @@ pub(crate) async fn run(context: Context) {
     }
     let mut state = context.state.clone();
     // An attempt must not be dropped halfway, so it ends by itself.
-    if !context.config.join_managers.is_empty() {
-        join(&context).await;
-    }
+    join(&context).await;
     if state.wait_for(|state| state.member.is_some()).await.is_err() {
         return;
     }
@@ -58,23 +56,41 @@ pub(crate) fn waiting_for(context: &Context) -> String {
 
 fn explain_leave(context: &Context) {
     let text = "this node has left one, so it does not join by itself; run `overlayctl cluster join`";
-    context.first_join.send_replace((!context.config.join_managers.is_empty()).then(|| text.to_owned()));
+    context.first_join.send_replace((!managers(context).is_empty()).then(|| text.to_owned()));
+}
+
+/// Returns the managers to join through: those of the setting, or else the one in the token's file.
+fn managers(context: &Context) -> Vec<ManagerHost> {
+    if !context.config.join_managers.is_empty() {
+        return context.config.join_managers.clone();
+    }
+    let content = files::read(&context.config.join_token_file, SizeLimit::TOKEN).unwrap_or_default();
+    JoinFile::parse(&String::from_utf8_lossy(&content)).manager.into_iter().collect()
 }
 
 async fn join(context: &Context) {
-    let mut attempts: Vec<Attempt> = context
-        .config
-        .join_managers
-        .iter()
-        .map(|manager| Attempt { manager: manager.clone(), refused: None })
-        .collect();
-    context.first_join.send_replace(Some("this node is joining by itself".to_owned()));
+    let mut attempts = Vec::<Attempt>::new();
     let (mut pause, mut state) = (RETRY_INTERVAL, context.state.clone());
     while context.member().is_err() {
-        let Err(causes) = ask_managers(context, &mut attempts).await else { return };
-        let progress = Some(format!("this node tries to join by itself: {causes}"));
-        if context.first_join.send_replace(progress.clone()) != progress {
-            warn!(causes, "cannot join the cluster yet");
+        // The file may arrive later, as a secret of Kubernetes does.
+        let managers = managers(context);
+        if !attempts.iter().map(|attempt| &attempt.manager).eq(&managers) {
+            attempts = managers.into_iter().map(|manager| Attempt { manager, refused: None }).collect();
+            context.first_join.send_replace(Some("this node is joining by itself".to_owned()));
+        }
+        if attempts.is_empty() {
+            let file = &context.config.join_token_file;
+            context.first_join.send_replace(file.exists().then(|| format!(
+                "{} names no manager; save the whole output of `overlayctl cluster join-token worker` there, or run \
+                 `overlayctl cluster join`",
+                file.display()
+            )));
+        } else {
+            let Err(causes) = ask_managers(context, &mut attempts).await else { return };
+            let progress = Some(format!("this node tries to join by itself: {causes}"));
+            if context.first_join.send_replace(progress.clone()) != progress {
+                warn!(causes, "cannot join the cluster yet");
+            }
         }
         tokio::select! {
             () = sleep(pause) => pause = MAX_RETRY_INTERVAL.min(pause * 2),
@@ -147,5 +163,5 @@ pub(super) fn read_token(file: &Path) -> Result<Token, ApiError> {
     };
     let content = files::read(file, SizeLimit::TOKEN).map_err(|error| invalid(&error))?;
     let text = String::from_utf8_lossy(&content);
-    text.trim_start_matches('\u{feff}').parse().map_err(|error: TokenError| invalid(&error))
+    JoinFile::parse(&text).token.parse().map_err(|error: TokenError| invalid(&error))
 }
