@@ -20,12 +20,14 @@
 //! | `answers` | names the handler of each request of other nodes |
 //! | [`localapi`] | serves the local API on a Unix socket |
 //! | [`cleanup`] | removes everything that the agent made |
+//! | [`cni_installer`] | installs the CNI plugin on a node of Kubernetes |
 //! | [`agent`] | runs one agent from start to end |
 
 mod addresses;
 pub mod agent;
 mod answers;
 pub mod cleanup;
+pub mod cni_installer;
 pub mod containers;
 mod cover;
 pub mod datapath;

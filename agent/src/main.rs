@@ -43,6 +43,10 @@ enum Command {
         #[arg(long, hide = true)]
         spawned: bool,
     },
+    /// Keep Overlay's CNI plugin chained after the pod network of a Kubernetes node.
+    ///
+    /// SIGTERM removes the plugin, unless the host shuts down or another installer runs.
+    CniInstaller(overlayd::cni_installer::CniInstaller),
     /// Remove all devices, BPF programs, maps and state of the agent from this host. Stop the agent first.
     ///
     /// Files that the agent has not made stay, and are listed.
@@ -184,6 +188,7 @@ fn start(cli: Cli) -> anyhow::Result<()> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(tasks::supervise(overlayd::containers::gateway::standby::run(config, spawned)))
         }
+        Some(Command::CniInstaller(installer)) => runtime()?.block_on(installer.run(&config.socket)),
         Some(Command::Cleanup { keep_state }) => {
             runtime()?.block_on(overlayd::cleanup::run(&config, keep_state))
         }

@@ -16,10 +16,11 @@ use overlay_core::cluster::codec;
 use overlay_core::cluster::facts::{Delta, FactStore, Pull};
 use overlay_core::cluster::intent::{Command, State, apply};
 use overlay_core::cluster::typed::release::{Mark, RELEASE_LABEL};
-use overlay_core::config::{AgentUrl, Config};
+use overlay_core::config::{AgentUrl, Config, JoinFile};
 use overlay_core::containers::catalog::{Catalog, Request};
+use overlay_core::containers::cni_chain;
 use overlay_core::containers::names::ResolvConf;
-use overlay_core::datapath::firewall::{Route, iptables, nftables};
+use overlay_core::datapath::firewall::{Route, iptables, nftables, node_ports};
 use overlay_core::services::declared::{ContainerLabels, Declared, MISSPELLED_LABEL, Members, SERVICE_LABEL};
 use overlay_core::services::health::PortFaults;
 use overlay_core::services::manifest;
@@ -123,6 +124,10 @@ pub fn manifest(bytes: &[u8]) {
 
 /// Parses a configuration file, and the URL of an agent.
 pub fn config(bytes: &[u8]) {
+    JoinFile::parse(&format!("overlayctl cluster join --token {}", String::from_utf8_lossy(bytes)));
+    for name in ["10-pods.conf", "10-pods.conflist"] {
+        drop(cni_chain::build(name, bytes, &[], Path::new("/socket")));
+    }
     for start in ["", "ssh://"] {
         let url = format!("{start}{}", String::from_utf8_lossy(bytes)).parse::<AgentUrl>();
         if let Some(host) = url.ok().and_then(|url| url.host) {
@@ -214,7 +219,9 @@ pub fn firewall(bytes: &[u8]) {
     let listed = nftables::parse(&text).unwrap_or_default().into_values().map(|listed| listed.table);
     for table in listed.chain([iptables::parse(&text, "overlay0")]) {
         table.blockers(&routes[0], &table.places(&routes));
+        table.dnats([192, 0, 2, 1].into());
     }
+    node_ports(&text);
 }
 
 /// Reads a container's labels, one `KEY=VALUE` on each line. The options that they declare must be valid labels again.

@@ -103,6 +103,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             b"nameserver 0x7f.1\nnameserver fe80::1%2\nsearch .lan\noptions ndots:2\n".to_vec(),
         ),
         ("wireguard", "get".to_owned(), wireguard_response.into_bytes()),
+        ("config", "cni".to_owned(), br#"{"cniVersion":"1.0.0","name":"pods","plugins":[{"type":"ptp"}]}"#.to_vec()),
         ("firewall", "iptables".to_owned(), IPTABLES.to_vec()),
         ("firewall", "nftables".to_owned(), NFTABLES.to_vec()),
         ("api", "constraint".to_owned(), b"node.labels.zone != eu-west (1)".to_vec()),

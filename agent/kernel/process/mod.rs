@@ -6,6 +6,7 @@ pub mod fd_store;
 pub mod heap;
 pub mod host_names;
 pub(crate) mod host_program;
+pub mod host_shutdown;
 pub mod tasks;
 pub mod user_names;
 pub mod watchdog;

@@ -11,10 +11,12 @@
 //! | [`own_data`] | whether a container of Compose keeps data on its own host |
 //! | [`removal`] | whether a network may be removed |
 //! | [`catalog`] | the containers of all nodes, as Docker's API shows them to proxies |
+//! | [`cni_chain`] | the CNI configuration that runs Overlay's plugin after a pod network |
 //! | [`locks`] | the locks that keep two clients from deploying one project at once |
 
 pub mod attach;
 pub mod catalog;
+pub mod cni_chain;
 pub mod exposure;
 pub mod holds;
 pub mod life;

@@ -26,6 +26,9 @@ pub(super) struct Header {
     pub(super) name: String,
     /// The agent's socket.
     socket: Option<PathBuf>,
+    /// The Kubernetes namespaces whose pods may opt in. With this key, the plugin attaches no other container.
+    #[serde(default, deserialize_with = "null_as_empty")]
+    pub(super) pod_namespaces: Option<Vec<String>>,
 }
 
 /// The configuration. Keys that other programs use are ignored.
@@ -35,7 +38,7 @@ pub(super) struct Config {
     #[serde(flatten)]
     pub(super) header: Header,
     /// Overlay's network. The default is the network of the same name.
-    network: Option<String>,
+    pub(super) network: Option<String>,
     /// The service whose backends the containers are.
     pub(super) service: Option<String>,
     /// The limits of each container, with the keys of the plugin `bandwidth`.
@@ -65,7 +68,7 @@ fn null_as_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(jso
     Ok(Option::deserialize(json)?.unwrap_or_default())
 }
 
-/// Unlike a list that is missing, null means that there is nothing to keep.
+/// Unlike a list that is missing, null is a list without items.
 fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     json: D,
 ) -> Result<Option<Vec<T>>, D::Error> {
@@ -253,11 +256,11 @@ impl Config {
 
     /// Whether the result must say which version each IP address has.
     pub(super) fn has_ip_versions(&self) -> bool {
-        self.header.cni_version == "0.4.0"
+        self.header.cni_version.starts_with("0.")
     }
 }
 
-fn decode<T: DeserializeOwned>(input: &str) -> Result<T, Failure> {
+pub(super) fn decode<T: DeserializeOwned>(input: &str) -> Result<T, Failure> {
     serde_json::from_str(input).map_err(|error| {
         Failure::new(Code::Decode, format!("the network's configuration is invalid: {error}"))
             .hint("correct that value in the network's file, which is usually in /etc/cni/net.d")

@@ -6,6 +6,7 @@
 mod check;
 mod config;
 mod failure;
+mod pods;
 mod request;
 mod result;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use std::process::ExitCode;
 
 use overlay_api::{EndpointRow, ErrorCode, routes};
 use overlay_core::config::SizeLimit;
+use overlay_core::containers::cni_chain::VERSIONS;
 use serde_json::{Value, json};
 
 use super::{ContainerInterface, attach, detach, endpoints_of};
@@ -24,10 +26,8 @@ use crate::client::Client;
 use crate::error::Error;
 use config::{Config, Header};
 use failure::{Code, Failure};
+use pods::Pod;
 use request::Container;
-
-/// The versions of the specification that this plugin follows, the newest last.
-const VERSIONS: [&str; 3] = ["0.4.0", "1.0.0", "1.1.0"];
 
 /// The name with which the labels of this plugin's endpoints start.
 const PLUGIN: &str = "cni";
@@ -73,6 +73,9 @@ fn execute(variables: Variables<'_>, input: &str) -> Result<Option<Value>, Failu
         return Ok(Some(json!({ "supportedVersions": VERSIONS })));
     }
     let header = Header::parse(input)?;
+    if let Some(namespaces) = &header.pod_namespaces {
+        return execute_for_pod(&command, &header, namespaces, variables, input);
+    }
     let client = header.client();
     let (config, container) = (|| Config::parse(input), || Container::from_variables(variables));
     match command.as_str() {
@@ -81,8 +84,44 @@ fn execute(variables: Variables<'_>, input: &str) -> Result<Option<Value>, Failu
         "CHECK" => check(&client, &config()?, &container()?).map(|()| None),
         "STATUS" => status(&client, &config()?).map(|()| None),
         "GC" => collect_garbage(&client, &config()?).map(|()| None),
-        _ => Err(Failure::new(Code::Environment, format!("CNI_COMMAND is {command:?}, which is no command"))),
+        _ => Err(unknown_command(&command)),
     }
+}
+
+/// Executes one command after the plugins of a pod network. Only the pods that opt in depend on the agent.
+fn execute_for_pod(
+    command: &str,
+    header: &Header,
+    namespaces: &[String],
+    variables: Variables<'_>,
+    input: &str,
+) -> Result<Option<Value>, Failure> {
+    let client = header.client();
+    let pod = Pod::parse(input)?;
+    let container = || Container::from_variables(variables);
+    let outcome = match command {
+        // A failure would make the whole node unready.
+        "STATUS" => Ok(()),
+        "GC" => collect_garbage(&client, &Config::parse(input)?).or_else(pods::ignore_absent_agent),
+        "ADD" | "CHECK" | "DEL" if !pod.opts_in() => Ok(()),
+        "ADD" => add(&client, &pod.config(&container()?, namespaces)?, &container()?).map(drop),
+        "CHECK" => {
+            let mut config = pod.config(&container()?, namespaces)?;
+            config.prev_result = None;
+            check(&client, &config, &container()?)
+        }
+        "DEL" if pod.config(&container()?, namespaces).is_ok() => del(&client, header, &container()?),
+        // The pod was refused, or its namespace has lost the permission since.
+        "DEL" => del(&client, header, &container()?).or_else(pods::ignore_absent_agent),
+        _ => Err(unknown_command(command)),
+    };
+    outcome.map_err(pods::with_hint_for_kubernetes)?;
+    // Kubernetes and the other plugins must not take Overlay's addresses for the pod's own.
+    Ok((command == "ADD").then(|| pod.previous_result()))
+}
+
+fn unknown_command(command: &str) -> Failure {
+    Failure::new(Code::Environment, format!("CNI_COMMAND is {command:?}, which is no command"))
 }
 
 fn add(client: &Client, config: &Config, container: &Container) -> Result<Value, Failure> {

@@ -55,10 +55,15 @@ impl Container {
         NAME_KEYS.into_iter().find_map(|key| self.argument(key))
     }
 
+    /// The Kubernetes namespace of a pod.
+    pub(super) fn namespace(&self) -> Option<&str> {
+        self.argument("K8S_POD_NAMESPACE")
+    }
+
     /// `POD.NAMESPACE`. The name of a pod is unique only in its namespace.
     pub(super) fn qualified_name(&self) -> Option<String> {
         let pod = self.argument("K8S_POD_NAME").filter(|pod| self.name() == Some(pod))?;
-        Some(format!("{pod}.{}", self.argument("K8S_POD_NAMESPACE")?))
+        Some(format!("{pod}.{}", self.namespace()?))
     }
 }
 

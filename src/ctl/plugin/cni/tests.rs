@@ -133,7 +133,7 @@ fn errors_have_the_codes_of_the_specification() {
         (("CNI_CONTAINERID", ""), valid, 4),
         (("CNI_NETNS", ""), valid, 4),
         (("CNI_COMMAND", "ADD"), "{", 6),
-        (("CNI_COMMAND", "ADD"), r#"{"cniVersion":"0.3.1","name":"mynet"}"#, 1),
+        (("CNI_COMMAND", "ADD"), r#"{"cniVersion":"0.2.0","name":"mynet"}"#, 1),
         (("CNI_COMMAND", "ADD"), r#"{"cniVersion":"1.1.0"}"#, 7),
         (("CNI_COMMAND", "ADD"), valid, 11),
         (("CNI_COMMAND", "DEL"), valid, 11),
@@ -147,7 +147,10 @@ fn errors_have_the_codes_of_the_specification() {
 #[test]
 fn the_version_command_needs_no_network() {
     let answer = execute(&|name| variable(&[("CNI_COMMAND", "VERSION")], name), r#"{"cniVersion":"1.0.0"}"#);
-    assert_eq!(answer.unwrap(), Some(json!({ "supportedVersions": ["0.4.0", "1.0.0", "1.1.0"] })));
+    assert_eq!(
+        answer.unwrap(),
+        Some(json!({ "supportedVersions": ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"] }))
+    );
 }
 
 #[test]
@@ -191,4 +194,32 @@ fn an_empty_restriction_is_refused() {
         request(&[], &with("args", json!({ "cni": { "labels": [{ "key": key, "value": null }] } })))
             .unwrap_err();
     }
+}
+
+#[test]
+fn only_a_pod_that_opts_in_and_may_do_so_needs_the_agent() {
+    let result = json!({ "ips": [{ "address": "10.244.0.2/24" }], "unknown": 1 });
+    let run = |command: &str, namespace: &str, annotations: &Value| {
+        let config = json!({
+            "cniVersion": "0.3.1", "name": "pods", "socket": "/nonexistent", "podNamespaces": ["shop"],
+            "prevResult": result, "runtimeConfig": { "io.kubernetes.cri.pod-annotations": annotations },
+        });
+        let arguments = format!("K8S_POD_NAME=web;K8S_POD_NAMESPACE={namespace}");
+        let changed = [("CNI_COMMAND", command), ("CNI_ARGS", arguments.as_str())];
+        execute(&|name| variable(&changed, name), &config.to_string()).map_err(|failure| failure.code)
+    };
+    for other in [Value::Null, json!({ "overlay.network": "", "overlay.tags": 1 })] {
+        assert_eq!(run("ADD", "shop", &other), Ok(Some(result.clone())));
+    }
+    for command in ["DEL", "CHECK", "STATUS", "GC"] {
+        assert_eq!(run(command, "shop", &Value::Null), Ok(None));
+    }
+    let opts_in = json!({ "overlay.network": "mynet" });
+    assert_eq!(run("ADD", "shop", &opts_in), Err(Code::TryAgain));
+    assert_eq!(run("DEL", "shop", &opts_in), Err(Code::TryAgain));
+    for namespace in ["blog", ""] {
+        assert_eq!(run("ADD", namespace, &opts_in), Err(Code::Config));
+        assert_eq!(run("DEL", namespace, &opts_in), Ok(None));
+    }
+    assert_eq!(run("ADD", "shop", &json!({ "overlay.service": "web" })), Err(Code::Config));
 }
