@@ -7,6 +7,12 @@ services:
     image: overlayd
     container_name: overlayd
     restart: always
+    # The container is healthy while the node is in a cluster, and ready.
+    healthcheck:
+      test: [CMD, overlayctl, status, --wait, --timeout, "5"]
+      interval: 15s
+      timeout: 15s
+      start_period: 1m
     # The agent works on the host's network, and finds other containers by their processes.
     network_mode: host
     pid: host

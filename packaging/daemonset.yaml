@@ -1,5 +1,4 @@
-# Runs the agent on every node of a Kubernetes cluster, for containers outside of Kubernetes. It does not replace the pod
-# network.
+# Runs the agent on every node of a Kubernetes cluster, beside its pod network: see docs/how-to/kubernetes.md.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -8,6 +7,8 @@ metadata:
   labels:
     app: overlayd
 spec:
+  # An update replaces one agent at a time, and stops at the first one that does not become ready and stay so.
+  minReadySeconds: 10
   selector:
     matchLabels:
       app: overlayd
@@ -27,11 +28,26 @@ spec:
         - name: overlayd
           image: overlayd
           imagePullPolicy: IfNotPresent
-          # With the secret overlay-join, a new node joins by itself: see docs/how-to/join-at-boot.md.
+          # A new node joins by itself as soon as the secret overlay-join exists.
           args: [--join-token-file, /run/overlay-join/token]
           env:
             - name: OVERLAY_JOIN_MANAGERS
               valueFrom: { secretKeyRef: { name: overlay-join, key: managers, optional: true } }
+            # For the hints of overlayctl.
+            - name: OVERLAY_POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+          # A new agent must reach the managers and the other nodes. It may wait for them without a limit.
+          startupProbe:
+            exec: { command: [overlayctl, status, --wait, --timeout, "5"] }
+            periodSeconds: 5
+            timeoutSeconds: 15
+            failureThreshold: 100000000
+          # After that, it only has to answer. An update replaces all unready pods at once, so the loss of a manager must not
+          # make the other agents unready.
+          readinessProbe:
+            exec: { command: [overlayctl, status] }
+            periodSeconds: 15
+            timeoutSeconds: 15
           securityContext:
             # Kubernetes has no other way to make the network settings in /proc/sys writable.
             privileged: true
@@ -64,6 +80,7 @@ metadata:
   labels:
     app: overlayd-dns
 spec:
+  minReadySeconds: 10
   selector:
     matchLabels:
       app: overlayd-dns

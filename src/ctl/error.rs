@@ -118,7 +118,7 @@ impl From<CallError> for Error {
 impl Error {
     /// The text for stderr: the cause, then the hint.
     pub(crate) fn report(&self) -> String {
-        match (self, self.hint()) {
+        match (self, self.hint_in_pod().or_else(|| self.hint())) {
             (Self::Several(errors), _) => errors.iter().map(Self::report).collect(),
             (_, Some(hint)) => format!("error: {:#}\n", Hinted::new(for_terminal(&self.to_string()), hint)),
             (_, None) => format!("error: {}\n", for_terminal(&self.to_string())),
@@ -130,6 +130,22 @@ impl Error {
         match self {
             Self::Several(errors) => errors.iter().flat_map(Self::causes).collect(),
             error => vec![error.to_string()],
+        }
+    }
+
+    /// Returns the hint for a command that runs in the agent's pod, where there is no systemd. The DaemonSet sets the variable.
+    fn hint_in_pod(&self) -> Option<String> {
+        let pod = std::env::var("OVERLAY_POD").ok()?;
+        let log = format!("`kubectl -n kube-system logs {pod}` shows the agent's log");
+        match self {
+            Self::Frozen { .. } => Some(format!("run `kubectl -n kube-system delete pod {pod}`")),
+            Self::NotReady { .. } => Some(format!("`overlayctl doctor` looks for the cause, and {log}")),
+            Self::NotRunning { .. }
+            | Self::Connection { .. }
+            | Self::TimedOut { .. }
+            | Self::Truncated { .. }
+            | Self::CaptureEnded => Some(log),
+            _ => None,
         }
     }
 

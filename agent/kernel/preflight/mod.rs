@@ -97,7 +97,7 @@ fn check_data_port(config: &Config, devices: &[Device]) -> Option<Hinted> {
     if let Some(other) = on_port.find(|device| device.name != config.vxlan_device) {
         return Some(Hinted::new(
             format!("UDP port {port} is in use by another VXLAN device, {}", other.name),
-            "remove it, or set data_port to another port, the same on every node",
+            "set data_port to another port, the same on every node; or remove the device, unless a pod network such as Calico needs it",
         ));
     }
     let (holder, hint) = match ports::find_holder(Protocol::Udp, port)? {
@@ -132,6 +132,7 @@ const LEAVE_SWARM: &str =
 fn how_to_stop(process: i32) -> &'static str {
     match ports::program_of(process).as_deref() {
         Some("dockerd") => LEAVE_SWARM,
+        Some("speaker") => "give MetalLB's memberlist another port",
         _ => "stop it",
     }
 }

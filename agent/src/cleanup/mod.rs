@@ -21,7 +21,8 @@ use crate::containers::catalog;
 use crate::node::member::Member;
 use crate::node::resolv_conf;
 
-const STOP_HINT: &str = "stop it first: `systemctl stop overlayd`, or `docker stop overlayd` for a container";
+const STOP_HINT: &str = "stop it first: `systemctl stop overlayd`, `docker stop overlayd` for a container, or \
+    `kubectl delete -f daemonset.yaml`";
 
 /// Removes everything that the agent made: it withdraws this node's endpoints from the other nodes, then removes the
 /// pinned data path (which stops it), the devices, and its state unless `keep_state`. It prints the files of others

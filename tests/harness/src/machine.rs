@@ -4,6 +4,7 @@
 mod compose;
 mod disk;
 mod images;
+mod kubernetes;
 mod ssh;
 mod terminal;
 
@@ -67,7 +68,8 @@ const SHOW_STATE: &str = r#"
     for container in $(docker ps --all --quiet); do
         echo "\$ docker logs $container"
         docker logs --tail 20 $container || true
-    done 2>&1"#;
+    done 2>&1
+    tail --lines 100 /var/log/pods/*/*/*.log 2>/dev/null || true"#;
 
 /// What a machine runs. `scripts/setup` installs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -444,9 +446,10 @@ pub(crate) fn log(node: &Node) -> PathBuf {
     folder(node).join(LOG)
 }
 
-/// The folders of the journal and of Docker's logs, of the machine that a node is.
-pub(crate) fn log_folders(node: &Node) -> [PathBuf; 2] {
-    ["changes/var/log/journal", "docker/containers"].map(|part| folder(node).join(part))
+/// The folders of the journal and of the containers' logs, of the machine that a node is.
+pub(crate) fn log_folders(node: &Node) -> [PathBuf; 3] {
+    ["changes/var/log/journal", "changes/var/log/pods", "docker/containers"]
+        .map(|part| folder(node).join(part))
 }
 
 /// The versions of the runtimes of the machine that a node is, one a line.

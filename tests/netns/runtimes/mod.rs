@@ -17,6 +17,8 @@ mod errors;
 #[cfg(feature = "runtimes")]
 pub(crate) mod https;
 #[cfg(feature = "runtimes")]
+mod kubernetes;
+#[cfg(feature = "runtimes")]
 mod labels;
 #[cfg(feature = "runtimes")]
 mod machines;

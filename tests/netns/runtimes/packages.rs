@@ -66,6 +66,9 @@ fn a_new_container_of_the_agent_replaces_the_old_one_without_losing_a_packet() {
         }
         Machine::form_cluster(&machines.each_ref())?;
         let [n1, n2] = &machines;
+        eventually("the agent's container is healthy", 6 * TIMEOUT, || {
+            n1.run("docker inspect --format '{{.State.Health.Status}}' overlayd | grep -x healthy")
+        })?;
         n1.run("docker exec overlayd overlayctl network create mynet --subnet 10.7.0.0/16")?;
         let (web, client) = (attach(lab, n1, "web")?, attach(lab, n2, "client")?);
         // The agent finds a namespace that was made after its container had started, and gives it DNS settings.
