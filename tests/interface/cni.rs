@@ -72,7 +72,9 @@ impl Plugin {
         let keys: Vec<_> = path.split('.').skip(1).map(|key| key.replace('\0', ".")).collect();
         put(&mut config, &keys, value);
         // Without a socket, STATUS would ask the agent of this host. An unknown command reads only the top of the configuration.
-        let command = if config.get("socket").is_some() { "STATUS" } else { "NO-SUCH-COMMAND" };
+        // With `podNamespaces`, STATUS never fails.
+        let status_fails = config.get("socket").is_some() && config.get("podNamespaces").is_none();
+        let command = if status_fails { "STATUS" } else { "NO-SUCH-COMMAND" };
         Ok(self.error(command, config.to_string().as_bytes())? != DECODE)
     }
 

@@ -46,6 +46,8 @@ fn each_type_and_field_has_a_description_and_a_name_of_its_own() {
             "two types are called {name}"
         );
         assert!(schema["description"].is_string(), "{name}");
+        let mut variants = schema["anyOf"].as_array().into_iter().flatten();
+        assert!(variants.all(|variant| variant["type"] != "object"), "a variant of {name} has no name");
         for (field, schema) in schema["properties"].as_object().into_iter().flatten() {
             assert!(schema["description"].is_string(), "{name}.{field}");
         }

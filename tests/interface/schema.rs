@@ -1,5 +1,6 @@
 //! Makes the components of the OpenAPI description of the schemas that `schemars` derives.
 
+use heck::ToUpperCamelCase as _;
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
@@ -44,7 +45,25 @@ impl Components {
             let name = if components.differing.contains(&name) { name + "Input" } else { name };
             components.schemas.insert(name, components.in_request(&schema));
         }
+        components.name_variants();
         components
+    }
+
+    /// Gives each variant with data a schema of its own. Some generators of clients fail at an anonymous object in a choice.
+    fn name_variants(&mut self) {
+        let mut named = Map::new();
+        for (name, schema) in &mut self.schemas {
+            for variant in schema.get_mut("anyOf").and_then(Value::as_array_mut).into_iter().flatten() {
+                let Some(tag) = variant["required"][0].as_str().map(str::to_owned) else { continue };
+                let name = format!("{name}{}", tag.to_upper_camel_case());
+                variant["properties"][tag]["description"] = variant["description"].clone();
+                let reference = json!({"$ref": format!("{COMPONENTS}{name}")});
+                named.insert(name, std::mem::replace(variant, reference));
+            }
+        }
+        for (name, schema) in named {
+            assert!(self.schemas.insert(name.clone(), schema).is_none(), "two types are called {name}");
+        }
     }
 
     fn is_new_difference(&self, name: &String, request: &Value) -> bool {
