@@ -38,7 +38,9 @@ fn each_option_is_given_to_init_survives_a_restart_and_is_reset() {
             node.stop()?;
             node.start()?;
             node.wait_ready(TIMEOUT)?;
-            ensure!(node.status()?.level == Some(level));
+            ensure!(
+                node.status()?.level == Some(if level < Level::FIFTH { level } else { Level::SUPPORTED })
+            );
             ensure!(Ok(changed_options(node)?) == ClusterOptions::parse(key, example));
             let status = node.ctl(&["status"])?;
             ensure!(status.contains(&format!("{words}: {example}")), "{status}");

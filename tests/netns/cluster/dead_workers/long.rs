@@ -78,7 +78,7 @@ fn ephemeral_workers_return_to_a_cluster_that_encrypts_also_from_behind_nat() {
             worker.wait_ready(6 * TIMEOUT)?;
             wait_for_ping(a, endpoint)?;
         }
-        ensure!(n1.status()?.level == Some(overlay_api::model::Level::FIFTH));
+        ensure!(n1.status()?.level == Some(overlay_api::model::Level::SUPPORTED));
         Ok(())
     });
 }
