@@ -146,7 +146,7 @@ fn the_users_own_image_counts_and_otherwise_the_newest() {
             json!({"RepoDigests": [format!("app@{layer}")], "Created": format!("{year}-01-01T00:00:00Z")}),
         )
     };
-    stage.host(2).node.manager = true;
+    stage.cluster.hosts[1].node.manager = true;
     stage.cluster.images.insert("app".into(), pulled("old", 2024));
     stage.host(2).images.insert("app".into(), pulled("new", 2025));
     let of_host = ImageSource::Copy { from: Holder::Host(1), digest: Some("app@new".into()) };

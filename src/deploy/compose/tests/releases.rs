@@ -433,7 +433,7 @@ fn a_move_is_no_release_and_a_rollback_leaves_the_service_with_its_data() {
 #[test]
 fn a_copy_of_a_pulled_image_is_not_built_over() {
     let mut stage = built(&json!({}));
-    stage.host(2).node.manager = true;
+    stage.cluster.hosts[1].node.manager = true;
     stage.host(2).images.insert("app".into(), dated("a", 2, 2, pulled()));
     assert!(stage.with_plan(|project, plan| deliveries(project, &stage.cluster, plan)[0].is_pulled).unwrap());
     let copy = dated("a", 2, 3, json!({"RepoTags": [ImageTags::of("shop").pulled("1")]}));
