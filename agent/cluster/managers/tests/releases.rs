@@ -25,9 +25,13 @@ fn logs_and_replicas_lead_to_the_state_in_the_backup() {
         let expected = state_of(&backup_of(&fixture)).unwrap();
         for (node, is_manager) in [("n1", true), ("n2", true), ("n4", false)] {
             let store = Store::open(&fixture.path().join(node).join("state")).unwrap();
-            assert_eq!(stored_intent(&store).unwrap(), expected.intent, "{release} {node}");
+            // A backup has no mark.
+            let mut replica = stored_intent(&store).unwrap();
+            replica.mark = None;
+            assert_eq!(replica, expected.intent, "{release} {node}");
             if is_manager {
                 let mut state = read_state(store.dir()).unwrap();
+                state.intent.mark = None;
                 let cluster = state.intent.cluster.as_mut().unwrap();
                 cluster.level = cluster.level.max(Level::BASE);
                 assert_eq!(state, expected, "{release} {node}");
