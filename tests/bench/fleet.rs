@@ -193,7 +193,7 @@ impl<'a> Stage<'a> {
             endpoints,
             state_dir: lab.folder().join("hollow"),
         };
-        let fleet = external.client().run(|| Fleet::start(config))?;
+        let fleet = fleet::start(external, || Fleet::start(config))?;
         Ok(Self {
             lab,
             external,

@@ -25,6 +25,18 @@ pub fn add_addresses(external: &ExternalNetwork) -> Result<()> {
     ))
 }
 
+/// Starts hollow members in the client's namespace. Their threads get a higher priority than agents have, because they answer echoes
+/// in the place of kernels. If busy agents could starve them, they would flap, and keep the agents busy.
+///
+/// # Errors
+/// `start` fails, or the priority cannot be raised.
+pub fn start<T: Send>(external: &ExternalNetwork, start: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    external.client().run(|| {
+        rustix::process::setpriority_process(None, -19)?;
+        start()
+    })
+}
+
 /// Lets TCP reach these members, or drops it.
 ///
 /// # Errors

@@ -30,7 +30,7 @@ fn a_death_does_not_make_every_member_tell_every_other() {
             endpoints: 1,
             state_dir: lab.folder().join("hollow"),
         };
-        let mut fleet = external.client().run(|| Fleet::start(config))?;
+        let mut fleet = fleet::start(&external, || Fleet::start(config))?;
         fleet.join(MEMBERS - 1, Duration::ZERO)?;
         let shows = |count: usize| {
             eventually("the worker shows the living members", 3 * READY_TIMEOUT, || {

@@ -7,6 +7,7 @@ pub(crate) mod cleanup;
 pub(crate) mod clones;
 pub(crate) mod dead_workers;
 pub(crate) mod excluded_nodes;
+#[cfg(feature = "long")]
 mod fleet;
 pub(crate) mod liveness;
 mod lossy;

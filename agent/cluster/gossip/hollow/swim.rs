@@ -90,7 +90,7 @@ impl Crowd {
     }
 
     pub(super) fn receive_swim(&mut self, to: NodeId, packet: &[u8]) -> Option<()> {
-        let (Header { src, src_incarnation, message, .. }, rest) =
+        let (Header { src, src_incarnation, dst, message }, rest) =
             postcard::take_from_bytes::<Header<MemberIdentity>>(packet).ok()?;
         self.spread(Member::new(src.clone(), src_incarnation, State::Alive));
         let mut rest = rest.get(2..).unwrap_or_default();
@@ -101,6 +101,10 @@ impl Crowd {
         let answer = match message {
             Message::Ping(number) => Message::Ack(number),
             Message::Announce => Message::Feed,
+            Message::TurnUndead => {
+                self.hear(&Member::new(dst, 0, State::Down));
+                return None;
+            }
             Message::IndirectPing { origin, probe_number } => {
                 Message::IndirectAck { target: origin, probe_number }
             }
