@@ -35,20 +35,24 @@ fn a_worker_neither_changes_the_manager_nor_learns_its_passwords() {
 
 #[test]
 fn after_many_deployments_a_host_keeps_only_the_images_for_a_rollback() {
+    const COUNT: &str = "docker images -aq | sort -u | wc -l";
     Stage::run(|stage| {
         let file = "services: {web: {image: 'app:$TAG', container_name: web, init: true, command: httpd -f}}";
         stage.write("compose.yaml", file)?;
         stage.hosts[0].run("docker import --change 'ENV TAG=own' /tmp/image.tar app:own")?;
+        let before: usize = stage.hosts[0].run(COUNT)?.trim().parse()?;
         stage.sh("TAG=own compose up")?;
         for tag in 1..=30 {
             stage.sh(&format!(
                 "docker import --change 'ENV TAG={tag}' /tmp/image.tar app:{tag}; TAG={tag} compose up"
             ))?;
         }
-        let left = stage.hosts[0].run(
-            "docker images --format '{{.Tag}}' app | sort | xargs; docker images -aq | sort -u | wc -l",
-        )?;
-        ensure!(left == "29 30 own\n4\n", "{left}");
+        let left = stage.hosts[0].run("docker images --format '{{.Tag}}' app | sort | xargs")?;
+        ensure!(left == "29 30 own\n", "{left}");
+        ensure!(
+            stage.hosts[0].run(COUNT)?.trim().parse() == Ok(before + 2),
+            "images without these tags are left"
+        );
         stage.expect("compose -p shop rollback; compose -p shop exec web env", &["TAG=29"])
     });
 }
