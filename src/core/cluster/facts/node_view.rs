@@ -1,11 +1,11 @@
 //! The decoded facts of one node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use overlay_api::model::{Endpoint, EndpointId};
 
-use super::{NodeFact, RecordKey, group, node, report, restart, self_test, spare};
+use super::{NodeFact, RecordKey, Report, group, node, report, restart, self_test, spare};
 use crate::cluster::typed::TypedMap;
 
 /// The facts of one node.
@@ -26,6 +26,20 @@ impl NodeView {
     /// The endpoints that `other` lacks, or has in another state.
     pub fn endpoints_not_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Endpoint> {
         self.endpoints.changes_since(&other.endpoints).filter_map(|(_, _, endpoint)| endpoint)
+    }
+
+    /// Whether the facts are the same, apart from endpoints, their multicast groups, and the node's observations.
+    pub(super) fn is_same_host(&self, other: &Self) -> bool {
+        let rest = |node: &Self| {
+            node.fact.clone().map(|fact| NodeFact {
+                groups: BTreeSet::new(),
+                unreached: BTreeMap::new(),
+                lossy: BTreeSet::new(),
+                report: Report::default(),
+                ..fact
+            })
+        };
+        (self.fact == other.fact || rest(self) == rest(other)) && self.restart_hold == other.restart_hold
     }
 
     /// Decodes the records of one owner, but not its endpoints. Tombstones, and records with an unknown type or a malformed body,

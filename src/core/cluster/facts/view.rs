@@ -10,8 +10,8 @@ use std::sync::Arc;
 use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId};
 
 use super::shards::Shards;
-use super::{NodeFact, NodeView, Presence, Report, Reporters};
-use crate::cluster::shared::SharedMap;
+use super::{NodeFact, NodeView, Presence, Reporters};
+use crate::cluster::shared::{SharedMap, differing_keys};
 
 /// The facts of all nodes that are alive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,28 +46,28 @@ impl View {
     /// Returns [`View::changed_nodes`] if the views differ in nothing but endpoints, their multicast groups, and the
     /// nodes' observations, which change no table.
     pub fn only_endpoints_changed(&self, before: &Self) -> Option<Vec<NodeId>> {
-        let Self { nodes: _, doubts, departed, unheard, lossy, is_self_lossy } = self;
-        if (doubts, departed, unheard) != (&before.doubts, &before.departed, &before.unheard)
-            || (lossy, *is_self_lossy) != (&before.lossy, before.is_self_lossy)
-        {
-            return None;
-        }
-        let is_same_node = |node: &NodeId| {
-            let both = before.node_view(*node).zip(self.node_view(*node));
-            let rest = |node: &NodeView| {
-                node.fact.clone().map(|fact| NodeFact {
-                    groups: BTreeSet::new(),
-                    unreached: BTreeMap::new(),
-                    lossy: BTreeSet::new(),
-                    report: Report::default(),
-                    ..fact
-                })
-            };
-            both.is_some_and(|(old, new)| {
-                (old.fact == new.fact || rest(old) == rest(new)) && old.restart_hold == new.restart_hold
-            })
+        (self.is_self_lossy == before.is_self_lossy && self.changed_hosts(before).next().is_none())
+            .then(|| self.changed_nodes(before))
+    }
+
+    /// The nodes of which more has changed than [`View::only_endpoints_changed`] allows. A node may come several times.
+    pub(crate) fn changed_hosts<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = NodeId> {
+        let Self { nodes: _, doubts, departed, unheard, lossy, is_self_lossy: _ } = self;
+        let has_other_facts = |node: &NodeId| {
+            before.node_view(*node).zip(self.node_view(*node)).is_none_or(|(old, new)| !old.is_same_host(new))
         };
-        Some(self.changed_nodes(before)).filter(|nodes| nodes.iter().all(is_same_node))
+        differing_keys(doubts, &before.doubts)
+            .chain(differing_keys(departed, &before.departed))
+            .chain(differing_keys(unheard, &before.unheard))
+            .chain(lossy.symmetric_difference(&before.lossy))
+            .copied()
+            .chain(self.changed_nodes(before).into_iter().filter(has_other_facts))
+    }
+
+    /// The VTEP of a node, also of one that has departed or is unheard.
+    pub(crate) fn vtep(&self, node: NodeId) -> Option<IpAddr> {
+        let fact = self.node(node).or_else(|| self.departed.get(&node));
+        fact.map(|fact| fact.vtep).or_else(|| self.unheard.get(&node).copied())
     }
 
     /// The peers that some node has begun or ceased to miss since the view `before`.

@@ -10,6 +10,7 @@ use overlay_api::model::{Attachment, EndpointId, Network, NetworkId, Node, NodeI
 use super::ServiceInput;
 use crate::cluster::intent::{IndexedMap, Intent, SharedMap};
 use crate::cluster::reachability::RoundTrips;
+use crate::cluster::shared::differing_keys;
 use crate::datapath::reconcile::links::Underlay;
 use crate::datapath::reconcile::scope::Changed;
 use crate::datapath::reconcile::tables::AddressEntry;
@@ -19,6 +20,7 @@ use crate::projects::HostProjects;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Basis {
     common: Common,
+    pub(super) peers: Peers,
     networks: IndexedMap<NetworkId, Network>,
     pub(super) services: IndexedMap<ServiceId, Service>,
     /// The local endpoints that name a service.
@@ -32,17 +34,34 @@ pub(super) struct Basis {
 struct Common {
     me: NodeId,
     underlay: Option<Underlay>,
-    path_mtus: BTreeMap<IpAddr, u16>,
     addresses: BTreeMap<IpAddr, AddressEntry>,
-    direct: BTreeSet<IpAddr>,
-    lost_for: BTreeMap<IpAddr, Duration>,
     round_trips: RoundTrips,
-    nodes: SharedMap<NodeId, Node>,
     projects: SharedMap<NodeId, HostProjects>,
     has_floating: bool,
     local_networks: BTreeMap<NetworkId, Option<Network>>,
     /// The local endpoints with ports of their own.
     with_ports: Endpoints,
+}
+
+/// What bears only on the backends of single nodes.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Peers {
+    nodes: SharedMap<NodeId, Node>,
+    path_mtus: BTreeMap<IpAddr, u16>,
+    direct: BTreeSet<IpAddr>,
+    lost_for: BTreeMap<IpAddr, Duration>,
+}
+
+impl Peers {
+    /// The nodes whose entries in the intent have changed, and the VTEPs about which anything has.
+    pub(super) fn changes_since(&self, before: &Self) -> (BTreeSet<NodeId>, BTreeSet<IpAddr>) {
+        let nodes = || self.nodes.changes_since(&before.nodes).flat_map(|(_, old, new)| [old, new]).flatten();
+        let vteps = differing_keys(&self.path_mtus, &before.path_mtus)
+            .chain(differing_keys(&self.lost_for, &before.lost_for))
+            .chain(self.direct.symmetric_difference(&before.direct))
+            .chain(nodes().map(|node| &node.addr));
+        (nodes().map(|node| node.id).collect(), vteps.copied().collect())
+    }
 }
 
 /// Local endpoints, each with its device.
@@ -64,12 +83,8 @@ impl Basis {
         let common = Common {
             me: host.me,
             underlay: host.underlay.cloned(),
-            path_mtus: host.path_mtus.clone(),
             addresses: found.addresses.clone(),
-            direct: found.direct.clone(),
-            lost_for: found.lost_for.clone(),
             round_trips: found.round_trips.clone(),
-            nodes: SharedMap::clone(&intent.nodes),
             projects: intent.project_table.hosts.clone(),
             has_floating: !intent.floating.is_empty(),
             local_networks: local_networks
@@ -80,6 +95,12 @@ impl Basis {
         };
         Self {
             common,
+            peers: Peers {
+                nodes: SharedMap::clone(&intent.nodes),
+                path_mtus: host.path_mtus.clone(),
+                direct: found.direct.clone(),
+                lost_for: found.lost_for.clone(),
+            },
             networks: intent.networks.clone(),
             services: intent.services.clone(),
             backends: select(|it| &it.backends, |it| it.endpoint.service.is_some()),
@@ -87,8 +108,8 @@ impl Basis {
         }
     }
 
-    /// The services whose entries may differ from those for the basis `before`. `None` if that may be any. This basis must be that of
-    /// `intent`.
+    /// The services whose entries may differ from those for the basis `before`, [`Peers`] aside. `None` if that may be any. This basis
+    /// must be that of `intent`.
     pub(super) fn concerned(&self, before: &Self, intent: &Intent) -> Option<BTreeSet<ServiceId>> {
         if self.common != before.common || !before.period.contains(&self.period.start) {
             return None;

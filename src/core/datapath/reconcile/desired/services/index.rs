@@ -1,4 +1,4 @@
-//! Knows the backends and the entries of each service, so that a change of a service or of a backend costs what that service costs.
+//! Knows the backends and the entries of each service, so that a change costs what the services cost that it concerns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::TypedMap;
 use crate::datapath::reconcile::scope;
-use crate::datapath::reconcile::tables::{PortKey, ServiceTables};
+use crate::datapath::reconcile::tables::{BackendLocation, PortKey, ServiceTables};
 use crate::services::lb::{BackendSlot, ServiceSlot, Slot as _};
 
 /// The index of service tables that are as desired, with all that they were computed from.
@@ -67,7 +67,8 @@ impl ServiceIndex {
     ) -> Option<(DesiredServices, ServiceTables)> {
         let basis = Basis::of(input, changed.map(|it| (&self.basis, it)));
         let mut ids = basis.concerned(&self.basis, input.intent)?;
-        ids.extend(self.follow_facts(input)?);
+        ids.extend(self.on_changed_hosts(&basis, input)?);
+        ids.extend(self.follow_endpoints(input));
         let part = self.compute(&ids, input)?;
         self.basis = basis;
         Some(part)
@@ -76,7 +77,8 @@ impl ServiceIndex {
     /// Follows the endpoints of other nodes, for a short pass. Nothing else may have changed. It returns `None` also if the pass's other
     /// steps have something to do.
     pub fn follow_backends(&mut self, input: ServiceInput<'_>) -> Option<(DesiredServices, ServiceTables)> {
-        let ids = self.follow_facts(input)?;
+        input.view.only_endpoints_changed(&self.view)?;
+        let ids = self.follow_endpoints(input);
         // For such a service, the agent measures the round trips to its backends' nodes.
         let mut services = ids.iter().filter_map(|id| input.intent.services.get(id));
         if services.any(|it| it.options.prefer == Preference::Nearest) {
@@ -86,13 +88,37 @@ impl ServiceIndex {
         part.filter(|(desired, observed)| desired.tables.ports == observed.ports)
     }
 
+    /// Returns the services with a backend on a host that has changed, as by its death. `None` if this host is among them.
+    fn on_changed_hosts(&self, basis: &Basis, input: ServiceInput<'_>) -> Option<BTreeSet<ServiceId>> {
+        let ServiceInput { host, intent, view, found, .. } = input;
+        let (mut nodes, mut vteps) = basis.peers.changes_since(&self.basis.peers);
+        nodes.extend(view.changed_hosts(&self.view));
+        if nodes.contains(&host.me) {
+            return None;
+        }
+        if nodes.is_empty() && vteps.is_empty() {
+            return Some(BTreeSet::new());
+        }
+        vteps.extend(nodes.iter().flat_map(|node| [self.view.vtep(*node), view.vtep(*node)]).flatten());
+        nodes.extend(view.nodes().filter(|(_, fact)| vteps.contains(&fact.vtep)).map(|(node, _)| node));
+        let names = nodes.iter().flat_map(|node| view.endpoints_of(*node)).filter_map(service_of);
+        let mut ids: BTreeSet<_> = names.filter_map(|name| Some(intent.service_named(name)?.id)).collect();
+        // The tables keep backends of nodes that have no facts.
+        for backend in found.tables.backends.values() {
+            if matches!(backend.location, BackendLocation::Remote { vtep, .. } if vteps.contains(&vtep)) {
+                ids.insert(found.tables.services.get(&backend.service)?.service);
+            }
+        }
+        Some(ids)
+    }
+
     /// Returns the services in the tables that the changed endpoints name, or have named.
-    fn follow_facts(&mut self, input: ServiceInput<'_>) -> Option<BTreeSet<ServiceId>> {
+    fn follow_endpoints(&mut self, input: ServiceInput<'_>) -> BTreeSet<ServiceId> {
         let ServiceInput { host, intent, view, .. } = input;
         let before = std::mem::replace(&mut self.view, view.clone());
         let mut ids = BTreeSet::new();
-        for node in scope::only_endpoints(host.me, &before, view)? {
-            let (old, new) = before.node_view(node).zip(view.node_view(node))?;
+        for node in view.changed_nodes(&before).into_iter().filter(|node| *node != host.me) {
+            let [old, new] = &[&before, view].map(|view| view.node_view(node).cloned().unwrap_or_default());
             let gone = old.endpoints_not_in(new).map(|endpoint| (endpoint, false));
             for (endpoint, is_there) in gone.chain(new.endpoints_not_in(old).map(|endpoint| (endpoint, true)))
             {
@@ -101,7 +127,7 @@ impl ServiceIndex {
                 ids.extend(service.map(|it| it.id).filter(|id| self.entries.contains_key(id)));
             }
         }
-        Some(ids)
+        ids
     }
 
     fn note(&mut self, node: NodeId, endpoint: &Endpoint, is_there: bool) {

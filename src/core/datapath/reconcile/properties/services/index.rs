@@ -1,14 +1,17 @@
 //! A pass that computes only the services that a change concerns does what one does that computes all.
 
+use std::time::Duration;
+
 use proptest::prelude::*;
 
 use super::events::{Event, apply_event, event, initial_world};
+use crate::cluster::facts::Presence;
 use crate::datapath::reconcile::desired::ServiceIndex;
 use crate::datapath::reconcile::plan::plan_services;
 use crate::datapath::reconcile::properties::Visits;
 use crate::datapath::reconcile::tables::{ServiceAction, ServiceTables};
 use crate::datapath::reconcile::tests::services::{desired, on_host};
-use crate::fixtures::{World, attachment, bare_service, create, network, publish};
+use crate::fixtures::{World, attachment, bare_service, create, fact, network, node_id, publish};
 
 /// An event, or one that only the index has to tell from the others.
 #[derive(Debug, Clone)]
@@ -20,6 +23,12 @@ enum Step {
     OwnPort(Option<u16>),
     /// A network becomes internal, or the opposite.
     Internal,
+    /// This node observes that of another one.
+    Observe(u8, Presence),
+    /// A node becomes lossy, or the opposite.
+    Lossy(u8),
+    /// A node is taken for dead, and has been silent for so many seconds.
+    Depart(u8, u64),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -28,6 +37,10 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (1u8..6, any::<bool>()).prop_map(|(n, is_restricted)| Step::ServeApart(n, is_restricted)),
         1 => prop::option::of(prop::sample::select(&[2, 8001, 9000][..])).prop_map(Step::OwnPort),
         1 => Just(Step::Internal),
+        3 => (2u8..4, prop::sample::select(&[Presence::Lost, Presence::Silent, Presence::Present][..]))
+            .prop_map(|(n, presence)| Step::Observe(n, presence)),
+        1 => (2u8..4).prop_map(Step::Lossy),
+        2 => (2u8..4, prop::sample::select(&[5, 100_000][..])).prop_map(|(n, seconds)| Step::Depart(n, seconds)),
     ]
 }
 
@@ -47,6 +60,13 @@ fn take(world: &mut World, step: &Step) {
             let mut own = attachment(50, &world.network("mynet"), [10, 1, 0, 50]);
             own.ports.extend(port.map(|port| publish(&port.to_string(), 80)));
             world.add_local(own);
+        }
+        Step::Observe(n, presence) => world.view.set_presence(node_id(n), presence),
+        Step::Lossy(n) => world.view.lossy = &world.view.lossy ^ &[node_id(n)].into(),
+        Step::Depart(n, seconds) => {
+            apply_event(world, &Event::NodeDies { node: n });
+            world.view.add_departed(node_id(n), fact(n, 1500));
+            world.lost_for.insert(fact(n, 1500).vtep, Duration::from_secs(seconds));
         }
         Step::Internal => {
             let mut network = world.network("mynet");
@@ -92,9 +112,9 @@ proptest! {
         whole_plan(&world, &tables).iter().for_each(|action| tables.apply(action));
         let (mut index, mut visits) = (index_of(&world, &tables), Visits::default());
         for (steps, may_be_short) in passes {
-            let rest = (world.intent.clone(), world.attachments.clone(), world.now);
+            let rest = (world.intent.clone(), world.attachments.clone(), world.now, world.lost_for.clone());
             steps.iter().for_each(|step| take(&mut world, step));
-            let is_remote = rest == (world.intent.clone(), world.attachments.clone(), world.now);
+            let is_remote = rest == (world.intent.clone(), world.attachments.clone(), world.now, world.lost_for.clone());
             let small = small_plan(&mut index, &world, &tables, is_remote && may_be_short, &mut visits);
             let whole = whole_plan(&world, &tables);
             whole.iter().for_each(|action| tables.apply(action));
@@ -131,6 +151,10 @@ fn a_change_computes_only_the_service_that_it_concerns() {
         (Step::ServeApart(4, true), false, 1),
         (Step::Event(Event::Drain { service: 5, n: 10 }), false, 1),
         (Step::Event(Event::Remove { service: 6 }), false, 0),
+        (Step::Event(Event::Attach { n: 104, node: 3, service: 7, weight: 1 }), false, 1),
+        (Step::Observe(3, Presence::Silent), false, 1),
+        (Step::Depart(3, 5), false, 1),
+        (Step::Depart(3, 6), false, 0),
     ] {
         take(&mut world, &step);
         assert_eq!(computed(&world, is_short), services, "{step:?}");
