@@ -9,6 +9,7 @@
 //! | [`stand_in`] | a service that hides the replacement of containers from those who know them by an alias |
 //! | [`outdated`] | containers of an earlier release, which get clients only if no current one serves |
 //! | [`outliers`] | which backends are out on a suspicion, and the limit on their number |
+//! | [`status`] | whether a backend gets clients, from all of the above |
 //! | [`preference`] | which backends a node prefers: its own, or the nearest |
 //! | [`labelled`] | the options of a service that its labels store |
 //! | [`reset_after`] | how long connections outlast a silence of their backend's node |
@@ -28,4 +29,5 @@ pub mod outliers;
 pub mod preference;
 pub mod reset_after;
 pub mod stand_in;
+pub mod status;
 pub mod yaml;

@@ -1,12 +1,11 @@
 //! Containers of an earlier release, on a host that a deployment could not reach. They get clients only if no current container
-//! serves. The data path, DNS, the catalog for proxies and `doctor` all decide by this.
+//! serves.
 
 use std::collections::BTreeSet;
 
 use overlay_api::model::{Endpoint, EndpointId, IDENTITY_LABEL, Labels, NodeId};
 
 use super::backends::{Fitness, fitness};
-use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::release::{Mark, Release};
 
@@ -59,13 +58,4 @@ pub fn starts_outdated(intent: &Intent, node: NodeId, labels: &Labels) -> bool {
 pub fn compose_service(endpoint: &Endpoint) -> Option<(&str, &str)> {
     let one_off = endpoint.container_info.as_ref().and_then(|it| it.labels.get("com.docker.compose.oneoff"));
     endpoint.labels.get(IDENTITY_LABEL).filter(|_| one_off.is_none_or(|it| it != "True"))?.split_once('/')
-}
-
-/// Whether an endpoint can take the clients of an outdated one.
-pub fn serves(intent: &Intent, view: &View, node: NodeId, endpoint: &Endpoint) -> bool {
-    let service = endpoint.service.as_ref().and_then(|it| intent.service_named(&it.service));
-    fitness(endpoint) == Fitness::Healthy
-        && view.presence(node).stays()
-        && !view.is_ejected(node, endpoint.backend_id())
-        && service.is_none_or(|service| intent.is_active(service, endpoint.id, node))
 }

@@ -20,7 +20,7 @@ use crate::cluster::intent::Intent;
 /// The backends of a service that get clients, or would if they were not suspected.
 #[derive(Debug)]
 pub struct Siblings<'a> {
-    service: &'a Service,
+    service: Option<&'a Service>,
     members: BTreeMap<EndpointId, Member<'a>>,
 }
 
@@ -40,33 +40,42 @@ struct Member<'a> {
     is_lossy: bool,
 }
 
+/// Why a backend is out on all its ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ejection {
+    /// It has left clients unanswered.
+    Unanswered,
+    /// Its node loses packets.
+    LossyNode,
+}
+
 /// Which suspicions take effect. Backends are named by their primary endpoints.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Standing {
     /// The ports on which a backend is out because its node has ejected it.
     ejected: BTreeMap<EndpointId, BTreeSet<u16>>,
     /// The backends that are out on all ports.
-    wholly: BTreeSet<EndpointId>,
-    /// Those of them that are out because their nodes lose packets.
-    lossy: BTreeSet<EndpointId>,
+    wholly: BTreeMap<EndpointId, Ejection>,
     /// The ports on which a backend gets clients although its checks time out.
     spared: BTreeMap<EndpointId, BTreeSet<u16>>,
 }
 
 impl<'a> Siblings<'a> {
-    /// Finds them among these endpoints.
+    /// Finds them among these endpoints. Without a `service`, all endpoints take part.
     pub fn of(
         intent: &Intent,
         view: &View,
-        service: &'a Service,
+        service: Option<&'a Service>,
         endpoints: impl IntoIterator<Item = (NodeId, &'a Endpoint)>,
     ) -> Self {
         let mut members = BTreeMap::new();
-        for (node, endpoint) in endpoints.into_iter().filter(|(_, endpoint)| service.is_backend(endpoint)) {
+        for (node, endpoint) in
+            endpoints.into_iter().filter(|(_, endpoint)| service.is_none_or(|it| it.is_backend(endpoint)))
+        {
             let silent = PortFaults::of(endpoint).silent;
             let least = if silent.is_empty() { Fitness::Healthy } else { Fitness::Unhealthy };
             let takes_part = intent.admits(node, endpoint.network)
-                && intent.is_active(service, endpoint.id, node)
+                && service.is_none_or(|it| intent.is_active(it, endpoint.id, node))
                 && view.presence(node).answers()
                 && !endpoint.is_held();
             if !takes_part || fitness(endpoint) < least {
@@ -124,11 +133,11 @@ impl<'a> Siblings<'a> {
                 0 => fare_well,
                 ports => standing.ejected_ports(*id).count() == ports,
             };
-            standing.wholly.extend(is_out.then_some(*id));
+            standing.wholly.extend(is_out.then_some((*id, Ejection::Unanswered)));
         }
         if 2 * self.members.values().filter(is_well).filter(|it| !it.is_lossy).count() >= self.members.len() {
-            standing.lossy = self.members.iter().filter(|(_, it)| it.is_lossy).map(|(id, _)| *id).collect();
-            standing.wholly.extend(&standing.lossy);
+            let lossy = self.members.iter().filter(|(_, it)| it.is_lossy);
+            standing.wholly.extend(lossy.map(|(id, _)| (*id, Ejection::LossyNode)));
         }
         standing
     }
@@ -150,9 +159,12 @@ impl<'a> Siblings<'a> {
 
     fn serving(&self, port: u16) -> impl Iterator<Item = (&EndpointId, &Member<'a>)> {
         let has_target = |it: &&Publish| it.protocol() == Protocol::Tcp && it.targets().contains(port);
-        let published: Vec<&Publish> = self.service.publish.iter().filter(has_target).collect();
+        let published: Vec<&Publish> =
+            self.service.iter().flat_map(|it| &it.publish).filter(has_target).collect();
         self.members.iter().filter(move |(_, member)| {
-            let leads_there = |it: &&Publish| self.service.leads_to(it, member.endpoint.declaration());
+            let leads_there = |port: &&Publish| {
+                self.service.is_some_and(|it| it.leads_to(port, member.endpoint.declaration()))
+            };
             !member.refused.contains(&port) && (published.is_empty() || published.iter().any(leads_there))
         })
     }
@@ -189,12 +201,12 @@ impl Standing {
 
     /// Whether a backend is out by ejection, on any port.
     pub fn is_ejected(&self, backend: EndpointId) -> bool {
-        self.ejected.contains_key(&backend) || self.wholly.contains(&backend)
+        self.ejected.contains_key(&backend) || self.wholly.contains_key(&backend)
     }
 
-    /// Whether it is out on all ports.
-    pub(crate) fn is_wholly_ejected(&self, backend: EndpointId) -> bool {
-        self.wholly.contains(&backend)
+    /// Why a backend is out on all ports, if it is.
+    pub(crate) fn whole_ejection(&self, backend: EndpointId) -> Option<Ejection> {
+        self.wholly.get(&backend).copied()
     }
 
     /// The ports that it was ejected for.
@@ -205,7 +217,7 @@ impl Standing {
     /// Why a backend is out by ejection, for users.
     pub fn ejection(&self, backend: EndpointId) -> Option<String> {
         const MAX_NAMED: usize = 4;
-        if self.lossy.contains(&backend) {
+        if self.whole_ejection(backend) == Some(Ejection::LossyNode) {
             return Some(format!("{}: its node loses packets", BackendRow::EJECTED));
         }
         let ports: Vec<u16> = self.ejected_ports(backend).collect();

@@ -14,7 +14,7 @@ use crate::cluster::facts::{MAX_UNREACHED, Presence, Reporters, SpareState, View
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::Liveness;
 use crate::cluster::witnesses;
-use crate::services::backends::{Fitness, fitness};
+use crate::services::status::BackendStatus;
 
 /// For so long a node must have reached most others before a spare starts, and enough containers must have served before it
 /// stops. After a boot or a partition, a node hears of the others one by one.
@@ -182,7 +182,7 @@ impl Election {
         roster: Roster<'_>,
         assignment: &Assignment,
     ) -> Option<Action> {
-        let Situation { me, view, is_settled, now, .. } = *situation;
+        let Situation { me, intent, view, is_settled, now, .. } = *situation;
         if matches!(self.phase, Phase::Idle) {
             // An earlier agent may have begun to drain it.
             self.phase = match roster.endpoints(me).any(is_stopping) {
@@ -191,8 +191,7 @@ impl Election {
             };
         }
         if let Phase::Up { served_at, .. } = &mut self.phase {
-            let is_fit =
-                |it: &Endpoint| fitness(it) == Fitness::Healthy && !view.is_ejected(me, it.backend_id());
+            let is_fit = |it: &Endpoint| BackendStatus::announced(intent, view, me, it).works();
             self.state = if roster.endpoints(me).any(is_fit) {
                 *served_at = now;
                 SpareState::Serving

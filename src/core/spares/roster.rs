@@ -8,6 +8,7 @@ use super::Assignment;
 use crate::cluster::facts::{NodeFact, SpareState, View};
 use crate::cluster::intent::Intent;
 use crate::services::outdated;
+use crate::services::status::BackendStatus;
 
 /// Whether an endpoint's container has been told to stop, or has exited.
 pub fn is_stopping(endpoint: &Endpoint) -> bool {
@@ -46,7 +47,9 @@ impl<'a> Roster<'a> {
         if self.leaves(node) {
             return 0;
         }
-        let serving = self.endpoints(node).filter(|it| outdated::serves(self.intent, self.view, node, it));
+        let serving = self
+            .endpoints(node)
+            .filter(|it| BackendStatus::announced(self.intent, self.view, node, it).serves());
         BTreeSet::from_iter(serving.map(|it| it.labels.get(CONTAINER_LABEL))).len()
     }
 

@@ -8,20 +8,18 @@ use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::{DrainState, Intent};
 use overlay_core::cluster::reachability::RoundTrips;
 use overlay_core::services::health::shown_state;
-use overlay_core::services::outdated;
-use overlay_core::services::outliers::Siblings;
 use overlay_core::services::preference::keep_preferred;
+use overlay_core::services::status::Pool;
 use overlayd_kernel::clock;
 
 /// Returns the service's backends, sorted by node and name.
 pub(crate) fn rows(intent: &Intent, view: &View, rows: &[EndpointRow], service: &Service) -> Vec<BackendRow> {
     let all =
         Vec::from_iter(rows.iter().filter(|row| service.is_backend(&row.endpoint) && !row.is_missing()));
-    let standing =
-        Siblings::of(intent, view, service, all.iter().map(|row| (row.node, &row.endpoint))).standing();
+    let members: Vec<_> = all.iter().map(|row| (row.node, &row.endpoint)).collect();
+    let pool = Pool::new(intent, view, &members);
     let (primaries, others): (Vec<_>, Vec<_>) =
         all.iter().copied().partition(|row| row.endpoint.backend_id() == row.endpoint.id);
-    let outdated = outdated::among(intent, primaries.iter().map(|row| (row.node, &row.endpoint)));
     let mut other_endpoints: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for EndpointRow { endpoint, network_name, .. } in others {
         let id = endpoint.id;
@@ -34,7 +32,7 @@ pub(crate) fn rows(intent: &Intent, view: &View, rows: &[EndpointRow], service: 
         });
     }
     let mut backends: Vec<BackendRow> = primaries
-        .into_iter()
+        .iter()
         .map(|row| BackendRow {
             id: row.endpoint.id,
             name: row.endpoint.name.clone(),
@@ -50,14 +48,12 @@ pub(crate) fn rows(intent: &Intent, view: &View, rows: &[EndpointRow], service: 
             other_endpoints: other_endpoints.remove(&row.endpoint.id).unwrap_or_default(),
         })
         .collect();
-    for row in &mut backends {
-        if row.state == BackendState::Unhealthy && standing.is_spared(row.id) {
+    for (row, EndpointRow { node, endpoint, .. }) in backends.iter_mut().zip(primaries) {
+        if row.state == BackendState::Unhealthy && pool.status(*node, endpoint).is_spared {
             row.state = BackendState::Active;
         }
         if row.state == BackendState::Active {
-            let doubt = view.presence(row.node).doubt();
-            let doubt = doubt.or_else(|| outdated.contains(&row.id).then_some(outdated::STANDBY));
-            row.standby = standing.ejection(row.id).or_else(|| doubt.map(str::to_owned));
+            row.standby = pool.standby(*node, endpoint);
         }
     }
     backends.sort_by(|one, other| (&one.hostname, &one.name).cmp(&(&other.hostname, &other.name)));

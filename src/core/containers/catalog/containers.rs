@@ -13,6 +13,7 @@ use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 use crate::services::outdated;
+use crate::services::status::{BackendStatus, Pool};
 
 /// The label with the host name of a container's node.
 const NODE_LABEL: &str = "overlay.node";
@@ -78,6 +79,7 @@ impl Catalog {
         let mut offered =
             Vec::from_iter(input.by_container().filter(|(node, it)| input.is_offered(*node, it)));
         input.drop_outdated(&mut offered);
+        let overruled = input.overruled_health(&offered);
         for (node, mut endpoints) in offered {
             // Hosts that were cloned have containers with the same ids.
             let is_unique = |id: &&str| is_digest(id) && !catalog.containers.contains_key(*id);
@@ -87,7 +89,7 @@ impl Catalog {
                 let network = &input.intent.networks[&endpoint.network];
                 (network.options.internal, &network.name)
             });
-            let container = catalog.describe(input, id.clone(), node, &endpoints);
+            let container = catalog.describe(input, id.clone(), node, &endpoints, &overruled);
             let unchanged = previous.containers.get(&id).filter(|old| ***old == container).cloned();
             catalog.containers.insert(id, unchanged.unwrap_or_else(|| Arc::new(container)));
         }
@@ -100,13 +102,18 @@ impl Catalog {
         id: String,
         node: NodeId,
         endpoints: &[&Endpoint],
+        overruled: &BTreeMap<EndpointId, HealthState>,
     ) -> Container {
         let infos = || endpoints.iter().filter_map(|endpoint| endpoint.container_info.as_ref());
         let labels = infos().flat_map(|info| info.labels.clone());
         let labels = labels.filter(|(key, _)| key != ContainerInfo::OWN_DATA_LABEL);
         let labels = labels.chain(endpoints.iter().flat_map(|endpoint| input.shown(&endpoint.labels)));
-        let checks =
-            endpoints.iter().filter_map(|endpoint| Some(endpoint.service.as_ref()?.health.as_ref()?.state));
+        let checks = endpoints.iter().filter_map(|endpoint| {
+            overruled
+                .get(&endpoint.id)
+                .copied()
+                .or_else(|| Some(endpoint.service.as_ref()?.health.as_ref()?.state))
+        });
         let states: Vec<_> = infos().filter_map(|info| info.health).chain(checks).collect();
         let worst_first = [HealthState::Unhealthy, HealthState::Starting, HealthState::Healthy];
         let interface = |endpoint: &&Endpoint| Interface {
@@ -147,13 +154,10 @@ impl<'a> CatalogInput<'a> {
             let is_fit = |info: &ContainerInfo| {
                 info.state == ContainerState::Running && info.omitted_label_bytes.is_none()
             };
-            endpoint.container_info.as_ref().is_none_or(is_fit)
-                && self
-                    .service(endpoint)
-                    .is_none_or(|service| self.intent.is_active(service, endpoint.id, node))
+            let status = self.announced(node, endpoint);
+            endpoint.container_info.as_ref().is_none_or(is_fit) && status.is_active && status.presence.stays()
         };
         self.intent.nodes.get(&node).is_some_and(|node| node.availability != Availability::Drain)
-            && self.view.presence(node).stays()
             && endpoints.iter().all(takes_clients)
     }
 
@@ -173,10 +177,43 @@ impl<'a> CatalogInput<'a> {
         let current = containers.iter().filter(|(node, all)| {
             wanted.contains(&service(all))
                 && !is_outdated(all)
-                && all.iter().all(|it| outdated::serves(self.intent, self.view, *node, it))
+                && all.iter().all(|it| self.announced(*node, it).serves())
         });
         let served = BTreeSet::from_iter(current.map(|(_, it)| service(it)));
         containers.retain(|(_, it)| !is_outdated(it) || !served.contains(&service(it)));
+    }
+
+    fn announced(&self, node: NodeId, endpoint: &Endpoint) -> BackendStatus {
+        BackendStatus::announced(self.intent, self.view, node, endpoint)
+    }
+
+    /// The health of the endpoints whose checks do not tell whether they get clients: the ejected and the spared ones. They stay
+    /// in the catalog, so that monitoring keeps them.
+    fn overruled_health(
+        &self,
+        containers: &[(NodeId, Vec<&'a Endpoint>)],
+    ) -> BTreeMap<EndpointId, HealthState> {
+        let mut pools: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (node, endpoint) in containers.iter().flat_map(|(node, all)| all.iter().map(|it| (*node, *it))) {
+            let service = self.service(endpoint).filter(|it| it.is_backend(endpoint)).map(|it| it.id);
+            let replicas = if service.is_none() { outdated::compose_service(endpoint) } else { None };
+            if service.is_some() || replicas.is_some() {
+                pools.entry((service, replicas)).or_default().push((node, endpoint));
+            }
+        }
+        let mut overruled = BTreeMap::new();
+        for members in pools.values() {
+            let pool = Pool::new(self.intent, self.view, members);
+            for (node, endpoint) in members {
+                let status = pool.status(*node, endpoint);
+                if status.ejection.is_some() {
+                    overruled.insert(endpoint.id, HealthState::Unhealthy);
+                } else if status.is_spared {
+                    overruled.insert(endpoint.id, HealthState::Healthy);
+                }
+            }
+        }
+        overruled
     }
 
     fn service(&self, endpoint: &Endpoint) -> Option<&'a Service> {

@@ -302,3 +302,24 @@ fn an_outdated_container_is_offered_only_if_no_current_one_serves() {
     membership.unwrap().health = Some(Health::starting(0));
     assert_eq!(cluster.names(""), "/c1/c2");
 }
+
+#[test]
+fn a_backend_that_is_ejected_or_on_a_lossy_node_is_unhealthy_unless_it_is_the_last() {
+    let suspicions: [fn(&mut World); 2] = [
+        |world| world.view.lossy = [node_id(2)].into(),
+        |world| {
+            let fact = world.view.node_view_mut(node_id(2)).fact.as_mut().unwrap();
+            fact.ejected.insert(EndpointId::from_bytes([2; 16]));
+        },
+    ];
+    let health = |cluster: &Cluster| cluster.catalog().containers[&docker_id()].health;
+    for suspect in suspicions {
+        let mut cluster = Cluster::new();
+        cluster.remote(2).service = fixtures::membership(1, 1);
+        assert_eq!(health(&cluster), None);
+        suspect(&mut cluster.world);
+        assert_eq!(health(&cluster), Some(HealthState::Unhealthy));
+        cluster.world.attachments = Default::default();
+        assert_eq!(health(&cluster), None);
+    }
+}

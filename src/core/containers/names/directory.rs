@@ -9,7 +9,7 @@ use overlay_api::model::{Endpoint, EndpointId, Name, NetworkId, NodeId, Service,
 use crate::cluster::facts::{NodeView, Presence, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::RoundTrips;
-use crate::services::outdated;
+use crate::services::status::Pool;
 
 /// An endpoint and its node.
 type Holder = (NodeId, EndpointId);
@@ -129,20 +129,8 @@ impl Directory {
         self.view.presence(node)
     }
 
-    pub(super) fn is_ejected(&self, node: NodeId, endpoint: &Endpoint) -> bool {
-        self.view.is_ejected(node, endpoint.backend_id())
-    }
-
-    /// Leaves out the endpoints on lossy nodes, if at least half of all remain.
-    pub(super) fn drop_lossy(&self, endpoints: &mut Vec<(NodeId, &Endpoint)>) {
-        let is_sound = |(node, it): &&(NodeId, &Endpoint)| !self.view.is_lossy(*node) && it.is_healthy();
-        if 2 * endpoints.iter().filter(is_sound).count() >= endpoints.len() {
-            endpoints.retain(|(node, _)| !self.view.is_lossy(*node));
-        }
-    }
-
-    pub(super) fn serves(&self, node: NodeId, endpoint: &Endpoint) -> bool {
-        outdated::serves(&self.intent, &self.view, node, endpoint)
+    pub(super) fn pool(&self, members: &[(NodeId, &Endpoint)]) -> Pool<'_> {
+        Pool::new(&self.intent, &self.view, members)
     }
 
     pub(super) fn service(&self, network: NetworkId, name: &str) -> Option<&Service> {

@@ -11,8 +11,10 @@ use overlay_api::model::{
 use super::asker::{Asker, NameSource, Scope};
 use super::directory::Directory;
 use crate::cluster::facts::Presence;
+use crate::services::outliers::Ejection;
 use crate::services::preference::keep_preferred;
-use crate::services::{outdated, stand_in};
+use crate::services::stand_in;
+use crate::services::status::Pool;
 
 /// The prefix of a service's name, or of an alias, that leads to the containers behind it.
 const TASKS: &str = "tasks.";
@@ -162,7 +164,8 @@ impl Directory {
             endpoint.name.as_str().eq_ignore_ascii_case(name)
                 || self.service_of(endpoint).is_none_or(|it| self.intent.check_in_service(*node, it).is_ok())
         });
-        self.drop_outdated(&mut named, asker);
+        let pool = self.pool(&named);
+        drop_outdated(&pool, &mut named, asker);
         let is_namesake = |endpoint: &Endpoint| {
             endpoint.is_joined_by_docker()
                 && endpoint.dns_names().next().is_some_and(|own| own.eq_ignore_ascii_case(name))
@@ -172,7 +175,7 @@ impl Directory {
             .into_iter()
             .filter(|(node, endpoint)| *node == asker.node || !is_here || !is_namesake(endpoint));
         let mut meant = self.most_present(meant.collect(), Presence::Unattended);
-        self.drop_lossy(&mut meant);
+        keep_if_any(&mut meant, |(node, it)| pool.status(*node, it).ejection != Some(Ejection::LossyNode));
         Some(without_nodes(meant)).filter(|meant| !meant.is_empty())
     }
 
@@ -185,31 +188,23 @@ impl Directory {
         asker: &Asker,
         prefer: Preference,
     ) -> Vec<&'a Endpoint> {
-        self.drop_outdated(&mut members, asker);
+        let pool = self.pool(&members);
+        drop_outdated(&pool, &mut members, asker);
         let members = members.into_iter().filter(|(node, endpoint)| self.is_active(*node, endpoint));
-        let (mut fit, unfit): (Vec<_>, Vec<_>) =
-            members.partition(|(node, endpoint)| endpoint.is_healthy() && self.presence(*node).answers());
-        if fit.is_empty() || unfit.iter().any(|(_, endpoint)| !endpoint.is_healthy() && asker.has(endpoint)) {
+        let (mut fit, unfit): (Vec<_>, Vec<_>) = members.partition(|(node, endpoint)| {
+            let status = pool.status(*node, endpoint);
+            (endpoint.is_healthy() || status.is_spared) && status.presence.answers()
+        });
+        if fit.is_empty()
+            || fit.iter().chain(&unfit).any(|(_, endpoint)| !endpoint.is_healthy() && asker.has(endpoint))
+        {
             fit.extend(unfit);
             return without_nodes(self.most_present(fit, Presence::Unattended));
         }
-        if fit.iter().any(|(node, endpoint)| !self.is_ejected(*node, endpoint)) {
-            fit.retain(|(node, endpoint)| !self.is_ejected(*node, endpoint));
-        }
-        self.drop_lossy(&mut fit);
+        keep_if_any(&mut fit, |(node, it)| pool.status(*node, it).ejection.is_none());
         let mut best = self.most_present(fit, Presence::Present);
         keep_preferred(&mut best, prefer, asker.node, &self.round_trips, |(node, _)| Some(*node));
         without_nodes(best)
-    }
-
-    /// Leaves out the outdated endpoints if a current one serves. A container still finds itself, as it may bind to its name.
-    fn drop_outdated(&self, endpoints: &mut Vec<(NodeId, &Endpoint)>, asker: &Asker) {
-        let outdated = outdated::among(&self.intent, endpoints.iter().copied());
-        if !outdated.is_empty()
-            && endpoints.iter().any(|(node, it)| !outdated.contains(&it.id) && self.serves(*node, it))
-        {
-            endpoints.retain(|(_, it)| !outdated.contains(&it.id) || asker.has(it));
-        }
     }
 
     /// The endpoints on the nodes that can be relied on most. More presence than `enough` makes no difference.
@@ -234,6 +229,20 @@ impl Directory {
 
     fn service_of(&self, endpoint: &Endpoint) -> Option<&Service> {
         self.service(endpoint.network, endpoint.service.as_ref()?.service.as_str())
+    }
+}
+
+/// Leaves out the outdated endpoints if a current one serves. A container still finds itself, as it may bind to its name.
+fn drop_outdated(pool: &Pool<'_>, endpoints: &mut Vec<(NodeId, &Endpoint)>, asker: &Asker) {
+    if endpoints.iter().any(|(node, it)| pool.status(*node, it).serves()) {
+        endpoints.retain(|(node, it)| !pool.status(*node, it).is_outdated || asker.has(it));
+    }
+}
+
+/// Keeps only the better items, unless there are none.
+fn keep_if_any<T>(items: &mut Vec<T>, is_better: impl Fn(&T) -> bool) {
+    if items.iter().any(&is_better) {
+        items.retain(is_better);
     }
 }
 

@@ -15,7 +15,7 @@ use super::report::{Fault, Report, list};
 use super::sender::Sender;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::diagnosis::denial::DENIED;
-use crate::services::outdated;
+use crate::services::status::Pool;
 
 /// The names of the drop reasons that get an explanation of their own.
 const NO_BACKEND: &str = "no_backend";
@@ -421,6 +421,8 @@ impl Report<'_> {
         let ResolvedEndpoint { owner, endpoint } = backend;
         let roster = self.roster;
         let health = endpoint.service.as_ref().and_then(|it| it.health.as_ref());
+        let members: Vec<_> = roster.view.backends().filter(|(_, it)| service.is_backend(it)).collect();
+        let pool = Pool::new(roster.intent, roster.view, &members);
         let state = if let Some(unmet) = roster.intent.why_ignored(*owner, endpoint) {
             format!("is ignored, because {unmet}")
         } else if !roster.intent.is_active(service, endpoint.id, *owner) {
@@ -437,10 +439,8 @@ impl Report<'_> {
                 health.state,
                 health.error.as_ref().map(|it| format!(": {it}")).unwrap_or_default()
             )
-        } else if let Some(doubt) = roster.view.doubt(*owner, endpoint.backend_id()) {
+        } else if let Some(doubt) = pool.standby(*owner, endpoint) {
             format!("is left out: {doubt}")
-        } else if outdated::among(roster.intent, roster.view.backends()).contains(&endpoint.id) {
-            format!("is {}", outdated::STANDBY)
         } else {
             "is not selected for this port".to_owned()
         };

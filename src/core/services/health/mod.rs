@@ -6,7 +6,9 @@
 //! | `load` | whether a TCP port is busy or dead, and how a check spares it |
 //! | `udp` | which UDP ports are closed |
 //! | `faults` | what the health tells other nodes about single ports |
+//! | `compat` | the sentences in which that travels |
 
+mod compat;
 mod faults;
 mod load;
 mod tracker;
@@ -17,7 +19,8 @@ use std::time::Duration;
 
 use overlay_api::model::{ContainerInfo, Health, HealthCheck, HealthState, Protocol, Publish, Service};
 
-pub use self::faults::{PortFaults, describe_silent};
+pub use self::compat::describe_silent;
+pub use self::faults::PortFaults;
 pub use self::load::{AcceptQueue, PortLoad};
 pub use self::tracker::Tracker;
 pub use self::udp::{Knock, UdpChecks, UdpSockets, UdpWatch};

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use overlay_api::model::{Health, HealthState};
 
-use super::faults::{self, PortFaults};
+use super::compat;
+use super::faults::PortFaults;
 use super::{Checks, Failure, Probe, START_INTERVAL};
 
 /// A backend that fails within this time after it became healthy is flapping.
@@ -27,10 +28,10 @@ impl Tracker {
     /// Starts with what is known about the backend.
     pub fn new(checks: Checks, health: Option<Health>) -> Self {
         let silent = health.as_ref().map(PortFaults::of_health).unwrap_or_default().silent;
-        let health = health.map(faults::without_udp);
+        let health = health.map(compat::without_udp);
         let known = |probe: &Probe| {
             let health = health.as_ref()?;
-            let failing = Health { error: faults::other_cause(health), ..health.clone() };
+            let failing = Health { error: compat::other_cause(health), ..health.clone() };
             Some(match (health.state, probe) {
                 (_, Probe::Published(port)) if silent.contains(port) => {
                     Health { state: HealthState::Unhealthy, error: None, ..failing }
@@ -86,7 +87,7 @@ impl Tracker {
         self.health = Some(Health {
             state,
             since: unchanged.map_or(now.as_secs(), |health| health.since),
-            error: faults::join([cause, faults::describe_silent(&silent, self.checks.timeout)]),
+            error: compat::join([cause, compat::describe_silent(&silent, self.checks.timeout)]),
             closed_ports: closed.collect(),
         });
     }

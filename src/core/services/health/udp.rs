@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use overlay_api::model::{ContainerInfo, Health, HealthCheck, HealthState, Protocol, Publish, Service};
 
-use super::faults::{self, MAX_PORTS, PortFaults};
+use super::compat;
+use super::faults::{MAX_PORTS, PortFaults};
 use super::{START_INTERVAL, checked_port};
 use crate::services::stand_in::Awaited;
 
@@ -247,7 +248,7 @@ impl UdpWatch {
         if health.state == HealthState::Starting {
             return Some(health);
         }
-        Some(Health { error: faults::join([health.error.clone(), Some(text.clone())]), ..health })
+        Some(Health { error: compat::join([health.error.clone(), Some(text.clone())]), ..health })
     }
 
     /// The ports of those sockets that clients reach.
@@ -280,7 +281,7 @@ impl UdpWatch {
             let ports = ports.filter(|(_, port)| port.is_closed && self.is_awaited(port, now) == is_awaited);
             ports.map(|(number, _)| *number).collect()
         };
-        faults::describe_udp(&closed(false), &closed(true))
+        compat::describe_udp(&closed(false), &closed(true))
     }
 
     fn conclude(&mut self, now: Duration) {

@@ -166,7 +166,7 @@ impl Detector {
         for suspect in suspects {
             let Surroundings { me, intent, view, attachments } = around;
             let siblings = by_service.entry(suspect.service.id).or_insert_with(|| {
-                Siblings::of(intent, view, suspect.service, view.backends_with(me, attachments))
+                Siblings::of(intent, view, Some(suspect.service), view.backends_with(me, attachments))
             });
             let key = (suspect.backend, suspect.port);
             troubles.insert(key, Trouble::Ejected);

@@ -123,7 +123,7 @@ impl Testbed {
             endpoint.service.as_mut().unwrap().health = health;
             facts.endpoints.insert(endpoint.id, endpoint.clone());
             self.standing =
-                Siblings::of(&self.intent, &self.view, &self.service, self.view.backends()).standing();
+                Siblings::of(&self.intent, &self.view, Some(&self.service), self.view.backends()).standing();
         }
     }
 
@@ -131,7 +131,7 @@ impl Testbed {
     pub(super) fn serves(&self, backend: usize, port: u16) -> bool {
         let is_healthy = self.nodes[backend].attachments[&id(backend)].endpoint.is_healthy();
         (is_healthy || self.standing.is_spared_on(id(backend), port))
-            && !self.standing.is_wholly_ejected(id(backend))
+            && self.standing.whole_ejection(id(backend)).is_none()
             && self.standing.ejected_ports(id(backend)).all(|ejected| ejected != port)
     }
 

@@ -63,7 +63,7 @@ fn a_broken_backend_is_ejected_for_ever_longer_until_it_answers() {
         run.pass(3, &good);
         assert_eq!(run.pass(4, &bad), NOBODY);
         assert_eq!(run.pass(2, &bad), [0], "of {backends}");
-        assert!(run.testbed.standing.is_wholly_ejected(id(0)));
+        assert!(run.testbed.standing.whole_ejection(id(0)).is_some());
         assert_eq!(run.findings(0), [true]);
         run.pass(15, &[]);
         assert_eq!((run.testbed.out(80), run.findings(0)), (vec![], vec![false]));

@@ -14,8 +14,9 @@ use crate::datapath::reconcile::desired::tables::{peers, vteps};
 use crate::datapath::reconcile::tables::{BackendEntry, BackendLocation};
 use crate::services::backends::{self, Fitness};
 use crate::services::lb::{Generation, ServiceSlot};
-use crate::services::outliers::{Siblings, Standing};
-use crate::services::{outdated, reset_after, stand_in};
+use crate::services::outliers::Standing;
+use crate::services::status::{BackendStatus, Pool};
+use crate::services::{reset_after, stand_in};
 
 /// The backends of each service.
 pub(super) type Backends<'a> = BTreeMap<ServiceId, BTreeMap<EndpointId, Candidate<'a>>>;
@@ -26,22 +27,13 @@ pub(super) struct Candidate<'a> {
     pub(super) entry: BackendEntry,
     /// `None` if only the tables know it, because its node's facts have not arrived.
     pub(super) endpoint: Option<&'a Endpoint>,
-    /// Whether it is not drained.
-    is_active: bool,
+    pub(super) status: BackendStatus,
     /// Whether published ports may lead to it.
     is_published: bool,
     /// Whether its aliases lead to the virtual address of its service.
     has_aliases: bool,
     /// Its node, unless only the tables know it.
     pub(super) node: Option<NodeId>,
-    /// That of its node.
-    pub(super) presence: Presence,
-    /// Whether it leaves clients unanswered on all ports: its node has found that, or holds it.
-    pub(super) is_ejected: bool,
-    /// Whether it is unhealthy only because its checks time out, and too many of its siblings are suspected as well.
-    pub(super) is_spared: bool,
-    /// Whether it is of an earlier release.
-    pub(super) is_outdated: bool,
 }
 
 impl Candidate<'_> {
@@ -49,7 +41,7 @@ impl Candidate<'_> {
     pub(super) fn fitness_for(&self, service: &Service, standing: &Standing, port: &Publish) -> Fitness {
         match self.endpoint {
             _ if !self.is_published => Fitness::Unfit,
-            Some(endpoint) if self.is_active => match backends::fitness_for(service, endpoint, port) {
+            Some(endpoint) if self.status.is_active => match backends::fitness_for(service, endpoint, port) {
                 Fitness::Unfit => Fitness::Unfit,
                 _ if standing.is_spared_on(endpoint.backend_id(), port.targets().first()) => Fitness::Healthy,
                 fitness => fitness,
@@ -61,21 +53,29 @@ impl Candidate<'_> {
     /// How fit it is for new flows to the virtual address.
     pub(super) fn fitness(&self) -> Fitness {
         match self.endpoint {
-            _ if self.is_spared => Fitness::Healthy,
-            Some(endpoint) if self.is_active => backends::fitness_for_vip(endpoint, self.has_aliases),
+            _ if self.status.is_spared => Fitness::Healthy,
+            Some(endpoint) if self.status.is_active => backends::fitness_for_vip(endpoint, self.has_aliases),
             _ if self.entry.accepts => Fitness::Healthy,
             _ => Fitness::Unfit,
         }
     }
 
+    /// Whether it leaves clients unanswered on all ports: it is suspected of that, or its node holds it.
+    pub(super) fn is_ejected(&self) -> bool {
+        self.status.ejection.is_some() || self.endpoint.is_some_and(Endpoint::is_held)
+    }
+
     /// Whether it takes the clients of outdated backends, as far as it is fit for them.
     pub(super) fn replaces_outdated(&self) -> bool {
-        !self.is_outdated && !self.is_ejected && !self.is_spared && self.presence.stays()
+        !self.status.is_outdated
+            && !self.is_ejected()
+            && !self.status.is_spared
+            && self.status.presence.stays()
     }
 
     /// Whether nothing but its health speaks against giving it the clients of another backend.
     pub(super) fn is_reliable(&self) -> bool {
-        !self.is_ejected && !self.is_spared && self.presence.answers()
+        !self.is_ejected() && !self.status.is_spared && self.status.presence.answers()
     }
 
     /// Whether only the tables know it.
@@ -107,10 +107,9 @@ pub(super) fn known_backends<'a>(
         if drain_state == DrainState::Drained {
             return;
         }
-        let is_active = drain_state == DrainState::Active;
-        let presence = view.presence(node);
+        let status = BackendStatus::in_service(intent, view, Some(service), node, endpoint);
         let is_published = backends::is_published(intent, service, endpoint);
-        let accepts = is_active && endpoint.is_healthy() && presence.stays();
+        let accepts = status.is_active && endpoint.is_healthy() && status.presence.stays();
         let location = match (location, service.options.return_path) {
             (BackendLocation::Remote { vtep, mtu, .. }, ReturnPath::Direct) => {
                 BackendLocation::Remote { vtep, mtu, returns: false }
@@ -136,14 +135,10 @@ pub(super) fn known_backends<'a>(
         let candidate = Candidate {
             entry,
             endpoint: Some(endpoint),
-            is_active,
+            status,
             is_published,
             has_aliases: stand_in::has_aliases(intent, service),
             node: Some(node),
-            presence,
-            is_ejected: endpoint.is_held(),
-            is_spared: false,
-            is_outdated: false,
         };
         backends.entry(service.id).or_default().entry(endpoint.id).or_insert(candidate);
     };
@@ -175,13 +170,13 @@ pub(super) fn give_up_lost<'a>(
     options_of: &impl Fn(NodeId, EndpointId) -> Option<&'a TypedEndpoint>,
     lost_for: &BTreeMap<IpAddr, Duration>,
 ) {
-    if backends.values().all(|it| it.presence != Presence::Lost) {
+    if backends.values().all(|it| it.status.presence != Presence::Lost) {
         return;
     }
     let serving = serving_networks(backends, |_| true);
     let of_backends = backends.values().filter_map(|it| options_of(it.node?, it.entry.endpoint));
     let chosen = reset_after::of_service(service, of_backends);
-    backends.retain(|_, backend| match (backend.presence, backend.entry.location) {
+    backends.retain(|_, backend| match (backend.status.presence, backend.entry.location) {
         (Presence::Lost, BackendLocation::Remote { vtep, .. }) => {
             // A node that is not in the list has just come back, and its facts follow in a moment.
             let silence = lost_for.get(&vtep).copied().unwrap_or_default();
@@ -195,49 +190,36 @@ pub(super) fn give_up_lost<'a>(
     });
 }
 
-/// Decides which ejections, and which checks that time out, take a backend out.
-pub(super) fn weigh_suspicions(
+/// Compares the backends of a service, and decides which of them keep their known clients.
+pub(super) fn compare(
     intent: &Intent,
     view: &View,
-    service: &Service,
     backends: &mut BTreeMap<EndpointId, Candidate<'_>>,
 ) -> Standing {
-    let known = || backends.values().filter_map(|it| it.node.zip(it.endpoint));
-    if !known().any(|(node, endpoint)| Standing::may_concern(view, node, endpoint)) {
-        return Standing::default();
-    }
-    let standing = Siblings::of(intent, view, service, known()).standing();
+    let known: Vec<_> = backends.values().filter_map(|it| it.node.zip(it.endpoint)).collect();
+    let pool = Pool::new(intent, view, &known);
     for backend in backends.values_mut() {
         let Some(endpoint) = backend.endpoint else { continue };
-        backend.is_ejected |= standing.is_wholly_ejected(endpoint.backend_id());
-        if backend.is_active && !endpoint.is_healthy() && standing.is_spared(endpoint.backend_id()) {
-            backend.is_spared = true;
-            backend.entry.accepts = backend.presence.stays();
+        backend.status = pool.weigh(endpoint, backend.status);
+        if backend.status.is_spared {
+            backend.entry.accepts = backend.status.presence.stays();
             backend.entry.vip_only = backend.entry.accepts && !backend.is_published;
         }
     }
-    standing
+    set_aside(backends, |it| it.status.is_outdated, |it| it.replaces_outdated());
+    set_aside(backends, |it| it.is_ejected(), |it| !it.is_ejected());
+    pool.standing
 }
 
-/// Finds the outdated backends, and keeps known clients from them where a current one can take these.
-pub(super) fn set_aside_outdated(intent: &Intent, backends: &mut BTreeMap<EndpointId, Candidate<'_>>) {
-    let outdated = outdated::among(intent, backends.values().filter_map(|it| it.node.zip(it.endpoint)));
-    if outdated.is_empty() {
-        return;
-    }
-    backends.iter_mut().for_each(|(id, backend)| backend.is_outdated = outdated.contains(id));
-    let serving = serving_networks(backends, |it| it.replaces_outdated());
-    for backend in backends.values_mut().filter(|it| it.is_outdated && serving.contains(&it.entry.vni)) {
-        backend.entry.accepts = false;
-        backend.entry.vip_only = false;
-    }
-}
-
-/// Keeps known clients from the ejected backends, too, where another one can take them.
-pub(super) fn eject(backends: &mut BTreeMap<EndpointId, Candidate<'_>>) {
-    if backends.values().any(|it| it.is_ejected) {
-        let serving = serving_networks(backends, |it| !it.is_ejected);
-        for backend in backends.values_mut().filter(|it| it.is_ejected && serving.contains(&it.entry.vni)) {
+/// Keeps known clients from the backends that are out, in the networks where a replacement takes them.
+fn set_aside(
+    backends: &mut BTreeMap<EndpointId, Candidate<'_>>,
+    is_out: fn(&Candidate<'_>) -> bool,
+    is_replacement: fn(&Candidate<'_>) -> bool,
+) {
+    if backends.values().any(is_out) {
+        let serving = serving_networks(backends, is_replacement);
+        for backend in backends.values_mut().filter(|it| is_out(it) && serving.contains(&it.entry.vni)) {
             backend.entry.accepts = false;
             backend.entry.vip_only = false;
         }
@@ -290,14 +272,17 @@ pub(super) fn keep_observed_backends(
             let kept = Candidate {
                 entry,
                 endpoint: None,
-                is_active,
+                status: BackendStatus {
+                    is_active,
+                    fitness: if accepts { Fitness::Healthy } else { Fitness::Unfit },
+                    presence,
+                    ejection: None,
+                    is_spared: false,
+                    is_outdated: false,
+                },
                 is_published,
                 has_aliases: stand_in::has_aliases(intent, service),
                 node: None,
-                presence,
-                is_ejected: false,
-                is_spared: false,
-                is_outdated: false,
             };
             backends.entry(service.id).or_default().entry(entry.endpoint).or_insert(kept);
         }

@@ -146,7 +146,7 @@ impl ServiceBuilder<'_, '_> {
     /// The backends that get new flows. One that is only spared may well be dead, so it displaces no healthy one, however it ranks.
     pub(super) fn fittest(&self, fitness: impl Fn(&Candidate<'_>) -> Fitness) -> MaglevBackends {
         let mut fittest = self.best(&fitness);
-        if self.backends.values().any(|it| it.is_spared && fittest.contains_key(&it.entry.endpoint)) {
+        if self.backends.values().any(|it| it.status.is_spared && fittest.contains_key(&it.entry.endpoint)) {
             fittest.extend(self.best(&|backend| match fitness(backend) {
                 Fitness::Healthy if backend.is_reliable() => Fitness::Healthy,
                 _ => Fitness::Unfit,
@@ -166,14 +166,14 @@ impl ServiceBuilder<'_, '_> {
         let has_current =
             self.backends.values().any(|it| it.replaces_outdated() && fitness(it) == Fitness::Healthy);
         let rank = |backend: &Candidate<'_>| {
-            let takes_part = !(backend.is_outdated && has_current);
+            let takes_part = !(backend.status.is_outdated && has_current);
             let fitness = Some(fitness(backend)).filter(|fitness| takes_part && *fitness >= least)?;
             Some((
-                backend.presence.answers(),
+                backend.status.presence.answers(),
                 fitness,
-                !backend.is_ejected,
-                backend.presence,
-                !backend.is_outdated,
+                !backend.is_ejected(),
+                backend.status.presence,
+                !backend.status.is_outdated,
             ))
         };
         let best = self.backends.values().filter_map(rank).max();

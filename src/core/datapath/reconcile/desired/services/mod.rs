@@ -175,11 +175,7 @@ fn of_part(
     let mut standings = BTreeMap::new();
     for (id, of_service) in &mut backends {
         backends::give_up_lost(intent.services.typed(*id), of_service, &options_of, found.lost_for);
-        if let Some((_, service)) = reachable.get(id) {
-            standings.insert(*id, backends::weigh_suspicions(intent, view, service, of_service));
-        }
-        backends::set_aside_outdated(intent, of_service);
-        backends::eject(of_service);
+        standings.insert(*id, backends::compare(intent, view, of_service));
     }
     let used_slots =
         observed.backends.iter().map(|(slot, entry)| (*slot, (entry.endpoint, entry.generation)));
