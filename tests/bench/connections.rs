@@ -10,7 +10,7 @@ use overlay_harness::{Lab, Topology};
 use crate::beside::Labs;
 use crate::compare::Goal::{self, ToBeside, ToFirstPath};
 use crate::compare::{self, Comparison, Figure};
-use crate::measure::Pool;
+use crate::measure::{BusyConnections, Pool};
 use crate::paths::{self, GUARDED, GuardedNetwork, NetworkPath};
 use crate::report::progress;
 use crate::{Effort, floor_programs};
@@ -51,6 +51,10 @@ const LOADS: [Load; 5] = [
     Load::new("10,000 connections", 10_000, NOT_SLOWER),
 ];
 
+/// These connections share their sockets, so they fit under any limit on open files.
+const OVER_UDP: Figure =
+    Figure { goals: NOT_SLOWER, ..Figure::new("10,000 connections over UDP", "us").after_warm_up() };
+
 impl Load {
     const fn new(name: &'static str, connections: usize, goals: &'static [(&'static str, Goal)]) -> Self {
         Self {
@@ -81,7 +85,7 @@ impl Load {
 }
 
 pub(crate) fn print(effort: &Effort, filter: &str) -> Result<()> {
-    compare::check_filter(filter, &LOADS.map(|load| load.figure.name))?;
+    compare::check_filter(filter, &[&LOADS.map(|load| load.figure.name)[..], &[OVER_UDP.name]].concat())?;
     progress("making the labs");
     let labs = || Labs::new(Topology::back_to_back().default_flow_table());
     let clusters = [(ENDPOINTS, labs()?), (VIRTUAL, labs()?), (GUARDED, labs()?)];
@@ -106,6 +110,12 @@ pub(crate) fn print(effort: &Effort, filter: &str) -> Result<()> {
             drop(running);
             measured.and(crate::measure::join(churn))
         })?;
+    }
+    if OVER_UDP.name.contains(filter) {
+        let mut pools =
+            paths.iter().map(|path| BusyConnections::open(&path.ends)).collect::<Result<Vec<_>>>()?;
+        let labels: Vec<_> = paths.iter().map(NetworkPath::label).collect();
+        OVER_UDP.compare(&labels, effort.batches, |index| pools[index].round_trip())?;
     }
     Ok(())
 }
