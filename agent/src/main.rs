@@ -232,3 +232,12 @@ fn flags_override_the_settings() {
     );
     assert_eq!(config.gossip_port, Config::default().gossip_port);
 }
+
+#[test]
+fn each_declared_route_has_one_handler() {
+    let mut served = overlayd::localapi::served_routes();
+    let mut declared: Vec<_> = overlay_api::routes::all().map(|route| route.info).collect();
+    served.sort();
+    declared.sort();
+    assert_eq!(served, declared);
+}

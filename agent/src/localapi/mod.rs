@@ -34,6 +34,7 @@ use tokio::net::UnixListener;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+pub use self::router::served_routes;
 use crate::datapath::connections::Connections;
 use crate::datapath::events::Events;
 use crate::diagnosis::dashboard::Meter;

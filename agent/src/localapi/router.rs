@@ -1,5 +1,7 @@
 //! Says which handler serves each route, and what runs around it.
 
+use std::convert::identity;
+
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{Method, Uri};
@@ -33,6 +35,11 @@ pub(super) fn router(context: Context) -> Router {
         .method_not_allowed_fallback(no_such_path)
         .layer(from_fn_with_state(Policy::new(served), audit::log))
         .with_state(context)
+}
+
+/// The routes that have a handler. The program tests them, because a unit test here would compile all handlers again.
+pub fn served_routes() -> Vec<RouteInfo> {
+    routes(identity, identity).served
 }
 
 /// `sync_before_read` wraps the routes of the intent, and `tell_of_rise` those that may raise the cluster's level.
@@ -158,20 +165,4 @@ async fn no_such_path(method: Method, uri: Uri) -> ErrorResponse {
     ErrorResponse(error.hint(
         "use the overlayctl of the agent's version; /usr/share/doc/overlayd/openapi.json lists the paths",
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::convert::identity;
-
-    use super::*;
-
-    #[test]
-    fn each_declared_route_has_one_handler() {
-        let mut served = routes(identity, identity).served;
-        let mut declared: Vec<_> = all().map(|route| route.info).collect();
-        served.sort();
-        declared.sort();
-        assert_eq!(served, declared);
-    }
 }
