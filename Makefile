@@ -172,7 +172,7 @@ bench: ## Measures the overlay beside bare hosts, as ratios in one run (ONLY=PAR
 check: build ## Checks format, lints, scripts, links, dependencies, called programs, the client for macOS, and that Linux 6.1 loads the BPF programs
 	@scripts/setup check
 	cargo fmt --all --check
-	cargo clippy --all-targets --features overlay-netns/long,overlay-netns/runtimes,overlay-netns/kernels -- -D warnings
+	cargo clippy --all-targets --features root,long,runtimes,kernels -- -D warnings
 	scripts/check-bpf
 	shellcheck -x $(SCRIPTS)
 	/usr/bin/pyflakes3 scripts/check-links examples/hetzner-address-hook

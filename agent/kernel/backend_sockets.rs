@@ -114,6 +114,7 @@ mod tests {
     use crate::testing::in_own_netns;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_connection_is_in_the_queue_until_it_is_accepted() {
         in_own_netns(async || {
             let listener = TcpListener::bind("[::]:80").unwrap();
@@ -129,6 +130,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn sockets_and_refusals_of_both_families_are_found() {
         in_own_netns(async || {
             let server = UdpSocket::bind("[::]:53").unwrap();

@@ -109,6 +109,7 @@ mod tests {
     use crate::testing::{in_own_netns, ip};
 
     #[test]
+    #[ignore = "needs root"]
     fn the_driver_and_its_features_are_known_if_the_device_exists() {
         in_own_netns(async || {
             ip("link add v1 type veth peer name v2");

@@ -61,6 +61,7 @@ mod tests {
     use crate::testing::{in_own_netns, ip};
 
     #[test]
+    #[ignore = "needs root"]
     fn the_groups_of_one_interface_are_found_in_both_families() {
         in_own_netns(async || {
             ip("link add one address 02:00:00:00:00:01 up type veth peer name two");

@@ -104,6 +104,7 @@ mod tests {
     const PORT: u16 = 4789;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_policy_applies_to_what_it_selects() {
         in_own_netns(async || {
             let source = "192.0.2.1".parse().unwrap();

@@ -330,6 +330,7 @@ mod tests {
 ";
 
     #[test]
+    #[ignore = "needs root"]
     fn tcp_connections_do_not_count_as_users_of_their_port() {
         let found = |protocol| -> Vec<(String, u16, u64)> {
             let sockets = parse(TABLE.as_bytes(), protocol).map(Result::unwrap);
@@ -346,6 +347,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn tables_that_cannot_be_read_do_not_say_that_ports_are_closed() {
         let without_proc = || {
             unshare(CloneFlags::CLONE_FS).unwrap();
@@ -362,6 +364,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn ports_are_exhausted_when_one_server_has_all() {
         in_own_netns(async || {
             ip("address add 192.0.2.1/32 dev lo");
@@ -376,6 +379,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn only_listeners_that_other_hosts_reach_count() {
         let open = TcpListener::bind("0.0.0.0:0").unwrap();
         let loopback = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -48,7 +48,7 @@ fn compile(runner: &Path, package: &str, features: &[&str], target_dir: &Path) -
     let target = if big_endian { "bpfeb-unknown-none" } else { "bpfel-unknown-none" };
     let arch = format!("--cfg=bpf_target_arch=\"{}\"", std::env::var("CARGO_CFG_TARGET_ARCH")?);
     let output = Command::new(runner)
-        .args(["cargo", "build", "--quiet", "--release", "-Zbuild-std=core"])
+        .args(["cargo", "build", "--quiet", "--profile=bpf", "--features=bpf", "-Zbuild-std=core"])
         .args(["--target", target, "--package", package, "--features", &features.join(",")])
         .env("CARGO_TARGET_DIR", target_dir)
         .env("CARGO_ENCODED_RUSTFLAGS", [&[arch.as_str()], FLAGS].concat().join("\x1f"))
@@ -62,7 +62,7 @@ fn compile(runner: &Path, package: &str, features: &[&str], target_dir: &Path) -
     for line in messages.lines() {
         println!("cargo:warning={line}");
     }
-    Ok(target_dir.join(target).join("release").join(package))
+    Ok(target_dir.join(target).join("bpf").join(package))
 }
 
 /// Makes the object four times smaller. The kernel and its verifier need only the BTF sections.

@@ -198,6 +198,7 @@ fn a_damaged_file_is_an_error_and_never_a_panic() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_file_that_is_opened_again_does_not_show_what_a_failed_sync_has_lost() {
     let below = testing::Mount::tmpfs();
     let disk = below.thin_disk();
@@ -213,6 +214,7 @@ fn a_file_that_is_opened_again_does_not_show_what_a_failed_sync_has_lost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_store_opens_after_a_failed_sync() {
     let below = testing::Mount::tmpfs();
     let disk = below.thin_disk();

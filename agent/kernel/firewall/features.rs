@@ -55,6 +55,7 @@ mod tests {
     use crate::testing::in_own_netns;
 
     #[test]
+    #[ignore = "needs root"]
     fn an_optional_feature_is_left_out_and_a_needed_one_is_named() {
         in_own_netns(async || {
             let without = |word| missing(|script| !script.contains(word) && nft::accepts(script));

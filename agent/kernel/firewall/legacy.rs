@@ -86,6 +86,7 @@ mod tests {
     use crate::testing::in_own_netns;
 
     #[test]
+    #[ignore = "needs root"]
     fn rules_and_policies_change_the_fingerprint_and_packets_do_not() {
         in_own_netns(async || {
             let mut seen = vec![fingerprint()];

@@ -41,6 +41,7 @@ mod tests {
     use crate::testing::in_own_netns;
 
     #[test]
+    #[ignore = "needs root"]
     fn each_change_of_forwarding_is_news_once() {
         in_own_netns(async || {
             let mut netconf = Netconf::default();

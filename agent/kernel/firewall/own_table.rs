@@ -408,6 +408,7 @@ mod tests {
 
     /// `nft` looks up names such as `ipv6-icmp` in `/etc/protocols`, which a minimal host lacks.
     #[test]
+    #[ignore = "needs root"]
     fn the_rules_need_no_names_from_the_hosts_files() {
         let ports = "1024-65535".parse().unwrap();
         let addresses = ["192.0.2.9", "2001:db8::9"].map(|text| text.parse::<IpAddr>().unwrap());

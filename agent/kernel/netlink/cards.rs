@@ -72,6 +72,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_cards_below_stacked_devices_count_and_the_ports_of_containers_do_not() {
         in_own_netns(async || {
             ip("link add br0 up type bridge");

@@ -184,6 +184,7 @@ mod tests {
 
     /// The kernel fills the first part when it gets the request. It continues by counting, so it would skip an address.
     #[test]
+    #[ignore = "needs root"]
     fn a_dump_is_repeated_if_the_list_changes_meanwhile() {
         in_own_netns(async || {
             let add = "for n in $(seq 250); do echo address add 192.0.2.$n/32 dev lo; done | ip -batch -";

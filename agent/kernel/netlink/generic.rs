@@ -58,6 +58,7 @@ mod tests {
     use crate::testing::{in_own_netns, ip};
 
     #[test]
+    #[ignore = "needs root"]
     fn a_veth_has_multi_buffer_xdp_and_loopback_has_none() {
         in_own_netns(async || {
             ip("link add v1 index 7 type veth peer name v2");

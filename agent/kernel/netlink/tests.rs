@@ -41,6 +41,7 @@ async fn overlay_links(netlink: &Netlink) -> Links {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_vxlan_device_is_created_found_and_removed() {
     in_own_netns(async || {
         let netlink = Netlink::open().unwrap();
@@ -65,6 +66,7 @@ fn a_vxlan_device_is_created_found_and_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_that_is_not_overlays_is_not_changed() {
     in_own_netns(async || {
         ip("link add overlay0 type vxlan id 7 dstport 4789");
@@ -77,6 +79,7 @@ fn a_device_that_is_not_overlays_is_not_changed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_vxlan_device_remains_if_the_data_port_is_in_use() {
     in_own_netns(async || {
         let _holder = UdpSocket::bind(("0.0.0.0", PORT)).unwrap();
@@ -88,6 +91,7 @@ fn no_vxlan_device_remains_if_the_data_port_is_in_use() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_vxlan_probe_detects_support_and_creates_no_device() {
     in_own_netns(async || {
         let netlink = Netlink::open().unwrap();
@@ -102,6 +106,7 @@ fn the_vxlan_probe_detects_support_and_creates_no_device() {
 
 /// The kernel repeats a lost ARP request only after a second, so the first packet must not be dropped.
 #[test]
+#[ignore = "needs root"]
 fn the_first_packet_of_an_endpoint_is_not_dropped() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -125,6 +130,7 @@ fn the_first_packet_of_an_endpoint_is_not_dropped() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_veth_pair_is_created_found_and_removed() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -154,6 +160,7 @@ fn a_veth_pair_is_created_found_and_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_first_endpoint_gives_the_default_route_and_existing_routes_are_preferred() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -169,6 +176,7 @@ fn the_first_endpoint_gives_the_default_route_and_existing_routes_are_preferred(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn answers_leave_by_the_network_of_their_source_address() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -208,6 +216,7 @@ fn answers_leave_by_the_network_of_their_source_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_namespace_gets_rules_only_with_a_change_that_could_misroute_replies_and_that_change_is_reported() {
     const VPN: &str = "tuntap add vpn0 mode tun; link set vpn0 up";
     in_own_netns(async || {
@@ -256,6 +265,7 @@ fn a_namespace_gets_rules_only_with_a_change_that_could_misroute_replies_and_tha
 
 /// A sandbox such as Kata takes the addresses away, and adds an interface of its own.
 #[test]
+#[ignore = "needs root"]
 fn rules_for_an_interface_that_is_down_or_without_addresses_do_not_fail() {
     in_own_netns(async || {
         let netlink = Netlink::open().unwrap();
@@ -273,6 +283,7 @@ fn rules_for_an_interface_that_is_down_or_without_addresses_do_not_fail() {
 
 /// The kernel stores a path's MTU at the route that it finds for the source address, and a socket without one takes the main table.
 #[test]
+#[ignore = "needs root"]
 fn the_interface_with_the_default_route_takes_it_from_the_main_table_for_all_its_packets() {
     in_own_netns(async || {
         let netlink = Netlink::open().unwrap();
@@ -317,6 +328,7 @@ fn the_interface_with_the_default_route_takes_it_from_the_main_table_for_all_its
 
 /// Does what Docker does for a container with `-p`: it moves the interface in, and adds its own bridge.
 #[test]
+#[ignore = "needs root"]
 fn an_interface_that_was_handed_over_becomes_the_way_out_and_udp_replies_keep_their_ways() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -359,6 +371,7 @@ fn an_interface_that_was_handed_over_becomes_the_way_out_and_udp_replies_keep_th
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_endpoint_can_connect_as_soon_as_it_is_created() {
     in_own_netns(async || {
         let (netlink, one, other) = (Netlink::open().unwrap(), Netns::new(), Netns::new());
@@ -380,6 +393,7 @@ fn an_endpoint_can_connect_as_soon_as_it_is_created() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ipv6_is_enabled_only_for_endpoints_with_an_ipv6_address() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -403,6 +417,7 @@ fn ipv6_is_enabled_only_for_endpoints_with_an_ipv6_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_incomplete_veth_pair_is_completed_and_not_replaced() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -418,6 +433,7 @@ fn an_incomplete_veth_pair_is_completed_and_not_replaced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_veth_pair_that_leads_to_another_namespace_is_replaced() {
     in_own_netns(async || {
         let (netlink, old, new) = (Netlink::open().unwrap(), Netns::new(), Netns::new());
@@ -429,6 +445,7 @@ fn a_veth_pair_that_leads_to_another_namespace_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_mtu_changes_at_both_ends() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -442,6 +459,7 @@ fn the_mtu_changes_at_both_ends() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_is_brought_up() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -454,6 +472,7 @@ fn a_device_is_brought_up() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_veth_pair_that_cannot_be_configured_is_removed() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -468,6 +487,7 @@ fn a_veth_pair_that_cannot_be_configured_is_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn errors_name_the_conflicting_interface_or_the_missing_namespace() {
     in_own_netns(async || {
         let (netlink, netns) = (Netlink::open().unwrap(), Netns::new());
@@ -491,6 +511,7 @@ fn create_uplink() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_underlay_and_the_source_addresses_follow_the_kernels_routing() {
     in_own_netns(async || {
         create_uplink();
@@ -517,6 +538,7 @@ fn the_underlay_and_the_source_addresses_follow_the_kernels_routing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn subnets_of_overlays_own_devices_are_left_out() {
     in_own_netns(async || {
         create_uplink();
@@ -530,6 +552,7 @@ fn subnets_of_overlays_own_devices_are_left_out() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn updating_after_an_event_gives_the_same_state_as_reading_everything() {
     in_own_netns(async || {
         let netlink = Netlink::open().unwrap();

@@ -247,6 +247,7 @@ mod tests {
     use crate::testing::{Netns, in_own_netns, ip};
 
     #[test]
+    #[ignore = "needs root"]
     fn a_path_and_a_process_id_are_resolved() {
         in_own_netns(async || {
             let netns = Netns::new();
@@ -279,6 +280,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_name_of_ip_netns_is_resolved() {
         in_own_netns(async || {
             let named = NamedNetns::new("found");
@@ -291,6 +293,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_name_that_only_the_host_sees_is_resolved_below_the_hosts_root() {
         in_own_netns(async || {
             let named = NamedNetns::new("hidden");
@@ -312,6 +315,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_name_of_a_namespace_is_known_here_and_below_the_hosts_root() {
         for (path, root) in [
             ("/run/netns/web1", "/"),
@@ -326,6 +330,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn invalid_references_are_refused_with_a_hint() {
         in_own_netns(async || {
             for (reference, code, error) in [
@@ -349,6 +354,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_file_that_is_no_namespace_is_not_opened() {
         let dir = tempfile::tempdir().unwrap();
         let fifo = dir.path().join("fifo");
@@ -363,6 +369,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn entering_a_namespace_that_is_gone_fails_with_a_clear_error() {
         in_own_netns(async || {
             let netns = Netns::new();
@@ -376,6 +383,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_path_that_leads_to_another_namespace_counts_as_gone() {
         in_own_netns(async || {
             let (one, other) = (Netns::new().reference(), Netns::new());

@@ -160,6 +160,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn devices_of_an_earlier_run_are_no_problem() {
         in_own_netns(async || {
             assert_eq!(check(&config()).await, []);
@@ -170,6 +171,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_process_that_uses_a_port_is_named() {
         in_own_netns(async || {
             let _data = UdpSocket::bind("127.0.0.1:4789").unwrap();
@@ -186,6 +188,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn another_vxlan_device_on_the_data_port_is_named_up_or_down() {
         in_own_netns(async || {
             ip("link add vx7 type vxlan id 7 dstport 4789");
@@ -199,6 +202,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_tunnel_in_another_namespace_is_reported_as_such() {
         in_own_netns(async || {
             let hidden = crate::testing::Netns::new();
@@ -214,6 +218,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_foreign_device_with_the_vxlan_devices_name_is_a_problem() {
         in_own_netns(async || {
             ip("link add overlay0 type bridge");
@@ -223,6 +228,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn only_the_other_agent_is_reported_if_one_is_running() {
         in_own_netns(async || {
             let folder = tempfile::tempdir().unwrap();

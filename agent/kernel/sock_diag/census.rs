@@ -96,6 +96,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn connections_are_listed_only_where_the_kernel_has_all() {
         in_own_netns(async || {
             let (outside, inside) = (neighbour(1).await, neighbour(2).await);

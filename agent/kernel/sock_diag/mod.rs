@@ -192,6 +192,7 @@ mod tests {
     use crate::testing::in_own_netns;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_connection_is_seen_from_the_accept_queue_to_its_end() {
         in_own_netns(async || {
             assert!(Tables::read().unwrap().queues.is_empty());

@@ -78,6 +78,7 @@ fn the_files_of_a_running_agent_are_not_migrated() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_that_gets_full_at_any_point_loses_nothing() {
     let (fixture, disk) = (fixture("3b8f79e"), Mount::tmpfs());
     let reference = fixture.path().join("n1/state");

@@ -82,6 +82,7 @@ async fn a_slow_snapshot_does_not_replace_the_leaders_newer_one() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn after_a_failed_sync_the_log_has_only_what_is_on_the_disk() {
     let below = Mount::tmpfs();
     let disk = below.thin_disk();
