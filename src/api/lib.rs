@@ -16,8 +16,8 @@
 //! Networks and services have some of their `options` also as fields of their own: see [`former`].
 #![forbid(unsafe_code)]
 
+mod compat;
 mod error;
-pub mod former;
 pub mod hex;
 pub mod http;
 pub mod model;
@@ -28,6 +28,12 @@ pub mod text;
 pub use error::{ApiError, ErrorCode};
 pub use model::Severity;
 pub use nouns::*;
+
+/// The forms that requests and responses had in 0.1.0. The options of networks and services were fields of the object itself.
+/// Responses have them there and in `options`, and requests may use either place.
+pub mod former {
+    pub use crate::compat::*;
+}
 
 // The names of 3b8f79e.
 pub use self::{

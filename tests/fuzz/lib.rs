@@ -29,7 +29,7 @@ use overlay_deploy::{compose, policy_files, servers};
 use overlay_packet::{arp, ip, vxlan};
 use overlayd::containers::gateway;
 use overlayd_cluster::gossip::fuzzing;
-use overlayd_cluster::store::migration::format1;
+use overlayd_cluster::store::migration::compat::format1;
 use overlayd_kernel::mtu::too_big;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -20,7 +20,7 @@ use super::containers::{deployments, endpoints, exposure, holds, networks, proxy
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
 use super::handler::{ErrorResponse, Routes};
 use super::services::{manage, manifests};
-use super::{Context, addresses as floating, consistency, earlier_clients, level, policies};
+use super::{Context, addresses as floating, compat, consistency, level, policies};
 
 pub(super) fn router(context: Context) -> Router {
     let Routes { router, served } = routes(
@@ -47,7 +47,7 @@ fn routes(
     sync_before_read: impl FnOnce(Router<Context>) -> Router<Context>,
     tell_of_rise: impl FnOnce(Router<Context>) -> Router<Context>,
 ) -> Routes {
-    let adapt = |router: Router<Context>| router.route_layer(from_fn(earlier_clients::adapt));
+    let adapt = |router: Router<Context>| router.route_layer(from_fn(compat::adapt));
     let of_intent = Routes::default()
         .route(LIST_SERVICES, manage::list)
         .route(CREATE_SERVICE, manage::create)

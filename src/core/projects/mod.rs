@@ -5,17 +5,17 @@
 //! |---|---|
 //! | `wanted` | how many containers a service should run |
 //! | `removal` | what must be said and stored before a node is removed |
-//! | `former_client` | what the record no longer knows after a command of 0.3.0 |
+//! | `compat` | what the record no longer knows after a command of 0.3.0 |
 //! | [`busy`] | whether a command is changing a project |
 
 pub mod busy;
-mod former_client;
+mod compat;
 mod removal;
 #[cfg(test)]
 pub(crate) mod tests;
 mod wanted;
 
-pub use self::former_client::after_former_client;
+pub use self::compat::after_former_client;
 pub use self::removal::{before_removal, before_replacement, data_on};
 pub use self::wanted::wanted_backends;
 pub use crate::cluster::projects::*;

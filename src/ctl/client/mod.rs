@@ -2,9 +2,8 @@
 //!
 //! A full HTTP client library would need an asynchronous runtime, which is too much for a few sequential requests.
 
-mod features;
+mod compat;
 mod lines;
-mod older;
 mod release;
 mod remote;
 mod upgrade;
@@ -24,7 +23,7 @@ use overlay_core::diagnosis::stall;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
-use self::older::Agent;
+use self::compat::Agent;
 pub(crate) use self::release::V0_2_0;
 pub(crate) use self::remote::dial_stdio;
 use crate::error::Error;

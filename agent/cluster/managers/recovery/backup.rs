@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 use crate::managers::error::BackupError;
 use crate::managers::raft::{ManagerRole, RaftRequestError};
 use crate::store::NewerFormat;
-use crate::store::migration::format1;
+use crate::store::migration::compat::format1;
 use crate::version;
 
 /// Makes a backup of the managers' whole state, as this manager knows it.

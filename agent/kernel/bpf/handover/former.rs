@@ -19,8 +19,9 @@ use overlay_core::config::FlowTimeouts;
 use overlay_core::datapath::flows::is_live;
 use tracing::{info, warn};
 
+use super::compat::{hash_map, releases};
 use super::layout::Layout;
-use super::{find_flow, hash_map, releases, store_flow};
+use super::{find_flow, store_flow};
 use crate::bpf::bpffs::SET_ASIDE;
 use crate::bpf::encode::liveness;
 use crate::bpf::{NamedAddresses, batch, flow_table, mmap, pod, tables};

@@ -10,10 +10,9 @@
 //!
 //! The former maps stay pinned until the end, so an agent that is killed leaves all that the next one needs.
 
+mod compat;
 mod former;
-mod hash_map;
 mod layout;
-mod releases;
 
 use std::convert::identity;
 use std::ops::RangeInclusive;
@@ -28,8 +27,9 @@ use overlay_core::config::FlowTimeouts;
 use tracing::{info, warn};
 
 use super::{DataPath, bpffs, flow_table, pod, sizes, tables};
+use compat::hash_map;
+pub use compat::hash_map::leave_flows_for_earlier_release;
 use former::FormerMaps;
-pub use hash_map::leave_flows_for_earlier_release;
 use layout::Layout;
 
 /// Makes the maps that are pinned below `dir` former ones, unless their flow table has one of these sizes. Returns the size for a

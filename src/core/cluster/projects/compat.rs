@@ -1,4 +1,4 @@
-//! Translates between the table of projects and labels of nodes. No other module knows these labels.
+//! Translates between the table of projects and the labels of nodes that releases up to 0.4.0 use. No other module knows them.
 //!
 //! Below level 6, the labels are what is stored. At every level they are what the local API gives and takes, so that any
 //! `overlayctl` works with any agent.

@@ -8,11 +8,11 @@
 //! |---|---|
 //! | `link` | the messages between the two |
 //! | `keeper` | the agent's side: it keeps one standby informed, and starts one if nobody else does |
-//! | `earlier_agent` | takes the device and the names from an agent of version 0.1.0, which knows no standby |
+//! | `compat` | takes the device and the names from an agent of version 0.1.0, which knows no standby |
 //! | `process` | the standby's side |
 //! | `replies` | adds the routing rules of a container that gets a second interface while the agent is away |
 
-mod earlier_agent;
+mod compat;
 mod keeper;
 mod link;
 mod process;

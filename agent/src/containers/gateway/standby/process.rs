@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 
 use super::link::{self, Hello, ToAgent, ToStandby};
-use super::{earlier_agent, replies};
+use super::{compat, replies};
 use crate::containers::gateway::resolver::{Resolver, Settings, Source};
 use crate::containers::gateway::server::{MAX_FRAME, Server};
 
@@ -112,7 +112,7 @@ impl Standby {
         loop {
             while let Some(agent) = lender {
                 let is_gone = timeout(BORROW_INTERVAL, async {
-                    while earlier_agent::find(&self.config).await == Some(agent) {
+                    while compat::find(&self.config).await == Some(agent) {
                         sleep(CONNECT_INTERVAL).await;
                     }
                 });
@@ -121,7 +121,7 @@ impl Standby {
             let release = self.stand_by().await;
             let config = self.config.clone();
             if matches!(release, Release::EarlierAgent) && self.server.is_some() {
-                self.serve_alone(earlier_agent::wait_until_ready(&config)).await;
+                self.serve_alone(compat::wait_until_ready(&config)).await;
                 info!("the agent is of a version without a standby, and gets the device");
             }
             if let Some(mut server) = self.server.take() {
@@ -131,7 +131,7 @@ impl Standby {
             if matches!(release, Release::EarlierAgent) {
                 // The tasks that had the device end when this one waits.
                 tokio::task::yield_now().await;
-                earlier_agent::nudge(&config).await;
+                compat::nudge(&config).await;
             }
             match release {
                 _ if self.is_spawned => return Ok(()),
@@ -153,8 +153,8 @@ impl Standby {
 
     /// Prepares to stand in for an agent of version 0.1.0, if one runs, and returns its process.
     async fn borrow(&mut self) -> Option<Pid> {
-        let agent = earlier_agent::find(&self.config).await?;
-        let borrowed = earlier_agent::borrow(&self.config, agent).await.and_then(|(tap, names)| {
+        let agent = compat::find(&self.config).await?;
+        let borrowed = compat::borrow(&self.config, agent).await.and_then(|(tap, names)| {
             let resolver = Resolver::new((&self.config).into(), Source::Copy(self.names.subscribe()))?;
             self.server = Some(Server::new(Arc::new(tap), Arc::new(resolver)));
             Ok(self.names.send_replace(Some(names)))
@@ -304,7 +304,7 @@ async fn connect(
             },
             Err(error) => {
                 without_socket = if error.kind() == ErrorKind::NotFound { without_socket + 1 } else { 0 };
-                let has_agent = earlier_agent::find(config).await.is_some();
+                let has_agent = compat::find(config).await.is_some();
                 with_earlier_agent = if has_agent { with_earlier_agent + 1 } else { 0 };
             }
         }

@@ -1,4 +1,4 @@
-//! Keeps responses readable for the `overlayctl` of earlier releases. Other clients get them unchanged.
+//! Keeps responses readable for the `overlayctl` of 0.1.0's build 3b8f79e. Other clients get them unchanged.
 
 use std::fs::File;
 use std::io::Read as _;

@@ -1,4 +1,4 @@
-//! The forms that the API had in earlier releases, and keeps beside today's.
+//! The forms that the API had in the builds of 0.1.0, and keeps beside today's. Programs import them from [`crate::former`].
 //!
 //! In 3b8f79e, the options of networks and services were fields of the object itself. Responses have them there and in
 //! `options`, and requests may use either place. Later options are only in `options`. Clients send only today's form,

@@ -1,13 +1,15 @@
-//! Keeps an older agent from ignoring a part of a request, and tells users which version they need.
+//! Keeps an agent of 0.1.0 to 0.4.0 from ignoring a part of a request, and tells users which version they need.
 //!
 //! A request that uses nothing of [`features`] never costs a further request.
+
+mod features;
 
 use overlay_api::http::{Call, CallError};
 use overlay_api::text::{Hinted, list};
 use overlay_api::{ApiError, ErrorCode, routes};
 
+use self::features::Usage;
 use super::Client;
-use super::features::{self, Usage};
 use super::release::Release;
 use crate::error::Error;
 

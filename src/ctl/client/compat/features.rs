@@ -15,7 +15,7 @@ use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL};
 use serde_json::Value;
 
 use self::Sign::{EndpointLabel, Field, Key, NetworkLabel, Route, ServiceLabel, WildcardName};
-use super::release::{BUILD_0B44F1C, Release, V0_2_0, V0_3_0, V0_5_0};
+use crate::client::release::{BUILD_0B44F1C, Release, V0_2_0, V0_3_0, V0_5_0};
 
 /// A command or an option that came with a later release than the first.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 
 use overlay_abi::services::{Backend, scope};
 
-use super::layout::{Layout, Struct};
+use crate::bpf::handover::layout::{Layout, Struct};
 
 const FLOW_KEY: Struct = (
     "FlowKey",
@@ -68,7 +68,8 @@ const BACKEND: Struct = (
 );
 const AFFINITY_KEY: Struct = ("AffinityKey", &[("client", 16), ("service", 4), ("vni", 4), ("local", 4)]);
 const AFFINITY: Struct = ("Affinity", &[("seen", 8), ("backend", 4), ("generation", 4)]);
-pub(super) const FLOW_TABLE: Struct = ("FlowTable", &[("size", 8), ("next", 8), ("endpoints", 8)]);
+pub(in crate::bpf::handover) const FLOW_TABLE: Struct =
+    ("FlowTable", &[("size", 8), ("next", 8), ("endpoints", 8)]);
 const FRAGMENT_KEY: Struct = (
     "FragmentKey",
     &[
@@ -83,11 +84,11 @@ const FRAGMENT_KEY: Struct = (
 const FRAGMENT_PORTS: Struct =
     ("FragmentPorts", &[("seen", 8), ("source_port", 2), ("destination_port", 2), ("padding", 4)]);
 
-pub(super) fn layout_3() -> Layout {
+pub(in crate::bpf::handover) fn layout_3() -> Layout {
     Layout::of(&[FLOW_KEY, FLOW_3, BACKEND, AFFINITY_KEY, AFFINITY])
 }
 
-pub(super) fn layout_10() -> Layout {
+pub(in crate::bpf::handover) fn layout_10() -> Layout {
     Layout::of(&[
         FLOW_KEY,
         FLOW_10,
@@ -101,7 +102,7 @@ pub(super) fn layout_10() -> Layout {
 }
 
 /// Today's number for a scope of version 3. That version also had flows for fragments and for connections to the outside.
-pub(super) const fn scope_3(number: u8) -> Option<u8> {
+pub(in crate::bpf::handover) const fn scope_3(number: u8) -> Option<u8> {
     match number {
         1..=4 => Some(number),
         7 => Some(scope::SNAT_REPLY),
@@ -111,7 +112,7 @@ pub(super) const fn scope_3(number: u8) -> Option<u8> {
 
 /// What a backend of version 3 keeps of its endpoint's id and its generation. The migration of the stored data replaces the second
 /// half of the id, and the generation is a digest of the id.
-pub(super) fn backend_identity_3(backend: &Backend) -> ([u8; 16], u32) {
+pub(in crate::bpf::handover) fn backend_identity_3(backend: &Backend) -> ([u8; 16], u32) {
     let mut endpoint = backend.endpoint;
     endpoint[8..].fill(0);
     (endpoint, 0)
@@ -122,8 +123,8 @@ mod tests {
     use overlay_abi::layout::Field;
     use overlay_abi::services::{Flow, state};
 
-    use super::super::layout::padded;
     use super::*;
+    use crate::bpf::handover::layout::padded;
 
     #[test]
     fn this_build_reads_all_that_released_flows_contain() {

@@ -23,12 +23,12 @@ const RESERVE: u32 = 4096;
 const NO_PREALLOC: u32 = 1;
 
 /// Returns how many flows the table that is pinned in `maps` has room for, if there is one.
-pub(super) fn pinned_size(maps: &Path) -> Option<u32> {
+pub(in crate::bpf::handover) fn pinned_size(maps: &Path) -> Option<u32> {
     Some(MapInfo::from_pin(maps.join(FLOWS)).ok()?.max_entries().saturating_sub(RESERVE))
 }
 
 /// Lets the programs of such a table store new flows, or keeps them from it. They store none while its size is 0.
-pub(super) fn admit_new_flows(maps: &Path, admit: bool) -> Result<()> {
+pub(in crate::bpf::handover) fn admit_new_flows(maps: &Path, admit: bool) -> Result<()> {
     let size = if admit { MapInfo::from_pin(maps.join(FLOW_QUEUE))?.max_entries().into() } else { 0 };
     let mut table: Array<_, [u64; 3]> =
         Array::try_from(Map::Array(MapData::from_pin(maps.join(FLOW_TABLE))?))?;
@@ -67,7 +67,7 @@ pub fn leave_flows_for_earlier_release(dir: &Path, idle: &FlowTimeouts) -> Resul
 }
 
 /// Removes such a copy from `maps`.
-pub(super) fn remove(maps: &Path) -> Result<()> {
+pub(in crate::bpf::handover) fn remove(maps: &Path) -> Result<()> {
     match fs::remove_file(maps.join(FLOWS)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         result => result.with_context(|| format!("removing the BPF map {FLOWS}")),
