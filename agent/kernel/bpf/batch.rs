@@ -10,6 +10,7 @@ use aya::maps::{MapData, MapType};
 use aya::util::nr_cpus;
 
 use super::pod;
+use super::syscall::bpf;
 
 /// The number of entries that one call asks for. It is far more than any bucket of the kernel's hash table has, because
 /// the kernel returns whole buckets only.
@@ -132,18 +133,8 @@ impl Entries {
             ..Attributes::default()
         };
         // SAFETY: the kernel reads `count` keys and values of the map's sizes, and the buffers have as many.
-        unsafe { call(UPDATE_BATCH, &mut attributes) }.context("writing a batch")
+        unsafe { bpf(UPDATE_BATCH, &mut attributes) }.map(drop).context("writing a batch")
     }
-}
-
-/// # Safety
-/// The buffers that the attributes point to must have room for `count` entries of the map.
-unsafe fn call(command: libc::c_long, attributes: &mut Attributes) -> io::Result<()> {
-    // SAFETY: the attributes live until the call returns, and the caller answers for the buffers.
-    let done = unsafe {
-        libc::syscall(libc::SYS_bpf, command, std::ptr::from_mut(attributes), size_of::<Attributes>())
-    };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Reads the entries after `cursor`. Returns their number, and the next cursor if there are more entries.
@@ -165,8 +156,8 @@ fn read_batch(
         ..Attributes::default()
     };
     // SAFETY: the kernel writes at most `count` keys and values of the map's sizes, for which the only caller has made room.
-    match unsafe { call(command, &mut attributes) } {
-        Ok(()) => Ok((attributes.count as usize, Some(next))),
+    match unsafe { bpf(command, &mut attributes) } {
+        Ok(_) => Ok((attributes.count as usize, Some(next))),
         // These are the last entries.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((attributes.count as usize, None)),
         Err(error) => Err(error),

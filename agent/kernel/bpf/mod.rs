@@ -27,6 +27,7 @@ mod order;
 mod pins;
 mod pod;
 mod sizes;
+mod syscall;
 mod tables;
 mod xdp;
 mod xdp_sent;

@@ -16,6 +16,7 @@ use overlay_core::datapath::reconcile::tables::Program;
 
 use super::links::direction;
 use super::pins::unpin;
+use super::syscall::bpf;
 use super::{ALL_PROGRAMS, DataPath, filters, program_name};
 use crate::netlink::exchange::{Exchange, attributes};
 
@@ -83,14 +84,11 @@ fn xdp_program(ifname: &str) -> Option<String> {
 
 /// Ends a pinned link. Without its pin, it would end only some time later.
 fn detach_now(pin: &Path) -> io::Result<()> {
-    let call = |command: libc::c_long, attributes: &[u8]| {
-        // SAFETY: the kernel only reads the attributes, and the path that they may point to.
-        let result = unsafe { libc::syscall(libc::SYS_bpf, command, attributes.as_ptr(), attributes.len()) };
-        if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result as i32) }
-    };
     let path = CString::new(pin.as_os_str().as_bytes())?;
-    let raw = call(OBJ_GET, &(path.as_ptr() as u64).to_ne_bytes())?;
+    // SAFETY: the command's first attribute points to a path, which outlives the call.
+    let raw = unsafe { bpf(OBJ_GET, &mut (path.as_ptr() as u64)) }?;
     // SAFETY: the kernel has just made the descriptor.
     let link = unsafe { OwnedFd::from_raw_fd(raw) };
-    call(LINK_DETACH, &link.as_raw_fd().to_ne_bytes()).map(drop)
+    // SAFETY: the command's only attribute is the link's descriptor.
+    unsafe { bpf(LINK_DETACH, &mut link.as_raw_fd()) }.map(drop)
 }

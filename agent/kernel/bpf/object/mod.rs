@@ -25,6 +25,7 @@ use overlay_api::text::Hinted;
 pub(super) use self::apart::{RUN_BY_AGENT, load_apart};
 use super::bpffs::Staging;
 use super::sizes::Sizes;
+use super::syscall::bpf;
 use super::tables;
 
 /// The BPF object with all programs, built by `build.rs`.
@@ -203,11 +204,9 @@ pub(super) fn load(ebpf: &mut Ebpf, name: &str) -> Result<()> {
 
 /// Makes a program keep a map that it does not use.
 fn bind(program: BorrowedFd<'_>, map: BorrowedFd<'_>) -> io::Result<()> {
-    let attributes = [program.as_raw_fd(), map.as_raw_fd(), 0];
+    let mut attributes = [program.as_raw_fd(), map.as_raw_fd(), 0];
     // SAFETY: these are the command's three attributes in `union bpf_attr`, and the kernel only reads them.
-    let done =
-        unsafe { libc::syscall(libc::SYS_bpf, BIND_MAP, &raw const attributes, size_of_val(&attributes)) };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    unsafe { bpf(BIND_MAP, &mut attributes) }.map(drop)
 }
 
 #[cfg(test)]
