@@ -13,7 +13,7 @@ use crate::{binaries, command};
 /// # Errors
 /// The clone lacks the commit, or the build fails. The cause is on stderr, as the build's progress is.
 pub fn release(commit: &str) -> Result<PathBuf> {
-    let mut script = Command::new(binaries::workspace().join("scripts/release"));
+    let mut script = Command::new(binaries::workspace().join("scripts/build-old-release"));
     script.arg(commit).env("CARGO_TARGET_DIR", binaries::target()?).stderr(Stdio::inherit());
     Ok(command::output(&mut script)?.trim_end().into())
 }
