@@ -31,6 +31,7 @@ pub mod multicast;
 pub mod policies;
 pub mod projects;
 pub mod services;
+mod similar;
 pub mod spares;
 
 #[cfg(test)]

@@ -17,6 +17,7 @@
 pub mod address;
 pub mod awaited;
 pub mod codec;
+pub(crate) mod compat;
 pub mod facts;
 pub mod intent;
 pub mod leadership;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::model::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 
+use super::compat::predates;
 use super::intent::Intent;
 use super::reachability::Liveness;
 
@@ -83,7 +84,7 @@ impl Witnesses {
 
 /// Whether an agent of this version follows the leader's choice of witnesses.
 pub fn is_supported_by(version: &str) -> bool {
-    !["0.1.", "0.2.", "0.3.", "0.4."].iter().any(|older| version.starts_with(older))
+    !predates(version, 5)
 }
 
 /// Whether the node `me` is not the one that is cut off: it reaches most members, or most of the cluster's witnesses. Both

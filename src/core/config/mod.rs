@@ -144,12 +144,7 @@ fn is_known(key: &str) -> bool {
 
 /// Returns the known key that is most similar to `key`, or `None` if no key is similar.
 fn nearest(key: &str) -> Option<String> {
-    Config::keys()
-        .into_iter()
-        .map(|known| (strsim::jaro_winkler(key, &known), known))
-        .filter(|(likeness, _)| *likeness > 0.8)
-        .max_by(|one, other| one.0.total_cmp(&other.0))
-        .map(|(_, known)| known)
+    crate::similar::most_similar(key, Config::keys(), 0.8)
 }
 
 #[cfg(test)]

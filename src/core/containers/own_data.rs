@@ -26,9 +26,11 @@ const OF_SYSTEM: [&str; 11] = [
     "/var/run",
 ];
 
-/// The file systems that several hosts share. Most of those in user space, such as fuse.glusterfs, are of that kind.
-const SHARED: [&str; 10] =
-    ["beegfs", "ceph", "cifs", "fuse", "gfs2", "lustre", "nfs", "nfs4", "ocfs2", "smb3"];
+/// The file systems of file servers, which are the same on every host that mounts them.
+pub const OF_FILE_SERVERS: [&str; 6] = ["ceph", "cifs", "glusterfs", "nfs", "nfs4", "smb3"];
+
+/// Further file systems that hosts usually share. That is enough to omit a warning, but not to start a service on another host.
+const USUALLY_SHARED: [&str; 5] = ["beegfs", "fuse", "gfs2", "lustre", "ocfs2"];
 
 /// The service of a container that has data of its own. `Display` prints the value of [`ContainerInfo::OWN_DATA_LABEL`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,7 +89,9 @@ fn is_on_disk(path: &str, mounts: &str) -> bool {
         let point = fields.next()?.replace(r"\040", " ");
         fields.next().filter(|_| point == path)?.split('.').next()
     });
-    kind.is_none_or(|kind| kind != "tmpfs" && !SHARED.contains(&kind))
+    kind.is_none_or(|kind| {
+        kind != "tmpfs" && !OF_FILE_SERVERS.contains(&kind) && !USUALLY_SHARED.contains(&kind)
+    })
 }
 
 #[cfg(test)]

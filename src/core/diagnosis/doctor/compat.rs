@@ -8,12 +8,13 @@ use overlay_api::{Finding, Status};
 use super::symptoms::of_lone_host;
 use super::text::printable;
 use super::{AgentObservation, AnnouncedFaults, kinds};
+use crate::cluster::compat::predates;
 use crate::cluster::facts::Report;
 
 /// All faults that a status tells of, whichever version its agent has.
 pub fn findings_in(status: &Status) -> Vec<Finding> {
     let mut findings = status.findings.clone();
-    if !status.version.starts_with("0.1.") {
+    if !predates(&status.version, 2) {
         return findings;
     }
     let Status {

@@ -14,6 +14,7 @@ use super::sender::Sender;
 use super::target::{Host, Target};
 use crate::cluster::facts::NodeView;
 use crate::containers::names::{Asker, Directory};
+use crate::similar::most_similar;
 
 /// How similar a name must be to be suggested (Jaro-Winkler).
 const SIMILAR: f64 = 0.85;
@@ -125,14 +126,12 @@ impl Report<'_> {
     fn no_such_name(&self, name: &str) -> Fault {
         let networks = self.sender.networks(self.roster);
         let names = self.names().filter(|(network, _)| networks.iter().any(|it| it.id == *network));
-        let rated = names.map(|(_, known)| (strsim::jaro_winkler(known, name), known));
-        let hint =
-            match rated.filter(|(rate, _)| *rate > SIMILAR).max_by(|one, other| one.0.total_cmp(&other.0)) {
-                Some((_, similar)) if similar != name => format!("did you mean {similar}?"),
-                _ => format!(
-                    "`overlayctl monitor --since 1h --endpoint {name}` shows whether it has gone, and why"
-                ),
-            };
+        let hint = match most_similar(name, names.map(|(_, known)| known), SIMILAR) {
+            Some(similar) if similar != name => format!("did you mean {similar}?"),
+            _ => format!(
+                "`overlayctl monitor --since 1h --endpoint {name}` shows whether it has gone, and why"
+            ),
+        };
         let networks = list(networks.iter().map(|network| &network.name));
         Fault::new(
             format!("nothing in {networks} is named {name}, and no other resolver knows the name"),

@@ -9,6 +9,7 @@ use overlay_api::text::{Hinted, split_hint};
 
 use super::file::{invalid, located};
 use crate::services::yaml::{Lines, Value};
+use crate::similar::most_similar;
 
 pub(super) const EXAMPLE: &str = "`overlayctl apply --help` shows an example";
 
@@ -104,8 +105,7 @@ impl<'a> Entry<'a> {
             }
             let key = if known.contains(&written) { written.to_owned() } else { usual_spelling(written) };
             let Some(&key) = known.iter().find(|known| **known == key) else {
-                let likeness = |known: &&&str| (strsim::jaro_winkler(&key, known) * 100.0) as u8;
-                let nearest = known.iter().max_by_key(likeness).filter(|known| likeness(known) > 80);
+                let nearest = most_similar(&key, known.iter(), 0.81);
                 let guess = nearest.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
                 let hint = format!("the keys here are {}", known.join(", "));
                 return Err(entry.error(format!("unknown key {written:?}{guess}"), hint));

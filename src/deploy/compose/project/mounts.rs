@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use overlay_core::containers::own_data::is_of_system;
+use overlay_core::containers::own_data::{OF_FILE_SERVERS, is_of_system};
 use serde_json::Value;
 
 use super::{ComposeService, Project};
@@ -128,7 +128,7 @@ impl Project {
     pub(crate) fn is_remote(&self, store: &Store) -> bool {
         let Store::Volume(name) = store else { return false };
         let kind = text(&self.volume(name)["driver_opts"]["type"]);
-        ["nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs"].contains(&kind)
+        OF_FILE_SERVERS.contains(&kind)
     }
 
     /// Whether a store exists on a host, at the place where our containers mount it.
