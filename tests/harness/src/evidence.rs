@@ -38,10 +38,10 @@ fn collect(lab: &Lab) -> anyhow::Result<PathBuf> {
     }
     std::fs::create_dir_all(&folder)?;
     for node in lab.all_nodes() {
-        std::fs::write(folder.join(format!("{}.log", node.name())), node.log())?;
         std::fs::write(folder.join(format!("{}.agent", node.name())), agent_state(node))?;
         std::fs::write(folder.join(format!("{}.bpf", node.name())), bpf_objects(node))?;
-        // Only some tests have machines.
+        // Not every node has run an agent, and only some tests have machines.
+        let _ = std::fs::copy(node.log_path(), folder.join(format!("{}.log", node.name())));
         let _ = std::fs::copy(machine::log(node), folder.join(format!("{}.machine", node.name())));
         if let Some(versions) = machine::versions(node) {
             // CI may keep only the test's output.

@@ -85,7 +85,7 @@ pub use release::release;
 pub use server::EchoServer;
 pub use sweep::sweep;
 pub use tunnel::Tunnel;
-pub use unanswered::is_unanswered;
+pub use unanswered::{fails_with, is_unanswered};
 pub use verified::{Verified, pinned_maps};
 pub use wait::eventually;
 pub use world::World;

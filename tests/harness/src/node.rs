@@ -112,8 +112,13 @@ impl Node {
     }
 
     /// The agent's log, since its first start.
+    ///
+    /// # Panics
+    /// The log cannot be read. An empty text would pass every check that something was not logged.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.log_path()).unwrap_or_default()
+        let log = std::fs::read(self.log_path())
+            .unwrap_or_else(|error| panic!("{}'s log cannot be read: {error}", self.name));
+        String::from_utf8_lossy(&log).into_owned()
     }
 
     /// Starts the agent, and waits until it answers.

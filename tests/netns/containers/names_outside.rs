@@ -44,7 +44,10 @@ fn a_container_finds_what_glibc_finds_on_its_host() {
         let [node] = lab.nodes();
         lab.form_cluster()?;
         create_network(node, "blue", &[], &[node])?;
-        let _resolvers = RESOLVERS.map(|options| Dnsmasq::start(node.netns(), options.split_whitespace()));
+        let _resolvers = RESOLVERS
+            .iter()
+            .map(|options| Dnsmasq::start(node.netns(), options.split_whitespace()))
+            .collect::<Result<Vec<_>, _>>()?;
         for server in ["@127.0.0.2", "@127.0.0.3", "@127.0.0.4"] {
             eventually("the resolver answers", TIMEOUT, || on_host(node, &["dig", server, "www.example"]))?;
         }

@@ -15,7 +15,9 @@ fn rules_hold_on_dockers_bridge_and_one_that_comes_while_the_agent_is_away_is_cl
         create_network(node, "blue", &[], &[node])?;
         let neighbour = overlay_harness::world::add_docker_container(lab, node)?;
         let _servers = [&neighbour, external.client()]
-            .map(|netns| [90, 91].map(|port| EchoServer::start(netns, "server", port)));
+            .into_iter()
+            .flat_map(|netns| [90, 91].map(|port| EchoServer::start(netns, "server", port)))
+            .collect::<Result<Vec<_>, _>>()?;
         let connect = |container: &Container, number: u8| {
             let (host, netns) = (node.netns(), &container.netns);
             host.ip(&format!(

@@ -1,6 +1,6 @@
 //! What becomes of open connections and of new containers while rules and agents change.
 
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
 use overlay_harness::client::Conversation;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{Lab, Topology, binaries, is_unanswered, socket};
+use overlay_harness::{Lab, Topology, binaries, fails_with, is_unanswered, socket};
 
 use super::{Container, are_closed, are_open, become_open, create_service, policy, to};
 use crate::steps::{TIMEOUT, create_network};
@@ -123,7 +123,7 @@ fn a_container_is_closed_from_its_first_packet_also_without_managers_and_after_a
         })?;
         are_closed(&to(&netns, db.addresses(), 80))?;
         heard.set_nonblocking(true)?;
-        ensure!(heard.recv(&mut [0; 16]).is_err(), "a packet of the job has reached the database");
-        Ok(())
+        // No packet of the job has reached the database.
+        fails_with(ErrorKind::WouldBlock, heard.recv(&mut [0; 16]))
     });
 }

@@ -1,13 +1,14 @@
 //! A denied connection is explained, and is no outage.
 
 use std::fs::File;
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use overlay_api::Status;
-use overlay_harness::{Lab, Node, Topology, eventually};
+use overlay_harness::{Lab, Node, Topology, eventually, fails_with};
 
 use super::{Container, are_closed, are_open, become_open, create_service, policy, to, wait_for_connections};
 use crate::steps::{TIMEOUT, create_network, expect_error};
@@ -91,8 +92,9 @@ fn denied_connections_are_no_outage_and_eject_no_backend() {
         lab.form_cluster()?;
         create_network(n1, "blue", &[], &[n1, n2])?;
         let vips = create_service(n1, "db", &["--health", "tcp://:80"])?;
-        let _backends = [(n1, "db1"), (n2, "db2")]
+        let [db1, db2] = [(n1, "db1"), (n2, "db2")]
             .map(|(node, name)| Container::start(lab, node, name, &["--service", "db"]));
+        let _backends = [db1?, db2?];
         let (api, intruder) =
             (Container::start(lab, n1, "api", &[])?, Container::start(lab, n1, "intruder", &[])?);
         policy(n1, "create | db | --for | service=db | --in | tag.role=api | --out | none")?;
@@ -100,8 +102,7 @@ fn denied_connections_are_no_outage_and_eject_no_backend() {
         // For longer than harm takes to become a finding.
         let target = SocketAddr::new(vips[0], 80);
         let attempt = || {
-            ensure!(TcpStream::connect_timeout(&target, Duration::from_millis(50)).is_err());
-            Ok(())
+            fails_with(ErrorKind::TimedOut, TcpStream::connect_timeout(&target, Duration::from_millis(50)))
         };
         intruder.netns.run(|| (0..300).try_for_each(|_| attempt()))?;
         wait_for_connections(n1, &["tag.role=intruder service=db 80 denied"])?;

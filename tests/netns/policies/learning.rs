@@ -1,12 +1,13 @@
 //! `policy learn`, `policy suggest` and `apply`.
 
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 
 use anyhow::ensure;
 use overlay_api::model::Protocol;
 use overlay_harness::client::Conversation;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{EchoServer, ExternalNetwork, Lab, Topology, eventually, socket};
+use overlay_harness::{EchoServer, ExternalNetwork, Lab, Topology, eventually, fails_with, socket};
 
 use super::names::{cluster_with_internet, look_up, site};
 use super::{Container, are_closed, are_open, become_open, create_service, policy, to, wait_for_connections};
@@ -119,11 +120,17 @@ fn a_suggestion_has_the_clients_and_servers_that_have_really_talked() {
         let closed = [vips[0], db.ip6(), n1.addr(), client].map(|address| SocketAddr::new(address, 99));
         web.netns.run(|| {
             for server in closed {
-                ensure!(TcpStream::connect_timeout(&server, TIMEOUT).is_err());
-                ensure!(Conversation::open(Protocol::Udp, server, TIMEOUT)?.ask(b"?").is_err());
+                fails_with(ErrorKind::ConnectionRefused, TcpStream::connect_timeout(&server, TIMEOUT))?;
+                fails_with(
+                    ErrorKind::ConnectionRefused,
+                    Conversation::open(Protocol::Udp, server, TIMEOUT)?.ask(b"?"),
+                )?;
             }
             // Nobody has this address.
-            ensure!(TcpStream::connect_timeout(&(site(77), 99).into(), TIMEOUT / 100).is_err());
+            fails_with(
+                ErrorKind::TimedOut,
+                TcpStream::connect_timeout(&(site(77), 99).into(), TIMEOUT / 100),
+            )?;
             Ok(socket::bind_udp(([0, 0, 0, 0], 0))?.send_to(b"one way", (client, 514))?)
         })?;
 

@@ -108,7 +108,8 @@ fn nginx_loses_no_request_to_a_new_rule_a_quiet_day_or_a_name_that_moves() {
         request(&web.netns)?;
 
         policy(n1, "update | web | --out-rm | dns:api.example.com port 8080,90,90/udp")?;
-        ensure!(request(&web.netns).is_err());
+        let answer = format!("{:?}", request(&web.netns));
+        ensure!(answer.contains("504 Gateway Time-out"), "{answer}");
         are_closed(&to(&web.netns, [site(11), site(13)], 90))
     });
 }

@@ -1,5 +1,6 @@
 //! Rules for DNS names.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Result, ensure};
@@ -9,7 +10,9 @@ use overlay_abi::policies::{Named, NamedKey, map};
 use overlay_api::model::Protocol;
 use overlay_harness::client::Conversation;
 use overlay_harness::dns::{DnsClient, Dnsmasq};
-use overlay_harness::{EchoServer, ExternalNetwork, Lab, Node, Topology, eventually, pinned_maps};
+use overlay_harness::{
+    EchoServer, ExternalNetwork, Lab, Node, Topology, eventually, fails_with, pinned_maps,
+};
 
 use super::{Container, are_closed, are_open, become_open, policy, to, wait_for_connections};
 use crate::containers::names::run_in;
@@ -116,7 +119,7 @@ fn a_container_reaches_the_names_of_its_rules_and_nothing_else_also_without_its_
         are_closed(&closed.concat())?;
         let other_resolver =
             DnsClient::new(&build.netns, (internet.external.address(false), 53).into(), TIMEOUT / 20)?;
-        ensure!(other_resolver.addresses("mirror.example.com").is_err());
+        fails_with(ErrorKind::WouldBlock, other_resolver.addresses("mirror.example.com"))?;
         wait_for_connections(
             n1,
             &[
@@ -219,7 +222,8 @@ fn an_audit_reports_the_lookups_that_would_fail_and_denied_names_are_explained()
         for (query, answer) in queries.iter().zip(answers) {
             ensure!(dig(query)? == answer, "{query}");
         }
-        ensure!(run_in(&db, &["getent", "ahostsv4", "evil.example"]).is_err());
+        // The exit code 2 means that the name was not found.
+        run_in(&db, &["sh", "-c", "getent ahostsv4 evil.example; test $? = 2"])?;
         ensure!(dig("-x 192.0.2.11")?.trim().is_empty());
         let found =
             wait_for(&["evil.example", "11.2.0.192.in-addr.arpa"].map(|name| lookup(name, "denied")))?;

@@ -68,8 +68,10 @@ fn rules_hold(lab: &Lab) -> Result<()> {
     let [api1, api2, other1, other2] = [(n1, "api1"), (n2, "api2"), (n1, "other1"), (n2, "other2")]
         .map(|(node, name)| Container::start(lab, node, name, &[]));
     let (apis, others) = ([api1?, api2?], [other1?, other2?]);
-    let _servers =
-        [external.client(), n1.netns(), n2.netns()].map(|netns| EchoServer::start(netns, "server", 90));
+    let _servers = [external.client(), n1.netns(), n2.netns()]
+        .into_iter()
+        .map(|netns| EchoServer::start(netns, "server", 90))
+        .collect::<Result<Vec<_>, _>>()?;
 
     let of_db = || db.addresses().into_iter().chain(vips.clone());
     let [allowed, other_port, intruders] = [(&apis, 80), (&apis, 81), (&others, 80)]

@@ -1,9 +1,10 @@
 //! The policies of a Compose file hold for real containers of Docker.
 
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Result, ensure};
-use overlay_harness::{EchoServer, eventually};
+use overlay_harness::{EchoServer, eventually, fails_with};
 
 use super::Stage;
 use crate::steps::TIMEOUT;
@@ -88,8 +89,8 @@ fn policies_come_before_the_containers_and_go_after_them() {
 /// Whether `web`, `admin` and `guest` reach the database.
 fn expect_clients(stage: &Stage, expected: [bool; 3]) -> Result<()> {
     ["web", "admin", "guest"].into_iter().zip(expected).try_for_each(|(client, reaches)| {
-        let (not, seconds) = if reaches { ("", 5) } else { ("! ", 1) };
-        stage.expect(&format!("{not}compose exec {client} wget -T {seconds} -qO- db/hostname"), &[])
+        let (not, seconds, said) = if reaches { ("", 5, "") } else { ("! ", 1, "timed out") };
+        stage.expect(&format!("{not}compose exec {client} wget -T {seconds} -qO- db/hostname"), &[said])
     })
 }
 
@@ -106,20 +107,18 @@ fn expect_policy_on_bridge(stage: &Stage) -> Result<()> {
         docker start bridged",
     )?;
     let address = host.address().parse()?;
-    let is_closed = |port| {
-        let connect =
-            || Ok(TcpStream::connect_timeout(&SocketAddr::new(address, port), TIMEOUT / 4).is_err());
-        stage.external.client().run(connect)
+    let connect = |port| {
+        let server = SocketAddr::new(address, port);
+        stage.external.client().run(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT / 4)?))
     };
-    eventually("the allowed port is open", TIMEOUT, || {
-        ensure!(!is_closed(8081)?);
-        Ok(())
-    })?;
+    eventually("the allowed port is open", TIMEOUT, || connect(8081))?;
     let outside = format!("docker exec bridged nc -w 1 {} 80", stage.external.address(false));
-    ensure!(is_closed(8080)? && host.run(&outside).is_err(), "the bridge leads past the policy");
+    fails_with(ErrorKind::TimedOut, connect(8080))?;
+    let said = host.run(&format!("! {outside} 2>&1"))?;
+    ensure!(said.contains("timed out"), "{said}");
     host.run("overlayctl policy rm bridged")?;
     eventually("it is free without the policy", TIMEOUT, || {
-        ensure!(!is_closed(8080)?);
+        connect(8080)?;
         host.run(&outside)
     })?;
     host.run("docker rm --force bridged").map(drop)
