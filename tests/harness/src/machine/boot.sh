@@ -15,6 +15,13 @@ exec unshare --mount --pid --uts --ipc --cgroup --fork --kill-child --propagatio
     cd "$folder/root"
     mkdir -p old var/log/journal
     mount -t proc proc proc
+    # Most settings outside of net belong to the whole kernel, and systemd would change some, such as fs.nr_open.
+    for settings in proc/sys/*; do
+        [ "$settings" = proc/sys/net ] || mount --bind -o ro "$settings" "$settings"
+    done
+    # So do the formats of programs, which these units would register and remove.
+    mkdir -p etc/systemd/system
+    for unit in systemd-binfmt.service proc-sys-fs-binfmt_misc.automount; do ln -sf /dev/null "etc/systemd/system/$unit"; done
     mount -t sysfs sysfs sys
     mount -t cgroup2 cgroup2 sys/fs/cgroup
     mount -t bpf bpf sys/fs/bpf
