@@ -22,3 +22,10 @@ jobs:
           fetch-depth: 0
       - run: git config --system --add safe.directory "$PWD"
       - run: .ci/run
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - run: cargo install --locked cargo-audit
+      - run: cargo audit
