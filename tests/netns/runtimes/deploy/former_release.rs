@@ -6,12 +6,13 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{
-    ExternalNetwork, Lab, Machine, System, Topology, binaries, command, eventually, release,
+    ExternalNetwork, Lab, Machine, System, Topology, Tunnel, binaries, command, eventually, release,
 };
 
-use super::{PATIENCE, Stage, page, under_load};
+use super::{PATIENCE, Stage, page, under_load, while_asking};
 
 const FORMER_RELEASE: &str = "7b6202d";
+const FLOATING_IP: &str = "198.51.100.50";
 
 const FILE: &str = r#"
 x-server: &server {image: busybox, init: true, restart: always, command: httpd -f}
@@ -51,14 +52,10 @@ const COLLECT: &str = "
 #[test]
 fn a_project_of_the_former_release_goes_through_the_upgrade_the_new_level_a_restore_a_power_cut_and_a_rollback()
  {
-    with_project(|_, stage| {
+    with_project(Cluster::Plain, |_, stage| {
         let before = stage.containers("")?;
-        stage.laptop.become_laptop_for(&stage.hosts)?;
-        stage.laptop.copy(&binaries::package()?, "/root/current.deb")?;
-        under_load(stage, PATIENCE, || {
-            let upgrade = "overlayctl node upgrade --all --yes --package /root/current.deb";
-            stage.expect(upgrade, &["Upgraded without a new fault"])
-        })?;
+        equip_laptop(stage)?;
+        under_load(stage, PATIENCE, || install(stage, "current.deb --all"))?;
         stage.expect("compose up", &["is up to date"])?;
         stage.write("compose.yaml", &FILE.replace("1.0/24", "1.1/24"))?;
         stage.expect("compose up", &["is read as the subnet 192.168.1.0/24", "is up to date"])?;
@@ -68,7 +65,6 @@ fn a_project_of_the_former_release_goes_through_the_upgrade_the_new_level_a_rest
             "overlayctl status; overlayctl cluster update --level 6",
             &["a cluster of level 5", "has level 6"],
         )?;
-        stage.laptop.copy(&release(FORMER_RELEASE)?.join("overlayctl"), "/root/former")?;
         stage.expect("/root/former compose up", &["is up to date"])?;
         stage.sh("compose exec db sh -c 'echo precious >>/data/rows; sync'")?;
         let manager = &mut stage.hosts[0];
@@ -97,11 +93,52 @@ fn a_project_of_the_former_release_goes_through_the_upgrade_the_new_level_a_rest
 }
 
 #[test]
+fn an_encrypted_cluster_with_dead_workers_is_upgraded_under_load_and_the_former_client_deploys() {
+    with_project(Cluster::Encrypted, |lab, stage| {
+        let stage = &*stage;
+        let url = format!("http://{FLOATING_IP}:8080/");
+        let ask = || stage.external.client().output(Command::new("curl").args(["-sSf", "-m", "20", &url]));
+        stage.sh(&format!("overlayctl address create front {FLOATING_IP}"))?;
+        eventually("the floating IP answers", READY_TIMEOUT, ask)?;
+        add_dead_workers(lab, stage)?;
+        let before = stage.containers("")?;
+        equip_laptop(stage)?;
+
+        while_asking(
+            || page(stage, 20).and_then(|_| ask()),
+            || {
+                for (arguments, level) in [
+                    ("current.deb --all", "level6"),
+                    ("former.deb --allow-downgrade n2", "level5"),
+                    ("current.deb n2", "level6"),
+                ] {
+                    install(stage, arguments)?;
+                    stage.expect("overlayctl node ls | grep -w n2", &[level])?;
+                    expect_policy(stage)?;
+                }
+                // The dead workers still have the former release.
+                stage.expect("! overlayctl cluster update --level 6", &["node prune"])?;
+                stage.expect(
+                    "overlayctl node prune --yes; overlayctl cluster update --level 6",
+                    &["has level 6"],
+                )?;
+                ensure!(stage.containers("")? == before, "a container was replaced");
+
+                stage.write(".env", "RELEASE=three\nTOKEN=token-three\n")?;
+                stage.expect("/root/former compose up", &["shop is deployed"])
+            },
+        )?;
+        ensure!(ask()? == "three motd-two token-three\n");
+        expect_policy(stage)
+    });
+}
+
+#[test]
 #[ignore = "it writes the fixture of a new release"]
 fn write_the_fixture_of_a_project() {
     let file = binaries::workspace().join(format!("tests/fixtures/{FORMER_RELEASE}-project.tar.gz"));
     assert!(!file.exists(), "{} belongs to a release, and never changes", file.display());
-    with_project(|lab, stage| {
+    with_project(Cluster::Plain, |lab, stage| {
         let folder = lab.folder().join("fixture");
         fs::create_dir(&folder)?;
         for path in ["node-details", "networks", "services", "policies", "cluster/backup"] {
@@ -120,9 +157,58 @@ fn write_the_fixture_of_a_project() {
     });
 }
 
-/// A spare needs three hosts.
-fn with_project(test: impl FnOnce(&Lab, &mut Stage<3>) -> Result<()>) {
-    Lab::run(Topology::of(4).without_capture(), |lab| {
+/// Gives the laptop this build's `overlayctl`, the former one as `/root/former`, and both packages.
+fn equip_laptop(stage: &Stage<3>) -> Result<()> {
+    let former = release(FORMER_RELEASE)?;
+    stage.laptop.become_laptop_for(&stage.hosts)?;
+    stage.laptop.copy(&former.join("overlayctl"), "/root/former")?;
+    stage.laptop.copy(&former.join("overlayd.deb"), "/root/former.deb")?;
+    stage.laptop.copy(&binaries::package()?, "/root/current.deb")
+}
+
+/// Runs `node upgrade`. The arguments begin with the package's name.
+fn install(stage: &Stage<3>, arguments: &str) -> Result<()> {
+    let upgrade = format!("overlayctl node upgrade --yes --package /root/{arguments}");
+    stage.expect(&upgrade, &["Upgraded without a new fault"])
+}
+
+/// Checks that `web` reaches the database, and `api` does not.
+fn expect_policy(stage: &Stage<3>) -> Result<()> {
+    stage.expect("compose exec web wget -T 10 -qO- db/data/rows", &["row"])?;
+    stage.expect("! compose exec api wget -T 1 -qO- db/data/rows", &["timed out"])
+}
+
+/// Lets two workers of the former release join and die. They run no containers, so they need no machines.
+fn add_dead_workers(lab: &Lab, stage: &Stage<3>) -> Result<()> {
+    let token = stage.hosts[0].run("overlayctl cluster join-token -q worker")?;
+    let (manager, workers) = (&lab.all_nodes()[0], &lab.all_nodes()[4..]);
+    let mut tunnels = workers.iter().map(Tunnel::configure).collect::<Result<Vec<_>>>()?;
+    tunnels.iter_mut().try_for_each(Tunnel::start)?;
+    for worker in workers {
+        worker.install(release(FORMER_RELEASE)?.join("overlayd"));
+        worker.start()?;
+        worker.join_cluster(token.trim(), manager)?;
+        worker.wait_ready(READY_TIMEOUT)?;
+    }
+    for worker in workers {
+        lab.disconnect(worker)?;
+        worker.kill()?;
+    }
+    eventually("both workers are down", READY_TIMEOUT, || {
+        stage.hosts[0].run("overlayctl node ls | grep -cE ' Down +Active' | grep -x 2")
+    })
+    .map(drop)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cluster {
+    Plain,
+    Encrypted,
+}
+
+/// A spare needs three hosts. The fourth node is the laptop, and two more are free for workers.
+fn with_project(cluster: Cluster, test: impl FnOnce(&Lab, &mut Stage<3>) -> Result<()>) {
+    Lab::run(Topology::of(6).without_capture(), |lab| {
         let (former, external) = (release(FORMER_RELEASE)?, ExternalNetwork::of(lab)?);
         let [hosts @ .., laptop]: [_; 4] = Machine::boot_all(lab, System::Sid)?;
         let mut stage = Stage { laptop, hosts, external };
@@ -131,7 +217,12 @@ fn with_project(test: impl FnOnce(&Lab, &mut Stage<3>) -> Result<()>) {
             host.run("dpkg --install /root/former.deb")?;
             eventually("the agent answers", READY_TIMEOUT, || host.run("overlayctl status"))?;
         }
-        Machine::form_cluster(&stage.hosts.each_ref())?;
+        if cluster == Cluster::Encrypted {
+            stage.hosts.iter().try_for_each(Machine::provide_wireguard)?;
+            Machine::form_cluster_with(&stage.hosts.each_ref(), "--encrypt")?;
+        } else {
+            Machine::form_cluster(&stage.hosts.each_ref())?;
+        }
         stage.laptop.copy(&former.join("overlayctl"), "/usr/local/bin/overlayctl")?;
         stage.laptop.let_log_in_on(&stage.hosts)?;
         stage.laptop.run("mkdir /root/shop")?;

@@ -144,11 +144,16 @@ fn under_load<const HOSTS: usize>(
     seconds: u32,
     work: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
+    while_asking(|| page(stage, seconds), work)
+}
+
+/// Repeats a request until the work is done. None may fail.
+fn while_asking(ask: impl Fn() -> Result<String> + Sync, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let client = scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
-                page(stage, seconds)?;
+                ask()?;
                 std::thread::sleep(std::time::Duration::from_millis(30));
             }
             Ok(())
