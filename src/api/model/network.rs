@@ -33,7 +33,7 @@ pub struct Network {
     pub labels: Labels,
 }
 
-/// The options of a network. To add one, list it here, and give it a flag in `overlayctl`.
+/// The options of a network.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NetworkOptions {

@@ -76,8 +76,7 @@ impl std::ops::AddAssign for Counts {
     }
 }
 
-/// What has become of attempts to open TCP connections. Each node counts from the start of its agent; nodes of version 0.1.0
-/// count nothing.
+/// What has become of attempts to open TCP connections. Each node counts from the start of its agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]

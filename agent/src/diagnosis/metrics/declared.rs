@@ -66,7 +66,7 @@ metrics! {
     SERVICE_BACKENDS: Gauge "service_backends" ["service", "state"] of cluster, "The backends of a service on all nodes",
         "`state` is `active`, `starting`, `unhealthy` or `drained`, which includes draining.";
     SERVICE_IDLE: Gauge "service_idle" ["service"] of cluster, "A service of overlayctl compose that may be without a backend",
-        "The value is 1 while it has no active backend, and is stopped, is being deployed, may be a job, or was deployed by 0.3.0.";
+        "The value is 1 while it has no active backend, and is stopped, is being deployed, may be a job, or has no record of what should run.";
     BACKEND_UP: Gauge "backend_up" ["service", "backend", "backend_node"] of node,
         "Whether a backend on this node takes new connections", "Only the backend's own node reports it.";
     BACKEND_OPEN: Gauge "backend_open_connections" ["service", "backend", "backend_node"] of node,

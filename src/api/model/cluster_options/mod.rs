@@ -33,7 +33,7 @@ cluster_options! {
             flag: "image-labels",
             value_name: "WHAT",
             help: "Whether labels such as overlay.publish count if a container has them from its image: \"ignore\", as in a new \
-                cluster; \"use\"; or \"warn\", which uses and reports them, and lets nodes of 0.1.0 stay in the cluster",
+                cluster; \"use\"; or \"warn\", which uses and reports them",
             meaning: "what the labels of images count for",
             shown_as: ("Labels", "of images"),
             example: "ignore",
