@@ -20,7 +20,8 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause between two probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What an election asks for. The lists have IP addresses with the indexes of their cards. With another term, the work begins anew.
+/// The work on the LAN that an election asks for. The lists have IP addresses with the indexes of their NICs. A new term restarts
+/// the work.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Duty {
     None,
@@ -29,18 +30,18 @@ pub(super) enum Duty {
     Announce(Vec<(IpAddr, u32)>, u64),
 }
 
-/// What the work has found out.
+/// The results of the probes and of the checks for conflicts.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Findings {
     pub(super) is_free: bool,
     pub(super) rival: Option<[u8; 6]>,
 }
 
-/// Does one duty at a time.
+/// Runs one [`Duty`] at a time in the background.
 pub(super) struct Worker {
     duty: Duty,
     shared: Shared,
-    /// The task ends with it.
+    /// The running task, which is aborted on drop.
     task: JoinSet<()>,
 }
 
@@ -51,7 +52,7 @@ struct Shared {
 }
 
 impl Worker {
-    /// `news` is notified when the findings change.
+    /// Creates an idle worker. `news` is notified when the findings change.
     pub(super) fn new(news: Arc<Notify>) -> Self {
         Self { duty: Duty::None, shared: Shared { findings: Arc::default(), news }, task: JoinSet::new() }
     }
@@ -60,7 +61,7 @@ impl Worker {
         *self.shared.findings.lock()
     }
 
-    /// For a node that is not the holder. The machine that it has heard may be the holder.
+    /// Forgets the conflicting MAC address. On a node that is not the holder, that may be the holder's.
     pub(super) fn forget_rival(&self) {
         self.shared.findings.lock().rival = None;
     }

@@ -22,7 +22,7 @@ pub(super) struct HookCalls {
 }
 
 impl HookCalls {
-    /// `news` is notified of each answer.
+    /// Prepares calls of `program` for these IP addresses. `news` is notified of each answer.
     pub(super) fn new(program: Option<PathBuf>, ips: BTreeSet<IpAddr>, news: Arc<Notify>) -> Self {
         Self { program, ips, answers: Arc::default(), news }
     }

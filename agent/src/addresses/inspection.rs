@@ -21,7 +21,7 @@ use crate::node::state::MemberHandle;
 /// How many nodes are asked at once. The others are asked only if none of these is on the LAN.
 const AT_ONCE: usize = 16;
 
-/// What this node finds of the addresses on its LAN.
+/// Returns whether the addresses are on this node's LAN, and whether a machine there uses one.
 pub(crate) async fn inspect_lan(ips: &BTreeSet<IpAddr>) -> Result<LanFinding> {
     let netlink = Netlink::open()?;
     let interfaces = netlink.interfaces().await?;
@@ -41,7 +41,7 @@ pub(crate) async fn inspect_lan(ips: &BTreeSet<IpAddr>) -> Result<LanFinding> {
     Ok(found.into_iter().find(|it| !matches!(it, LanFinding::Free)).unwrap_or(LanFinding::Free))
 }
 
-/// Whether it is the first address of a subnet, or its broadcast address. Those with two addresses have neither (RFC 3021).
+/// Whether `ip` is the subnet's first address or its broadcast address. Those with two addresses have neither (RFC 3021).
 fn is_reserved(net: &IpNet, ip: IpAddr) -> bool {
     net.prefix_len() < net.max_prefix_len() - 1
         && (ip == net.network() || ip.is_ipv4() && ip == net.broadcast())

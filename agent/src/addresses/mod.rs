@@ -105,7 +105,7 @@ impl Addresses {
         }
     }
 
-    /// An address stays on its node if a user changes it, or if the agent starts again.
+    /// Creates the state of an address. Its claim survives a user's change and a restart of the agent.
     fn begin(
         &self,
         address: &FloatingAddress,
@@ -125,7 +125,7 @@ impl Addresses {
         tended
     }
 
-    /// What the kernel should have.
+    /// Returns the desired kernel state for all floating IPs.
     pub(crate) const fn desired(&self) -> &DesiredFloating {
         &self.desired
     }
@@ -158,12 +158,12 @@ impl Addresses {
         self.desired = DesiredFloating::default();
     }
 
-    /// What this node tells the others.
+    /// Returns this node's advertisement for each address.
     pub(crate) fn advertisements(&self) -> BTreeMap<IpAddr, Advertisement> {
         self.tended.iter().filter_map(|(ip, it)| Some((*ip, it.advertisement.clone()?))).collect()
     }
 
-    /// Where other nodes leave the moves that users ask for.
+    /// Returns the inbox for the moves that users request.
     pub(crate) fn moves(&self) -> AddressMoves {
         self.moves.clone()
     }
@@ -189,7 +189,7 @@ impl Addresses {
             .map(|due| due.saturating_sub(clock::since_boot()))
     }
 
-    /// Waits until the background has found something out, or a user asks for a move.
+    /// Waits until a background task has a new result, or a user asks for a move.
     pub(crate) async fn changed(&self) {
         self.news.notified().await;
     }

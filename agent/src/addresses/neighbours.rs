@@ -17,12 +17,13 @@ use tokio::time::sleep;
 /// The pause between two questions. They are broadcasts, so it grows by as much for each [`NODES_PER_INTERVAL`] nodes.
 const INTERVAL: Duration = Duration::from_secs(2);
 const NODES_PER_INTERVAL: usize = 8;
-/// A card that has answered counts as silent after so many questions. By then it is known whether its whole node has failed.
+/// The number of unanswered probes after which a NIC that has answered counts as silent. By then it is known whether its whole node
+/// has failed.
 const MAX_MISSES: u32 = 3;
 
 type Answers = Arc<Mutex<BTreeMap<Neighbour, TestResult>>>;
 
-/// The questions for one floating address. They end with it.
+/// Probes other nodes' NICs for one floating address, until it is dropped.
 pub(super) struct NeighbourWatch {
     lan: Option<Lan>,
     neighbours: Vec<Neighbour>,
@@ -32,7 +33,7 @@ pub(super) struct NeighbourWatch {
 }
 
 impl NeighbourWatch {
-    /// `news` is notified when an answer changes.
+    /// Creates a watch without neighbours. `news` is notified when an answer changes.
     pub(super) fn new(news: Arc<Notify>) -> Self {
         Self { lan: None, neighbours: Vec::new(), answers: Arc::default(), news, task: JoinSet::new() }
     }
@@ -42,7 +43,7 @@ impl NeighbourWatch {
         if self.lan == Some(lan) { self.answers.lock().clone() } else { BTreeMap::new() }
     }
 
-    /// Asks these neighbours on a card, and forgets all others. The cluster has so many `nodes`.
+    /// Probes these neighbours on a NIC, and forgets all others. `nodes` is the size of the cluster.
     pub(super) fn assign(&mut self, lan: Option<Lan>, neighbours: &[Neighbour], nodes: usize) {
         if self.lan == lan && self.neighbours == neighbours {
             return;
@@ -82,7 +83,7 @@ async fn watch(lan: Lan, neighbour: Neighbour, interval: Duration, answers: Answ
     }
 }
 
-/// The first answer may be that of another card of the same host.
+/// Tests whether a neighbour answers, with `mac` if that is known. Another NIC of its host may answer first.
 async fn ask(hop: NextHop, mac: Option<[u8; 6]>) -> TestResult {
     for is_first in [true, false] {
         let answers = if is_first { hop.first_answer().await } else { hop.all_answers().await };

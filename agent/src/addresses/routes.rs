@@ -17,7 +17,7 @@ use tracing::{info, warn};
 /// The pause between two looks at a route. A router that is silent is asked each time.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much depends on this node's routers.
+/// The urgency of the router tests, which sets their interval.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Urgency {
     #[default]
@@ -43,11 +43,11 @@ enum RouteState {
     Untested,
     Missing,
     Silent,
-    /// With the index of the router's device and its MAC address, if it can be asked.
+    /// The route works. The value is the router's device index and MAC address, if the router can be probed.
     Works(Option<(u32, [u8; 6])>),
 }
 
-/// The tests. They end with it.
+/// Tests the default routes in the background, until it is dropped.
 pub(super) struct RouteWatch {
     shared: Arc<Shared>,
     task: JoinSet<()>,
@@ -76,12 +76,12 @@ impl Routes {
         ips.iter().all(|ip| self.family(*ip).state != RouteState::Untested)
     }
 
-    /// Those of their routes that work.
+    /// Returns the working default routes for the families of `ips`.
     pub(super) fn working(&self, ips: &BTreeSet<IpAddr>) -> BTreeSet<Ability> {
         self.select(ips, |family| family.state.works())
     }
 
-    /// Those that have worked, and no longer do.
+    /// Returns the default routes for the families of `ips` that have stopped working.
     pub(super) fn lost(&self, ips: &BTreeSet<IpAddr>) -> BTreeSet<Ability> {
         self.select(ips, |family| family.has_worked && !family.state.works())
     }
@@ -110,7 +110,7 @@ impl RouteState {
 }
 
 impl RouteWatch {
-    /// `news` is notified when the results change.
+    /// Creates a watch whose tests do not run yet. `news` is notified when the results change.
     pub(super) fn new(news: Arc<Notify>) -> Self {
         let shared = Shared { routes: Mutex::default(), urgency: Mutex::default(), news };
         Self { shared: Arc::new(shared), task: JoinSet::new() }
@@ -179,7 +179,7 @@ impl Shared {
     }
 }
 
-/// `None` if the router cannot be asked.
+/// Probes a router up to twice. Returns `None` if it cannot be probed.
 async fn ask(router: NextHop) -> Option<RouteState> {
     for _ in 0..2 {
         if let Some(mac) = router.first_answer().await?.first() {

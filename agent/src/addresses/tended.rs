@@ -31,7 +31,7 @@ use super::routes::{Routes, Urgency};
 use crate::datapath::reconciler::Surroundings;
 use crate::node::attachments::Endpoints;
 
-/// What the elections depend on.
+/// The input of one step of all elections.
 pub(crate) struct ElectionInput<'a> {
     pub(crate) me: NodeId,
     pub(crate) config: &'a Config,
@@ -48,7 +48,7 @@ pub(crate) struct ElectionInput<'a> {
     pub(crate) attachments: &'a Endpoints,
 }
 
-/// One address. Its IP addresses and its way of announcing stay the same.
+/// This node's state for one floating IP. Its IP addresses and its way of announcing stay the same.
 pub(super) struct Tended {
     pub(super) address: FloatingAddress,
     pub(super) election: Election,
@@ -63,7 +63,7 @@ pub(super) struct Tended {
 }
 
 impl Tended {
-    /// After a boot, the data path has no entry, and so the node announces nothing yet.
+    /// Creates the state from a known claim. After a boot, the data path has no entry, so the node announces nothing yet.
     pub(super) fn resume(
         address: &FloatingAddress,
         claim: Option<Claim>,

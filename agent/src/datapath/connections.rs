@@ -26,16 +26,16 @@ use crate::node::attachments::Endpoints;
 use crate::node::state::AgentState;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// An attempt is read this long after its end at the earliest, because the programs' clock is coarse.
+/// The minimum age of an attempt that is read, because the programs' clock is coarse.
 const CLOCK_SLACK: Duration = Duration::from_millis(20);
-/// So many attempts are read in less time than another thread needs to wake.
+/// The number of attempts that can be read in less time than another thread needs to wake.
 const FEW_ATTEMPTS: usize = 16;
 
-/// What has become of this node's connections.
+/// The outcomes of this node's connection attempts.
 pub struct Connections {
     observer: Arc<Observer>,
     books: Mutex<Books>,
-    /// Where there is lasting harm.
+    /// The targets whose handshakes keep failing.
     harmed: watch::Sender<BTreeSet<(Subject, Target)>>,
 }
 
@@ -50,7 +50,7 @@ struct Books {
 }
 
 impl Connections {
-    /// Nothing is counted before [`Connections::follow`].
+    /// Creates an empty record. Nothing is counted before [`Connections::follow`].
     pub fn new(observer: Arc<Observer>) -> Arc<Self> {
         Arc::new(Self { observer, books: Mutex::default(), harmed: watch::Sender::default() })
     }
@@ -60,7 +60,7 @@ impl Connections {
         &self.observer
     }
 
-    /// All that this node has counted of the traffic. This blocks.
+    /// Reads this node's traffic counters. This blocks.
     ///
     /// # Errors
     /// The data path's maps cannot be read.
@@ -71,7 +71,7 @@ impl Connections {
         Ok(traffic)
     }
 
-    /// The lasting harm at this moment.
+    /// Returns the targets whose handshakes keep failing.
     pub(crate) fn sufferings(&self) -> Vec<Suffering> {
         let books = self.books.lock();
         let mut sufferings = books.ledger.sufferings();
@@ -94,19 +94,19 @@ impl Connections {
         self.books.lock().ledger.streaks.forget(endpoint);
     }
 
-    /// Changes whenever harm begins or ends.
+    /// Returns a receiver that is notified when a target begins or ceases to fail.
     pub(crate) fn watch_harm(&self) -> watch::Receiver<BTreeSet<(Subject, Target)>> {
         self.harmed.subscribe()
     }
 
-    /// Forgets harm that has ended.
+    /// Forgets the failures of a target that has recovered.
     pub(crate) fn forget(&self, Suffering { subject, target, .. }: &Suffering) {
         let mut books = self.books.lock();
         books.ledger.forget(*subject, *target);
         books.detector.forget(*subject, *target);
     }
 
-    /// Reads, and tells the event loop which backends fail their clients. Returns when that has ended.
+    /// Keeps reading attempts, and tells the event loop which backends fail their clients. Returns when the event loop ends.
     pub async fn follow(
         self: Arc<Self>,
         states: watch::Receiver<Arc<AgentState>>,
@@ -153,7 +153,7 @@ impl Connections {
         detector.judge(around, &ledger.sufferings(), now)
     }
 
-    /// Returns the number of attempts that it has read.
+    /// Reads the attempts that have `ended` in this time, and returns their number.
     fn read(&self, state: &AgentState, ended: std::ops::Range<Duration>) -> Result<usize> {
         let intent = state.member.as_ref().map(|member| member.intent()).unwrap_or_default();
         let has_clients = !state.attachments.is_empty() || !intent.services.is_empty();

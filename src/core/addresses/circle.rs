@@ -14,7 +14,7 @@ use crate::cluster::reachability::Liveness;
 use crate::cluster::witnesses::{self, MAX_WITNESSES, Witnesses};
 use crate::services::host_ports::HostPorts;
 
-/// The nodes of the cluster, as they concern one address.
+/// The nodes of the cluster, with their roles in the election for one address.
 #[derive(Debug, Clone)]
 pub struct Circle<'a> {
     /// All nodes, in the order in which equally fit ones take the address. Each address has another order.
@@ -25,7 +25,7 @@ pub struct Circle<'a> {
     pub(super) witnesses: Witnesses,
 }
 
-/// What one node knows of another, or of itself.
+/// One node in an election, as this node sees it. It may be this node itself.
 #[derive(Debug, Clone)]
 pub(super) struct Fellow<'a> {
     pub(super) node: &'a Node,
@@ -38,7 +38,7 @@ pub(super) struct Fellow<'a> {
     pub(super) is_silent: bool,
     /// Whether its agent is gone as well.
     pub(super) is_dead: bool,
-    /// What it has said last.
+    /// The node's latest advertisement.
     pub(super) last: Option<&'a Advertisement>,
     pub(super) fitness: NodeFitness,
     /// The nodes that it says it does not reach.
@@ -46,7 +46,7 @@ pub(super) struct Fellow<'a> {
 }
 
 impl<'a> Circle<'a> {
-    /// The circle as the node `me` sees it.
+    /// Returns the peers as the node `me` sees them.
     pub fn of(
         address: &FloatingAddress,
         me: NodeId,
@@ -62,7 +62,7 @@ impl<'a> Circle<'a> {
         Self::new(address, intent, view, Some(me), answers)
     }
 
-    /// The circle as a view alone shows it.
+    /// Returns the peers from a view alone, without this node's own probes.
     pub(crate) fn from_view(
         address: &FloatingAddress,
         intent: &'a Intent,
@@ -73,7 +73,7 @@ impl<'a> Circle<'a> {
         Self::new(address, intent, view, model, answers)
     }
 
-    /// Nodes of 0.2.0 do not test their routes. They are taken to have those that the node `model` has at its best.
+    /// Collects the peers. Nodes of 0.2.0 test no routes, and are taken to have those that the node `model` has at its best.
     fn new(
         address: &FloatingAddress,
         intent: &'a Intent,
@@ -177,14 +177,14 @@ impl<'a> Circle<'a> {
         self.fellows.iter().filter(|it| it.is_candidate || self.is_witness(it.node.id))
     }
 
-    /// The highest of their claims.
+    /// Returns the highest claim among the nodes whose claims count.
     pub(super) fn highest_claim(&self) -> Option<Claim> {
         self.voices().filter_map(|it| it.last?.claim).max()
     }
 }
 
 impl<'a> Fellow<'a> {
-    /// What it says, unless its agent is away or has just started.
+    /// Returns the node's advertisement, unless its agent is away or has just started.
     pub(super) fn advertisement(&self) -> Option<&'a Advertisement> {
         self.last.filter(|_| self.is_attended)
     }

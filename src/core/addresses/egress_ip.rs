@@ -13,7 +13,7 @@ use crate::cluster::typed::{Egress, TrafficOptions, TypedEndpoint, TypedMap};
 pub struct EgressIpId(pub NonZeroU32);
 
 impl EgressIpId {
-    /// How the MAC addresses begin by which the data path names egress IPs.
+    /// The prefix of the MAC addresses by which the data path names egress IPs.
     pub const MAC_PREFIX: [u8; 2] = [0x02, 0x6e];
 
     /// The egress IP of a floating address.

@@ -18,17 +18,17 @@ pub enum TestResult {
     Unknown,
 }
 
-/// What a node can do for one address.
+/// A node's fitness to hold one address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeFitness {
     /// Why it should not have the address at all.
     pub obstacle: Option<Obstacle>,
-    /// What would work there.
+    /// The routes and host ports that would work on the node.
     pub abilities: BTreeSet<Ability>,
 }
 
 impl NodeFitness {
-    /// As a node advertises it. One of 0.2.0 makes no tests, and is taken to have the `presumed` abilities.
+    /// Reads a node's fitness from its advertisement. One of 0.2.0 makes no tests, and is taken to have the `presumed` abilities.
     pub(super) fn advertised(
         advertisement: Option<&Advertisement>,
         presumed: impl FnOnce() -> BTreeSet<Ability>,
@@ -55,7 +55,7 @@ impl NodeFitness {
         self.is_fit() && (!other.is_fit() || self.abilities.is_superset(&other.abilities))
     }
 
-    /// Whether such a move helps.
+    /// Whether this node is strictly fitter than `other`.
     pub fn exceeds(&self, other: &Self) -> bool {
         self.covers(other) && !other.covers(self)
     }

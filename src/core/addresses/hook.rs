@@ -13,19 +13,19 @@ use crate::cluster::intent::Intent;
 
 /// How long a call may run.
 pub const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause between two checks is a fifth of the time since the last claim of any node, and at least this.
+/// The minimum pause between two checks. Above it, the pause is a fifth of the time since any node's last claim.
 const MIN_PAUSE: Duration = Duration::from_secs(2);
-/// At rest, a cluster checks one IP address in this time.
+/// The time in which a cluster at rest checks one IP address.
 const TIME_PER_CHECK: Duration = Duration::from_secs(30);
-/// For so long, a node that has not got the address looks whether its claim takes effect after all.
+/// The time for which a node that has not got the address checks whether its claim takes effect late.
 const WATCH: Duration = Duration::from_secs(90);
-/// If a check beside a claim takes this long, the host does not reach the cloud's API.
+/// The duration of a check beside a claim from which the cloud's API counts as unreachable.
 const STUCK: Duration = Duration::from_secs(15);
 /// The longest pause of a holder to which the address does not lead yet.
 const MAX_URGENT_BACKOFF: Duration = Duration::from_secs(16);
-/// After so many claims with the answer no, the holder's hook may be broken.
+/// The number of refused claims after which the holder's hook may be broken.
 const MAX_REFUSALS: u32 = 3;
-/// For so long, a failure counts against a node that is not the holder.
+/// The time for which a failure counts against a node that is not the holder.
 const HOLD_OFF: Duration = Duration::from_secs(300);
 
 /// What a hook is asked to do.
@@ -119,17 +119,17 @@ impl Hook {
         }
     }
 
-    /// From when on this node may try again to get the address.
+    /// Returns the earliest time at which this node may try again to get the address.
     pub(super) fn next_try(&self) -> Duration {
         self.failed_at.map_or(Duration::ZERO, |at| at + backoff(self.failures + 2))
     }
 
-    /// From when on its hook may be better than that of a failing holder.
+    /// Returns the earliest time at which this node may try its hook in place of a failing holder's.
     pub(super) fn next_help(&self) -> Duration {
         self.failed_at.map_or(Duration::ZERO, |at| at + HOLD_OFF)
     }
 
-    /// For a node whose failures were those of the cloud.
+    /// Resets the count of failures, because the cloud has caused them.
     pub(super) const fn forgive(&mut self) {
         self.failures = 0;
     }
@@ -146,7 +146,7 @@ impl Hook {
         }
     }
 
-    /// This node has become the holder.
+    /// Records that this node has become the holder.
     pub(super) fn hold(&mut self, now: Duration) {
         self.outdate_calls();
         self.role = Role::Holding;
@@ -157,7 +157,7 @@ impl Hook {
         self.check_at = Some(now + MIN_PAUSE);
     }
 
-    /// Another node has become the holder.
+    /// Records that another node has become the holder.
     pub(super) fn let_go(&mut self, now: Duration) {
         self.outdate_calls();
         if self.is_holding() {
@@ -276,7 +276,7 @@ impl Hook {
     }
 }
 
-/// One second after the first failure, and twice as long after each further one, up to 256 s.
+/// Returns the pause after `failures` failures: 1 s after the first, then doubling up to 256 s.
 fn backoff(failures: u32) -> Duration {
     Duration::from_secs(1 << (failures.clamp(1, 9) - 1))
 }

@@ -28,12 +28,12 @@ pub struct Neighbour {
     pub mac: Option<[u8; 6]>,
 }
 
-/// What a node knows at one moment.
+/// The input of one step of a [`LanTest`].
 #[derive(Debug, Clone, Copy)]
 pub struct LanInput<'a> {
     /// This node.
     pub me: NodeId,
-    /// The nodes.
+    /// The nodes that take part.
     pub circle: &'a Circle<'a>,
     /// The node that has the address.
     pub holder: Option<NodeId>,
@@ -74,7 +74,7 @@ struct Reference<'a> {
     fellow: &'a Fellow<'a>,
     /// Whether its address in the cluster is in the subnet. The cluster reaches only one LAN with that subnet.
     is_anchor: bool,
-    /// `None` while the answer is awaited.
+    /// The result of probing the candidate, or `None` while it is awaited.
     answer: Option<TestResult>,
 }
 
@@ -106,7 +106,7 @@ impl LanTest {
         self.waits_until.filter(|end| self.place == Place::Untested && now < *end)
     }
 
-    /// Decides anew.
+    /// Updates the result, and the neighbours to probe.
     pub fn step(&mut self, input: &LanInput<'_>) {
         self.neighbours.clear();
         self.unheard_holder = None;
@@ -180,7 +180,7 @@ impl LanTest {
         Some(Place::ApartFrom(sure.fellow.node.id))
     }
 
-    /// The result without such proof.
+    /// Returns the presumed result when neither an anchor nor a majority gives one.
     fn presumed(&self, references: &[Reference<'_>], input: &LanInput<'_>) -> Place {
         let with = |answer| references.iter().filter(move |it| it.answer == Some(answer));
         let is_holder = |node| Some(node) == input.holder;

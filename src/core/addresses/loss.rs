@@ -7,10 +7,10 @@ use overlay_api::model::NodeId;
 use super::Circle;
 use crate::cluster::facts::View;
 
-/// Loss that begins so soon after the address has come from a lossy node is taken to come from the address's own traffic.
+/// The time after a move from a lossy node in which new loss is blamed on the address's own traffic.
 const FOLLOWING: Duration = Duration::from_secs(120);
 
-/// What a node remembers of loss and one address.
+/// One node's test for packet loss, for one address.
 #[derive(Debug, Default)]
 pub struct LossTest {
     /// When the address was last seen on another node that is lossy.

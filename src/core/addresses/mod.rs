@@ -39,7 +39,7 @@ pub use self::lan::{LanInput, LanTest, Neighbour};
 pub use self::loss::LossTest;
 pub use self::overview::{AddressFault, AddressFaultKind, Overview, overview, unmet_constraints};
 
-/// The IP address under which nodes advertise it.
+/// Returns the IP address under which nodes advertise a floating address.
 pub fn key(address: &FloatingAddress) -> IpAddr {
     address.ips.first().copied().unwrap_or(IpAddr::from([0; 4]))
 }

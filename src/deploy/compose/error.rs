@@ -24,7 +24,7 @@ impl From<ComposeError> for Vec<ComposeError> {
 }
 
 impl ComposeError {
-    /// `key` may have several parts, such as `deploy.replicas`, or none.
+    /// Creates an error about a setting. `key` may have several parts, such as `deploy.replicas`, or none.
     pub(super) fn new(section: &str, name: &str, key: &str, cause: impl Display, hint: impl Display) -> Self {
         let path = [section, name].into_iter().chain(key.split('.')).filter(|part| !part.is_empty());
         Self {

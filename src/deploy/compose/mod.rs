@@ -110,7 +110,7 @@ pub fn sha256(bytes: impl AsRef<[u8]>) -> String {
     overlay_api::hex::encode(&Sha256::digest(bytes))
 }
 
-/// Sums up bytes, to tell whether they have changed. The result is the same on all machines and in all releases.
+/// A hash that tells whether bytes have changed. The result is the same on all machines and in all releases.
 #[derive(Debug, Default)]
 pub struct Fingerprint(SipHasher);
 

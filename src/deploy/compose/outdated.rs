@@ -116,7 +116,7 @@ impl DeployedImage<'_> {
     }
 }
 
-/// Where no container starts, the image's name may stand for another image than the containers have.
+/// Returns a host's images after the plan. Where no container starts, the name may stand for another image than they run.
 fn images<'a>(
     survey: &'a HostSurvey,
     plan: &ServicePlan<'_>,

@@ -59,7 +59,7 @@ impl Declarations {
         self.external.contains(name)
     }
 
-    /// The cluster has another name for a network whose own is too long.
+    /// Adds the shortened names that the cluster gives to networks whose own are too long.
     fn add_names_in_cluster(&mut self) {
         let fitted = Vec::from_iter(self.own.iter().map(|name| Name::fit(name).to_string()));
         self.own.extend(fitted);

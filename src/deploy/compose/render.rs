@@ -14,7 +14,7 @@ use super::{
     REVISION_LABEL, ServicePlan,
 };
 
-/// What the settings of a service depend on, on one host.
+/// The host-specific inputs for rendering a service's file.
 #[derive(Debug, Clone, Copy)]
 pub struct Placing<'a> {
     /// The host's folder for the project's files.
@@ -41,7 +41,7 @@ impl Placing<'_> {
     }
 }
 
-/// The file for Compose.
+/// Renders the Compose file for one service on one host.
 pub fn render(project: &Project, plan: &ServicePlan<'_>, placing: &Placing<'_>) -> String {
     let mut document = document(project, plan.service, &plan.local_networks, placing);
     let settings = section(section(&mut document, "services"), &plan.service.name);
@@ -81,7 +81,7 @@ pub fn with_image(rendered: &str, container: &ComposeContainer) -> Option<String
     Some(document.to_string())
 }
 
-/// Sums up all that makes a container of the service what it is, but for its image. It is the same for all hosts and users.
+/// Returns a digest of all that defines a container of the service, except its image. It is the same for all hosts and users.
 pub(super) fn revision(
     project: &Project,
     service: &ComposeService,

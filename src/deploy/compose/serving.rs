@@ -10,10 +10,10 @@ use super::ComposeContainer;
 use super::json::{items, text};
 use overlay_core::services::stand_in::Awaited;
 
-/// A container that replaces one that works has nothing to wait for. After so many ends, it is given up.
+/// The number of restarts after which a replacement for a working container is given up. It has nothing to wait for.
 const MAX_RESTARTS: u32 = 3;
 
-/// With these codes, a shell says that it cannot run a command. No other service's start mends that.
+/// The exit codes by which a shell says that it cannot run a command. No other service's start mends that.
 const CANNOT_RUN: [i32; 2] = [126, 127];
 
 /// What is seen of a container at one moment.
@@ -29,7 +29,7 @@ pub struct Observation<'a> {
     pub sockets: &'a EndpointSockets,
 }
 
-/// What a container is expected to do, and in what time.
+/// The criteria that a starting container must meet, and its time limit.
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "each holds or not, whatever the others say")]
 pub struct Patience {
@@ -49,7 +49,7 @@ pub struct Patience {
     pub timeout: Option<Duration>,
 }
 
-/// How far a container is.
+/// The progress of a container's start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
     /// It does not serve yet, for this reason.
@@ -140,7 +140,7 @@ pub fn retry_time(pause: Duration) -> Duration {
     Duration::from_secs(1 << (pause.as_secs().min(60) + 1).ilog2())
 }
 
-/// A program says why it fails at its start, as before a usage, or at its end, as after a meter of progress.
+/// Describes a failed health check by the first and last line of its output, where programs put the reason.
 fn failed_check(container: &ComposeContainer) -> String {
     let output = items(&container.state.health["Log"]).last().map_or("", |check| text(&check["Output"]));
     let mut lines = output.lines().map(str::trim).filter(|line| !line.is_empty());

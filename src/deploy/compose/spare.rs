@@ -31,7 +31,7 @@ pub struct InjectedFile {
     pub owner: Option<[u64; 2]>,
 }
 
-/// What a container has to do with the failure of a host.
+/// A container's role when a host fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Failover {
     /// For a spare that runs: the hosts that lack containers which take clients.
@@ -46,7 +46,7 @@ pub struct Failover {
 pub struct RequiredServices(BTreeMap<String, BTreeSet<String>>);
 
 impl RequiredServices {
-    /// The project's record counts before the containers' labels, because a change of `depends_on` replaces no container.
+    /// Reads the dependencies. The project's record wins over labels, because a change of `depends_on` replaces no container.
     pub fn read(project: &str, hosts: &[SurveyedHost]) -> Self {
         let mut needs = BTreeMap::<String, BTreeSet<String>>::new();
         let labelled = Dependencies::of_containers(hosts);
@@ -154,7 +154,7 @@ pub fn as_spare(rendered: &str, service: &str, name: &str, host: &HostSurvey) ->
     Some(document.to_string())
 }
 
-/// A spare gets clients only once its health check has passed, and by default Docker runs the first after 30 s.
+/// Makes a spare's health check run sooner. It gets no clients before that passes, and Docker's default is 30 s.
 fn check_often(settings: &mut Map<String, Value>, host: &HostSurvey) {
     let image = settings.get("image").and_then(|name| host.images.get(text(name)));
     let of_image = image.map_or(&Value::Null, Image::health_check);

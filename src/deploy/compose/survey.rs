@@ -25,7 +25,7 @@ pub struct SurveyedHost {
     pub node: Node,
     /// What the cluster remembers of the project on this host.
     pub footprint: Footprint,
-    /// How that is stored.
+    /// The state of the footprint's two copies.
     pub record: RecordState,
     /// Whether the host was asked, and what it has said.
     pub access: Access,
@@ -40,7 +40,7 @@ pub enum Access {
     Answered(Box<HostSurvey>),
     /// The host does not answer.
     Absent {
-        /// Why not.
+        /// The reason, for users.
         cause: String,
         /// What the user can do about it.
         hint: String,
@@ -51,7 +51,7 @@ pub enum Access {
     },
 }
 
-/// What a host has of a project.
+/// A project's containers, volumes, images and files on one host.
 #[derive(Debug, Clone, Default)]
 pub struct HostSurvey {
     /// Its Docker.
@@ -66,7 +66,7 @@ pub struct HostSurvey {
     pub others: Vec<ComposeContainer>,
     /// The names of all volumes.
     pub volumes: BTreeSet<String>,
-    /// Those of them that are known to have no files.
+    /// The volumes that are known to have no files.
     pub empty_volumes: BTreeSet<String>,
     /// The drivers of those that the file defines.
     pub volume_drivers: BTreeMap<String, VolumeDriver>,
@@ -80,13 +80,13 @@ pub struct HostSurvey {
     pub folder: PathBuf,
     /// Those of [`Project::paths_to_check`](super::Project::paths_to_check) that exist.
     pub paths: BTreeSet<PathBuf>,
-    /// Those of them that are known to have no files.
+    /// The paths that are known to have no files.
     pub empty_paths: BTreeSet<PathBuf>,
     /// The paths that may exist, but lie in a folder that root cannot enter, as on a file server.
     pub hidden_paths: BTreeSet<PathBuf>,
     /// Where those paths lead without symbolic links, and the mounts in the directories of all projects.
     pub real_paths: BTreeMap<PathBuf, PathBuf>,
-    /// Those of them that are links to nothing.
+    /// The paths that are dangling links.
     pub broken_links: BTreeSet<PathBuf>,
     /// The folders in which plain Compose has run the project, or may have.
     pub former_folders: BTreeSet<PathBuf>,
@@ -192,7 +192,7 @@ impl SurveyedHost {
         &self.node.hostname
     }
 
-    /// What the host has said.
+    /// Returns the host's survey, if it has answered.
     pub fn survey(&self) -> Option<&HostSurvey> {
         match &self.access {
             Access::Answered(survey) => Some(survey),
@@ -253,7 +253,7 @@ impl SurveyedHost {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Engine {
-    /// As `uname -m` prints it.
+    /// The architecture, as `uname -m` prints it.
     pub(super) architecture: String,
     pub(super) labels: Option<Vec<String>>,
     server_version: String,
@@ -510,7 +510,7 @@ impl ComposeContainer {
     }
 }
 
-/// Docker makes up a name of 64 digits for a volume that has none.
+/// Whether a volume is anonymous: Docker gives those a name of 64 hexadecimal digits.
 pub(super) fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

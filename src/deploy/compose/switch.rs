@@ -18,7 +18,7 @@ pub enum Verb {
     Restart,
 }
 
-/// What the user asks for, and what the hosts have.
+/// The input of a plan for `stop`, `start` or `restart`.
 #[derive(Debug, Clone, Copy)]
 pub struct Switch<'a> {
     /// What happens to the containers.
@@ -51,7 +51,7 @@ pub struct SwitchPlan<'a> {
     pub failures: Vec<Hinted>,
 }
 
-/// The part of one service.
+/// One service's part of a [`SwitchPlan`].
 #[derive(Debug)]
 pub struct Turn<'a> {
     /// Its name.
@@ -110,7 +110,7 @@ impl<'a> Switch<'a> {
         hosts.flat_map(|(index, host)| host.containers().iter().map(move |container| (index, container)))
     }
 
-    /// A change of `depends_on` replaces no container, so the file knows better than their labels.
+    /// Returns the dependencies. A change of `depends_on` replaces no container, so the file knows better than the labels.
     fn dependencies(&self, warnings: &mut Vec<String>) -> Dependencies {
         let file = self.file.cloned().unwrap_or_default();
         let labels = Dependencies::of_containers(self.hosts);

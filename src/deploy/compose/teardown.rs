@@ -13,7 +13,7 @@ use super::outline::Declarations;
 use super::survey::is_anonymous;
 use super::{ComposeContainer, Footprint, HostSurvey, Outline, PROJECT_LABEL, SurveyedHost};
 
-/// What the user asks of `down`.
+/// The options of `down`.
 #[derive(Debug, Clone, Copy)]
 pub struct Teardown<'a> {
     /// The project's name.
@@ -180,7 +180,7 @@ impl Teardown<'_> {
         plan
     }
 
-    /// `project` is from the volume's label. `is_used` says that the project has had the volume on this host.
+    /// Decides whether a volume goes. `project` is from its label. `is_used` says that the project has had it on this host.
     fn of_volume(&self, name: &str, project: &str, is_used: bool, footprint: &Footprint) -> Fate {
         let by_file = match self.file {
             KnownFile::Read(outline) => of_declared(&outline.volumes, name),
@@ -214,7 +214,7 @@ impl Teardown<'_> {
         }
     }
 
-    /// A network has no data, so without the file its label is enough.
+    /// Decides whether a network goes. It has no data, so without the file its label is enough.
     fn of_declared_network(&self, name: &str) -> Fate {
         match self.file {
             KnownFile::Read(outline) => of_declared(&outline.networks, name),

@@ -17,11 +17,11 @@ use crate::node::state::{AgentState, MemberHandle};
 /// How many namespaces are entered at a time.
 const MAX_CONCURRENT: usize = 8;
 
-/// A runtime takes a container's interfaces away one by one, and the default route goes with one of them. So an interface counts
-/// as changed only if it still is after this time.
+/// The time for which a change of an interface must last before it counts. A runtime takes a container's interfaces away one by
+/// one, and the default route goes with one of them.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 
-/// Entering a namespace costs a thread, so a routine enters only those that are suspect.
+/// Observes this node's endpoints. Entering a namespace costs a thread, so a routine enters only the suspect ones.
 pub(super) async fn observe(
     config: &Config,
     state: &AgentState,
@@ -69,7 +69,8 @@ async fn look_inside_each(
     looks.buffered(MAX_CONCURRENT).collect::<Vec<_>>().await.into_iter().flatten().collect()
 }
 
-/// Returns nothing if the endpoint is just coming or going. What the reconciler cannot make is among its failures.
+/// Observes an endpoint's interface and listeners, unless it is just coming or going. What the reconciler cannot make is among its
+/// failures.
 async fn look_inside(
     config: &Config,
     netlink: &Netlink,

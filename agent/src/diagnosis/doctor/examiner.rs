@@ -36,7 +36,7 @@ const INTERVAL: Duration = Duration::from_secs(15);
 const UNEASY_INTERVAL: Duration = Duration::from_secs(4);
 /// The shortest time between two routine examinations.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// An event loop that has not answered within this time hangs.
+/// The time without an answer after which the event loop counts as hung.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many requests may wait. All of them get the result of one examination.
 const MAX_WAITING: usize = 64;
@@ -83,7 +83,7 @@ pub struct Examiner {
 }
 
 impl Examiner {
-    /// `mark` is the mark of the data path's own packets.
+    /// Creates the examiner. `mark` is the mark of the data path's own packets.
     pub fn new(
         config: &Config,
         store: Store,

@@ -59,7 +59,7 @@ pub(super) async fn observe(
     join_all(symptoms).await.into_iter().flatten().collect()
 }
 
-/// The data path steers one probe at a time, which is that of the holder of `steering`.
+/// Traces a connection like the failing ones. The data path steers one probe at a time, which `steering` ensures.
 async fn trace(
     connections: &Connections,
     events: &Arc<Events>,

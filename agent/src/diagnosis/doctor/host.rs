@@ -130,7 +130,8 @@ impl Host {
         self.translated.lock().clone()
     }
 
-    /// A host may have thousands of devices, so a routine reads them only while there is an overlap.
+    /// Returns the networks that overlap a subnet of the host. A host may have thousands of devices, so a routine reads them only
+    /// while there is an overlap.
     async fn overlaps(
         &self,
         state: &AgentState,
@@ -147,7 +148,8 @@ impl Host {
         Some(intent.networks.values().filter_map(overlap).collect())
     }
 
-    /// A host whose file names no resolver is meant to have none.
+    /// Tests the host's resolvers, and returns their delays and the symptom of failing look-ups. A host whose file names no
+    /// resolver is meant to have none.
     async fn resolvers(
         &mut self,
         before: &Report,
@@ -199,7 +201,8 @@ fn conntrack() -> Option<Usage> {
     Some(Usage { used: read("count")?, size: read("max")? })
 }
 
-/// Each node in one of the host's subnets gets echoes, and so stays a neighbour. Only the first network namespace shows the limit.
+/// Returns how much of the neighbour table the nodes need, and its address family. Each node in one of the host's subnets gets
+/// echoes, and so stays a neighbour. Only the first network namespace shows the limit.
 fn neighbours(state: &AgentState) -> Option<(Usage, &'static str)> {
     let member = state.member.as_ref()?;
     let intent = member.intent();
@@ -211,7 +214,7 @@ fn neighbours(state: &AgentState) -> Option<(Usage, &'static str)> {
     Some((Usage { used: on_link.count() as u64, size: limit.trim().parse().ok()? }, family))
 }
 
-/// The table of connections may be large, so a routine reads it only while ports are short.
+/// Returns the symptom of exhausted source ports. Conntrack may be large, so a routine reads it only during a shortage.
 async fn egress_ports(
     state: &AgentState,
     table: Option<Usage>,

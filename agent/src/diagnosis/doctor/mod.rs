@@ -49,7 +49,7 @@ use overlayd_kernel::clock;
 use crate::node::member::description::hostname;
 use crate::node::state::{AgentState, MemberHandle};
 
-/// What is wrong at this moment, as far as this node has heard of it.
+/// The cluster's current faults, as far as this node has heard of them.
 pub struct Assessment {
     /// What the agent knows about itself.
     pub agent: AgentObservation,

@@ -19,7 +19,8 @@ const MAX_ASKED: usize = 16;
 pub(super) struct Neighbours(BTreeMap<NeighbourEntry, bool>);
 
 impl Neighbours {
-    /// `suspects` are the nodes with a faulty path, and `failing` the other machines with which connections fail.
+    /// Checks the permanent neighbour entries. `suspects` are the nodes with a faulty path, and `failing` the other machines with
+    /// which connections fail.
     pub(super) async fn observe(
         &mut self,
         netlink: &Netlink,

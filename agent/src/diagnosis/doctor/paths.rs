@@ -25,7 +25,7 @@ const PACE: Duration = Duration::from_millis(2);
 /// How long replies are awaited, and how often they are counted meanwhile.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Packets that were on their way when a path fell silent arrive within this time.
+/// The time within which packets arrive that were in flight when a path fell silent.
 const IN_FLIGHT: Duration = Duration::from_millis(300);
 
 /// Probes paths, and remembers the measurements.
@@ -126,7 +126,7 @@ impl Prober {
         paths
     }
 
-    /// The search for a larger MTU runs only once a minute, so a path may have been mended since.
+    /// Tests whether narrow paths still are narrow, because the search for a larger MTU runs only once a minute.
     async fn check_narrow(&mut self, paths: &mut [Path], view: &View, underlay: &Underlay) {
         let narrow = paths.iter().filter(|path| path.narrow.is_some()).filter_map(|path| {
             let fact = view.node(path.to)?;

@@ -18,7 +18,7 @@ use crate::node::state::AgentState;
 const MAX_CONCURRENT: usize = 4;
 const TIME_LIMIT: Duration = Duration::from_secs(4);
 
-/// A routine looks only into those that had the symptom before.
+/// Returns the symptoms of connections that never leave a container. A routine checks only those that had one before.
 pub(super) async fn observe(
     events: &Arc<Events>,
     state: &AgentState,

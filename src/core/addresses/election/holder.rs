@@ -9,7 +9,8 @@ use crate::cluster::facts::{Claim, Obstacle};
 
 /// How long a holder that was silenced by another announcement waits for the claim behind it.
 const SILENCE: Duration = Duration::from_secs(3);
-/// How long it waits if its own claim is younger than that. The former holder may not have heard of the claim yet.
+/// The wait in place of [`SILENCE`] for a holder whose own claim is younger than that. The former holder may not have heard of the
+/// claim yet.
 const INTERRUPTION: Duration = Duration::from_millis(200);
 
 impl Election {

@@ -26,7 +26,8 @@ use super::fitness::TestResult;
 use super::hook::{Hook, HookVerb};
 use crate::cluster::facts::{Advertisement, Claim, SelfTest};
 
-/// For so long a node must be fitter before an address moves for that. Nodes notice a common fault, and its end, at different times.
+/// The time for which another node must be fitter before the address moves. Nodes notice a common fault, and its end, at different
+/// times.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// One node's part in the election for one address. Times count from its host's boot.
@@ -45,7 +46,7 @@ pub struct Election {
     is_in_doubt: bool,
 }
 
-/// What has happened since the last claim.
+/// The times and events that this node has observed since the last claim.
 #[derive(Debug, Clone, Default)]
 struct Observations {
     /// Since when this node could take the address, the holder's agent has been away, and the holder has been silent.
@@ -70,7 +71,7 @@ impl Election {
         Self { claim, announces, ..Self::default() }
     }
 
-    /// For a holder whose agent has started again: a restart does not change where the hook has led the address.
+    /// Assumes that the hook still routes the address to this holder. A restart of the agent does not change that.
     pub const fn presume_routed(&mut self) {
         self.hook.presume_here();
     }
@@ -80,7 +81,7 @@ impl Election {
         self.claim
     }
 
-    /// Whether that claim is for this node.
+    /// Whether the highest claim names `node` as the holder.
     pub fn is_holder(&self, node: NodeId) -> bool {
         self.claim.is_some_and(|claim| claim.holder == node)
     }
@@ -120,7 +121,7 @@ impl Election {
         self.hook.answered(verb, answer, interval, now);
     }
 
-    /// The election's part of what this node tells the others.
+    /// Returns the election's part of this node's advertisement.
     pub fn advertisement(&self, situation: &Situation<'_>) -> Advertisement {
         let Situation { me, circle, fitness, announce, .. } = *situation;
         let abilities = fitness.abilities.clone();
@@ -144,7 +145,7 @@ impl Election {
         }
     }
 
-    /// Decides anew.
+    /// Advances the election by one step.
     pub fn step(&mut self, situation: &Situation<'_>) {
         self.needs_probe = false;
         self.next_step = None;

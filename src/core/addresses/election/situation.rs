@@ -7,12 +7,12 @@ use overlay_api::model::{Announcement, NodeId};
 use crate::addresses::circle::{Circle, Fellow};
 use crate::addresses::fitness::NodeFitness;
 
-/// What a node knows at one moment.
+/// The input of one step of an election.
 #[derive(Debug, Clone, Copy)]
 pub struct Situation<'a> {
     /// This node.
     pub me: NodeId,
-    /// The nodes.
+    /// The nodes that take part.
     pub circle: &'a Circle<'a>,
     /// How the address is announced.
     pub announce: Announcement,

@@ -10,9 +10,9 @@ use crate::addresses::circle::Fellow;
 /// How long a candidate waits for each better one. Those after the last rank wait as long as that.
 const STAGGER: Duration = Duration::from_millis(400);
 const LAST_RANK: usize = 8;
-/// A node that loses the witnesses and the holder within this time is more likely cut off than the last one alive.
+/// The time within which losing the witnesses and the holder counts as one fault: this node is likely cut off.
 const SAME_FAULT: Duration = Duration::from_secs(10);
-/// If the hooks of so many nodes have failed, the fault is the cloud's, and no further node tries.
+/// The number of nodes with failed hooks at which no further node tries, because the fault is the cloud's.
 const MAX_FAILED_HOOKS: usize = 5;
 
 impl Election {
@@ -111,7 +111,7 @@ impl Election {
             && (!holder.announces() || self.has_come(self.hook.next_help(), situation.now))
     }
 
-    /// Nodes try one after the other, and ever more rarely.
+    /// Whether this node may run its hook now. Nodes try one after the other, and ever more rarely.
     fn may_try_hook(&mut self, situation: &Situation<'_>) -> bool {
         let own = self.hook.report();
         let failed = situation.able_others().filter(|it| it.hook().failures > 0).count();

@@ -16,9 +16,9 @@ use crate::services::host_ports::HostPorts;
 /// Something that is wrong with an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressFault {
-    /// What it is.
+    /// The kind of the fault.
     pub kind: AddressFaultKind,
-    /// Why, one line for each node.
+    /// The causes, one line for each node.
     pub causes: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ pub fn unmet_constraints(address: &FloatingAddress, intent: &Intent) -> Option<S
 }
 
 impl AddressFaultKind {
-    /// Says it about the address that is called `what`.
+    /// Describes the fault for the address that is called `what`.
     pub fn summary(self, what: &str) -> String {
         match self {
             Self::Unannounced => format!("no node announces {what}"),
@@ -59,7 +59,7 @@ impl AddressFaultKind {
 }
 
 impl<'a> Overview<'a> {
-    /// What is wrong, the worst first.
+    /// Returns the address's faults, the worst first.
     pub fn faults(&self) -> Vec<AddressFault> {
         if self.announcers().next().is_none() {
             // A rival silences the holder for seconds at a time, and is a fault of its own.
@@ -112,7 +112,7 @@ impl<'a> Overview<'a> {
         (!fault.causes.is_empty()).then_some(fault)
     }
 
-    /// Without a router or a third node on the LAN, nothing tells which of two nodes is cut off.
+    /// Describes a candidate that no longer hears the holder on the LAN. Either of the two may be cut off.
     fn split_from(&self, holder: &Fellow<'_>) -> Option<String> {
         let misses_it = |test: &SelfTest| test.unheard_holder == Some(holder.node.id);
         let other = self.candidates().find(|it| it.is_able() && it.self_test().is_some_and(misses_it))?;
@@ -122,14 +122,15 @@ impl<'a> Overview<'a> {
         ))
     }
 
-    /// A host that has never had a default route may well serve only its LAN, unless containers leave from the address.
+    /// Whether the holder's lack of an ability is a fault. A host that has never had a default route may well serve only its LAN,
+    /// unless containers leave from the address.
     fn is_needed(&self, ability: Ability, holder: &Fellow<'_>) -> bool {
         let is_missed =
             |test: &SelfTest| test.lost_routes.contains(&ability) || self.egress_clients().next().is_some();
         !ability.is_route() || holder.self_test().is_some_and(is_missed)
     }
 
-    /// What no node can do is no fault of the address.
+    /// Returns the abilities that any answering node has. The lack of others is no fault of the address.
     fn abilities_of_any_node(&self) -> BTreeSet<Ability> {
         let host_ports = HostPorts::on(&self.address.ips, self.intent);
         let mut all = BTreeSet::new();

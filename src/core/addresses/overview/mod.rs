@@ -19,7 +19,7 @@ use crate::cluster::intent::Intent;
 
 /// How many causes a warning names.
 const MAX_CAUSES: usize = 3;
-/// After so many failures in a row, users hear of a holder's hook.
+/// The number of failures in a row from which a holder's hook is reported to users.
 const NOTABLE_FAILURES: u32 = 2;
 
 /// A floating address as one node's facts show it.
@@ -49,7 +49,7 @@ impl<'a> Overview<'a> {
         Self { address, intent, view, circle: Circle::from_view(address, intent, view, model), claim }
     }
 
-    /// The address for users.
+    /// Returns the address's row for the local API.
     pub fn row(&self) -> FloatingRow {
         let mut row = FloatingRow::from(self.address.clone());
         row.reason = self.claim.map(|claim| claim.reason);
@@ -98,7 +98,7 @@ impl<'a> Overview<'a> {
         self.announcers().any(|it| it.is_candidate) && !self.candidates().any(|it| self.is_undecided(it))
     }
 
-    /// Another machine that the holder has heard answer for the address.
+    /// Returns the MAC address of another machine that the holder has heard answer for the address.
     fn rival(&self) -> Option<MacAddr> {
         let holder = self.circle.get(self.claim?.holder).filter(|it| it.answers == Some(true))?;
         MacAddr::new(holder.last?.rival?).ok()

@@ -36,8 +36,8 @@ impl KnownClients {
         }
     }
 
-    /// The client must have been answered on this very port. If the backends have never opened it, their nodes hold the resets
-    /// back, and this node would take that for a lost answer.
+    /// Like [`Self::admit`], at a published port. An unanswered client counts only if it was answered on this very port. If the
+    /// backends have never opened it, their nodes hold the resets back, which would look like a lost answer.
     fn admit_at_published_port(&mut self, attempt: &Attempt) -> bool {
         let key = (attempt.client, attempt.server.port());
         let last = self.0.remove(&key);

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use super::{Attempt, Fate};
 
-/// Harm is lasting after so many failures over such a time, if they are one in so many attempts at least.
+/// The thresholds of lasting failure: the minimum number of failures, their duration, and their share as one in N.
 const MIN_FAILURES: u64 = 5;
 const LASTING: Duration = Duration::from_secs(5);
 const RAREST: u64 = 10;
 /// The number of readings with traffic that count, and their greatest age.
 const READINGS: usize = 30;
 const MEMORY: Duration = Duration::from_mins(5);
-/// Harm is over after a time without failures, unless its clients have always paused that long.
+/// The time without failures after which a target has recovered, unless its clients have always paused that long.
 const QUIET: Duration = Duration::from_secs(30);
-/// It is also over after so many times as many answers in a row as there were attempts for each failure. Failures are known late,
-/// so the last one must have a certain age.
+/// The answers in a row that prove a recovery, as a multiple of the attempts per failure. Failures are known late, so the last one
+/// must have a certain age.
 const PROOF: u64 = 5;
 const SETTLED: Duration = Duration::from_secs(2);
 /// The number of clients that are remembered.
@@ -31,7 +31,7 @@ pub struct Harm {
     pub latest: Attempt,
     /// Some of the clients whose attempts have failed.
     pub clients: BTreeSet<IpAddr>,
-    /// When the failures began, once they are lasting harm.
+    /// The start of the failures, once they count as lasting.
     pub since: Option<Duration>,
 }
 
@@ -40,7 +40,7 @@ struct Tally {
     at: Duration,
     attempts: u64,
     failed: u64,
-    /// Those of the failed ones that were answered after the client had asked again.
+    /// The failed attempts that were answered after a repeated SYN.
     late: u64,
 }
 
@@ -76,7 +76,7 @@ impl Harm {
         }
     }
 
-    /// Judges after a reading. Returns whether anything is left to remember.
+    /// Decides after a reading whether the failures last. Returns whether anything is left to remember.
     pub(super) fn judge(&mut self, now: Duration) -> bool {
         let is_old = |tally: &Tally| now.saturating_sub(tally.at) > MEMORY;
         while self.readings.len() > READINGS || self.readings.front().is_some_and(is_old) {
@@ -108,17 +108,17 @@ impl Harm {
         self.readings.iter().map(|it| it.attempts).sum::<u64>().max(self.failed())
     }
 
-    /// The number of those that have failed, or had to be repeated.
+    /// The number of recent attempts that have failed, or had to be repeated.
     pub fn failed(&self) -> u64 {
         self.readings.iter().map(|it| it.failed).sum()
     }
 
-    /// The number of those that had to be repeated, and then got their answer.
+    /// The number of recent attempts that were answered after a repeated SYN.
     pub fn late(&self) -> u64 {
         self.readings.iter().map(|it| it.late).sum()
     }
 
-    /// The time over which they were counted.
+    /// The time that the recent attempts span.
     pub fn window(&self) -> Duration {
         let ends = self.readings.front().zip(self.readings.back());
         ends.map(|(first, last)| last.at - first.at).unwrap_or_default() + Duration::from_secs(1)

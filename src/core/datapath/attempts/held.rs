@@ -10,19 +10,19 @@ use super::{Attempt, Way};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 
-/// An attempt counts as unanswered two seconds after its SYN, and is read up to a second later.
+/// How long an ended hold is remembered. An attempt is unanswered after 2 s, and is read up to 1 s later.
 const MEMORY: Duration = Duration::from_secs(5);
 
 /// The endpoints of all nodes that are held, or were a moment ago.
 #[derive(Debug, Default)]
 pub struct HeldServers {
     view: Arc<View>,
-    /// Each with the end of its hold, once that is known.
+    /// The held endpoints, each with the end of its hold once that is known.
     servers: BTreeMap<(NodeId, EndpointId), (Endpoint, Option<Duration>)>,
 }
 
 impl HeldServers {
-    /// Takes the facts of this moment. Only nodes whose facts have changed cost anything.
+    /// Updates the held endpoints from the current facts. Only nodes whose facts have changed cost anything.
     pub fn follow(&mut self, view: &Arc<View>, now: Duration) {
         for node in view.changed_nodes(&self.view) {
             for (_, (_, end)) in self.servers.iter_mut().filter(|((owner, _), _)| *owner == node) {

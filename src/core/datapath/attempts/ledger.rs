@@ -15,7 +15,7 @@ use crate::datapath::traffic::Traffic;
 
 /// The number of targets that are remembered of one subject.
 const MAX_TARGETS: usize = 128;
-/// An endpoint that fails at more targets which have never answered is a scanner.
+/// The number of targets that have never answered above which a client counts as a scanner.
 const SCANNER: usize = 20;
 /// How long it is remembered that a target has answered.
 const ANSWER_MEMORY: Duration = Duration::from_hours(1);
@@ -26,7 +26,7 @@ const ROUTINE_DROPS: [&str; 4] =
 
 type Attachments = SharedMap<EndpointId, Attachment>;
 
-/// What has become of the attempts on one node.
+/// The outcomes of one node's attempts, by subject and target.
 #[derive(Debug, Default)]
 pub struct Ledger {
     figures: BTreeMap<(Subject, Way), Outcomes>,
@@ -49,14 +49,14 @@ struct Record {
     harm: Option<Harm>,
 }
 
-/// Lasting harm that is not the client's own doing.
+/// A target whose handshakes keep failing through no fault of the client.
 #[derive(Debug, Clone)]
 pub struct Suffering {
-    /// Whose attempts fail.
+    /// The endpoint or service whose attempts fail.
     pub subject: Subject,
-    /// At which target.
+    /// The target of the attempts.
     pub target: Target,
-    /// How.
+    /// The recent attempts and failures.
     pub harm: Harm,
     /// Whether the subject is a backend that is ejected on this port. Only [`super::Detector`] knows that.
     pub is_ejected: bool,
@@ -157,7 +157,7 @@ impl Ledger {
         }
     }
 
-    /// Forgets the harm at a target, because it has ended.
+    /// Forgets the failures of a target that has recovered.
     pub fn forget(&mut self, subject: Subject, target: Target) {
         if let Some(record) = self.records.get_mut(&subject).and_then(|records| records.get_mut(&target)) {
             record.harm = None;
@@ -185,7 +185,7 @@ impl Ledger {
         }
     }
 
-    /// All lasting harm.
+    /// Returns the targets whose handshakes keep failing.
     pub fn sufferings(&self) -> Vec<Suffering> {
         let mut all = BTreeMap::new();
         for (subject, records) in &self.records {
@@ -259,7 +259,7 @@ impl Record {
         self.answered.is_some() || self.listens == Some(true)
     }
 
-    /// The record with the least worth makes room for a new one.
+    /// Returns the record's rank for eviction. The lowest makes room for a new record.
     fn worth(&self) -> (bool, Option<Duration>, Option<Duration>) {
         let harm = self.harm.as_ref();
         (harm.is_some_and(|harm| harm.failed() > 2), self.answered, harm.map(|harm| harm.latest.at))

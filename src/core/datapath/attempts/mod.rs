@@ -35,7 +35,7 @@ pub use self::ledger::{Ledger, Suffering};
 pub use self::outsiders::Outsiders;
 pub use self::streaks::Streaks;
 
-/// Where an attempt is seen.
+/// The direction of an attempt at the place where it is seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Way {
     /// It enters an endpoint, from another one.
@@ -59,7 +59,7 @@ pub enum Spot {
     Port(u16),
 }
 
-/// Whose attempts they are.
+/// The endpoint or service for which attempts are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// An endpoint on this node, as client or as server.
@@ -68,10 +68,10 @@ pub enum Subject {
     Service(ServiceId),
 }
 
-/// What a subject asks, or is asked for.
+/// The destination of a subject's attempts, or the port on which it serves them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
-    /// The way.
+    /// The direction of the attempts.
     pub way: Way,
     /// The server's address, if the subject is the client.
     pub address: Option<IpAddr>,
@@ -92,16 +92,16 @@ pub enum Fate {
     Ignored,
 }
 
-/// One attempt.
+/// One attempt to open a TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attempt {
     /// Where it was seen.
     pub spot: Spot,
-    /// In which direction.
+    /// The direction.
     pub way: Way,
     /// The client.
     pub client: IpAddr,
-    /// What the client has asked.
+    /// The address and port to which the client has sent its SYN.
     pub server: SocketAddr,
     /// The backend that this node has selected.
     pub backend: Option<EndpointId>,
@@ -129,20 +129,20 @@ pub struct Sample {
 /// The attempts at one spot that got an answer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Answers {
-    /// Those that were accepted.
+    /// The number of accepted attempts.
     pub answered: u64,
-    /// The time that these took together, in microseconds.
+    /// The total time of the accepted attempts, in microseconds.
     pub micros: u64,
-    /// Those that were reset.
+    /// The number of attempts that were reset.
     pub refused: u64,
 }
 
-/// What the data path has seen since the reading before.
+/// The attempts and drops that the data path has recorded since the last reading.
 #[derive(Debug, Clone, Default)]
 pub struct Reading {
     /// The attempts that have ended, the earliest first. Of those with an answer, it may be only a sample.
     pub attempts: Vec<Attempt>,
-    /// The numbers of all with an answer.
+    /// The totals of all attempts with an answer.
     pub answers: Vec<(Spot, Way, Answers)>,
     /// The dropped packets of endpoints, by reason.
     pub drops: Vec<(Spot, &'static str, u64)>,

@@ -13,10 +13,10 @@ use crate::cluster::intent::Intent;
 /// How long a client is remembered, and how many are.
 const MEMORY: Duration = Duration::from_mins(1);
 const MAX_CLIENTS: usize = 16;
-/// A client counts once it has sent so many SYNs in vain.
+/// The number of unanswered SYNs from which a client counts.
 const MIN_SYNS: u32 = 2;
 
-/// Each such client, with the number of its unanswered SYNs and the time of the last one.
+/// The outside clients with an address of a network, each with its number of unanswered SYNs and the time of the last.
 #[derive(Debug, Default)]
 pub struct Outsiders(BTreeMap<(NetworkId, IpAddr), (u32, Duration)>);
 

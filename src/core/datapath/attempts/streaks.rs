@@ -8,11 +8,11 @@ use overlay_api::model::EndpointId;
 /// The reasons for broadcasts and multicasts, each with the number of readings that must have had it.
 const OF_GROUPS: [(&str, u32); 4] =
     [("broadcast", 5), ("multicast", 5), ("multicast_rate", 2), ("too_many_receivers", 1)];
-/// Programs announce themselves rarely, so such a streak ends only after so long without a drop.
+/// The time without drops that ends a streak of broadcasts or multicasts. Programs announce themselves rarely.
 const PAUSE_OF_GROUPS: Duration = Duration::from_mins(1);
 /// The number of readings for all other reasons.
 const READINGS: u32 = 8;
-/// Their streaks end after three times their usual pause, within these limits.
+/// The limits of the pause that ends any other streak, which is three times its usual pause.
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 

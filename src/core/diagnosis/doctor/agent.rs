@@ -86,12 +86,12 @@ pub enum ManagerContact {
     Unreachable(SocketAddr, String),
     /// The manager that it has followed last had no majority, for this reason, and gossip confirms the loss.
     NoMajority(String),
-    /// The same without that confirmation. The other managers may work.
+    /// As `NoMajority`, but gossip does not confirm the loss. The other managers may work.
     NoAgreement(String),
 }
 
 impl AgentObservation {
-    /// What is wrong with the agent, including what another symptom hides.
+    /// Returns the agent's symptoms, including those that another one hides.
     pub(super) fn symptoms(&self) -> impl Iterator<Item = Symptom> {
         let single = [
             self.membership(),
@@ -159,7 +159,7 @@ impl AgentObservation {
         shown_by(self.manager_error.clone(), symptom(FindingKind::ManagerStopped, texts))
     }
 
-    /// A certificate is renewed in the second half of its life.
+    /// Returns the symptom of a certificate that expires soon, or has expired. Renewal is due in the second half of its life.
     fn certificate(&self) -> Option<Symptom> {
         let Certificate { left, lifetime } = self.certificate?;
         let text = if left.is_zero() {

@@ -26,7 +26,7 @@ pub struct AnnouncedFaults {
 }
 
 impl AnnouncedFaults {
-    /// `endpoints` are those of all nodes, and `ungranted` those that `view` leaves out.
+    /// Finds the faults. `endpoints` are those of all nodes, and `ungranted` those that `view` leaves out.
     pub fn find<'a>(
         intent: &Intent,
         view: &View,

@@ -11,7 +11,7 @@ use super::symptoms::symptom;
 use crate::cluster::facts::Symptom;
 use crate::datapath::reconcile::desired::container_id;
 
-/// A container that is this far ahead of its rate is at its limit. The data path drops packets from 250 ms on.
+/// The lead over its rate from which a container counts as at its limit. The data path drops packets from 250 ms on.
 const MIN_DEBT: Duration = Duration::from_millis(125);
 
 /// How long a limit explains harm after it was reached. Stalled connections outlast their cause.

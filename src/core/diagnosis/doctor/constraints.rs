@@ -30,7 +30,7 @@ pub(super) fn findings(Examination { intent, view, .. }: &Examination<'_>) -> Ve
     causes.into_iter().map(|(unmet, endpoints)| finding(&unmet, Vec::from_iter(endpoints), &served)).collect()
 }
 
-/// `served` has the services that have a backend left.
+/// Returns the finding for an unmet constraint. `served` has the services that have a backend left.
 fn finding(unmet: &UnmetConstraint, endpoints: Vec<String>, served: &BTreeSet<&Name>) -> Finding {
     let UnmetConstraint { constrained, constraint, hostname } = unmet;
     let summary = format!(

@@ -14,7 +14,8 @@ use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 
-/// `drops` are the lasting drop reasons of endpoints. An endpoint whose interface has a symptom in `known` gets no further one.
+/// Returns the symptoms of `drops`, the lasting drop reasons of endpoints. An endpoint whose interface has a symptom in `known`
+/// gets no further one.
 pub fn drop_symptoms(
     intent: &Intent,
     attachments: &SharedMap<EndpointId, Attachment>,

@@ -10,8 +10,8 @@ use super::symptoms::{shown_by, symptom};
 use crate::cluster::facts::Symptom;
 use crate::datapath::reconcile::host_access::HostAccess;
 
-/// The kernel tries only some of the ports for a new connection. With so many percent in use, it begins to find none; with the
-/// second number, it mostly does not.
+/// The percentages of ports in use at which the kernel sometimes, and mostly, finds no free one. It tries only some of the ports
+/// for a new connection.
 const SCARCE: u64 = 90;
 const EXHAUSTED: u64 = 97;
 
@@ -29,7 +29,7 @@ pub struct PortPool {
     pub server: SocketAddr,
 }
 
-/// Whether a host that tracks so many connections can be short of ports at all.
+/// Whether a host with `tracked` connections can be short of ports at all.
 pub fn may_lack_ports(tracked: u64, access: &HostAccess) -> bool {
     [access.tcp_ports, access.udp_ports].into_iter().any(|range| percent(tracked, range) >= SCARCE)
 }

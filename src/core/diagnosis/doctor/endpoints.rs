@@ -22,7 +22,7 @@ use crate::cluster::typed::TypedMap;
 use crate::policies::{Identity, Selection};
 use crate::services::health::{Checks, PortFaults, Probe};
 
-/// A backend may take this many seconds to open its ports, however short its start period is.
+/// The seconds that a backend may take to open its ports, however short its start period is.
 const START_GRACE: u64 = 5;
 
 /// Where Docker's own resolver listens in each container.
@@ -137,7 +137,8 @@ fn evicted(network: &Network, endpoint: &Endpoint) -> Symptom {
     }
 }
 
-/// Only the endpoint's own node looks: another one may hear of an endpoint before it hears of the grant.
+/// Returns the symptom of an endpoint with an ungranted claim. Only the endpoint's own node looks: another one may hear of an
+/// endpoint before it hears of the grant.
 fn rejected(intent: &Intent, me: NodeId, network: &Network, endpoint: &Endpoint) -> Option<Symptom> {
     // A host that is no member has a symptom of its own.
     let claim = intent.ungranted_claims(me, endpoint).next().filter(|_| intent.nodes.contains_key(&me))?;

@@ -10,7 +10,7 @@ use crate::cluster::facts::{Path, Report, View};
 use crate::cluster::intent::Intent;
 use crate::datapath::tunnel;
 
-/// For this many seconds, a data port that gives no replies may be that of a host which is not yet known to be down.
+/// The seconds for which a silent data port may belong to a host that is not yet known to be down.
 const SILENCE_GRACE: u64 = 10;
 
 /// Paths, by the node that has probed and the other one.

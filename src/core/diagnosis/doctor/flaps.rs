@@ -10,7 +10,7 @@ use overlay_api::model::NodeId;
 use crate::cluster::facts::Path;
 use crate::cluster::reachability::ReachabilityReport;
 
-/// A path flaps if this number of outages ends within the window.
+/// The number of outages within the window from which a path counts as flapping.
 const MIN_OUTAGES: usize = 3;
 const WINDOW: Duration = Duration::from_mins(1);
 

@@ -14,7 +14,7 @@ use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 use crate::datapath::attempts::{Fate, Harm, Subject, Suffering, Way, publisher};
 
-/// What gives names to harm.
+/// The cluster state from which symptoms take the names of endpoints and services.
 #[derive(Clone, Copy)]
 pub struct Scene<'a> {
     /// This node.
@@ -29,7 +29,7 @@ pub struct Scene<'a> {
     pub boot: Duration,
 }
 
-/// Harm as users see it.
+/// The symptom of a failing target, with the trace that looks for its cause.
 pub struct Complaint {
     /// The symptom.
     pub symptom: Symptom,
@@ -51,7 +51,7 @@ impl Complaint {
     }
 }
 
-/// Whether a trace shows that harm is over. One packet proves that only where all had failed.
+/// Whether a trace shows that a failing target has recovered. One packet proves that only where all had failed.
 pub fn is_cured(suffering: &Suffering, trace: &Trace) -> bool {
     let Suffering { harm, target, .. } = suffering;
     // The packet of a trace does not take the way between a client outside and the nodes.
@@ -60,7 +60,7 @@ pub fn is_cured(suffering: &Suffering, trace: &Trace) -> bool {
 }
 
 impl<'a> Scene<'a> {
-    /// Describes harm, unless its subject is gone.
+    /// Describes a failing target, unless its subject is gone.
     pub fn complaint(&self, suffering: &Suffering) -> Option<Complaint> {
         let mut complaint = match suffering.subject {
             Subject::Service(id) => self.at_ingress(self.intent.services.get(&id)?, suffering),

@@ -51,12 +51,12 @@ impl History {
         *self = Self { latest, confirmed };
     }
 
-    /// All that the last examination has found.
+    /// Returns the report of the last examination.
     pub const fn latest(&self) -> &Report {
         &self.latest
     }
 
-    /// What counts for the node's own findings between examinations, given the symptoms that it has now.
+    /// Returns the report for the node's own findings between examinations, given its `current` symptoms.
     pub fn own(&self, current: Vec<Symptom>) -> Report {
         let dated = |symptom: Symptom| {
             let before = self.latest.symptoms.iter().find(|before| before.cause() == symptom.cause());
@@ -70,7 +70,7 @@ impl History {
         }
     }
 
-    /// What the node tells the others.
+    /// Returns the report that the node announces.
     pub fn announced(&self) -> Report {
         let mut report = self.confirmed.clone();
         // By the time that others listen to a node, these have ended.

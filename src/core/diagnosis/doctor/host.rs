@@ -18,7 +18,7 @@ use crate::cluster::facts::Symptom;
 
 const MIB: u64 = 1 << 20;
 
-/// What a node has observed. The default is a healthy host.
+/// A node's observations of its host. The default is a healthy host.
 #[derive(Debug, Clone, Default)]
 pub struct HostObservation {
     /// Whether the agent's event loop has not answered.
@@ -51,9 +51,9 @@ pub struct HostObservation {
     pub damaged_tables: Vec<Name>,
     /// What is wrong inside the network namespaces of its endpoints.
     pub of_endpoints: Vec<Symptom>,
-    /// What others do to it.
+    /// The host's routes, neighbours and changes by other programs.
     pub surroundings: Surroundings,
-    /// The harm that clients have seen.
+    /// The symptoms of clients' failed connections.
     pub harm: Vec<Symptom>,
 }
 
@@ -101,7 +101,7 @@ impl Usage {
 }
 
 impl HostObservation {
-    /// What is wrong on the node, without what another of its symptoms hides.
+    /// Returns the node's symptoms, without those that another one hides.
     pub fn symptoms(&self, agent: &AgentObservation) -> Vec<Symptom> {
         let single = [
             self.event_loop(),
@@ -139,7 +139,7 @@ impl HostObservation {
         self.hangs.then(|| symptom(FindingKind::AgentFrozen, texts))
     }
 
-    /// The manager role stops with the disk, so its error is evidence.
+    /// Returns the symptom of a full or read-only disk. The manager role stops with the disk, so its error is evidence.
     fn disk(&self, agent: &AgentObservation) -> Option<Symptom> {
         let Disk { path, space, is_read_only } = self.disk.as_ref()?;
         let make_room = "delete files there; the agent then goes on by itself";
@@ -211,7 +211,7 @@ impl HostObservation {
         shown_by([format!("it has {used} of {size} entries")], symptom(FindingKind::TableFull, texts))
     }
 
-    /// The containers' neighbours count against the same limit.
+    /// Returns the symptom of a nearly full neighbour table. The containers' neighbours count against the same limit.
     fn neighbours(&self) -> Option<Symptom> {
         let (Usage { used, size }, family) = self.neighbours.filter(|(it, _)| it.used * 10 >= it.size * 7)?;
         let (name, limit) = (format!("net.{family}.neigh.default.gc_thresh"), (used * 8).next_power_of_two());

@@ -14,24 +14,25 @@ use super::text::list;
 use crate::cluster::facts::Symptom;
 use crate::diagnosis::redact::LOOKED_UP;
 
-/// A reply that takes so long is too late for many programs. One lost datagram costs only a second.
+/// The delay from which a reply is too late for many programs. One lost datagram costs only a second.
 pub const SLOW_REPLY: Duration = Duration::from_secs(2);
 /// How long a look-up is remembered, and how many are.
 const MEMORY: Duration = Duration::from_mins(2);
 const MAX_REMEMBERED: usize = 1024;
-/// A repeated look-up may be answered from a cache, so it does not show that delays have ended. They count for this long.
+/// How long a late reply counts. A repeated look-up may be answered from a cache, and so proves no end of the delays.
 const LATE_MEMORY: Duration = Duration::from_secs(30);
 /// How many failed look-ups an examination repeats.
 const MAX_REPEATED: usize = 16;
-/// A resolver is at fault if so many names fail, and one in so many. A domain that fails as a whole counts as one name.
+/// The minimum number of failing names that blames a resolver, and their share as one in N. A domain that fails as a whole counts
+/// as one name.
 const MIN_FAILED: usize = 3;
 const ONE_IN: usize = 10;
-/// Domains that fail as a whole are a warning if they have so many names, and a quarter of all.
+/// The number of names from which wholly failing domains are a warning, if they are also a quarter of all.
 const MIN_FAILED_IN_DOMAINS: usize = 8;
 /// How many names the evidence has, and how many characters of each.
 const MAX_SHOWN: usize = 4;
 const MAX_SHOWN_LENGTH: usize = 80;
-/// Many healthy resolvers fail at the names of private addresses, and at those of multicast DNS.
+/// The domains at which many healthy resolvers fail: those of private addresses and of multicast DNS.
 const UNRELIABLE_DOMAINS: [&str; 2] = ["arpa", "local"];
 /// The type of the records with IPv6 addresses (RFC 3596).
 const AAAA: u16 = 28;
@@ -66,7 +67,7 @@ pub struct PastLookup {
     pub at: Duration,
 }
 
-/// What one resolver has made of an examination's queries.
+/// One resolver's results for an examination's queries.
 #[derive(Debug, Clone)]
 pub struct ResolverTrial {
     /// The resolver.
@@ -174,7 +175,7 @@ impl LookupLog {
 }
 
 impl Tally<'_> {
-    /// `root_fails` says that the resolvers fail at the root, too, which no domain's own servers can cause.
+    /// Whether the failures are the resolver's fault. `root_fails` says that the root fails too, which no domain can cause.
     fn blames_resolver(&self, root_fails: bool) -> bool {
         let mut by_domain = BTreeMap::<_, Vec<&str>>::new();
         for name in self.failed.keys().copied() {
@@ -234,7 +235,7 @@ impl Tally<'_> {
         })
     }
 
-    /// Containers have chosen the names, so these stand only in the line that `support` redacts.
+    /// Returns the evidence. Containers have chosen the names, so these stand only in the line that `support` redacts.
     fn evidence(&self) -> Vec<String> {
         let mut counts = BTreeMap::<_, usize>::new();
         self.failed.values().for_each(|failure| *counts.entry(*failure).or_default() += 1);

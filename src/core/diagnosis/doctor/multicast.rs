@@ -12,7 +12,8 @@ use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::groups::MAX_RECEIVERS;
 use crate::multicast::MAX_GROUPS;
 
-/// `drops` are the lasting drop reasons of endpoints, and `crowded` the endpoints that have joined too many groups.
+/// Returns the symptoms of undelivered multicast. `drops` are the lasting drop reasons of endpoints, and `crowded` the endpoints
+/// that have joined too many groups.
 pub fn multicast_symptoms(
     intent: &Intent,
     attachments: &SharedMap<EndpointId, Attachment>,

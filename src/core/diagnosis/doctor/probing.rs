@@ -17,10 +17,10 @@ pub const BURST: u32 = 200;
 /// How many echoes each peer gets whose loss is not measured.
 pub const SAMPLE: u32 = 2;
 
-/// From this share on, loss is a fault. A burst misses a loss of 10 % once in 25,000 times.
+/// The loss in percent from which a path is faulty. A burst misses a loss of 10 % once in 25,000 times.
 const MIN_LOSS_PERCENT: u32 = 3;
 
-/// Clocks may differ by this much.
+/// The maximum difference between clocks that is no fault.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 
 /// How closely a node examines itself.

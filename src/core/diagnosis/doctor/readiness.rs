@@ -13,7 +13,7 @@ use super::text::list;
 use super::{AgentObservation, ManagerContact};
 use crate::cluster::intent::{FORK_HINT, Intent};
 
-/// How far a member has come.
+/// A member's progress towards readiness.
 pub struct Progress<'a> {
     /// The node.
     pub me: NodeId,
@@ -101,7 +101,7 @@ impl Progress<'_> {
         }
     }
 
-    /// A node behind NAT hears of the others only through the tunnel. Without that, it would not even miss them.
+    /// Describes the missing WireGuard handshake of a node behind NAT, which hears of the others only through the tunnel.
     fn handshake(&self) -> Option<String> {
         self.intent.nodes.get(&self.me)?.nat().filter(|_| !self.has_session)?;
         let manager = self.intent.managers().next()?;
@@ -114,7 +114,7 @@ impl Progress<'_> {
         ))
     }
 
-    /// Failures between other nodes do not keep this one from being ready.
+    /// Describes the data ports whose replies this node awaits. Failures between other nodes do not count.
     fn data_port(&self) -> impl Iterator<Item = String> {
         let DataPortStatus { port, unknown, unreached, .. } = self.data_port;
         let me = self.intent.hostname(self.me);
@@ -158,7 +158,7 @@ fn managers(agent: &AgentObservation) -> Option<String> {
 }
 
 impl FactsProgress<'_> {
-    /// The manager that the node follows must be alive, even if gossip has not heard of it.
+    /// Describes the facts that are still missing. The followed manager must be alive, even if gossip has not heard of it.
     pub(super) fn waiting_for(&self, intent: &Intent) -> Option<String> {
         let is_needed = |node: &&Node| {
             // After a while, gossip takes nodes that it has not heard of for dead, and their facts are no longer needed.

@@ -15,7 +15,8 @@ use super::symptoms::{shown_by, symptom};
 use super::text::list;
 use crate::cluster::facts::Symptom;
 
-/// A repair repeats if it was needed so often within this time. That is over once it has not been needed for a while.
+/// The number of repairs, and the window, from which a repair counts as recurring. That is over once it has not been needed for a
+/// while.
 const REPEATS: usize = 4;
 const WITHIN: Duration = Duration::from_mins(5);
 const QUIET: Duration = Duration::from_secs(30);
@@ -29,7 +30,7 @@ pub enum DeadEnd {
     Router(IpAddr),
 }
 
-/// What a node has observed around it. The default is nothing wrong.
+/// A node's observations of its routes, its neighbours, and changes by other programs. The default is nothing wrong.
 #[derive(Debug, Clone, Default)]
 pub struct Surroundings {
     /// The dead ends of the default routes that the host needs, for IPv4 and for IPv6.
@@ -102,7 +103,7 @@ let kind = FindingKind::NoWayOut;
         shown_by(self.foreign_programs.iter().cloned(), symptom(FindingKind::ForeignProgram, texts))
     }
 
-    /// One program often changes several things. The one that is changed most often names the symptom.
+    /// Returns the symptom of recurring repairs. One program often changes several things, so the most frequent one names it.
     fn repairs(&self) -> Option<Symptom> {
         let repeating = self.repairs.iter().filter_map(|(what, ages)| {
             let recent = Vec::from_iter(ages.iter().copied().filter(|age| *age < WITHIN));

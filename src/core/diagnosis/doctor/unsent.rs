@@ -10,10 +10,10 @@ use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use crate::cluster::facts::Symptom;
 
-/// A container with stuck connections to more servers is a scanner.
+/// The number of servers with stuck connections above which a container counts as a scanner.
 const MAX_STUCK_SERVERS: usize = 4;
 
-/// What a look into a container has shown.
+/// The connections that a container fails to send.
 #[derive(Debug, Default)]
 pub struct Unsent {
     /// The container's connections that have repeated their SYN, with their own addresses and their servers.

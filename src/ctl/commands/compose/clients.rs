@@ -28,7 +28,7 @@ const STRAGGLERS: Duration = Duration::from_millis(2500);
 /// How many of a container's last lines an error shows, or one look at its output.
 const LAST_LINES: &str = "20";
 
-/// A container that serves within this time does not show its output.
+/// The time after which the output of a container that does not serve yet is shown.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 
 /// The time between two looks at its output.

@@ -33,7 +33,7 @@ pub(super) struct Hold {
     containers: String,
     endpoints: Vec<EndpointId>,
     began: Instant,
-    /// `None` once the hold is known to have ended.
+    /// The lease, or `None` once the hold is known to have ended.
     lease: Option<Lease>,
 }
 
@@ -41,12 +41,12 @@ pub(super) struct Hold {
 struct Lease {
     host: Arc<Host>,
     name: Name,
-    /// What keeps the thread going that renews it.
+    /// The sender whose drop ends the renewing thread.
     _running: Sender<()>,
 }
 
 impl Hold {
-    /// Returns when SYNs for the containers go unanswered, and their open requests have ended. `None` if nothing is held.
+    /// Begins a hold, and waits until SYNs go unanswered and open requests have ended. `None` if nothing is held.
     pub(super) fn begin(
         clients: Clients<'_>,
         host: &Arc<Host>,
@@ -106,7 +106,8 @@ impl Hold {
         Ok(())
     }
 
-    /// Both hosts show the endpoints while the addresses belong to neither. `None` if the hold has ended.
+    /// Moves the hold and its addresses to `target`, and returns the new lease. Both hosts show the endpoints while the addresses
+    /// belong to neither. `None` if the hold has ended.
     fn hand_over(&self, source: &Lease, target: &Arc<Host>) -> Result<Option<Lease>, Error> {
         let Some(lease) = self.lease_at(target, source.name.clone(), HoldAction::Adopt)? else {
             return Ok(None);
@@ -214,7 +215,7 @@ impl Drop for Lease {
     }
 }
 
-/// The request never waits behind the host's other commands.
+/// Sends an action for a hold to an agent. The request never waits behind the host's other commands.
 fn change(agent: &Client, name: &Name, action: HoldAction) -> Result<HoldState, Error> {
     agent.call(routes::CHANGE_HOLD.request(&HoldRequest::new(name.clone(), action)))
 }

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::output::printable;
 use crate::shell::process;
 
-/// Signals within this time count as one. `timeout` signals both its child and its process group.
+/// The time within which signals count as one. `timeout` signals both its child and its process group.
 const ECHO_TIME: Duration = Duration::from_millis(500);
 
 static PAUSES: Mutex<Vec<Weak<Pause>>> = Mutex::new(Vec::new());

@@ -68,7 +68,7 @@ fn read(
         .ok_or_else(|| host.error(&doing, &format!("{} is damaged", path.display())))
 }
 
-/// The values of variables stay off the command line, which all users of a machine can see.
+/// Runs a hook in a container. The values of variables stay off the command line, which all users can see.
 fn exec(host: &Host, container: &ComposeContainer, hook: &Hook, key: &str) -> Result<(), Error> {
     let mut command = Command::new(DOCKER);
     let mut lines = String::new();

@@ -30,7 +30,7 @@ struct Claim {
 }
 
 impl ProjectLock {
-    /// Waits as long as the lock of a command that was killed can last.
+    /// Takes the lock. It waits for as long as the lock of a killed command can last.
     pub(super) fn take(manager: &Arc<Host>, project: &str, progress: &mut dyn Write) -> Result<Self, Error> {
         let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let time = chrono::DateTime::from_timestamp_millis(since.as_millis().try_into().unwrap_or_default())
@@ -96,7 +96,7 @@ impl ProjectLock {
 }
 
 impl Claim {
-    /// Returns the holder that is in the way. The request never waits behind the host's other commands.
+    /// Sends a lock action, and returns the holder that is in the way. The request never waits behind the host's other commands.
     fn change(&self, action: LockAction) -> Result<Option<String>, Error> {
         let request = LockRequest::new(busy::lock_name(&self.project), self.holder.clone(), action);
         Ok(self.manager.agent().call(routes::CHANGE_LOCK.request(&request))?.held_by)

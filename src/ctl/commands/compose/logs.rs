@@ -21,7 +21,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(3);
 /// How often in a row a log is asked for that brings nothing but an error, as with a driver that cannot be read.
 const MAX_FAILURES: u8 = 3;
 
-/// A longer line is printed in parts.
+/// The length in bytes above which a line is printed in parts.
 const MAX_LINE: u64 = 64 << 10;
 
 #[derive(Debug, Args)]

@@ -152,7 +152,7 @@ impl ComposeArgs {
     }
 }
 
-/// An `up` with a wrong option has failed too, as far as a `rollback` after it is concerned.
+/// Notes an `up` with a wrong option as failed, for a `rollback` after it.
 pub(crate) fn after_usage_error(words: &[OsString]) {
     let has = |word: &str| words.iter().any(|it| it == word);
     if has("compose") && has("up") && !has("--dry-run") {
@@ -184,8 +184,8 @@ impl FromArgMatches for ComposeArgs {
     }
 }
 
-/// A subcommand's own short flag comes first, as in `logs -f`. Clap's global options would allow no such flag, and would forget
-/// the values before the subcommand.
+/// Adds the project's options to a subcommand, whose own short flags win, as in `logs -f`. Clap's global options would allow no
+/// such flag, and would forget the values before the subcommand.
 fn with_source_args(subcommand: Command) -> Command {
     let taken = Vec::from_iter(subcommand.get_arguments().filter_map(clap::Arg::get_short));
     let source = SourceArgs::augment_args(Command::default());

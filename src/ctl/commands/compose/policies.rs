@@ -116,7 +116,8 @@ fn change_and_wait(
     Ok(())
 }
 
-/// Returns the nodes that may lack the change. Other warnings are left out: selectors match nothing before their containers start.
+/// Sends a change of policies, and returns the nodes that may lack it. Other warnings are left out: selectors match nothing before
+/// their containers start.
 fn send(manager: &Host, put: &[Policy], remove: &[Name], dry_run: bool) -> Result<Vec<PendingNode>, Error> {
     let mut edits = PolicyEdits::default();
     edits.put = put.to_vec();

@@ -62,7 +62,7 @@ pub(super) fn run(
     })
 }
 
-/// Ends at the first failure, so that the other containers go on serving.
+/// Restarts the containers one at a time. It stops at the first failure, so that the others go on serving.
 fn restart_all(switching: &Switching<'_>, args: &RestartArgs) -> Result<(), Error> {
     let turns = switching.levels.iter().flatten();
     let queue =
@@ -82,8 +82,8 @@ fn restart_all(switching: &Switching<'_>, args: &RestartArgs) -> Result<(), Erro
     Ok(())
 }
 
-/// The ports in a container's namespace may be those of a container that has joined it. So it stays among the `unproven` while
-/// such a container is in the `rest`.
+/// Restarts one container. The ports in a container's namespace may be those of a container that has joined it. So it stays among
+/// the `unproven` while such a container is in the `rest`.
 fn take_step<'a>(
     switching: &Switching<'_>,
     (turn, index, container): Step<'a>,

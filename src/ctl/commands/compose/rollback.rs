@@ -152,7 +152,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// After another part was deployed, which has also changed the footprints.
+    /// Repeats the survey, and rereads the footprints, after another part was deployed.
     fn survey_again(&mut self, reporter: &Reporter) -> Result<(), Error> {
         self.survey(reporter)?;
         for node in self.deployer.manager.call(routes::LIST_NODE_DETAILS.request())? {
@@ -176,7 +176,7 @@ impl Replay<'_> {
         self.archive.check_files(cluster, &plan).map(|()| plan)
     }
 
-    /// `announced` has the history's number in its footprints. Returns the same with the images that the hosts have now.
+    /// Deploys this part, and returns the hosts with their new images. `announced` has the history's number in its footprints.
     fn deploy(
         &self,
         announced: &[SurveyedHost],

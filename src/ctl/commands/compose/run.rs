@@ -37,7 +37,7 @@ use crate::steps::Reporter;
 const ASK_INTERVAL: Duration = Duration::from_millis(300);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The container gets so many signals. The next one ends the command, and leaves the container running.
+/// The number of signals that are passed to the container. The next one ends the command, and leaves the container running.
 const MAX_SIGNALS: usize = 2;
 
 #[derive(Debug, Args)]

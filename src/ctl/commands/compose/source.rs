@@ -150,7 +150,7 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Compose finds the files by itself. This only follows it, to know their folder, their size and their names.
+    /// Finds the files as Compose does, only to learn their directory, size and names.
     pub(super) fn find(args: &'a SourceArgs) -> Result<Self, Error> {
         let paths = match env::var_os("COMPOSE_FILE").filter(|list| !list.is_empty()) {
             _ if !args.files.is_empty() => args.files.clone(),
@@ -237,7 +237,8 @@ impl<'a> Source<'a> {
         Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    /// Policies may name services and networks that only an inactive profile has, and those services may write data.
+    /// Returns Compose's output for all profiles, with unresolved paths. Policies may name services and networks that only an
+    /// inactive profile has, and those services may write data.
     fn unresolved_of_all_profiles(&self) -> Result<[String; 2], Error> {
         self.run(self.compose()?.args(["--profile=*", "config", "--format=json", UNRESOLVED]))
     }
@@ -284,12 +285,13 @@ impl<'a> Source<'a> {
         )
     }
 
-    /// Compose for a file of ours on its standard input. It still finds the variables of the user's secrets.
+    /// Returns a Compose command that reads a rendered file from its standard input. It still finds the variables of the user's
+    /// secrets.
     pub(super) fn for_rendered(&self, project: &str) -> Result<Command, Error> {
         self.for_rendered_at(project, Path::new("-"))
     }
 
-    /// Compose for a file of ours at a path.
+    /// Returns a Compose command that reads the rendered file at a path.
     pub(super) fn for_rendered_at(&self, project: &str, file: &Path) -> Result<Command, Error> {
         let mut command = program()?;
         command.arg("--ansi=never").arg(option("file", file)).arg(option("project-name", project));

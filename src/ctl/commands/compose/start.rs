@@ -53,8 +53,8 @@ pub(super) fn run(
     })
 }
 
-/// How far the services are. One is awaited only when another needs that, or in the end: it may not serve before a service that
-/// merely depends on its start.
+/// The progress of the services that `start` starts. One is awaited only when another needs that, or in the end: it may not serve
+/// before a service that merely depends on its start.
 struct Start<'a> {
     switching: &'a Switching<'a>,
     timeout: Option<Duration>,
@@ -116,7 +116,7 @@ fn has_stopped(turn: &Turn<'_>) -> bool {
     turn.containers.iter().any(|(_, container)| !container.is_up())
 }
 
-/// Returns when all nodes know the names of the containers.
+/// Starts a service's containers, and waits until all nodes know their names.
 fn start_service(
     &Switching { logins, clients, lock, .. }: &Switching<'_>,
     turn: &Turn<'_>,

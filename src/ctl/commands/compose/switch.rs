@@ -20,14 +20,14 @@ use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::steps::Reporter;
 
-/// What the user asks for.
+/// A user's request to stop, start or restart services.
 pub(super) struct Request<'a> {
     pub(super) verb: Verb,
     pub(super) names: &'a [String],
     pub(super) with_related: bool,
 }
 
-/// What the steps of a command need.
+/// The context that the steps of `stop`, `start` and `restart` share.
 pub(super) struct Switching<'a> {
     pub(super) logins: &'a Logins<'a>,
     pub(super) clients: Clients<'a>,
@@ -131,7 +131,8 @@ pub(super) fn docker(
 }
 
 impl Switching<'_> {
-    /// What a container must do after its start. `listened` has the TCP ports that it, or another one of its service, has had open.
+    /// Returns the criteria that a container must meet after its start. `listened` has the TCP ports that it, or another one of its
+    /// service, has had open.
     pub(super) fn patience(
         turn: &Turn<'_>,
         container: &ComposeContainer,

@@ -16,7 +16,7 @@ impl EditedFiles {
         self.0.is_empty()
     }
 
-    /// What stands for the user's files in a rollback.
+    /// Returns the seeds that replace the user's files in a rollback.
     pub fn seeds(&self, project: &Project) -> BTreeMap<PathBuf, Seed> {
         let seed =
             |sums: &FileSums| Seed { sums: Some(sums.clone()), is_of_release: true, ..Seed::default() };
@@ -29,7 +29,7 @@ impl EditedFiles {
         self.0.values().flat_map(FileSums::contents).map(|(_, sum)| sum)
     }
 
-    /// A file that a plan edits for the first time has been the same in all releases so far.
+    /// Records the old content of the files that a plan edits for the first time. All releases so far have had it.
     pub(super) fn note_replaced(&mut self, plan: &ProjectPlan<'_>) {
         for folder in plan.folders.iter().filter(|folder| folder.replaced.paths().next().is_some()) {
             self.0.entry(folder.name.clone()).or_default().fill_from(&folder.replaced);

@@ -25,7 +25,7 @@ use super::{ProjectPlan, SurveyedHost};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
-    /// Of two histories, the one with the higher number counts.
+    /// The serial number. Of two histories, the one with the higher number counts.
     pub serial: u64,
     current: Option<Release>,
     previous: Option<Release>,
@@ -38,7 +38,7 @@ pub struct History {
     is_going_back: bool,
 }
 
-/// Where `rollback` goes.
+/// The release that `rollback` deploys.
 #[derive(Debug, Clone, Copy)]
 pub struct RollbackTarget<'a> {
     /// The release.

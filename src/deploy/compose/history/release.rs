@@ -33,16 +33,16 @@ pub struct Release {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReleasePart {
-    /// When that was, for people.
+    /// The time of the run, as text for users.
     pub time: String,
-    /// What [`Project::read`] has got.
+    /// The two outputs of Compose that [`Project::read`] has parsed.
     pub(super) outputs: [String; 2],
     folder: PathBuf,
     /// The fingerprint of each of [`ComposeService::copies`](crate::compose::ComposeService::copies).
     pub copies: BTreeMap<PathBuf, String>,
     /// The value of each of [`Project::secret_variables`].
     pub variables: BTreeMap<String, String>,
-    /// Sums up the policies.
+    /// The digest of the policies.
     policies: String,
     /// Whether the run was for all services of its file.
     pub(super) is_whole: bool,
@@ -65,9 +65,9 @@ pub(super) struct DeployedService {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) digest: String,
     revision: String,
-    /// Sums up where its containers run, which the revision leaves out.
+    /// The digest of the placement, which the revision leaves out.
     placement: String,
-    /// `None` for a global service.
+    /// The number of replicas, or `None` for a global service.
     replicas: Option<usize>,
     /// The image of its containers, for each architecture.
     images: BTreeSet<KeptImage>,
@@ -196,7 +196,7 @@ fn running(hosts: &[SurveyedHost]) -> BTreeSet<&str> {
 }
 
 impl ReleasePart {
-    /// What a plan deploys. The hosts of `cluster` have got its images.
+    /// Records what a plan deploys. The hosts of `cluster` have got its images.
     pub fn new(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> Self {
         let service =
             |it: &ServicePlan<'_>| (it.service.name.clone(), DeployedService::new(project, cluster, it));
@@ -251,7 +251,7 @@ impl ReleasePart {
             .collect()
     }
 
-    /// New inputs reach only the services that have `changed`. The others still have those of the release `before`.
+    /// Restores the inputs of the release `before` for the services that have not `changed`. New inputs do not reach them.
     pub(super) fn keep_inputs(&mut self, before: &Release, changed: &BTreeSet<String>) {
         let renewed = self.services.iter().filter(|(name, _)| changed.contains(*name));
         let arrived = BTreeSet::from_iter(renewed.flat_map(|(_, service)| service.variables.clone()));

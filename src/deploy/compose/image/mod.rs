@@ -48,11 +48,11 @@ pub struct Image {
     config: Value,
     #[serde(rename = "RootFS")]
     root_fs: Value,
-    /// Only the containerd store prints this.
+    /// The image's descriptor, which only the containerd store prints.
     descriptor: Value,
-    /// The containerd store prints this from version 1.53 of Docker's API on.
+    /// The image's identity, which the containerd store prints from version 1.53 of Docker's API on.
     identity: Value,
-    /// The containerd store prints this if it is asked to, from version 1.48 on.
+    /// The image's manifests, which the containerd store prints on request, from version 1.48 on.
     manifests: Value,
     /// Whether this command has built, pulled or picked it, so that it counts whatever the clocks say.
     #[serde(skip)]
@@ -73,8 +73,8 @@ enum Origin {
 }
 
 impl Image {
-    /// Tells images apart by their content. An image's id depends on how a host stores it, and versions of Docker differ in
-    /// the empty settings that they print.
+    /// Returns a digest of the image's content. An image's id depends on how a host stores it, and versions of Docker differ in the
+    /// empty settings that they print.
     pub fn fingerprint(&self) -> String {
         const KEYS: [&str; 10] = [
             "Cmd",
@@ -129,7 +129,8 @@ impl Image {
         self.repo_tags.iter().flatten().map(String::as_str)
     }
 
-    /// The classic store has digests only for the images of a registry. The containerd store makes one up for each tag.
+    /// Returns where the image came from. The classic store has digests only for the images of a registry. The containerd store
+    /// makes one up for each tag.
     fn origin(&self) -> Origin {
         let has = |key: &str| !items(&self.identity[key]).is_empty();
         match self.repo_digests.as_deref().unwrap_or_default() {

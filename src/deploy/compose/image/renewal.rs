@@ -6,7 +6,7 @@ use super::choice::Standing;
 use super::{Build, Image, ImageUse, Origin, PullPolicy};
 use crate::compose::{ClusterSurvey, ComposeService, Project, UpOptions, plan};
 
-/// What the user asks of the images.
+/// The user's options for building and pulling.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ImageRequest {
     /// Whether all images are built that can be.
@@ -43,7 +43,7 @@ pub struct Renewal<'a> {
 }
 
 impl<'a> Renewal<'a> {
-    /// If there can be no plan yet, a service counts as staying where it is, or as starting on the first host.
+    /// Finds each service's hosts. Without a plan, a service counts as staying where it is, or as starting on the first host.
     pub fn new(project: &'a Project, cluster: &ClusterSurvey, options: &UpOptions) -> Self {
         let mut options = options.clone();
         let unbuilt =
@@ -144,7 +144,7 @@ impl<'a> Renewal<'a> {
         uses
     }
 
-    /// `is_due` gets the image that the name stands for so far.
+    /// Returns the pulls that are due. `is_due` gets the image that the name stands for so far.
     fn pulls(
         &self,
         cluster: &ClusterSurvey,

@@ -22,7 +22,7 @@ impl ImageTags {
     /// The repository of all these tags.
     pub const REPOSITORY: &'static str = "overlay-compose";
 
-    /// A tag has at most 128 characters, so a long name is summed up.
+    /// Returns the tags of a project. A long name is hashed, because a tag has at most 128 characters.
     pub fn of(project: &str) -> Self {
         let project = if project.len() > 64 { sum(project) } else { project.to_owned() };
         Self { prefix: format!("{}:{project}.", Self::REPOSITORY) }

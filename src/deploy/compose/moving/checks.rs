@@ -134,7 +134,7 @@ impl MovePlan {
         Ok(())
     }
 
-    /// `containers` are those of the moving services on the target.
+    /// Checks that no container or old copy on the target is in the way. `containers` are the moving services' there.
     pub(super) fn check_leftovers(
         &self,
         target: &SurveyedHost,

@@ -40,7 +40,7 @@ pub struct DataCopy {
 /// What a host has in a [`DataCopy`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 pub struct CopyContent {
-    /// What it is.
+    /// The type of the file.
     pub kind: CopyKind,
     /// How much of the disk it takes.
     pub bytes: u64,

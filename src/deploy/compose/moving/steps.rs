@@ -84,7 +84,7 @@ pub enum MoveOutcome {
 /// How far a move is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveState {
-    /// A step is due, and has failed so often.
+    /// A step is due, and has failed this number of times.
     At(MoveStep, u8),
     /// No step is left.
     Ended(MoveOutcome),

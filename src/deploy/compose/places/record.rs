@@ -53,7 +53,7 @@ impl SurveyedHost {
     }
 }
 
-/// `files` has paths and their contents.
+/// Returns the newest footprint among the managers' `row` and the host's `files`, which are paths with contents.
 fn newest<'a>(
     project: &str,
     host: &str,
@@ -96,7 +96,7 @@ fn newest<'a>(
     (footprint, state)
 }
 
-/// Version 0.3.0 writes only the managers' copy, and drops the fields that it does not know.
+/// Completes the managers' footprint from the host's. Version 0.3.0 writes only the former, and drops unknown fields.
 fn completed(mut stored: Footprint, on_host: Footprint) -> Footprint {
     if stored != on_host {
         let has_run = |service| stored.services.contains(service) || stored.former.contains(service);

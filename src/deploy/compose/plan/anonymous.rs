@@ -8,8 +8,8 @@ use crate::compose::json::{items, text};
 use crate::compose::{AnonymousVolume, ComposeService, Store, SurveyedHost};
 
 impl<'a> Planner<'a> {
-    /// Decides for the containers that start on a host. Several containers cannot be given one volume each, so they only get what
-    /// Compose passes on from their predecessors.
+    /// Assigns anonymous volumes to the containers that start on a host. Several containers cannot be given one volume each, so
+    /// they only get what Compose passes on from their predecessors.
     pub(super) fn pass_on_volumes(self, plan: &mut ServicePlan<'a>, index: usize) -> Vec<Doubt> {
         let service = plan.service;
         let host = &self.cluster.hosts[index];
@@ -117,7 +117,7 @@ impl<'a> Planner<'a> {
         Some([own.chain(of_file).collect(), borrowed])
     }
 
-    /// The file mounts the data where the running image has its `VOLUME`, and the new image has one at `new` instead.
+    /// Returns a doubt if the file mounts the data at the running image's `VOLUME`, and the new image has it at `new`.
     fn bypassed_mount(self, service: &ComposeService, index: usize, new: &str) -> Option<Doubt> {
         let image = self.image(service, index).ok()?.0.filter(|_| !self.options.is_rollback)?;
         let containers = || self.cluster.hosts[index].containers_of(&service.name);

@@ -35,7 +35,7 @@ pub struct HostPlan<'a> {
 /// A change of containers.
 #[derive(Debug, Clone)]
 pub enum Change<'a> {
-    /// Starts those of the kept containers that are stopped, and so many new ones.
+    /// Starts the kept containers that are stopped, and this number of new ones.
     Add(usize),
     /// Starts a container beside this one, and removes this one once the new one serves.
     Replace(&'a ComposeContainer),
@@ -68,7 +68,7 @@ impl HostPlan<'_> {
 }
 
 impl<'a> Planner<'a> {
-    /// `earlier` has the plans of the services that this one depends on.
+    /// Plans one service on one host. `earlier` has the plans of the services that this one depends on.
     pub(super) fn on_host(
         self,
         plan: &mut ServicePlan<'a>,

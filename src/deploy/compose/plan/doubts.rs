@@ -25,8 +25,8 @@ pub(super) enum Doubt {
 }
 
 impl<'a> Planner<'a> {
-    /// Returns the hosts that must still be asked. It is an obstacle if a service would start while its data may be elsewhere, and
-    /// the user has not allowed that.
+    /// Adds an error for each service that would start while its data may be elsewhere, unless the user has allowed that. Returns
+    /// the hosts that must still be asked.
     pub(super) fn check_data(
         self,
         plans: &mut [ServicePlan<'a>],

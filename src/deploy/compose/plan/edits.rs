@@ -27,7 +27,7 @@ const ABSENT: &str = "absent";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSums(BTreeMap<PathBuf, String>);
 
-/// What the user has at a path that containers can write to.
+/// The user's files at a path that containers can write to.
 #[derive(Debug, Clone, Default)]
 pub struct Seed {
     /// Its files, unless they are too many, too large or unreadable.
@@ -38,7 +38,7 @@ pub struct Seed {
     pub is_of_release: bool,
 }
 
-/// What a host has in its copy of a [`Seed`].
+/// The state of a host's copy of a [`Seed`].
 #[derive(Debug, Clone, Default)]
 pub struct Copied {
     /// What we have copied. Version 0.2.0 did not record that, and the folders of plain Compose are no copies.
@@ -112,7 +112,7 @@ impl FileSums {
         }
     }
 
-    /// What it has at these paths, also if that is nothing.
+    /// Returns the sums at these paths, with a marker for each absent file.
     pub(in crate::compose) fn at<'p>(&self, paths: impl Iterator<Item = &'p Path>) -> Self {
         Self(paths.map(|path| (path.to_owned(), self.sum(path).to_owned())).collect())
     }

@@ -58,7 +58,7 @@ use super::outline::Declarations;
 use super::project::{Scale, Store};
 use super::{Access, ComposeError, ComposeService, Footprint, Image, Project, SurveyedHost, render};
 
-/// What the cluster and the user's machine have.
+/// The state of the cluster and of the user's machine, from which a plan is made.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterSurvey {
     /// All nodes. A plan names a host by its place here. The first one gets what can run anywhere.
@@ -79,7 +79,7 @@ pub struct ClusterSurvey {
     pub seeds: BTreeMap<PathBuf, Seed>,
 }
 
-/// What the user asks of `up`.
+/// The options of `up`.
 #[derive(Debug, Clone, Default)]
 pub struct UpOptions {
     /// The services to deploy.
@@ -126,7 +126,7 @@ pub struct ProjectPlan<'a> {
 pub struct ServicePlan<'a> {
     /// The service.
     pub service: &'a ComposeService,
-    /// Sums up its settings and files.
+    /// The digest of the service's settings and files.
     pub revision: String,
     /// The hosts that have containers of it, or get some.
     pub hosts: BTreeMap<usize, HostPlan<'a>>,
@@ -150,7 +150,7 @@ pub struct ServicePlan<'a> {
     pub renews_volumes: bool,
     /// How many containers are replaced at once.
     pub parallelism: usize,
-    /// The pause after those.
+    /// The pause between two batches of replacements.
     pub delay: Duration,
     /// The names of the cluster's networks that it is in.
     pub networks: Vec<Name>,
@@ -178,7 +178,7 @@ pub struct Front {
     pub has_aliases: bool,
 }
 
-/// All that a decision can depend on.
+/// The inputs of a plan.
 #[derive(Clone, Copy)]
 struct Planner<'a> {
     project: &'a Project,
@@ -212,7 +212,7 @@ pub(super) fn group_of<'a>(
 }
 
 impl<'a> Planner<'a> {
-    /// The plan, or its obstacles. Each service has its own.
+    /// Returns the plan, or the errors of all services that prevent it.
     fn attempt(self) -> Result<ProjectPlan<'a>, Vec<ComposeError>> {
         let Self { project, cluster, options } = self;
         let mut obstacles = Vec::new();

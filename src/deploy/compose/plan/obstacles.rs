@@ -8,7 +8,7 @@ use super::{Planner, UpOptions};
 use crate::compose::ComposeError;
 
 impl Planner<'_> {
-    /// The refusal for the obstacles that a plan has met, and for those that `--start-empty` would then meet.
+    /// Combines a plan's errors, and those that `--start-empty` would then meet, into one.
     pub(super) fn refusal(self, mut obstacles: Vec<ComposeError>) -> ComposeError {
         let mut options = UpOptions::clone(self.options);
         loop {

@@ -143,7 +143,7 @@ impl<'a> Planner<'a> {
         Ok(hosts)
     }
 
-    /// All containers of the group on one host.
+    /// Places all containers of the group on one host.
     fn together(
         self,
         group: &[&'a ComposeService],
@@ -224,7 +224,7 @@ impl<'a> Planner<'a> {
             && self.allowed(&[service]).and_then(|allowed| self.home(&[service], &allowed)) == Ok(Some(index))
     }
 
-    /// The containers of a service on as many hosts as possible.
+    /// Spreads the containers of a service over as many hosts as possible.
     fn spread(self, service: &'a ComposeService, allowed: Vec<usize>) -> Result<Placement, ComposeError> {
         let hosts = &self.cluster.hosts;
         let present = |host: usize| hosts[host].containers_of(&service.name).count();
@@ -307,7 +307,7 @@ impl<'a> Planner<'a> {
         Ok(Placement { counts, ..placement })
     }
 
-    /// Containers that still get clients can be neither replaced nor left out.
+    /// Fails if an absent host has containers of the service that still get clients. They can be neither replaced nor left out.
     fn check_reachable(self, service: &ComposeService) -> Result<(), ComposeError> {
         let has_it = |host: &SurveyedHost| host.footprint.services.contains(&service.name);
         let mut hosts =

@@ -99,7 +99,7 @@ impl Planner<'_> {
         Ok(plan)
     }
 
-    /// A project takes over a policy that is only for its own containers, such as the one that has learned its rules.
+    /// Checks that the project may take over a policy: one only for its own containers, such as one that has learned its rules.
     fn check_takeover(self, keys: &[String], present: &Policy) -> Result<(), ComposeError> {
         if is_confined(&present.selector, &self.project.name)
             || present.labels.get(PROJECT_LABEL) == Some(&self.project.name)

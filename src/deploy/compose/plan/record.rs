@@ -153,7 +153,8 @@ impl ServicePlan<'_> {
         wanted
     }
 
-    /// A server also exits with 0 after `docker stop`, so the exit code counts only where the file allows an end.
+    /// Returns whether the service is a job, permanent, or may finish. A server also exits with 0 after `docker stop`, so the exit
+    /// code counts only where the file allows an end.
     fn lifetime(&self) -> Lifetime {
         let service = self.service;
         let policies =

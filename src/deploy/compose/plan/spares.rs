@@ -9,7 +9,7 @@ use super::{ImageSource, Planner, ServicePlan};
 use crate::compose::project::Scale;
 use crate::compose::{ComposeContainer, Store, SurveyedHost};
 
-/// With fewer hosts, the one that is left cannot tell a failure from being cut off.
+/// The minimum number of hosts for spares. With fewer, the one that is left cannot tell a failure from being cut off.
 const MIN_HOSTS: usize = 3;
 
 /// The spare of one service on one host.
@@ -129,7 +129,7 @@ impl<'a> Planner<'a> {
         hosts.into_iter()
     }
 
-    /// `None` if the host cannot get the image.
+    /// Plans the spare on one host. Returns `None` if the host cannot get the image.
     fn spare(
         self,
         plan: &ServicePlan<'a>,

@@ -104,8 +104,9 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Applications share directories on purpose, so only a container that looks like a second one of the service is refused: one
-    /// with any version of the same image or, at the service's first start there, with a `VOLUME` at the same path.
+    /// Checks for other containers that write to a place. Applications share directories on purpose, so only a container that looks
+    /// like a second one of the service is refused: one with any version of the same image or, at the service's first start there,
+    /// with a `VOLUME` at the same path.
     fn check_other_writers(
         self,
         plan: &mut ServicePlan<'a>,
@@ -214,8 +215,8 @@ impl<'a> Planner<'a> {
                 && self.project.has_in_any_profile(container.service())
     }
 
-    /// A container keeps its directory when that is renamed, and Compose names a project after its directory. So a mount that
-    /// leads nowhere may be the directory that this project is about to adopt.
+    /// Whether a mount that leads nowhere may be the directory that this project is about to adopt. A container keeps its directory
+    /// when that is renamed, and Compose names a project after its directory.
     fn may_have_moved(self, survey: &HostSurvey, mount: &MountPoint, written: &Written) -> bool {
         let Store::Folder(origin) = &written.store else { return false };
         survey.broken_links.contains(&mount.source)
@@ -254,7 +255,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// A container that mounts a directory of the system, such as `/`, does not count for all that is below it.
+/// Whether a container writes to a place. Mounts of system directories, such as `/`, do not count.
 fn writes(host: &SurveyedHost, container: &ComposeContainer, place: &Place) -> bool {
     let mut mounts =
         container.written_mounts().filter(|it| !Store::HostPath(it.source.clone()).is_on_every_host());

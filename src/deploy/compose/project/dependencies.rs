@@ -78,7 +78,7 @@ impl Dependencies {
         self.0.keys()
     }
 
-    /// A container in the namespace of another one needs it, and would lose its network with that one's restart.
+    /// Adds a dependency for each container in another's namespace, which would lose its network with that one's restart.
     pub(crate) fn add_joins(&mut self, hosts: &[SurveyedHost]) {
         for containers in hosts.iter().map(SurveyedHost::containers) {
             for joiner in containers {

@@ -114,7 +114,7 @@ impl HostConstraint {
         })
     }
 
-    /// A host that has not been asked may meet it.
+    /// Whether a host meets the constraint. A host that has not been asked may meet it.
     pub(crate) fn is_met_by(&self, host: &SurveyedHost) -> bool {
         let (key, is_negated, value) = match self {
             Self::Node(constraint) => return constraint.is_met_by(&host.node),

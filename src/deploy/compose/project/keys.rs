@@ -145,7 +145,7 @@ const TABLE: &[Section] = &[
     (&["networks.*.external", "volumes.*.external", "configs.*.external", "secrets.*.external"], &[("name", Resolved)]),
 ];
 
-/// Compose prints some keys that the file does not have, with an empty value.
+/// Whether a key has a value. Compose prints some keys that the file does not have, with an empty one.
 fn is_set(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => false,
@@ -206,7 +206,7 @@ impl Remarks {
         remarks.visit("", &[], document).map(|()| remarks)
     }
 
-    /// `path` is the one in the table, and `keys` the one in the file.
+    /// Checks a value and the keys below it. `path` is the one in the table, and `keys` the one in the file.
     fn visit(&mut self, path: &str, keys: &[&str], value: &Value) -> Result<(), ComposeError> {
         if let Some(list) = value.as_array() {
             return list.iter().try_for_each(|item| self.visit(path, keys, item));

@@ -89,7 +89,7 @@ impl Project {
         Self::read_as(config, unresolved, folder, Strictness::Strict, &BTreeSet::new())
     }
 
-    /// `idle` has the stores that only services would write to which have never run.
+    /// Reads a project with a given strictness. `idle` has the stores that only services would write to which have never run.
     pub(super) fn read_as(
         config: &str,
         unresolved: &str,

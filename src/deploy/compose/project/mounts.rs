@@ -270,7 +270,7 @@ pub(super) fn resolve(folder: &Path, path: &Path) -> PathBuf {
     found
 }
 
-/// The way from the project's folder to a path, such as `./data` or `../data`.
+/// Returns a path relative to the project's directory, such as `./data` or `../data`.
 pub(super) fn relative(project: &Path, path: &Path) -> PathBuf {
     let shared = project.components().zip(path.components()).take_while(|(one, other)| one == other).count();
     let ups = project.components().count() - shared;

@@ -61,7 +61,7 @@ pub(crate) fn is_confined(selector: &Selector, project: &str) -> bool {
 /// Translates the file's names into the cluster's.
 struct Scope<'a> {
     project: &'a Project,
-    /// A policy must mean the same whichever profiles are active.
+    /// Compose's output for all profiles. A policy must mean the same whichever are active.
     all_profiles: &'a Value,
     /// Whether the policies are a pasted manifest. There, a service that the file does not have is one of no project.
     is_manifest: bool,
@@ -93,7 +93,7 @@ impl Scope<'_> {
         Ok(if has_prefix { name } else { Name::fit(&format!("{project}-{key}")) })
     }
 
-    /// A policy that names only other projects would protect nothing.
+    /// Translates a policy's own selector. One that excludes this project is refused, because it would protect nothing.
     fn subject(&self, selector: &Selector) -> Result<Selector, Hinted> {
         let project = &self.project.name;
         let admits =

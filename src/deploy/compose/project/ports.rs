@@ -11,12 +11,12 @@ use crate::compose::ComposeError;
 use crate::compose::json::{items, text};
 use overlay_core::cluster::intent::MAX_PUBLISHED;
 
-/// Compose lists each port of a range by itself. So many in a row become a range again; fewer keep their own health checks.
+/// The number of consecutive ports that become a range again, since Compose lists each. Fewer keep their own health checks.
 const MIN_RANGE: usize = 5;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ports {
-    /// Those that are open on all hosts, including those of the user's label.
+    /// The ports that are open on all hosts, including those of the user's label.
     pub(crate) everywhere: Vec<Publish>,
     /// The entries that stay Docker's.
     pub(crate) own_host: Vec<Value>,
@@ -25,7 +25,7 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// `can_publish` says whether the service is in a network of the cluster that leads to the outside.
+    /// Reads a service's ports. `can_publish` says whether it is in a network of the cluster that leads to the outside.
     pub(super) fn read(service: &str, settings: &Value, can_publish: bool) -> Result<Self, ComposeError> {
         let mut ports = Self::default();
         let mut single = BTreeSet::new();
@@ -107,7 +107,7 @@ fn address(entry: &Value) -> Option<IpAddr> {
     text(&entry["host_ip"]).parse().ok().filter(|address: &IpAddr| !address.is_unspecified())
 }
 
-/// Without a port, or with a range, Docker chooses one that is free.
+/// Returns an entry's fixed host port. Without a port, or with a range, Docker chooses one that is free.
 fn fixed_port(entry: &Value) -> Option<u16> {
     text(&entry["published"]).parse().ok().filter(|port| *port != 0)
 }

@@ -18,7 +18,7 @@ impl Project {
     }
 }
 
-/// `all` is Compose's output for all profiles, with the paths as they are written.
+/// Returns the stores that each inactive service writes to. `all` is Compose's unresolved output for all profiles.
 pub(super) fn read(project: &Project, all: &Value) -> BTreeMap<String, BTreeSet<Store>> {
     let store = |mount: &Value| {
         let source = text(&mount["source"]);

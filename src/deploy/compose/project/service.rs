@@ -73,7 +73,7 @@ pub struct ComposeService {
     pub(crate) shared_files: BTreeMap<PathBuf, Source>,
     /// What works differently than on one host.
     pub(crate) notes: Vec<String>,
-    /// What Compose gets of it.
+    /// The settings that Compose gets.
     pub(crate) settings: Map<String, Value>,
 }
 

@@ -8,7 +8,7 @@ use overlay_core::services::stand_in::Awaited;
 use super::site::old_containers;
 use crate::compose::{ClusterSurvey, ComposeContainer, Patience, Project, ServicePlan, Starting};
 
-/// A service, with all that bears on the expectation.
+/// The inputs from which a service's readiness criteria are derived.
 #[derive(Clone, Copy)]
 pub(super) struct Expectation<'a> {
     pub(super) project: &'a Project,
@@ -37,7 +37,7 @@ impl<'a> Expectation<'a> {
         running.into_iter().take(3).map(|(host, container)| (host, container.clone())).collect()
     }
 
-    /// `listened` has the ports of the [models](Self::models).
+    /// Returns the readiness criteria of new containers. `listened` has the ports of the [models](Self::models).
     pub(super) fn patience(self, listened: &BTreeSet<u16>, timeout: Option<Duration>) -> Patience {
         Patience {
             awaited: self.awaited(listened),
@@ -81,7 +81,7 @@ impl<'a> Expectation<'a> {
         footprints.filter_map(|footprint| footprint.starting.get(&self.plan.service.name))
     }
 
-    /// A migration writes to the service's own data, or to that of a database on which it depends.
+    /// Whether new containers may be writing data, as a migration does to its own or to that of a dependency.
     fn may_write(self) -> bool {
         let has_data = |name: &String| {
             let mut containers = self.cluster.hosts.iter().flat_map(|host| host.containers_of(name));

@@ -65,14 +65,14 @@ enum Phase {
     MakeWay,
     /// Runs all services at once, each as soon as its dependencies allow.
     Services,
-    /// Until then, the spares of the release before can stand in. They stay for a service that has failed.
+    /// Replaces the spares. Until then, those of the release before can stand in. They stay for a service that has failed.
     Spares,
     RemoveOrphans,
     Tidy,
     RecordEnd,
 }
 
-/// How far a service is.
+/// The progress of a service in a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// It waits for its dependencies.
@@ -86,7 +86,7 @@ enum Stage {
     Failed,
 }
 
-/// What is left on a host where the change of a service has failed.
+/// The state of a host on which the change of a service has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Aftermath {
     /// The containers before go on serving.
@@ -106,7 +106,7 @@ pub enum Aftermath {
 struct Turns(BTreeMap<usize, usize>);
 
 impl<'a> Rollout<'a> {
-    /// `orphans` are the services whose containers go, and `timeout` is the user's limit for a start.
+    /// Creates a rollout. `orphans` are the services whose containers go, and `timeout` is the user's limit for a start.
     pub fn new(
         project: &'a Project,
         cluster: &'a ClusterSurvey,
@@ -331,7 +331,7 @@ impl<'a> Rollout<'a> {
         )
     }
 
-    /// A spare that stays is among them, because an interrupted run may not have waited for its addresses.
+    /// Returns a host's spare plans. They include kept spares, whose addresses an interrupted run may not have awaited.
     fn spare_changes(&self, host: usize) -> Vec<(String, SparePlan)> {
         let succeeded =
             self.plan.services.iter().zip(&self.services).filter(|(_, it)| it.stage.has_succeeded());

@@ -125,9 +125,9 @@ pub enum ContainerAction {
 /// What becomes of the existing containers when new ones are created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Creation {
-    /// They stay, and so many join them.
+    /// The existing containers stay, and this number is added.
     Add(usize),
-    /// They stop, and so many take their place and their anonymous volumes.
+    /// The existing containers stop, and this number takes their place and their anonymous volumes.
     Recreate(usize),
 }
 
@@ -136,11 +136,11 @@ pub enum Creation {
 pub struct Event {
     /// The operation.
     pub operation: Operation,
-    /// What has come of it.
+    /// The operation's result.
     pub answer: Answer,
 }
 
-/// What has come of an operation.
+/// The result of an operation.
 #[derive(Debug, Clone)]
 pub enum Answer {
     /// It is done.
@@ -151,7 +151,7 @@ pub enum Answer {
     Containers(Vec<ComposeContainer>),
     /// Containers listen on these TCP ports.
     Ports(BTreeSet<u16>),
-    /// A container has got so far.
+    /// The progress of a container's start.
     Progress(Progress),
     /// Whether a container has a connection.
     Connected(bool),

@@ -25,7 +25,7 @@ enum Phase {
     Do(ServiceAction),
     /// Removes the containers that are in the way of new ones.
     MakeRoom,
-    /// Starts so many containers on each of these hosts.
+    /// Starts containers. Each pair is a host and its number of new containers.
     Add(Vec<(usize, usize)>),
     Introduce,
     /// Lets the services begin that only wait for a start.
@@ -38,7 +38,7 @@ enum Phase {
 }
 
 impl<'a> ServiceRollout<'a> {
-    /// `is_resumed` says that an earlier run has not seen its new containers serve.
+    /// Creates a service's rollout. `is_resumed` says that an earlier run has not seen its new containers serve.
     pub(super) fn new(
         index: usize,
         plan: &'a ServicePlan<'a>,
@@ -113,8 +113,8 @@ impl<'a> ServiceRollout<'a> {
         }
     }
 
-    /// Whichever containers run now must get clients again when Docker restarts them. But one that is left to go on starting
-    /// listens on nothing yet, and must not pass for a model.
+    /// Marks the rollout as failed. Whichever containers run now must get clients again when Docker restarts them. But one that is
+    /// left to go on starting listens on nothing yet, and must not pass for a model.
     fn fail(&mut self) {
         let is_known = self.sites.values().filter_map(|site| site.aftermath).all(Aftermath::is_settled);
         self.phases.retain(|phase| is_known && matches!(phase, Phase::Do(ServiceAction::SettleFront(_))));
@@ -271,7 +271,7 @@ fn replacements<'p>(plan: &'p ServicePlan<'_>) -> impl Iterator<Item = (usize, u
     })
 }
 
-/// The hooks of a release run before the first of its containers starts: once, or on each host that has data of its own.
+/// Returns the hosts that run the `pre_start` hooks: one, or each that has data of its own.
 fn hosts_with_hooks(plan: &ServicePlan<'_>) -> BTreeSet<usize> {
     let has_begun = |host: &usize| plan.hosts[host].kept.iter().any(|container| container.runs());
     let starting = additions(plan).chain(replacements(plan)).map(|(host, _)| host);

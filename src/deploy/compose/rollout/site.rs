@@ -7,7 +7,7 @@ use overlay_core::services::stand_in::Awaited;
 use super::{Aftermath, Answer, ContainerAction as Action, Creation};
 use crate::compose::{Change, ComposeContainer, HostPlan, Patience, Progress};
 
-/// What holds for a service on all of its hosts.
+/// The rollout settings that all hosts of a service share.
 #[derive(Debug, Clone)]
 pub(super) struct Terms {
     /// What is expected of its containers.
@@ -43,7 +43,7 @@ pub(super) struct Site<'a> {
     failed: Vec<ComposeContainer>,
     slow: Vec<ComposeContainer>,
     is_restoring: bool,
-    /// How the containers have ended their start that have passed it.
+    /// The results of the containers that have started successfully.
     pub(super) passed: Vec<Progress>,
     /// What is left here, once the change has failed.
     pub(super) aftermath: Option<Aftermath>,
@@ -88,7 +88,7 @@ impl<'a> Site<'a> {
         !self.is_busy && self.steps.is_empty()
     }
 
-    /// Starts the kept containers that are stopped, and so many new ones.
+    /// Starts the kept containers that are stopped, and `count` new ones.
     pub(super) fn add(&mut self, count: usize) {
         self.create(Creation::Add(count));
     }
@@ -311,7 +311,7 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Compose has failed, or the way to it. The containers tell how far it has got.
+    /// Recovers from a failure of Compose, or of the connection to it. The containers tell how far it has got.
     fn recover(&mut self, all: Vec<ComposeContainer>) {
         let survivors = Vec::from_iter(
             all.iter().filter(|it| it.runs() && self.stopped.iter().any(|old| old.id == it.id)).cloned(),

@@ -17,7 +17,7 @@ const MAX_CONCURRENT: usize = 4;
 /// How often the connections that have ended are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A look into one container. The kernel tells of the connections that end there until it is dropped.
+/// A running observation of one container's sockets. The kernel tells of the connections that end there until it is dropped.
 pub(super) struct Look {
     pub(super) container: Container,
     pub(super) watch: Arc<Mutex<Watch>>,

@@ -32,7 +32,7 @@ use crate::node::state::{AgentState, MemberHandle};
 const FIRST_LOOK: Duration = Duration::from_millis(600);
 const TIME_TO_BEGIN: Duration = Duration::from_secs(3);
 
-/// A suspect is listed again after each round.
+/// The interval between two listings of a suspect's sockets.
 const ROUND: Duration = Duration::from_millis(1400);
 const ROUNDS: usize = 2;
 
@@ -47,13 +47,13 @@ const MAX_SUSPECTS: usize = 32;
 const MAX_COMPARED: usize = 16;
 const MAX_PINGED: usize = 4;
 
-/// Of how many containers without a suspicion a routine reads the counters. Each costs a thread.
+/// The number of unsuspected containers whose counters a routine reads. Each costs a thread.
 const MAX_SAMPLED: usize = 16;
 
 /// The number of these readings that cost as much as a look, and make way for it.
 const SAMPLES_PER_TURN: usize = 2;
 
-/// What this node remembers of its containers' sockets.
+/// The socket watches of this node's containers, by namespace.
 #[derive(Default)]
 pub(super) struct Watches(BTreeMap<NetnsId, Arc<Mutex<Watch>>>);
 
@@ -222,7 +222,7 @@ async fn compare(
     std::future::pending().await
 }
 
-/// A node that is away or too old to answer gives no reason to expect an answer.
+/// Asks a node whether its backends answer. Returns `false` if the node is away or too old.
 async fn ask(
     state: &AgentState,
     member: &MemberHandle,

@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use crate::datapath::attempts::{Attempt, Fate, Way};
 
-/// The attempts of this time count.
+/// The window in which attempts count.
 const WINDOW: Duration = Duration::from_secs(10);
-/// A backend, or a client, that has had no answer for this time is not merely unlucky.
+/// The time without an answer after which the failures of a backend or a client are not mere chance.
 const SILENCE: Duration = Duration::from_secs(5);
 /// How long a client is remembered at least, and how many are.
 const MEMORY: Duration = Duration::from_mins(5);
 const MAX_CLIENTS: usize = 64;
-/// A client that fails so often in a row while others are answered is banned.
+/// The number of failures in a row, while others are answered, after which a client counts as banned.
 const BANNED: u64 = 3;
-/// Each client that was answered when it last asked outweighs so many that fail. Only some count: most may never come back.
+/// The number of failing clients that one answered client outweighs. Only some count: most may never come back.
 const OUTWEIGHED: usize = 2;
 const MAX_WITNESSES: usize = 4;
-/// A backend is strained if so many attempts, and one in so many, fail or need a second SYN.
+/// The minimum number of failed or late attempts of a strained backend, and their minimum share as one in N.
 const MIN_STRAIN: u64 = 3;
 const RAREST_STRAIN: u64 = 10;
 
@@ -67,7 +67,7 @@ struct Attempts {
 struct Tally {
     at: Duration,
     answered: u64,
-    /// Those of the answered ones that needed a second SYN.
+    /// The answered attempts that needed a second SYN.
     late: u64,
     /// The failures that no ban explains. The others are still with their clients.
     failed: u64,
@@ -128,7 +128,8 @@ impl Clients {
         self.all.answered.is_some()
     }
 
-    /// [`Grade::Failing`] needs `min_failures`. `is_closed` says that no program listens on the port, so nobody is banned.
+    /// Grades the port. [`Grade::Failing`] needs `min_failures`. `is_closed` says that no program listens on the port, so nobody is
+    /// banned.
     pub(super) fn grade(&self, min_failures: u64, is_closed: bool, now: Duration) -> Grade {
         let grade = |attempts: &Attempts, only_outside: bool| {
             let clients = self.clients.values().filter(|client| client.is_outside || !only_outside);

@@ -32,12 +32,12 @@ use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 use crate::services::outliers::Siblings;
 
-/// A backend is ejected after so many failures, and after fewer while it is tried again.
+/// The number of failures that eject a backend. Fewer are enough during a trial.
 const MIN_FAILURES: u64 = 5;
 const RELAPSE: u64 = 2;
-/// Strain is announced for at least this time, so that bursts cause little gossip.
+/// The minimum time for which strain is announced, so that bursts cause little gossip.
 const STRAIN_MEMORY: Duration = Duration::from_secs(30);
-/// Within this time, siblings that are strained as well have noticed it, and their facts have arrived.
+/// The time that equally strained siblings need to notice their strain and announce it.
 const COMPARISON_DELAY: Duration = Duration::from_secs(3);
 /// How long the list of a backend's listeners holds.
 const LISTENERS_MEMORY: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ pub struct Surroundings<'a> {
     pub attachments: &'a SharedMap<EndpointId, Attachment>,
 }
 
-/// What a node announces about its backends.
+/// The ejections and failing ports that a node announces for its backends.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdicts {
     /// The backends that are ejected on all ports on which they listen.
@@ -66,7 +66,7 @@ pub struct Verdicts {
     pub troubles: Troubles,
 }
 
-/// Follows the backends of one node.
+/// The outlier detector for the backends of one node.
 #[derive(Debug, Default)]
 pub struct Detector {
     endpoints: BTreeMap<EndpointId, Watched>,
@@ -75,14 +75,14 @@ pub struct Detector {
 #[derive(Debug, Default)]
 struct Watched {
     ports: BTreeMap<u16, Port>,
-    /// Where it waits for clients from other namespaces, and when somebody has looked.
+    /// The ports on which the backend accepts clients from other namespaces, and when they were listed.
     listeners: Option<(BTreeSet<(Protocol, u16)>, Duration)>,
 }
 
 #[derive(Debug, Default)]
 struct Port {
     clients: Clients,
-    /// From when until when it counts as strained.
+    /// The period in which the port counts as strained.
     strain: Option<std::ops::Range<Duration>>,
     ejection: Option<Ejection>,
 }
@@ -158,8 +158,8 @@ impl Detector {
         }
     }
 
-    /// Decides after a reading. Only the ledger's `sufferings` can begin an ejection: they last, and are at ports that a program
-    /// serves.
+    /// Decides the ejections after a reading. Only the ledger's `sufferings` can begin an ejection: they last, and are at ports
+    /// that a program serves.
     pub fn judge(&mut self, around: Surroundings<'_>, sufferings: &[Suffering], now: Duration) -> Verdicts {
         let (mut troubles, suspects) = self.grade(around, sufferings, now);
         let mut by_service = BTreeMap::new();
@@ -230,7 +230,7 @@ impl Detector {
         whole.filter_map(|(id, _)| Some(around.attachments.get(id)?.endpoint.backend_id())).collect()
     }
 
-    /// Marks the ledger's sufferings whose backends are ejected, and adds those that only an ejection has ended.
+    /// Marks the failing targets whose backends are ejected, and adds those whose failures only an ejection has ended.
     pub fn complete(&self, sufferings: &mut Vec<Suffering>) {
         let ports = self.endpoints.values().flat_map(|watched| watched.ports.values());
         for ejection in ports.filter_map(|port| port.ejection.as_ref()) {
@@ -247,7 +247,7 @@ impl Detector {
 }
 
 impl Port {
-    /// The port with the least worth makes room for a new one, as during a scan.
+    /// Returns the port's rank for eviction. The lowest makes room for a new port, as during a scan.
     fn worth(&self) -> (bool, bool, Option<Duration>) {
         (self.ejection.is_some(), self.clients.has_answered(), self.clients.latest())
     }

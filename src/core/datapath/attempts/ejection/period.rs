@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use crate::datapath::attempts::{Attempt, Suffering};
 
-/// The first ejection takes this long, and each further one twice as long as the one before, up to the longest.
+/// The length of the first ejection. Each further one takes twice as long, up to the longest.
 const FIRST: Duration = Duration::from_secs(15);
 const LONGEST: Duration = Duration::from_mins(4);
-/// A backend is trusted after so many answers in a row.
+/// The number of answers in a row after which a backend is trusted again.
 const RECOVERY: u64 = 5;
-/// A backend that nobody asks any more is not suspected for longer than this.
+/// The maximum length of a trial, so that a backend without clients does not stay suspect.
 const TRIAL: Duration = Duration::from_secs(30);
 
 /// A port on which a backend is ejected, or is being tried again.
 #[derive(Debug, Clone)]
 pub(super) struct Ejection {
-    /// What the backend has failed at. Its clients are elsewhere now, so the ledger soon forgets that.
+    /// The failures that caused the ejection. The clients are elsewhere now, so the ledger soon forgets them.
     pub(super) suffering: Suffering,
     pub(super) phase: Phase,
     length: Duration,

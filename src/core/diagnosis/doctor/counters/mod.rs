@@ -15,7 +15,7 @@ use crate::cluster::facts::Symptom;
 
 /// The shortest time between two readings.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// A fault has ended after a calm in which so many failures were due, or after this time.
+/// The calm that ends a fault: the number of failures that were due in it, or else its length.
 const MISSED_FAILURES: u32 = 6;
 const MAX_CALM: Duration = Duration::from_secs(15);
 
@@ -24,7 +24,7 @@ const MAX_CALM: Duration = Duration::from_secs(15);
 pub struct Counters(pub BTreeMap<String, u64>);
 
 impl Counters {
-    /// The sum of those that the kernel has, if it has any.
+    /// Returns the sum of the named counters, or `None` if the kernel has none of them.
     pub fn sum(&self, names: &[&str]) -> Option<u64> {
         names.iter().filter_map(|name| self.0.get(*name).copied()).reduce(u64::saturating_add)
     }

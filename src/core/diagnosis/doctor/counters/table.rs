@@ -14,19 +14,19 @@ pub const AGENT_STALLED: &str = "AgentStalled";
 pub(super) struct Row {
     pub(super) kind: FindingKind,
     pub(super) scope: Scope,
-    /// The sum of `failed` is a part of the sum of `all`.
+    /// The counters of failures. Their sum is a part of the sum of `all`.
     pub(super) failed: &'static [&'static str],
     pub(super) all: &'static [&'static str],
     /// What they count, in the plural.
     pub(super) unit: &'static str,
-    /// A fault takes at least so many, and such a share.
+    /// The minimum number and share of failures that make a fault.
     pub(super) min_count: u64,
     pub(super) min_percent: u64,
     /// For how long a reading counts.
     pub(super) window: Duration,
     /// Whether it is only a warning.
     pub(super) is_mild: bool,
-    /// A shorter time without failures does not end it.
+    /// The minimum time without failures that ends the fault.
     pub(super) min_calm: Duration,
     pub(super) text: &'static str,
     pub(super) hint: &'static str,

@@ -20,7 +20,7 @@ pub(super) struct Census<'a> {
     endpoints: BTreeMap<(&'a str, &'a str), BTreeMap<NodeId, Vec<&'a Endpoint>>>,
 }
 
-/// What runs of one service.
+/// The container counts of one service.
 #[derive(Default)]
 pub(super) struct Tally {
     /// The containers that run or may run, spares included.
@@ -92,7 +92,7 @@ impl<'a> Census<'a> {
     }
 }
 
-/// Containers outlive their agent, but not a reboot after which it does not start.
+/// Whether a node is lost or has departed. Containers outlive their agent, but not a reboot after which it does not start.
 fn has_lost_data_path(view: &View, node: NodeId) -> bool {
     view.presence(node) == Presence::Lost || view.departed().any(|(other, _)| other == node)
 }

@@ -15,7 +15,8 @@ use super::kinds::FindingKind;
 use super::text::list;
 use crate::projects::{Lifetime, ProjectRecord, WantedService};
 
-/// The services that are down come first, and of those the ones that most others need. `causes` are all other findings.
+/// Returns the projects' findings: first the services that are down, and of those the ones that most others need. `causes` are all
+/// other findings.
 pub(super) fn findings(examination: &Examination<'_>, absent: &Absent, causes: &[Finding]) -> Vec<Finding> {
     let intent = examination.intent;
     let records = intent.projects().records();

@@ -99,7 +99,7 @@ impl Container {
         siblings
     }
 
-    /// What a look has shown. `reaches` are the results for [`Watch::paths_to_measure`].
+    /// Returns the symptoms that the container's sockets have shown. `reaches` are the results for [`Watch::paths_to_measure`].
     pub fn symptoms(
         &self,
         scene: &Scene<'_>,
@@ -125,7 +125,7 @@ impl Container {
         is_unknown.then(|| Symptom { endpoints: vec![self.name.to_string()], ..symptom })
     }
 
-    /// What its counters show.
+    /// Returns the symptoms of the container's counters.
     pub fn counted_symptoms(&self, watch: &Watch, now: Duration) -> Vec<Symptom> {
         let mut symptoms = watch.trend.of_container(self.name.as_str(), watch.serving.resets_some(now), now);
         for symptom in &mut symptoms {
@@ -198,7 +198,7 @@ impl Container {
         }
     }
 
-    /// There is no symptom if the other end was a container that is gone.
+    /// Returns the symptom of stalled connections, unless the other end was a container that is gone.
     fn of_stalled(&self, scene: &Scene<'_>, stalled: &Stalled, reach: Option<&Reach>) -> Option<Symptom> {
         let Stalled { conversation: Conversation { side, peer, port }, loss, count, is_sender, is_certain } =
             *stalled;

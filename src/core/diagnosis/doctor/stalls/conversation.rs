@@ -10,16 +10,16 @@ use super::reach::Reach;
 use super::socket::{Phase, TcpSocket};
 use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
 
-/// So many timeouts in a row are a stall. They take at least 1.4 s.
+/// The number of timeouts in a row that make a stall. They take at least 1.4 s.
 const MIN_TIMEOUTS: u8 = 3;
 
-/// So many timeouts in a row are a stall if only a single connection has them. They take at least 6 s.
+/// The number of timeouts in a row that make a stall if only one connection has them. They take at least 6 s.
 const MIN_TIMEOUTS_ALONE: u8 = 5;
 
 /// The bytes from which on a segment may be too large for a path.
 pub(super) const LARGE: u64 = 1000;
 
-/// A client opens fewer connections at once. So many do not all begin just when it vanishes.
+/// A number of connections that one client does not open at once, so that its vanishing cannot explain them.
 const CROWD: usize = 8;
 
 /// Who the other end is.
@@ -38,7 +38,7 @@ pub(super) struct Conversation {
     pub(super) port: u16,
 }
 
-/// What does not arrive.
+/// The kind of data that is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Loss {
     Large,
@@ -87,8 +87,8 @@ impl Sockets<'_> {
         kinds.filter_map(|(loss, struggles)| Some(self.latest(loss, struggles)?.1.id))
     }
 
-    /// Retransmissions become rare, so a socket notices late that its path works again. A stall counts the shorter, the more
-    /// suggests that.
+    /// Returns the stalled sockets. Retransmissions become rare, so a socket notices late that its path works again. A stall counts
+    /// the shorter, the more suggests that.
     pub(super) fn stalls(&self) -> Vec<&TcpSocket> {
         let [large, any] = [Loss::Large, Loss::Any].map(|loss| self.delivered_at(loss));
         let counts = |socket: &&TcpSocket| {
@@ -174,7 +174,7 @@ impl Sockets<'_> {
         self.all.iter().copied().filter(waits).collect()
     }
 
-    /// A firewall that inspects data lets the handshake pass.
+    /// Finds connections that are reset after their first request, as by a firewall that inspects data.
     pub(super) fn resets(&self, conversation: Conversation) -> Option<Stalled> {
         let served_at = self.all.iter().filter(|it| it.acked > 1).map(|it| it.at(it.since_sent)).max();
         let counts = |socket: &&&TcpSocket| {
@@ -192,7 +192,7 @@ impl Sockets<'_> {
         })
     }
 
-    /// A server whose data is stuck cannot close its side after the client has given up.
+    /// Finds connections that wait in vain for an outside server. With its data stuck, it cannot close its side either.
     pub(super) fn starves(&self, conversation: Conversation, reach: Option<Reach>) -> Option<Stalled> {
         let starved = (conversation.side == Side::OutsideServer).then(|| self.starved())?;
         let unclosed = starved.iter().filter(|it| it.phase == Phase::Unclosed).count();

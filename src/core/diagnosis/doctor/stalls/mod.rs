@@ -34,16 +34,16 @@ use self::turns::Activity;
 pub use self::turns::next_turns;
 use super::counters::{Counters, Trend};
 
-/// So many connections must suffer before that is a fault.
+/// The minimum number of affected connections that make a fault.
 const MIN_VICTIMS: usize = 3;
 
-/// What has happened longer ago says nothing about the present.
+/// The maximum age of an event that still counts.
 const RECENT: Duration = Duration::from_secs(15);
 
-/// A client that closes sooner after its request has not waited for an answer, or has closed only its sending side.
+/// The minimum wait of a client that gives up. One that closes sooner wanted no answer, or closed only its sending side.
 const MIN_PATIENCE: Duration = Duration::from_millis(300);
 
-/// A client that waits longer may expect to wait, as in a long poll.
+/// The wait beyond which a client may expect to wait, as in a long poll.
 const MAX_PATIENCE: Duration = Duration::from_secs(12);
 
 /// What a node has seen of the TCP sockets of one container. All times are since the host's boot.
@@ -101,7 +101,7 @@ impl Watch {
         self.has_suspect_sockets(now) || self.trend.is_suspect(self.serving.listens(), now)
     }
 
-    /// Whether more than the counters says so.
+    /// Whether the sockets, and not only the counters, suggest a fault.
     pub fn has_suspect_sockets(&self, now: Duration) -> bool {
         self.serving.is_suspect(now) || self.transfers.is_suspect(now)
     }

@@ -8,7 +8,7 @@ pub const PINGS: u8 = 3;
 pub enum Reach {
     /// Packets of full size pass.
     Full,
-    /// Packets of up to so many bytes pass, and larger ones do not.
+    /// The size in bytes of the largest packets that pass.
     Narrow(u16),
 }
 

@@ -13,30 +13,30 @@ use super::unread::ReceiveQueues;
 use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
 use crate::diagnosis::doctor::counters::Counters;
 
-/// A program that works accepts, reads and answers an ordinary request within this time.
+/// The time within which a working program accepts, reads and answers an ordinary request.
 const PROMPT: Duration = Duration::from_secs(2);
 
-/// What comes sooner after an answer may be its ACK or a FIN. And no program ends an idle connection sooner than the timeout.
+/// The time after an answer in which a segment may be its ACK or a FIN, and the shortest idle timeout of a program.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// The sizes of unread data that is no request: nothing, or the `close_notify` of TLS 1.3 or 1.2, each also with a FIN.
 const NO_REQUEST: [u64; 6] = [0, 1, 24, 25, 31, 32];
 
-/// Requests that were never read count for this long after the program has answered others.
+/// How long unread requests count after the program has answered others.
 const UNREAD_LASTS: Duration = Duration::from_secs(5);
 
 /// How long it is remembered that another backend answers.
 const SIBLING_LASTS: Duration = Duration::from_secs(60);
 
-/// More than this is a stream, and no request.
+/// The maximum size of a request. More data is a stream.
 const MAX_REQUEST_BYTES: u64 = 32 << 10;
 const MAX_REQUEST_SEGMENTS: u32 = 24;
 
 /// How many failures of one port are kept, and how many connections in use.
 const MAX_FAILURES: usize = 1000;
 
-/// What a program does to its clients.
+/// The way in which a server fails its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Neglect {
     /// It leaves them in the accept queue.
@@ -166,7 +166,7 @@ impl Serving {
         }
     }
 
-    /// Returns whether the other end has opened the connection.
+    /// Records a socket, and returns whether the other end has opened the connection.
     pub(super) fn see(&mut self, socket: &TcpSocket) -> bool {
         let Some(port) = self.ports.get_mut(&socket.own.port()) else { return false };
         let is_reset = match socket.phase {
@@ -344,7 +344,8 @@ impl Port {
         })
     }
 
-    /// A queue that moves belongs to a busy program, which is no fault until its clients give up there.
+    /// Returns the failure of clients that are stuck in the accept queue. A queue that moves belongs to a busy program, which is no
+    /// fault until its clients give up there.
     fn unaccepted(&self) -> Option<(Neglect, Vec<IpAddr>, bool)> {
         let longest = self.queued.values().map(|it| it.since_received).max()?;
         let has_given_up = |it: &TcpSocket| it.phase == Phase::PeerClosed && patience(it) >= MIN_PATIENCE;

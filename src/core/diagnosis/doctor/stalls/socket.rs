@@ -48,7 +48,7 @@ pub struct TcpSocket {
     pub pending: u64,
     /// The bytes that have arrived in order. A FIN counts as one.
     pub received: u64,
-    /// Those of them that the program has not read.
+    /// The received bytes that the program has not read.
     pub unread: u64,
     /// The segments with data that have arrived, in any order.
     pub segments_received: u32,
@@ -62,7 +62,7 @@ pub struct TcpSocket {
     pub has_retransmitted: bool,
     /// Whether the other end has got segments behind one that it misses.
     pub peer_has_gap: bool,
-    /// Whether this end has.
+    /// Whether this end has got segments behind one that it misses.
     pub has_gap: bool,
     /// How often in a row the same segment has timed out. A closed window is no timeout.
     pub timeouts: u8,
@@ -77,7 +77,7 @@ pub struct TcpSocket {
 }
 
 impl TcpSocket {
-    /// The moment that was so long before the kernel told this.
+    /// Returns the time that lies `ago` before `seen_at`.
     pub(super) const fn at(&self, ago: Duration) -> Duration {
         self.seen_at.saturating_sub(ago)
     }

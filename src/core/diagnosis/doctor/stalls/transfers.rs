@@ -66,7 +66,8 @@ impl Transfers {
         kept.insert(socket.id, (Conversation { side, peer, port }, *socket));
     }
 
-    /// Stalled sockets outlast their fault. The signs of the cure are kept, or the finding would return when the traffic pauses.
+    /// Ends a look, and keeps only the sockets that prove a working path. Stalled sockets outlast their fault, so without that
+    /// proof the finding would return when the traffic pauses.
     pub(super) fn end(&mut self) {
         let witnesses =
             BTreeSet::from_iter(self.conversations(Duration::ZERO).values().flat_map(Sockets::witnesses));
@@ -110,7 +111,7 @@ impl Transfers {
             .collect()
     }
 
-    /// `is_node` says whether an address is that of a node, which stands for many clients or backends.
+    /// Returns the stalled conversations. `is_node` tells the addresses of nodes, which stand for many clients or backends.
     pub(super) fn stalled(
         &self,
         reaches: &BTreeMap<IpAddr, Reach>,

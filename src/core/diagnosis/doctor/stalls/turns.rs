@@ -12,7 +12,7 @@ const MAX_TURNS: usize = 4;
 const INTERVAL: Duration = Duration::from_secs(40);
 const MUTE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A container gets turns for this long after its last TCP segment, because stalled connections fall silent.
+/// How long a container gets turns after its last TCP segment, because stalled connections fall silent.
 const LINGER: Duration = Duration::from_mins(1);
 
 /// What a container's counters say about its TCP traffic.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::MIN_VICTIMS;
 use super::socket::{Phase, TcpSocket};
 
-/// More unread bytes than these are no goodbye of TLS.
+/// The maximum number of unread bytes that can be a `close_notify` of TLS.
 const MAX_GOODBYE: u64 = 32;
 
 /// How long the data must have waited, and how long if only one or two connections have such data.
@@ -25,7 +25,7 @@ const MAX_FOLLOWED: usize = 64;
 /// The connections of a port that have unread data.
 #[derive(Debug, Default)]
 pub(super) struct ReceiveQueues {
-    /// Those of this listing and of the one before, by their ids.
+    /// The queues of this listing and of the one before, by socket id.
     current: BTreeMap<u64, Queue>,
     previous: BTreeMap<u64, Queue>,
     /// When the program is last known to have read.

@@ -16,7 +16,7 @@ use crate::steps::Reporter;
 /// How long the nodes may take to forget the endpoints of removed containers.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a project has in the cluster.
+/// A project's policies, services and networks in the cluster.
 #[derive(Default)]
 pub(super) struct ClusterTeardown {
     pub(super) policies: Vec<Name>,

@@ -166,7 +166,7 @@ pub(super) fn run(
     Ok(out.write_all(text::summary(&teardown, &plans).as_bytes())?)
 }
 
-/// For the file of another application, whose folder has the project's name.
+/// Fails if the project has services on any host. The caller has a file that may be another application's.
 fn check_nothing_runs(project: &str, hosts: &[SurveyedHost]) -> Result<(), Error> {
     let services = BTreeSet::from_iter(hosts.iter().flat_map(|host| &host.footprint.services));
     if services.is_empty() {

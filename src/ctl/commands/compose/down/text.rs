@@ -8,7 +8,7 @@ use crate::commands::compose::count;
 use crate::error::Error;
 use crate::output::{TableArgs, printable};
 
-/// `hosts` has the name and the plan of each host that answers, and `absences` the errors of the others.
+/// Formats the plan. `hosts` has the name and plan of each host that answers, and `absences` the errors of the others.
 pub(super) fn plan(
     project: &str,
     hosts: &[(&str, &HostTeardown<'_>)],

@@ -18,7 +18,7 @@ use crate::commands::compose::hosts::Host;
 use crate::error::Error;
 use crate::ssh;
 
-/// The file does not learn of deployments from other machines, so it counts only for this long.
+/// The lifetime of a local note, which does not learn of deployments from other machines.
 const NOTE_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Notes an `up` on this machine: for its project, or else for the working directory.
@@ -68,7 +68,7 @@ fn set(manager: &Host, project: &str, is_open: bool) -> Result<(), Error> {
         .try_for_each(|(host, change)| manager.change_project(project, &hosts[host], vec![change]).map(drop))
 }
 
-/// The attempt is compared only with what the managers know. After a restore, the hosts have other numbers.
+/// Returns the nodes with only what the managers know of them. After a restore, the hosts have other numbers.
 fn nodes(manager: &Host, project: &str) -> Result<Vec<SurveyedHost>, Error> {
     let nodes = manager.call(routes::LIST_NODE_DETAILS.request())?;
     Ok(nodes.into_iter().map(|node| SurveyedHost::new(project, node)).collect())

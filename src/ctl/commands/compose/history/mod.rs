@@ -33,11 +33,11 @@ use crate::error::{Error, failure};
 use crate::shell::process::capture;
 use crate::steps::{self, Reporter};
 
-/// What the hosts keep of a project's releases.
+/// The release history and release stores of a project's hosts.
 pub(super) struct Archive<'a> {
     logins: &'a Logins<'a>,
     project: &'a str,
-    /// For each host, its shelf, or why that is unknown.
+    /// Each host's release store, or why it is unknown.
     shelves: Vec<Result<Shelf, String>>,
     /// The newest history.
     pub(super) history: History,
@@ -49,7 +49,7 @@ pub(super) struct Archive<'a> {
     seed: String,
 }
 
-/// What one command writes into the history.
+/// One command's update of the history.
 pub(super) struct Entry<'a> {
     archive: &'a Archive<'a>,
     begun: History,
@@ -59,7 +59,7 @@ pub(super) struct Entry<'a> {
 }
 
 impl<'a> Archive<'a> {
-    /// Asks the hosts that have answered.
+    /// Reads the release stores of the hosts that have answered.
     pub(super) fn read(
         logins: &'a Logins<'a>,
         project: &'a str,
@@ -217,7 +217,8 @@ impl Entry<'_> {
         })
     }
 
-    /// Returns the hosts on which the work has succeeded. A full disk must not stop the deployment that mends it.
+    /// Runs `work` on the hosts that get the history, and returns those where it has succeeded. A full disk must not stop the
+    /// deployment that mends it.
     fn on_keepers(
         &self,
         lock: &ProjectLock,
@@ -239,7 +240,7 @@ impl Entry<'_> {
     }
 }
 
-/// What `up` deploys with a plan.
+/// Returns the part of a release that `up` deploys with a plan.
 pub(super) fn part(
     source: &Source<'_>,
     project: &Project,

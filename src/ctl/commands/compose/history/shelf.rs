@@ -18,7 +18,7 @@ pub(in crate::commands::compose) const KEPT_FILES: &str = "releases/files";
 
 pub(super) struct Shelf {
     folder: String,
-    /// An empty one if the host has none, and `None` if it is damaged. The next `up` replaces that.
+    /// The host's history: empty if it has none, and `None` if it is damaged. The next `up` replaces that.
     pub(super) history: Option<StoredHistory>,
     /// The fingerprints of the copies that the host keeps for releases.
     pub(super) copies: BTreeSet<String>,
@@ -90,7 +90,7 @@ impl Shelf {
             .is_empty())
     }
 
-    /// Gets a copy from the shelf of another host. Unless that `is_trusted`, the copy must match its name.
+    /// Gets a copy from the release store of another host. Unless that `is_trusted`, the copy must match its name.
     pub(super) fn fetch(
         &self,
         host: &Host,
@@ -160,7 +160,7 @@ fn remove_images(host: &Host, project: &str, tags: Vec<&str>) -> Result<(), Erro
     Ok(())
 }
 
-/// Docker refuses to take the last tag from an image that a container has. That tag goes at a later time.
+/// Removes tags. Docker keeps the last tag of an image that a container uses, so that tag goes later.
 fn untag(host: &Host, tags: &[&str]) -> Result<(), Error> {
     if tags.is_empty() {
         return Ok(());

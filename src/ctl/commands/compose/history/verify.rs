@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use overlay_deploy::compose::{Fingerprint, sha256};
 use tar::{EntryType, Header};
 
-/// Twice the limit of a mount, for the archive's headers.
+/// The maximum size of an archive: twice that of a mount, to allow for headers.
 const MAX_BYTES: u64 = 2 << 30;
 
 /// The permissions of a symbolic link on Linux and on macOS. They are part of a fingerprint, and a host does not keep them.

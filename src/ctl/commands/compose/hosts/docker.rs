@@ -27,7 +27,7 @@ const IN_FURTHER_LOGIN: usize = 8;
 /// The most bytes of a response of Docker that are read.
 const MAX_RESPONSE: u64 = 64 << 20;
 
-/// The socket and its further logins end when this is dropped.
+/// A local socket that leads to a host's Docker. It ends on drop, with its further logins.
 pub(super) struct DockerSocket {
     pub(super) path: PathBuf,
     route: Arc<Route>,
@@ -44,7 +44,7 @@ struct Route {
 
 /// A login for `dial-stdio`.
 struct Login {
-    /// Each connection has a reference.
+    /// The shell, to which each connection holds a reference.
     shell: Arc<Shell>,
     capacity: usize,
     own: Option<Arc<Session>>,
@@ -136,7 +136,7 @@ impl Route {
         relay.wait(job).map(drop).map_err(io::Error::other)
     }
 
-    /// Logs in one at a time, because sshd drops connections if many log in at once (`MaxStartups`).
+    /// Returns a login with a free session. New logins are made one at a time, because of sshd's `MaxStartups`.
     fn shell_with_room(&self) -> io::Result<Arc<Shell>> {
         let Some(first) = self.shell.session()? else { return Ok(Arc::new(self.shell.clone())) };
         let mut logins = self.logins.lock();

@@ -20,7 +20,7 @@ use crate::node_login;
 use crate::ssh::{Destination, Session, is_refusal};
 use crate::steps;
 
-/// After this time, the user is told of a login that goes on.
+/// The time after which the user is told of a slow login.
 const LATE: Duration = Duration::from_secs(5);
 
 const RESTORE: &str =
@@ -60,7 +60,7 @@ impl<'a> Logins<'a> {
         Ok(())
     }
 
-    /// A manager, because a worker can change neither networks nor other nodes.
+    /// Returns a manager's host. A worker can change neither networks nor other nodes.
     pub(crate) fn manager(&self) -> Result<Arc<Host>, Error> {
         let mut errors = Vec::new();
         for (index, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.row.manager.is_some()) {
@@ -131,7 +131,7 @@ impl<'a> Logins<'a> {
         }
     }
 
-    /// Asks again, because the host may have gone down just before the command began.
+    /// Classifies a failed login by the node's fresh state. The host may have gone down just before the command began.
     fn ask_cluster_about(&self, row: &NodeRow, has_sshd: bool) -> Absence {
         let request = routes::INSPECT_NODE.request(&row.id.to_string());
         let now = self.entry.with_silence_limit(LIMITS.later_answer).call(request);

@@ -32,7 +32,8 @@ pub(in crate::commands::compose) fn all_containers(host: &Host) -> Result<Vec<Co
     Ok(containers)
 }
 
-/// Docker's list waits for no container. It lacks the restart policy, so each container counts as one that may start again.
+/// Converts an entry of Docker's list, which waits for no container, to the form of `docker inspect`. The list lacks the restart
+/// policy, so each container counts as one that may start again.
 fn as_inspected(listed: &Value) -> Value {
     json!({
         "Id": listed["Id"],
@@ -116,8 +117,8 @@ pub(in crate::commands::compose) fn look_into_images(
     Ok(())
 }
 
-/// Two paths may be one place. Of the containers' mounts, only those in the directories of projects are followed, because any
-/// other may be on a file server that hangs.
+/// Resolves symbolic links, because two paths may be one place. Of the containers' mounts, only those in the directories of
+/// projects are followed, because any other may be on a file server that hangs.
 fn follow_links(host: &Host, project: &Project, survey: &mut HostSurvey) -> Result<(), Error> {
     let own = project.paths_to_check(survey);
     if own.is_empty() {

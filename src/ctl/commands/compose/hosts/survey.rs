@@ -18,7 +18,8 @@ use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::steps;
 
-/// So many hosts are always asked. In a larger cluster, the others are asked only if the project has something there, or may get it.
+/// The number of hosts that are always asked. In a larger cluster, the others are asked only if the project has something there, or
+/// may get it.
 const ALWAYS_ASKED: usize = 32;
 
 /// The name of Overlay's driver in Docker.

@@ -108,7 +108,7 @@ impl Watch {
         Ok(job)
     }
 
-    /// Docker has answered a question.
+    /// Records that Docker has answered a question.
     pub(super) fn note_answer(&self) {
         let mut state = self.state.lock();
         state.last_answer = Some(state.now);

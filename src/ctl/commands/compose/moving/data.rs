@@ -46,7 +46,7 @@ pub(super) fn empty(helper: &Helper, mounts: &[usize]) -> Result<(), Error> {
     helper.script("empty the copy", SCRIPT, &call("empty", mounts)).map(drop)
 }
 
-/// `expected` is about how many bytes it has.
+/// Copies the data between two helpers. `expected` is its approximate size in bytes.
 pub(super) fn copy(
     from: &Helper,
     to: &Helper,

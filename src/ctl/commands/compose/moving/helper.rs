@@ -30,7 +30,7 @@ pub(super) struct Helper {
 }
 
 impl Helper {
-    /// Starts one with these options of `docker run`.
+    /// Starts a helper with these options of `docker run`.
     pub(super) fn start(host: &Arc<Host>, project: &str, options: Vec<String>) -> Result<Self, Error> {
         const DOING: &str = "start a container that reaches the data";
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();

@@ -137,7 +137,7 @@ pub(super) fn run(
     Ok(out.write_all(text::summary(&moving).as_bytes())?)
 }
 
-/// Compose would take a spare on the target for one of the containers that the move creates there.
+/// Removes the moving services' spares from the target. Compose would take them for the containers of the move.
 fn clear_spares(deployer: &Deployer<'_>, clients: Clients<'_>, moving: &mut MovePlan) -> Result<(), Error> {
     let Access::Answered(survey) = &mut moving.after.hosts[moving.target].access else { return Ok(()) };
     let spares = Vec::from_iter(

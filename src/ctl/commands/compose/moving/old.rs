@@ -22,9 +22,9 @@ pub(super) struct OldContainers {
     pub(super) holds: BTreeMap<String, Hold>,
     /// The TCP ports on which each service has listened.
     listened: BTreeMap<String, BTreeSet<u16>>,
-    /// What Docker has said when all had stopped.
+    /// The containers as inspected after all had stopped.
     stopped: Vec<ComposeContainer>,
-    /// When that was, by the clock that dates the host's files.
+    /// The time of the stop, by the clock that dates the host's files.
     pub(super) stopped_at: Option<String>,
 }
 
@@ -73,8 +73,8 @@ impl OldContainers {
         Ok(())
     }
 
-    /// Docker starts a stopped container with `restart: always` again after a reboot, so that policy goes. Returns the containers
-    /// that the host has.
+    /// Removes the restart policy of the stopped containers, which a reboot would start, and checks that none has run since.
+    /// Returns the containers that the host has.
     pub(super) fn seal(&self, host: &Host) -> Result<Vec<ComposeContainer>, Error> {
         let ids = Vec::from_iter(self.stopped.iter().map(|it| it.id.as_str()));
         if !ids.is_empty() {
@@ -101,7 +101,7 @@ impl OldContainers {
         self.stopped.iter().find(|it| it.id == container.id).unwrap_or(container)
     }
 
-    /// The holds end in any case.
+    /// Starts the old containers again. The holds end in any case.
     pub(super) fn restart(
         &mut self,
         clients: Clients<'_>,

@@ -38,7 +38,7 @@ impl Volume {
     }
 }
 
-/// What the source has.
+/// The data on the source host.
 pub(super) struct Origin {
     pub(super) helper: Helper,
     /// What each copy has.

@@ -11,7 +11,7 @@ use crate::output::{printable, size, table};
 /// How many names a line lists.
 const MAX_NAMES: usize = 10;
 
-/// `named` is the service that the user has named. `contents` has an item for each copy.
+/// Formats the plan of a move. `named` is the service that the user has named. `contents` has an item for each copy.
 pub(super) fn plan(
     named: &str,
     moving: &MovePlan,

@@ -95,8 +95,9 @@ impl<'a> Site<'a> {
         self.host.containers(&self.deployment.project.name, Some(self.name))
     }
 
-    /// The host keeps the file: a later change that cannot leave the container running goes back to it, and stopping the container
-    /// needs the hooks in it. Clients may be waiting, so Compose does not wait for that.
+    /// Creates containers from the rendered file. The host keeps the file: a later change that cannot leave the container running
+    /// goes back to it, and stopping the container needs the hooks in it. Clients may be waiting, so Compose does not wait for
+    /// that.
     fn create(&self, creation: Creation, starts: bool) -> Result<(), Error> {
         let file = self.deployment.file(self.plan, self.index)?;
         let with_data = with_volumes(&file, &self.plan.hosts[&self.index].anonymous)
@@ -198,7 +199,7 @@ impl<'a> Site<'a> {
     }
 }
 
-/// Lets Compose give a host so many containers of the service `name`.
+/// Runs `compose up` on a host, for `scale` containers of the service `name`.
 pub(super) fn compose_up(
     deployment: &Deployment<'_>,
     host: &Host,

@@ -15,7 +15,7 @@ use crate::error::Error;
 
 const SCRIPT: &str = concat!(include_str!("sums.sh"), include_str!("copies.sh"));
 
-/// Sums up each path that the hosts get a copy of. Owners and times differ between users, and do not count.
+/// Returns the fingerprint of each path that the hosts get a copy of. Owners and times differ between users, and do not count.
 pub(super) fn fingerprints(
     project: &Project,
     services: &BTreeSet<String>,
@@ -143,7 +143,7 @@ impl Folder<'_> {
         Ok(!self.host.files(self.path).script("remove the project's files", SCRIPT, &arguments)?.is_empty())
     }
 
-    /// `record` is the file in which the host records what it has got, or empty.
+    /// Copies `origin` to a new `target` on the host. `record` is the file that lists what the host has got, or empty.
     fn fill(&self, origin: &Path, target: &Path, record: &str) -> Result<(), Error> {
         let entries = walk(origin)
             .map_err(|error| self.host.error(&format!("get {}", origin.display()), &error.to_string()))?;

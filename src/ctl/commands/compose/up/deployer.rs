@@ -22,9 +22,9 @@ use crate::error::Error;
 use crate::output::printable;
 use crate::steps::Reporter;
 
-/// The ways into the cluster, and to the user's images.
+/// The logins, the lock and the image builder of a command that deploys.
 pub(in crate::commands::compose) struct Deployer<'a> {
-    /// It comes first, so that it is released while the logins last.
+    /// The project's lock. It is the first field, so that it is released while the logins last.
     pub(crate) lock: Option<ProjectLock>,
     /// A manager. Without a lock, any agent does if no manager answers.
     pub(crate) manager: Arc<Host>,

@@ -19,11 +19,11 @@ use crate::shell::process::capture;
 use crate::steps;
 use crate::system;
 
-/// A larger folder is not compared, since each run would read all of it on both sides.
+/// The maximum size of a directory that is compared, since each run reads all of it on both sides.
 const MAX_BYTES: u64 = 256 << 20;
 const MAX_FILES: usize = 10_000;
 
-/// A file is text if there is no zero among so many of its first bytes.
+/// The number of leading bytes without a zero that make a file count as text.
 const TEXT_BYTES: u64 = 8 << 10;
 
 const SCRIPT: &str = concat!(include_str!("sums.sh"), include_str!("edits.sh"));
@@ -76,7 +76,7 @@ pub(in crate::commands::compose) fn ask_hosts(
     Ok(())
 }
 
-/// The user's own database may be huge or unreadable, which must not stop a deployment that does not need it.
+/// Returns the checksums of the user's files at a path. A huge or unreadable database has none, and stops no deployment.
 fn seed(origin: &Path) -> Seed {
     let Ok(entries) = walk(origin) else { return Seed::default() };
     if entries.is_empty() {

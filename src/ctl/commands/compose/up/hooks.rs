@@ -118,7 +118,7 @@ fn list(host: &Host, project: &str, service: &str) -> Result<Vec<ComposeContaine
     Ok(all(host, project)?.into_iter().filter(|hook| hook.service() == service).collect())
 }
 
-/// With `--volumes`, Docker would also delete the service's anonymous volumes if no other container has them.
+/// Removes hook containers, without `--volumes`: that could also delete the service's anonymous volumes.
 fn remove<'a>(host: &Host, hooks: impl Iterator<Item = &'a ComposeContainer>) -> Result<(), Error> {
     let ids = Vec::from_iter(hooks.map(|hook| hook.id.as_str()));
     if ids.is_empty() {

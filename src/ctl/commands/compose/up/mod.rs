@@ -126,7 +126,7 @@ struct Input<'a> {
     source: Source<'a>,
     project: Project,
     options: UpOptions,
-    /// It has only the user's files so far.
+    /// The survey, which has only the user's files so far.
     cluster: ClusterSurvey,
 }
 

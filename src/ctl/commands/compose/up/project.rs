@@ -110,7 +110,7 @@ impl Deployment<'_> {
         Folder { host: &host, path: &self.survey(index)?.folder }.tidy(&used)
     }
 
-    /// If the managers never close the ports, the start of the service says who has them.
+    /// Waits until no other service has the plan's ports. After a timeout, the start of the service says who has them.
     fn await_free_ports(&self, plan: &ServicePlan<'_>) -> Result<(), Error> {
         let Some(front) = &plan.front else { return Ok(()) };
         let deadline = Instant::now() + CLOSE_TIMEOUT;

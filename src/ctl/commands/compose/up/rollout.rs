@@ -21,7 +21,7 @@ const SLOW_HINT: &str = "it goes on running, because it may be writing data, and
 
 const LATE_HINT: &str = "if the program only needs more time, raise --wait-timeout, or give it a health check with a start_period";
 
-/// Something that has gone wrong.
+/// A failure during a rollout.
 enum Fault {
     Operation(Error),
     /// A container does not serve. The hint depends on what becomes of its service on that host.
@@ -34,7 +34,7 @@ enum Fault {
 }
 
 impl Deployment<'_> {
-    /// `orphans` are the services whose containers go: in the end, unless another service needs their ports.
+    /// Carries out a plan. The containers of the `orphans` go last, unless another service needs their ports.
     pub(crate) fn run(&self, plan: &ProjectPlan<'_>, orphans: &BTreeSet<String>) -> Result<(), Error> {
         let mut rollout = Rollout::new(self.project, self.cluster, plan, orphans, self.timeout);
         let mut faults = Vec::new();

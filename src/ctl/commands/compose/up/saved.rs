@@ -40,7 +40,7 @@ pub(super) struct SavedImage {
 struct Entry {
     name: String,
     content: Range<u64>,
-    /// The same with its headers and its padding.
+    /// The file's range in the archive, with its headers and padding.
     blocks: Range<u64>,
 }
 
@@ -129,7 +129,8 @@ impl SavedImage {
             .map_or(Ok(()), |line| Err(host.error(&doing, line)))
     }
 
-    /// The containerd store may have the same layers in another compression. The image then runs, but cannot be inspected or saved.
+    /// Checks that a host has the whole image. The containerd store may have the same layers in another compression. The image then
+    /// runs, but cannot be inspected or saved.
     fn check_complete(&self, host: &Host) -> Result<(), Error> {
         let doing = format!("complete {} with its own layers", self.reference);
         let image: Option<Image> =

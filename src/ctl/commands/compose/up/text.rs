@@ -233,7 +233,7 @@ fn outage(service: &ServicePlan<'_>) -> Option<[String; 2]> {
     ])
 }
 
-/// Only connections through a network of the cluster can be held.
+/// Describes what clients notice during a pause. Only connections through a network of the cluster can be held.
 fn pause(service: &ServicePlan<'_>, is_moved: bool) -> String {
     if service.networks.is_empty() {
         return "it has no network of the cluster, so its clients are refused meanwhile".to_owned();

@@ -20,7 +20,8 @@ const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 const DEFAULT_DATA_ROOT: &str = "/var/lib/docker";
 const PLATFORM_VARIABLE: &str = "DOCKER_DEFAULT_PLATFORM";
 
-/// This machine's Docker. If no daemon answers here, the first host builds, and the user is told.
+/// The Docker that builds the user's images, normally this machine's. If no daemon answers here, the first host builds, and the
+/// user is told.
 pub(in crate::commands::compose) struct Workshop {
     first_host: Arc<Host>,
     daemon: OnceLock<Daemon>,
