@@ -179,7 +179,7 @@ pub fn compose(bytes: &[u8]) {
     let cluster = compose::ClusterSurvey { hosts, ..Default::default() };
     let options =
         compose::UpOptions { services: project.select(&[], true).unwrap_or_default(), ..Default::default() };
-    let placing = compose::Placing {
+    let render_input = compose::RenderInput {
         folder: Path::new("/h"),
         image: "",
         copies: &cluster.copies,
@@ -187,7 +187,7 @@ pub fn compose(bytes: &[u8]) {
         held_on: None,
     };
     for service in compose::plan(&project, &cluster, &options).map(|plan| plan.services).unwrap_or_default() {
-        let (file, name) = (compose::render(&project, &service, &placing), &service.service.name);
+        let (file, name) = (compose::render(&project, &service, &render_input), &service.service.name);
         drop(compose::Hook::of_rendered(&file, name, "pre_stop"));
         let labels = serde_json::json!({"Config": {"Labels": {compose::SERVICE_LABEL: name}}});
         let created = serde_json::from_value(labels).expect("Docker's other fields are optional");

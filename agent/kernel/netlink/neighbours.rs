@@ -59,7 +59,7 @@ impl Netlink {
     }
 
     /// The MAC addresses of the machines that answer for a neighbour's address, if there are several.
-    pub async fn rivals_for_neighbour(&self, address: IpAddr) -> Option<Vec<MacAddr>> {
+    pub async fn conflicts_for_neighbour(&self, address: IpAddr) -> Option<Vec<MacAddr>> {
         let hop = Hop::of(&self.route_to(address).await.ok()??).filter(|hop| hop.router.is_none())?;
         let answers = holders(hop.device, hop.source, address, 2).await.ok()?;
         (answers.len() > 1).then(|| answers.into_iter().collect())
@@ -123,7 +123,7 @@ impl Netlink {
     }
 
     /// The MAC addresses of the other machines that answer for the host's own address on a device, if there are any.
-    pub async fn rivals_for_own(address: IpAddr, device: u32) -> Option<Vec<MacAddr>> {
+    pub async fn conflicts_for_own(address: IpAddr, device: u32) -> Option<Vec<MacAddr>> {
         let mut answers = holders(device, None, address, 1).await.ok()?;
         if !answers.is_empty() {
             // A second card of this host may be on the same link.

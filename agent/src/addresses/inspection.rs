@@ -32,7 +32,7 @@ pub(crate) async fn inspect_lan(ips: &BTreeSet<IpAddr>) -> Result<LanFinding> {
             LanFinding::InUse(*ip, "the subnet itself".to_owned())
         }
         _ if interfaces.addresses().contains(ip) => LanFinding::InUse(*ip, "that host itself".to_owned()),
-        Some(lan) => Netlink::rivals_for_own(*ip, lan.device)
+        Some(lan) => Netlink::conflicts_for_own(*ip, lan.device)
             .await
             .map_or(LanFinding::Free, |macs| LanFinding::InUse(*ip, list(&macs, 2))),
         None => LanFinding::NoLan,

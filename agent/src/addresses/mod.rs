@@ -2,19 +2,19 @@
 //!
 //! | module | does |
 //! |---|---|
-//! | `tended` | takes one address through its tests and its election |
+//! | `ip_state` | takes one address through its tests and its election |
 //! | `routes`, `neighbours` | test the default routes, and which other nodes are on an address's LAN |
-//! | `duty`, `hook` | do what an election asks for: probes and announcements on the LAN, and calls of the user's hook |
+//! | `lan_task`, `hook` | do what an election asks for: probes and announcements on the LAN, and calls of the user's hook |
 //! | `inspection` | looks on the nodes' LANs whether a new address can be had |
 //! | `moving` | moves an address for a user |
 
-mod duty;
 mod hook;
 pub(crate) mod inspection;
+mod ip_state;
+mod lan_task;
 pub(crate) mod moving;
 mod neighbours;
 mod routes;
-mod tended;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -32,9 +32,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::warn;
 
+pub(crate) use self::ip_state::ElectionInput;
+use self::ip_state::FloatingIpState;
 use self::routes::RouteWatch;
-pub(crate) use self::tended::ElectionInput;
-use self::tended::Tended;
 use crate::node::address_moves::AddressMoves;
 
 /// The elections of this node.
@@ -42,7 +42,7 @@ pub(crate) struct Addresses {
     store: Store,
     /// The claims as they are stored.
     stored: Vec<(IpAddr, Claim)>,
-    tended: BTreeMap<IpAddr, Tended>,
+    ip_state: BTreeMap<IpAddr, FloatingIpState>,
     routes: RouteWatch,
     moves: AddressMoves,
     /// Until when this node counts as drained, although the intent does not say so yet.
@@ -59,7 +59,7 @@ impl Addresses {
         Self {
             store,
             stored,
-            tended: BTreeMap::new(),
+            ip_state: BTreeMap::new(),
             routes: RouteWatch::new(Arc::clone(&news)),
             moves: AddressMoves::new(Arc::clone(&news)),
             hands_over_until: None,
@@ -84,23 +84,24 @@ impl Addresses {
     pub(crate) fn decide(&mut self, input: &ElectionInput<'_>) {
         let routes = self.routes.routes();
         let moves = self.moves.take();
-        let mut former = std::mem::take(&mut self.tended);
+        let mut former = std::mem::take(&mut self.ip_state);
         self.desired = DesiredFloating::default();
         for address in input.intent.floating.values() {
-            let is_same =
-                |it: &Tended| it.address.ips == address.ips && it.address.announce == address.announce;
+            let is_same = |it: &FloatingIpState| {
+                it.address.ips == address.ips && it.address.announce == address.announce
+            };
             let same = if former.get(&key(address)).is_some_and(is_same) {
                 former.remove(&key(address))
             } else {
                 None
             };
-            let mut tended = same.unwrap_or_else(|| self.begin(address, &former, input));
-            tended.address.clone_from(address);
-            tended.step(input, &routes, moves.get(&address.name).copied());
-            tended.add_to(&mut self.desired, input);
-            self.tended.insert(key(address), tended);
+            let mut ip_state = same.unwrap_or_else(|| self.begin(address, &former, input));
+            ip_state.address.clone_from(address);
+            ip_state.step(input, &routes, moves.get(&address.name).copied());
+            ip_state.add_to(&mut self.desired, input);
+            self.ip_state.insert(key(address), ip_state);
         }
-        if self.tended.is_empty() && !former.is_empty() {
+        if self.ip_state.is_empty() && !former.is_empty() {
             self.routes = RouteWatch::new(Arc::clone(&self.news));
         }
     }
@@ -109,20 +110,20 @@ impl Addresses {
     fn begin(
         &self,
         address: &FloatingAddress,
-        former: &BTreeMap<IpAddr, Tended>,
+        former: &BTreeMap<IpAddr, FloatingIpState>,
         input: &ElectionInput<'_>,
-    ) -> Tended {
+    ) -> FloatingIpState {
         let changed =
             former.get(&key(address)).or_else(|| former.values().find(|it| it.address.name == address.name));
         if let Some(changed) = changed {
-            return Tended::resume(address, changed.election.claim(), input, &self.news);
+            return FloatingIpState::resume(address, changed.election.claim(), input, &self.news);
         }
         let claim = self.stored.iter().find(|(ip, _)| *ip == key(address)).map(|(_, claim)| *claim);
-        let mut tended = Tended::resume(address, claim, input, &self.news);
-        if address.announce == Announcement::Hook && tended.election.is_holder(input.me) {
-            tended.election.presume_routed();
+        let mut ip_state = FloatingIpState::resume(address, claim, input, &self.news);
+        if address.announce == Announcement::Hook && ip_state.election.is_holder(input.me) {
+            ip_state.election.presume_routed();
         }
-        tended
+        ip_state
     }
 
     /// Returns the desired kernel state for all floating IPs.
@@ -132,12 +133,12 @@ impl Addresses {
 
     /// Starts to announce what the data path now serves, and stores the claims.
     pub(crate) fn act(&mut self) {
-        self.tended.values_mut().for_each(Tended::act);
-        if let Some(urgency) = self.tended.values().map(Tended::urgency).max() {
+        self.ip_state.values_mut().for_each(FloatingIpState::act);
+        if let Some(urgency) = self.ip_state.values().map(FloatingIpState::urgency).max() {
             self.routes.keep_running(urgency);
         }
         let claims =
-            Vec::from_iter(self.tended.iter().filter_map(|(ip, it)| Some((*ip, it.election.claim()?))));
+            Vec::from_iter(self.ip_state.iter().filter_map(|(ip, it)| Some((*ip, it.election.claim()?))));
         if claims != self.stored {
             let store = self.store.clone();
             let saved = claims.clone();
@@ -153,14 +154,14 @@ impl Addresses {
     /// Gives all addresses up, because the node is in no cluster.
     pub(crate) fn clear(&mut self) {
         self.stored.clear();
-        self.tended.clear();
+        self.ip_state.clear();
         self.routes = RouteWatch::new(Arc::clone(&self.news));
         self.desired = DesiredFloating::default();
     }
 
     /// Returns this node's advertisement for each address.
     pub(crate) fn advertisements(&self) -> BTreeMap<IpAddr, Advertisement> {
-        self.tended.iter().filter_map(|(ip, it)| Some((*ip, it.advertisement.clone()?))).collect()
+        self.ip_state.iter().filter_map(|(ip, it)| Some((*ip, it.advertisement.clone()?))).collect()
     }
 
     /// Returns the inbox for the moves that users request.
@@ -170,21 +171,21 @@ impl Addresses {
 
     /// The holders whose failure this node has to confirm.
     pub(crate) fn watched(&self) -> impl Iterator<Item = NodeId> {
-        self.tended.values().filter(|it| it.is_witness).filter_map(|it| Some(it.election.claim()?.holder))
+        self.ip_state.values().filter(|it| it.is_witness).filter_map(|it| Some(it.election.claim()?.holder))
     }
 
     /// Whether an election depends on who misses these nodes.
     pub(crate) fn depend_on(&self, me: NodeId, missed: &BTreeSet<NodeId>) -> bool {
         let is_held_there =
-            |it: &Tended| it.election.claim().is_some_and(|claim| missed.contains(&claim.holder));
-        self.tended.values().any(|it| missed.contains(&me) || is_held_there(it))
+            |it: &FloatingIpState| it.election.claim().is_some_and(|claim| missed.contains(&claim.holder));
+        self.ip_state.values().any(|it| missed.contains(&me) || is_held_there(it))
     }
 
     /// The time until a step is due without an event.
     pub(crate) fn next_step(&self) -> Option<Duration> {
-        self.tended
+        self.ip_state
             .values()
-            .filter_map(Tended::next_step)
+            .filter_map(FloatingIpState::next_step)
             .min()
             .map(|due| due.saturating_sub(clock::since_boot()))
     }

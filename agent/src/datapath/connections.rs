@@ -10,7 +10,7 @@ use overlay_api::model::{EndpointId, NetworkId, Protocol};
 use overlay_core::cluster::facts::Trouble;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::attempts::{
-    Detector, Fate, HeldServers, Ledger, Subject, Suffering, Surroundings, Target, Verdicts,
+    AttemptOutcome, Detector, DetectorInput, FailingTarget, HeldServers, Ledger, Subject, Target, Verdicts,
 };
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::events::Roster;
@@ -34,14 +34,14 @@ const FEW_ATTEMPTS: usize = 16;
 /// The outcomes of this node's connection attempts.
 pub struct Connections {
     observer: Arc<Observer>,
-    books: Mutex<Books>,
+    ledger_state: Mutex<LedgerState>,
     /// The targets whose handshakes keep failing.
-    harmed: watch::Sender<BTreeSet<(Subject, Target)>>,
+    failing: watch::Sender<BTreeSet<(Subject, Target)>>,
 }
 
 /// The ledger, and the state of its latest reading.
 #[derive(Default)]
-struct Books {
+struct LedgerState {
     ledger: Ledger,
     detector: Detector,
     held: HeldServers,
@@ -52,7 +52,7 @@ struct Books {
 impl Connections {
     /// Creates an empty record. Nothing is counted before [`Connections::follow`].
     pub fn new(observer: Arc<Observer>) -> Arc<Self> {
-        Arc::new(Self { observer, books: Mutex::default(), harmed: watch::Sender::default() })
+        Arc::new(Self { observer, ledger_state: Mutex::default(), failing: watch::Sender::default() })
     }
 
     /// The observer of the data path.
@@ -66,44 +66,44 @@ impl Connections {
     /// The data path's maps cannot be read.
     pub fn traffic(&self) -> Result<Traffic> {
         let mut traffic = self.observer.traffic()?;
-        let Books { ledger, intent, attachments, .. } = &*self.books.lock();
+        let LedgerState { ledger, intent, attachments, .. } = &*self.ledger_state.lock();
         ledger.add_figures(&mut traffic, intent, attachments);
         Ok(traffic)
     }
 
     /// Returns the targets whose handshakes keep failing.
-    pub(crate) fn sufferings(&self) -> Vec<Suffering> {
-        let books = self.books.lock();
-        let mut sufferings = books.ledger.sufferings();
-        books.detector.complete(&mut sufferings);
-        sufferings
+    pub(crate) fn failing_targets(&self) -> Vec<FailingTarget> {
+        let ledger_state = self.ledger_state.lock();
+        let mut failing_targets = ledger_state.ledger.failing_targets();
+        ledger_state.detector.complete(&mut failing_targets);
+        failing_targets
     }
 
     /// The clients of published ports that get no answer, each with the network that has its address.
     pub(crate) fn outsiders(&self) -> Vec<(NetworkId, IpAddr)> {
-        self.books.lock().ledger.outsiders.unanswered(clock::since_boot())
+        self.ledger_state.lock().ledger.outsiders.unanswered(clock::since_boot())
     }
 
     /// The endpoints whose packets keep being dropped, with the reasons.
     pub(crate) fn lasting_drops(&self) -> Vec<(EndpointId, &'static str)> {
-        self.books.lock().ledger.streaks.lasting()
+        self.ledger_state.lock().ledger.streaks.lasting()
     }
 
     /// Forgets the drops of an endpoint that was repaired.
     pub(crate) fn forget_drops(&self, endpoint: EndpointId) {
-        self.books.lock().ledger.streaks.forget(endpoint);
+        self.ledger_state.lock().ledger.streaks.forget(endpoint);
     }
 
     /// Returns a receiver that is notified when a target begins or ceases to fail.
-    pub(crate) fn watch_harm(&self) -> watch::Receiver<BTreeSet<(Subject, Target)>> {
-        self.harmed.subscribe()
+    pub(crate) fn watch_failing_targets(&self) -> watch::Receiver<BTreeSet<(Subject, Target)>> {
+        self.failing.subscribe()
     }
 
     /// Forgets the failures of a target that has recovered.
-    pub(crate) fn forget(&self, Suffering { subject, target, .. }: &Suffering) {
-        let mut books = self.books.lock();
-        books.ledger.forget(*subject, *target);
-        books.detector.forget(*subject, *target);
+    pub(crate) fn forget(&self, FailingTarget { subject, target, .. }: &FailingTarget) {
+        let mut ledger_state = self.ledger_state.lock();
+        ledger_state.ledger.forget(*subject, *target);
+        ledger_state.detector.forget(*subject, *target);
     }
 
     /// Keeps reading attempts, and tells the event loop which backends fail their clients. Returns when the event loop ends.
@@ -131,8 +131,8 @@ impl Connections {
             was_quiet = count.is_ok_and(|attempts| attempts <= FEW_ATTEMPTS);
             self.look_for_listeners(&state, until).await;
             let verdicts = self.judge(&state, until);
-            let harmed = self.sufferings().into_iter().map(|it| (it.subject, it.target)).collect();
-            self.harmed.send_if_modified(|before| std::mem::replace(before, harmed) != *before);
+            let failing = self.failing_targets().into_iter().map(|it| (it.subject, it.target)).collect();
+            self.failing.send_if_modified(|before| std::mem::replace(before, failing) != *before);
             if verdicts != announced {
                 log_ejections(&announced, &verdicts, &state.attachments);
                 announced.clone_from(&verdicts);
@@ -144,13 +144,13 @@ impl Connections {
     fn judge(&self, state: &AgentState, now: Duration) -> Verdicts {
         let Some(member) = &state.member else { return Verdicts::default() };
         let snapshot = member.snapshot();
-        let Books { ledger, detector, intent, .. } = &mut *self.books.lock();
+        let LedgerState { ledger, detector, intent, .. } = &mut *self.ledger_state.lock();
         for (subject, target) in detector.take_recovered() {
             ledger.forget(subject, target);
         }
-        let around =
-            Surroundings { me: member.node, intent, view: &snapshot.view, attachments: &state.attachments };
-        detector.judge(around, &ledger.sufferings(), now)
+        let input =
+            DetectorInput { me: member.node, intent, view: &snapshot.view, attachments: &state.attachments };
+        detector.judge(input, &ledger.failing_targets(), now)
     }
 
     /// Reads the attempts that have `ended` in this time, and returns their number.
@@ -160,28 +160,29 @@ impl Connections {
         let mut reading =
             has_clients.then(|| self.observer.attempts(ended.clone())).transpose()?.unwrap_or_default();
         let count = reading.attempts.len();
-        let has_failures = reading.attempts.iter().any(|attempt| attempt.fate == Fate::Unanswered);
+        let has_failures =
+            reading.attempts.iter().any(|attempt| attempt.outcome == AttemptOutcome::Unanswered);
         if let Some(member) = state.member.as_ref().filter(|_| has_failures && !intent.policies.is_empty()) {
             let snapshot = member.snapshot();
             let roster = Roster::new(member.node, &intent, &snapshot.view, &state.attachments);
             reading.attempts.retain(|attempt| !roster.is_denied(attempt));
         }
-        let mut books = self.books.lock();
+        let mut ledger_state = self.ledger_state.lock();
         if let Some(member) = &state.member {
-            books.held.follow(&member.snapshot().view, ended.end);
-            reading.attempts.retain(|attempt| !books.held.explain(attempt, &intent));
+            ledger_state.held.follow(&member.snapshot().view, ended.end);
+            reading.attempts.retain(|attempt| !ledger_state.held.explain(attempt, &intent));
         }
-        let samples = books.ledger.record(&reading, &intent, &state.attachments, ended.end);
-        books.detector.record(&samples, &state.attachments, ended.end);
-        books.intent = intent;
-        books.attachments = Arc::clone(&state.attachments);
+        let samples = ledger_state.ledger.record(&reading, &intent, &state.attachments, ended.end);
+        ledger_state.detector.record(&samples, &state.attachments, ended.end);
+        ledger_state.intent = intent;
+        ledger_state.attachments = Arc::clone(&state.attachments);
         Ok(count)
     }
 
     async fn look_for_listeners(&self, state: &AgentState, now: Duration) {
         let unexamined = {
-            let Books { ledger, detector, .. } = &*self.books.lock();
-            &ledger.unexamined() | &detector.unexamined(&ledger.sufferings(), now)
+            let LedgerState { ledger, detector, .. } = &*self.ledger_state.lock();
+            &ledger.unexamined() | &detector.unexamined(&ledger.failing_targets(), now)
         };
         for (id, attachment) in unexamined.iter().filter_map(|id| state.attachments.get_key_value(id)) {
             let Ok(listeners) = netns::run_in(&attachment.netns, || Ok(ports::listeners()?)).await else {
@@ -189,9 +190,13 @@ impl Connections {
             };
             let tcp = listeners.iter().filter(|it| it.protocol == Protocol::Tcp).map(|it| it.port).collect();
             let reachable = listeners.iter().filter(|it| !it.address.is_loopback());
-            let mut books = self.books.lock();
-            books.ledger.set_listeners(*id, &tcp);
-            books.detector.set_listeners(*id, reachable.map(|it| (it.protocol, it.port)).collect(), now);
+            let mut ledger_state = self.ledger_state.lock();
+            ledger_state.ledger.set_listeners(*id, &tcp);
+            ledger_state.detector.set_listeners(
+                *id,
+                reachable.map(|it| (it.protocol, it.port)).collect(),
+                now,
+            );
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::facts::{Ability, Advertisement, Obstacle};
+use crate::cluster::facts::{Ability, Advertisement, Ineligibility};
 
 /// The result of a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub enum TestResult {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeFitness {
     /// Why it should not have the address at all.
-    pub obstacle: Option<Obstacle>,
+    pub ineligibility: Option<Ineligibility>,
     /// The routes and host ports that would work on the node.
     pub abilities: BTreeSet<Ability>,
 }
@@ -33,21 +33,22 @@ impl NodeFitness {
         advertisement: Option<&Advertisement>,
         presumed: impl FnOnce() -> BTreeSet<Ability>,
     ) -> Self {
-        let Some(Advertisement { obstacle, self_test, .. }) = advertisement else {
-            return Self { obstacle: Some(Obstacle::NotReady), ..Self::default() };
+        let Some(Advertisement { obstacle: ineligibility, self_test, .. }) = advertisement else {
+            return Self { ineligibility: Some(Ineligibility::NotReady), ..Self::default() };
         };
         let mut abilities = self_test.as_ref().map_or_else(presumed, |test| test.abilities.clone());
-        if *obstacle == Some(Obstacle::NoRouter) {
+        if *ineligibility == Some(Ineligibility::NoRouter) {
             abilities.retain(|ability| !ability.is_route());
         }
         // All nodes may have these faults at once, so they are no reason to move the address to just any node.
-        let obstacle = obstacle.filter(|it| !matches!(it, Obstacle::NoRouter | Obstacle::HookFails));
-        Self { obstacle, abilities }
+        let ineligibility =
+            ineligibility.filter(|it| !matches!(it, Ineligibility::NoRouter | Ineligibility::HookFails));
+        Self { ineligibility, abilities }
     }
 
     /// Whether the node may take the address.
     pub const fn is_fit(&self) -> bool {
-        self.obstacle.is_none()
+        self.ineligibility.is_none()
     }
 
     /// Whether nothing is lost if the address moves from `other` to this node.
@@ -73,13 +74,13 @@ mod tests {
     #[test]
     fn a_node_is_fitter_only_if_nothing_is_lost() {
         let serving = |ports: &[u16]| NodeFitness {
-            obstacle: None,
+            ineligibility: None,
             abilities: ports.iter().copied().map(Ability::HostPort).collect(),
         };
         assert!(serving(&[25, 80]).exceeds(&serving(&[80])));
         assert!(!serving(&[80]).exceeds(&serving(&[80])));
         assert!(!serving(&[25, 53]).exceeds(&serving(&[80])));
-        let drained = NodeFitness { obstacle: Some(Obstacle::Drained), ..serving(&[25, 80]) };
+        let drained = NodeFitness { ineligibility: Some(Ineligibility::Drained), ..serving(&[25, 80]) };
         assert!(serving(&[]).exceeds(&drained) && !drained.covers(&drained));
     }
 }

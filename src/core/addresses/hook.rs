@@ -130,7 +130,7 @@ impl Hook {
     }
 
     /// Resets the count of failures, because the cloud has caused them.
-    pub(super) const fn forgive(&mut self) {
+    pub(super) const fn reset_failures(&mut self) {
         self.failures = 0;
     }
 
@@ -158,7 +158,7 @@ impl Hook {
     }
 
     /// Records that another node has become the holder.
-    pub(super) fn let_go(&mut self, now: Duration) {
+    pub(super) fn release(&mut self, now: Duration) {
         self.outdate_calls();
         if self.is_holding() {
             self.role = if self.leads_here { Role::Idle } else { Role::Watching };

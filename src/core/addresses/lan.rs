@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use overlay_api::model::NodeId;
 
-use super::circle::{Circle, Fellow};
 use super::fitness::TestResult;
-use crate::cluster::facts::{Card, Obstacle, SelfTest};
+use super::peers::{ElectionPeer, ElectionPeers};
+use crate::cluster::facts::{Card, Ineligibility, SelfTest};
 
 /// How many other candidates a node asks at most.
 const MAX_ASKED: usize = 8;
@@ -34,7 +34,7 @@ pub struct LanInput<'a> {
     /// This node.
     pub me: NodeId,
     /// The nodes that take part.
-    pub circle: &'a Circle<'a>,
+    pub peers: &'a ElectionPeers<'a>,
     /// The node that has the address.
     pub holder: Option<NodeId>,
     /// This node's card in the address's subnet.
@@ -48,7 +48,7 @@ pub struct LanInput<'a> {
 /// One node's test for one address.
 #[derive(Debug, Clone, Default)]
 pub struct LanTest {
-    place: Place,
+    place: LanMembership,
     neighbours: Vec<Neighbour>,
     unheard_holder: Option<NodeId>,
     /// Until when it waits for nodes that have not said anything yet.
@@ -56,7 +56,7 @@ pub struct LanTest {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Place {
+enum LanMembership {
     #[default]
     Untested,
     /// Nothing speaks against its LAN, but it hears nobody there, or could not ask all.
@@ -71,7 +71,7 @@ enum Place {
 
 /// Another candidate.
 struct Reference<'a> {
-    fellow: &'a Fellow<'a>,
+    peer: &'a ElectionPeer<'a>,
     /// Whether its address in the cluster is in the subnet. The cluster reaches only one LAN with that subnet.
     is_anchor: bool,
     /// The result of probing the candidate, or `None` while it is awaited.
@@ -80,11 +80,11 @@ struct Reference<'a> {
 
 impl LanTest {
     /// Why this node should not take the address.
-    pub const fn obstacle(&self) -> Option<Obstacle> {
+    pub const fn ineligibility(&self) -> Option<Ineligibility> {
         match self.place {
-            Place::Untested => Some(Obstacle::NotReady),
-            Place::ApartFrom(_) => Some(Obstacle::OtherLan),
-            Place::Unopposed | Place::Inside | Place::Sure => None,
+            LanMembership::Untested => Some(Ineligibility::NotReady),
+            LanMembership::ApartFrom(_) => Some(Ineligibility::OtherLan),
+            LanMembership::Unopposed | LanMembership::Inside | LanMembership::Sure => None,
         }
     }
 
@@ -92,8 +92,8 @@ impl LanTest {
     pub fn report(&self, card: Option<Card>, test: &mut SelfTest) {
         test.card = card;
         test.unheard_holder = self.unheard_holder;
-        test.is_sure_of_lan = self.place == Place::Sure;
-        test.guesses_lan = self.place == Place::Unopposed;
+        test.is_sure_of_lan = self.place == LanMembership::Sure;
+        test.guesses_lan = self.place == LanMembership::Unopposed;
     }
 
     /// The cards that this node should keep asking.
@@ -103,47 +103,49 @@ impl LanTest {
 
     /// When a step is due although nothing has changed.
     pub fn next_step(&self, now: Duration) -> Option<Duration> {
-        self.waits_until.filter(|end| self.place == Place::Untested && now < *end)
+        self.waits_until.filter(|end| self.place == LanMembership::Untested && now < *end)
     }
 
     /// Updates the result, and the neighbours to probe.
     pub fn step(&mut self, input: &LanInput<'_>) {
         self.neighbours.clear();
         self.unheard_holder = None;
-        let Some(me) = input.circle.get(input.me).filter(|me| me.is_candidate) else { return };
+        let Some(me) = input.peers.get(input.me).filter(|me| me.is_candidate) else { return };
         if input.card.net.contains(&me.node.addr) {
-            self.place = Place::Sure;
+            self.place = LanMembership::Sure;
             return;
         }
-        let is_anchor = |it: &Fellow<'_>| input.card.net.contains(&it.node.addr);
-        let may_be_there = |it: &&Fellow<'_>| it.is_candidate && it.fitness.obstacle != Some(Obstacle::NoLan);
-        let mut others = Vec::from_iter(input.circle.without(input.me).filter(may_be_there));
+        let is_anchor = |it: &ElectionPeer<'_>| input.card.net.contains(&it.node.addr);
+        let may_be_there = |it: &&ElectionPeer<'_>| {
+            it.is_candidate && it.fitness.ineligibility != Some(Ineligibility::NoLan)
+        };
+        let mut others = Vec::from_iter(input.peers.without(input.me).filter(may_be_there));
         others.sort_by_key(|it| {
             (!is_anchor(it), Some(it.node.id) != input.holder, !it.node.manager, it.is_dead)
         });
-        let reference = |fellow| {
-            let is_anchor = is_anchor(fellow);
-            Reference { fellow, is_anchor, answer: self.ask(fellow, is_anchor, input) }
+        let reference = |peer| {
+            let is_anchor = is_anchor(peer);
+            Reference { peer, is_anchor, answer: self.ask(peer, is_anchor, input) }
         };
         let references = Vec::from_iter(others.into_iter().take(MAX_ASKED).map(reference));
         self.place = self.proven(me, &references).unwrap_or_else(|| self.presumed(&references, input));
         let is_silent =
-            |node| references.iter().any(|it| it.fellow.node.id == node && it.answer == Some(TestResult::No));
+            |node| references.iter().any(|it| it.peer.node.id == node && it.answer == Some(TestResult::No));
         self.unheard_holder = input.holder.filter(|holder| self.is_inside() && is_silent(*holder));
     }
 
-    fn ask(&mut self, fellow: &Fellow<'_>, is_anchor: bool, input: &LanInput<'_>) -> Option<TestResult> {
+    fn ask(&mut self, peer: &ElectionPeer<'_>, is_anchor: bool, input: &LanInput<'_>) -> Option<TestResult> {
         let waits = input.now < *self.waits_until.get_or_insert(input.now + FIRST_WAIT);
-        if fellow.answers != Some(true) || fellow.last.is_none() {
+        if peer.answers != Some(true) || peer.last.is_none() {
             return (!waits).then_some(TestResult::Unknown);
         }
-        let neighbour = match fellow.self_test().and_then(|test| test.card) {
+        let neighbour = match peer.self_test().and_then(|test| test.card) {
             // Some switches keep hosts from hearing each other.
             Some(card) if card.router.is_some() && card.router == input.card.router => {
                 return Some(TestResult::Yes);
             }
             Some(card) => Neighbour { ip: card.net.addr(), mac: Some(card.mac) },
-            None if is_anchor && fellow.is_older() => Neighbour { ip: fellow.node.addr, mac: None },
+            None if is_anchor && peer.is_older() => Neighbour { ip: peer.node.addr, mac: None },
             None => return Some(TestResult::Unknown),
         };
         self.neighbours.push(neighbour);
@@ -151,64 +153,64 @@ impl LanTest {
     }
 
     const fn is_inside(&self) -> bool {
-        matches!(self.place, Place::Inside | Place::Sure)
+        matches!(self.place, LanMembership::Inside | LanMembership::Sure)
     }
 
     /// The result that an anchor or a majority gives.
-    fn proven(&self, me: &Fellow<'_>, references: &[Reference<'_>]) -> Option<Place> {
+    fn proven(&self, me: &ElectionPeer<'_>, references: &[Reference<'_>]) -> Option<LanMembership> {
         let with = |answer| references.iter().filter(move |it| it.answer == Some(answer));
         if with(TestResult::Yes).any(|it| it.is_anchor) {
-            return Some(Place::Sure);
+            return Some(LanMembership::Sure);
         }
         if references.iter().any(|it| it.is_anchor && it.answer.is_none()) {
             return None;
         }
         if let Some(anchor) = with(TestResult::No).find(|it| it.is_anchor) {
-            return Some(Place::ApartFrom(anchor.fellow.node.id));
+            return Some(LanMembership::ApartFrom(anchor.peer.node.id));
         }
         let is_most = |count: usize| 2 * count > references.len() + 1;
         // Workers that join at another site do not outvote the managers' LAN.
         let may_outvote = self.is_inside()
             || me.node.manager
-            || with(TestResult::Yes).any(|it| it.fellow.node.manager)
-            || !references.iter().any(|it| it.fellow.node.manager);
+            || with(TestResult::Yes).any(|it| it.peer.node.manager)
+            || !references.iter().any(|it| it.peer.node.manager);
         if may_outvote && !references.is_empty() && is_most(with(TestResult::Yes).count() + 1) {
-            return Some(Place::Sure);
+            return Some(LanMembership::Sure);
         }
         let sure =
             with(TestResult::No).find(|it| it.is_sure()).filter(|_| is_most(with(TestResult::No).count()))?;
-        Some(Place::ApartFrom(sure.fellow.node.id))
+        Some(LanMembership::ApartFrom(sure.peer.node.id))
     }
 
     /// Returns the presumed result when neither an anchor nor a majority gives one.
-    fn presumed(&self, references: &[Reference<'_>], input: &LanInput<'_>) -> Place {
+    fn presumed(&self, references: &[Reference<'_>], input: &LanInput<'_>) -> LanMembership {
         let with = |answer| references.iter().filter(move |it| it.answer == Some(answer));
         let is_holder = |node| Some(node) == input.holder;
         if self.is_inside() || with(TestResult::Yes).any(Reference::is_sure) {
-            return Place::Inside;
+            return LanMembership::Inside;
         }
         let is_awaited = with(TestResult::Unknown)
-            .any(|it| self.place == Place::ApartFrom(it.fellow.node.id))
-            && !with(TestResult::Yes).any(|it| is_holder(it.fellow.node.id));
+            .any(|it| self.place == LanMembership::ApartFrom(it.peer.node.id))
+            && !with(TestResult::Yes).any(|it| is_holder(it.peer.node.id));
         if is_awaited || references.iter().any(|it| it.answer.is_none()) {
             return self.place;
         }
-        let has = |answer, node| with(answer).any(|it| it.fellow.node.id == node);
-        let known = input.circle.fellows.iter().map(|it| it.node);
+        let has = |answer, node| with(answer).any(|it| it.peer.node.id == node);
+        let known = input.peers.nodes.iter().map(|it| it.node);
         let known =
             known.filter(|it| it.id == input.me || has(TestResult::Yes, it.id) || has(TestResult::No, it.id));
         match known.min_by_key(|it| (!it.manager, !is_holder(it.id))) {
-            Some(leader) if has(TestResult::No, leader.id) => Place::ApartFrom(leader.id),
+            Some(leader) if has(TestResult::No, leader.id) => LanMembership::ApartFrom(leader.id),
             _ if with(TestResult::Yes).count() == 0 || with(TestResult::Unknown).count() > 0 => {
-                Place::Unopposed
+                LanMembership::Unopposed
             }
-            _ => Place::Inside,
+            _ => LanMembership::Inside,
         }
     }
 }
 
 impl Reference<'_> {
     fn is_sure(&self) -> bool {
-        self.fellow.self_test().is_some_and(|test| test.is_sure_of_lan)
+        self.peer.self_test().is_some_and(|test| test.is_sure_of_lan)
     }
 }

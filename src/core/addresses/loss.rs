@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use overlay_api::model::NodeId;
 
-use super::Circle;
+use super::ElectionPeers;
 use crate::cluster::facts::View;
 
 /// The time after a move from a lossy node in which new loss is blamed on the address's own traffic.
@@ -24,7 +24,7 @@ impl LossTest {
     pub fn fails(
         &mut self,
         me: NodeId,
-        circle: &Circle<'_>,
+        peers: &ElectionPeers<'_>,
         view: &View,
         holder: Option<NodeId>,
         now: Duration,
@@ -37,8 +37,8 @@ impl LossTest {
         if !view.is_self_lossy || self.has_followed {
             return false;
         }
-        let own = circle.get(me).map(|own| &own.fitness.abilities);
-        let (lossy, sound): (Vec<_>, Vec<_>) = circle
+        let own = peers.get(me).map(|own| &own.fitness.abilities);
+        let (lossy, sound): (Vec<_>, Vec<_>) = peers
             .without(me)
             .filter(|it| it.is_candidate && it.is_present())
             .partition(|it| view.is_lossy(it.node.id));

@@ -4,7 +4,7 @@
 //! | module | does |
 //! |---|---|
 //! | `fitness` | says which of two nodes is fitter to have an address |
-//! | `circle` | says which nodes take part for an address, and what this node knows of them |
+//! | `peers` | says which nodes take part for an address, and what this node knows of them |
 //! | `hook` | decides when the user's hook runs, and what its answers mean |
 //! | `lan` | tells the address's LAN from another one with the same subnet |
 //! | `loss` | decides whether a node that loses packets leaves it to others |
@@ -13,7 +13,6 @@
 //! | `overview` | tells where it is, what is wrong, and whether a user can move it |
 //! | `egress` | tells users which address containers leave from |
 
-mod circle;
 mod egress;
 mod egress_ip;
 mod election;
@@ -22,6 +21,7 @@ mod hook;
 mod lan;
 mod loss;
 mod overview;
+mod peers;
 #[cfg(test)]
 mod simulation;
 
@@ -29,15 +29,15 @@ use std::net::IpAddr;
 
 use overlay_api::model::FloatingAddress;
 
-pub use self::circle::{Circle, is_candidate};
 pub use self::egress::{describe_egress, egress_of_service};
 pub use self::egress_ip::{EgressIpId, announced_egress_ip, wanted_egress_ip};
-pub use self::election::{Election, Situation};
+pub use self::election::{Election, ElectionContext};
 pub use self::fitness::{NodeFitness, TestResult};
 pub use self::hook::{HOOK_TIMEOUT, HookVerb, check_interval};
 pub use self::lan::{LanInput, LanTest, Neighbour};
 pub use self::loss::LossTest;
 pub use self::overview::{AddressFault, AddressFaultKind, Overview, overview, unmet_constraints};
+pub use self::peers::{ElectionPeers, is_candidate};
 
 /// Returns the IP address under which nodes advertise a floating address.
 pub fn key(address: &FloatingAddress) -> IpAddr {

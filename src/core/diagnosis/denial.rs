@@ -10,7 +10,7 @@ use overlay_api::{EndVerdict, Event, EventKind, PolicyCheck, Verdict};
 use super::roster::Roster;
 use crate::cluster::intent::Intent;
 use crate::containers::attach::ResolvedEndpoint;
-use crate::datapath::attempts::{Attempt, Fate, Spot, Way};
+use crate::datapath::attempts::{Attempt, AttemptLocation, AttemptOutcome, Way};
 use crate::policies::{ConnectionRecord, Identity, Judgement, OtherEnd, Selection, exact_name};
 
 /// The name of the drop reason.
@@ -116,12 +116,12 @@ impl<'a> Roster<'a> {
 
     /// Whether a policy is why an attempt has got no answer. That is no harm.
     pub fn is_denied(&self, attempt: &Attempt) -> bool {
-        let (client, network) = match attempt.spot {
-            _ if attempt.fate != Fate::Unanswered || attempt.way.is_served() => return false,
-            Spot::Endpoint(vni, mac) => {
+        let (client, network) = match attempt.location {
+            _ if attempt.outcome != AttemptOutcome::Unanswered || attempt.way.is_served() => return false,
+            AttemptLocation::Endpoint(vni, mac) => {
                 (self.endpoint_with(Some(vni), mac).map(Party::Endpoint), self.network(Some(vni)))
             }
-            Spot::Port(_) => (Some(Party::Outside(Some(attempt.client), None)), None),
+            AttemptLocation::Port(_) => (Some(Party::Outside(Some(attempt.client), None)), None),
         };
         let mut pairs =
             client.map(|client| self.pairs(client, network, attempt.server, Ports::TCP)).unwrap_or_default();
@@ -158,8 +158,8 @@ impl<'a> Roster<'a> {
         };
         identity = self.identity(own);
         let judgement = Selection::of(&identity, self.intent).judge(direction, other, pair.service);
-        let cure = Rule::new(other.as_peer(), Some([Ports::one(pair.service.0, pair.service.1)].into()));
-        Some(explain(&identity, direction, &judgement, cure))
+        let fix = Rule::new(other.as_peer(), Some([Ports::one(pair.service.0, pair.service.1)].into()));
+        Some(explain(&identity, direction, &judgement, fix))
     }
 }
 
@@ -176,12 +176,12 @@ fn address(endpoint: &Endpoint, is_ipv6: bool) -> Option<IpAddr> {
     endpoint.addresses().min_by_key(|address| address.is_ipv6() != is_ipv6)
 }
 
-/// Puts what a container's policies say into words. `cure` is the rule that would allow the connection.
+/// Puts what a container's policies say into words. `fix` is the rule that would allow the connection.
 pub fn explain(
     container: &Identity,
     direction: Direction,
     judgement: &Judgement<'_>,
-    cure: Rule,
+    fix: Rule,
 ) -> EndVerdict {
     let mut end = EndVerdict::default();
     end.direction = direction;
@@ -198,13 +198,13 @@ pub fn explain(
         (None, [first, rest @ ..]) => {
             let (subject, verb) = if rest.is_empty() { ("policy", "does") } else { ("policies", "do") };
             let verb = if judgement.verdict == Verdict::Audited { "would" } else { verb };
-            let line = cure.in_manifest(direction);
+            let line = fix.in_manifest(direction);
             format!(
                 "the {subject} {names} {verb} not let it {way} {who}; to allow it, add {line} to `{direction}` of {first}"
             )
         }
     };
-    end.rule = judgement.rule.cloned().or((judgement.verdict != Verdict::Allowed).then_some(cure));
+    end.rule = judgement.rule.cloned().or((judgement.verdict != Verdict::Allowed).then_some(fix));
     end
 }
 
@@ -218,9 +218,9 @@ pub fn of_lookup(
 ) -> Option<EndVerdict> {
     let judgement = Selection::of(container, intent).judge_lookup(name);
     // A rule without a list of ports would open all.
-    let cure = Rule::new(Peer::Dns(exact_name(name)?), Some(ports.into_iter().collect()));
+    let fix = Rule::new(Peer::Dns(exact_name(name)?), Some(ports.into_iter().collect()));
     (judgement.verdict == Verdict::Denied && name.contains('.'))
-        .then(|| explain(container, Direction::Out, &judgement, cure))
+        .then(|| explain(container, Direction::Out, &judgement, fix))
 }
 
 /// The event of connections that pass only because their policies audit.
@@ -254,7 +254,7 @@ pub fn audit_event(
 }
 
 /// The command that adds the rule which an end lacks.
-pub fn cure(end: &EndVerdict) -> Option<String> {
+pub fn fix_command(end: &EndVerdict) -> Option<String> {
     let policy = end.policies.first()?;
     let rule = end.rule.as_ref().filter(|_| end.verdict != Verdict::Allowed)?;
     Some(format!("overlayctl policy update {policy} --{}-add '{rule}'", end.direction))

@@ -10,7 +10,7 @@ use overlay_api::model::{FloatingAddress, Labels, Name, Node, NodeId};
 
 use super::absence::Absences;
 use super::ephemeral::ephemeral_timeout;
-use crate::addresses::{Circle, is_candidate};
+use crate::addresses::{ElectionPeers, is_candidate};
 use crate::cluster::facts::View;
 use crate::cluster::intent::{Command, Intent, NodeChange};
 use crate::cluster::witnesses::{MAX_WITNESSES, WITNESSES_LABEL, Witnesses, is_supported_by};
@@ -78,13 +78,13 @@ impl WitnessChoice {
         intent: &Intent,
         view: &View,
     ) -> Witnesses {
-        let circle = Circle::from_view(address, intent, view, None);
-        let listed = &circle.listed;
+        let peers = ElectionPeers::from_view(address, intent, view, None);
+        let listed = &peers.listed;
         let choose = |incumbents| self.choose(intent, incumbents, |node| is_candidate(address, node));
         if !self.known.contains(&address.name) {
             return successor(listed, choose(of_cluster), BTreeSet::new(), intent);
         }
-        if !listed.next.is_empty() && circle.is_list_confirmed() {
+        if !listed.next.is_empty() && peers.is_list_confirmed() {
             return successor(listed, listed.next.clone(), BTreeSet::new(), intent);
         }
         let mut joint = Witnesses { next: choose(listed), ..listed.clone() };

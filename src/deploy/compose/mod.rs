@@ -74,25 +74,25 @@ pub use self::outdated::{
 pub use self::outline::Outline;
 pub use self::places::{HostRecord, RecordState, with_volumes};
 pub use self::plan::{
-    Change, ClusterSurvey, Copied, DataFolder, FileSums, FolderEdit, Front, Holder, HostPlan, ImageSource,
-    PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions, VolumeDriver, path_in,
-    plan,
+    Change, ClusterService, ClusterSurvey, Copied, DataFolder, FileSums, FolderEdit, Holder, HostPlan,
+    ImageSource, PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions,
+    VolumeDriver, path_in, plan,
 };
 pub use self::project::{
     ComposeService, Condition, Dependencies, HOOK_LABEL, Hook, PreStart, Project, Store, is_classified,
 };
-pub use self::render::{Placing, render, with_image};
+pub use self::render::{RenderInput, render, with_image};
 pub use self::rollout::{
-    Aftermath, Answer, ClusterAction, ContainerAction, Creation, Event, HostAction, Operation, Rollout,
+    Answer, ClusterAction, ContainerAction, Creation, Event, FailureState, HostAction, Operation, Rollout,
     ServiceAction,
 };
-pub use self::serving::{Observation, Patience, Progress, retry_time};
+pub use self::serving::{Observation, Progress, ReadinessCriteria, retry_time};
 pub use self::spare::{Failover, InjectedFile, RequiredServices, as_spare, spare_name, without_failover};
 pub use self::survey::{
     Access, ComposeContainer, Engine, FOLDER_LABEL, HostSurvey, SurveyedHost, node_of, record_of,
 };
-pub use self::switch::{Located, Switch, SwitchPlan, Turn, Verb};
-pub use self::teardown::{Fate, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};
+pub use self::switch::{Located, ServiceSwitch, Switch, SwitchPlan, Verb};
+pub use self::teardown::{Disposition, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};
 
 /// The labels by which Compose knows its containers, networks and volumes.
 pub const PROJECT_LABEL: &str = overlay_core::projects::PROJECT_LABEL;

@@ -16,7 +16,7 @@ use super::{
 
 /// The host-specific inputs for rendering a service's file.
 #[derive(Debug, Clone, Copy)]
-pub struct Placing<'a> {
+pub struct RenderInput<'a> {
     /// The host's folder for the project's files.
     pub folder: &'a Path,
     /// The fingerprint of the image there.
@@ -29,7 +29,7 @@ pub struct Placing<'a> {
     pub held_on: Option<&'a HostSurvey>,
 }
 
-impl Placing<'_> {
+impl RenderInput<'_> {
     /// The folder with a host's copies. Each has its fingerprint as its name, and so never changes under a container.
     pub const COPIES: &'static str = "files";
 
@@ -42,11 +42,11 @@ impl Placing<'_> {
 }
 
 /// Renders the Compose file for one service on one host.
-pub fn render(project: &Project, plan: &ServicePlan<'_>, placing: &Placing<'_>) -> String {
-    let mut document = document(project, plan.service, &plan.local_networks, placing);
+pub fn render(project: &Project, plan: &ServicePlan<'_>, render_input: &RenderInput<'_>) -> String {
+    let mut document = document(project, plan.service, &plan.local_networks, render_input);
     let settings = section(section(&mut document, "services"), &plan.service.name);
-    plan.service.adorn(settings);
-    if let Some(survey) = placing.held_on.filter(|survey| survey.engine.has_start_interval()) {
+    plan.service.add_unrevisioned_settings(settings);
+    if let Some(survey) = render_input.held_on.filter(|survey| survey.engine.has_start_interval()) {
         let of_image = survey.images.get(&plan.service.image).map_or(&Value::Null, Image::health_check);
         check_early(settings, of_image);
     }
@@ -55,9 +55,9 @@ pub fn render(project: &Project, plan: &ServicePlan<'_>, placing: &Placing<'_>) 
         labels.entry(key).or_insert(value.into());
     };
     label(REVISION_LABEL, &plan.revision);
-    label(IMAGE_LABEL, placing.image);
-    if let Some(front) = &plan.front {
-        label("overlay.service", front.name.as_str());
+    label(IMAGE_LABEL, render_input.image);
+    if let Some(cluster_service) = &plan.cluster_service {
+        label("overlay.service", cluster_service.name.as_str());
         // The nodes must not reset connections while the program may still end them.
         if let Some(grace) = parse_duration(text(plan.service.setting("stop_grace_period"))) {
             label("overlay.stop-grace-period", &(DRAIN_TIME + grace.max(DRAIN_TIME)).as_secs().to_string());
@@ -88,16 +88,19 @@ pub(super) fn revision(
     local_networks: &[String],
     copies: &BTreeMap<PathBuf, String>,
 ) -> String {
-    let placing =
-        Placing { folder: Path::new("/"), image: "", copies, joined: &BTreeMap::new(), held_on: None };
-    Fingerprint::of(json!([document(project, service, local_networks, &placing), service.deploy.is_dnsrr]))
+    let render_input =
+        RenderInput { folder: Path::new("/"), image: "", copies, joined: &BTreeMap::new(), held_on: None };
+    Fingerprint::of(json!([
+        document(project, service, local_networks, &render_input),
+        service.deploy.is_dnsrr
+    ]))
 }
 
 fn document(
     project: &Project,
     service: &ComposeService,
     local_networks: &[String],
-    placing: &Placing<'_>,
+    render_input: &RenderInput<'_>,
 ) -> Map<String, Value> {
     let mut document = Map::new();
     let mut settings = service.settings.clone();
@@ -116,8 +119,8 @@ fn document(
     }
     for mount in settings.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten() {
         let path = match service.binds.get(text(&mount["target"])) {
-            Some(Source::Copy(path)) => placing.copy(path),
-            Some(Source::Data(path)) => data_path(placing.folder, &project.folder, path),
+            Some(Source::Copy(path)) => render_input.copy(path),
+            Some(Source::Data(path)) => data_path(render_input.folder, &project.folder, path),
             Some(Source::Host(_)) => continue,
             None => {
                 let definition = project.document["volumes"]
@@ -137,16 +140,16 @@ fn document(
             let mut definition = project.document[kind][key].clone();
             if let Some(file) = definition.get_mut("file") {
                 let path = match service.shared_files.get(Path::new(text(file))) {
-                    Some(Source::Data(path)) => data_path(placing.folder, &project.folder, path),
+                    Some(Source::Data(path)) => data_path(render_input.folder, &project.folder, path),
                     Some(Source::Host(path)) => path.clone(),
-                    Some(Source::Copy(_)) | None => placing.copy(Path::new(text(file))),
+                    Some(Source::Copy(_)) | None => render_input.copy(Path::new(text(file))),
                 };
                 *file = path.to_string_lossy().into();
             }
             section(&mut document, kind).insert(key.to_owned(), definition);
         }
     }
-    join(&mut settings, placing.joined);
+    join(&mut settings, render_input.joined);
     document.insert("services".to_owned(), json!({&service.name: settings}));
     document
 }

@@ -32,7 +32,7 @@ pub struct Observation<'a> {
 /// The criteria that a starting container must meet, and its time limit.
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "each holds or not, whatever the others say")]
-pub struct Patience {
+pub struct ReadinessCriteria {
     /// What it must listen on, unless it has a health check.
     pub awaited: Awaited,
     /// The UDP ports of which it must also open one, if there are any.
@@ -64,7 +64,7 @@ pub enum Progress {
     TimedOut(String),
 }
 
-impl Patience {
+impl ReadinessCriteria {
     /// The limit for containers that have no health check.
     pub const TIMEOUT: Duration = Duration::from_secs(60);
 

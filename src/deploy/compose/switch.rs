@@ -44,7 +44,7 @@ pub type Located<'a> = (usize, &'a ComposeContainer);
 #[derive(Debug, Default)]
 pub struct SwitchPlan<'a> {
     /// The services in groups, one after the other. Those of a group do not need each other.
-    pub levels: Vec<Vec<Turn<'a>>>,
+    pub levels: Vec<Vec<ServiceSwitch<'a>>>,
     /// What the user should know.
     pub warnings: Vec<String>,
     /// What cannot be done. The command fails with these after it has done the rest.
@@ -53,7 +53,7 @@ pub struct SwitchPlan<'a> {
 
 /// One service's part of a [`SwitchPlan`].
 #[derive(Debug)]
-pub struct Turn<'a> {
+pub struct ServiceSwitch<'a> {
     /// Its name.
     pub service: String,
     /// Its containers that are concerned, the stopped ones first. For a start, that includes those that run already.
@@ -166,30 +166,30 @@ impl<'a> Switch<'a> {
         selected: &BTreeSet<&str>,
         dependencies: &Dependencies,
         plan: &mut SwitchPlan<'a>,
-    ) -> Turn<'a> {
+    ) -> ServiceSwitch<'a> {
         let is_job = self.hosts.iter().any(|host| host.footprint.completed.contains(&service))
             || dependencies.edges().any(|(_, other, need)| other == service && need.condition.is_completed);
         // A restart reaches a job that was not named only because its `depends_on` asks for that.
         let is_wanted = self.names.contains(&service) || self.verb == Verb::Restart && !self.names.is_empty();
         let mut containers = Vec::new();
-        let mut obstacles = Vec::new();
+        let mut blockers = Vec::new();
         for (host, container) in self.containers().filter(|(_, it)| it.service() == service) {
             let is_finished = is_job && container.status() == "exited" && container.exit_code() == 0;
             match self.verb {
                 Verb::Stop => containers.extend(container.is_up().then_some((host, container))),
                 _ if is_finished && !is_wanted => {}
-                _ => match self.obstacle(host, container) {
-                    Some(obstacle) => obstacles.push(obstacle),
+                _ => match self.blocker(host, container) {
+                    Some(blocker) => blockers.push(blocker),
                     None => containers.push((host, container)),
                 },
             }
         }
         containers.sort_by_key(|(_, container)| container.runs());
-        let is_refused = containers.is_empty() && !obstacles.is_empty();
+        let is_refused = containers.is_empty() && !blockers.is_empty();
         if is_refused {
-            plan.failures.append(&mut obstacles);
+            plan.failures.append(&mut blockers);
         }
-        plan.warnings.extend(obstacles.into_iter().map(|obstacle| obstacle.cause));
+        plan.warnings.extend(blockers.into_iter().map(|blocker| blocker.cause));
 
         let backend_of = |container: &'a ComposeContainer| container.label("overlay.service");
         let stands_in = |other: &'a ComposeContainer| {
@@ -208,11 +208,11 @@ impl<'a> Switch<'a> {
             self.containers().any(|(_, other)| stands_in(other)) || self.hosts.iter().any(serves_unseen);
         let needs = dependencies.edges().filter(|(it, ..)| *it == service);
         let needs = needs.map(|(_, other, need)| (other.to_owned(), need.condition)).collect();
-        Turn { service, containers, needs, is_job, is_refused, has_substitute }
+        ServiceSwitch { service, containers, needs, is_job, is_refused, has_substitute }
     }
 
     /// Why a container must not start.
-    fn obstacle(&self, index: usize, container: &ComposeContainer) -> Option<Hinted> {
+    fn blocker(&self, index: usize, container: &ComposeContainer) -> Option<Hinted> {
         const UP: &str = "`overlayctl compose up` brings the service up to date";
         let host = &self.hosts[index];
         let service = container.service();

@@ -59,7 +59,7 @@ pub struct VolumeUser {
 
 /// What becomes of a container, a volume or a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fate {
+pub enum Disposition {
     /// It goes.
     Goes,
     /// It stays, because it may be another application's.
@@ -86,11 +86,11 @@ pub struct HostTeardown<'a> {
     /// The containers that stay, although they have the project's label.
     pub foreign: Vec<&'a ComposeContainer>,
     /// The volumes with a name that may be the project's.
-    pub volumes: BTreeMap<&'a str, Fate>,
+    pub volumes: BTreeMap<&'a str, Disposition>,
     /// The anonymous volumes of the containers that go, and of earlier ones.
-    pub anonymous_volumes: BTreeMap<&'a str, Fate>,
+    pub anonymous_volumes: BTreeMap<&'a str, Disposition>,
     /// The networks of this host alone.
-    pub networks: BTreeMap<&'a str, Fate>,
+    pub networks: BTreeMap<&'a str, Disposition>,
 }
 
 impl KnownFile {
@@ -129,7 +129,7 @@ impl Teardown<'_> {
     }
 
     /// Decides about a network of the cluster that the project [owns](Self::owns).
-    pub fn of_network(&self, network: &Network) -> Fate {
+    pub fn of_network(&self, network: &Network) -> Disposition {
         self.of_declared_network(network.name.as_str())
     }
 
@@ -152,8 +152,10 @@ impl Teardown<'_> {
         // Docker also removes a network that a stopped container needs.
         let is_alone = survey.foreign.is_empty() && !(footprint.is_empty() && survey.containers.is_empty());
         for name in &inventory.networks {
-            plan.networks
-                .insert(name, if is_alone { self.of_declared_network(name) } else { Fate::NotDeployed });
+            plan.networks.insert(
+                name,
+                if is_alone { self.of_declared_network(name) } else { Disposition::NotDeployed },
+            );
         }
         if !self.volumes {
             return plan;
@@ -164,7 +166,7 @@ impl Teardown<'_> {
             let recorded =
                 footprint.anonymous.iter().filter(|it| it.name == *name).map(|it| it.service.as_str());
             let services = Vec::from_iter(users.iter().map(|it| it.service()).chain(recorded));
-            let (fates, fate) = if !services.is_empty() && is_anonymous(name) {
+            let (dispositions, disposition) = if !services.is_empty() && is_anonymous(name) {
                 (&mut plan.anonymous_volumes, self.of_anonymous_volume(name, &services, &users))
             } else if is_used || project == self.project {
                 (&mut plan.volumes, self.of_volume(name, project, is_used, footprint))
@@ -172,25 +174,29 @@ impl Teardown<'_> {
                 continue;
             };
             let others = inventory.other_users(name, &survey.containers);
-            fates.insert(
+            dispositions.insert(
                 name,
-                if fate == Fate::Goes && !others.is_empty() { Fate::InUse(others) } else { fate },
+                if disposition == Disposition::Goes && !others.is_empty() {
+                    Disposition::InUse(others)
+                } else {
+                    disposition
+                },
             );
         }
         plan
     }
 
     /// Decides whether a volume goes. `project` is from its label. `is_used` says that the project has had it on this host.
-    fn of_volume(&self, name: &str, project: &str, is_used: bool, footprint: &Footprint) -> Fate {
+    fn of_volume(&self, name: &str, project: &str, is_used: bool, footprint: &Footprint) -> Disposition {
         let by_file = match self.file {
             KnownFile::Read(outline) => of_declared(&outline.volumes, name),
-            KnownFile::Missing if footprint.volumes.contains(name) => Fate::Goes,
-            KnownFile::Missing | KnownFile::Unreadable => Fate::NeedsFile,
+            KnownFile::Missing if footprint.volumes.contains(name) => Disposition::Goes,
+            KnownFile::Missing | KnownFile::Unreadable => Disposition::NeedsFile,
         };
         match by_file {
-            Fate::External | Fate::NotInFile => by_file,
-            _ if project != self.project => Fate::NotCreated,
-            _ if !is_used || self.is_of_other_services(name, footprint) => Fate::NotDeployed,
+            Disposition::External | Disposition::NotInFile => by_file,
+            _ if project != self.project => Disposition::NotCreated,
+            _ if !is_used || self.is_of_other_services(name, footprint) => Disposition::NotDeployed,
             _ => by_file,
         }
     }
@@ -202,23 +208,25 @@ impl Teardown<'_> {
         owners.peek().is_some() && owners.all(|(service, _)| !outline.services.contains(service))
     }
 
-    fn of_anonymous_volume(&self, name: &str, services: &[&str], users: &[&ComposeContainer]) -> Fate {
+    fn of_anonymous_volume(&self, name: &str, services: &[&str], users: &[&ComposeContainer]) -> Disposition {
         match self.file {
-            KnownFile::Unreadable => Fate::NeedsFile,
-            KnownFile::Read(outline) if outline.volumes.is_external(name) => Fate::External,
+            KnownFile::Unreadable => Disposition::NeedsFile,
+            KnownFile::Read(outline) if outline.volumes.is_external(name) => Disposition::External,
             KnownFile::Read(outline) if services.iter().any(|it| !outline.services.contains(*it)) => {
-                Fate::NotInFile
+                Disposition::NotInFile
             }
-            _ if users.is_empty() || users.iter().any(|it| it.asks_for_volume(name)) => Fate::Inherited,
-            _ => Fate::Goes,
+            _ if users.is_empty() || users.iter().any(|it| it.asks_for_volume(name)) => {
+                Disposition::Inherited
+            }
+            _ => Disposition::Goes,
         }
     }
 
     /// Decides whether a network goes. It has no data, so without the file its label is enough.
-    fn of_declared_network(&self, name: &str) -> Fate {
+    fn of_declared_network(&self, name: &str) -> Disposition {
         match self.file {
             KnownFile::Read(outline) => of_declared(&outline.networks, name),
-            KnownFile::Missing | KnownFile::Unreadable => Fate::Goes,
+            KnownFile::Missing | KnownFile::Unreadable => Disposition::Goes,
         }
     }
 
@@ -247,7 +255,10 @@ impl Teardown<'_> {
         if self.volumes {
             // The user asks for a fresh start, also where Compose would not delete the volume.
             let is_spared = |name: &str| {
-                matches!(plan.anonymous_volumes.get(name), Some(Fate::NeedsFile | Fate::NotInFile))
+                matches!(
+                    plan.anonymous_volumes.get(name),
+                    Some(Disposition::NeedsFile | Disposition::NotInFile)
+                )
             };
             let is_in_file =
                 |service: &str| matches!(self.file, KnownFile::Read(it) if it.services.contains(service));
@@ -296,16 +307,16 @@ impl Inventory {
     }
 }
 
-fn of_declared(declarations: &Declarations, name: &str) -> Fate {
+fn of_declared(declarations: &Declarations, name: &str) -> Disposition {
     if declarations.owns(name) {
-        Fate::Goes
+        Disposition::Goes
     } else if declarations.is_external(name) {
-        Fate::External
+        Disposition::External
     } else {
-        Fate::NotInFile
+        Disposition::NotInFile
     }
 }
 
-fn going<'a>(fates: &BTreeMap<&'a str, Fate>) -> impl Iterator<Item = &'a str> {
-    fates.iter().filter(|(_, fate)| **fate == Fate::Goes).map(|(name, _)| *name)
+fn going<'a>(dispositions: &BTreeMap<&'a str, Disposition>) -> impl Iterator<Item = &'a str> {
+    dispositions.iter().filter(|(_, disposition)| **disposition == Disposition::Goes).map(|(name, _)| *name)
 }

@@ -11,7 +11,7 @@ use overlay_abi::attempts::{self as abi, Account, EndpointDropKey, mark, state};
 use overlay_abi::services::Backend;
 use overlay_abi::{Address, DropReason, LocalEndpoint};
 use overlay_api::model::EndpointId;
-use overlay_core::datapath::attempts::{Answers, Attempt, Fate, Reading, Spot, Way};
+use overlay_core::datapath::attempts::{Answers, Attempt, AttemptLocation, AttemptOutcome, Reading, Way};
 use overlay_core::services::lb::BackendSlot;
 
 use super::Observer;
@@ -36,11 +36,11 @@ impl Observer {
 
         let mut endpoints = BTreeMap::new();
         batch::for_each_entry(&maps.endpoints, |ifindex: &u32, endpoint: &LocalEndpoint| {
-            endpoints.insert(*ifindex, Spot::Endpoint(endpoint.vni, endpoint.mac));
+            endpoints.insert(*ifindex, AttemptLocation::Endpoint(endpoint.vni, endpoint.mac));
             Ok(())
         })?;
         let place = |way: u32, at: u32| match decode_way(way)? {
-            Way::Ingress => Some((Spot::Port(at.try_into().ok()?), Way::Ingress)),
+            Way::Ingress => Some((AttemptLocation::Port(at.try_into().ok()?), Way::Ingress)),
             way => Some((*endpoints.get(&at)?, way)),
         };
         let slots = Array::<_, Backend>::try_from(&maps.backends)?;
@@ -52,10 +52,10 @@ impl Observer {
         let attempt =
             |raw: &abi::Attempt| Some(decode(raw, place(raw.way.into(), raw.ends.at)?, backend(raw.backend)));
         let answers = answers.iter().filter_map(|(account, cpus)| {
-            let (spot, way) = place(account.way, account.at)?;
+            let (location, way) = place(account.way, account.at)?;
             let sum = |field: fn(&abi::Answers) -> u64| cpus.iter().map(field).sum();
             Some((
-                spot,
+                location,
                 way,
                 Answers {
                     answered: sum(|it| it.answered),
@@ -102,21 +102,25 @@ fn decode_way(number: u32) -> Option<Way> {
     })
 }
 
-fn decode(raw: &abi::Attempt, (spot, way): (Spot, Way), backend: Option<EndpointId>) -> Attempt {
+fn decode(
+    raw: &abi::Attempt,
+    (location, way): (AttemptLocation, Way),
+    backend: Option<EndpointId>,
+) -> Attempt {
     let ip = |address: Address| IpAddr::from(Ipv6Addr::from(address.0)).to_canonical();
-    let fate = match raw.state {
-        state::ANSWERED => Fate::Answered,
-        state::REFUSED => Fate::Refused,
-        state::IGNORED => Fate::Ignored,
-        _ => Fate::Unanswered,
+    let outcome = match raw.state {
+        state::ANSWERED => AttemptOutcome::Answered,
+        state::REFUSED => AttemptOutcome::Refused,
+        state::IGNORED => AttemptOutcome::Ignored,
+        _ => AttemptOutcome::Unanswered,
     };
     Attempt {
-        spot,
+        location,
         way,
         client: ip(raw.ends.client),
         server: SocketAddr::new(ip(raw.ends.server), raw.ends.server_port),
         backend,
-        fate,
+        outcome,
         is_repeated: raw.marks & mark::REPEATED != 0,
         is_crafted: raw.marks & mark::CRAFTED != 0,
         at: end_of(raw),

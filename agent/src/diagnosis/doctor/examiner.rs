@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::host::Host;
 use super::stalls::{Watches, scene};
-use super::surroundings::Lookout;
+use super::surroundings::SurroundingsObserver;
 use super::{agent, endpoints, harm, paths, unsent, vrrp};
 use crate::datapath::connections::Connections;
 use crate::datapath::events::Events;
@@ -33,7 +33,7 @@ use crate::node::state::{AgentState, Examinations};
 /// The time between two routine examinations.
 const INTERVAL: Duration = Duration::from_secs(15);
 /// The time between two examinations while something is wrong or suspect.
-const UNEASY_INTERVAL: Duration = Duration::from_secs(4);
+const SUSPECT_INTERVAL: Duration = Duration::from_secs(4);
 /// The shortest time between two routine examinations.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The time without an answer after which the event loop counts as hung.
@@ -72,7 +72,7 @@ pub struct Examiner {
     connections: Arc<Connections>,
     events: Arc<Events>,
     host: Host,
-    lookout: Lookout,
+    surroundings_observer: SurroundingsObserver,
     watches: Watches,
     paths: paths::Prober,
     flaps: Arc<Mutex<Flaps>>,
@@ -103,7 +103,7 @@ impl Examiner {
             connections,
             events,
             host,
-            lookout: Lookout::default(),
+            surroundings_observer: SurroundingsObserver::default(),
             watches: Watches::default(),
             paths,
             flaps: Arc::default(),
@@ -138,8 +138,8 @@ impl Examiner {
     async fn routine(&mut self) {
         let has_repaired = !repairs::since(clock::since_boot().saturating_sub(INTERVAL)).is_empty();
         let is_uneasy = self.history.is_uneasy() || self.paths.has_suspects() || has_repaired;
-        let mut harm = self.connections.watch_harm();
-        let due = Instant::now() + if is_uneasy { UNEASY_INTERVAL } else { INTERVAL };
+        let mut harm = self.connections.watch_failing_targets();
+        let due = Instant::now() + if is_uneasy { SUSPECT_INTERVAL } else { INTERVAL };
         sleep(MIN_INTERVAL).await;
         tokio::select! {
             () = sleep_until(due) => {}
@@ -161,13 +161,19 @@ impl Examiner {
         };
         // With a reading at each end, one examination can show that the host keeps stalling.
         self.host.count();
-        let sufferings = self.connections.sufferings();
+        let failing_targets = self.connections.failing_targets();
         let (audited, harm, unsent, stalls, surroundings, mut host, endpoints, mut paths) = tokio::join!(
             audit,
             harm::observe(&self.connections, &self.events, &state, depth),
             unsent::observe(&self.events, &state, before, depth),
             self.watches.observe(&state, before, depth),
-            self.lookout.observe(&state, before, &sufferings, self.connections.outsiders(), depth),
+            self.surroundings_observer.observe(
+                &state,
+                before,
+                &failing_targets,
+                self.connections.outsiders(),
+                depth
+            ),
             self.host.observe(&state, before, depth),
             endpoints::observe(&self.config, &state, before, depth),
             self.paths.probe(&self.state, before, depth),

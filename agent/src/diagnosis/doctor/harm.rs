@@ -36,19 +36,21 @@ pub(super) async fn observe(
         attachments: &state.attachments,
         boot,
     };
-    let sufferings = connections.sufferings();
+    let failing_targets = connections.failing_targets();
     let steering = &Mutex::new(());
-    let complaints = sufferings.iter().filter_map(|suffering| Some((suffering, scene.complaint(suffering)?)));
+    let complaints = failing_targets
+        .iter()
+        .filter_map(|failing_target| Some((failing_target, scene.complaint(failing_target)?)));
     let mut symptoms = Vec::new();
-    for (number, (suffering, mut complaint)) in complaints.enumerate() {
+    for (number, (failing_target, mut complaint)) in complaints.enumerate() {
         symptoms.push(async move {
             if depth == Depth::Thorough
                 && number < MAX_TRACES
                 && let Ok(Some(trace)) =
                     timeout(TRACE_TIMEOUT, trace(connections, events, state, &complaint, steering)).await
             {
-                if is_cured(suffering, &trace) {
-                    connections.forget(suffering);
+                if is_cured(failing_target, &trace) {
+                    connections.forget(failing_target);
                     return None;
                 }
                 complaint.add_trace(&trace);

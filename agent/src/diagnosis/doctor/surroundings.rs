@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use overlay_api::model::{MacAddr, NetworkId, NodeId};
 use overlay_core::cluster::facts::{Path, Report};
 use overlay_core::cluster::reachability::Liveness;
-use overlay_core::datapath::attempts::{Suffering, Way};
+use overlay_core::datapath::attempts::{FailingTarget, Way};
 use overlay_core::diagnosis::doctor::{DeadEnd, Depth, FindingKind, SubnetUse, Surroundings};
 use overlayd_kernel::netlink::{Netlink, OUTSIDE};
 use overlayd_kernel::{bpf, repairs};
@@ -20,19 +20,19 @@ const MAX_PEERS: usize = 4;
 
 /// Observes the host's surroundings.
 #[derive(Default)]
-pub(super) struct Lookout {
+pub(super) struct SurroundingsObserver {
     /// Whether the host has had a default route, for IPv4 and for IPv6. One that never had any may be meant to have none.
     had_route: [bool; 2],
     neighbours: Neighbours,
     routes: Routes,
 }
 
-impl Lookout {
+impl SurroundingsObserver {
     pub(super) async fn observe(
         &mut self,
         state: &AgentState,
         before: &Report,
-        harm: &[Suffering],
+        failures: &[FailingTarget],
         outsiders: Vec<(NetworkId, IpAddr)>,
         depth: Depth,
     ) -> Surroundings {
@@ -54,8 +54,9 @@ impl Lookout {
             Vec::from_iter(silent.iter().copied().chain(faulty.map(|path| path.to)).take(MAX_PEERS));
 
         let fails_outside = OUTSIDE.map(|family| {
-            let is_of_family = |it: &Suffering| it.harm.latest.client.is_ipv4() == family.is_ipv4();
-            harm.iter()
+            let is_of_family = |it: &FailingTarget| it.failures.latest.client.is_ipv4() == family.is_ipv4();
+            failures
+                .iter()
                 .any(|it| it.target.way != Way::Served && it.target.way != Way::Inside && is_of_family(it))
         });
         let dead_ends = join_all(OUTSIDE.into_iter().zip(fails_outside).map(|(target, fails)| {
@@ -68,14 +69,14 @@ impl Lookout {
             (depth == Depth::Thorough || !suspects.is_empty() || had(FindingKind::AddressConflict))
                 .then_some(())?;
             let address = member.address.borrow().addresses.listen;
-            let rivals = Netlink::rivals_for_own(address, underlay.ifindex).await?;
-            Some(conflict(member.node, address, rivals, Some("the node itself")))
+            let conflicting_macs = Netlink::conflicts_for_own(address, underlay.ifindex).await?;
+            Some(conflict(member.node, address, conflicting_macs, Some("the node itself")))
         };
         let peers =
             join_all(suspects.iter().filter_map(|node| intent.nodes.get(node)).map(|node| async move {
-                Some(conflict(node.id, node.addr, netlink.rivals_for_neighbour(node.addr).await?, None))
+                Some(conflict(node.id, node.addr, netlink.conflicts_for_neighbour(node.addr).await?, None))
             }));
-        let failing = Vec::from_iter(harm.iter().filter_map(other_machine));
+        let failing = Vec::from_iter(failures.iter().filter_map(other_machine));
         let neighbours = self.neighbours.observe(netlink, &intent, &suspects, &failing, depth);
         let subnets =
             SubnetUse::all(member.node, &intent, &member.snapshot().view, &state.attachments, &outsiders);
@@ -102,10 +103,10 @@ impl Lookout {
 }
 
 /// The machine outside the cluster with which connections fail.
-fn other_machine(Suffering { target, harm, .. }: &Suffering) -> Option<IpAddr> {
+fn other_machine(FailingTarget { target, failures, .. }: &FailingTarget) -> Option<IpAddr> {
     match target.way {
-        Way::Outside => Some(harm.latest.server.ip()),
-        Way::Ingress | Way::Published => Some(harm.latest.client),
+        Way::Outside => Some(failures.latest.server.ip()),
+        Way::Ingress | Way::Published => Some(failures.latest.client),
         Way::Served | Way::Inside => None,
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use overlay_api::model::{Announcement, MoveReason, NodeId};
 
-use super::{Election, GRACE, Situation};
-use crate::cluster::facts::{Claim, Obstacle};
+use super::{Election, ElectionContext, GRACE};
+use crate::cluster::facts::{Claim, Ineligibility};
 
 /// How long a holder that was silenced by another announcement waits for the claim behind it.
 const SILENCE: Duration = Duration::from_secs(3);
@@ -14,27 +14,27 @@ const SILENCE: Duration = Duration::from_secs(3);
 const INTERRUPTION: Duration = Duration::from_millis(200);
 
 impl Election {
-    pub(super) fn hold(&mut self, situation: &Situation<'_>) {
-        self.announces = self.goes_on(situation);
+    pub(super) fn hold(&mut self, context: &ElectionContext<'_>) {
+        self.announces = self.keeps_announcing(context);
         // Fitter nodes that can take the address themselves come first.
-        let heir = self.older_heir(situation);
-        if self.is_uneven_for(2 * GRACE, heir.is_some(), situation.now)
-            && let Some(heir) = heir
+        let successor = self.older_successor(context);
+        if self.is_uneven_for(2 * GRACE, successor.is_some(), context.now)
+            && let Some(successor) = successor
         {
-            self.claim_for(heir, MoveReason::HandedOver, situation);
+            self.claim_for(successor, MoveReason::HandedOver, context);
         }
     }
 
     /// Whether the holder announces. It goes on until another node has claimed, so a handover leaves no gap.
-    fn goes_on(&mut self, situation: &Situation<'_>) -> bool {
-        let Situation { fitness, announce, now, .. } = *situation;
+    fn keeps_announcing(&mut self, context: &ElectionContext<'_>) -> bool {
+        let ElectionContext { fitness, announce, now, .. } = *context;
         if announce != Announcement::Arp {
             // Without half of the witnesses, another node may have claimed, and the two would undo each other's work.
-            let is_backed = situation.blocks_other_quorums();
-            return fitness.obstacle != Some(Obstacle::NoHook)
-                && if situation.is_settled { is_backed } else { self.announces };
+            let is_backed = context.blocks_other_quorums();
+            return fitness.ineligibility != Some(Ineligibility::NoHook)
+                && if context.is_settled { is_backed } else { self.announces };
         }
-        if self.announces && !situation.is_silenced {
+        if self.announces && !context.is_silenced {
             return true;
         }
         if self.announces {
@@ -43,10 +43,11 @@ impl Election {
         if self.seen.silenced_at.is_some_and(|at| !self.has_come(at + self.silence_from(at), now)) {
             return false;
         }
-        let is_last_resort = || situation.able_others().next().is_none();
-        let may = situation.is_settled && fitness.obstacle.is_none_or(|it| it.is_mild() && is_last_resort());
-        self.needs_probe = may && !situation.has_quorum();
-        may && (!self.needs_probe || situation.is_free_on_lan)
+        let is_last_resort = || context.able_others().next().is_none();
+        let may =
+            context.is_settled && fitness.ineligibility.is_none_or(|it| it.is_mild() && is_last_resort());
+        self.needs_probe = may && !context.has_quorum();
+        may && (!self.needs_probe || context.is_free_on_lan)
     }
 
     fn silence_from(&self, start: Duration) -> Duration {
@@ -61,25 +62,25 @@ impl Election {
     }
 
     /// Whether this holder keeps the address from a less fit node that has claimed it, as one may that was cut off.
-    pub(super) fn outbids(&self, claim: Claim, situation: &Situation<'_>) -> bool {
-        let Situation { me, circle, fitness, announce, is_settled, .. } = *situation;
+    pub(super) fn outbids(&self, claim: Claim, context: &ElectionContext<'_>) -> bool {
+        let ElectionContext { me, peers, fitness, announce, is_settled, .. } = *context;
         let serves = self.is_holder(me) && (self.announces || self.seen.silenced_at.is_some());
-        let is_backed = circle.half(|witness| situation.is_backed_by(witness));
-        let Some(rival) = circle.without(me).find(|it| it.node.id == claim.holder) else { return false };
+        let is_backed = peers.half(|witness| context.is_backed_by(witness));
+        let Some(claimant) = peers.without(me).find(|it| it.node.id == claim.holder) else { return false };
         // A node that has started while it was cut off may be on another LAN.
         let may_be_astray =
-            claim.reason != MoveReason::HandedOver && rival.self_test().is_some_and(|it| it.guesses_lan);
-        let is_fitter = fitness.exceeds(&rival.fitness) || may_be_astray && fitness.is_fit();
+            claim.reason != MoveReason::HandedOver && claimant.self_test().is_some_and(|it| it.guesses_lan);
+        let is_fitter = fitness.exceeds(&claimant.fitness) || may_be_astray && fitness.is_fit();
         announce == Announcement::Arp && is_settled && serves && is_backed && is_fitter
     }
 
     /// A node of 0.2.0 to which the address should move. Such a node takes it by itself only from a holder with an obstacle.
-    fn older_heir(&self, situation: &Situation<'_>) -> Option<NodeId> {
-        if !situation.is_settled || !situation.fitness.is_fit() {
+    fn older_successor(&self, context: &ElectionContext<'_>) -> Option<NodeId> {
+        if !context.is_settled || !context.fitness.is_fit() {
             return None;
         }
         let is_unrouted = self.hook.report().needs_help && !self.hook.leads_here();
-        let mut older = situation.able_others().filter(|it| it.is_older() && it.hook().failures == 0);
-        older.find(|it| is_unrouted || it.fitness.exceeds(situation.fitness)).map(|it| it.node.id)
+        let mut older = context.able_others().filter(|it| it.is_older() && it.hook().failures == 0);
+        older.find(|it| is_unrouted || it.fitness.exceeds(context.fitness)).map(|it| it.node.id)
     }
 }

@@ -9,19 +9,19 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `situation` | what a node knows |
+//! | `context` | what a node knows |
 //! | `holder` | the decisions of the node that has the address |
 //! | `standby` | those of the others |
 
+mod context;
 mod holder;
-mod situation;
 mod standby;
 
 use std::time::Duration;
 
 use overlay_api::model::{Announcement, MoveReason, NodeId};
 
-pub use self::situation::Situation;
+pub use self::context::ElectionContext;
 use super::fitness::TestResult;
 use super::hook::{Hook, HookVerb};
 use crate::cluster::facts::{Advertisement, Claim, SelfTest};
@@ -91,7 +91,7 @@ impl Election {
         self.announces
     }
 
-    /// Whether the next step could use [`Situation::is_free_on_lan`].
+    /// Whether the next step could use [`ElectionContext::is_free_on_lan`].
     pub const fn needs_probe(&self) -> bool {
         self.needs_probe
     }
@@ -122,19 +122,19 @@ impl Election {
     }
 
     /// Returns the election's part of this node's advertisement.
-    pub fn advertisement(&self, situation: &Situation<'_>) -> Advertisement {
-        let Situation { me, circle, fitness, announce, .. } = *situation;
+    pub fn advertisement(&self, context: &ElectionContext<'_>) -> Advertisement {
+        let ElectionContext { me, peers, fitness, announce, .. } = *context;
         let abilities = fitness.abilities.clone();
-        let is_witness = circle.is_witness(me);
-        let holder = self.claim.and_then(|claim| circle.get(claim.holder));
-        let witnesses = is_witness.then(|| circle.listed.clone());
+        let is_witness = peers.is_witness(me);
+        let holder = self.claim.and_then(|claim| peers.get(claim.holder));
+        let witnesses = is_witness.then(|| peers.listed.clone());
         let tells_claim = is_witness || self.is_holder(me) || self.seen.claimed_at.is_some();
         let is_routed = announce != Announcement::Hook || self.hook.leads_here();
         Advertisement {
-            obstacle: fitness.obstacle,
+            obstacle: fitness.ineligibility,
             claim: self.claim.filter(|_| tells_claim),
             misses_holder: is_witness && holder.is_some_and(|it| it.is_silent && it.answers == Some(false)),
-            announces: self.announces && is_routed || self.is_interrupted(situation.now),
+            announces: self.announces && is_routed || self.is_interrupted(context.now),
             self_test: Some(SelfTest {
                 abilities,
                 hook: self.hook.report(),
@@ -146,100 +146,100 @@ impl Election {
     }
 
     /// Advances the election by one step.
-    pub fn step(&mut self, situation: &Situation<'_>) {
+    pub fn step(&mut self, context: &ElectionContext<'_>) {
         self.needs_probe = false;
         self.next_step = None;
-        let is_bgp = situation.announce == Announcement::Bgp;
-        if is_bgp && !situation.is_egress_ip {
-            if situation.is_settled && self.claim.is_some() {
+        let is_bgp = context.announce == Announcement::Bgp;
+        if is_bgp && !context.is_egress_ip {
+            if context.is_settled && self.claim.is_some() {
                 *self = Self::resume(None, self.announces);
             }
-            self.announces = self.is_one_of_all(situation);
+            self.announces = self.is_bgp_announcer(context);
             return;
         }
-        if let Some(heard) = situation.circle.highest_claim().filter(|heard| Some(*heard) > self.claim) {
-            let stays = self.outbids(heard, situation);
-            self.adopt(heard, situation);
+        if let Some(heard) = context.peers.highest_claim().filter(|heard| Some(*heard) > self.claim) {
+            let stays = self.outbids(heard, context);
+            self.adopt(heard, context);
             if stays {
-                self.claim_for(situation.me, MoveReason::HandedOver, situation);
+                self.claim_for(context.me, MoveReason::HandedOver, context);
             }
         }
-        if let Some(node) = situation.moved_to.filter(|node| !self.is_holder(*node)) {
-            self.obey(node, situation);
+        if let Some(node) = context.moved_to.filter(|node| !self.is_holder(*node)) {
+            self.move_on_request(node, context);
         }
-        if self.is_holder(situation.me) {
-            self.hold(situation);
+        if self.is_holder(context.me) {
+            self.hold(context);
         } else {
             // The routers keep their ways until the first node has claimed.
-            self.announces = is_bgp && self.claim.is_none() && self.is_one_of_all(situation);
-            self.stand_by(situation);
+            self.announces = is_bgp && self.claim.is_none() && self.is_bgp_announcer(context);
+            self.stand_by(context);
         }
-        if situation.announce == Announcement::Hook {
-            self.run_hook(situation);
+        if context.announce == Announcement::Hook {
+            self.run_hook(context);
         }
     }
 
     /// Whether this node is among those that announce an address by BGP: the fit ones, unless a fitter one does.
-    fn is_one_of_all(&mut self, situation: &Situation<'_>) -> bool {
-        if !situation.is_settled {
+    fn is_bgp_announcer(&mut self, context: &ElectionContext<'_>) -> bool {
+        if !context.is_settled {
             return self.announces;
         }
         let is_outdone =
-            situation.able_others().any(|it| it.announces() && it.fitness.exceeds(situation.fitness));
-        let is_outdone_for_long = self.is_uneven_for(GRACE, is_outdone && self.announces, situation.now);
-        situation.fitness.is_fit() && (!is_outdone || self.announces && !is_outdone_for_long)
+            context.able_others().any(|it| it.announces() && it.fitness.exceeds(context.fitness));
+        let is_outdone_for_long = self.is_uneven_for(GRACE, is_outdone && self.announces, context.now);
+        context.fitness.is_fit() && (!is_outdone || self.announces && !is_outdone_for_long)
     }
 
     /// Moves the address for a user. A node of 0.2.0 cannot be asked to claim, but accepts a claim that another node has made for it.
-    fn obey(&mut self, node: NodeId, situation: &Situation<'_>) {
-        if node != situation.me {
-            self.claim_for(node, MoveReason::HandedOver, situation);
-        } else if situation.fitness.is_fit() && situation.is_settled {
-            self.take(MoveReason::HandedOver, situation);
+    fn move_on_request(&mut self, node: NodeId, context: &ElectionContext<'_>) {
+        if node != context.me {
+            self.claim_for(node, MoveReason::HandedOver, context);
+        } else if context.fitness.is_fit() && context.is_settled {
+            self.take(MoveReason::HandedOver, context);
         }
     }
 
     /// Takes the address from a holder that may still serve it.
-    fn take(&mut self, reason: MoveReason, situation: &Situation<'_>) {
-        if situation.announce == Announcement::Hook {
+    fn take(&mut self, reason: MoveReason, context: &ElectionContext<'_>) {
+        if context.announce == Announcement::Hook {
             self.seen.tried_for = Some(reason);
-            self.hook.try_claim(situation.now);
+            self.hook.try_claim(context.now);
         } else {
-            self.claim_for(situation.me, reason, situation);
+            self.claim_for(context.me, reason, context);
         }
     }
 
-    fn claim_for(&mut self, holder: NodeId, reason: MoveReason, situation: &Situation<'_>) {
+    fn claim_for(&mut self, holder: NodeId, reason: MoveReason, context: &ElectionContext<'_>) {
         let term = self.claim.map_or(1, |claim| claim.term.saturating_add(1));
-        self.adopt(Claim { term, holder, reason, since: situation.unix_time }, situation);
-        self.seen.claimed_at = Some(situation.now);
-        self.announces = holder == situation.me;
+        self.adopt(Claim { term, holder, reason, since: context.unix_time }, context);
+        self.seen.claimed_at = Some(context.now);
+        self.announces = holder == context.me;
         self.needs_probe = false;
     }
 
-    fn adopt(&mut self, claim: Claim, Situation { me, now, .. }: &Situation<'_>) {
+    fn adopt(&mut self, claim: Claim, ElectionContext { me, now, .. }: &ElectionContext<'_>) {
         if self.is_holder(*me) {
             self.was_last_routed = self.hook.leads_here();
         }
         self.claim = Some(claim);
         self.seen = Observations::default();
-        if claim.holder == *me { self.hook.hold(*now) } else { self.hook.let_go(*now) }
+        if claim.holder == *me { self.hook.hold(*now) } else { self.hook.release(*now) }
     }
 
-    fn run_hook(&mut self, situation: &Situation<'_>) {
-        let Situation { me, circle, now, .. } = *situation;
+    fn run_hook(&mut self, context: &ElectionContext<'_>) {
+        let ElectionContext { me, peers, now, .. } = *context;
         let is_holder = self.is_holder(me);
         if is_holder && !self.hook.is_holding() {
             self.hook.hold(now);
         }
         if self.announces || !is_holder {
-            self.calls.extend(self.hook.start_calls(situation.is_contested(), now));
+            self.calls.extend(self.hook.start_calls(context.is_contested(), now));
             self.next_step = self.next_step.into_iter().chain(self.hook.next_step()).min();
         }
-        let holder = self.claim.and_then(|claim| circle.get(claim.holder));
+        let holder = self.claim.and_then(|claim| peers.get(claim.holder));
         let is_unconfirmed =
             holder.is_some_and(|it| it.is_present() && (!it.announces() || it.hook().failures > 0));
-        self.is_in_doubt = is_unconfirmed || self.hook.report().is_claiming || situation.is_contested();
+        self.is_in_doubt = is_unconfirmed || self.hook.report().is_claiming || context.is_contested();
     }
 
     /// Whether a difference in fitness, which `exists` now, has lasted for `span`.

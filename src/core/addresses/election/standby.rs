@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use overlay_api::model::{Announcement, MoveReason};
 
-use super::{Election, GRACE, Situation, track};
-use crate::addresses::circle::Fellow;
+use super::{Election, ElectionContext, GRACE, track};
+use crate::addresses::peers::ElectionPeer;
 
 /// How long a candidate waits for each better one. Those after the last rank wait as long as that.
 const STAGGER: Duration = Duration::from_millis(400);
@@ -16,123 +16,132 @@ const SAME_FAULT: Duration = Duration::from_secs(10);
 const MAX_FAILED_HOOKS: usize = 5;
 
 impl Election {
-    pub(super) fn stand_by(&mut self, situation: &Situation<'_>) {
-        let Situation { me, circle, fitness, announce, now, .. } = *situation;
-        let holder = self.claim.and_then(|claim| circle.get(claim.holder));
-        if announce == Announcement::Hook && self.is_routed_here(holder, situation) {
+    pub(super) fn stand_by(&mut self, context: &ElectionContext<'_>) {
+        let ElectionContext { me, peers, fitness, announce, now, .. } = *context;
+        let holder = self.claim.and_then(|claim| peers.get(claim.holder));
+        if announce == Announcement::Hook && self.is_routed_here(holder, context) {
             self.hook.presume_here();
-            return self.claim_for(me, self.seen.tried_for.unwrap_or(MoveReason::HandedOver), situation);
+            return self.claim_for(me, self.seen.tried_for.unwrap_or(MoveReason::HandedOver), context);
         }
         let vacancy = match holder {
-            Some(holder) => self.reason_to_replace(holder, situation),
-            None => self.reason_to_begin(situation),
+            Some(holder) => self.reason_to_replace(holder, context),
+            None => self.reason_to_begin(context),
         };
         self.needs_probe &= fitness.is_fit() && announce == Announcement::Arp;
         let holder_serves = holder.is_some() && vacancy != Some(MoveReason::NodeFailed);
         let is_vacant = vacancy.is_some()
             && fitness.is_fit()
-            && situation.is_settled
-            && (announce != Announcement::Hook || !holder_serves || self.may_try_hook(situation));
+            && context.is_settled
+            && (announce != Announcement::Hook || !holder_serves || self.may_try_hook(context));
         let Some((since, reason)) = track(&mut self.seen.vacant_since, is_vacant, now).zip(vacancy) else {
             return;
         };
         // The others may not have said yet whether they can have a new address.
-        let rank = self.rank(situation) + usize::from(reason == MoveReason::New);
+        let rank = self.rank(context) + usize::from(reason == MoveReason::New);
         if !self.has_come(since + STAGGER * rank as u32, now) {
             return;
         }
-        if holder_serves { self.take(reason, situation) } else { self.claim_for(me, reason, situation) }
+        if holder_serves { self.take(reason, context) } else { self.claim_for(me, reason, context) }
     }
 
     /// How many candidates come before this one: those whose hooks have not failed, then those with more abilities.
-    fn rank(&self, situation: &Situation<'_>) -> usize {
-        let own = (self.hook.report().failures == 0, situation.fitness.abilities.len());
+    fn rank(&self, context: &ElectionContext<'_>) -> usize {
+        let own = (self.hook.report().failures == 0, context.fitness.abilities.len());
         let mut is_earlier = true;
-        let is_before = |fellow: &&Fellow<'_>| {
-            is_earlier &= fellow.node.id != situation.me;
-            let theirs = (fellow.hook().failures == 0, fellow.fitness.abilities.len());
-            let competes =
-                fellow.node.id != situation.me && !self.is_holder(fellow.node.id) && fellow.is_able();
+        let is_before = |peer: &&ElectionPeer<'_>| {
+            is_earlier &= peer.node.id != context.me;
+            let theirs = (peer.hook().failures == 0, peer.fitness.abilities.len());
+            let competes = peer.node.id != context.me && !self.is_holder(peer.node.id) && peer.is_able();
             competes && (theirs > own || theirs == own && is_earlier)
         };
-        situation.circle.fellows.iter().filter(is_before).take(LAST_RANK).count()
+        context.peers.nodes.iter().filter(is_before).take(LAST_RANK).count()
     }
 
     /// Why a node should take an address that no member has, if one should.
-    fn reason_to_begin(&mut self, situation: &Situation<'_>) -> Option<MoveReason> {
-        let has_quorum = situation.has_quorum();
+    fn reason_to_begin(&mut self, context: &ElectionContext<'_>) -> Option<MoveReason> {
+        let has_quorum = context.has_quorum();
         self.needs_probe = !has_quorum;
         let reason = if self.claim.is_some() { MoveReason::HandedOver } else { MoveReason::New };
-        (has_quorum || situation.is_free_on_lan).then_some(reason)
+        (has_quorum || context.is_free_on_lan).then_some(reason)
     }
 
     /// Why this node should replace the holder, if it should.
-    fn reason_to_replace(&mut self, holder: &Fellow<'_>, situation: &Situation<'_>) -> Option<MoveReason> {
-        let Situation { circle, fitness, now, .. } = *situation;
-        let could_confirm =
-            circle.most(|witness| witness.node.id != holder.node.id && situation.hears(witness));
+    fn reason_to_replace(
+        &mut self,
+        holder: &ElectionPeer<'_>,
+        context: &ElectionContext<'_>,
+    ) -> Option<MoveReason> {
+        let ElectionContext { peers, fitness, now, .. } = *context;
+        let could_confirm = peers.most(|witness| witness.node.id != holder.node.id && context.hears(witness));
         if could_confirm {
             self.seen.last_majority = Some(now);
         }
         // What it has said before its claim does not count.
         let is_heard = holder.advertisement().is_some_and(|it| it.claim == self.claim);
-        let may_improve = is_heard && holder.is_present() && situation.is_reached();
+        let may_improve = is_heard && holder.is_present() && context.is_reached();
         let is_fitter = self.is_uneven_for(GRACE, may_improve && fitness.exceeds(&holder.fitness), now);
         let away_since = track(&mut self.seen.away_since, holder.advertisement().is_none(), now);
         if let Some(since) = track(&mut self.seen.silent_since, holder.answers == Some(false), now) {
-            return self.has_failed(holder, since, situation).then_some(MoveReason::NodeFailed);
+            return self.has_failed(holder, since, context).then_some(MoveReason::NodeFailed);
         }
-        let is_unfit = is_heard && !holder.fitness.is_fit() || !holder.is_candidate && situation.has_quorum();
-        if is_unfit || is_fitter || may_improve && self.may_help(holder, situation) {
+        let is_unfit = is_heard && !holder.fitness.is_fit() || !holder.is_candidate && context.has_quorum();
+        if is_unfit || is_fitter || may_improve && self.may_help(holder, context) {
             return Some(MoveReason::HandedOver);
         }
         // Its data path still does all that it did.
-        let is_away = self.has_come(away_since? + situation.patience, now);
+        let is_away = self.has_come(away_since? + context.agent_timeout, now);
         (is_away && could_confirm && fitness.covers(&holder.fitness)).then_some(MoveReason::AgentAway)
     }
 
     /// Whether most witnesses, or else the LAN, confirm the failure of a holder that has been silent `since`.
-    fn has_failed(&mut self, holder: &Fellow<'_>, since: Duration, situation: &Situation<'_>) -> bool {
-        let Situation { me, circle, reaches_most, is_free_on_lan, .. } = *situation;
-        let is_heard = |witness: &Fellow<'_>| witness.node.id != holder.node.id && situation.hears(witness);
-        let confirms = |witness: &Fellow<'_>| witness.node.id == me || witness.confirms_failure_of(holder);
+    fn has_failed(
+        &mut self,
+        holder: &ElectionPeer<'_>,
+        since: Duration,
+        context: &ElectionContext<'_>,
+    ) -> bool {
+        let ElectionContext { me, peers, reaches_most, is_free_on_lan, .. } = *context;
+        let is_heard =
+            |witness: &ElectionPeer<'_>| witness.node.id != holder.node.id && context.hears(witness);
+        let confirms =
+            |witness: &ElectionPeer<'_>| witness.node.id == me || witness.confirms_failure_of(holder);
         let is_alone_for_long = self.seen.last_majority.is_none_or(|last| last + SAME_FAULT < since);
         let has_lost_witnesses = is_alone_for_long || reaches_most && holder.is_dead;
-        self.needs_probe = has_lost_witnesses && circle.witnesses().filter(|it| is_heard(it)).all(confirms);
-        circle.most(|witness| is_heard(witness) && confirms(witness)) || self.needs_probe && is_free_on_lan
+        self.needs_probe = has_lost_witnesses && peers.witnesses().filter(|it| is_heard(it)).all(confirms);
+        peers.most(|witness| is_heard(witness) && confirms(witness)) || self.needs_probe && is_free_on_lan
     }
 
     /// Whether this node should try its hook, because the holder's fails. If the address still leads to the holder, the cloud's API
     /// may well fail for all nodes. Then a second try would only move the address when the API is back.
-    fn may_help(&mut self, holder: &Fellow<'_>, situation: &Situation<'_>) -> bool {
+    fn may_help(&mut self, holder: &ElectionPeer<'_>, context: &ElectionContext<'_>) -> bool {
         let is_unrouted = !holder.announces() && !holder.is_older();
         holder.hook().needs_help
-            && (is_unrouted || situation.fitness.covers(&holder.fitness))
-            && (!holder.announces() || self.has_come(self.hook.next_help(), situation.now))
+            && (is_unrouted || context.fitness.covers(&holder.fitness))
+            && (!holder.announces() || self.has_come(self.hook.next_help(), context.now))
     }
 
     /// Whether this node may run its hook now. Nodes try one after the other, and ever more rarely.
-    fn may_try_hook(&mut self, situation: &Situation<'_>) -> bool {
+    fn may_try_hook(&mut self, context: &ElectionContext<'_>) -> bool {
         let own = self.hook.report();
-        let failed = situation.able_others().filter(|it| it.hook().failures > 0).count();
+        let failed = context.able_others().filter(|it| it.hook().failures > 0).count();
         !own.is_claiming
-            && !situation.is_contested()
+            && !context.is_contested()
             && (own.failures > 0 || failed < MAX_FAILED_HOOKS)
-            && self.has_come(self.hook.next_try(), situation.now)
+            && self.has_come(self.hook.next_try(), context.now)
     }
 
     /// Whether the address leads here: this node's hook says so, or it did before, and the new holder's hook has failed to move it.
-    fn is_routed_here(&mut self, holder: Option<&Fellow<'_>>, situation: &Situation<'_>) -> bool {
+    fn is_routed_here(&mut self, holder: Option<&ElectionPeer<'_>>, context: &ElectionContext<'_>) -> bool {
         let holder = holder.filter(|it| it.is_present() && it.last.is_some_and(|it| it.claim == self.claim));
         let fails = holder.is_some_and(|it| it.hook().failures > 0);
         if holder.is_some_and(|it| it.announces()) {
             self.was_last_routed = false;
             if self.seen.holders_hook_fails && !fails {
-                self.hook.forgive();
+                self.hook.reset_failures();
             }
         }
         self.seen.holders_hook_fails = fails;
-        let could_hold = situation.is_settled && situation.fitness.obstacle.is_none_or(|it| it.is_mild());
-        could_hold && (self.hook.has_arrived() || self.was_last_routed && fails && situation.is_reached())
+        let could_hold = context.is_settled && context.fitness.ineligibility.is_none_or(|it| it.is_mild());
+        could_hold && (self.hook.has_arrived() || self.was_last_routed && fails && context.is_reached())
     }
 }

@@ -6,9 +6,9 @@ use overlay_api::model::{Announcement, Availability, Endpoint, FloatingAddress};
 use overlay_api::text::list;
 
 use super::{MAX_CAUSES, NOTABLE_FAILURES, Overview};
-use crate::addresses::circle::{Fellow, is_candidate};
 use crate::addresses::egress_ip::announced_egress_ip;
-use crate::cluster::facts::{Ability, Obstacle, SelfTest};
+use crate::addresses::peers::{ElectionPeer, is_candidate};
+use crate::cluster::facts::{Ability, Ineligibility, SelfTest};
 use crate::cluster::intent::Intent;
 use crate::cluster::witnesses::MAX_WITNESSES;
 use crate::services::host_ports::HostPorts;
@@ -63,12 +63,12 @@ impl<'a> Overview<'a> {
     pub fn faults(&self) -> Vec<AddressFault> {
         if self.announcers().next().is_none() {
             // A rival silences the holder for seconds at a time, and is a fault of its own.
-            if self.rival().is_some() {
+            if self.conflicting_mac().is_some() {
                 return Vec::new();
             }
-            let mut causes = self.handicaps(self.candidates());
+            let mut causes = self.limitations(self.candidates());
             let is_elected = self.address.announce != Announcement::Bgp || self.claim.is_some();
-            if is_elected && !self.circle.most(|witness| self.is_available(witness)) {
+            if is_elected && !self.peers.most(|witness| self.is_available(witness)) {
                 causes.insert(0, self.lack_of_witnesses());
             }
             causes.extend(unmet_constraints(self.address, self.intent));
@@ -77,8 +77,8 @@ impl<'a> Overview<'a> {
         self.impairment().into_iter().chain(self.lack_of_standby()).collect()
     }
 
-    fn handicaps<'f>(&'f self, nodes: impl Iterator<Item = &'f Fellow<'a>>) -> Vec<String> {
-        let lines = nodes.filter_map(|it| Some(format!("{} {}", it.node.hostname, self.handicap(it)?)));
+    fn limitations<'f>(&'f self, nodes: impl Iterator<Item = &'f ElectionPeer<'a>>) -> Vec<String> {
+        let lines = nodes.filter_map(|it| Some(format!("{} {}", it.node.hostname, self.limitation(it)?)));
         BTreeSet::from_iter(lines).into_iter().collect()
     }
 
@@ -94,18 +94,21 @@ impl<'a> Overview<'a> {
         let possible = self.abilities_of_any_node();
         let mut fault = AddressFault { kind: AddressFaultKind::Impaired, causes: Vec::new() };
         for holder in self.announcers().filter(|it| it.is_attended && !self.is_undecided(it)) {
-            let obstacle = holder.fitness.obstacle.filter(|it| !it.is_mild());
+            let ineligibility = holder.fitness.ineligibility.filter(|it| !it.is_mild());
             let lacks = possible.difference(&holder.fitness.abilities);
             let lacks = Vec::from_iter(lacks.copied().filter(|ability| self.is_needed(*ability, holder)));
-            let is_cut_off = matches!(obstacle, Some(Obstacle::NoLink | Obstacle::OtherLan));
+            let is_cut_off = matches!(ineligibility, Some(Ineligibility::NoLink | Ineligibility::OtherLan));
             if is_cut_off || lacks.contains(&Ability::RouteV4) {
                 fault.kind = AddressFaultKind::Broken;
             }
             let is_drained = holder.node.availability == Availability::Drain && self.intent.nodes.len() > 1;
-            let obstacle = obstacle.or(is_drained.then_some(Obstacle::Drained));
-            let hook = (holder.hook().failures >= NOTABLE_FAILURES).then_some(Obstacle::HookFails);
-            let texts =
-                obstacle.iter().chain(&hook).map(ToString::to_string).chain(lacks.iter().map(Ability::lack));
+            let ineligibility = ineligibility.or(is_drained.then_some(Ineligibility::Drained));
+            let hook = (holder.hook().failures >= NOTABLE_FAILURES).then_some(Ineligibility::HookFails);
+            let texts = ineligibility
+                .iter()
+                .chain(&hook)
+                .map(ToString::to_string)
+                .chain(lacks.iter().map(Ability::lack));
             fault.causes.extend(texts.map(|text| format!("{} {text}", holder.node.hostname)));
             fault.causes.extend(self.split_from(holder));
         }
@@ -113,7 +116,7 @@ impl<'a> Overview<'a> {
     }
 
     /// Describes a candidate that no longer hears the holder on the LAN. Either of the two may be cut off.
-    fn split_from(&self, holder: &Fellow<'_>) -> Option<String> {
+    fn split_from(&self, holder: &ElectionPeer<'_>) -> Option<String> {
         let misses_it = |test: &SelfTest| test.unheard_holder == Some(holder.node.id);
         let other = self.candidates().find(|it| it.is_able() && it.self_test().is_some_and(misses_it))?;
         Some(format!(
@@ -124,7 +127,7 @@ impl<'a> Overview<'a> {
 
     /// Whether the holder's lack of an ability is a fault. A host that has never had a default route may well serve only its LAN,
     /// unless containers leave from the address.
-    fn is_needed(&self, ability: Ability, holder: &Fellow<'_>) -> bool {
+    fn is_needed(&self, ability: Ability, holder: &ElectionPeer<'_>) -> bool {
         let is_missed =
             |test: &SelfTest| test.lost_routes.contains(&ability) || self.egress_clients().next().is_some();
         !ability.is_route() || holder.self_test().is_some_and(is_missed)
@@ -134,7 +137,9 @@ impl<'a> Overview<'a> {
     fn abilities_of_any_node(&self) -> BTreeSet<Ability> {
         let host_ports = HostPorts::on(&self.address.ips, self.intent);
         let mut all = BTreeSet::new();
-        for Fellow { node, fitness, .. } in self.circle.fellows.iter().filter(|it| it.answers == Some(true)) {
+        for ElectionPeer { node, fitness, .. } in
+            self.peers.nodes.iter().filter(|it| it.answers == Some(true))
+        {
             all.extend(fitness.abilities.iter().copied().filter(Ability::is_route));
             all.extend(
                 host_ports
@@ -147,12 +152,12 @@ impl<'a> Overview<'a> {
     }
 
     /// Whether a witness is there, or will be in a moment.
-    fn is_available(&self, witness: &Fellow<'_>) -> bool {
+    fn is_available(&self, witness: &ElectionPeer<'_>) -> bool {
         witness.is_present() || self.is_undecided(witness)
     }
 
     fn lack_of_witnesses(&self) -> String {
-        let absent = self.circle.witnesses().filter(|witness| !self.is_available(witness));
+        let absent = self.peers.witnesses().filter(|witness| !self.is_available(witness));
         let mut absent: Vec<_> = absent.map(|witness| &witness.node.hostname).collect();
         absent.sort();
         let rule = format!("with {}, most witnesses must confirm a failure", self.address.announce);
@@ -170,14 +175,14 @@ impl<'a> Overview<'a> {
         if self.intent.nodes.len() == 1 {
             return None;
         }
-        let others = || self.circle.without(holder.node.id).filter(|it| it.is_candidate);
-        let could_confirm = |it: &Fellow<'_>| it.node.id != holder.node.id && self.is_available(it);
+        let others = || self.peers.without(holder.node.id).filter(|it| it.is_candidate);
+        let could_confirm = |it: &ElectionPeer<'_>| it.node.id != holder.node.id && self.is_available(it);
         let needs_witnesses = self.address.announce != Announcement::Arp && self.claim.is_some();
         let causes = if others().next().is_none() {
             vec!["no other node meets its constraints".to_owned()]
-        } else if !others().any(|it| self.is_undecided(it) || self.handicap(it).is_none()) {
-            self.handicaps(others())
-        } else if needs_witnesses && !self.circle.most(could_confirm) {
+        } else if !others().any(|it| self.is_undecided(it) || self.limitation(it).is_none()) {
+            self.limitations(others())
+        } else if needs_witnesses && !self.peers.most(could_confirm) {
             vec![self.lack_of_witnesses()]
         } else {
             return None;
@@ -231,7 +236,7 @@ mod tests {
         assert!(says(&drained, "host-1 is drained") && drained.is_leaving, "{drained:?}");
         let last = row_with(|intent, [_, standby]| {
             drain(intent);
-            standby.obstacle = Some(Obstacle::NoLink);
+            standby.obstacle = Some(Ineligibility::NoLink);
         });
         assert!(!last.is_leaving);
 

@@ -12,9 +12,9 @@ use overlay_api::FloatingRow;
 use overlay_api::model::{Availability, FloatingAddress, MacAddr, NodeId};
 
 pub use self::faults::{AddressFault, AddressFaultKind, unmet_constraints};
-use super::circle::{Circle, Fellow};
 use super::key;
-use crate::cluster::facts::{Claim, Obstacle, View};
+use super::peers::{ElectionPeer, ElectionPeers};
+use crate::cluster::facts::{Claim, Ineligibility, View};
 use crate::cluster::intent::Intent;
 
 /// How many causes a warning names.
@@ -27,7 +27,7 @@ pub struct Overview<'a> {
     address: &'a FloatingAddress,
     intent: &'a Intent,
     view: &'a View,
-    circle: Circle<'a>,
+    peers: ElectionPeers<'a>,
     claim: Option<Claim>,
 }
 
@@ -46,7 +46,7 @@ impl<'a> Overview<'a> {
         let claim = all().filter_map(|(_, it)| it.claim).max();
         let tested = all().filter(|(_, it)| it.self_test.is_some());
         let model = tested.max_by_key(|(_, it)| (it.obstacle.is_none(), it.announces)).map(|(node, _)| node);
-        Self { address, intent, view, circle: Circle::from_view(address, intent, view, model), claim }
+        Self { address, intent, view, peers: ElectionPeers::from_view(address, intent, view, model), claim }
     }
 
     /// Returns the address's row for the local API.
@@ -55,14 +55,14 @@ impl<'a> Overview<'a> {
         row.reason = self.claim.map(|claim| claim.reason);
         row.moved_at = self.claim.map(|claim| claim.since);
         row.nodes = self.nodes();
-        row.witnesses = self.circle.witnesses().map(|witness| witness.node.hostname.clone()).collect();
+        row.witnesses = self.peers.witnesses().map(|witness| witness.node.hostname.clone()).collect();
         row.witnesses.sort();
-        row.rival = self.rival().map(|mac| mac.to_string());
-        let is_drained = |it: &Fellow<'_>| it.node.availability == Availability::Drain;
+        row.rival = self.conflicting_mac().map(|mac| mac.to_string());
+        let is_drained = |it: &ElectionPeer<'_>| it.node.availability == Availability::Drain;
         row.is_leaving =
             self.announcers().any(is_drained) && self.candidates().any(|it| it.is_able() && !is_drained(it));
         let obstacles =
-            self.candidates().filter_map(|it| Some((it.node.hostname.clone(), self.handicap(it)?)));
+            self.candidates().filter_map(|it| Some((it.node.hostname.clone(), self.limitation(it)?)));
         row.obstacles = obstacles.collect();
         let warning = |fault: AddressFault| {
             let mut parts = vec![fault.kind.summary(self.address.name.as_str())];
@@ -71,7 +71,8 @@ impl<'a> Overview<'a> {
         };
         row.warnings = self.faults().into_iter().map(warning).collect();
         let name = &self.address.name;
-        row.warnings.extend(self.rival().map(|mac| format!("another machine answers for {name}: {mac}")));
+        row.warnings
+            .extend(self.conflicting_mac().map(|mac| format!("another machine answers for {name}: {mac}")));
         row
     }
 
@@ -99,40 +100,40 @@ impl<'a> Overview<'a> {
     }
 
     /// Returns the MAC address of another machine that the holder has heard answer for the address.
-    fn rival(&self) -> Option<MacAddr> {
-        let holder = self.circle.get(self.claim?.holder).filter(|it| it.answers == Some(true))?;
+    fn conflicting_mac(&self) -> Option<MacAddr> {
+        let holder = self.peers.get(self.claim?.holder).filter(|it| it.answers == Some(true))?;
         MacAddr::new(holder.last?.rival?).ok()
     }
 
-    fn candidates(&self) -> impl Iterator<Item = &Fellow<'a>> {
-        self.circle.fellows.iter().filter(|it| it.is_candidate)
+    fn candidates(&self) -> impl Iterator<Item = &ElectionPeer<'a>> {
+        self.peers.nodes.iter().filter(|it| it.is_candidate)
     }
 
-    fn announcers(&self) -> impl Iterator<Item = &Fellow<'a>> {
-        let may = |it: &&Fellow<'a>| self.claim.is_none_or(|claim| claim.holder == it.node.id);
-        self.circle.fellows.iter().filter(|it| it.answers == Some(true) && it.announces()).filter(may)
+    fn announcers(&self) -> impl Iterator<Item = &ElectionPeer<'a>> {
+        let may = |it: &&ElectionPeer<'a>| self.claim.is_none_or(|claim| claim.holder == it.node.id);
+        self.peers.nodes.iter().filter(|it| it.answers == Some(true) && it.announces()).filter(may)
     }
 
     /// Whether a node will say in a moment how fit it is.
-    fn is_undecided(&self, it: &Fellow<'_>) -> bool {
-        let is_starting = it.is_attended && it.fitness.obstacle == Some(Obstacle::NotReady);
+    fn is_undecided(&self, it: &ElectionPeer<'_>) -> bool {
+        let is_starting = it.is_attended && it.fitness.ineligibility == Some(Ineligibility::NotReady);
         it.answers == Some(true) && (is_starting || self.view.is_restarting(it.node.id))
     }
 
     /// Why a candidate cannot take the address. The text follows its name.
-    fn obstacle(&self, it: &Fellow<'_>) -> Option<String> {
+    fn ineligibility(&self, it: &ElectionPeer<'_>) -> Option<String> {
         match it.advertisement() {
             _ if it.answers != Some(true) => Some("does not answer".to_owned()),
             None => Some("has an agent that is away or starting".to_owned()),
-            Some(_) => it.fitness.obstacle.map(|obstacle| obstacle.to_string()),
+            Some(_) => it.fitness.ineligibility.map(|ineligibility| ineligibility.to_string()),
         }
     }
 
     /// Why a candidate cannot take the address, or could not do all that the holder does. The text follows its name.
-    fn handicap(&self, it: &Fellow<'_>) -> Option<String> {
+    fn limitation(&self, it: &ElectionPeer<'_>) -> Option<String> {
         let is_notable = it.hook().failures >= if it.announces() { NOTABLE_FAILURES } else { 1 };
-        self.obstacle(it)
-            .or_else(|| is_notable.then(|| Obstacle::HookFails.to_string()))
+        self.ineligibility(it)
+            .or_else(|| is_notable.then(|| Ineligibility::HookFails.to_string()))
             .or_else(|| it.fitness.lack_beside(&self.announcers().next()?.fitness))
     }
 }

@@ -4,7 +4,7 @@ use overlay_api::model::{Announcement, Node, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 
 use super::Overview;
-use crate::cluster::facts::Obstacle;
+use crate::cluster::facts::Ineligibility;
 
 impl<'a> Overview<'a> {
     /// Whether this node alone announces the address.
@@ -14,12 +14,12 @@ impl<'a> Overview<'a> {
 
     /// How often the hook of a node has failed in a row.
     pub fn hook_failures(&self, node: NodeId) -> u32 {
-        self.circle.get(node).map_or(0, |it| it.hook().failures)
+        self.peers.get(node).map_or(0, |it| it.hook().failures)
     }
 
     /// The node to ask for a move to `node`: itself or, if it has version 0.2.0, a newer one whose claims count.
     pub fn mover(&self, node: NodeId) -> Option<&'a Node> {
-        let newer = self.circle.voices().filter(|it| it.is_present() && !it.is_older());
+        let newer = self.peers.claimants().filter(|it| it.is_present() && !it.is_older());
         newer.min_by_key(|it| it.node.id != node).map(|it| it.node)
     }
 
@@ -39,18 +39,18 @@ impl<'a> Overview<'a> {
             );
             return refusal("all nodes that can serve it announce it by BGP".to_owned(), hint);
         }
-        let Some(target) = self.circle.get(node).filter(|it| it.is_candidate) else {
+        let Some(target) = self.peers.get(node).filter(|it| it.is_candidate) else {
             let hint = format!(
                 "choose another node, or see `overlayctl address inspect {name}` for the constraints"
             );
-            return refusal(format!("it {}", Obstacle::Unmet), hint);
+            return refusal(format!("it {}", Ineligibility::Unmet), hint);
         };
         let fitter = || {
             let fitter = self.candidates().find(|it| it.is_able() && it.fitness.exceeds(&target.fitness))?;
             let lack = target.fitness.lack_beside(&fitter.fitness)?;
             Some(format!("{lack}, so {} would take the address", fitter.node.hostname))
         };
-        match self.obstacle(target).or_else(fitter) {
+        match self.ineligibility(target).or_else(fitter) {
             Some(cause) => refusal(format!("it {cause}"), "fix that, or choose another node".to_owned()),
             None => Ok(()),
         }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::earlier::EarlierElection;
 use crate::addresses::{
-    Election, HookVerb, LanInput, LanTest, Neighbour, NodeFitness, Situation, TestResult,
+    Election, ElectionContext, HookVerb, LanInput, LanTest, Neighbour, NodeFitness, TestResult,
 };
-use crate::cluster::facts::{Advertisement, Card, Claim, Obstacle};
+use crate::cluster::facts::{Advertisement, Card, Claim, Ineligibility};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -61,7 +61,7 @@ impl Agent {
         match self {
             Self::Current(election, lan_test) => {
                 election.next_step().is_some_and(|at| at <= now)
-                    || lan_test.obstacle() == Some(Obstacle::NotReady)
+                    || lan_test.ineligibility() == Some(Ineligibility::NotReady)
             }
             Self::Earlier(_) => true,
         }
@@ -84,28 +84,31 @@ impl Agent {
     /// Returns the advertisement, and the calls of the hook to start.
     pub(super) fn step(
         &mut self,
-        situation: &Situation<'_>,
+        context: &ElectionContext<'_>,
         lan: Option<&OnLan<'_>>,
     ) -> (Advertisement, Vec<HookVerb>) {
         let (election, lan_test) = match self {
             Self::Current(election, lan_test) => (election, lan_test),
             Self::Earlier(election) => {
-                let (advertisement, call) = election.step(situation);
+                let (advertisement, call) = election.step(context);
                 return (advertisement, Vec::from_iter(call));
             }
         };
-        let Situation { me, circle, now, .. } = *situation;
-        if let Some(&OnLan { card, answers }) = lan.filter(|_| situation.is_settled) {
+        let ElectionContext { me, peers, now, .. } = *context;
+        if let Some(&OnLan { card, answers }) = lan.filter(|_| context.is_settled) {
             let holder = election.claim().map(|claim| claim.holder);
-            lan_test.step(&LanInput { me, circle, holder, card, answers, now });
+            lan_test.step(&LanInput { me, peers, holder, card, answers, now });
         }
-        let of_lan =
-            lan.and(lan_test.obstacle()).filter(|it| *it != Obstacle::NotReady || !election.is_holder(me));
-        let fitness =
-            NodeFitness { obstacle: situation.fitness.obstacle.or(of_lan), ..situation.fitness.clone() };
-        let situation = Situation { fitness: &fitness, ..*situation };
-        election.step(&situation);
-        let mut advertisement = election.advertisement(&situation);
+        let of_lan = lan
+            .and(lan_test.ineligibility())
+            .filter(|it| *it != Ineligibility::NotReady || !election.is_holder(me));
+        let fitness = NodeFitness {
+            ineligibility: context.fitness.ineligibility.or(of_lan),
+            ..context.fitness.clone()
+        };
+        let context = ElectionContext { fitness: &fitness, ..*context };
+        election.step(&context);
+        let mut advertisement = election.advertisement(&context);
         if let Some(test) = &mut advertisement.self_test {
             lan_test.report(lan.map(|lan| lan.card), test);
         }

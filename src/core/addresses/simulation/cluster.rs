@@ -8,9 +8,9 @@ use overlay_api::model::{Announcement, FloatingAddress, Name, NodeId};
 use super::agent::{Agent, OnLan};
 use super::cloud::Cloud;
 use super::world::{Fault, Faults, World, card};
-use crate::addresses::{Circle, Neighbour, NodeFitness, Situation, TestResult, key};
+use crate::addresses::{ElectionContext, ElectionPeers, Neighbour, NodeFitness, TestResult, key};
 use crate::cluster::facts::simulation::Observer;
-use crate::cluster::facts::{Ability, Advertisement, Claim, NodeFact, Obstacle};
+use crate::cluster::facts::{Ability, Advertisement, Claim, Ineligibility, NodeFact};
 use crate::cluster::intent::Intent;
 use crate::cluster::witnesses;
 use crate::fixtures::{apply, cluster, fact, node_id};
@@ -112,7 +112,11 @@ impl Cluster {
     /// The witnesses that the manager has stored.
     pub(super) fn witnesses(&self) -> Vec<usize> {
         let Host { intent, observer, .. } = &self.hosts[0];
-        Circle::from_view(&self.address, intent, &observer.view, None).listed.all().map(number).collect()
+        ElectionPeers::from_view(&self.address, intent, &observer.view, None)
+            .listed
+            .all()
+            .map(number)
+            .collect()
     }
 
     /// Whether the address would work on a node.
@@ -217,32 +221,32 @@ impl Cluster {
         let host = &mut self.hosts[me];
         host.ticks_probing =
             if host.agent.needs_probe() && !is_answered { host.ticks_probing + 1 } else { 0 };
-        let obstacle = self.faults.has(Fault::Drain(me)).then_some(Obstacle::Drained);
+        let ineligibility = self.faults.has(Fault::Drain(me)).then_some(Ineligibility::Drained);
         let Observer { view, report, is_settled, .. } = &host.observer;
-        let mut circle = Circle::of(&self.address, node_id(me as u8), &host.intent, view, &report.liveness);
-        arrange(&mut circle, &self.world, &self.faults);
-        let situation = Situation {
+        let mut peers =
+            ElectionPeers::of(&self.address, node_id(me as u8), &host.intent, view, &report.liveness);
+        arrange(&mut peers, &self.world, &self.faults);
+        let context = ElectionContext {
             me: node_id(me as u8),
-            circle: &circle,
+            peers: &peers,
             announce: self.world.announce,
             is_egress_ip: false,
-            fitness: &NodeFitness { obstacle, abilities: self.faults.abilities(me) },
+            fitness: &NodeFitness { ineligibility, abilities: self.faults.abilities(me) },
             is_settled: *is_settled && host.ticks_running > SETTLED_AFTER,
             reaches_most: witnesses::reaches_most(node_id(me as u8), &host.intent, &report.liveness),
             is_free_on_lan: is_arp && host.ticks_probing >= 3,
             is_silenced: host.silenced_by.is_some(),
             moved_to: self.user_moves.take_if(|(asked, _)| *asked == me).map(|(_, to)| node_id(to as u8)),
-            patience: PATIENCE,
+            agent_timeout: PATIENCE,
             now,
             unix_time: 0,
         };
         let lan = is_arp.then(|| OnLan { card: card(me), answers: &answers });
-        let (advertisement, calls) = host.agent.step(&situation, lan.as_ref());
+        let (advertisement, calls) = host.agent.step(&context, lan.as_ref());
         for verb in calls {
             self.cloud.call(me, verb, self.faults.service(me), self.ticks);
         }
-        let is_informed =
-            situation.is_settled || host.agent.claim().is_none_or(|it| it.holder != situation.me);
+        let is_informed = context.is_settled || host.agent.claim().is_none_or(|it| it.holder != context.me);
         self.publish(me, is_informed.then_some(advertisement));
     }
 
@@ -325,11 +329,11 @@ fn number(node: NodeId) -> usize {
 }
 
 /// Gives a circle the world's order, and the backends that endpoints would show: the simulation has none.
-fn arrange(circle: &mut Circle<'_>, world: &World, faults: &Faults) {
-    circle.fellows.sort_by_key(|it| (number(it.node.id) + world.size - world.first) % world.size);
-    for fellow in &mut circle.fellows {
+fn arrange(peers: &mut ElectionPeers<'_>, world: &World, faults: &Faults) {
+    peers.nodes.sort_by_key(|it| (number(it.node.id) + world.size - world.first) % world.size);
+    for peer in &mut peers.nodes {
         let presumed =
-            || faults.abilities(number(fellow.node.id)).into_iter().chain([Ability::RouteV4]).collect();
-        fellow.fitness = NodeFitness::advertised(fellow.last, presumed);
+            || faults.abilities(number(peer.node.id)).into_iter().chain([Ability::RouteV4]).collect();
+        peer.fitness = NodeFitness::advertised(peer.last, presumed);
     }
 }

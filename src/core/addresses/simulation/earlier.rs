@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use overlay_api::model::{Announcement, MoveReason};
 
-use crate::addresses::circle::Fellow;
-use crate::addresses::{HookVerb, Situation, TestResult};
-use crate::cluster::facts::{Advertisement, Claim, Obstacle};
+use crate::addresses::peers::ElectionPeer;
+use crate::addresses::{ElectionContext, HookVerb, TestResult};
+use crate::cluster::facts::{Advertisement, Claim, Ineligibility};
 
 const STAGGER: Duration = Duration::from_millis(400);
 const SILENCE: Duration = Duration::from_secs(3);
@@ -37,24 +37,29 @@ impl EarlierElection {
     }
 
     /// Returns the advertisement, and the call of the hook to start.
-    pub(super) fn step(&mut self, situation: &Situation<'_>) -> (Advertisement, Option<HookVerb>) {
-        let Situation { me, circle, announce, now, .. } = *situation;
-        let obstacle = situation.fitness.obstacle.or((now < self.fails_until).then_some(Obstacle::HookFails));
+    pub(super) fn step(&mut self, context: &ElectionContext<'_>) -> (Advertisement, Option<HookVerb>) {
+        let ElectionContext { me, peers, announce, now, .. } = *context;
+        let ineligibility =
+            context.fitness.ineligibility.or((now < self.fails_until).then_some(Ineligibility::HookFails));
         self.needs_probe = false;
-        if let Some(heard) = circle.highest_claim().filter(|heard| Some(*heard) > self.claim) {
+        if let Some(heard) = peers.highest_claim().filter(|heard| Some(*heard) > self.claim) {
             self.adopt(heard, self.announces);
         }
         if self.claim.is_some_and(|claim| claim.holder == me) {
-            self.announces = self.holds(situation, obstacle);
+            self.announces = self.holds(context, ineligibility);
         } else {
             self.announces = false;
-            self.stand_by(situation, obstacle);
+            self.stand_by(context, ineligibility);
         }
         let uses_hook = announce == Announcement::Hook;
         let call = self.next_call.take_if(|(at, _)| uses_hook && self.announces && *at <= now);
         let announces = self.announces && (!uses_hook || self.is_routed_here);
-        let advertisement =
-            Advertisement { obstacle, claim: self.claim, announces, ..Advertisement::default() };
+        let advertisement = Advertisement {
+            obstacle: ineligibility,
+            claim: self.claim,
+            announces,
+            ..Advertisement::default()
+        };
         (advertisement, call.map(|(_, verb)| verb))
     }
 
@@ -82,13 +87,13 @@ impl EarlierElection {
         *self = Self { fails_until: self.fails_until, ..Self::resume(Some(claim), announces) };
     }
 
-    fn holds(&mut self, situation: &Situation<'_>, obstacle: Option<Obstacle>) -> bool {
-        let Situation { me, circle, announce, now, .. } = *situation;
-        let is_heard = |it: &Fellow<'_>| is_heard(situation, it);
+    fn holds(&mut self, context: &ElectionContext<'_>, ineligibility: Option<Ineligibility>) -> bool {
+        let ElectionContext { me, peers, announce, now, .. } = *context;
+        let is_heard = |it: &ElectionPeer<'_>| is_heard(context, it);
         if announce != Announcement::Arp {
-            return if situation.is_settled { circle.half(is_heard) } else { self.announces };
+            return if context.is_settled { peers.half(is_heard) } else { self.announces };
         }
-        if self.announces && !situation.is_silenced {
+        if self.announces && !context.is_silenced {
             return true;
         }
         if self.announces {
@@ -97,21 +102,21 @@ impl EarlierElection {
         if self.silenced_at.is_some_and(|at| now < at + SILENCE) {
             return false;
         }
-        let may = situation.is_settled && (obstacle.is_none() || !circle.without(me).any(is_able));
-        self.needs_probe = may && !circle.most(is_heard);
-        may && (!self.needs_probe || situation.is_free_on_lan)
+        let may = context.is_settled && (ineligibility.is_none() || !peers.without(me).any(is_able));
+        self.needs_probe = may && !peers.most(is_heard);
+        may && (!self.needs_probe || context.is_free_on_lan)
     }
 
-    fn stand_by(&mut self, situation: &Situation<'_>, obstacle: Option<Obstacle>) {
-        let Situation { me, circle, now, .. } = *situation;
-        let vacancy = self.vacancy(situation).filter(|_| obstacle.is_none() && situation.is_settled);
-        self.needs_probe &= obstacle.is_none();
+    fn stand_by(&mut self, context: &ElectionContext<'_>, ineligibility: Option<Ineligibility>) {
+        let ElectionContext { me, peers, now, .. } = *context;
+        let vacancy = self.vacancy(context).filter(|_| ineligibility.is_none() && context.is_settled);
+        self.needs_probe &= ineligibility.is_none();
         let Some(reason) = vacancy else {
             self.vacant_since = None;
             return;
         };
         let holder = self.claim.map(|claim| claim.holder);
-        let before = circle.fellows.iter().take_while(|it| it.node.id != me);
+        let before = peers.nodes.iter().take_while(|it| it.node.id != me);
         let better = before.filter(|it| is_able(it) && Some(it.node.id) != holder).count();
         let place = better + usize::from(reason == MoveReason::New);
         if now >= *self.vacant_since.get_or_insert(now) + STAGGER * place as u32 {
@@ -120,40 +125,39 @@ impl EarlierElection {
         }
     }
 
-    fn vacancy(&mut self, situation: &Situation<'_>) -> Option<MoveReason> {
-        let Situation { me, circle, now, .. } = *situation;
-        let Some(holder) = self.claim.and_then(|claim| circle.get(claim.holder)) else {
-            self.needs_probe = !circle.most(|it| is_heard(situation, it));
-            return (!self.needs_probe || situation.is_free_on_lan).then_some(MoveReason::New);
+    fn vacancy(&mut self, context: &ElectionContext<'_>) -> Option<MoveReason> {
+        let ElectionContext { me, peers, now, .. } = *context;
+        let Some(holder) = self.claim.and_then(|claim| peers.get(claim.holder)) else {
+            self.needs_probe = !peers.most(|it| is_heard(context, it));
+            return (!self.needs_probe || context.is_free_on_lan).then_some(MoveReason::New);
         };
-        let is_other = |it: &Fellow<'_>| is_heard(situation, it) && it.node.id != holder.node.id;
-        if circle.most(is_other) {
+        let is_other = |it: &ElectionPeer<'_>| is_heard(context, it) && it.node.id != holder.node.id;
+        if peers.most(is_other) {
             self.last_majority = Some(now);
         }
         let keep_if = |since: Option<Duration>, holds: bool| holds.then(|| since.unwrap_or(now));
         self.away_since = keep_if(self.away_since, holder.advertisement().is_none());
         self.silent_since = keep_if(self.silent_since, holder.answers == Some(false));
         if let Some(since) = self.silent_since {
-            let confirms = |it: &Fellow<'_>| it.node.id == me || it.misses.contains(&holder.node.id);
+            let confirms = |it: &ElectionPeer<'_>| it.node.id == me || it.misses.contains(&holder.node.id);
             let is_alone_for_long = self.last_majority.is_none_or(|last| last + SAME_FAULT < since);
-            self.needs_probe =
-                is_alone_for_long && circle.witnesses().filter(|it| is_other(it)).all(confirms);
-            let is_confirmed = circle.most(|it| is_other(it) && confirms(it));
-            return (is_confirmed || self.needs_probe && situation.is_free_on_lan)
+            self.needs_probe = is_alone_for_long && peers.witnesses().filter(|it| is_other(it)).all(confirms);
+            let is_confirmed = peers.most(|it| is_other(it) && confirms(it));
+            return (is_confirmed || self.needs_probe && context.is_free_on_lan)
                 .then_some(MoveReason::NodeFailed);
         }
         if holder.advertisement().is_some_and(|it| it.obstacle.is_some() && it.claim == self.claim) {
             return Some(MoveReason::HandedOver);
         }
-        let is_away = now >= self.away_since? + situation.patience;
-        (is_away && circle.most(is_other)).then_some(MoveReason::AgentAway)
+        let is_away = now >= self.away_since? + context.agent_timeout;
+        (is_away && peers.most(is_other)).then_some(MoveReason::AgentAway)
     }
 }
 
-fn is_heard(situation: &Situation<'_>, it: &Fellow<'_>) -> bool {
-    it.node.id == situation.me || it.is_present()
+fn is_heard(context: &ElectionContext<'_>, it: &ElectionPeer<'_>) -> bool {
+    it.node.id == context.me || it.is_present()
 }
 
-fn is_able(it: &Fellow<'_>) -> bool {
+fn is_able(it: &ElectionPeer<'_>) -> bool {
     it.is_present() && it.advertisement().is_some_and(|it| it.obstacle.is_none())
 }

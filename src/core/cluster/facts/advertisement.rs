@@ -11,7 +11,7 @@ use super::SelfTest;
 pub struct Advertisement {
     /// Why it should not have the address. Nodes of 0.2.0 take the address from a holder with any obstacle.
     #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
-    pub obstacle: Option<Obstacle>,
+    pub obstacle: Option<Ineligibility>,
     /// The highest claim that it knows, if it is a witness, or the claim's holder or author.
     #[serde(rename = "c", skip_serializing_if = "Option::is_none")]
     pub claim: Option<Claim>,
@@ -53,7 +53,7 @@ pub struct Claim {
 /// Why a node should not have an address. The messages follow its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages explain them")]
-pub enum Obstacle {
+pub enum Ineligibility {
     #[error("does not meet the constraints")]
     Unmet,
     #[error("is drained")]
@@ -85,7 +85,10 @@ pub enum Obstacle {
     NotReady,
 }
 
-impl Obstacle {
+/// The released name of [`Ineligibility`].
+pub use Ineligibility as Obstacle;
+
+impl Ineligibility {
     /// Whether the node could still announce the address, if no other one can.
     pub const fn is_mild(self) -> bool {
         matches!(self, Self::Drained | Self::ShuttingDown | Self::Lossy | Self::NoRouter | Self::HookFails)

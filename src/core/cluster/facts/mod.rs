@@ -82,7 +82,7 @@ mod tests;
 mod view;
 mod vteps;
 
-pub use advertisement::{Advertisement, Claim, Obstacle};
+pub use advertisement::{Advertisement, Claim, Ineligibility, Obstacle};
 pub use contact::{AgentContact, Contact};
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};
 pub use granted::{GrantedView, UngrantedEndpoints};

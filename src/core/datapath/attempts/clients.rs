@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Protocol, Publish, Service};
 
-use super::{Attempt, Fate, Way};
+use super::{Attempt, AttemptOutcome, Way};
 use crate::cluster::intent::Intent;
 
 /// How many clients are remembered, and for how long after their last attempt.
@@ -27,7 +27,7 @@ impl KnownClients {
             return false;
         }
         match attempt.way {
-            Way::Published => attempt.fate == Fate::Answered || can_be_answered(attempt, intent),
+            Way::Published => attempt.outcome == AttemptOutcome::Answered || can_be_answered(attempt, intent),
             Way::Ingress => self.admit_at_published_port(attempt),
             Way::Outside if publisher(intent, attempt.server).is_some() => {
                 self.admit_at_published_port(attempt)
@@ -41,12 +41,13 @@ impl KnownClients {
     fn admit_at_published_port(&mut self, attempt: &Attempt) -> bool {
         let key = (attempt.client, attempt.server.port());
         let last = self.0.remove(&key);
-        let is_known = attempt.fate == Fate::Answered || last.is_some_and(|last| attempt.at < last + MEMORY);
+        let is_known = attempt.outcome == AttemptOutcome::Answered
+            || last.is_some_and(|last| attempt.at < last + MEMORY);
         if is_known {
             self.make_room(attempt.at);
             self.0.insert(key, attempt.at);
         }
-        is_known || attempt.fate != Fate::Unanswered
+        is_known || attempt.outcome != AttemptOutcome::Unanswered
     }
 
     /// Forgets the older half of the time that is remembered, so that few attempts pay for a search.

@@ -54,7 +54,7 @@ impl HeldServers {
 mod tests {
     use overlay_api::model::HELD_LABEL;
 
-    use super::super::{Fate, Spot};
+    use super::super::{AttemptLocation, AttemptOutcome};
     use super::*;
     use crate::fixtures::{World, attachment};
 
@@ -66,12 +66,12 @@ mod tests {
         let mut held = free.clone();
         held.endpoint.labels.insert(HELD_LABEL.to_owned(), String::new());
         let attempt = |last: u8, backend| Attempt {
-            spot: Spot::Port(80),
+            location: AttemptLocation::Port(80),
             way: Way::Inside,
             client: [10, 1, 0, 9].into(),
             server: ([10, 1, 0, last], 80).into(),
             backend,
-            fate: Fate::Unanswered,
+            outcome: AttemptOutcome::Unanswered,
             is_repeated: true,
             is_crafted: false,
             at: Duration::ZERO,

@@ -7,7 +7,10 @@ use overlay_api::Outcomes;
 use overlay_api::model::{Attachment, EndpointId, Protocol};
 
 use super::clients::KnownClients;
-use super::{Answers, Attempt, Fate, Harm, Outsiders, Reading, Sample, Spot, Streaks, Subject, Target, Way};
+use super::{
+    Answers, Attempt, AttemptLocation, AttemptOutcome, FailureWindow, Outsiders, Reading, Sample, Streaks,
+    Subject, Target, Way,
+};
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 use crate::datapath::flows::Backend;
@@ -46,18 +49,18 @@ struct Record {
     answered: Option<Duration>,
     /// Whether the endpoint listens on the port, once somebody has looked.
     listens: Option<bool>,
-    harm: Option<Harm>,
+    failures: Option<FailureWindow>,
 }
 
 /// A target whose handshakes keep failing through no fault of the client.
 #[derive(Debug, Clone)]
-pub struct Suffering {
+pub struct FailingTarget {
     /// The endpoint or service whose attempts fail.
     pub subject: Subject,
     /// The target of the attempts.
     pub target: Target,
     /// The recent attempts and failures.
-    pub harm: Harm,
+    pub failures: FailureWindow,
     /// Whether the subject is a backend that is ejected on this port. Only [`super::Detector`] knows that.
     pub is_ejected: bool,
     /// Whether other targets outside have answered meanwhile.
@@ -77,37 +80,37 @@ impl Ledger {
     ) -> Vec<Sample> {
         let subjects = subjects(reading, intent, attachments);
         let drops = reading.drops.iter().filter(|(_, reason, _)| !ROUTINE_DROPS.contains(reason));
-        let drops = drops.filter_map(|(spot, reason, packets)| match subjects.get(spot)? {
+        let drops = drops.filter_map(|(location, reason, packets)| match subjects.get(location)? {
             Subject::Endpoint(id) => Some(((*id, *reason), packets)),
             Subject::Service(_) => None,
         });
         self.streaks.record(drops.clone().map(|(key, _)| key), now);
         drops.for_each(|(key, packets)| *self.drops.entry(key).or_default() += packets);
         let mut weights = BTreeMap::new();
-        for (spot, way, Answers { answered, micros, refused }) in &reading.answers {
-            let Some(subject) = subjects.get(spot) else { continue };
+        for (location, way, Answers { answered, micros, refused }) in &reading.answers {
+            let Some(subject) = subjects.get(location) else { continue };
             let figures = self.figures.entry((*subject, *way)).or_default();
             figures.answered += answered;
             figures.refused += refused;
             figures.answer_micros += micros;
             figures.attempts += answered + refused;
-            weights.insert((*spot, *way), (answered + refused, 0));
+            weights.insert((*location, *way), (answered + refused, 0));
         }
-        for attempt in reading.attempts.iter().filter(|it| it.fate != Fate::Unanswered) {
-            weights.entry((attempt.spot, attempt.way)).and_modify(|(_, samples)| *samples += 1);
+        for attempt in reading.attempts.iter().filter(|it| it.outcome != AttemptOutcome::Unanswered) {
+            weights.entry((attempt.location, attempt.way)).and_modify(|(_, samples)| *samples += 1);
         }
         let mut served = Vec::new();
         for attempt in &reading.attempts {
-            let Some(subject) = subjects.get(&attempt.spot).copied() else { continue };
+            let Some(subject) = subjects.get(&attempt.location).copied() else { continue };
             if let Subject::Service(id) = subject {
                 self.outsiders.record(attempt, intent.services.get(&id), intent);
             }
             let mut weight = 1;
-            if attempt.fate == Fate::Unanswered {
+            if attempt.outcome == AttemptOutcome::Unanswered {
                 let figures = self.figures.entry((subject, attempt.way)).or_default();
                 figures.attempts += 1;
                 figures.unanswered += u64::from(!attempt.is_abandoned());
-            } else if let Some((all, samples)) = weights.get(&(attempt.spot, attempt.way)) {
+            } else if let Some((all, samples)) = weights.get(&(attempt.location, attempt.way)) {
                 weight = (all / samples).max(1);
             }
             if self.clients.admit(attempt, intent) {
@@ -127,15 +130,16 @@ impl Ledger {
         let target = attempt.target();
         let records = self.records.entry(subject).or_default();
         if records.len() >= MAX_TARGETS && !records.contains_key(&target) {
-            let least = records.iter().min_by_key(|(_, record)| record.worth()).map(|(target, _)| *target);
+            let least =
+                records.iter().min_by_key(|(_, record)| record.eviction_rank()).map(|(target, _)| *target);
             records.retain(|target, _| Some(*target) != least);
         }
         let record = records.entry(target).or_default();
         if !attempt.is_good() {
-            record.harm.get_or_insert_with(|| Harm::new(*attempt));
+            record.failures.get_or_insert_with(|| FailureWindow::new(*attempt));
         }
-        record.harm.iter_mut().for_each(|harm| harm.add(attempt, weight, now));
-        if attempt.fate != Fate::Answered {
+        record.failures.iter_mut().for_each(|failures| failures.add(attempt, weight, now));
+        if attempt.outcome != AttemptOutcome::Answered {
             return;
         }
         record.answered = Some(now);
@@ -160,7 +164,7 @@ impl Ledger {
     /// Forgets the failures of a target that has recovered.
     pub fn forget(&mut self, subject: Subject, target: Target) {
         if let Some(record) = self.records.get_mut(&subject).and_then(|records| records.get_mut(&target)) {
-            record.harm = None;
+            record.failures = None;
         }
     }
 
@@ -186,42 +190,43 @@ impl Ledger {
     }
 
     /// Returns the targets whose handshakes keep failing.
-    pub fn sufferings(&self) -> Vec<Suffering> {
+    pub fn failing_targets(&self) -> Vec<FailingTarget> {
         let mut all = BTreeMap::new();
         for (subject, records) in &self.records {
             let unknown =
                 records.iter().filter(|(target, it)| target.way.is_of_client() && it.answered.is_none());
             let scans = unknown.count() > SCANNER;
             for (target, record) in records {
-                let harm = record.lasting().filter(|harm| self.counts(*target, record, harm, scans));
-                all.extend(harm.map(|harm| ((*subject, *target), harm)));
+                let failures =
+                    record.lasting().filter(|failures| self.counts(*target, record, failures, scans));
+                all.extend(failures.map(|failures| ((*subject, *target), failures)));
             }
         }
-        let suffering = |((subject, target), harm): ((Subject, Target), &Harm)| {
+        let failing_target = |((subject, target), failures): ((Subject, Target), &FailureWindow)| {
             let is_its = |id: &EndpointId| Subject::Endpoint(*id) == subject;
             let drops = self.drops.iter().filter(|((id, _), _)| is_its(id));
-            Suffering {
+            FailingTarget {
                 subject,
                 target,
-                harm: harm.clone(),
+                failures: failures.clone(),
                 is_ejected: false,
-                outside_answers: self.outside_answered > harm.since,
+                outside_answers: self.outside_answered > failures.since,
                 drops: drops.map(|((_, reason), packets)| (*reason, *packets)).collect(),
             }
         };
-        all.into_iter().map(suffering).collect()
+        all.into_iter().map(failing_target).collect()
     }
 
     /// Whether clients had reason to expect an answer. Nobody has promised one on each port, or from each address.
-    fn counts(&self, target: Target, record: &Record, harm: &Harm, scans: bool) -> bool {
-        let fate = harm.latest.fate;
+    fn counts(&self, target: Target, record: &Record, failures: &FailureWindow, scans: bool) -> bool {
+        let outcome = failures.latest.outcome;
         match target.way {
             Way::Served | Way::Published => record.is_served(),
             Way::Ingress => true,
             _ if record.answered.is_some() => true,
             _ if scans => false,
-            Way::Inside => fate != Fate::Refused,
-            Way::Outside => fate != Fate::Refused && self.outside_answered <= harm.since,
+            Way::Inside => outcome != AttemptOutcome::Refused,
+            Way::Outside => outcome != AttemptOutcome::Refused && self.outside_answered <= failures.since,
         }
     }
 
@@ -250,8 +255,8 @@ impl Ledger {
 }
 
 impl Record {
-    fn lasting(&self) -> Option<&Harm> {
-        self.harm.as_ref().filter(|harm| harm.since.is_some())
+    fn lasting(&self) -> Option<&FailureWindow> {
+        self.failures.as_ref().filter(|failures| failures.since.is_some())
     }
 
     /// Whether a program serves the port, or has done so.
@@ -260,36 +265,47 @@ impl Record {
     }
 
     /// Returns the record's rank for eviction. The lowest makes room for a new record.
-    fn worth(&self) -> (bool, Option<Duration>, Option<Duration>) {
-        let harm = self.harm.as_ref();
-        (harm.is_some_and(|harm| harm.failed() > 2), self.answered, harm.map(|harm| harm.latest.at))
+    fn eviction_rank(&self) -> (bool, Option<Duration>, Option<Duration>) {
+        let failures = self.failures.as_ref();
+        (
+            failures.is_some_and(|failures| failures.failed() > 2),
+            self.answered,
+            failures.map(|failures| failures.latest.at),
+        )
     }
 
     /// Returns whether anything is left to remember.
     fn judge(&mut self, now: Duration) -> bool {
-        self.harm.take_if(|harm| !harm.judge(now));
-        self.answered.take_if(|at| now.saturating_sub(*at) > ANSWER_MEMORY && self.harm.is_none());
+        self.failures.take_if(|failures| !failures.judge(now));
+        self.answered.take_if(|at| now.saturating_sub(*at) > ANSWER_MEMORY && self.failures.is_none());
         // A program may open its port at any time.
-        self.listens.take_if(|listens| self.harm.is_none() || !*listens && now.as_secs().is_multiple_of(10));
-        self.harm.is_some() || self.answered.is_some()
+        self.listens
+            .take_if(|listens| self.failures.is_none() || !*listens && now.as_secs().is_multiple_of(10));
+        self.failures.is_some() || self.answered.is_some()
     }
 }
 
-fn subjects(reading: &Reading, intent: &Intent, attachments: &Attachments) -> BTreeMap<Spot, Subject> {
-    let spots = reading.attempts.iter().map(|it| it.spot).chain(reading.answers.iter().map(|it| it.0));
-    let spots: BTreeSet<Spot> = spots.chain(reading.drops.iter().map(|it| it.0)).collect();
+fn subjects(
+    reading: &Reading,
+    intent: &Intent,
+    attachments: &Attachments,
+) -> BTreeMap<AttemptLocation, Subject> {
+    let spots = reading.attempts.iter().map(|it| it.location).chain(reading.answers.iter().map(|it| it.0));
+    let spots: BTreeSet<AttemptLocation> = spots.chain(reading.drops.iter().map(|it| it.0)).collect();
     let mut subjects = BTreeMap::new();
     for Attachment { endpoint, .. } in attachments.values().filter(|_| !spots.is_empty()) {
         let network = intent.networks.get(&endpoint.network);
-        let spot = network.map(|network| Spot::Endpoint(network.vni.get(), endpoint.mac.bytes()));
-        subjects.extend(spot.map(|spot| (spot, Subject::Endpoint(endpoint.id))));
+        let location =
+            network.map(|network| AttemptLocation::Endpoint(network.vni.get(), endpoint.mac.bytes()));
+        subjects.extend(location.map(|location| (location, Subject::Endpoint(endpoint.id))));
     }
     for service in intent.services.values().filter(|_| !spots.is_empty()) {
         for ports in
             service.publish.iter().filter(|it| it.protocol() == Protocol::Tcp).map(|it| it.published())
         {
-            let asked = spots.range(Spot::Port(ports.first())..=Spot::Port(ports.last()));
-            subjects.extend(asked.map(|spot| (*spot, Subject::Service(service.id))));
+            let asked =
+                spots.range(AttemptLocation::Port(ports.first())..=AttemptLocation::Port(ports.last()));
+            subjects.extend(asked.map(|location| (*location, Subject::Service(service.id))));
         }
     }
     subjects

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `ledger` | takes the readings, and keeps the figures and the record of each target |
 //! | `clients` | tells real clients from SYNs with forged sources |
-//! | `harm` | decides when failures are lasting harm, and when that is over |
+//! | `failures` | decides when failures are lasting harm, and when that is over |
 //! | `held` | finds the attempts that a hold has left unanswered |
 //! | `ejection` | finds the backends that fail while their siblings serve, and ejects them for a while |
 //! | `streaks` | finds the endpoints whose packets keep being dropped |
@@ -14,7 +14,7 @@
 
 mod clients;
 mod ejection;
-mod harm;
+mod failures;
 mod held;
 mod ledger;
 mod outsiders;
@@ -28,10 +28,10 @@ use std::time::Duration;
 use overlay_api::model::{EndpointId, ServiceId};
 
 pub use self::clients::publisher;
-pub use self::ejection::{Detector, Surroundings, Verdicts};
-pub use self::harm::Harm;
+pub use self::ejection::{Detector, DetectorInput, Verdicts};
+pub use self::failures::FailureWindow;
 pub use self::held::HeldServers;
-pub use self::ledger::{Ledger, Suffering};
+pub use self::ledger::{FailingTarget, Ledger};
 pub use self::outsiders::Outsiders;
 pub use self::streaks::Streaks;
 
@@ -52,7 +52,7 @@ pub enum Way {
 
 /// The place of an attempt, as the data path knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Spot {
+pub enum AttemptLocation {
     /// The endpoint with this VNI and MAC address.
     Endpoint(u32, [u8; 6]),
     /// This published port.
@@ -81,7 +81,7 @@ pub struct Target {
 
 /// How an attempt has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum AttemptOutcome {
     /// It was accepted.
     Answered,
     /// It was reset.
@@ -96,7 +96,7 @@ pub enum Fate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attempt {
     /// Where it was seen.
-    pub spot: Spot,
+    pub location: AttemptLocation,
     /// The direction.
     pub way: Way,
     /// The client.
@@ -106,7 +106,7 @@ pub struct Attempt {
     /// The backend that this node has selected.
     pub backend: Option<EndpointId>,
     /// How it has ended.
-    pub fate: Fate,
+    pub outcome: AttemptOutcome,
     /// Whether the client has repeated its SYN.
     pub is_repeated: bool,
     /// Whether the SYN is unlike those of operating systems.
@@ -143,9 +143,9 @@ pub struct Reading {
     /// The attempts that have ended, the earliest first. Of those with an answer, it may be only a sample.
     pub attempts: Vec<Attempt>,
     /// The totals of all attempts with an answer.
-    pub answers: Vec<(Spot, Way, Answers)>,
+    pub answers: Vec<(AttemptLocation, Way, Answers)>,
     /// The dropped packets of endpoints, by reason.
-    pub drops: Vec<(Spot, &'static str, u64)>,
+    pub drops: Vec<(AttemptLocation, &'static str, u64)>,
 }
 
 impl Way {
@@ -168,11 +168,13 @@ impl Attempt {
 
     /// Whether the client has had its answer at once.
     fn is_good(&self) -> bool {
-        self.fate == Fate::Answered && !self.is_repeated
+        self.outcome == AttemptOutcome::Answered && !self.is_repeated
     }
 
     /// Whether nothing shows that anybody has waited for the answer.
     fn is_abandoned(&self) -> bool {
-        self.way == Way::Ingress && self.fate == Fate::Unanswered && (!self.is_repeated || self.is_crafted)
+        self.way == Way::Ingress
+            && self.outcome == AttemptOutcome::Unanswered
+            && (!self.is_repeated || self.is_crafted)
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use overlay_api::model::{NetworkId, Service};
 
-use super::{Attempt, Fate};
+use super::{Attempt, AttemptOutcome};
 use crate::cluster::intent::Intent;
 
 /// How long a client is remembered, and how many are.
@@ -27,9 +27,9 @@ impl Outsiders {
         for network in networks.filter(|it| it.subnet_of(attempt.client).is_some()) {
             let key = (network.id, attempt.client);
             self.0.retain(|_, (_, last)| attempt.at < *last + MEMORY);
-            if attempt.fate == Fate::Answered {
+            if attempt.outcome == AttemptOutcome::Answered {
                 self.0.remove(&key);
-            } else if attempt.fate == Fate::Unanswered
+            } else if attempt.outcome == AttemptOutcome::Unanswered
                 && !attempt.is_crafted
                 && (self.0.len() < MAX_CLIENTS || self.0.contains_key(&key))
             {
@@ -50,7 +50,7 @@ impl Outsiders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::datapath::attempts::{Spot, Way};
+    use crate::datapath::attempts::{AttemptLocation, Way};
     use crate::fixtures::{World, bare_service};
 
     #[test]
@@ -58,12 +58,12 @@ mod tests {
         let world = World::new();
         let service = bare_service(1, &[&world.network("mynet")]);
         let unanswered = Attempt {
-            spot: Spot::Port(8080),
+            location: AttemptLocation::Port(8080),
             way: Way::Ingress,
             client: [10, 1, 0, 200].into(),
             server: ([203, 0, 113, 1], 8080).into(),
             backend: None,
-            fate: Fate::Unanswered,
+            outcome: AttemptOutcome::Unanswered,
             is_repeated: false,
             is_crafted: false,
             at: Duration::ZERO,
@@ -80,7 +80,7 @@ mod tests {
             &[unanswered][..],
             &[Attempt { is_crafted: true, ..repeated }],
             &[Attempt { client: [198, 51, 100, 7].into(), ..repeated }],
-            &[repeated, Attempt { fate: Fate::Answered, ..unanswered }],
+            &[repeated, Attempt { outcome: AttemptOutcome::Answered, ..unanswered }],
         ] {
             assert_eq!(count(harmless, Duration::ZERO), 0, "{harmless:?}");
         }

@@ -23,21 +23,21 @@ impl Node {
         Self { world, ledger: Ledger::default(), now: Duration::from_secs(100) }
     }
 
-    fn attempt(&self, way: Way, fate: Fate) -> Attempt {
+    fn attempt(&self, way: Way, outcome: AttemptOutcome) -> Attempt {
         let mac = self.world.attachments[&BACKEND].endpoint.mac.bytes();
-        let (spot, port) = match way {
-            Way::Ingress => (Spot::Port(8080), 8080),
-            _ => (Spot::Endpoint(self.world.network("mynet").vni.get(), mac), 80),
+        let (location, port) = match way {
+            Way::Ingress => (AttemptLocation::Port(8080), 8080),
+            _ => (AttemptLocation::Endpoint(self.world.network("mynet").vni.get(), mac), 80),
         };
         let (client, server) = ([198, 51, 100, 7].into(), ([203, 0, 113, 1], port).into());
-        let is_repeated = fate == Fate::Unanswered;
+        let is_repeated = outcome == AttemptOutcome::Unanswered;
         Attempt {
-            spot,
+            location,
             way,
             client,
             server,
             backend: None,
-            fate,
+            outcome,
             is_repeated,
             is_crafted: false,
             at: self.now,
@@ -50,9 +50,9 @@ impl Node {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
             let count = |it: &Attempt| {
-                let [answered, refused] =
-                    [Fate::Answered, Fate::Refused].map(|fate| (it.fate == fate).into());
-                (it.spot, it.way, Answers { answered, micros: 10 * answered, refused })
+                let [answered, refused] = [AttemptOutcome::Answered, AttemptOutcome::Refused]
+                    .map(|outcome| (it.outcome == outcome).into());
+                (it.location, it.way, Answers { answered, micros: 10 * answered, refused })
             };
             let reading = Reading {
                 attempts: attempts.iter().map(|it| Attempt { at: self.now, ..*it }).collect(),
@@ -66,14 +66,15 @@ impl Node {
     }
 
     fn has_harm(&self) -> bool {
-        !self.ledger.sufferings().is_empty()
+        !self.ledger.failing_targets().is_empty()
     }
 }
 
 #[test]
 fn a_backend_that_leaves_clients_unanswered_does_harm_until_it_answers() {
     let mut node = Node::new();
-    let [good, bad] = [Fate::Answered, Fate::Unanswered].map(|fate| node.attempt(Way::Published, fate));
+    let [good, bad] = [AttemptOutcome::Answered, AttemptOutcome::Unanswered]
+        .map(|outcome| node.attempt(Way::Published, outcome));
     node.run(3, &[good]);
     node.run(4, &[bad, bad]);
     assert!(!node.has_harm());
@@ -99,7 +100,7 @@ fn a_backend_that_leaves_clients_unanswered_does_harm_until_it_answers() {
 fn failures_on_a_port_that_has_never_answered_count_only_if_a_program_listens() {
     for listens in [false, true] {
         let mut node = Node::new();
-        node.run(7, &[node.attempt(Way::Served, Fate::Unanswered)]);
+        node.run(7, &[node.attempt(Way::Served, AttemptOutcome::Unanswered)]);
         assert_eq!((node.has_harm(), node.ledger.unexamined().len()), (false, 1));
         node.ledger.set_listeners(BACKEND, &[if listens { 80 } else { 81 }].into());
         node.run(1, &[]);
@@ -111,8 +112,8 @@ fn failures_on_a_port_that_has_never_answered_count_only_if_a_program_listens() 
 fn some_failures_are_harm_and_rare_ones_are_none() {
     for (good_ones, is_harm) in [(3, true), (12, false)] {
         let mut node = Node::new();
-        let mut attempts = vec![node.attempt(Way::Served, Fate::Answered); good_ones];
-        attempts.insert(0, node.attempt(Way::Served, Fate::Refused));
+        let mut attempts = vec![node.attempt(Way::Served, AttemptOutcome::Answered); good_ones];
+        attempts.insert(0, node.attempt(Way::Served, AttemptOutcome::Refused));
         node.run(20, &attempts);
         assert_eq!(node.has_harm(), is_harm);
         node.run(31, &[]);
@@ -123,7 +124,8 @@ fn some_failures_are_harm_and_rare_ones_are_none() {
 #[test]
 fn scanners_floods_and_clients_that_vanish_do_no_harm() {
     let mut node = Node::new();
-    let [served, asked] = [Way::Published, Way::Ingress].map(|way| node.attempt(way, Fate::Unanswered));
+    let [served, asked] =
+        [Way::Published, Way::Ingress].map(|way| node.attempt(way, AttemptOutcome::Unanswered));
     let mut attempts = vec![
         Attempt { is_crafted: true, ..served },
         Attempt { client: [127, 0, 0, 9].into(), is_repeated: false, ..served },
@@ -132,9 +134,9 @@ fn scanners_floods_and_clients_that_vanish_do_no_harm() {
         Attempt { is_crafted: true, ..asked },
         Attempt { client: [198, 51, 100, 8].into(), ..asked },
     ];
-    let scan = node.attempt(Way::Inside, Fate::Unanswered);
+    let scan = node.attempt(Way::Inside, AttemptOutcome::Unanswered);
     attempts.extend((1..200).map(|port| Attempt { server: (scan.server.ip(), port).into(), ..scan }));
-    node.run(1, &[Way::Published, Way::Ingress].map(|way| node.attempt(way, Fate::Answered)));
+    node.run(1, &[Way::Published, Way::Ingress].map(|way| node.attempt(way, AttemptOutcome::Answered)));
     node.run(20, &attempts);
     assert!(!node.has_harm());
     node.run(7, &[asked]);
@@ -144,11 +146,13 @@ fn scanners_floods_and_clients_that_vanish_do_no_harm() {
 #[test]
 fn an_address_outside_that_has_never_answered_counts_only_if_no_other_does() {
     let mut node = Node::new();
-    let dead = node.attempt(Way::Outside, Fate::Unanswered);
+    let dead = node.attempt(Way::Outside, AttemptOutcome::Unanswered);
     node.run(7, &[dead]);
     assert!(node.has_harm());
-    let other =
-        Attempt { server: ([203, 0, 113, 2], 80).into(), ..node.attempt(Way::Outside, Fate::Answered) };
+    let other = Attempt {
+        server: ([203, 0, 113, 2], 80).into(),
+        ..node.attempt(Way::Outside, AttemptOutcome::Answered)
+    };
     node.run(1, &[dead, other]);
     assert!(!node.has_harm());
 }
@@ -157,8 +161,9 @@ fn an_address_outside_that_has_never_answered_counts_only_if_no_other_does() {
 fn forged_syns_do_no_harm_however_like_those_of_real_clients_they_are() {
     for has_real_clients in [false, true] {
         let mut node = Node::new();
-        let real = [Way::Published, Way::Ingress].map(|way| node.attempt(way, Fate::Answered));
-        let [served, asked] = [Way::Published, Way::Ingress].map(|way| node.attempt(way, Fate::Unanswered));
+        let real = [Way::Published, Way::Ingress].map(|way| node.attempt(way, AttemptOutcome::Answered));
+        let [served, asked] =
+            [Way::Published, Way::Ingress].map(|way| node.attempt(way, AttemptOutcome::Unanswered));
         for number in 0..100 {
             let mut attempts = vec![Attempt { client: [100, 64, 0, number].into(), ..asked }];
             for client in ["127.0.0.9", "0.1.2.3", "224.0.0.9", "10.1.0.99", "fe80::9", "::1"] {
@@ -173,7 +178,8 @@ fn forged_syns_do_no_harm_however_like_those_of_real_clients_they_are() {
 #[test]
 fn a_client_that_was_answered_once_counts_for_as_long_as_it_fails_and_among_many_others() {
     let mut node = Node::new();
-    let [good, bad] = [Fate::Answered, Fate::Unanswered].map(|fate| node.attempt(Way::Ingress, fate));
+    let [good, bad] = [AttemptOutcome::Answered, AttemptOutcome::Unanswered]
+        .map(|outcome| node.attempt(Way::Ingress, outcome));
     for round in 0..50 {
         let others = (0..200).map(|n| Attempt { client: [100, 64, round, n].into(), ..good });
         node.run(1, &Vec::from_iter(others));
@@ -192,16 +198,22 @@ fn held_resets_of_a_port_that_was_never_served_do_no_harm() {
     let ports = vec![publish("8080", 80), publish("8081", 81)];
     node.world.intent.services.insert(service.id, overlay_api::model::Service { publish: ports, ..service });
     let from_container =
-        |port, fate| Attempt { server: (own, port).into(), ..node.attempt(Way::Outside, fate) };
-    let from_outside =
-        |port, fate| Attempt { spot: Spot::Port(port), way: Way::Ingress, ..from_container(port, fate) };
-    let both = |port, fate| [from_container(port, fate), from_outside(port, fate)];
-    let (open, closed, broken) =
-        (both(8080, Fate::Answered), both(8081, Fate::Unanswered), both(8080, Fate::Unanswered));
-    let at_vip = node.attempt(Way::Inside, Fate::Refused);
+        |port, outcome| Attempt { server: (own, port).into(), ..node.attempt(Way::Outside, outcome) };
+    let from_outside = |port, outcome| Attempt {
+        location: AttemptLocation::Port(port),
+        way: Way::Ingress,
+        ..from_container(port, outcome)
+    };
+    let both = |port, outcome| [from_container(port, outcome), from_outside(port, outcome)];
+    let (open, closed, broken) = (
+        both(8080, AttemptOutcome::Answered),
+        both(8081, AttemptOutcome::Unanswered),
+        both(8080, AttemptOutcome::Unanswered),
+    );
+    let at_vip = node.attempt(Way::Inside, AttemptOutcome::Refused);
     node.run(1, &open);
     node.run(20, &[closed[0], closed[1], at_vip]);
     assert!(!node.has_harm());
     node.run(7, &broken);
-    assert_eq!(node.ledger.sufferings().len(), 2);
+    assert_eq!(node.ledger.failing_targets().len(), 2);
 }

@@ -41,8 +41,8 @@ pub(super) fn judge<'a>(
         check.verdict = check.verdict.max(of_part.verdict);
         check.nodes.extend(of_part.nodes);
         for end in of_part.ends {
-            let is_by_address = !is_in_cluster(roster, address) && cures_by_address(&end);
-            ends.entry(if is_by_address { with_cure(end, prefix) } else { end }).or_default().push(part);
+            let is_by_address = !is_in_cluster(roster, address) && fixes_by_address(&end);
+            ends.entry(if is_by_address { with_fix(end, prefix) } else { end }).or_default().push(part);
         }
     }
     let named = |(end, parts): (EndVerdict, Vec<Part>)| {
@@ -96,13 +96,13 @@ fn landmarks(roster: &Roster<'_>) -> Vec<IpNet> {
     all
 }
 
-fn cures_by_address(end: &EndVerdict) -> bool {
+fn fixes_by_address(end: &EndVerdict) -> bool {
     let is_address = |peer: &Peer| matches!(peer, Peer::Subnet(..) | Peer::Outside);
     end.verdict != Verdict::Allowed && end.rule.as_ref().is_some_and(|rule| is_address(&rule.peer))
 }
 
 /// Makes the rule that would allow a connection one for this prefix.
-fn with_cure(mut end: EndVerdict, prefix: IpNet) -> EndVerdict {
+fn with_fix(mut end: EndVerdict, prefix: IpNet) -> EndVerdict {
     if let Some(rule) = &mut end.rule {
         let former = rule.in_manifest(end.direction);
         rule.peer = Peer::Subnet(prefix, BTreeSet::new());
@@ -113,13 +113,13 @@ fn with_cure(mut end: EndVerdict, prefix: IpNet) -> EndVerdict {
 
 /// Says that a verdict holds only for these parts of a prefix.
 fn for_parts(mut end: EndVerdict, prefix: IpNet, parts: &[Part]) -> EndVerdict {
-    let cures_all = end.rule.as_ref().is_some_and(|rule| rule.peer == Peer::Subnet(prefix, BTreeSet::new()));
+    let fixes_all = end.rule.as_ref().is_some_and(|rule| rule.peer == Peer::Subnet(prefix, BTreeSet::new()));
     if let [only] = parts
         && let Some(net) = only.as_prefix()
-        && cures_all
+        && fixes_all
         && end.verdict != Verdict::Allowed
     {
-        end = with_cure(end, net);
+        end = with_fix(end, net);
     }
     let names = Vec::from_iter(parts.iter().copied().map(Part::text));
     end.message = format!("for {}, {}", list(&names, MAX_NAMED), end.message);

@@ -9,7 +9,7 @@ use crate::cluster::facts::{REPORTERS, Reporters};
 
 /// Where a fault is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Spot {
+pub(super) enum FaultLocation {
     /// At some nodes, whichever other node takes part.
     At,
     /// Between some nodes, which reach the others well.
@@ -21,7 +21,7 @@ pub(super) enum Spot {
 /// One cause.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Blamed {
-    pub(super) spot: Spot,
+    pub(super) location: FaultLocation,
     pub(super) nodes: BTreeSet<NodeId>,
     /// The pairs that it explains.
     pub(super) pairs: Vec<(NodeId, NodeId)>,
@@ -39,13 +39,13 @@ pub(super) fn blame(pairs: Vec<(NodeId, NodeId)>, present: usize, reporters: &Re
     let hubs = partners.iter().filter(|(node, partners)| partners.len() >= nearly_all || is_reported(**node));
     let hubs: BTreeSet<NodeId> = hubs.map(|(node, _)| *node).collect();
     if hubs.len() == present {
-        return vec![Blamed { spot: Spot::Everywhere, nodes: hubs, pairs }];
+        return vec![Blamed { location: FaultLocation::Everywhere, nodes: hubs, pairs }];
     }
     let (at_hubs, mut rest): (Vec<_>, Vec<_>) =
         pairs.into_iter().partition(|(one, other)| hubs.contains(one) || hubs.contains(other));
     let mut blamed = Vec::new();
     if !hubs.is_empty() {
-        blamed.push(Blamed { spot: Spot::At, nodes: hubs, pairs: at_hubs });
+        blamed.push(Blamed { location: FaultLocation::At, nodes: hubs, pairs: at_hubs });
     }
     let partners = self::partners(&rest);
     while let Some((first, _)) = rest.first() {
@@ -53,8 +53,10 @@ pub(super) fn blame(pairs: Vec<(NodeId, NodeId)>, present: usize, reporters: &Re
         let pairs: Vec<_> = rest.extract_if(.., |(one, _)| nodes.contains(one)).collect();
         let is_centre = |node: &NodeId| pairs.iter().all(|(one, other)| one == node || other == node);
         blamed.push(match nodes.iter().copied().find(is_centre) {
-            Some(centre) if nodes.len() > 2 => Blamed { spot: Spot::At, nodes: [centre].into(), pairs },
-            _ => Blamed { spot: Spot::Between, nodes, pairs },
+            Some(centre) if nodes.len() > 2 => {
+                Blamed { location: FaultLocation::At, nodes: [centre].into(), pairs }
+            }
+            _ => Blamed { location: FaultLocation::Between, nodes, pairs },
         });
     }
     blamed

@@ -12,7 +12,7 @@ use super::text::list;
 use crate::cluster::facts::{Symptom, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
-use crate::datapath::attempts::{Fate, Harm, Subject, Suffering, Way, publisher};
+use crate::datapath::attempts::{AttemptOutcome, FailingTarget, FailureWindow, Subject, Way, publisher};
 
 /// The cluster state from which symptoms take the names of endpoints and services.
 #[derive(Clone, Copy)]
@@ -52,26 +52,28 @@ impl Complaint {
 }
 
 /// Whether a trace shows that a failing target has recovered. One packet proves that only where all had failed.
-pub fn is_cured(suffering: &Suffering, trace: &Trace) -> bool {
-    let Suffering { harm, target, .. } = suffering;
+pub fn is_cured(failing_target: &FailingTarget, trace: &Trace) -> bool {
+    let FailingTarget { failures, target, .. } = failing_target;
     // The packet of a trace does not take the way between a client outside and the nodes.
-    let is_like_theirs = target.way != Way::Ingress || harm.latest.fate == Fate::Refused;
-    trace.verdict == TraceVerdict::Ok && is_like_theirs && harm.failed() - harm.late() == harm.attempts()
+    let is_like_theirs = target.way != Way::Ingress || failures.latest.outcome == AttemptOutcome::Refused;
+    trace.verdict == TraceVerdict::Ok
+        && is_like_theirs
+        && failures.failed() - failures.late() == failures.attempts()
 }
 
 impl<'a> Scene<'a> {
     /// Describes a failing target, unless its subject is gone.
-    pub fn complaint(&self, suffering: &Suffering) -> Option<Complaint> {
-        let mut complaint = match suffering.subject {
-            Subject::Service(id) => self.at_ingress(self.intent.services.get(&id)?, suffering),
+    pub fn complaint(&self, failing_target: &FailingTarget) -> Option<Complaint> {
+        let mut complaint = match failing_target.subject {
+            Subject::Service(id) => self.at_ingress(self.intent.services.get(&id)?, failing_target),
             Subject::Endpoint(id) => {
                 let endpoint = &self.attachments.get(&id)?.endpoint;
-                let mut complaint = match suffering.target.way {
-                    Way::Served | Way::Published => self.at_server(endpoint, suffering),
-                    _ => self.at_client(endpoint, suffering),
+                let mut complaint = match failing_target.target.way {
+                    Way::Served | Way::Published => self.at_server(endpoint, failing_target),
+                    _ => self.at_client(endpoint, failing_target),
                 };
                 complaint.symptom.endpoints = vec![endpoint.name.to_string()];
-                let drops = suffering.drops.iter().filter(|(reason, _)| is_telling(reason));
+                let drops = failing_target.drops.iter().filter(|(reason, _)| is_telling(reason));
                 let dropped = |(reason, count): &(_, u64)| {
                     format!("packets of {} that were dropped so far: {count} ({reason})", endpoint.name)
                 };
@@ -79,14 +81,14 @@ impl<'a> Scene<'a> {
                 complaint
             }
         };
-        complaint.symptom.since = suffering.harm.since.map(|since| (self.boot + since).as_secs());
+        complaint.symptom.since = failing_target.failures.since.map(|since| (self.boot + since).as_secs());
         Some(complaint)
     }
 
     fn at_server(
         &self,
         endpoint: &Endpoint,
-        Suffering { target, harm, is_ejected, .. }: &Suffering,
+        FailingTarget { target, failures, is_ejected, .. }: &FailingTarget,
     ) -> Complaint {
         let service = endpoint.service.as_ref().and_then(|it| self.intent.service_named(&it.service));
         let port = target.port;
@@ -101,8 +103,9 @@ impl<'a> Scene<'a> {
         let hint = "the packets arrive in the container: look at its firewall, its routes or its VPN, and whether its program accepts connections";
         let mut symptom =
             symptom(FindingKind::ClientsUnanswered, [&text, &format!("{clients} that get there"), hint]);
-        let victims = list(&Vec::from_iter(harm.clients.iter().map(name)));
-        symptom.evidence = vec![format!("at {}, {}; they came from {victims}", endpoint.name, figures(harm))];
+        let victims = list(&Vec::from_iter(failures.clients.iter().map(name)));
+        symptom.evidence =
+            vec![format!("at {}, {}; they came from {victims}", endpoint.name, figures(failures))];
         let name = &endpoint.name;
         symptom.evidence.extend(service.map(|_| match is_ejected {
             true => format!("{name} is ejected on port {port}: for a while, new clients go to its siblings"),
@@ -111,11 +114,11 @@ impl<'a> Scene<'a> {
             ),
         }));
         symptom.service = service.map(|it| it.name.to_string());
-        let client = harm.latest.client;
+        let client = failures.latest.client;
         let trace = if is_published {
             service.and_then(|service| self.published_at(service, port)).map(|to| query(&client, to))
         } else {
-            self.endpoint_at(endpoint, client).map(|(_, client)| query(&client.id, harm.latest.server))
+            self.endpoint_at(endpoint, client).map(|(_, client)| query(&client.id, failures.latest.server))
         };
         Complaint { symptom, trace, backend: Some(endpoint.id).filter(|_| is_published) }
     }
@@ -123,18 +126,18 @@ impl<'a> Scene<'a> {
     fn at_client(
         &self,
         client: &Endpoint,
-        Suffering { target, harm, outside_answers, .. }: &Suffering,
+        FailingTarget { target, failures, outside_answers, .. }: &FailingTarget,
     ) -> Complaint {
-        let asked = harm.latest.server;
-        let server = self.endpoint(harm.latest.backend).or_else(|| self.endpoint_at(client, asked.ip()));
+        let asked = failures.latest.server;
+        let server = self.endpoint(failures.latest.backend).or_else(|| self.endpoint_at(client, asked.ip()));
         let vip = self.intent.service_with_vip(client.network, asked.ip());
         let name = vip.map(|it| &it.name).or(server.map(|(_, it)| &it.name));
         let to = name.map_or(asked.to_string(), |name| format!("{name}:{}", asked.port()));
-        let hint = match harm.latest.fate {
-            Fate::Ignored => {
+        let hint = match failures.latest.outcome {
+            AttemptOutcome::Ignored => {
                 "the answers arrive in the client: look at its firewall, its routes and its rp_filter"
             }
-            Fate::Refused if vip.is_some() && server.is_none() => {
+            AttemptOutcome::Refused if vip.is_some() && server.is_none() => {
                 "if a backend's node is down, bring that back first; otherwise `overlayctl service ps` shows why none takes clients"
             }
             _ if target.way == Way::Outside => {
@@ -150,9 +153,10 @@ impl<'a> Scene<'a> {
         };
         let mut symptom = symptom(kind, [&text, "the programs in that container", hint]);
         if target.way == Way::Outside {
-            symptom.severity = kind.severity_unless(*outside_answers || harm.latest.fate == Fate::Refused);
+            symptom.severity =
+                kind.severity_unless(*outside_answers || failures.latest.outcome == AttemptOutcome::Refused);
         }
-        symptom.evidence = vec![format!("from {} to {to}, {}", client.name, figures(harm))];
+        symptom.evidence = vec![format!("from {} to {to}, {}", client.name, figures(failures))];
         symptom.service = vip.or_else(|| publisher(self.intent, asked)).map(|it| it.name.to_string());
         (symptom.towards, symptom.servers) =
             server.iter().map(|(node, it)| (*node, it.name.to_string())).unzip();
@@ -161,11 +165,15 @@ impl<'a> Scene<'a> {
         Complaint { symptom, trace: Some(trace), backend: None }
     }
 
-    fn at_ingress(&self, service: &Service, Suffering { target, harm, .. }: &Suffering) -> Complaint {
+    fn at_ingress(
+        &self,
+        service: &Service,
+        FailingTarget { target, failures, .. }: &FailingTarget,
+    ) -> Complaint {
         let name = &service.name;
         let port = target.port;
-        let (text, hint) = match harm.latest.fate {
-            Fate::Refused => (
+        let (text, hint) = match failures.latest.outcome {
+            AttemptOutcome::Refused => (
                 format!("the clients of port {port} find no backend of {name}"),
                 format!(
                     "if a backend's node is down, bring that back first; otherwise `overlayctl service ps {name}` shows why none takes clients"
@@ -181,16 +189,19 @@ impl<'a> Scene<'a> {
         };
         let mut symptom =
             symptom(FindingKind::PublishedPortFails, [&text, &format!("the clients of {name}"), &hint]);
-        symptom.evidence =
-            vec![format!("{}; they came from {}", figures(harm), list(&Vec::from_iter(&harm.clients)))];
+        symptom.evidence = vec![format!(
+            "{}; they came from {}",
+            figures(failures),
+            list(&Vec::from_iter(&failures.clients))
+        )];
         symptom.service = Some(name.to_string());
-        let server = self.endpoint(harm.latest.backend);
+        let server = self.endpoint(failures.latest.backend);
         (symptom.towards, symptom.servers) =
             server.iter().map(|(node, it)| (*node, it.name.to_string())).unzip();
         Complaint {
             symptom,
-            trace: Some(query(&harm.latest.client, harm.latest.server)),
-            backend: harm.latest.backend,
+            trace: Some(query(&failures.latest.client, failures.latest.server)),
+            backend: failures.latest.backend,
         }
     }
 
@@ -223,12 +234,17 @@ fn is_telling(reason: &str) -> bool {
     !["multicast", "broadcast", "router_advertisement", "link_local_source", "reset_held"].contains(&reason)
 }
 
-fn figures(harm: &Harm) -> String {
-    let what = match harm.latest.fate {
-        _ if 2 * harm.late() > harm.failed() => "were answered only after a second",
-        Fate::Refused => "were refused",
-        Fate::Ignored => "got an answer that the client did not take",
-        Fate::Answered | Fate::Unanswered => "got no answer",
+fn figures(failures: &FailureWindow) -> String {
+    let what = match failures.latest.outcome {
+        _ if 2 * failures.late() > failures.failed() => "were answered only after a second",
+        AttemptOutcome::Refused => "were refused",
+        AttemptOutcome::Ignored => "got an answer that the client did not take",
+        AttemptOutcome::Answered | AttemptOutcome::Unanswered => "got no answer",
     };
-    format!("{} of {} connections in {} s {what}", harm.failed(), harm.attempts(), harm.window().as_secs())
+    format!(
+        "{} of {} connections in {} s {what}",
+        failures.failed(),
+        failures.attempts(),
+        failures.window().as_secs()
+    )
 }

@@ -6,7 +6,7 @@ use overlay_api::Finding;
 use overlay_api::model::{Node, NodeId, Seconds};
 
 use super::absent::{AFTER_CLOCK_STEP, Absent};
-use super::blame::{Blamed, Spot, blame};
+use super::blame::{Blamed, FaultLocation, blame};
 use super::examination::{Examination, Paths};
 use super::kinds::FindingKind;
 use super::text::list;
@@ -143,10 +143,10 @@ pub(super) fn findings(examination: &Examination<'_>, mut paths: Paths, absent: 
 fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: &Paths) -> Finding {
     let nodes = &examination.intent.nodes;
     let place = examination.place(blamed.nodes.iter().copied());
-    let at = match blamed.spot {
-        Spot::At => format!("at {}", list(&place.nodes)),
-        Spot::Between => format!("between {}", list(&place.nodes)),
-        Spot::Everywhere => "between all nodes".to_owned(),
+    let at = match blamed.location {
+        FaultLocation::At => format!("at {}", list(&place.nodes)),
+        FaultLocation::Between => format!("between {}", list(&place.nodes)),
+        FaultLocation::Everywhere => "between all nodes".to_owned(),
     };
     let affected = || blamed.pairs.iter().map(|pair| &paths[pair]);
     let target @ &Node { gossip_port, api_port, .. } = &nodes[&blamed.pairs[0].1];
@@ -158,7 +158,7 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
     };
     let kind = fault.kind(examination.intent);
     let is_mild = match fault {
-        Fault::GossipPort => blamed.spot == Spot::Between,
+        Fault::GossipPort => blamed.location == FaultLocation::Between,
         Fault::ApiPort => !blamed.pairs.iter().any(|(_, to)| nodes[to].manager),
         _ => false,
     };
@@ -225,7 +225,7 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             (format!("TCP {api_port} {closed} {at}"), affected.to_owned(), allow(format!("TCP {api_port}")))
         }
         Fault::Clock => (
-            if blamed.spot == Spot::At {
+            if blamed.location == FaultLocation::At {
                 format!("The clock is wrong {at}")
             } else {
                 format!("The clocks disagree {at}")

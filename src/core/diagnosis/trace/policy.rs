@@ -49,6 +49,6 @@ impl Report<'_> {
 fn fault(end: &EndVerdict) -> Fault {
     Fault::new(
         &end.message,
-        denial::cure(end).map(|command| format!("on a manager, `{command}` does that")).unwrap_or_default(),
+        denial::fix_command(end).map(|command| format!("on a manager, `{command}` does that")).unwrap_or_default(),
     )
 }

@@ -157,7 +157,7 @@ impl Report<'_> {
         if is_held && sent.outcome == Outcome::Answered {
             let refuses =
                 || Fault::new(format!("{name} refuses the packet"), format!("check the program in {name}"));
-            let Fault { cause, hint } = deafness(plan, &receiver, inspections).unwrap_or_else(refuses);
+            let Fault { cause, hint } = listener_fault(plan, &receiver, inspections).unwrap_or_else(refuses);
             self.add(TraceVerdict::Failed, TraceStage::Listener, node, cause);
             return self.answered(
                 plan,
@@ -275,12 +275,12 @@ impl Report<'_> {
         if let Some(fault) = self.refusal(plan) {
             return Some(self.fail(TraceStage::Service, plan.node, fault));
         }
-        let is_deaf = |receiver: &ResolvedEndpoint<'_>| deafness(plan, receiver, inspections).is_some();
+        let is_deaf = |receiver: &ResolvedEndpoint<'_>| listener_fault(plan, receiver, inspections).is_some();
         match (plan.service(), plan.receivers.first()) {
             _ if !plan.receivers.iter().all(is_deaf) => None,
             (Some(service), _) => Some(self.without_backend(plan, service, plan.node, inspections)),
             (None, Some(receiver)) => {
-                Some(self.fail(TraceStage::Listener, receiver.owner, deafness(plan, receiver, inspections)?))
+                Some(self.fail(TraceStage::Listener, receiver.owner, listener_fault(plan, receiver, inspections)?))
             }
             (None, None) => None,
         }
@@ -425,7 +425,7 @@ impl Report<'_> {
             format!("is ignored, because {unmet}")
         } else if !roster.intent.is_active(service, endpoint.id, *owner) {
             "is drained, or its node is".to_owned()
-        } else if let Some(fault) = deafness(plan, backend, inspections) {
+        } else if let Some(fault) = listener_fault(plan, backend, inspections) {
             return fault;
         } else if plan.arrival_at(backend).is_none() {
             "has no address of this family".to_owned()
@@ -479,7 +479,7 @@ impl Report<'_> {
 }
 
 /// Why a receiver would not get the packet, if its namespace shows that.
-fn deafness(plan: &Plan<'_>, receiver: &ResolvedEndpoint<'_>, inspections: &Inspections) -> Option<Fault> {
+fn listener_fault(plan: &Plan<'_>, receiver: &ResolvedEndpoint<'_>, inspections: &Inspections) -> Option<Fault> {
     let inspection = inspections.get(&receiver.endpoint.id)?.as_ref().ok()?;
     listener(receiver.endpoint, inspection, plan.probe.protocol, plan.arrival_at(receiver)?).err()
 }

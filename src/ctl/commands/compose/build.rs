@@ -91,10 +91,10 @@ pub(super) fn run(
         return Err(failure("no host tells its architecture", "`overlayctl compose ps` shows why"));
     }
     let progress = if args.quiet { &mut io::sink() } else { progress };
-    deployer.workshop.build(&source, project, &builds, &args.for_compose(), progress)?;
+    deployer.image_builder.build(&source, project, &builds, &args.for_compose(), progress)?;
     let names = BTreeSet::from_iter(built.iter().map(|service| &service.image));
     for name in &names {
-        deployer.workshop.mark_built(&project.name, name, !args.build_arg.is_empty())?;
+        deployer.image_builder.mark_built(&project.name, name, !args.build_arg.is_empty())?;
     }
     if !args.quiet {
         writeln!(out, "Built {}. `overlayctl compose up` deploys what is new.", count(names.len(), "image"))?;

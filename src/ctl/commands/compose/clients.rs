@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use overlay_api::model::{Endpoint, Service};
 use overlay_api::text::list;
 use overlay_api::{BackendUpdate, EndpointsConfirm, IntentVersion, routes};
-use overlay_deploy::compose::{ComposeContainer, DRAIN_TIME, HOOK_LABEL, Observation, Patience, Progress};
+use overlay_deploy::compose::{
+    ComposeContainer, DRAIN_TIME, HOOK_LABEL, Observation, Progress, ReadinessCriteria,
+};
 
 use super::count;
 use super::hosts::Host;
@@ -23,7 +25,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long clients may still come after all nodes know a change: DNS answers last a second, and Traefik reads its list of
 /// containers at most every two. An agent that cannot be asked knows a change by then, too.
-const STRAGGLERS: Duration = Duration::from_millis(2500);
+const PROPAGATION_TIME: Duration = Duration::from_millis(2500);
 
 /// How many of a container's last lines an error shows, or one look at its output.
 const LAST_LINES: &str = "20";
@@ -43,7 +45,12 @@ pub(super) struct Clients<'a> {
 
 impl Clients<'_> {
     /// Waits until a container serves, has ended with success, or has failed. If that takes long, it shows the container's output.
-    pub(super) fn await_start(self, host: &Host, id: &str, patience: &Patience) -> Result<Progress, Error> {
+    pub(super) fn await_start(
+        self,
+        host: &Host,
+        id: &str,
+        criteria: &ReadinessCriteria,
+    ) -> Result<Progress, Error> {
         let start = Instant::now();
         let mut first_count = None;
         let mut told = BTreeSet::new();
@@ -55,7 +62,7 @@ impl Clients<'_> {
             let restarts =
                 container.restart_count.saturating_sub(*first_count.get_or_insert(container.restart_count));
             let seen = Observation { container: &container, age, endpoints: &endpoints, sockets: &sockets };
-            match patience.judge(&seen, start.elapsed(), restarts) {
+            match criteria.judge(&seen, start.elapsed(), restarts) {
                 Progress::Waiting(why) if told.contains(&why) || start.elapsed() < Duration::from_secs(1) => {
                 }
                 Progress::Waiting(why) => {
@@ -113,7 +120,7 @@ impl Clients<'_> {
                         "the agent of {nodes} is older than 0.2.0, and may send clients to {} too early",
                         container.name()
                     ));
-                    thread::sleep(STRAGGLERS);
+                    thread::sleep(PROPAGATION_TIME);
                 }
                 return Ok(());
             }
@@ -154,10 +161,10 @@ impl Clients<'_> {
             while start.elapsed() < DRAIN_TIME.min(grace / 2) {
                 let sockets = host.sockets(&endpoints)?;
                 let listens = !sockets.tcp.is_empty() || !sockets.udp.is_empty();
-                if sockets.connections == 0 && (!listens || start.elapsed() >= STRAGGLERS) {
+                if sockets.connections == 0 && (!listens || start.elapsed() >= PROPAGATION_TIME) {
                     break;
                 }
-                if start.elapsed() >= STRAGGLERS && !std::mem::replace(&mut told, true) {
+                if start.elapsed() >= PROPAGATION_TIME && !std::mem::replace(&mut told, true) {
                     self.reporter.say(
                         &host.name,
                         format!("waiting for {} of {name}", count(sockets.connections, "connection")),

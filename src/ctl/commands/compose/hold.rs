@@ -145,7 +145,7 @@ impl Hold {
         let Some(lease) = self.lease.take() else { return Ok(()) };
         let host = Arc::clone(&lease.host);
         // A hold that has ended never comes back, so one that still exists has had no gap.
-        let state = change(&impatient(&host), &lease.name, HoldAction::Renew);
+        let state = change(&client_with_timeout(&host), &lease.name, HoldAction::Renew);
         drop(lease);
         match state {
             Ok(state) if state.is_active => {
@@ -171,7 +171,7 @@ impl Hold {
             return Ok(None);
         }
         let (running, stop) = mpsc::channel();
-        let agent = impatient(host);
+        let agent = client_with_timeout(host);
         let name = request.name.clone();
         thread::spawn(move || {
             while stop.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -211,7 +211,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        change(&impatient(&self.host), &self.name, HoldAction::Release).ok();
+        change(&client_with_timeout(&self.host), &self.name, HoldAction::Release).ok();
     }
 }
 
@@ -221,6 +221,6 @@ fn change(agent: &Client, name: &Name, action: HoldAction) -> Result<HoldState, 
 }
 
 /// A client of the host's agent that gives a request up while the lease still lasts.
-fn impatient(host: &Host) -> Client {
+fn client_with_timeout(host: &Host) -> Client {
     host.agent().with_timeout(HoldRequest::LEASE.duration() / 2)
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use overlay_api::routes;
 use overlay_api::text::list;
-use overlay_deploy::compose::{ComposeContainer, Hook, PROJECT_LABEL, Placing, SurveyedHost};
+use overlay_deploy::compose::{ComposeContainer, Hook, PROJECT_LABEL, RenderInput, SurveyedHost};
 
 use super::clients::Clients;
 use super::hosts::{DOCKER, Host};
@@ -58,7 +58,7 @@ fn read(
     let missing =
         |cause: &str| Hook::is_in(container).map_or(Ok(Vec::new()), |_| Err(host.error(&doing, cause)));
     let Some(folder) = folder else { return missing("the project's directory is not recorded") };
-    let path = Path::new(&folder).join(Placing::REVISIONS).join(container.revision());
+    let path = Path::new(&folder).join(RenderInput::REVISIONS).join(container.revision());
     let file =
         host.files(&folder).script(&doing, r#"[ ! -f "$1" ] || cat -- "$1""#, &[&path.to_string_lossy()])?;
     if file.is_empty() {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use overlay_api::HOLD_TIME;
 use overlay_core::services::stand_in::Awaited;
-use overlay_deploy::compose::{ComposeContainer, Patience, Progress, Turn, Verb};
+use overlay_deploy::compose::{ComposeContainer, Progress, ReadinessCriteria, ServiceSwitch, Verb};
 
 use super::clients::Clients;
 use super::hold::Hold;
@@ -39,13 +39,13 @@ pub(super) struct RestartArgs {
 }
 
 /// A container with the part of its service, and the place of its host among the nodes.
-type Step<'a> = (&'a Turn<'a>, usize, &'a ComposeContainer);
+type Step<'a> = (&'a ServiceSwitch<'a>, usize, &'a ComposeContainer);
 
 /// A container that has started again, and is not known to serve.
 struct Restarted<'a> {
     host: Arc<Host>,
     container: &'a ComposeContainer,
-    patience: Patience,
+    criteria: ReadinessCriteria,
     hold: Option<Hold>,
 }
 
@@ -104,9 +104,9 @@ fn take_step<'a>(
     let mut needs = rest.iter().flat_map(|step| &step.0.needs);
     let is_awaited = needs.any(|(service, on)| *service == turn.service && on.is_healthy);
     if has_joiner(&restarted) && is_awaited {
-        let patience =
-            Patience { is_backend: false, awaited: Awaited::AnyPort, ..restarted.patience.clone() };
-        switching.await_start(&restarted.host, container, &patience)?;
+        let criteria =
+            ReadinessCriteria { is_backend: false, awaited: Awaited::AnyPort, ..restarted.criteria.clone() };
+        switching.await_start(&restarted.host, container, &criteria)?;
     }
     unproven.push(restarted);
     unproven.extract_if(.., |it| !has_joiner(it)).try_for_each(|it| prove(switching, it))
@@ -114,7 +114,7 @@ fn take_step<'a>(
 
 fn restart<'a>(
     switching: &Switching<'_>,
-    turn: &Turn<'_>,
+    turn: &ServiceSwitch<'_>,
     host: Arc<Host>,
     container: &'a ComposeContainer,
     args: &RestartArgs,
@@ -122,7 +122,7 @@ fn restart<'a>(
     let clients = switching.clients;
     switching.lock.check()?;
     let listened = Clients::listened([(&*host, container)].into_iter())?;
-    let patience = Switching::patience(turn, container, &listened, args.wait_timeout);
+    let criteria = Switching::criteria(turn, container, &listened, args.wait_timeout);
     let mut hold = None;
     if container.is_backend() && (turn.has_substitute || turn.containers.len() > 1) {
         clients.drain(&host, &[container])?;
@@ -133,30 +133,30 @@ fn restart<'a>(
     lifecycle::pre_stop(clients, &host, &[container]);
     switch::docker(&host, "restart", args.timeout, container)?;
     lifecycle::post_start(clients, &host, container)?;
-    Ok(Restarted { host, container, patience, hold })
+    Ok(Restarted { host, container, criteria, hold })
 }
 
 /// Waits until the container serves, and gives it its clients.
 fn prove(switching: &Switching<'_>, restarted: Restarted<'_>) -> Result<(), Error> {
-    let Restarted { host, container, patience, mut hold } = restarted;
+    let Restarted { host, container, criteria, mut hold } = restarted;
     // Docker's first health check may come much later than the ports open. Only a backend gets no clients before that.
     if let Some(hold) = hold.take_if(|_| !container.is_backend() && container.health().is_some()) {
-        await_ports(&host, container, &patience)?;
+        await_ports(&host, container, &criteria)?;
         hold.release(switching.clients)?;
     }
-    let end = switching.await_start(&host, container, &patience)?;
+    let end = switching.await_start(&host, container, &criteria)?;
     hold.map_or(Ok(()), |hold| hold.release(switching.clients))?;
     if end == Progress::Serves { switching.clients.await_known(&host, container, true) } else { Ok(()) }
 }
 
 /// Waits until the container listens or has ended, but no longer than a hold lasts.
-fn await_ports(host: &Host, container: &ComposeContainer, patience: &Patience) -> Result<(), Error> {
+fn await_ports(host: &Host, container: &ComposeContainer, criteria: &ReadinessCriteria) -> Result<(), Error> {
     let start = Instant::now();
     let limit = HOLD_TIME.duration();
-    while start.elapsed() < patience.timeout.map_or(limit, |timeout| timeout.min(limit)) {
+    while start.elapsed() < criteria.timeout.map_or(limit, |timeout| timeout.min(limit)) {
         let (now, age) = host.inspect(&container.id)?;
         let sockets = host.sockets(&host.endpoints(&container.id)?)?;
-        if !now.runs() || now.health() != Some("starting") || patience.awaited.lack(&sockets, age).is_none() {
+        if !now.runs() || now.health() != Some("starting") || criteria.awaited.lack(&sockets, age).is_none() {
             break;
         }
         thread::sleep(POLL_INTERVAL);

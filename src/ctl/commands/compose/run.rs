@@ -99,7 +99,7 @@ pub(super) struct RunArgs {
 }
 
 /// A host that is ready for the container.
-struct Site {
+struct PreparedHost {
     host: Arc<Host>,
     /// The file for Compose, and the values for its `--volume`.
     file: String,
@@ -165,7 +165,7 @@ pub(super) fn run(
     );
     let id = file.0.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let input = one_off.input(project, &cluster).map_err(blame)?;
-    let Site { host, file: text, mounts } = Reporter::show(progress, |reporter| {
+    let PreparedHost { host, file: text, mounts } = Reporter::show(progress, |reporter| {
         if !args.no_deps {
             await_dependencies(&deployer, &input, one_off.service, &missing, reporter)?;
         }
@@ -283,7 +283,7 @@ fn prepare(
     args: &RunArgs,
     id: &str,
     reporter: &Reporter,
-) -> Result<Site, Error> {
+) -> Result<PreparedHost, Error> {
     let OneOffInput { project, cluster, options, .. } = input;
     let manager = &*deployer.manager;
     let (index, plan) = input.plan().map_err(|error| source.blame(&error))?;
@@ -311,7 +311,7 @@ fn prepare(
         Deployment::new(source, project, cluster, &deployer.logins, clients, lock_of(deployer), None);
     deployment.prepare(index, &plan)?;
     let file = input.file(&deployment.file(&plan.services[0], index)?, survey, id);
-    Ok(Site { host, file, mounts })
+    Ok(PreparedHost { host, file, mounts })
 }
 
 /// Checks a value of `--volume`, and returns the one for Compose.

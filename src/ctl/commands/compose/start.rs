@@ -5,7 +5,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
-use overlay_deploy::compose::{Progress, Turn, Verb};
+use overlay_deploy::compose::{Progress, ServiceSwitch, Verb};
 
 use super::clients::Clients;
 use super::lifecycle;
@@ -59,13 +59,13 @@ struct Start<'a> {
     switching: &'a Switching<'a>,
     timeout: Option<Duration>,
     /// The services that have started, and have not been awaited.
-    unproven: BTreeMap<&'a str, &'a Turn<'a>>,
+    unproven: BTreeMap<&'a str, &'a ServiceSwitch<'a>>,
     failed: BTreeSet<&'a str>,
     errors: Vec<Error>,
 }
 
 impl<'a> Start<'a> {
-    fn begin(&mut self, level: &'a [Turn<'a>]) {
+    fn begin(&mut self, level: &'a [ServiceSwitch<'a>]) {
         let needs = level.iter().filter(|turn| has_stopped(turn)).flat_map(|turn| &turn.needs);
         let awaited = BTreeSet::from_iter(
             needs.filter(|(_, on)| on.is_healthy || on.is_completed).map(|it| it.0.as_str()),
@@ -106,20 +106,20 @@ impl<'a> Start<'a> {
         }
     }
 
-    fn fail(&mut self, turn: &'a Turn<'a>, error: Error) {
+    fn fail(&mut self, turn: &'a ServiceSwitch<'a>, error: Error) {
         self.failed.insert(&turn.service);
         self.errors.push(error);
     }
 }
 
-fn has_stopped(turn: &Turn<'_>) -> bool {
+fn has_stopped(turn: &ServiceSwitch<'_>) -> bool {
     turn.containers.iter().any(|(_, container)| !container.is_up())
 }
 
 /// Starts a service's containers, and waits until all nodes know their names.
 fn start_service(
     &Switching { logins, clients, lock, .. }: &Switching<'_>,
-    turn: &Turn<'_>,
+    turn: &ServiceSwitch<'_>,
 ) -> Result<(), Error> {
     let stopped = Vec::from_iter(turn.containers.iter().filter(|(_, container)| !container.is_up()));
     let started = steps::try_map(&stopped, |(index, container)| {
@@ -133,7 +133,11 @@ fn start_service(
     started.map(drop)
 }
 
-fn await_service(switching: &Switching<'_>, turn: &Turn<'_>, timeout: Option<Duration>) -> Result<(), Error> {
+fn await_service(
+    switching: &Switching<'_>,
+    turn: &ServiceSwitch<'_>,
+    timeout: Option<Duration>,
+) -> Result<(), Error> {
     let host = |(index, _): &(usize, _)| switching.logins.host(*index);
     let hosts = turn.containers.iter().map(host).collect::<Result<Vec<_>, _>>()?;
     let placed = Vec::from_iter(
@@ -141,8 +145,8 @@ fn await_service(switching: &Switching<'_>, turn: &Turn<'_>, timeout: Option<Dur
     );
     let listened = Clients::listened(placed.iter().copied())?;
     let awaited = steps::try_map(&placed, |(host, container)| {
-        let patience = Switching::patience(turn, container, &listened, timeout);
-        let state = match switching.await_start(host, container, &patience)? {
+        let criteria = Switching::criteria(turn, container, &listened, timeout);
+        let state = match switching.await_start(host, container, &criteria)? {
             Progress::Serves => switching.clients.await_known(host, container, true).map(|()| "serves")?,
             _ => "has done its work",
         };

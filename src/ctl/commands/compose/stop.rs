@@ -4,7 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
-use overlay_deploy::compose::{Located, Turn, Verb};
+use overlay_deploy::compose::{Located, ServiceSwitch, Verb};
 
 use super::lifecycle;
 use super::source::SourceArgs;
@@ -54,7 +54,7 @@ pub(super) fn run(
 
 fn stop(
     &Switching { logins, clients, .. }: &Switching<'_>,
-    turn: &Turn<'_>,
+    turn: &ServiceSwitch<'_>,
     (index, container): Located<'_>,
     grace: Option<Duration>,
 ) -> Result<(), Error> {

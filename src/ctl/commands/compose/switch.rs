@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use overlay_core::services::stand_in::Awaited;
 use overlay_core::spares::Assignment;
-use overlay_deploy::compose::{ComposeContainer, Patience, Progress, SurveyedHost, Switch, Turn, Verb};
+use overlay_deploy::compose::{
+    ComposeContainer, Progress, ReadinessCriteria, ServiceSwitch, SurveyedHost, Switch, Verb,
+};
 
 use super::clients::Clients;
 use super::hosts::{Host, Logins, check_access, containers, foreign_note};
@@ -33,7 +35,7 @@ pub(super) struct Switching<'a> {
     pub(super) clients: Clients<'a>,
     pub(super) lock: &'a ProjectLock,
     /// The services in groups, one after the other. Those of a group do not need each other.
-    pub(super) levels: &'a [Vec<Turn<'a>>],
+    pub(super) levels: &'a [Vec<ServiceSwitch<'a>>],
 }
 
 /// Plans a command, and lets `work` carry it out. That returns its errors.
@@ -133,13 +135,13 @@ pub(super) fn docker(
 impl Switching<'_> {
     /// Returns the criteria that a container must meet after its start. `listened` has the TCP ports that it, or another one of its
     /// service, has had open.
-    pub(super) fn patience(
-        turn: &Turn<'_>,
+    pub(super) fn criteria(
+        turn: &ServiceSwitch<'_>,
         container: &ComposeContainer,
         listened: &BTreeSet<u16>,
         timeout: Option<Duration>,
-    ) -> Patience {
-        Patience {
+    ) -> ReadinessCriteria {
+        ReadinessCriteria {
             awaited: Awaited::after(listened, &[].into(), &container.exposed()),
             udp_ports: [].into(),
             must_complete: turn.is_job,
@@ -155,9 +157,9 @@ impl Switching<'_> {
         &self,
         host: &Host,
         container: &ComposeContainer,
-        patience: &Patience,
+        criteria: &ReadinessCriteria,
     ) -> Result<Progress, Error> {
-        match self.clients.await_start(host, &container.id, patience)? {
+        match self.clients.await_start(host, &container.id, criteria)? {
             Progress::Failed(why) => {
                 Err(Clients::failed(host, container, &why, "fix that, and run the command again"))
             }

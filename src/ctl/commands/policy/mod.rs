@@ -15,7 +15,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::model::Direction;
 use overlay_api::{PolicyCheck, PolicyRow, TraceQuery, Verdict, routes};
-use overlay_core::diagnosis::denial::cure;
+use overlay_core::diagnosis::denial::fix_command;
 
 use super::existing::unless_older;
 use crate::client::Client;
@@ -214,7 +214,7 @@ fn report(CheckArgs { from, to, .. }: &CheckArgs, check: &PolicyCheck) -> String
     text.extend(check.ends.iter().map(|end| format!("  {}\n", printable(&end.message))));
     text.extend(check.warnings.iter().map(|warning| format!("warning: {}\n", printable(warning))));
     text.extend(
-        check.ends.iter().filter_map(cure).map(|command| output::hint(&format!("allow it with `{command}`"))),
+        check.ends.iter().filter_map(fix_command).map(|command| output::hint(&format!("allow it with `{command}`"))),
     );
     text
 }

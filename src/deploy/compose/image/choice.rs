@@ -26,7 +26,7 @@ pub struct Delivery<'a> {
 
 /// How the user's image compares with the newest one that a host has under the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum ImagePrecedence {
     Newer,
     Older,
     /// One was made later, and the other has got the name later, as after a rollback. Only the sources can tell which is
@@ -34,7 +34,7 @@ pub(super) enum Standing {
     Disputed,
 }
 
-impl Standing {
+impl ImagePrecedence {
     fn of(users: &Image, hosts: &Image) -> Self {
         let named = users.renewed().cmp(&hosts.renewed());
         let made = users.made().cmp(&hosts.made());
@@ -146,7 +146,7 @@ impl ImageUse<'_> {
         host: usize,
     ) -> Option<(Holder, &'c Image)> {
         match self.users(cluster, host) {
-            Some(image) if self.standing(cluster, host) != Some(Standing::Older) => {
+            Some(image) if self.precedence(cluster, host) != Some(ImagePrecedence::Older) => {
                 Some((Holder::User, image))
             }
             _ => newest(self.peers(cluster, host)).map(|(holder, image)| (Holder::Host(holder), image)),
@@ -154,16 +154,16 @@ impl ImageUse<'_> {
     }
 
     /// How the user's image compares with that of the hosts, if both have one.
-    pub(super) fn standing(&self, cluster: &ClusterSurvey, host: usize) -> Option<Standing> {
+    pub(super) fn precedence(&self, cluster: &ClusterSurvey, host: usize) -> Option<ImagePrecedence> {
         let users = self.users(cluster, host)?;
         // What the user has made yields only to an image that was deployed, and not to one that a host has by chance.
         let is_deployed = |(holder, image): &(usize, &Image)| {
             let mut containers = cluster.hosts[*holder].containers().iter();
             image.is_chosen || image.tags().any(tags::is_ours) || containers.any(|it| it.image == image.id)
         };
-        let mut rivals = self.peers(cluster, host);
-        rivals.retain(|rival| !self.is_own(users) || is_deployed(rival));
-        Some(Standing::of(users, newest(rivals)?.1))
+        let mut candidates = self.peers(cluster, host);
+        candidates.retain(|candidate| !self.is_own(users) || is_deployed(candidate));
+        Some(ImagePrecedence::of(users, newest(candidates)?.1))
     }
 
     /// The user's image for a host.

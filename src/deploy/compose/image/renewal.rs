@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::choice::Standing;
+use super::choice::ImagePrecedence;
 use super::{Build, Image, ImageUse, Origin, PullPolicy};
 use crate::compose::{ClusterSurvey, ComposeService, Project, UpOptions, plan};
 
@@ -115,7 +115,7 @@ impl<'a> Renewal<'a> {
                     None => pulled.is_some(),
                 };
             image.users(cluster, *host).is_none() && !is_of_registry
-                || image.standing(cluster, *host) == Some(Standing::Disputed)
+                || image.precedence(cluster, *host) == Some(ImagePrecedence::Disputed)
         };
         let mut builds: BTreeMap<String, Vec<&ComposeService>> = BTreeMap::new();
         for (service, _) in self.places.iter().filter(|(service, _)| service.is_built) {

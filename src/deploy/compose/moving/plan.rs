@@ -175,7 +175,7 @@ pub fn plan_move(
         service: service.to_owned(),
         before: [source, target].map(|host| hosts[host].footprint.clone()),
     };
-    moving.foresee();
+    moving.predict_after();
     let arrival = plan(&moving.project, &moving.after, &options)?;
     let differs = |container: &&ComposeContainer| {
         arrival
@@ -328,7 +328,7 @@ impl MovePlan {
     }
 
     /// Makes `after` into the cluster as it is after the switch. The old containers are left out, because the move removes them.
-    fn foresee(&mut self) {
+    fn predict_after(&mut self) {
         for step in [MoveStep::Reserve, MoveStep::Claim, MoveStep::MarkOld, MoveStep::MarkCurrent] {
             if let Some(host) = self.recorded_by(step).filter(|_| self.first <= Some(step)) {
                 let mut footprint = self.after.hosts[host].footprint.clone();

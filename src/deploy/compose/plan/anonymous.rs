@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::doubts::Doubt;
+use super::risks::DataRisk;
 use super::{ImageSource, Planner, ServicePlan};
 use crate::compose::json::{items, text};
 use crate::compose::{AnonymousVolume, ComposeService, Store, SurveyedHost};
@@ -10,7 +10,7 @@ use crate::compose::{AnonymousVolume, ComposeService, Store, SurveyedHost};
 impl<'a> Planner<'a> {
     /// Assigns anonymous volumes to the containers that start on a host. Several containers cannot be given one volume each, so
     /// they only get what Compose passes on from their predecessors.
-    pub(super) fn pass_on_volumes(self, plan: &mut ServicePlan<'a>, index: usize) -> Vec<Doubt> {
+    pub(super) fn pass_on_volumes(self, plan: &mut ServicePlan<'a>, index: usize) -> Vec<DataRisk> {
         let service = plan.service;
         let host = &self.cluster.hosts[index];
         let name = host.name();
@@ -52,8 +52,8 @@ impl<'a> Planner<'a> {
         let new_paths = Vec::from_iter(
             paths.iter().filter(|path| !is_filled(path) && had.iter().all(|it| it.path != **path)),
         );
-        let mut doubts = Vec::from_iter(new_paths.iter().flat_map(|path| self.elsewhere(plan, index, path)));
-        doubts.extend(new_paths.first().and_then(|path| self.bypassed_mount(service, index, path)));
+        let mut risks = Vec::from_iter(new_paths.iter().flat_map(|path| self.elsewhere(plan, index, path)));
+        risks.extend(new_paths.first().and_then(|path| self.bypassed_mount(service, index, path)));
         let mut passed = Vec::new();
         for volume in &had {
             let AnonymousVolume { name: id, path, .. } = volume;
@@ -62,24 +62,24 @@ impl<'a> Planner<'a> {
             let has_content = self.has_content(host, &Store::Volume(id.clone()));
             if paths.contains(path.as_str()) {
                 if !is_mounted && !survey.volumes.contains(id) {
-                    doubts.push(self.lost_on(host, &Store::Volume(id.clone())));
+                    risks.push(self.lost_on(host, &Store::Volume(id.clone())));
                 } else if is_single {
                     passed.push(volume.clone());
                     if !is_mounted {
                         plan.notes.push(format!("it gets its anonymous volume at {path} on {name} again"));
                     }
                 } else if has_content && !is_mounted {
-                    doubts.push(unused(host, volume, ", which only a single container can get again"));
+                    risks.push(unused(host, volume, ", which only a single container can get again"));
                 }
             } else if has_content && !volume.is_left {
                 let is_covered =
                     service.mount_targets().contains(&path.as_str()) && !on_host.new_data.is_empty();
                 match new_paths.first() {
-                    Some(new) => doubts.push(unused(host, volume, &format!(", but its volume is now at {new}"))),
+                    Some(new) => risks.push(unused(host, volume, &format!(", but its volume is now at {new}"))),
                     None if is_covered && !self.options.is_rollback => {
-                        doubts.push(unused(host, volume, ", where the file now has another mount"));
+                        risks.push(unused(host, volume, ", where the file now has another mount"));
                     }
-                    None if !is_single && !self.options.is_rollback => doubts.push(unused(host, volume, ", where it now has none")),
+                    None if !is_single && !self.options.is_rollback => risks.push(unused(host, volume, ", where it now has none")),
                     None => plan.notes.push(format!(
                         "it starts WITHOUT its data at {path}: the anonymous volume {id} stays unused on {name}"
                     )),
@@ -92,7 +92,7 @@ impl<'a> Planner<'a> {
             );
         }
         plan.hosts.entry(index).and_modify(|it| it.anonymous = passed);
-        doubts
+        risks
     }
 
     /// The paths at which a new container has anonymous volumes of its own, and those that it gets by `volumes_from`, once the images
@@ -118,7 +118,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns a doubt if the file mounts the data at the running image's `VOLUME`, and the new image has it at `new`.
-    fn bypassed_mount(self, service: &ComposeService, index: usize, new: &str) -> Option<Doubt> {
+    fn bypassed_mount(self, service: &ComposeService, index: usize, new: &str) -> Option<DataRisk> {
         let image = self.image(service, index).ok()?.0.filter(|_| !self.options.is_rollback)?;
         let containers = || self.cluster.hosts[index].containers_of(&service.name);
         let old = service.mount_targets().into_iter().find(|path| {
@@ -127,17 +127,17 @@ impl<'a> Planner<'a> {
                     it.declares_volume(path) && it.written_mounts().any(|mount| mount.destination == *path)
                 })
         })?;
-        Some(Doubt::Elsewhere {
+        Some(DataRisk::Elsewhere {
             cause: format!("the file mounts it at {old}, but the image's volume is now at {new}"),
-            cure: format!("mount the data at {new}, as the image's documentation says"),
+            fix: format!("mount the data at {new}, as the image's documentation says"),
         })
     }
 
     /// The volumes that may have the data for a new volume at `path`: the service's own on another host, and those of a service that
     /// the file no longer has, which may be this one under its former name.
-    fn elsewhere(self, plan: &ServicePlan<'a>, index: usize, path: &str) -> Vec<Doubt> {
+    fn elsewhere(self, plan: &ServicePlan<'a>, index: usize, path: &str) -> Vec<DataRisk> {
         let service = plan.service;
-        let mut doubts = Vec::new();
+        let mut risks = Vec::new();
         for (other, host) in self.hosts() {
             let has_content = |it: &&AnonymousVolume| self.has_content(host, &Store::Volume(it.name.clone()));
             for volume in host
@@ -148,21 +148,21 @@ impl<'a> Planner<'a> {
             {
                 let is_own = volume.service == service.name;
                 match host.footprint.mark_of_store(&volume.name) {
-                    Some(mark) if is_own && !plan.has_data_per_host => doubts.push(Doubt::Elsewhere {
+                    Some(mark) if is_own && !plan.has_data_per_host => risks.push(DataRisk::Elsewhere {
                         cause: mark.cause(host.name()),
-                        cure: mark.hint(&service.name, host.name()),
+                        fix: mark.hint(&service.name, host.name()),
                     }),
                     None if is_own && other != index && self.leaves_behind(plan, other) => {
-                        doubts.push(self.found_on(service, host, "its anonymous volume"));
+                        risks.push(self.found_on(service, host, "its anonymous volume"));
                     }
                     _ if !self.project.has_in_any_profile(&volume.service) && !self.is_known(service) => {
-                        doubts.push(unused(host, volume, ", a service that the file no longer has"));
+                        risks.push(unused(host, volume, ", a service that the file no longer has"));
                     }
                     _ => {}
                 }
             }
         }
-        doubts
+        risks
     }
 }
 
@@ -170,10 +170,10 @@ fn unused(
     host: &SurveyedHost,
     AnonymousVolume { service, path, name, .. }: &AnonymousVolume,
     why: &str,
-) -> Doubt {
-    Doubt::Elsewhere {
+) -> DataRisk {
+    DataRisk::Elsewhere {
         cause: format!("{} has the anonymous volume at {path} of {service}{why}", host.name()),
-        cure: format!(
+        fix: format!(
             "to go on with that data, add `kept: {{external: true, name: {name}}}` to the file's volumes, and mount \
              `kept` where the image expects its data"
         ),

@@ -124,7 +124,7 @@ impl<'a> Planner<'a> {
                 plan.notes.push(format!("{}/{} is no longer public", port.published(), port.protocol()));
             }
         }
-        if plan.front.is_none() || plan.hosts.values().all(|host| host.count == 0) {
+        if plan.cluster_service.is_none() || plan.hosts.values().all(|host| host.count == 0) {
             return Ok(());
         }
         for port in &service.ports.everywhere {

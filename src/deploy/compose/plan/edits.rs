@@ -159,7 +159,7 @@ impl Copied {
     }
 
     /// Why the user's changes stay away from this copy. `has_writer` says that an active service writes to it.
-    fn obstacle(&self, seed: &Seed, own: &FileSums, has_writer: bool) -> Option<&'static str> {
+    fn blocker(&self, seed: &Seed, own: &FileSums, has_writer: bool) -> Option<&'static str> {
         let Some(record) = &self.record else { return Some("nothing records what was copied there") };
         if self.count != record.0.len()
             || record.0.iter().any(|(path, sum)| self.found.0.get(path) != Some(sum))
@@ -220,7 +220,7 @@ impl<'a> Planner<'a> {
                     |path: &Path| changed.iter().any(|file| path_in(origin, file).starts_with(path));
                 service.written_paths().any(is_changed)
             };
-            if !sees(service) || copied.obstacle(seed, own, self.has_writer(origin)).is_some() {
+            if !sees(service) || copied.blocker(seed, own, self.has_writer(origin)).is_some() {
                 continue;
             }
             let mut record = copied.record.clone().unwrap_or_default();
@@ -298,8 +298,8 @@ impl<'a> Planner<'a> {
                     let dropped = Vec::from_iter(
                         recorded.filter(|it| !own.0.contains_key(*it) && copied.found.0.contains_key(*it)),
                     );
-                    let obstacle = copied.obstacle(seed, own, self.has_writer(origin));
-                    let withheld = obstacle.filter(|_| !changed.is_empty());
+                    let blocker = copied.blocker(seed, own, self.has_writer(origin));
+                    let withheld = blocker.filter(|_| !changed.is_empty());
                     if seed.is_of_release {
                         notes.extend(withheld.map(|why| {
                             format!("the edit of {} is NOT taken back in {path} on {name}, because {why}. Change it there", names(changed))
@@ -311,7 +311,7 @@ impl<'a> Planner<'a> {
                              Change it there, or mount it with `:ro`",
                             names(changed)
                         ));
-                    } else if obstacle.is_none() && !dropped.is_empty() && own.has_content() {
+                    } else if blocker.is_none() && !dropped.is_empty() && own.has_content() {
                         notes.insert(format!(
                             "you no longer have {}, which {name} keeps in {path}",
                             names(dropped)

@@ -9,9 +9,9 @@
 //! | `placement` | how many containers of a service each host has |
 //! | `presence` | what one host has of a volume or folder |
 //! | `home` | which host has the data of a group |
-//! | `doubts` | whether a service may start although its data may be elsewhere |
+//! | `risks` | whether a service may start although its data may be elsewhere |
 //! | `record` | what the project's record gets, and which data has gone with a removed node |
-//! | `obstacles` | what one refusal says of all that is in the way |
+//! | `blockers` | what one refusal says of all that is in the way |
 //! | `anonymous` | which anonymous volumes a new container gets |
 //! | `writers` | whether a service may start beside the other containers that write to its data |
 //! | `edits` | whether the user's edits reach files that containers can write to |
@@ -22,19 +22,19 @@
 //! | `volumes` | whether a volume that exists is the one which the file describes |
 
 mod anonymous;
+mod blockers;
 mod changes;
 mod cluster;
-mod doubts;
 mod edits;
 mod groups;
 mod home;
 mod images;
-mod obstacles;
 mod placement;
 mod policies;
 mod presence;
 mod record;
 mod respread;
+mod risks;
 mod spares;
 mod volumes;
 mod writers;
@@ -137,7 +137,7 @@ pub struct ServicePlan<'a> {
     /// What forbids a new container beside an old one.
     pub stops_first: Option<String>,
     /// The cluster's service of which its containers are backends.
-    pub front: Option<Front>,
+    pub cluster_service: Option<ClusterService>,
     /// The ports that no node has open for it so far.
     pub new_ports: Vec<Publish>,
     /// The services whose old containers must be gone before it can have their ports.
@@ -169,7 +169,7 @@ pub struct ServicePlan<'a> {
 
 /// The cluster's service for a service of the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Front {
+pub struct ClusterService {
     /// Its name.
     pub name: Name,
     /// The ports that it opens on all hosts.
@@ -196,7 +196,7 @@ pub fn plan<'a>(
     options: &'a UpOptions,
 ) -> Result<ProjectPlan<'a>, ComposeError> {
     let planner = Planner { project, cluster, options };
-    planner.attempt().map_err(|obstacles| planner.refusal(obstacles))
+    planner.attempt().map_err(|blockers| planner.refusal(blockers))
 }
 
 /// The services that stay together with this one, and itself.
@@ -215,7 +215,7 @@ impl<'a> Planner<'a> {
     /// Returns the plan, or the errors of all services that prevent it.
     fn attempt(self) -> Result<ProjectPlan<'a>, Vec<ComposeError>> {
         let Self { project, cluster, options } = self;
-        let mut obstacles = Vec::new();
+        let mut blockers = Vec::new();
         let mut notes = Vec::from_iter(project.notes(&options.services));
         let networks = self.networks_to_create(&mut notes)?;
         let policies = self.policies(&mut notes)?;
@@ -225,7 +225,7 @@ impl<'a> Planner<'a> {
         {
             match self.place(group) {
                 Ok(placed) => placements.extend(placed),
-                Err(error) => obstacles.push(error),
+                Err(error) => blockers.push(error),
             }
         }
         let mut services = Vec::new();
@@ -235,19 +235,19 @@ impl<'a> Planner<'a> {
             let planned = match self.service(service, placement, &services) {
                 Ok(planned) => planned,
                 Err(error) => {
-                    obstacles.push(error);
+                    blockers.push(error);
                     continue;
                 }
             };
             let hosts =
                 (0..cluster.hosts.len()).filter(|host| planned.runs_on(*host) || planned.has_spare_on(*host));
             unasked.extend(hosts.filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked)));
-            obstacles.extend(self.check_snaps(&planned).err());
+            blockers.extend(self.check_snaps(&planned).err());
             services.push(planned);
         }
-        unasked.extend(self.check_data(&mut services, &mut obstacles));
-        if !obstacles.is_empty() {
-            return Err(obstacles);
+        unasked.extend(self.check_data(&mut services, &mut blockers));
+        if !blockers.is_empty() {
+            return Err(blockers);
         }
         self.check_writers(&mut services)?;
         notes.extend(self.detached_data());
@@ -343,34 +343,32 @@ impl<'a> Planner<'a> {
             .values()
             .any(|it| it.dependencies.get(&service.name).is_some_and(|on| on.is_completed));
         let has_data = !service.data.is_empty() || anonymous.is_some();
-        let mut plan =
-            ServicePlan {
-                service,
-                revision: render::revision(self.project, service, &local_networks, &self.cluster.copies),
-                hosts: BTreeMap::new(),
-                spares: BTreeMap::new(),
-                spare_note: None,
-                stops_first: stops_first.or(is_job.then(|| "it is a job".to_owned())),
-                front: (is_backend && !networks.is_empty() && (!is_job || !publish.is_empty()))
-                    .then(|| Front { name: service.cluster_service.clone(), publish, has_aliases }),
-                new_ports: Vec::new(),
-                takes_ports_of: BTreeSet::new(),
-                takes_data_of: BTreeSet::new(),
-                is_job,
-                renews_volumes: anonymous.is_some() && self.options.renew_volumes.contains(&service.name),
-                parallelism: service.deploy.parallelism,
-                delay: service.deploy.delay,
-                networks,
-                notes: [service.notes.clone(), placement.notes].concat(),
-                unused_data: None,
-                lacking: BTreeMap::new(),
-                data: has_data
-                    .then(|| service.data.iter().map(|store| self.project.describe(store)).collect()),
-                local_networks,
-                has_data_per_host: has_data
-                    && (service.deploy.is_spread()
-                        || service.deploy.scale != Scale::Replicas(1) && !self.is_tied(service)),
-            };
+        let mut plan = ServicePlan {
+            service,
+            revision: render::revision(self.project, service, &local_networks, &self.cluster.copies),
+            hosts: BTreeMap::new(),
+            spares: BTreeMap::new(),
+            spare_note: None,
+            stops_first: stops_first.or(is_job.then(|| "it is a job".to_owned())),
+            cluster_service: (is_backend && !networks.is_empty() && (!is_job || !publish.is_empty()))
+                .then(|| ClusterService { name: service.cluster_service.clone(), publish, has_aliases }),
+            new_ports: Vec::new(),
+            takes_ports_of: BTreeSet::new(),
+            takes_data_of: BTreeSet::new(),
+            is_job,
+            renews_volumes: anonymous.is_some() && self.options.renew_volumes.contains(&service.name),
+            parallelism: service.deploy.parallelism,
+            delay: service.deploy.delay,
+            networks,
+            notes: [service.notes.clone(), placement.notes].concat(),
+            unused_data: None,
+            lacking: BTreeMap::new(),
+            data: has_data.then(|| service.data.iter().map(|store| self.project.describe(store)).collect()),
+            local_networks,
+            has_data_per_host: has_data
+                && (service.deploy.is_spread()
+                    || service.deploy.scale != Scale::Replicas(1) && !self.is_tied(service)),
+        };
         for (index, host) in self.hosts() {
             let count = placement.counts.get(&index).copied().unwrap_or_default();
             if count > 0 || host.containers_of(&service.name).next().is_some() {

@@ -3,7 +3,7 @@
 use overlay_api::model::NodeId;
 use overlay_core::projects::{DataPlace, Lifetime, ProjectRecord, WantedService};
 
-use super::doubts::Doubt;
+use super::risks::DataRisk;
 use super::{ClusterSurvey, Planner, ProjectPlan, ServicePlan};
 use crate::compose::image::record_images;
 use crate::compose::json::text;
@@ -41,7 +41,7 @@ impl<'a> Planner<'a> {
         plan: &ServicePlan<'a>,
         index: usize,
         removed: &[DataPlace],
-    ) -> Vec<Doubt> {
+    ) -> Vec<DataRisk> {
         let service = plan.service;
         let Some(stores) = &plan.data else { return Vec::new() };
         // If a member has the service's only data, the other doubts lead there.
@@ -57,15 +57,11 @@ impl<'a> Planner<'a> {
         if !is_local || service.deploy.scale == Scale::Global && self.is_known(service) {
             return Vec::new();
         }
-        let doubt = |place: &DataPlace| Doubt::Elsewhere {
+        let risk = |place: &DataPlace| DataRisk::Elsewhere {
             cause: format!("{} had {}, and has been removed from the cluster", place.host, place.describe()),
-            cure: format!("let {} join again, with `overlayctl node add`", place.host),
+            fix: format!("let {} join again, with `overlayctl node add`", place.host),
         };
-        removed
-            .iter()
-            .filter(|it| it.is_for(&service.name, stores) && !is_superseded(it))
-            .map(doubt)
-            .collect()
+        removed.iter().filter(|it| it.is_for(&service.name, stores) && !is_superseded(it)).map(risk).collect()
     }
 }
 
@@ -126,7 +122,7 @@ impl ServicePlan<'_> {
             needs: required.chain(&service.joins).cloned().collect(),
             lifetime: self.lifetime(),
             network: self.networks.first().cloned(),
-            front: self.front.as_ref().map(|it| it.name.clone()),
+            front: self.cluster_service.as_ref().map(|it| it.name.clone()),
             ..WantedService::default()
         };
         // A host that is left out keeps its container, unless another one has started in its place.

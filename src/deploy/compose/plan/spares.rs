@@ -59,8 +59,8 @@ impl<'a> Planner<'a> {
         let wanted = if assignment.homes.is_empty() { 0 } else { service.spares };
         let mut chosen = BTreeMap::new();
         if wanted > 0 {
-            let obstacle = self.forbids_spares(plan);
-            if obstacle.is_none() {
+            let blocker = self.forbids_spares(plan);
+            if blocker.is_none() {
                 chosen.extend(
                     self.spare_hosts(plan)
                         .filter_map(|host| self.spare(plan, host, &assignment))
@@ -69,7 +69,7 @@ impl<'a> Planner<'a> {
             }
             let lack = "no further host suits it, takes containers, and has Overlay 0.3.0 or newer";
             plan.spare_note = match chosen.len() {
-                0 => Some(format!("it gets no spare, because {}", obstacle.as_deref().unwrap_or(lack))),
+                0 => Some(format!("it gets no spare, because {}", blocker.as_deref().unwrap_or(lack))),
                 count if count < wanted => {
                     Some(format!("it gets only {count} of {wanted} spares, because {lack}"))
                 }

@@ -285,7 +285,7 @@ impl ComposeService {
     }
 
     /// Makes the changes to its settings for Compose that are no part of the revision, and so replace no container.
-    pub(crate) fn adorn(&self, settings: &mut Map<String, Value>) {
+    pub(crate) fn add_unrevisioned_settings(&self, settings: &mut Map<String, Value>) {
         // Compose would run the hooks again. It has read the files of labels, which a rollback does not have.
         settings.retain(|key, _| !["pre_start", "label_file"].contains(&key.as_str()));
         let labels = section(settings, "labels");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use overlay_core::services::stand_in::Awaited;
 
 use super::site::old_containers;
-use crate::compose::{ClusterSurvey, ComposeContainer, Patience, Project, ServicePlan, Starting};
+use crate::compose::{ClusterSurvey, ComposeContainer, Project, ReadinessCriteria, ServicePlan, Starting};
 
 /// The inputs from which a service's readiness criteria are derived.
 #[derive(Clone, Copy)]
@@ -38,13 +38,13 @@ impl<'a> Expectation<'a> {
     }
 
     /// Returns the readiness criteria of new containers. `listened` has the ports of the [models](Self::models).
-    pub(super) fn patience(self, listened: &BTreeSet<u16>, timeout: Option<Duration>) -> Patience {
-        Patience {
+    pub(super) fn criteria(self, listened: &BTreeSet<u16>, timeout: Option<Duration>) -> ReadinessCriteria {
+        ReadinessCriteria {
             awaited: self.awaited(listened),
             udp_ports: self.plan.service.only_udp_ports(),
             must_complete: self.plan.is_job,
             replaces: self.plan.hosts.values().any(|host| host.has_outdated),
-            is_backend: self.plan.front.is_some(),
+            is_backend: self.plan.cluster_service.is_some(),
             may_write: self.may_write(),
             timeout,
         }

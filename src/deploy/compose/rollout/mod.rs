@@ -51,7 +51,7 @@ pub struct Rollout<'a> {
     /// The orphans whose containers are gone.
     removed: BTreeSet<String>,
     services: Vec<ServiceRollout<'a>>,
-    turns: Turns,
+    turns: ComposeSlots,
     has_failed: bool,
 }
 
@@ -88,7 +88,7 @@ enum Stage {
 
 /// The state of a host on which the change of a service has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Aftermath {
+pub enum FailureState {
     /// The containers before go on serving.
     OldServes,
     /// The containers before were made again, and serve.
@@ -103,7 +103,7 @@ pub enum Aftermath {
 
 /// The service that may use the Compose of each host. Two of them would both create a volume.
 #[derive(Debug, Default)]
-struct Turns(BTreeMap<usize, usize>);
+struct ComposeSlots(BTreeMap<usize, usize>);
 
 impl<'a> Rollout<'a> {
     /// Creates a rollout. `orphans` are the services whose containers go, and `timeout` is the user's limit for a start.
@@ -144,7 +144,7 @@ impl<'a> Rollout<'a> {
             footprints: answered.map(|(index, host)| (index, host.footprint.clone())).collect(),
             removed: BTreeSet::new(),
             services: Vec::new(),
-            turns: Turns::default(),
+            turns: ComposeSlots::default(),
             has_failed: false,
         }
     }
@@ -211,8 +211,8 @@ impl<'a> Rollout<'a> {
     }
 
     /// What is left on a host, if the change of a service has failed there.
-    pub fn aftermath(&self, service: usize, host: usize) -> Option<Aftermath> {
-        self.services.get(service)?.aftermath(host)
+    pub fn failure_state(&self, service: usize, host: usize) -> Option<FailureState> {
+        self.services.get(service)?.failure_state(host)
     }
 
     fn advance(&mut self) -> Vec<Operation> {
@@ -235,7 +235,7 @@ impl<'a> Rollout<'a> {
     fn advance_services(&mut self, operations: &mut Vec<Operation>) -> bool {
         for index in 0..self.services.len() {
             if self.services[index].stage == Stage::Waiting {
-                match self.obstacle(&self.plan.services[index]) {
+                match self.blocker(&self.plan.services[index]) {
                     Some((name, Stage::Failed)) => self.services[index].skip(name),
                     Some(_) => continue,
                     None => {}
@@ -249,7 +249,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// The first service that is not far enough for this one to change, with its stage.
-    fn obstacle(&self, plan: &'a ServicePlan<'a>) -> Option<(&'a str, Stage)> {
+    fn blocker(&self, plan: &'a ServicePlan<'a>) -> Option<(&'a str, Stage)> {
         let stage_of = |name: &str| {
             let place = self.plan.services.iter().position(|it| it.service.name == name)?;
             Some(self.services[place].stage)
@@ -325,7 +325,7 @@ impl<'a> Rollout<'a> {
         ServiceRollout::new(
             index,
             plan,
-            expectation.patience(listened, self.timeout),
+            expectation.criteria(listened, self.timeout),
             listened,
             expectation.is_resumed(),
         )
@@ -417,7 +417,7 @@ impl<'a> Rollout<'a> {
                 }
                 plan.record_end(host, &mut footprint);
             }
-            if rollout.stage.has_succeeded() || rollout.aftermath(host) == Some(Aftermath::Restored) {
+            if rollout.stage.has_succeeded() || rollout.failure_state(host) == Some(FailureState::Restored) {
                 footprint.starting.remove(name);
             }
         }
@@ -435,14 +435,14 @@ impl Stage {
     }
 }
 
-impl Aftermath {
+impl FailureState {
     /// Whether it is known that no container is still starting.
     const fn is_settled(self) -> bool {
         !matches!(self, Self::Slow | Self::Unknown)
     }
 }
 
-impl Turns {
+impl ComposeSlots {
     fn take(&mut self, host: usize, service: usize) -> bool {
         *self.0.entry(host).or_insert(service) == service
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_core::services::stand_in::Awaited;
 
-use crate::compose::{ComposeContainer, Footprint, Patience, Progress, SparePlan};
+use crate::compose::{ComposeContainer, Footprint, Progress, ReadinessCriteria, SparePlan};
 
 /// One piece of work. It can take long, and it can fail after it has had a part of its effect.
 #[derive(Debug, Clone)]
@@ -63,11 +63,11 @@ pub enum ServiceAction {
     AwaitFreePorts,
     /// Lets new containers get clients. It creates or corrects the cluster's service, with what they must listen on if that
     /// changes, and keeps the marks of outdated containers from hitting them.
-    OpenFront(Option<Awaited>),
+    OpenClusterService(Option<Awaited>),
     /// Waits for the delay between two batches.
     Delay,
     /// Lets the cluster's service await what the containers on this host listen on, for when Docker restarts them.
-    SettleFront(usize),
+    SettleClusterService(usize),
     /// Marks the containers of other releases as outdated.
     Outdate,
 }
@@ -103,7 +103,7 @@ pub enum ContainerAction {
     /// Removes the containers of the hooks.
     ClearHooks,
     /// Waits for a container, and answers with its [progress](Answer::Progress).
-    Await(Box<ComposeContainer>, Patience),
+    Await(Box<ComposeContainer>, ReadinessCriteria),
     /// Asks whether a container has [connections](Answer::Connected), through which it may be writing data.
     AskConnections(Box<ComposeContainer>),
     /// Waits until all nodes know the names of a container.

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use overlay_core::services::stand_in::Awaited;
 
-use super::site::{Site, Terms, old_containers};
-use super::{Aftermath, Answer, ContainerAction, MAX_HOSTS, Operation, ServiceAction, Stage, Turns};
-use crate::compose::{Change, ComposeContainer, Patience, Progress, ServicePlan};
+use super::site::{HostRollout, RolloutSettings, old_containers};
+use super::{
+    Answer, ComposeSlots, ContainerAction, FailureState, MAX_HOSTS, Operation, ServiceAction, Stage,
+};
+use crate::compose::{Change, ComposeContainer, Progress, ReadinessCriteria, ServicePlan};
 
 #[derive(Debug)]
 pub(super) struct ServiceRollout<'a> {
@@ -14,7 +16,7 @@ pub(super) struct ServiceRollout<'a> {
     index: usize,
     plan: &'a ServicePlan<'a>,
     phases: VecDeque<Phase>,
-    sites: BTreeMap<usize, Site<'a>>,
+    sites: BTreeMap<usize, HostRollout<'a>>,
     is_busy: bool,
     has_failed: bool,
     pub(super) stage: Stage,
@@ -42,23 +44,26 @@ impl<'a> ServiceRollout<'a> {
     pub(super) fn new(
         index: usize,
         plan: &'a ServicePlan<'a>,
-        patience: Patience,
+        criteria: ReadinessCriteria,
         listened: &BTreeSet<u16>,
         is_resumed: bool,
     ) -> Self {
         let replaces = plan.hosts.values().flat_map(old_containers).any(ComposeContainer::runs);
-        let awaited = (plan.has_changes() || is_resumed).then(|| patience.awaited.clone());
-        let terms = Terms {
-            has_fallback: patience.replaces && plan.stops_first.is_none(),
-            patience,
+        let awaited = (plan.has_changes() || is_resumed).then(|| criteria.awaited.clone());
+        let terms = RolloutSettings {
+            has_fallback: criteria.replaces && plan.stops_first.is_none(),
+            criteria,
             listened: listened.clone(),
             admits_kept: replaces || is_resumed,
             is_held: plan.service.is_held,
         };
         let with_hooks = hosts_with_hooks(plan);
         let hooks = |host| if with_hooks.contains(host) { plan.service.pre_start.len() } else { 0 };
-        let sites =
-            plan.hosts.iter().map(|(host, it)| (*host, Site::new(it, terms.clone(), hooks(host)))).collect();
+        let sites = plan
+            .hosts
+            .iter()
+            .map(|(host, it)| (*host, HostRollout::new(it, terms.clone(), hooks(host))))
+            .collect();
         let phases = phases(plan, awaited, replaces, &with_hooks);
         Self { index, plan, phases, sites, is_busy: false, has_failed: false, stage: Stage::Waiting }
     }
@@ -69,12 +74,12 @@ impl<'a> ServiceRollout<'a> {
         self.has_failed = true;
     }
 
-    pub(super) fn aftermath(&self, host: usize) -> Option<Aftermath> {
-        self.sites.get(&host)?.aftermath
+    pub(super) fn failure_state(&self, host: usize) -> Option<FailureState> {
+        self.sites.get(&host)?.failure_state
     }
 
     /// The operations that can begin now.
-    pub(super) fn advance(&mut self, turns: &mut Turns) -> Vec<Operation> {
+    pub(super) fn advance(&mut self, turns: &mut ComposeSlots) -> Vec<Operation> {
         let mut operations = Vec::new();
         while !self.is_busy && !self.stage.is_final() {
             let mut busy = self.sites.values().filter(|site| site.is_busy()).count();
@@ -86,10 +91,10 @@ impl<'a> ServiceRollout<'a> {
                     busy += 1;
                 }
             }
-            if !self.sites.values().all(Site::is_idle) {
+            if !self.sites.values().all(HostRollout::is_idle) {
                 break;
             }
-            if self.sites.values().any(|site| site.aftermath.is_some()) {
+            if self.sites.values().any(|site| site.failure_state.is_some()) {
                 self.fail();
             }
             match self.phases.pop_front() {
@@ -116,8 +121,10 @@ impl<'a> ServiceRollout<'a> {
     /// Marks the rollout as failed. Whichever containers run now must get clients again when Docker restarts them. But one that is
     /// left to go on starting listens on nothing yet, and must not pass for a model.
     fn fail(&mut self) {
-        let is_known = self.sites.values().filter_map(|site| site.aftermath).all(Aftermath::is_settled);
-        self.phases.retain(|phase| is_known && matches!(phase, Phase::Do(ServiceAction::SettleFront(_))));
+        let is_known =
+            self.sites.values().filter_map(|site| site.failure_state).all(FailureState::is_settled);
+        self.phases
+            .retain(|phase| is_known && matches!(phase, Phase::Do(ServiceAction::SettleClusterService(_))));
         self.has_failed = true;
     }
 
@@ -138,9 +145,9 @@ impl<'a> ServiceRollout<'a> {
             }
             Phase::MakeRoom => self.make_room(),
             Phase::Add(counts) => counts.into_iter().for_each(|(host, count)| self.site(host).add(count)),
-            Phase::Introduce => self.sites.values_mut().for_each(Site::introduce),
+            Phase::Introduce => self.sites.values_mut().for_each(HostRollout::introduce),
             Phase::Started => self.stage = Stage::Started,
-            Phase::Await => self.sites.values_mut().for_each(Site::await_all),
+            Phase::Await => self.sites.values_mut().for_each(HostRollout::await_all),
             Phase::Replace(batch) => self.replace(&batch),
             Phase::Shrink => {
                 for (host, old) in self.removals(false) {
@@ -211,7 +218,7 @@ impl<'a> ServiceRollout<'a> {
         }
     }
 
-    fn site(&mut self, host: usize) -> &mut Site<'a> {
+    fn site(&mut self, host: usize) -> &mut HostRollout<'a> {
         self.sites.get_mut(&host).expect("each host of the plan has a site")
     }
 }
@@ -223,11 +230,11 @@ fn phases(
     with_hooks: &BTreeSet<usize>,
 ) -> VecDeque<Phase> {
     let mut phases = VecDeque::new();
-    let settles = awaited.is_some() && plan.front.is_some();
+    let settles = awaited.is_some() && plan.cluster_service.is_some();
     if !plan.takes_ports_of.is_empty() {
         phases.push_back(Phase::Do(ServiceAction::AwaitFreePorts));
     }
-    phases.extend([Phase::Do(ServiceAction::OpenFront(awaited)), Phase::MakeRoom]);
+    phases.extend([Phase::Do(ServiceAction::OpenClusterService(awaited)), Phase::MakeRoom]);
     // The other hosts wait for the one that runs the hooks.
     let (first, rest) = additions(plan).partition(|(host, _)| with_hooks.contains(host));
     phases.extend([Phase::Add(first), Phase::Add(rest)]);
@@ -246,7 +253,7 @@ fn phases(
     }
     phases.push_back(Phase::Shrink);
     let model = plan.hosts.iter().find(|(_, it)| settles && it.count > 0);
-    phases.extend(model.map(|(host, _)| Phase::Do(ServiceAction::SettleFront(*host))));
+    phases.extend(model.map(|(host, _)| Phase::Do(ServiceAction::SettleClusterService(*host))));
     phases.push_back(Phase::Do(ServiceAction::Outdate));
     phases
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeSet, VecDeque};
 
 use overlay_core::services::stand_in::Awaited;
 
-use super::{Aftermath, Answer, ContainerAction as Action, Creation};
-use crate::compose::{Change, ComposeContainer, HostPlan, Patience, Progress};
+use super::{Answer, ContainerAction as Action, Creation, FailureState};
+use crate::compose::{Change, ComposeContainer, HostPlan, Progress, ReadinessCriteria};
 
 /// The rollout settings that all hosts of a service share.
 #[derive(Debug, Clone)]
-pub(super) struct Terms {
+pub(super) struct RolloutSettings {
     /// What is expected of its containers.
-    pub(super) patience: Patience,
+    pub(super) criteria: ReadinessCriteria,
     /// What the containers before have listened on.
     pub(super) listened: BTreeSet<u16>,
     /// Whether outdated containers serve beside the new ones, so that a new one that fails can go.
@@ -23,9 +23,9 @@ pub(super) struct Terms {
 }
 
 #[derive(Debug)]
-pub(super) struct Site<'a> {
+pub(super) struct HostRollout<'a> {
     pub(super) plan: &'a HostPlan<'a>,
-    terms: Terms,
+    terms: RolloutSettings,
     /// The number of hooks that must end with success before a container starts here, and how many have.
     hooks: usize,
     hooks_done: usize,
@@ -46,7 +46,7 @@ pub(super) struct Site<'a> {
     /// The results of the containers that have started successfully.
     pub(super) passed: Vec<Progress>,
     /// What is left here, once the change has failed.
-    pub(super) aftermath: Option<Aftermath>,
+    pub(super) failure_state: Option<FailureState>,
 }
 
 #[derive(Debug)]
@@ -58,8 +58,8 @@ enum Step {
     Judge,
 }
 
-impl<'a> Site<'a> {
-    pub(super) fn new(plan: &'a HostPlan<'a>, terms: Terms, hooks: usize) -> Self {
+impl<'a> HostRollout<'a> {
+    pub(super) fn new(plan: &'a HostPlan<'a>, terms: RolloutSettings, hooks: usize) -> Self {
         let containers = plan.kept.iter().copied().chain(old_containers(plan));
         Self {
             plan,
@@ -76,7 +76,7 @@ impl<'a> Site<'a> {
             slow: Vec::new(),
             is_restoring: false,
             passed: Vec::new(),
-            aftermath: None,
+            failure_state: None,
         }
     }
 
@@ -120,7 +120,7 @@ impl<'a> Site<'a> {
         if !running.is_empty() && drains {
             self.then(Action::Drain(running.clone()));
         }
-        if !running.is_empty() && self.terms.is_held && !self.terms.patience.must_complete {
+        if !running.is_empty() && self.terms.is_held && !self.terms.criteria.must_complete {
             self.then(Action::Hold(running));
         }
         self.stopped = old;
@@ -173,43 +173,43 @@ impl<'a> Site<'a> {
         match (action, answer) {
             (Action::Create { starts, .. }, Answer::Containers(all)) => self.created(all, starts),
             (Action::Create { .. }, _) => {
-                self.give_up(Aftermath::Unknown);
+                self.give_up(FailureState::Unknown);
                 self.first(vec![Action::List]);
             }
             (Action::List, Answer::Containers(all)) => self.recover(all),
             (Action::Restore { awaited, .. }, Answer::Containers(all)) => {
-                let patience = Patience { awaited, replaces: false, ..self.terms.patience.clone() };
-                self.first(all.into_iter().map(|it| Action::Await(it.into(), patience.clone())).collect());
+                let criteria = ReadinessCriteria { awaited, replaces: false, ..self.terms.criteria.clone() };
+                self.first(all.into_iter().map(|it| Action::Await(it.into(), criteria.clone())).collect());
             }
             (Action::StartHook { .. }, Answer::Containers(hook)) => {
-                let patience = Patience {
+                let criteria = ReadinessCriteria {
                     must_complete: true,
                     may_write: true,
                     is_backend: false,
-                    ..self.terms.patience.clone()
+                    ..self.terms.criteria.clone()
                 };
-                self.first(hook.into_iter().map(|it| Action::Await(it.into(), patience.clone())).collect());
+                self.first(hook.into_iter().map(|it| Action::Await(it.into(), criteria.clone())).collect());
             }
             (Action::Await(container, _), Answer::Progress(progress)) if self.is_restoring => {
                 if progress == Progress::Serves {
-                    self.aftermath = Some(Aftermath::Restored);
+                    self.failure_state = Some(FailureState::Restored);
                     self.then(Action::Admit(container));
                 }
             }
             (Action::Await(hook, _), Answer::Progress(progress)) if self.is_in_hooks(&hook) => {
                 self.hook_ended(&progress);
             }
-            (Action::Await(container, patience), Answer::Progress(progress)) => {
-                self.awaited(*container, &patience, &progress);
+            (Action::Await(container, criteria), Answer::Progress(progress)) => {
+                self.awaited(*container, &criteria, &progress);
             }
             (Action::AskConnections(container), Answer::Connected(false)) => self.failed.push(*container),
             (Action::AskConnections(container), _) => self.slow.push(*container),
             (Action::Release, Answer::Unknown) => {
                 self.steps.clear();
-                self.aftermath.get_or_insert(Aftermath::Unknown);
+                self.failure_state.get_or_insert(FailureState::Unknown);
             }
             (_, Answer::Done) => {}
-            _ => self.give_up(Aftermath::Unknown),
+            _ => self.give_up(FailureState::Unknown),
         }
     }
 
@@ -239,7 +239,7 @@ impl<'a> Site<'a> {
             Some(created) => {
                 self.first(vec![Action::StartHook { number: self.hooks_done, created: created.id.clone() }]);
             }
-            None => self.give_up(Aftermath::Unknown),
+            None => self.give_up(FailureState::Unknown),
         }
     }
 
@@ -253,18 +253,18 @@ impl<'a> Site<'a> {
                 self.failed.clone_from(&self.new);
                 self.take_back();
             }
-            _ => self.give_up(Aftermath::Slow),
+            _ => self.give_up(FailureState::Slow),
         }
     }
 
     fn awaiting(&self, container: &ComposeContainer) -> Action {
-        let mut patience = self.terms.patience.clone();
-        patience.is_backend &= container.is_backend();
-        patience.may_write |= container.anonymous_volume().is_some();
-        Action::Await(container.clone().into(), patience)
+        let mut criteria = self.terms.criteria.clone();
+        criteria.is_backend &= container.is_backend();
+        criteria.may_write |= container.anonymous_volume().is_some();
+        Action::Await(container.clone().into(), criteria)
     }
 
-    fn awaited(&mut self, container: ComposeContainer, patience: &Patience, progress: &Progress) {
+    fn awaited(&mut self, container: ComposeContainer, criteria: &ReadinessCriteria, progress: &Progress) {
         match progress {
             Progress::Serves => {
                 self.passed.push(Progress::Serves);
@@ -277,10 +277,10 @@ impl<'a> Site<'a> {
             Progress::Failed(_) => self.failed.push(container),
             Progress::TimedOut(_) | Progress::Waiting(_) => {
                 // The time is over for the other new containers, too.
-                let mut late = vec![(container, patience.may_write)];
-                while let Some(Step::Do(Action::Await(other, patience))) = self.steps.front() {
+                let mut late = vec![(container, criteria.may_write)];
+                while let Some(Step::Do(Action::Await(other, criteria))) = self.steps.front() {
                     if !self.known.contains(&other.id) {
-                        late.push(((**other).clone(), patience.may_write));
+                        late.push(((**other).clone(), criteria.may_write));
                     }
                     self.steps.pop_front();
                 }
@@ -325,7 +325,7 @@ impl<'a> Site<'a> {
         } else if survivors.is_empty() {
             self.take_back();
         } else {
-            self.give_up(Aftermath::OldServes);
+            self.give_up(FailureState::OldServes);
             survivors.into_iter().for_each(|container| self.then(Action::Admit(container.into())));
         }
     }
@@ -349,16 +349,16 @@ impl<'a> Site<'a> {
         }
     }
 
-    fn outcome(&self) -> Aftermath {
+    fn outcome(&self) -> FailureState {
         match (self.slow.is_empty(), self.terms.has_fallback) {
-            (false, _) => Aftermath::Slow,
-            (true, true) => Aftermath::OldServes,
-            (true, false) => Aftermath::Down,
+            (false, _) => FailureState::Slow,
+            (true, true) => FailureState::OldServes,
+            (true, false) => FailureState::Down,
         }
     }
 
-    fn give_up(&mut self, aftermath: Aftermath) {
-        self.aftermath = Some(aftermath);
+    fn give_up(&mut self, failure_state: FailureState) {
+        self.failure_state = Some(failure_state);
         self.steps = [Step::Do(Action::Release)].into();
     }
 

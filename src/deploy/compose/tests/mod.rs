@@ -117,14 +117,18 @@ impl Stage {
     fn rendered(&self, service: &str) -> Value {
         let file = self.with_plan(|project, plan| {
             let joined = BTreeMap::from([("vpn".to_owned(), "1234".to_owned())]);
-            let placing = Placing {
+            let render_input = RenderInput {
                 folder: Path::new(FOLDER),
                 image: "",
                 copies: &self.cluster.copies,
                 joined: &joined,
                 held_on: None,
             };
-            render(project, plan.services.iter().find(|it| it.service.name == service).unwrap(), &placing)
+            render(
+                project,
+                plan.services.iter().find(|it| it.service.name == service).unwrap(),
+                &render_input,
+            )
         });
         serde_json::from_str(&file.unwrap()).unwrap()
     }

@@ -77,7 +77,7 @@ fn replicas_without_data_spread_again_when_they_are_replaced() {
     for data in [volume("data"), json!({"type": "volume", "target": "/cache"})] {
         assert_eq!(uneven(json!([data])).up(), "web!@1 web!@2");
     }
-    let obstacles: [fn(&mut Stage); 4] = [
+    let blockers: [fn(&mut Stage); 4] = [
         |stage| stage.lose(3, false),
         |stage| stage.cluster.hosts[2].node.availability = Availability::Pause,
         |stage| {
@@ -90,9 +90,9 @@ fn replicas_without_data_spread_again_when_they_are_replaced() {
             stage.host(3).engine = serde_json::from_value(json!({"Architecture": "aarch64"})).unwrap();
         },
     ];
-    for (number, obstacle) in obstacles.into_iter().enumerate() {
+    for (number, blocker) in blockers.into_iter().enumerate() {
         let mut stage = uneven(json!([]));
-        obstacle(&mut stage);
+        blocker(&mut stage);
         assert_eq!(stage.up(), "web~@1 web~@1 web~@2", "{number}");
     }
 }

@@ -24,7 +24,7 @@ fn with_volume(name: &str, project: &str) -> Inventory {
 }
 
 /// What becomes of the only volume of a host, if the plan names it.
-fn fate(stage: &Stage, file: &KnownFile, host: usize, inventory: &Inventory) -> Option<Fate> {
+fn disposition(stage: &Stage, file: &KnownFile, host: usize, inventory: &Inventory) -> Option<Disposition> {
     let host = &stage.cluster.hosts[host - 1];
     let plan = down(file).on_host(&host.footprint, host.survey().unwrap(), inventory);
     plan.volumes.into_values().chain(plan.anonymous_volumes.into_values()).next()
@@ -41,16 +41,19 @@ fn a_volume_goes_if_the_file_owns_it_and_the_project_has_used_it_there() {
     let stage = deployed();
     let own = with_volume("shop_data", "shop");
     for file in [file_of(&stage), KnownFile::Missing] {
-        assert_eq!(fate(&stage, &file, 1, &own), Some(Fate::Goes));
+        assert_eq!(disposition(&stage, &file, 1, &own), Some(Disposition::Goes));
         for host in [2, 3] {
-            assert_eq!(fate(&stage, &file, host, &own), Some(Fate::NotDeployed));
+            assert_eq!(disposition(&stage, &file, host, &own), Some(Disposition::NotDeployed));
         }
         for creator in ["", "blog"] {
-            assert_eq!(fate(&stage, &file, 1, &with_volume("shop_data", creator)), Some(Fate::NotCreated));
+            assert_eq!(
+                disposition(&stage, &file, 1, &with_volume("shop_data", creator)),
+                Some(Disposition::NotCreated)
+            );
         }
-        assert_eq!(fate(&stage, &file, 1, &with_volume("blog_data", "blog")), None);
+        assert_eq!(disposition(&stage, &file, 1, &with_volume("blog_data", "blog")), None);
     }
-    assert_eq!(fate(&stage, &KnownFile::Unreadable, 1, &own), Some(Fate::NeedsFile));
+    assert_eq!(disposition(&stage, &KnownFile::Unreadable, 1, &own), Some(Disposition::NeedsFile));
 }
 
 #[test]
@@ -63,18 +66,26 @@ fn a_volume_stays_that_the_file_has_given_up() {
     let mut dropped = deployed();
     dropped.document["volumes"] = json!({});
     dropped.set("db", "volumes", json!([]));
-    for (mut stage, why) in [(external, Fate::External), (twice, Fate::External), (dropped, Fate::NotInFile)]
+    for (mut stage, why) in
+        [(external, Disposition::External), (twice, Disposition::External), (dropped, Disposition::NotInFile)]
     {
-        assert_eq!(fate(&stage, &file_of(&stage), 1, &own), Some(why));
+        assert_eq!(disposition(&stage, &file_of(&stage), 1, &own), Some(why));
         let before = stage.cluster.hosts[0].footprint.clone();
         stage.cluster.hosts[0].footprint = down(&file_of(&stage)).footprint_after(
             &before,
-            &HostTeardown { volumes: [("shop_data", Fate::External)].into(), ..HostTeardown::default() },
+            &HostTeardown {
+                volumes: [("shop_data", Disposition::External)].into(),
+                ..HostTeardown::default()
+            },
         );
-        assert_eq!(fate(&stage, &KnownFile::Missing, 1, &own), Some(Fate::NeedsFile), "after down");
+        assert_eq!(
+            disposition(&stage, &KnownFile::Missing, 1, &own),
+            Some(Disposition::NeedsFile),
+            "after down"
+        );
         stage.cluster.hosts[0].footprint = before;
         stage.up();
-        assert_ne!(fate(&stage, &KnownFile::Missing, 1, &own), Some(Fate::Goes), "after up");
+        assert_ne!(disposition(&stage, &KnownFile::Missing, 1, &own), Some(Disposition::Goes), "after up");
     }
 }
 
@@ -85,8 +96,8 @@ fn the_record_of_0_2_0_needs_the_file() {
         r#"{"services":["db","web"],"data":{"db":["shop_data"]},"folder":"/var/lib/overlay-compose/shop"}"#;
     stage.cluster.hosts[0].footprint = serde_json::from_str(label).unwrap();
     let own = with_volume("shop_data", "shop");
-    assert_eq!(fate(&stage, &KnownFile::Missing, 1, &own), Some(Fate::NeedsFile));
-    assert_eq!(fate(&stage, &file_of(&stage), 1, &own), Some(Fate::Goes));
+    assert_eq!(disposition(&stage, &KnownFile::Missing, 1, &own), Some(Disposition::NeedsFile));
+    assert_eq!(disposition(&stage, &file_of(&stage), 1, &own), Some(Disposition::Goes));
 }
 
 #[test]
@@ -96,25 +107,28 @@ fn a_volume_stays_for_a_container_that_stays() {
     let user =
         |id: &str| serde_json::from_value(json!({"id": id, "name": "backup", "mounts": "/srv,shop_data"}));
     inventory.containers.push(user(&stage.host(1).containers[0].id).unwrap());
-    assert_eq!(fate(&stage, &file_of(&stage), 1, &inventory), Some(Fate::Goes));
+    assert_eq!(disposition(&stage, &file_of(&stage), 1, &inventory), Some(Disposition::Goes));
     inventory.containers.push(user("other").unwrap());
-    assert_eq!(fate(&stage, &file_of(&stage), 1, &inventory), Some(Fate::InUse(vec!["backup".to_owned()])));
+    assert_eq!(
+        disposition(&stage, &file_of(&stage), 1, &inventory),
+        Some(Disposition::InUse(vec!["backup".to_owned()]))
+    );
 }
 
 #[test]
 fn an_anonymous_volume_goes_only_where_compose_deletes_it() {
     let name = "a".repeat(64);
     for (service, settings, expected) in [
-        ("web", json!({}), Fate::Goes),
-        ("orphan", json!({}), Fate::NotInFile),
-        ("web", json!({"Binds": [format!("{name}:/data:rw")]}), Fate::Inherited),
-        ("web", json!({"Mounts": [{"Source": name}]}), Fate::Inherited),
+        ("web", json!({}), Disposition::Goes),
+        ("orphan", json!({}), Disposition::NotInFile),
+        ("web", json!({"Binds": [format!("{name}:/data:rw")]}), Disposition::Inherited),
+        ("web", json!({"Mounts": [{"Source": name}]}), Disposition::Inherited),
     ] {
         let mut stage = deployed();
         let more = json!({"Mounts": [{"Type": "volume", "Name": name}], "HostConfig": settings});
         stage.host(1).containers.push(container(service, more));
-        assert_eq!(fate(&stage, &file_of(&stage), 1, &with_volume(&name, "")), Some(expected));
-        assert_eq!(fate(&stage, &file_of(&stage), 2, &with_volume(&name, "")), None);
+        assert_eq!(disposition(&stage, &file_of(&stage), 1, &with_volume(&name, "")), Some(expected));
+        assert_eq!(disposition(&stage, &file_of(&stage), 2, &with_volume(&name, "")), None);
     }
 }
 
@@ -131,7 +145,7 @@ fn another_application_of_the_same_name_keeps_its_containers_and_networks() {
         let survey = HostSurvey::new(labelled, footprint, &[]);
         let plan = down(&file).on_host(footprint, &survey, &inventory);
         assert_eq!((plan.containers.len(), plan.foreign[0].service()), (own, "db"));
-        assert_eq!(plan.networks["shop_default"], Fate::NotDeployed);
+        assert_eq!(plan.networks["shop_default"], Disposition::NotDeployed);
     }
 }
 
@@ -175,7 +189,10 @@ fn the_file_of_another_application_deletes_no_volume_of_the_same_name() {
     let mut stage = deployed();
     stage.down();
     stage.document["services"] = json!({"wiki": {"volumes": [volume("data")]}});
-    assert_eq!(fate(&stage, &file_of(&stage), 1, &with_volume("shop_data", "shop")), Some(Fate::NotDeployed));
+    assert_eq!(
+        disposition(&stage, &file_of(&stage), 1, &with_volume("shop_data", "shop")),
+        Some(Disposition::NotDeployed)
+    );
 }
 
 #[test]

@@ -18,13 +18,13 @@ const MAX_CONCURRENT: usize = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A running observation of one container's sockets. The kernel tells of the connections that end there until it is dropped.
-pub(super) struct Look {
+pub(super) struct SocketMonitor {
     pub(super) container: Container,
     pub(super) watch: Arc<Mutex<Watch>>,
     endings: Endings,
 }
 
-impl Look {
+impl SocketMonitor {
     /// Begins to look into the containers that can be listed before `end`. One without a socket may have connections that last
     /// only for a moment.
     pub(super) async fn begin_all(all: Vec<(Container, Arc<Mutex<Watch>>)>, end: Instant) -> Vec<Self> {
@@ -72,7 +72,7 @@ impl Look {
     }
 }
 
-impl Drop for Look {
+impl Drop for SocketMonitor {
     fn drop(&mut self) {
         self.watch.lock().end();
     }

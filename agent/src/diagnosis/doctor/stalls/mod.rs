@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
-use self::look::Look;
+use self::look::SocketMonitor;
 use crate::node::state::{AgentState, MemberHandle};
 
 /// How long the first look lasts, and until when a node with many sockets may begin it.
@@ -87,10 +87,11 @@ impl Watches {
             next_turns(others.into_iter().map(|entry| (entry, entry.1.lock().activity)), clock::since_boot());
         let samples = MAX_SAMPLED.saturating_sub(SAMPLES_PER_TURN * turns.len());
         let due = due.into_iter().chain(turns).cloned().collect();
-        let looks = Look::begin_all(due, start + TIME_TO_BEGIN).await;
-        Look::follow(&looks, start + FIRST_LOOK, || false).await;
+        let looks = SocketMonitor::begin_all(due, start + TIME_TO_BEGIN).await;
+        SocketMonitor::follow(&looks, start + FIRST_LOOK, || false).await;
 
-        let (mut suspects, mut looks): (Vec<_>, Vec<_>) = looks.into_iter().partition(Look::is_suspect);
+        let (mut suspects, mut looks): (Vec<_>, Vec<_>) =
+            looks.into_iter().partition(SocketMonitor::is_suspect);
         // Further suspects are not judged, because one listing cannot show that a queue stands still.
         suspects.sort_by_cached_key(|look| !look.watch.lock().has_suspect_sockets(clock::since_boot()));
         suspects.truncate(MAX_SUSPECTS);
@@ -149,9 +150,10 @@ pub(crate) async fn backends_answer(state: &AgentState, request: &BackendsReques
     let mut containers = Container::all(&scene(state, member, &intent, &snapshot.view));
     containers.retain(|it| request.backends.iter().take(MAX_SUSPECTS).any(|id| it.endpoints.contains(id)));
     let looks =
-        Look::begin_all(Vec::from_iter(containers.into_iter().map(|it| (it, Arc::default()))), end).await;
+        SocketMonitor::begin_all(Vec::from_iter(containers.into_iter().map(|it| (it, Arc::default()))), end)
+            .await;
     let answers = || looks.iter().any(|look| look.watch.lock().answers(request.port, clock::since_boot()));
-    Look::follow(&looks, end, &answers).await;
+    SocketMonitor::follow(&looks, end, &answers).await;
     answers()
 }
 
@@ -165,13 +167,13 @@ pub(super) fn scene<'a>(
     Scene { me: member.node, intent, view, attachments: &state.attachments, boot }
 }
 
-async fn watch_longer(mut suspects: Vec<Look>, end: Instant) -> Vec<Look> {
+async fn watch_longer(mut suspects: Vec<SocketMonitor>, end: Instant) -> Vec<SocketMonitor> {
     for _ in 0..ROUNDS {
-        let is_cleared = || !suspects.iter().any(Look::is_suspect);
-        Look::follow(&suspects, Instant::now() + ROUND, is_cleared).await;
+        let is_cleared = || !suspects.iter().any(SocketMonitor::is_suspect);
+        SocketMonitor::follow(&suspects, Instant::now() + ROUND, is_cleared).await;
         let listings = Vec::from_iter(suspects.into_iter().map(|look| timeout_at(end, look.list_again())));
         suspects = join_all(listings).await.into_iter().flatten().flatten().collect();
-        if Instant::now() + 2 * ROUND > end || !suspects.iter().any(Look::is_suspect) {
+        if Instant::now() + 2 * ROUND > end || !suspects.iter().any(SocketMonitor::is_suspect) {
             break;
         }
     }
@@ -180,14 +182,14 @@ async fn watch_longer(mut suspects: Vec<Look>, end: Instant) -> Vec<Look> {
 
 /// The backends on this node that may fail their clients on one port.
 #[derive(Default)]
-struct Doubt {
+struct SuspectBackends {
     backends: BTreeSet<EndpointId>,
     watches: Vec<Arc<Mutex<Watch>>>,
 }
 
-fn doubts(suspects: &[Look]) -> BTreeMap<(Name, u16), Doubt> {
-    let mut doubts = BTreeMap::<_, Doubt>::new();
-    for Look { container, watch, .. } in suspects {
+fn doubts(suspects: &[SocketMonitor]) -> BTreeMap<(Name, u16), SuspectBackends> {
+    let mut doubts = BTreeMap::<_, SuspectBackends>::new();
+    for SocketMonitor { container, watch, .. } in suspects {
         let Some(service) = &container.service else { continue };
         for port in watch.lock().doubtful_ports(clock::since_boot()) {
             let doubt = doubts.entry((service.clone(), port)).or_default();
@@ -203,7 +205,7 @@ async fn compare(
     state: &AgentState,
     member: &MemberHandle,
     scene: &Scene<'_>,
-    doubts: BTreeMap<(Name, u16), Doubt>,
+    doubts: BTreeMap<(Name, u16), SuspectBackends>,
 ) -> Infallible {
     let mut questions = FuturesUnordered::new();
     for ((service, port), doubt) in doubts.iter().take(MAX_COMPARED) {

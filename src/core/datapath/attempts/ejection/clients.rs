@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::datapath::attempts::{Attempt, Fate, Way};
+use crate::datapath::attempts::{Attempt, AttemptOutcome, Way};
 
 /// The window in which attempts count.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -82,8 +82,8 @@ impl Clients {
         let is_outside = attempt.way == Way::Published;
         let new = Client { is_outside, seen: now, failed: 0, failing_since: now };
         let client = self.clients.entry(attempt.client).or_insert(new);
-        self.is_refused = attempt.fate == Fate::Refused;
-        if attempt.fate != Fate::Answered {
+        self.is_refused = attempt.outcome == AttemptOutcome::Refused;
+        if attempt.outcome != AttemptOutcome::Answered {
             let failing_since = if client.failed > 0 { client.failing_since } else { now };
             *client = Client { failed: client.failed + weight, failing_since, ..new };
             return;

@@ -26,7 +26,7 @@ use overlay_api::model::{Affinity, Attachment, EndpointId, NodeId, Protocol, Ser
 
 use self::clients::{Clients, Grade};
 use self::period::{Ejection, Phase};
-use super::{Sample, Subject, Suffering, Target};
+use super::{FailingTarget, Sample, Subject, Target};
 use crate::cluster::facts::{MAX_EJECTED, Trouble, Troubles, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
@@ -46,7 +46,7 @@ const MAX_PORTS: usize = 32;
 
 /// The state of the cluster, as one node knows it.
 #[derive(Clone, Copy)]
-pub struct Surroundings<'a> {
+pub struct DetectorInput<'a> {
     /// This node.
     pub me: NodeId,
     /// The intent.
@@ -94,7 +94,7 @@ struct Suspect<'a> {
     port: u16,
     service: &'a Service,
     grade: Grade,
-    suffering: Option<&'a Suffering>,
+    failing_target: Option<&'a FailingTarget>,
 }
 
 impl Detector {
@@ -109,7 +109,8 @@ impl Detector {
         for Sample { endpoint, attempt, weight } in samples.iter().filter(|it| is_backend(&it.endpoint)) {
             let ports = &mut self.endpoints.entry(*endpoint).or_default().ports;
             if ports.len() >= MAX_PORTS && !ports.contains_key(&attempt.server.port()) {
-                let least = ports.iter().min_by_key(|(_, port)| port.worth()).map(|(number, _)| *number);
+                let least =
+                    ports.iter().min_by_key(|(_, port)| port.eviction_rank()).map(|(number, _)| *number);
                 ports.retain(|number, _| Some(*number) != least);
             }
             let port = ports.entry(attempt.server.port()).or_default();
@@ -121,11 +122,13 @@ impl Detector {
     }
 
     /// The endpoints whose listeners matter now. [`Detector::set_listeners`] takes the answer.
-    pub fn unexamined(&self, sufferings: &[Suffering], now: Duration) -> BTreeSet<EndpointId> {
+    pub fn unexamined(&self, failing_targets: &[FailingTarget], now: Duration) -> BTreeSet<EndpointId> {
         let matters = |(id, watched): &(&EndpointId, &Watched)| {
-            let suffers = |it: &Suffering| it.subject == Subject::Endpoint(**id) && it.target.way.is_served();
+            let suffers =
+                |it: &FailingTarget| it.subject == Subject::Endpoint(**id) && it.target.way.is_served();
             watched.listeners.as_ref().is_none_or(|(_, at)| now >= *at + LISTENERS_MEMORY)
-                && (sufferings.iter().any(suffers) || watched.ports.values().any(|it| it.ejection.is_some()))
+                && (failing_targets.iter().any(suffers)
+                    || watched.ports.values().any(|it| it.ejection.is_some()))
         };
         self.endpoints.iter().filter(matters).map(|(id, _)| *id).collect()
     }
@@ -141,8 +144,8 @@ impl Detector {
     pub fn take_recovered(&mut self) -> Vec<(Subject, Target)> {
         let mut recovered = Vec::new();
         for port in self.endpoints.values_mut().flat_map(|watched| watched.ports.values_mut()) {
-            if let Some(Ejection { suffering, .. }) = port.ejection.take_if(|it| it.has_recovered()) {
-                recovered.push((suffering.subject, suffering.target));
+            if let Some(Ejection { failing_target, .. }) = port.ejection.take_if(|it| it.has_recovered()) {
+                recovered.push((failing_target.subject, failing_target.target));
                 *port = Port::default();
             }
         }
@@ -158,13 +161,18 @@ impl Detector {
         }
     }
 
-    /// Decides the ejections after a reading. Only the ledger's `sufferings` can begin an ejection: they last, and are at ports
+    /// Decides the ejections after a reading. Only the ledger's `failing_targets` can begin an ejection: they last, and are at ports
     /// that a program serves.
-    pub fn judge(&mut self, around: Surroundings<'_>, sufferings: &[Suffering], now: Duration) -> Verdicts {
-        let (mut troubles, suspects) = self.grade(around, sufferings, now);
+    pub fn judge(
+        &mut self,
+        input: DetectorInput<'_>,
+        failing_targets: &[FailingTarget],
+        now: Duration,
+    ) -> Verdicts {
+        let (mut troubles, suspects) = self.grade(input, failing_targets, now);
         let mut by_service = BTreeMap::new();
         for suspect in suspects {
-            let Surroundings { me, intent, view, attachments } = around;
+            let DetectorInput { me, intent, view, attachments } = input;
             let siblings = by_service.entry(suspect.service.id).or_insert_with(|| {
                 Siblings::of(intent, view, suspect.service, view.backends_with(me, attachments))
             });
@@ -180,36 +188,38 @@ impl Detector {
                 troubles.insert(key, Trouble::Strained);
             }
         }
-        Verdicts { ejected: self.wholly_ejected(around), troubles }
+        Verdicts { ejected: self.wholly_ejected(input), troubles }
     }
 
     /// Returns the troubles as they stand, and the ports that need a decision.
     fn grade<'a>(
         &mut self,
-        around: Surroundings<'a>,
-        sufferings: &'a [Suffering],
+        input: DetectorInput<'a>,
+        failing_targets: &'a [FailingTarget],
         now: Duration,
     ) -> (Troubles, Vec<Suspect<'a>>) {
         let mut troubles = Troubles::new();
         let mut suspects = Vec::new();
         self.endpoints.retain(|id, Watched { ports, listeners }| {
-            let Some(Attachment { endpoint, .. }) = around.attachments.get(id) else { return false };
-            let service = endpoint.service.as_ref().and_then(|it| around.intent.service_named(&it.service));
+            let Some(Attachment { endpoint, .. }) = input.attachments.get(id) else { return false };
+            let service = endpoint.service.as_ref().and_then(|it| input.intent.service_named(&it.service));
             let Some(service) = service else { return false };
             let backend = endpoint.backend_id();
             ports.retain(|number, port| {
-                let is_there = |Suffering { subject, target, .. }: &&Suffering| {
+                let is_there = |FailingTarget { subject, target, .. }: &&FailingTarget| {
                     *subject == Subject::Endpoint(*id) && target.way.is_served() && target.port == *number
                 };
-                let suffering = sufferings.iter().filter(is_there).max_by_key(|it| it.harm.failed());
+                let failing_target =
+                    failing_targets.iter().filter(is_there).max_by_key(|it| it.failures.failed());
                 let is_closed =
                     listeners.as_ref().is_some_and(|(open, _)| !open.contains(&(Protocol::Tcp, *number)));
-                let grade = port.grade(service, suffering.is_some(), is_closed, now);
+                let grade = port.grade(service, failing_target.is_some(), is_closed, now);
                 if let Some(trouble) = port.trouble() {
                     let announced = troubles.entry((backend, *number)).or_insert(trouble);
                     *announced = trouble.max(*announced);
                 }
-                let suspect = Suspect { endpoint: *id, backend, port: *number, service, grade, suffering };
+                let suspect =
+                    Suspect { endpoint: *id, backend, port: *number, service, grade, failing_target };
                 suspects.extend(port.needs_decision(&suspect, now).then_some(suspect));
                 port.clients.latest().is_some() || port.strain.is_some() || port.ejection.is_some()
             });
@@ -219,7 +229,7 @@ impl Detector {
     }
 
     /// The backends that are ejected on every port on which they listen.
-    fn wholly_ejected(&self, around: Surroundings<'_>) -> BTreeSet<EndpointId> {
+    fn wholly_ejected(&self, input: DetectorInput<'_>) -> BTreeSet<EndpointId> {
         let is_whole = |Watched { ports, listeners }: &Watched| {
             let is_out = |port: &Port| port.trouble() == Some(Trouble::Ejected);
             let is_out_on = |(_, number): &(Protocol, u16)| ports.get(number).is_some_and(is_out);
@@ -227,20 +237,21 @@ impl Detector {
                 && listeners.as_ref().is_some_and(|(open, _)| open.iter().all(is_out_on))
         };
         let whole = self.endpoints.iter().filter(|(_, watched)| is_whole(watched));
-        whole.filter_map(|(id, _)| Some(around.attachments.get(id)?.endpoint.backend_id())).collect()
+        whole.filter_map(|(id, _)| Some(input.attachments.get(id)?.endpoint.backend_id())).collect()
     }
 
     /// Marks the failing targets whose backends are ejected, and adds those whose failures only an ejection has ended.
-    pub fn complete(&self, sufferings: &mut Vec<Suffering>) {
+    pub fn complete(&self, failing_targets: &mut Vec<FailingTarget>) {
         let ports = self.endpoints.values().flat_map(|watched| watched.ports.values());
         for ejection in ports.filter_map(|port| port.ejection.as_ref()) {
-            let Suffering { subject, target, .. } = ejection.suffering;
-            if !sufferings.iter().any(|it| (it.subject, it.target) == (subject, target)) {
-                sufferings.push(ejection.suffering.clone());
+            let FailingTarget { subject, target, .. } = ejection.failing_target;
+            if !failing_targets.iter().any(|it| (it.subject, it.target) == (subject, target)) {
+                failing_targets.push(ejection.failing_target.clone());
             }
-            for suffering in sufferings.iter_mut().filter(|it| it.subject == subject) {
-                let is_there = suffering.target.way.is_served() && suffering.target.port == target.port;
-                suffering.is_ejected |= is_there && ejection.is_in_force();
+            for failing_target in failing_targets.iter_mut().filter(|it| it.subject == subject) {
+                let is_there =
+                    failing_target.target.way.is_served() && failing_target.target.port == target.port;
+                failing_target.is_ejected |= is_there && ejection.is_in_force();
             }
         }
     }
@@ -248,7 +259,7 @@ impl Detector {
 
 impl Port {
     /// Returns the port's rank for eviction. The lowest makes room for a new port, as during a scan.
-    fn worth(&self) -> (bool, bool, Option<Duration>) {
+    fn eviction_rank(&self) -> (bool, bool, Option<Duration>) {
         (self.ejection.is_some(), self.clients.has_answered(), self.clients.latest())
     }
 
@@ -281,7 +292,7 @@ impl Port {
             Some(ejection) => ejection.is_in_force() || suspect.grade >= least,
             None => {
                 let is_comparable = self.strain.as_ref().is_some_and(|it| now >= it.start + COMPARISON_DELAY);
-                suspect.grade >= least && suspect.suffering.is_some() && is_comparable
+                suspect.grade >= least && suspect.failing_target.is_some() && is_comparable
             }
         }
     }
@@ -290,8 +301,8 @@ impl Port {
     /// unless a trial has shown that it gives none.
     fn decide(&mut self, suspect: &Suspect<'_>, is_outlier: bool, has_room: bool, now: Duration) -> bool {
         let Some(ejection) = &mut self.ejection else {
-            let suffering = suspect.suffering.filter(|_| is_outlier && has_room);
-            self.ejection = suffering.map(|suffering| Ejection::new(suffering.clone(), now));
+            let failing_target = suspect.failing_target.filter(|_| is_outlier && has_room);
+            self.ejection = failing_target.map(|failing_target| Ejection::new(failing_target.clone(), now));
             return self.ejection.is_some();
         };
         match ejection.phase {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::datapath::attempts::{Attempt, Suffering};
+use crate::datapath::attempts::{Attempt, FailingTarget};
 
 /// The length of the first ejection. Each further one takes twice as long, up to the longest.
 const FIRST: Duration = Duration::from_secs(15);
@@ -16,7 +16,7 @@ const TRIAL: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub(super) struct Ejection {
     /// The failures that caused the ejection. The clients are elsewhere now, so the ledger soon forgets them.
-    pub(super) suffering: Suffering,
+    pub(super) failing_target: FailingTarget,
     pub(super) phase: Phase,
     length: Duration,
     good_in_a_row: u64,
@@ -35,9 +35,9 @@ pub(super) enum Phase {
 }
 
 impl Ejection {
-    pub(super) fn new(suffering: Suffering, now: Duration) -> Self {
+    pub(super) fn new(failing_target: FailingTarget, now: Duration) -> Self {
         let phase = Phase::Out { until: now + FIRST, is_dead: false };
-        Self { suffering, phase, length: FIRST, good_in_a_row: 0 }
+        Self { failing_target, phase, length: FIRST, good_in_a_row: 0 }
     }
 
     pub(super) const fn is_in_force(&self) -> bool {
@@ -46,7 +46,7 @@ impl Ejection {
 
     /// Adds an attempt at its port.
     pub(super) fn add(&mut self, attempt: &Attempt) {
-        if attempt.way == self.suffering.target.way {
+        if attempt.way == self.failing_target.target.way {
             self.good_in_a_row = if attempt.is_good() { self.good_in_a_row + 1 } else { 0 };
         }
     }

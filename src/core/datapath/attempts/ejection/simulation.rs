@@ -10,7 +10,7 @@ use std::time::Duration;
 use overlay_api::model::{Health, HealthState};
 
 use super::testbed::Testbed;
-use crate::datapath::attempts::{Fate, Way};
+use crate::datapath::attempts::{AttemptOutcome, Way};
 use crate::services::health::{Checks, Failure, Tracker};
 
 /// All times are in milliseconds.
@@ -153,13 +153,13 @@ impl Scenario {
             let node = &mut testbed.nodes[backend];
             match (time - began, is_accepted) {
                 (0 | SECOND, true) => {
-                    node.note((Way::Published, client), 80, Fate::Answered, time > began, now);
+                    node.note((Way::Published, client), 80, AttemptOutcome::Answered, time > began, now);
                 }
                 (SECOND, false) => {
                     node.note(
                         (Way::Published, client),
                         80,
-                        Fate::Unanswered,
+                        AttemptOutcome::Unanswered,
                         true,
                         now + Duration::from_secs(1),
                     );

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use overlay_api::model::{Attachment, EndpointId, Health, Protocol, Service};
 
-use super::{Detector, Surroundings, Verdicts};
+use super::{Detector, DetectorInput, Verdicts};
 use crate::cluster::facts::{NodeFact, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
-use crate::datapath::attempts::{Attempt, Fate, Ledger, Reading, Spot, Suffering, Way};
+use crate::datapath::attempts::{
+    Attempt, AttemptLocation, AttemptOutcome, FailingTarget, Ledger, Reading, Way,
+};
 use crate::fixtures::{
     attachment, bare_service, cluster, create, fact, membership, network, node_id, publish,
 };
@@ -30,7 +32,7 @@ pub(super) struct Testbed {
 
 pub(super) struct Node {
     attachments: SharedMap<EndpointId, Attachment>,
-    spot: Spot,
+    location: AttemptLocation,
     ledger: Ledger,
     detector: Detector,
     announced: (Verdicts, Option<Health>),
@@ -56,7 +58,7 @@ impl Testbed {
             backend.endpoint.service = membership(1, 1);
             view.node_view_mut(node_id(n)).endpoints.insert(backend.endpoint.id, backend.endpoint.clone());
             Node {
-                spot: Spot::Endpoint(network.vni.get(), backend.endpoint.mac.bytes()),
+                location: AttemptLocation::Endpoint(network.vni.get(), backend.endpoint.mac.bytes()),
                 attachments: [(backend.endpoint.id, backend)].into(),
                 ledger: Ledger::default(),
                 detector: Detector::default(),
@@ -92,7 +94,7 @@ impl Testbed {
         ended.sort_by_key(|attempt| attempt.at);
         let reading = Reading { attempts: ended, ..Reading::default() };
         detector.record(&ledger.record(&reading, &self.intent, attachments, now), attachments, now);
-        for endpoint in &ledger.unexamined() | &detector.unexamined(&ledger.sufferings(), now) {
+        for endpoint in &ledger.unexamined() | &detector.unexamined(&ledger.failing_targets(), now) {
             ledger.set_listeners(endpoint, &listeners.iter().copied().collect());
             detector.set_listeners(
                 endpoint,
@@ -104,8 +106,8 @@ impl Testbed {
             ledger.forget(subject, target);
         }
         let me = node_id(backend as u8 + 1);
-        let around = Surroundings { me, intent: &self.intent, view: &self.view, attachments };
-        let news = (detector.judge(around, &ledger.sufferings(), now), health.clone());
+        let input = DetectorInput { me, intent: &self.intent, view: &self.view, attachments };
+        let news = (detector.judge(input, &ledger.failing_targets(), now), health.clone());
         if news != *announced {
             self.announcements += 1;
             announced.clone_from(&news);
@@ -147,27 +149,27 @@ impl Node {
         &mut self,
         (way, client): (Way, u8),
         port: u16,
-        fate: Fate,
+        outcome: AttemptOutcome,
         is_repeated: bool,
         at: Duration,
     ) {
         let client = if way == Way::Published { [198, 51, 100, client] } else { [10, 1, 0, client] };
         self.attempts.push(Attempt {
-            spot: self.spot,
+            location: self.location,
             way,
             client: client.into(),
             server: ([10, 1, 0, 100], port).into(),
             backend: None,
-            fate,
+            outcome,
             is_repeated,
             is_crafted: false,
             at,
         });
     }
 
-    pub(super) fn sufferings(&self) -> Vec<Suffering> {
-        let mut sufferings = self.ledger.sufferings();
-        self.detector.complete(&mut sufferings);
-        sufferings
+    pub(super) fn failing_targets(&self) -> Vec<FailingTarget> {
+        let mut failing_targets = self.ledger.failing_targets();
+        self.detector.complete(&mut failing_targets);
+        failing_targets
     }
 }

@@ -2,13 +2,13 @@ use std::ops::Range;
 
 use super::testbed::{Testbed, id};
 use super::*;
-use crate::datapath::attempts::Fate::{self, Answered, Refused, Unanswered};
+use crate::datapath::attempts::AttemptOutcome::{self, Answered, Refused, Unanswered};
 use crate::datapath::attempts::Way::{self, Published, Served};
 
 const NOBODY: [usize; 0] = [];
 
 /// Each of these clients asks this backend on this port once a second, while it gets clients there.
-type Asking = (usize, u16, Way, Range<u8>, Fate);
+type Asking = (usize, u16, Way, Range<u8>, AttemptOutcome);
 
 struct Run {
     testbed: Testbed,
@@ -25,15 +25,15 @@ impl Run {
         let mut out = BTreeSet::new();
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
-            for (backend, port, way, clients, fate) in askings {
+            for (backend, port, way, clients, outcome) in askings {
                 for client in
                     clients.clone().filter(|_| self.testbed.serves(*backend, *port)).collect::<Vec<_>>()
                 {
                     self.testbed.nodes[*backend].note(
                         (*way, client),
                         *port,
-                        *fate,
-                        *fate == Unanswered,
+                        *outcome,
+                        *outcome == Unanswered,
                         self.now,
                     );
                 }
@@ -47,19 +47,19 @@ impl Run {
 
     /// For each finding about a backend, whether it says that the backend is ejected.
     fn findings(&self, backend: usize) -> Vec<bool> {
-        self.testbed.nodes[backend].sufferings().iter().map(|it| it.is_ejected).collect()
+        self.testbed.nodes[backend].failing_targets().iter().map(|it| it.is_ejected).collect()
     }
 }
 
-fn outside(backend: usize, clients: Range<u8>, fate: Fate) -> Asking {
-    (backend, 80, Published, clients, fate)
+fn outside(backend: usize, clients: Range<u8>, outcome: AttemptOutcome) -> Asking {
+    (backend, 80, Published, clients, outcome)
 }
 
 #[test]
 fn a_broken_backend_is_ejected_for_ever_longer_until_it_answers() {
     for (backends, clients) in [(2, 1), (3, 12), (5, 100)] {
         let mut run = Run::new(backends);
-        let [good, bad] = [Answered, Unanswered].map(|fate| [outside(0, 0..clients, fate)]);
+        let [good, bad] = [Answered, Unanswered].map(|outcome| [outside(0, 0..clients, outcome)]);
         run.pass(3, &good);
         assert_eq!(run.pass(4, &bad), NOBODY);
         assert_eq!(run.pass(2, &bad), [0], "of {backends}");
@@ -124,17 +124,18 @@ fn a_port_that_nothing_has_ever_served_is_no_trouble() {
 
 #[test]
 fn banned_clients_stay_banned_whether_the_others_ask_or_pause() {
-    for (way, banned, fate) in [(Published, 1, Unanswered), (Served, 1, Refused), (Published, 5, Unanswered)]
+    for (way, banned, outcome) in
+        [(Published, 1, Unanswered), (Served, 1, Refused), (Published, 5, Unanswered)]
     {
         let mut run = Run::new(3);
         run.testbed.set_affinity("client-ip:3600");
         let (others, banned) = ((0, 80, way, 10..14, Answered), 20..20 + banned);
         run.pass(2, &[others.clone(), (0, 80, way, banned.clone(), Answered)]);
-        let banned = (0, 80, way, banned, fate);
+        let banned = (0, 80, way, banned, outcome);
         assert_eq!(run.pass(600, std::slice::from_ref(&banned)), NOBODY);
         assert_eq!(run.pass(30, &[banned.clone(), others.clone()]), NOBODY);
         assert_eq!((run.findings(0), run.testbed.announcements), (vec![false], 0));
-        assert_eq!(run.pass(7, &[banned, (0, 80, way, others.3, fate)]), [0], "now it fails all");
+        assert_eq!(run.pass(7, &[banned, (0, 80, way, others.3, outcome)]), [0], "now it fails all");
     }
 }
 
@@ -156,7 +157,7 @@ fn a_closed_port_is_no_ban() {
 
 #[test]
 fn a_slow_backend_is_out_only_while_its_siblings_cope() {
-    let slow = [Unanswered, Unanswered, Answered].map(|fate| outside(0, 0..1, fate));
+    let slow = [Unanswered, Unanswered, Answered].map(|outcome| outside(0, 0..1, outcome));
     let mut run = Run::new(2);
     assert_eq!(run.pass(7, &slow), [0]);
     run.pass(3, &[outside(1, 0..3, Unanswered), outside(1, 0..3, Answered)]);

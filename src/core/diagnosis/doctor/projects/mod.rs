@@ -166,13 +166,13 @@ impl Comparison<'_> {
         let cause = [FindingKind::NodeDown, FindingKind::AgentAway, FindingKind::DockerDown]
             .into_iter()
             .find_map(cause);
-        let cure = cause.map(|it| match FindingKind::DockerDown.is(&it.kind) {
+        let fix = cause.map(|it| match FindingKind::DockerDown.is(&it.kind) {
             true => format!("start Docker on {hosts}"),
             false => format!("bring {hosts} back"),
         });
-        let hint = match (cure, nodes().any(|node| data_on(node).is_some())) {
-            (Some(cure), true) => format!("{cure}; if that is impossible, {up} says how to go on"),
-            (Some(cure), false) => format!("{cure}, or run {up}"),
+        let hint = match (fix, nodes().any(|node| data_on(node).is_some())) {
+            (Some(fix), true) => format!("{fix}; if that is impossible, {up} says how to go on"),
+            (Some(fix), false) => format!("{fix}, or run {up}"),
             (None, _) if nodes().any(is_drained) => format!("end the drain, or run {up}"),
             (None, true) if place.nodes.is_empty() => format!("{up} says how to go on"),
             (None, false) if place.nodes.is_empty() && no_room.is_some() => {

@@ -12,7 +12,7 @@ use overlay_api::model::{
 use super::Watch;
 use super::conversation::{Conversation, Loss, Side, Stalled};
 use super::reach::Reach;
-use super::serving::{Neglect, Neglected};
+use super::serving::{ServerFault, UnservedPort};
 use crate::cluster::facts::{Report, Symptom};
 use crate::diagnosis::doctor::harm::Scene;
 use crate::diagnosis::doctor::kinds::{FindingKind, is_stall};
@@ -111,8 +111,8 @@ impl Container {
         let stalled = watch.transfers.stalled(reaches, is_node, now);
         let stalled =
             stalled.iter().filter_map(|it| self.of_stalled(scene, it, reaches.get(&it.conversation.peer)));
-        let neglected = watch.serving.neglected(now).map(|it| self.of_neglected(scene, &it));
-        let all = neglected.chain(stalled.take(MAX_CONVERSATIONS));
+        let unserved = watch.serving.unserved(now).map(|it| self.of_unserved(scene, &it));
+        let all = unserved.chain(stalled.take(MAX_CONVERSATIONS));
         all.map(|symptom| Symptom { endpoints: vec![self.name.to_string()], ..symptom }).collect()
     }
 
@@ -138,35 +138,35 @@ impl Container {
         symptoms
     }
 
-    fn of_neglected(&self, scene: &Scene<'_>, neglected: &Neglected) -> Symptom {
-        let Neglected { port, how, clients, is_certain, is_queue_full, sibling_answers } = neglected;
+    fn of_unserved(&self, scene: &Scene<'_>, unserved: &UnservedPort) -> Symptom {
+        let UnservedPort { port, how, clients, is_certain, is_queue_full, sibling_answers } = unserved;
         let hangs = "the program hangs or waits for something else: look at its log and at the servers that it needs, or restart the container";
         let ends = "the program turns its clients away: look at its log, at its limits and at the servers that it needs";
         let (does, seen, hint) = match how {
-            Neglect::Unaccepted => (
+            ServerFault::Unaccepted => (
                 "does not accept connections",
                 "wait too long in the accept queue",
                 "the program is stopped, hangs or lacks CPU, or all its workers or file descriptors are in use: look at `ps`, its CPU limit and its log, or restart the container",
             ),
-            Neglect::Unread => (
+            ServerFault::Unread => (
                 "accepts connections and never answers",
                 "were given up before the program read the request",
                 hangs,
             ),
-            Neglect::StoppedReading => {
+            ServerFault::StoppedReading => {
                 ("has stopped reading", "had data that the program did not read for 10 s or more", hangs)
             }
-            Neglect::Held | Neglect::Unanswered => (
+            ServerFault::Held | ServerFault::Unanswered => (
                 "accepts connections and never answers",
                 "got no byte in answer to a request, and clients give up",
                 hangs,
             ),
-            Neglect::Reset => (
+            ServerFault::Reset => (
                 "ends connections without an answer",
                 "were reset by the program before it sent a byte",
                 ends,
             ),
-            Neglect::Closed => {
+            ServerFault::Closed => {
                 ("ends connections without an answer", "were closed before the program sent a byte", ends)
             }
         };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::reach::Reach;
 use super::socket::{Phase, TcpSocket};
-use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
+use super::{MAX_CLIENT_WAIT, MIN_AFFECTED, MIN_CLIENT_WAIT, RECENT};
 
 /// The number of timeouts in a row that make a stall. They take at least 1.4 s.
 const MIN_TIMEOUTS: u8 = 3;
@@ -132,7 +132,7 @@ impl Sockets<'_> {
             is_narrow
                 || socket.has_gap
                 || is_first_large(socket) && (socket.peer_has_gap || cannot_have_vanished)
-                || heard_at > socket.at(socket.stalled_for) + MIN_PATIENCE
+                || heard_at > socket.at(socket.stalled_for) + MIN_CLIENT_WAIT
         });
         let began_at = stalls.iter().map(|it| it.at(it.stalled_for)).max()?;
         let is_large = |it: &&TcpSocket| it.pending >= LARGE || it.has_gap && it.segments_received > 0;
@@ -162,11 +162,11 @@ impl Sockets<'_> {
         let fed_at = self.all.iter().filter(|it| it.receives_large).map(|it| it.at(it.since_received)).max();
         let waits = |socket: &&TcpSocket| {
             let is_waiting = match socket.phase {
-                Phase::Unclosed => (MIN_PATIENCE..RECENT).contains(&socket.since_heard),
+                Phase::Unclosed => (MIN_CLIENT_WAIT..RECENT).contains(&socket.since_heard),
                 _ => {
                     socket.sent > 0
                         && socket.received < LARGE
-                        && socket.since_sent.min(socket.since_received) >= MIN_PATIENCE
+                        && socket.since_sent.min(socket.since_received) >= MIN_CLIENT_WAIT
                 }
             };
             is_waiting && fed_at < Some(socket.at(socket.since_heard))
@@ -181,8 +181,8 @@ impl Sockets<'_> {
             is_reset(socket) && conversation.port == socket.other.port() && served_at < Some(socket.seen_at)
         };
         let count = self.all.iter().filter(counts).count();
-        let is_fault =
-            count >= MIN_VICTIMS && 2 * count > self.all.iter().filter(|it| it.phase == Phase::Ended).count();
+        let is_fault = count >= MIN_AFFECTED
+            && 2 * count > self.all.iter().filter(|it| it.phase == Phase::Ended).count();
         is_fault.then_some(Stalled {
             conversation,
             loss: Loss::Requests,
@@ -198,13 +198,13 @@ impl Sockets<'_> {
         let unclosed = starved.iter().filter(|it| it.phase == Phase::Unclosed).count();
         let stalled =
             |loss, count, is_certain| Stalled { conversation, loss, count, is_sender: false, is_certain };
-        if matches!(reach, Some(Reach::Narrow(_))) && starved.len() >= MIN_VICTIMS {
+        if matches!(reach, Some(Reach::Narrow(_))) && starved.len() >= MIN_AFFECTED {
             return Some(stalled(Loss::Large, starved.len(), unclosed > 0));
         }
-        let is_unanswered = |it: &&TcpSocket| it.phase != Phase::Unclosed && it.since_sent <= MAX_PATIENCE;
+        let is_unanswered = |it: &&TcpSocket| it.phase != Phase::Unclosed && it.since_sent <= MAX_CLIENT_WAIT;
         let is_mute =
             self.all.iter().all(|it| it.segments_received == 0) && starved.iter().any(is_unanswered);
-        (is_mute && unclosed >= MIN_VICTIMS).then(|| stalled(Loss::Answers, unclosed, false))
+        (is_mute && unclosed >= MIN_AFFECTED).then(|| stalled(Loss::Answers, unclosed, false))
     }
 }
 

@@ -35,16 +35,16 @@ pub use self::turns::next_turns;
 use super::counters::{Counters, Trend};
 
 /// The minimum number of affected connections that make a fault.
-const MIN_VICTIMS: usize = 3;
+const MIN_AFFECTED: usize = 3;
 
 /// The maximum age of an event that still counts.
 const RECENT: Duration = Duration::from_secs(15);
 
 /// The minimum wait of a client that gives up. One that closes sooner wanted no answer, or closed only its sending side.
-const MIN_PATIENCE: Duration = Duration::from_millis(300);
+const MIN_CLIENT_WAIT: Duration = Duration::from_millis(300);
 
 /// The wait beyond which a client may expect to wait, as in a long poll.
-const MAX_PATIENCE: Duration = Duration::from_secs(12);
+const MAX_CLIENT_WAIT: Duration = Duration::from_secs(12);
 
 /// What a node has seen of the TCP sockets of one container. All times are since the host's boot.
 ///

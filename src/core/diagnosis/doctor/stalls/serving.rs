@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::socket::{AcceptQueue, Phase, TcpSocket};
 use super::unread::ReceiveQueues;
-use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
+use super::{MAX_CLIENT_WAIT, MIN_AFFECTED, MIN_CLIENT_WAIT, RECENT};
 use crate::diagnosis::doctor::counters::Counters;
 
 /// The time within which a working program accepts, reads and answers an ordinary request.
@@ -38,7 +38,7 @@ const MAX_FAILURES: usize = 1000;
 
 /// The way in which a server fails its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Neglect {
+pub(super) enum ServerFault {
     /// It leaves them in the accept queue.
     Unaccepted,
     /// It has not read the request when the client gives up.
@@ -57,9 +57,9 @@ pub(super) enum Neglect {
 
 /// A port whose clients get no answer.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Neglected {
+pub(super) struct UnservedPort {
     pub(super) port: u16,
-    pub(super) how: Neglect,
+    pub(super) how: ServerFault,
     /// The client of each connection that has suffered.
     pub(super) clients: Vec<IpAddr>,
     pub(super) is_certain: bool,
@@ -114,7 +114,7 @@ struct Outcomes {
 
 #[derive(Debug, Clone, Copy)]
 struct Failure {
-    how: Neglect,
+    how: ServerFault,
     client: IpAddr,
     at: Duration,
 }
@@ -159,8 +159,8 @@ impl Serving {
         for socket in self.reset.drain(..) {
             let how = match socket.phase {
                 Phase::Aborted if !is_mute => continue,
-                _ if is_by_program => Neglect::Reset,
-                _ => Neglect::Closed,
+                _ if is_by_program => ServerFault::Reset,
+                _ => ServerFault::Closed,
             };
             self.ports.entry(socket.own.port()).and_modify(|port| port.fail(&socket, how));
         }
@@ -177,7 +177,9 @@ impl Serving {
         };
         if matches!(socket.phase, Phase::Open | Phase::PeerClosed) && !socket.has_owner {
             // A client that has left at once without a word only wanted to know whether the port is open.
-            if socket.phase == Phase::Open || socket.segments_received > 0 || patience(socket) >= MIN_PATIENCE
+            if socket.phase == Phase::Open
+                || socket.segments_received > 0
+                || client_wait(socket) >= MIN_CLIENT_WAIT
             {
                 port.queued.insert(socket.id, *socket);
             }
@@ -186,13 +188,13 @@ impl Serving {
         port.accepts |= port.queued.remove(&socket.id).is_some() || socket.phase == Phase::Aborted;
         port.receive_queues.see(socket);
         let listed = self.in_use.remove(&socket.id);
-        let has_request = socket.received > 0 && socket.since_received <= MAX_PATIENCE;
+        let has_request = socket.received > 0 && socket.since_received <= MAX_CLIENT_WAIT;
         if matches!(socket.phase, Phase::Ended | Phase::Aborted) {
             port.count(socket, is_reset, listed.as_ref());
         } else if socket.phase == Phase::Open && has_request && self.in_use.len() < MAX_FAILURES {
             self.in_use.insert(socket.id, *socket);
         }
-        if is_reset && (socket.phase == Phase::Aborted || socket.since_received < MIN_PATIENCE) {
+        if is_reset && (socket.phase == Phase::Aborted || socket.since_received < MIN_CLIENT_WAIT) {
             self.reset.push(*socket);
         } else {
             port.see(socket);
@@ -205,10 +207,10 @@ impl Serving {
         let is_suspect = |port: &Port| {
             let can_compare = self.is_backend || port.answered_at.is_some();
             !port.accepts
-                && port.queued.values().any(|it| is_silent(port) || it.since_received >= MIN_PATIENCE)
+                && port.queued.values().any(|it| is_silent(port) || it.since_received >= MIN_CLIENT_WAIT)
                 || port.unaccepted().is_some()
                 || port.receive_queues.is_suspect(port.sent_at)
-                || port.failures(now).any(|failure| can_compare || failure.how != Neglect::Closed)
+                || port.failures(now).any(|failure| can_compare || failure.how != ServerFault::Closed)
                 || can_compare && is_silent(port) && !port.waiting.is_empty() && !port.has_patient_clients
         };
         self.ports.iter().any(|(number, port)| is_suspect(port) || is_silent(port) && self.has_reset(*number))
@@ -249,13 +251,13 @@ impl Serving {
         self.ports.entry(port).and_modify(|port| port.sibling_answered_at = Some(now));
     }
 
-    pub(super) fn neglected(&self, now: Duration) -> impl Iterator<Item = Neglected> {
+    pub(super) fn unserved(&self, now: Duration) -> impl Iterator<Item = UnservedPort> {
         self.ports.iter().filter_map(move |(number, port)| {
             let (how, clients, is_certain) =
                 port.unaccepted().or_else(|| port.unanswered(now)).or_else(|| port.unread())?;
             let is_queue_full = port.is_queue_full;
             let sibling_answers = port.sibling_answers(now);
-            Some(Neglected { port: *number, how, clients, is_certain, is_queue_full, sibling_answers })
+            Some(UnservedPort { port: *number, how, clients, is_certain, is_queue_full, sibling_answers })
         })
     }
 }
@@ -273,7 +275,7 @@ impl Port {
         let waits = |it: &TcpSocket| it.sent == 0 || it.since_received < it.since_sent;
         let has_waited = listed.is_some_and(|it| waits(it) && socket.at(since_sent) < it.seen_at);
         let is_reused = listed.is_some_and(|it| it.sent > 0 && it.segments_received > 1);
-        let was_in_use = has_waited && since_received <= MAX_PATIENCE || is_reused && is_prompt;
+        let was_in_use = has_waited && since_received <= MAX_CLIENT_WAIT || is_reused && is_prompt;
         let is_due = was_in_use || is_prompt && (sent == 0 || self.outcomes.has_dialogues);
         // A request acknowledges all earlier answers.
         if is_due && socket.pending == 0 && since_received <= since_sent {
@@ -298,27 +300,29 @@ impl Port {
             return;
         }
         let waited = socket.since_received;
-        let patience = patience(socket);
-        let has_given_up = (MIN_PATIENCE..=MAX_PATIENCE).contains(&patience);
-        let is_stuck = waited >= PROMPT && socket.since_heard >= MIN_PATIENCE;
+        let client_wait = client_wait(socket);
+        let has_given_up = (MIN_CLIENT_WAIT..=MAX_CLIENT_WAIT).contains(&client_wait);
+        let is_stuck = waited >= PROMPT && socket.since_heard >= MIN_CLIENT_WAIT;
         match socket.phase {
-            Phase::Open if waited > MAX_PATIENCE => self.has_patient_clients = true,
+            Phase::Open if waited > MAX_CLIENT_WAIT => self.has_patient_clients = true,
             Phase::Open if self.waiting.len() < MAX_FAILURES => {
                 self.waiting.push((socket.other.ip(), socket.at(waited)));
             }
-            Phase::PeerClosed if is_stuck && patience >= MIN_PATIENCE && socket.unread >= socket.received => {
-                self.fail(socket, Neglect::Unread);
+            Phase::PeerClosed
+                if is_stuck && client_wait >= MIN_CLIENT_WAIT && socket.unread >= socket.received =>
+            {
+                self.fail(socket, ServerFault::Unread);
             }
-            Phase::PeerClosed if has_given_up && is_stuck => self.fail(socket, Neglect::Held),
-            Phase::PeerClosed if has_given_up => self.fail(socket, Neglect::Unanswered),
+            Phase::PeerClosed if has_given_up && is_stuck => self.fail(socket, ServerFault::Held),
+            Phase::PeerClosed if has_given_up => self.fail(socket, ServerFault::Unanswered),
             Phase::Ended if self.failures.contains_key(&socket.id) => {}
-            Phase::Ended if has_given_up => self.fail(socket, Neglect::Unanswered),
-            Phase::Ended if waited < MIN_PATIENCE => self.fail(socket, Neglect::Closed),
+            Phase::Ended if has_given_up => self.fail(socket, ServerFault::Unanswered),
+            Phase::Ended if waited < MIN_CLIENT_WAIT => self.fail(socket, ServerFault::Closed),
             _ => {}
         }
     }
 
-    fn fail(&mut self, socket: &TcpSocket, how: Neglect) {
+    fn fail(&mut self, socket: &TcpSocket, how: ServerFault) {
         if socket.since_heard < RECENT {
             let failure = Failure { how, client: socket.other.ip(), at: socket.at(socket.since_heard) };
             self.failures.insert(socket.id, failure);
@@ -339,41 +343,42 @@ impl Port {
     /// The recent failures since the program last sent anything.
     fn failures(&self, now: Duration) -> impl Iterator<Item = &Failure> {
         self.failures.values().filter(move |failure| {
-            let lasts = if failure.how == Neglect::Unread { UNREAD_LASTS } else { Duration::ZERO };
+            let lasts = if failure.how == ServerFault::Unread { UNREAD_LASTS } else { Duration::ZERO };
             now < failure.at + RECENT && self.sent_at.is_none_or(|sent_at| sent_at < failure.at + lasts)
         })
     }
 
     /// Returns the failure of clients that are stuck in the accept queue. A queue that moves belongs to a busy program, which is no
     /// fault until its clients give up there.
-    fn unaccepted(&self) -> Option<(Neglect, Vec<IpAddr>, bool)> {
+    fn unaccepted(&self) -> Option<(ServerFault, Vec<IpAddr>, bool)> {
         let longest = self.queued.values().map(|it| it.since_received).max()?;
-        let has_given_up = |it: &TcpSocket| it.phase == Phase::PeerClosed && patience(it) >= MIN_PATIENCE;
+        let has_given_up =
+            |it: &TcpSocket| it.phase == Phase::PeerClosed && client_wait(it) >= MIN_CLIENT_WAIT;
         let given_up = self.queued.values().filter(|it| has_given_up(it)).count();
-        let is_certain = self.is_queue_full || longest > MAX_PATIENCE || given_up > 0;
+        let is_certain = self.is_queue_full || longest > MAX_CLIENT_WAIT || given_up > 0;
         let clients = Vec::from_iter(self.queued.values().map(|it| it.other.ip()));
         let is_stuck =
-            !self.accepts && longest >= PROMPT && (self.is_queue_full || clients.len() >= MIN_VICTIMS);
-        (is_stuck || given_up >= MIN_VICTIMS).then_some((Neglect::Unaccepted, clients, is_certain))
+            !self.accepts && longest >= PROMPT && (self.is_queue_full || clients.len() >= MIN_AFFECTED);
+        (is_stuck || given_up >= MIN_AFFECTED).then_some((ServerFault::Unaccepted, clients, is_certain))
     }
 
-    fn unread(&self) -> Option<(Neglect, Vec<IpAddr>, bool)> {
+    fn unread(&self) -> Option<(ServerFault, Vec<IpAddr>, bool)> {
         let clients = self.receive_queues.stalled_clients(self.sent_at)?;
-        let is_certain = clients.len() >= MIN_VICTIMS;
-        Some((Neglect::StoppedReading, clients, is_certain))
+        let is_certain = clients.len() >= MIN_AFFECTED;
+        Some((ServerFault::StoppedReading, clients, is_certain))
     }
 
-    fn unanswered(&self, now: Duration) -> Option<(Neglect, Vec<IpAddr>, bool)> {
+    fn unanswered(&self, now: Duration) -> Option<(ServerFault, Vec<IpAddr>, bool)> {
         let count = |how| self.failures(now).filter(|failure| failure.how == how).count();
         let mut clients = Vec::from_iter(self.failures(now).map(|failure| failure.client));
         if let Some(how) =
-            [Neglect::Unread, Neglect::Reset].into_iter().find(|how| count(*how) >= MIN_VICTIMS)
+            [ServerFault::Unread, ServerFault::Reset].into_iter().find(|how| count(*how) >= MIN_AFFECTED)
         {
             return Some((how, clients, true));
         }
-        let is_closed = 2 * (count(Neglect::Closed) + count(Neglect::Reset)) > clients.len();
-        let how = if is_closed { Neglect::Closed } else { Neglect::Unanswered };
-        let are_many = clients.len() >= MIN_VICTIMS;
+        let is_closed = 2 * (count(ServerFault::Closed) + count(ServerFault::Reset)) > clients.len();
+        let how = if is_closed { ServerFault::Closed } else { ServerFault::Unanswered };
+        let are_many = clients.len() >= MIN_AFFECTED;
         let sibling_answers = self.sibling_answers(now);
         if are_many && sibling_answers {
             return Some((how, clients, true));
@@ -384,12 +389,12 @@ impl Port {
             clients.extend(
                 self.waiting
                     .iter()
-                    .filter(|(_, since)| now >= *since + MIN_PATIENCE)
+                    .filter(|(_, since)| now >= *since + MIN_CLIENT_WAIT)
                     .map(|(client, _)| client),
             );
             has_given_up && clients.len() > 1
         } else {
-            are_many && self.answered_at.is_some() || count(Neglect::Held) >= MIN_VICTIMS
+            are_many && self.answered_at.is_some() || count(ServerFault::Held) >= MIN_AFFECTED
         };
         (is_likely && !self.has_patient_clients).then_some((how, clients, false))
     }
@@ -403,6 +408,6 @@ fn has_unanswered_request(socket: &TcpSocket) -> bool {
 }
 
 /// How long a client that has closed has waited after its request.
-const fn patience(socket: &TcpSocket) -> Duration {
+const fn client_wait(socket: &TcpSocket) -> Duration {
     socket.since_received.saturating_sub(socket.since_heard)
 }

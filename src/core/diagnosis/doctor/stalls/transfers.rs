@@ -11,7 +11,7 @@ use super::conversation::{
 };
 use super::reach::Reach;
 use super::socket::{Phase, TcpSocket};
-use super::{MIN_VICTIMS, RECENT};
+use super::{MIN_AFFECTED, RECENT};
 
 /// How many sockets are kept of those in trouble, and how many of the others.
 const MAX_KEPT: usize = 4096;
@@ -90,8 +90,8 @@ impl Transfers {
         let stalls = || self.troubled.values().filter(|(_, it)| counts(it));
         let of_clients =
             stalls().filter(|(conversation, _)| conversation.side == Side::OutsideClient).count();
-        stalls().count() - of_clients >= MIN_VICTIMS
-            || of_clients >= MIN_VICTIMS && 10 * of_clients >= self.clients_that_are_well(Loss::Large, now)
+        stalls().count() - of_clients >= MIN_AFFECTED
+            || of_clients >= MIN_AFFECTED && 10 * of_clients >= self.clients_that_are_well(Loss::Large, now)
     }
 
     pub(super) fn paths_to_measure(&self, now: Duration) -> BTreeMap<IpAddr, u16> {
@@ -101,7 +101,7 @@ impl Transfers {
             match conversation.side {
                 Side::Inside => false,
                 Side::OutsideClient => are_many && stalls(),
-                Side::OutsideServer => stalls() || sockets.starved().len() >= MIN_VICTIMS,
+                Side::OutsideServer => stalls() || sockets.starved().len() >= MIN_AFFECTED,
             }
         });
         let size =
@@ -144,9 +144,9 @@ impl Transfers {
             let sum = sums[&stalled.conversation.side];
             let is_large = stalled.loss == Loss::Large;
             let (is_fault, is_certain) = match stalled.conversation.side {
-                Side::OutsideClient if is_large => (sum >= MIN_VICTIMS && 10 * sum >= large, true),
-                Side::OutsideClient => (sum >= MIN_VICTIMS && 10 * sum >= any, sum > any),
-                _ => (sum >= MIN_VICTIMS || is_lasting, sum >= MIN_VICTIMS),
+                Side::OutsideClient if is_large => (sum >= MIN_AFFECTED && 10 * sum >= large, true),
+                Side::OutsideClient => (sum >= MIN_AFFECTED && 10 * sum >= any, sum > any),
+                _ => (sum >= MIN_AFFECTED || is_lasting, sum >= MIN_AFFECTED),
             };
             is_fault.then_some(Stalled { is_certain: stalled.is_certain && is_certain, ..stalled })
         });

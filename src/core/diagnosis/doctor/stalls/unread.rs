@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::MIN_VICTIMS;
+use super::MIN_AFFECTED;
 use super::socket::{Phase, TcpSocket};
 
 /// The maximum number of unread bytes that can be a `close_notify` of TLS.
-const MAX_GOODBYE: u64 = 32;
+const MAX_CLOSE_NOTIFY: u64 = 32;
 
 /// How long the data must have waited, and how long if only one or two connections have such data.
 const MIN_WAIT: Duration = Duration::from_secs(10);
@@ -70,7 +70,8 @@ impl ReceiveQueues {
             None => {}
         }
         // A program whose own data is not taken waits for its client.
-        let is_unread = socket.phase == Phase::Open && socket.unread > MAX_GOODBYE && socket.pending == 0;
+        let is_unread =
+            socket.phase == Phase::Open && socket.unread > MAX_CLOSE_NOTIFY && socket.pending == 0;
         if is_unread {
             self.current.insert(socket.id, queue);
         }
@@ -86,7 +87,7 @@ impl ReceiveQueues {
 
     /// Returns the clients whose data is not read, if that is a fault.
     pub(super) fn stalled_clients(&self, sent_at: Option<Duration>) -> Option<Vec<IpAddr>> {
-        [(MIN_WAIT, MIN_VICTIMS), (MIN_WAIT_ALONE, 1)].into_iter().find_map(|(wait, min_count)| {
+        [(MIN_WAIT, MIN_AFFECTED), (MIN_WAIT_ALONE, 1)].into_iter().find_map(|(wait, min_count)| {
             let stalled = self.waiting(wait, sent_at).filter(|queue| queue.unchanged_for >= MIN_OBSERVATION);
             let clients: Vec<_> = stalled.map(|queue| queue.client).collect();
             (clients.len() >= min_count).then_some(clients)

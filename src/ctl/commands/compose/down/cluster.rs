@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use overlay_api::model::{Name, Network, Service};
 use overlay_api::routes;
-use overlay_deploy::compose::{Fate, Teardown};
+use overlay_deploy::compose::{Disposition, Teardown};
 
 use crate::commands::compose::hosts::Host;
 use crate::commands::compose::policies;
@@ -21,7 +21,7 @@ const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct ClusterTeardown {
     pub(super) policies: Vec<Name>,
     pub(super) services: Vec<Service>,
-    pub(super) networks: Vec<(Network, Fate)>,
+    pub(super) networks: Vec<(Network, Disposition)>,
 }
 
 impl ClusterTeardown {
@@ -34,8 +34,8 @@ impl ClusterTeardown {
         let mut networks = Vec::new();
         for network in manager.call(routes::LIST_NETWORKS.request())? {
             if teardown.owns(&network.labels) {
-                let fate = teardown.of_network(&network);
-                networks.push((network, fate));
+                let disposition = teardown.of_network(&network);
+                networks.push((network, disposition));
             }
         }
         Ok(Self {
@@ -47,23 +47,23 @@ impl ClusterTeardown {
 
     pub(super) fn carry_out(&self, manager: &Host, reporter: &Reporter) -> Result<(), Error> {
         policies::change(manager, &[], &self.policies, reporter)?;
-        let going = self.networks.iter().filter(|(_, fate)| *fate == Fate::Goes);
+        let going = self.networks.iter().filter(|(_, disposition)| *disposition == Disposition::Goes);
         let mut networks = Vec::from_iter(going.map(|(network, _)| network));
         let deadline = Instant::now() + FORGET_TIMEOUT;
         loop {
-            let mut obstacles = self.remove_services(manager)?;
+            let mut blockers = self.remove_services(manager)?;
             for network in std::mem::take(&mut networks) {
                 match unless_gone(manager.call(routes::REMOVE_NETWORK.request(&network.id.to_string()))) {
                     Ok(_) => reporter.say("cluster", format!("removed the network {}", network.name)),
                     Err(error) if error.is_conflict() => {
-                        obstacles.push(format!("the network {} stays: {error}", network.name));
+                        blockers.push(format!("the network {} stays: {error}", network.name));
                         networks.push(network);
                     }
                     Err(error) => return Err(error),
                 }
             }
-            if obstacles.is_empty() || Instant::now() > deadline {
-                obstacles.iter().for_each(|obstacle| reporter.warn(obstacle));
+            if blockers.is_empty() || Instant::now() > deadline {
+                blockers.iter().for_each(|blocker| reporter.warn(blocker));
                 return Ok(());
             }
             thread::sleep(Duration::from_millis(500));
@@ -72,9 +72,9 @@ impl ClusterTeardown {
 
     /// Removes those of the services that have no backends, and says why the others stay.
     fn remove_services(&self, manager: &Host) -> Result<Vec<String>, Error> {
-        let mut obstacles = Vec::new();
+        let mut blockers = Vec::new();
         if self.services.is_empty() {
-            return Ok(obstacles);
+            return Ok(blockers);
         }
         for row in manager.call(routes::LIST_SERVICES.request())? {
             let Service { id, name, .. } = &row.service;
@@ -83,9 +83,9 @@ impl ClusterTeardown {
             }
             match row.backends {
                 0 => drop(unless_gone(manager.call(routes::REMOVE_SERVICE.request(&id.to_string())))?),
-                _ => obstacles.push(format!("the service {name} stays, because it has other backends")),
+                _ => blockers.push(format!("the service {name} stays, because it has other backends")),
             }
         }
-        Ok(obstacles)
+        Ok(blockers)
     }
 }

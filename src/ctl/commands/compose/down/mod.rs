@@ -15,7 +15,8 @@ use clap::Args;
 use overlay_api::text::list;
 use overlay_core::cluster::awaited;
 use overlay_deploy::compose::{
-    Access, ComposeContainer, Fate, HostTeardown, Inventory, KnownFile, PolicyPlan, SurveyedHost, Teardown,
+    Access, ComposeContainer, Disposition, HostTeardown, Inventory, KnownFile, PolicyPlan, SurveyedHost,
+    Teardown,
 };
 
 use self::cluster::ClusterTeardown;
@@ -46,7 +47,7 @@ pub(super) struct DownArgs {
 }
 
 /// A host that answers, and its part of the plan.
-struct Site<'a> {
+struct TeardownHost<'a> {
     /// Its place among the nodes.
     index: usize,
     surveyed: &'a SurveyedHost,
@@ -64,7 +65,7 @@ pub(super) fn run(
 ) -> Result<(), Error> {
     let (project, mut file) = source.project_and_file(progress)?;
     let mut logins = Logins::new(client)?;
-    let manager = if args.dry_run { logins.informant()? } else { logins.manager()? };
+    let manager = if args.dry_run { logins.query_host()? } else { logins.manager()? };
     let lock = (!args.dry_run).then(|| ProjectLock::take(&manager, &project, progress)).transpose()?;
     logins.refresh()?;
     let mut hosts = logins.survey(&project, None)?;
@@ -92,7 +93,12 @@ pub(super) fn run(
     let mut sites = Vec::new();
     for (index, (surveyed, inventory)) in hosts.iter().zip(&inventories).enumerate() {
         let plan = surveyed.survey().map(|survey| teardown.on_host(&surveyed.footprint, survey, inventory));
-        sites.extend(plan.map(|plan| Site { index, surveyed, plan, keeps_copies: !runs[index].is_empty() }));
+        sites.extend(plan.map(|plan| TeardownHost {
+            index,
+            surveyed,
+            plan,
+            keeps_copies: !runs[index].is_empty(),
+        }));
     }
     let in_cluster = ClusterTeardown::find(&manager, &teardown)?;
     let absences = absences(&hosts, &teardown);
@@ -226,7 +232,7 @@ fn absence(host: &SurveyedHost, teardown: &Teardown<'_>) -> Option<Error> {
 }
 
 /// Removes what only the containers have needed, and the volumes that go.
-fn clean(host: &Host, site: &Site<'_>, reporter: &Reporter) -> Result<(), Error> {
+fn clean(host: &Host, site: &TeardownHost<'_>, reporter: &Reporter) -> Result<(), Error> {
     for network in site.plan.going_networks() {
         match host.run(&format!("remove the network {network}"), &["docker", "network", "rm", "--", network])
         {
@@ -248,9 +254,9 @@ fn clean(host: &Host, site: &Site<'_>, reporter: &Reporter) -> Result<(), Error>
 }
 
 /// Fails if a volume of the project has stayed for another container. The next `up` would start on its data.
-fn check_deleted(site: &Site<'_>) -> Result<(), Error> {
-    for (volume, fate) in &site.plan.volumes {
-        if let Fate::InUse(containers) = fate {
+fn check_deleted(site: &TeardownHost<'_>) -> Result<(), Error> {
+    for (volume, disposition) in &site.plan.volumes {
+        if let Disposition::InUse(containers) = disposition {
             let host = site.surveyed.name();
             let containers = list(containers, 20);
             return Err(failure(

@@ -1,7 +1,7 @@
 //! The texts of `compose down`: its plan, and its result.
 
 use overlay_api::text::list;
-use overlay_deploy::compose::{Fate, HostTeardown, Teardown};
+use overlay_deploy::compose::{Disposition, HostTeardown, Teardown};
 
 use super::cluster::ClusterTeardown;
 use crate::commands::compose::count;
@@ -16,20 +16,23 @@ pub(super) fn plan(
     absences: &[Error],
 ) -> String {
     let mut rows = Vec::new();
-    let mut add = |node: &str, kind: &str, name: &str, fate: &Fate| {
-        rows.push([node, kind, name, &change(kind, fate)].map(printable));
+    let mut add = |node: &str, kind: &str, name: &str, disposition: &Disposition| {
+        rows.push([node, kind, name, &change(kind, disposition)].map(printable));
     };
     for (node, plan) in hosts {
-        plan.containers.iter().for_each(|it| add(node, "container", it.name(), &Fate::Goes));
-        plan.foreign.iter().for_each(|it| add(node, "container", it.name(), &Fate::NotDeployed));
-        plan.networks.iter().for_each(|(name, fate)| add(node, "network", name, fate));
-        for (name, fate) in plan.volumes.iter().chain(&plan.anonymous_volumes) {
-            add(node, "volume", name, fate);
+        plan.containers.iter().for_each(|it| add(node, "container", it.name(), &Disposition::Goes));
+        plan.foreign.iter().for_each(|it| add(node, "container", it.name(), &Disposition::NotDeployed));
+        plan.networks.iter().for_each(|(name, disposition)| add(node, "network", name, disposition));
+        for (name, disposition) in plan.volumes.iter().chain(&plan.anonymous_volumes) {
+            add(node, "volume", name, disposition);
         }
     }
-    cluster.policies.iter().for_each(|name| add("cluster", "policy", name.as_str(), &Fate::Goes));
-    cluster.services.iter().for_each(|it| add("cluster", "service", it.name.as_str(), &Fate::Goes));
-    cluster.networks.iter().for_each(|(it, fate)| add("cluster", "network", it.name.as_str(), fate));
+    cluster.policies.iter().for_each(|name| add("cluster", "policy", name.as_str(), &Disposition::Goes));
+    cluster.services.iter().for_each(|it| add("cluster", "service", it.name.as_str(), &Disposition::Goes));
+    cluster
+        .networks
+        .iter()
+        .for_each(|(it, disposition)| add("cluster", "network", it.name.as_str(), disposition));
     // A volume that stays is deleted by its whole name.
     let whole = TableArgs { no_trunc: true, ..TableArgs::default() };
     let changes = match rows.is_empty() {
@@ -46,26 +49,27 @@ pub(super) fn plan(
     text
 }
 
-fn change(kind: &str, fate: &Fate) -> String {
-    let reason = match fate {
-        Fate::Goes if kind == "volume" => return "delete, with its data".to_owned(),
-        Fate::Goes => return "remove".to_owned(),
-        Fate::NotDeployed => "it may be another application's",
-        Fate::NotCreated => "Compose has not made it for this project",
-        Fate::External => "the file declares it external",
-        Fate::NotInFile => "no active service of the file has it",
-        Fate::NeedsFile => "without the file, it is unknown whether it may go",
-        Fate::Inherited => "it is from an earlier container",
-        Fate::InUse(containers) => &format!("it is in use by {}", list(containers, 5)),
+fn change(kind: &str, disposition: &Disposition) -> String {
+    let reason = match disposition {
+        Disposition::Goes if kind == "volume" => return "delete, with its data".to_owned(),
+        Disposition::Goes => return "remove".to_owned(),
+        Disposition::NotDeployed => "it may be another application's",
+        Disposition::NotCreated => "Compose has not made it for this project",
+        Disposition::External => "the file declares it external",
+        Disposition::NotInFile => "no active service of the file has it",
+        Disposition::NeedsFile => "without the file, it is unknown whether it may go",
+        Disposition::Inherited => "it is from an earlier container",
+        Disposition::InUse(containers) => &format!("it is in use by {}", list(containers, 5)),
     };
     format!("keep: {reason}")
 }
 
 pub(super) fn summary(teardown: &Teardown<'_>, hosts: &[(&str, &HostTeardown<'_>)]) -> String {
     let removed = hosts.iter().map(|(_, plan)| plan.containers.len()).sum();
-    let fates =
+    let dispositions =
         hosts.iter().flat_map(|(_, plan)| plan.volumes.values().chain(plan.anonymous_volumes.values()));
-    let (deleted, kept): (Vec<_>, Vec<_>) = fates.partition(|fate| **fate == Fate::Goes);
+    let (deleted, kept): (Vec<_>, Vec<_>) =
+        dispositions.partition(|disposition| **disposition == Disposition::Goes);
     let deleted = count(deleted.len(), "volume");
     let volumes = match kept.len() {
         _ if !teardown.volumes => "Its volumes stay.".to_owned(),

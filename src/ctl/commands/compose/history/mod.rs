@@ -3,13 +3,13 @@
 //! | module | does |
 //! |---|---|
 //! | `attempt` | remembers that an `up` has not succeeded |
-//! | `shelf` | reads and writes what one host keeps |
+//! | `release_store` | reads and writes what one host keeps |
 //! | `restore` | puts the files and images of a release back in their places |
 //! | `verify` | checks the files that come from a worker |
 
 pub(super) mod attempt;
+mod release_store;
 mod restore;
-mod shelf;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +23,9 @@ use overlay_deploy::compose::{
 };
 use serde_json::{Value, json};
 
+use self::release_store::ReleaseStore;
+pub(super) use self::release_store::{KEPT_FILES, forget};
 pub(super) use self::restore::Renames;
-use self::shelf::Shelf;
-pub(super) use self::shelf::{KEPT_FILES, forget};
 use super::hosts::{Host, Logins};
 use super::lock::ProjectLock;
 use super::source::Source;
@@ -38,7 +38,7 @@ pub(super) struct Archive<'a> {
     logins: &'a Logins<'a>,
     project: &'a str,
     /// Each host's release store, or why it is unknown.
-    shelves: Vec<Result<Shelf, String>>,
+    release_stores: Vec<Result<ReleaseStore, String>>,
     /// The newest history.
     pub(super) history: History,
     /// A host that could not tell its history, which is newer than the others'.
@@ -55,7 +55,7 @@ pub(super) struct Entry<'a> {
     begun: History,
     done: History,
     /// The hosts that get it, each with its two files. There are none if all have it already.
-    keepers: BTreeMap<usize, [StoredHistory; 2]>,
+    recipients: BTreeMap<usize, [StoredHistory; 2]>,
 }
 
 impl<'a> Archive<'a> {
@@ -68,28 +68,36 @@ impl<'a> Archive<'a> {
         let mut random = [0; 32];
         File::open("/dev/urandom")?.read_exact(&mut random)?;
         let seed = sha256(random);
-        let shelves = steps::map(&Vec::from_iter(hosts.iter().enumerate()), |(index, host)| {
+        let release_stores = steps::map(&Vec::from_iter(hosts.iter().enumerate()), |(index, host)| {
             let survey = host.survey().ok_or("it does not answer")?;
-            let shelf = logins.host(*index).and_then(|login| Shelf::read(&login, &survey.folder));
-            shelf.map_err(|error| error.to_string())
+            let release_store =
+                logins.host(*index).and_then(|login| ReleaseStore::read(&login, &survey.folder));
+            release_store.map_err(|error| error.to_string())
         });
-        let found = Vec::from_iter(shelves.iter().map(|shelf| shelf.as_ref().ok()?.history.as_ref()));
+        let found = Vec::from_iter(
+            release_stores.iter().map(|release_store| release_store.as_ref().ok()?.history.as_ref()),
+        );
         let (history, ahead) = History::gather(project, hosts, &found, &seed);
         let trusted = (0..hosts.len()).filter(|host| is_trusted(hosts, *host)).collect();
-        Ok(Self { logins, project, shelves, history, ahead, trusted, seed })
+        Ok(Self { logins, project, release_stores, history, ahead, trusted, seed })
     }
 
     /// Fails if the newest history is on a host that could not tell it.
     pub(super) fn check_complete(&self, hosts: &[SurveyedHost]) -> Result<(), Error> {
         let Some(index) = self.ahead else { return Ok(()) };
         let name = hosts[index].name();
-        let cause =
-            self.shelves[index].as_ref().err().map_or("its record is damaged or altered", String::as_str);
-        let cure =
-            if self.shelves[index].is_err() { format!("bring {name} back, or ") } else { String::new() };
+        let cause = self.release_stores[index]
+            .as_ref()
+            .err()
+            .map_or("its record is damaged or altered", String::as_str);
+        let fix = if self.release_stores[index].is_err() {
+            format!("bring {name} back, or ")
+        } else {
+            String::new()
+        };
         Err(failure(
             format!("only {name} knows the last release of {}: {cause}", self.project),
-            format!("{cure}run `overlayctl compose up` with the file of the release that you want"),
+            format!("{fix}run `overlayctl compose up` with the file of the release that you want"),
         ))
     }
 
@@ -105,7 +113,7 @@ impl<'a> Archive<'a> {
             .flat_map(|plan| &plan.services)
             .flat_map(|service| service.hosts.keys().chain(service.spares.keys()));
         let planned = BTreeSet::from_iter(planned);
-        let stored = |host: &usize| self.shelves[*host].as_ref().ok()?.history.as_ref();
+        let stored = |host: &usize| self.release_stores[*host].as_ref().ok()?.history.as_ref();
         let is_keeper = |host: &usize| {
             let is_used = planned.contains(host) || !hosts[*host].footprint.is_empty();
             hosts[*host].survey().is_some() && (is_used || stored(host).is_some_and(|it| !it.is_empty()))
@@ -113,7 +121,7 @@ impl<'a> Archive<'a> {
         let [begun, done] = histories.map(|history| history.sealed(&self.seed));
         let file =
             |history: &History, host: usize| history.for_host(hosts, host, stored(&host), plans, &self.seed);
-        let mut keepers: BTreeMap<_, _> = (0..hosts.len())
+        let mut recipients: BTreeMap<_, _> = (0..hosts.len())
             .filter(is_keeper)
             .map(|host| (host, [file(&begun, host), file(&done, host)]))
             .collect();
@@ -123,10 +131,10 @@ impl<'a> Archive<'a> {
                 it.says_the_same(wanted) && digests.values().any(|digest| *digest == it.digest())
             })
         };
-        if begun.says_the_same(&done) && keepers.iter().all(has_it) {
-            keepers.clear();
+        if begun.says_the_same(&done) && recipients.iter().all(has_it) {
+            recipients.clear();
         }
-        Entry { archive: self, begun, done, keepers }
+        Entry { archive: self, begun, done, recipients }
     }
 
     /// Lets the settings of services follow their move. The history stays the same.
@@ -143,13 +151,15 @@ impl<'a> Archive<'a> {
         let entry = self.entry([self.history.clone(), self.history.clone()], hosts, &[plan]);
         entry.record_digests(lock)?;
         entry
-            .on_keepers(lock, reporter, |index, host, shelf| shelf.write(host, &entry.keepers[&index][1]))
+            .on_recipients(lock, reporter, |index, host, release_store| {
+                release_store.write(host, &entry.recipients[&index][1])
+            })
             .map(drop)
     }
 
-    fn shelf(&self, host: usize) -> Result<&Shelf, Error> {
+    fn release_store(&self, host: usize) -> Result<&ReleaseStore, Error> {
         let hint = "fix that, and run the command again";
-        self.shelves[host].as_ref().map_err(|cause| failure(cause, hint))
+        self.release_stores[host].as_ref().map_err(|cause| failure(cause, hint))
     }
 }
 
@@ -162,22 +172,23 @@ impl Entry<'_> {
         hosts: &mut [SurveyedHost],
         reporter: &Reporter,
     ) -> Result<(), Error> {
-        if !self.keepers.is_empty() {
+        if !self.recipients.is_empty() {
             // The command may end before a host has the new history.
             lock.record(|record| {
                 record.histories.retain(|_, digest| {
                     self.archive
-                        .shelves
+                        .release_stores
                         .iter()
                         .flatten()
-                        .flat_map(|shelf| &shelf.history)
+                        .flat_map(|release_store| &release_store.history)
                         .any(|file| file.digest() == *digest)
                 });
                 record.histories.insert(self.begun.serial, self.begun.digest());
             })?;
         }
-        let written = self
-            .on_keepers(lock, reporter, |index, host, shelf| shelf.write(host, &self.keepers[&index][0]))?;
+        let written = self.on_recipients(lock, reporter, |index, host, release_store| {
+            release_store.write(host, &self.recipients[&index][0])
+        })?;
         written.iter().for_each(|index| hosts[*index].footprint.history = self.begun.serial);
         // The rollout writes the label of a host that has none yet.
         let labelled =
@@ -197,10 +208,10 @@ impl Entry<'_> {
     ) -> Result<(), Error> {
         let project = self.archive.project;
         self.record_digests(lock)?;
-        self.on_keepers(lock, reporter, |index, host, shelf| {
+        self.on_recipients(lock, reporter, |index, host, release_store| {
             let named = hosts[index].survey().into_iter().flat_map(|survey| survey.images.values());
-            shelf.write(host, &self.keepers[&index][1])?;
-            shelf.stock(host, project, &self.done, &Vec::from_iter(named))
+            release_store.write(host, &self.recipients[&index][1])?;
+            release_store.retain_releases(host, project, &self.done, &Vec::from_iter(named))
         })?;
         if let Err(error) = attempt::clear(manager, project) {
             reporter.warn(format!("{error}; the next rollback may stay at this release"));
@@ -209,7 +220,7 @@ impl Entry<'_> {
     }
 
     fn record_digests(&self, lock: &ProjectLock) -> Result<(), Error> {
-        if self.keepers.is_empty() {
+        if self.recipients.is_empty() {
             return Ok(());
         }
         lock.record(|record| {
@@ -219,18 +230,18 @@ impl Entry<'_> {
 
     /// Runs `work` on the hosts that get the history, and returns those where it has succeeded. A full disk must not stop the
     /// deployment that mends it.
-    fn on_keepers(
+    fn on_recipients(
         &self,
         lock: &ProjectLock,
         reporter: &Reporter,
-        work: impl Fn(usize, &Host, &Shelf) -> Result<(), Error> + Sync,
+        work: impl Fn(usize, &Host, &ReleaseStore) -> Result<(), Error> + Sync,
     ) -> Result<Vec<usize>, Error> {
-        if !self.keepers.is_empty() {
+        if !self.recipients.is_empty() {
             lock.check()?;
         }
-        let succeeded = steps::map(&Vec::from_iter(self.keepers.keys().copied()), |index| {
+        let succeeded = steps::map(&Vec::from_iter(self.recipients.keys().copied()), |index| {
             let host = self.archive.logins.host(*index);
-            let result = host.and_then(|host| work(*index, &host, self.archive.shelf(*index)?));
+            let result = host.and_then(|host| work(*index, &host, self.archive.release_store(*index)?));
             result
                 .map_err(|error| reporter.warn(format!("{error}; a rollback may not find this release")))
                 .ok()?;

@@ -114,15 +114,15 @@ impl Archive<'_> {
         }
         for (index, copy) in copies {
             let host = self.logins.host(index)?;
-            let shelf = self.shelf(index)?;
-            if !shelf.unpack(&host, copy)? {
+            let release_store = self.release_store(index)?;
+            if !release_store.unpack(&host, copy)? {
                 self.fetch(index, copy, reporter)?;
-                shelf.unpack(&host, copy)?;
+                release_store.unpack(&host, copy)?;
             }
         }
         // The service may have moved since the edit.
         for (index, sum) in edited(plan).into_keys() {
-            if !self.shelf(index)?.copies.contains(sum) {
+            if !self.release_store(index)?.copies.contains(sum) {
                 self.fetch(index, sum, reporter)?;
             }
         }
@@ -134,11 +134,19 @@ impl Archive<'_> {
         let host = self.logins.host(index)?;
         let holder = self.logins.host(from)?;
         reporter.say(&host.name, format!("copying the release's files from {}", holder.name));
-        self.shelf(index)?.fetch(&host, copy, self.shelf(from)?, &holder, self.trusted.contains(&from))
+        self.release_store(index)?.fetch(
+            &host,
+            copy,
+            self.release_store(from)?,
+            &holder,
+            self.trusted.contains(&from),
+        )
     }
 
     fn holder(&self, copy: &str) -> Option<usize> {
-        self.shelves.iter().position(|shelf| shelf.as_ref().is_ok_and(|shelf| shelf.copies.contains(copy)))
+        self.release_stores.iter().position(|release_store| {
+            release_store.as_ref().is_ok_and(|release_store| release_store.copies.contains(copy))
+        })
     }
 }
 

@@ -82,12 +82,12 @@ impl<'a> Logins<'a> {
             1 => format!("If {name} is lost for good, {RESTORE}"),
             _ => format!("If all managers are lost for good, {RESTORE}"),
         };
-        let cure = error.hint().filter(|hint| !hint.is_empty()).map(|hint| format!("{hint}. "));
-        Err(failure(format!("no manager answers: {name}: {error}"), cure.unwrap_or_default() + &recovery))
+        let fix = error.hint().filter(|hint| !hint.is_empty()).map(|hint| format!("{hint}. "));
+        Err(failure(format!("no manager answers: {name}: {error}"), fix.unwrap_or_default() + &recovery))
     }
 
     /// An agent for questions about the cluster. A manager has the latest answers, but any node has some.
-    pub(crate) fn informant(&self) -> Result<Arc<Host>, Error> {
+    pub(crate) fn query_host(&self) -> Result<Arc<Host>, Error> {
         self.manager().or_else(|_| self.host(0))
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use overlay_api::HOLD_TIME;
 use overlay_api::text::list;
 use overlay_core::services::stand_in::Awaited;
-use overlay_deploy::compose::{ComposeContainer, MovePlan, Patience, Progress};
+use overlay_deploy::compose::{ComposeContainer, MovePlan, Progress, ReadinessCriteria};
 
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
@@ -124,7 +124,7 @@ impl OldContainers {
         for container in started {
             lifecycle::post_start(clients, host, container)?;
             let listened = self.listened.get(container.service()).cloned().unwrap_or_default();
-            let patience = Patience {
+            let criteria = ReadinessCriteria {
                 awaited: Awaited::after(&listened, &BTreeSet::new(), &container.exposed()),
                 udp_ports: BTreeSet::new(),
                 must_complete: false,
@@ -134,7 +134,7 @@ impl OldContainers {
                 timeout: Some(HOLD_TIME.duration()),
             };
             if let Progress::Failed(why) | Progress::TimedOut(why) =
-                clients.await_start(host, &container.id, &patience)?
+                clients.await_start(host, &container.id, &criteria)?
             {
                 return Err(Clients::failed(host, container, &why, "`overlayctl compose up` tries again"));
             }

@@ -116,7 +116,7 @@ impl<'a> Transfer<'a> {
         if self.errors.is_empty() {
             return Ok(());
         }
-        self.errors.push(aftermath(moving, outcome, pause.is_some() && !moving.started.is_empty()));
+        self.errors.push(describe_failure(moving, outcome, pause.is_some() && !moving.started.is_empty()));
         Err(Error::Several(self.errors))
     }
 
@@ -310,7 +310,7 @@ fn no_return(cause: &str) -> Error {
 }
 
 /// Says where the data is after a failure. With `is_paused`, the services are not known to run.
-fn aftermath(moving: &MovePlan, outcome: MoveOutcome, is_paused: bool) -> Error {
+fn describe_failure(moving: &MovePlan, outcome: MoveOutcome, is_paused: bool) -> Error {
     let [source, target] = moving.names();
     let services = list(&moving.services, 10);
     let started = Vec::from_iter(moving.started.iter().map(String::as_str));

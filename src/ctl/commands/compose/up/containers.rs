@@ -6,13 +6,13 @@ use std::{panic, thread};
 
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
-    Answer, ComposeContainer, ContainerAction, Creation, Patience, Progress, ServicePlan, retry_time,
-    with_image, with_volumes,
+    Answer, ComposeContainer, ContainerAction, Creation, Progress, ReadinessCriteria, ServicePlan,
+    retry_time, with_image, with_volumes,
 };
 
 use super::copies::Folder;
 use super::deployment::Deployment;
-use super::{front, hooks};
+use super::{cluster_service, hooks};
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Host;
@@ -30,7 +30,7 @@ const HAS_CONNECTION: &str = r#"net=/proc/$(docker container inspect -f '{{.Stat
     done"#;
 
 /// A service on one host.
-pub(super) struct Site<'a> {
+pub(super) struct ServiceOnHost<'a> {
     deployment: &'a Deployment<'a>,
     clients: Clients<'a>,
     plan: &'a ServicePlan<'a>,
@@ -39,7 +39,7 @@ pub(super) struct Site<'a> {
     host: Arc<Host>,
 }
 
-impl<'a> Site<'a> {
+impl<'a> ServiceOnHost<'a> {
     pub(super) fn new(
         deployment: &'a Deployment<'a>,
         plan: &'a ServicePlan<'a>,
@@ -65,7 +65,7 @@ impl<'a> Site<'a> {
                 let (hook, _) = host.inspect(&hooks::start(deployment, host, plan, *number, created)?)?;
                 return Ok(Answer::Containers(vec![hook]));
             }
-            ContainerAction::Await(container, patience) => return self.await_start(container, patience),
+            ContainerAction::Await(container, criteria) => return self.await_start(container, criteria),
             ContainerAction::AskConnections(container) => {
                 let answer = host.script("look for connections", HAS_CONNECTION, &[&container.id])?;
                 return Ok(Answer::Connected(!answer.trim().is_empty()));
@@ -144,7 +144,12 @@ impl<'a> Site<'a> {
         })?;
         let _pause = Pause::begin(self.name, OnSignal::Warn);
         self.say(format!("going back to the former {}", self.name));
-        front::ensure(self.clients.manager, &self.deployment.project.name, self.plan, Some(awaited))?;
+        cluster_service::ensure(
+            self.clients.manager,
+            &self.deployment.project.name,
+            self.plan,
+            Some(awaited),
+        )?;
         self.compose(&file, &["--detach", "--force-recreate"], count)
     }
 
@@ -152,8 +157,12 @@ impl<'a> Site<'a> {
         compose_up(self.deployment, &self.host, self.name, file, options, scale)
     }
 
-    fn await_start(&self, container: &ComposeContainer, patience: &Patience) -> Result<Answer, Error> {
-        let progress = self.clients.await_start(&self.host, &container.id, patience)?;
+    fn await_start(
+        &self,
+        container: &ComposeContainer,
+        criteria: &ReadinessCriteria,
+    ) -> Result<Answer, Error> {
+        let progress = self.clients.await_start(&self.host, &container.id, criteria)?;
         let is_kept =
             self.plan.hosts[&self.index].kept.iter().any(|kept| kept.id == container.id && !kept.runs());
         if progress == Progress::Completed && !is_kept {
@@ -167,7 +176,7 @@ impl<'a> Site<'a> {
         // A container that was restored keeps the ports that it had.
         if container.revision() == self.plan.revision {
             let _turn = self.deployment.retargeting.lock();
-            front::retarget(self.clients.manager, self.plan)?;
+            cluster_service::retarget(self.clients.manager, self.plan)?;
         }
         self.say(format!("{} serves", container.name()));
         Ok(())

@@ -6,7 +6,7 @@ use std::io::{self, Read as _, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use overlay_deploy::compose::{ComposeError, DataFolder, Fingerprint, Placing, Project};
+use overlay_deploy::compose::{ComposeError, DataFolder, Fingerprint, Project, RenderInput};
 
 use super::edits;
 use super::listing::walk;
@@ -76,7 +76,7 @@ pub(in crate::commands::compose) struct Folder<'a> {
 impl Folder<'_> {
     /// Gives the host a copy, unless it has this one. In that case, the origin need not exist.
     pub(super) fn copy(&self, origin: &Path, fingerprint: &str) -> Result<(), Error> {
-        let target = self.path.join(Placing::COPIES).join(fingerprint);
+        let target = self.path.join(RenderInput::COPIES).join(fingerprint);
         let is_present = !self
             .host
             .files(self.path)
@@ -109,14 +109,14 @@ impl Folder<'_> {
 
     /// Keeps the file from which a container was made.
     pub(super) fn keep_revision(&self, revision: &str, file: &str) -> Result<(), Error> {
-        let path = self.path.join(Placing::REVISIONS).join(revision);
+        let path = self.path.join(RenderInput::REVISIONS).join(revision);
         let length = file.len().to_string();
         self.at(&path, "keep", &length, &mut |input| input.write_all(file.as_bytes()))
     }
 
     /// The file of a revision, or an empty text if the host does not have it.
     pub(super) fn revision(&self, revision: &str) -> Result<String, Error> {
-        let path = self.path.join(Placing::REVISIONS).join(revision);
+        let path = self.path.join(RenderInput::REVISIONS).join(revision);
         self.host.files(self.path).script(
             "read the former settings",
             SCRIPT,
@@ -132,14 +132,15 @@ impl Folder<'_> {
             .script(
                 &format!("remove old files from {}", self.path.display()),
                 SCRIPT,
-                &["tidy", &self.path.to_string_lossy(), Placing::COPIES, Placing::REVISIONS, &used],
+                &["tidy", &self.path.to_string_lossy(), RenderInput::COPIES, RenderInput::REVISIONS, &used],
             )
             .map(drop)
     }
 
     /// Removes all copies and revisions. Returns whether the folder stays, because it has data.
     pub(crate) fn remove_copies(&self) -> Result<bool, Error> {
-        let arguments = ["remove_copies", &self.path.to_string_lossy(), Placing::COPIES, Placing::REVISIONS];
+        let arguments =
+            ["remove_copies", &self.path.to_string_lossy(), RenderInput::COPIES, RenderInput::REVISIONS];
         Ok(!self.host.files(self.path).script("remove the project's files", SCRIPT, &arguments)?.is_empty())
     }
 

@@ -11,7 +11,7 @@ use overlay_deploy::compose::{
     PullPolicy, Renewal, UpOptions, deliveries, passed_over, plan, record_of,
 };
 
-use super::workshop::Workshop;
+use super::image_builder::ImageBuilder;
 use super::{copies, images};
 use crate::client::Client;
 use crate::commands::compose::hosts::{Host, Logins, check_access, foreign_note, look_into_images};
@@ -28,7 +28,7 @@ pub(in crate::commands::compose) struct Deployer<'a> {
     pub(crate) lock: Option<ProjectLock>,
     /// A manager. Without a lock, any agent does if no manager answers.
     pub(crate) manager: Arc<Host>,
-    pub(crate) workshop: Workshop,
+    pub(crate) image_builder: ImageBuilder,
     pub(crate) logins: Logins<'a>,
 }
 
@@ -40,11 +40,11 @@ impl<'a> Deployer<'a> {
         progress: &mut dyn Write,
     ) -> Result<Self, Error> {
         let mut logins = Logins::new(client)?;
-        let manager = if takes_lock { logins.manager()? } else { logins.informant()? };
+        let manager = if takes_lock { logins.manager()? } else { logins.query_host()? };
         let lock = takes_lock.then(|| ProjectLock::take(&manager, project, progress)).transpose()?;
         // The command that had the lock may have changed the footprints.
         logins.refresh()?;
-        Ok(Self { lock, manager, workshop: Workshop::new(logins.host(0)?), logins })
+        Ok(Self { lock, manager, image_builder: ImageBuilder::new(logins.host(0)?), logins })
     }
 
     /// Corrects a project by what its hosts have, if the file alone does not tell where its data is.
@@ -84,7 +84,7 @@ impl<'a> Deployer<'a> {
         progress: &mut dyn Write,
     ) -> Result<(), Error> {
         Reporter::show(progress, |reporter| {
-            cluster.images = self.workshop.images(project, reporter)?;
+            cluster.images = self.image_builder.images(project, reporter)?;
             self.ask(project, options, cluster)
         })
     }
@@ -174,11 +174,12 @@ impl<'a> Deployer<'a> {
         }
         if !built.is_empty() {
             images::keep_all(&self.logins, &project.name, cluster, &built)?;
-            self.workshop.build(source, project, &builds, &[], progress)?;
+            self.image_builder.build(source, project, &builds, &[], progress)?;
         }
         for name in built.iter().map(|service| service.image.as_str()) {
-            renewed
-                .extend(self.workshop.image(&project.name, name)?.map(|image| (Holder::User, name, image)));
+            renewed.extend(
+                self.image_builder.image(&project.name, name)?.map(|image| (Holder::User, name, image)),
+            );
         }
         if !renewed.is_empty() {
             // That may have taken long, and this machine may be one of the hosts.
@@ -216,7 +217,7 @@ impl<'a> Deployer<'a> {
     ) -> Result<ClusterSurvey, Error> {
         let deliver = |cluster: &ClusterSurvey, needs: &[Delivery<'_>]| {
             let mut cluster =
-                images::deliver(&self.logins, &self.workshop, &project.name, cluster, needs, reporter)?;
+                images::deliver(&self.logins, &self.image_builder, &project.name, cluster, needs, reporter)?;
             for index in needs.iter().map(|need| need.host).collect::<BTreeSet<_>>() {
                 look_into_images(&*self.logins.host(index)?, project, &mut cluster.hosts[index])?;
             }

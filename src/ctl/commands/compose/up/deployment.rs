@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use overlay_api::routes;
 use overlay_deploy::compose::{
-    ClusterSurvey, ComposeContainer, HostPlan, HostSurvey, Placing, Project, ProjectPlan, ServicePlan, render,
+    ClusterSurvey, ComposeContainer, HostPlan, HostSurvey, Project, ProjectPlan, RenderInput, ServicePlan,
+    render,
 };
 use parking_lot::Mutex;
 
@@ -99,7 +100,7 @@ impl<'a> Deployment<'a> {
         begun.clone().try_for_each(|data| folder.begin(data))?;
         if survey.engine.has_selinux() {
             let copies = services.iter().flat_map(|it| it.service.copies()).filter_map(|(path, _)| {
-                Some(survey.folder.join(Placing::COPIES).join(self.cluster.copies.get(path)?))
+                Some(survey.folder.join(RenderInput::COPIES).join(self.cluster.copies.get(path)?))
             });
             let written = services.iter().flat_map(|it| it.service.written_paths());
             folder
@@ -140,13 +141,13 @@ impl<'a> Deployment<'a> {
             .hosts
             .iter()
             .any(|it| it.survey().is_none() && it.footprint.services.contains(&service.name));
-        let placing = Placing {
+        let render_input = RenderInput {
             folder: &survey.folder,
             image: &image,
             copies: &self.cluster.copies,
             joined: &joined,
             held_on: (is_held || is_failover).then_some(survey),
         };
-        Ok(render(self.project, plan, &placing))
+        Ok(render(self.project, plan, &render_input))
     }
 }

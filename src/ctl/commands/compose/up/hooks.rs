@@ -2,7 +2,9 @@
 //! the service's has started, and so tells a later run what is done.
 
 use overlay_core::services::stand_in::Awaited;
-use overlay_deploy::compose::{ComposeContainer, HOOK_LABEL, Patience, PreStart, Progress, ServicePlan};
+use overlay_deploy::compose::{
+    ComposeContainer, HOOK_LABEL, PreStart, Progress, ReadinessCriteria, ServicePlan,
+};
 
 use super::deployment::Deployment;
 use crate::commands::compose::hosts::Host;
@@ -63,7 +65,7 @@ pub(super) fn await_others(deployment: &Deployment<'_>, plan: &ServicePlan<'_>) 
     let is_used = |index: &usize| {
         hosts[*index].survey().is_some() && hosts[*index].footprint.services.contains(service)
     };
-    let patience = Patience {
+    let criteria = ReadinessCriteria {
         awaited: Awaited::AnyPort,
         udp_ports: [].into(),
         must_complete: true,
@@ -75,7 +77,7 @@ pub(super) fn await_others(deployment: &Deployment<'_>, plan: &ServicePlan<'_>) 
     let waits = steps::try_map(&Vec::from_iter((0..hosts.len()).filter(is_used)), |index| {
         let host = deployment.logins.host(*index)?;
         for hook in list(&host, &deployment.project.name, service)?.iter().filter(|hook| hook.runs()) {
-            if let Progress::TimedOut(_) = deployment.clients.await_start(&host, &hook.id, &patience)? {
+            if let Progress::TimedOut(_) = deployment.clients.await_start(&host, &hook.id, &criteria)? {
                 let name = hook.name();
                 let host = &host.name;
                 return Err(failure(

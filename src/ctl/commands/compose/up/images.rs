@@ -9,8 +9,8 @@ use overlay_deploy::compose::{
 };
 use parking_lot::Mutex;
 
+use super::image_builder::ImageBuilder;
 use super::saved::SavedImage;
-use super::workshop::Workshop;
 use crate::commands::compose::hosts::{DOCKER, ImageStore, Logins};
 use crate::error::Error;
 use crate::steps::{self, Reporter};
@@ -81,7 +81,7 @@ pub(in crate::commands::compose) fn pull_all(
 /// Brings the hosts these images. Returns what the cluster has then.
 pub(super) fn deliver(
     logins: &Logins<'_>,
-    workshop: &Workshop,
+    image_builder: &ImageBuilder,
     project: &str,
     cluster: &ClusterSurvey,
     deliveries: &[Delivery<'_>],
@@ -97,7 +97,7 @@ pub(super) fn deliver(
         }
         let mut docker = Command::new(DOCKER);
         match from {
-            Holder::User => workshop.lend(&mut docker)?,
+            Holder::User => image_builder.lend(&mut docker)?,
             Holder::Host(from) => _ = logins.host(from)?.lend_docker(&mut docker)?,
         }
         SavedImage::new(docker, reference).map(Arc::new).inspect(|saved| *shared = Arc::downgrade(saved))

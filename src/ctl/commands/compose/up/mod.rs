@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `deployer` | surveys the cluster and plans, for all commands that start containers |
 //! | `text` | prints the plan |
-//! | `workshop` | builds images |
+//! | `image_builder` | builds images |
 //! | `images` | pulls images, brings them to the hosts, and keeps those that lose their names |
 //! | `saved` | copies an image to hosts, without the layers that they have |
 //! | `copies` | brings the project's files to the hosts |
@@ -16,15 +16,16 @@
 //! | `containers` | carries out those for containers |
 //! | `spares` | creates and removes spares |
 //! | `hooks` | runs the hooks that come before a container's start |
-//! | `front` | keeps the cluster's service for a service of the file |
+//! | `cluster_service` | keeps the cluster's service for a service of the file |
 
+mod cluster_service;
 mod containers;
 pub(super) mod copies;
 mod deployer;
 mod deployment;
 pub(super) mod edits;
-mod front;
 pub(super) mod hooks;
+mod image_builder;
 pub(super) mod images;
 mod listing;
 mod project;
@@ -32,7 +33,6 @@ mod rollout;
 mod saved;
 mod spares;
 pub(super) mod text;
-mod workshop;
 
 use std::collections::BTreeSet;
 use std::io::Write;

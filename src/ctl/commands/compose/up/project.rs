@@ -12,7 +12,7 @@ use overlay_deploy::compose::{
 
 use super::copies::Folder;
 use super::deployment::Deployment;
-use super::{front, hooks};
+use super::{cluster_service, hooks};
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::{outdated, policies};
 use crate::error::Error;
@@ -86,15 +86,15 @@ impl Deployment<'_> {
                 reporter.warn(format!("{} stays as it is, because {failed} has failed", plan.service.name));
             }
             ServiceAction::AwaitFreePorts => self.await_free_ports(plan)?,
-            ServiceAction::OpenFront(awaited) => {
+            ServiceAction::OpenClusterService(awaited) => {
                 if plan.has_changes() {
                     hooks::await_others(self, plan)?;
                 }
                 outdated::admit(manager, self.project, self.cluster, plan)?;
-                front::ensure(manager, &self.project.name, plan, awaited.as_ref())?;
+                cluster_service::ensure(manager, &self.project.name, plan, awaited.as_ref())?;
             }
             ServiceAction::Delay => thread::sleep(plan.delay),
-            ServiceAction::SettleFront(host) => self.settle_front(plan, *host)?,
+            ServiceAction::SettleClusterService(host) => self.settle_cluster_service(plan, *host)?,
             ServiceAction::Outdate => outdated::record(manager, self.project, self.cluster, plan)?,
         }
         Ok(Answer::Done)
@@ -112,10 +112,11 @@ impl Deployment<'_> {
 
     /// Waits until no other service has the plan's ports. After a timeout, the start of the service says who has them.
     fn await_free_ports(&self, plan: &ServicePlan<'_>) -> Result<(), Error> {
-        let Some(front) = &plan.front else { return Ok(()) };
+        let Some(cluster_service) = &plan.cluster_service else { return Ok(()) };
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         let is_in_the_way = |other: &Service| {
-            other.name != front.name && Publish::first_shared(&front.publish, &other.publish).is_some()
+            other.name != cluster_service.name
+                && Publish::first_shared(&cluster_service.publish, &other.publish).is_some()
         };
         let services = || self.clients.manager.call(routes::LIST_SERVICES.request());
         while Instant::now() < deadline && services()?.iter().any(|row| is_in_the_way(&row.service)) {
@@ -124,12 +125,12 @@ impl Deployment<'_> {
         Ok(())
     }
 
-    fn settle_front(&self, plan: &ServicePlan<'_>, index: usize) -> Result<(), Error> {
+    fn settle_cluster_service(&self, plan: &ServicePlan<'_>, index: usize) -> Result<(), Error> {
         let host = self.logins.host(index)?;
         let containers = host.containers(&self.project.name, Some(&plan.service.name))?;
         let listened = Clients::listened(containers.iter().map(|container| (&*host, container)))?;
         let exposed = containers.iter().flat_map(ComposeContainer::exposed).collect();
         let awaited = Awaited::after(&listened, &[].into(), &exposed);
-        front::ensure(self.clients.manager, &self.project.name, plan, Some(&awaited))
+        cluster_service::ensure(self.clients.manager, &self.project.name, plan, Some(&awaited))
     }
 }

@@ -7,10 +7,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use overlay_deploy::compose::{
-    Aftermath, Answer, ContainerAction, Event, HOOK_LABEL, Operation, Progress, ProjectPlan, Rollout,
+    Answer, ContainerAction, Event, FailureState, HOOK_LABEL, Operation, Progress, ProjectPlan, Rollout,
 };
 
-use super::containers::Site;
+use super::containers::ServiceOnHost;
 use super::deployment::Deployment;
 use crate::commands::compose::clients::Clients;
 use crate::error::{Error, failure};
@@ -107,7 +107,7 @@ impl Deployment<'_> {
             Operation::Host(host, action) => self.on_host(plan, *host, action).map(|()| Answer::Done),
             Operation::Service(service, action) => self.for_service(&plan.services[*service], action),
             Operation::Containers { service, host, action } => {
-                Site::new(self, &plan.services[*service], *host)?.perform(action)
+                ServiceOnHost::new(self, &plan.services[*service], *host)?.perform(action)
             }
         }
     }
@@ -143,7 +143,7 @@ fn errors(rollout: &Rollout<'_>, faults: Vec<Fault>) -> Vec<Error> {
     let errors = faults.into_iter().map(|fault| match fault {
         Fault::Operation(error) => error,
         Fault::Container { service, host, cause, is_late } => {
-            failure(cause, hint(rollout.aftermath(service, host), is_late))
+            failure(cause, hint(rollout.failure_state(service, host), is_late))
         }
     });
     let mut errors = Vec::from_iter(errors.filter(|error| told.insert(error.to_string())));
@@ -153,13 +153,15 @@ fn errors(rollout: &Rollout<'_>, faults: Vec<Fault>) -> Vec<Error> {
     errors
 }
 
-fn hint(aftermath: Option<Aftermath>, is_late: bool) -> String {
-    let state = match aftermath {
-        Some(Aftermath::Slow) if is_late => return SLOW_HINT.to_owned(),
-        Some(Aftermath::Slow) => "nothing was taken back, because another new container may be writing data",
-        Some(Aftermath::OldServes) => "the containers before it go on serving",
-        Some(Aftermath::Restored) => "the container before it runs again",
-        Some(Aftermath::Down | Aftermath::Unknown) | None => {
+fn hint(failure_state: Option<FailureState>, is_late: bool) -> String {
+    let state = match failure_state {
+        Some(FailureState::Slow) if is_late => return SLOW_HINT.to_owned(),
+        Some(FailureState::Slow) => {
+            "nothing was taken back, because another new container may be writing data"
+        }
+        Some(FailureState::OldServes) => "the containers before it go on serving",
+        Some(FailureState::Restored) => "the container before it runs again",
+        Some(FailureState::Down | FailureState::Unknown) | None => {
             "it was left as it is; correct the file, and run this again"
         }
     };

@@ -151,7 +151,7 @@ fn images(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) ->
 
 fn notes(cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<String> {
     let mut notes = Vec::new();
-    let published = service.front.iter().flat_map(|front| &front.publish);
+    let published = service.cluster_service.iter().flat_map(|cluster_service| &cluster_service.publish);
     let port = |port: &Publish| {
         let address = port.address().map(|address| format!(" of {address}")).unwrap_or_default();
         format!("{}/{}{address}", port.published(), port.protocol())

@@ -441,12 +441,12 @@ pub(super) fn rendered(
 ) -> String {
     let survey = cluster.hosts[host].survey().unwrap();
     let image = &survey.images[&plan.service.image].fingerprint();
-    let placing = Placing {
+    let render_input = RenderInput {
         folder: &survey.folder,
         image,
         copies: &cluster.copies,
         joined: &BTreeMap::new(),
         held_on: None,
     };
-    render(project, plan, &placing)
+    render(project, plan, &render_input)
 }

@@ -169,8 +169,8 @@ impl<'a> History<'a> {
             open.extend(rollout.step(Event { operation, answer }));
         }
         for (service, plan) in run.plan.services.iter().enumerate() {
-            for aftermath in plan.hosts.keys().filter_map(|host| rollout.aftermath(service, *host)) {
-                self.count(&format!("{aftermath:?}"));
+            for failure_state in plan.hosts.keys().filter_map(|host| rollout.failure_state(service, *host)) {
+                self.count(&format!("{failure_state:?}"));
             }
         }
         self.count(if rollout.has_succeeded() { "succeeded" } else { "failed" });

@@ -151,7 +151,7 @@ impl World {
                 };
                 return Ok(Answer::Ports(models.iter().any(listens).then_some(80).into_iter().collect()));
             }
-            Operation::Service(service, ServiceAction::OpenFront(_)) => {
+            Operation::Service(service, ServiceAction::OpenClusterService(_)) => {
                 self.mark(marks_before("shop", context.cluster, &services[*service]));
             }
             Operation::Service(service, ServiceAction::Outdate) => {
@@ -234,7 +234,7 @@ impl World {
             ContainerAction::StartHook { .. } => {
                 return Ok(Answer::Containers(vec![self.hook(plan, host, context.temper)]));
             }
-            ContainerAction::Await(container, patience) => return Ok(self.wait(host, container, patience)),
+            ContainerAction::Await(container, criteria) => return Ok(self.wait(host, container, criteria)),
             ContainerAction::AskConnections(container) => {
                 return Ok(self
                     .find(host, container)
@@ -319,10 +319,10 @@ impl World {
         Ok(())
     }
 
-    fn wait(&mut self, host: usize, container: &ComposeContainer, patience: &Patience) -> Answer {
+    fn wait(&mut self, host: usize, container: &ComposeContainer, criteria: &ReadinessCriteria) -> Answer {
         let Some(process) = self.find(host, container) else { return Answer::Unknown };
         // Without a port to wait for, a container passes for one that never listens.
-        let passes = !patience.must_complete && patience.awaited.to_string() == "any";
+        let passes = !criteria.must_complete && criteria.awaited.to_string() == "any";
         let progress = match process.temper {
             _ if !process.container.runs() => Progress::Failed("it does not run".to_owned()),
             Temper::Crashes => {

@@ -12,12 +12,12 @@ impl Case {
     }
 
     /// The client has closed 2 s ago, so long after its request. The program still has the socket.
-    fn given_up(&self, patience: u64) -> TcpSocket {
+    fn given_up(&self, client_wait: u64) -> TcpSocket {
         TcpSocket {
             phase: Phase::PeerClosed,
             received: 81,
             since_heard: ms(2000),
-            ..self.request(2000 + patience)
+            ..self.request(2000 + client_wait)
         }
     }
 

@@ -18,23 +18,25 @@ pub(super) fn ensure(
     plan: &ServicePlan<'_>,
     awaited: Option<&Awaited>,
 ) -> Result<(), Error> {
-    let Some(front) = plan.front.as_ref().filter(|_| plan.hosts.values().any(|host| host.count > 0)) else {
+    let Some(cluster_service) =
+        plan.cluster_service.as_ref().filter(|_| plan.hosts.values().any(|host| host.count > 0))
+    else {
         return Ok(());
     };
-    let found = unless_gone(manager.call(routes::INSPECT_SERVICE.request(front.name.as_str())))?;
-    let found = found.map(|detail| detail.service).filter(|service| service.name == front.name);
+    let found = unless_gone(manager.call(routes::INSPECT_SERVICE.request(cluster_service.name.as_str())))?;
+    let found = found.map(|detail| detail.service).filter(|service| service.name == cluster_service.name);
     let awaited = awaited
         .cloned()
         .or_else(|| TypedService::of(&found.as_ref()?.labels).awaited)
         .unwrap_or(Awaited::AnyPort);
     let mut labels = Labels::from([pair((AWAIT_LABEL, &awaited.to_string()))]);
-    labels.extend(front.has_aliases.then(|| pair(ALIASES_LABEL)));
+    labels.extend(cluster_service.has_aliases.then(|| pair(ALIASES_LABEL)));
     // Any change would take the service from the containers' labels.
     labels.extend(found.as_ref().is_none_or(Service::follows_labels).then(|| pair(Service::FOLLOWS_LABELS)));
     let Some(service) = found else {
         labels.extend([pair((PROJECT_LABEL, project))]);
         let networks = plan.networks.iter().map(ToString::to_string).collect();
-        let name = front.name.clone();
+        let name = cluster_service.name.clone();
         let publish = Vec::new();
         let options = Default::default();
         return match manager.call(routes::CREATE_SERVICE.request(&ServiceCreate {
@@ -49,8 +51,8 @@ pub(super) fn ensure(
             _ => Ok(()),
         };
     };
-    let aliases =
-        Some(ALIASES_LABEL.0.to_owned()).filter(|key| !front.has_aliases && service.labels.contains_key(key));
+    let aliases = Some(ALIASES_LABEL.0.to_owned())
+        .filter(|key| !cluster_service.has_aliases && service.labels.contains_key(key));
     if aliases.is_none() && labels.iter().all(|(key, value)| service.labels.get(key) == Some(value)) {
         return Ok(());
     }
@@ -64,13 +66,17 @@ pub(super) fn ensure(
 
 /// Gives the service the ports that the containers before have kept for their own targets.
 pub(super) fn retarget(manager: &Host, plan: &ServicePlan<'_>) -> Result<(), Error> {
-    let Some(front) = plan.front.as_ref().filter(|front| !front.publish.is_empty()) else { return Ok(()) };
-    let found = unless_gone(manager.call(routes::INSPECT_SERVICE.request(front.name.as_str())))?;
+    let Some(cluster_service) =
+        plan.cluster_service.as_ref().filter(|cluster_service| !cluster_service.publish.is_empty())
+    else {
+        return Ok(());
+    };
+    let found = unless_gone(manager.call(routes::INSPECT_SERVICE.request(cluster_service.name.as_str())))?;
     let Some(service) = found.map(|detail| detail.service).filter(Service::follows_labels) else {
         return Ok(());
     };
     let publish_add =
-        Vec::from_iter(front.publish.iter().copied().filter(|it| !service.publish.contains(it)));
+        Vec::from_iter(cluster_service.publish.iter().copied().filter(|it| !service.publish.contains(it)));
     if publish_add.is_empty() {
         return Ok(());
     }

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use overlay_api::model::{Announcement, NodeId};
 
-use crate::addresses::circle::{Circle, Fellow};
 use crate::addresses::fitness::NodeFitness;
+use crate::addresses::peers::{ElectionPeer, ElectionPeers};
 
 /// The input of one step of an election.
 #[derive(Debug, Clone, Copy)]
-pub struct Situation<'a> {
+pub struct ElectionContext<'a> {
     /// This node.
     pub me: NodeId,
     /// The nodes that take part.
-    pub circle: &'a Circle<'a>,
+    pub peers: &'a ElectionPeers<'a>,
     /// How the address is announced.
     pub announce: Announcement,
     /// Whether containers leave from it. Their replies must come to one node, also with BGP.
@@ -31,50 +31,50 @@ pub struct Situation<'a> {
     /// The node to which a user has just asked to move it.
     pub moved_to: Option<NodeId>,
     /// How long a holder's agent may be away.
-    pub patience: Duration,
+    pub agent_timeout: Duration,
     /// The time since the host's boot.
     pub now: Duration,
     /// The time in seconds since the Unix epoch.
     pub unix_time: u64,
 }
 
-impl<'a> Situation<'a> {
+impl<'a> ElectionContext<'a> {
     /// Whether this node has the vote of a witness.
-    pub(super) fn hears(&self, witness: &Fellow<'_>) -> bool {
+    pub(super) fn hears(&self, witness: &ElectionPeer<'_>) -> bool {
         witness.node.id == self.me || witness.votes()
     }
 
     /// Whether this node hears most witnesses.
     pub(super) fn has_quorum(&self) -> bool {
-        self.circle.most(|witness| self.hears(witness))
+        self.peers.most(|witness| self.hears(witness))
     }
 
     /// Whether no other side of a split can have a quorum.
     pub(super) fn blocks_other_quorums(&self) -> bool {
         // The holder may hear of a change a moment before the new witnesses do.
-        let is_arriving = |witness: &Fellow<'_>| {
-            !self.circle.witnesses.current.contains(&witness.node.id) && witness.answers == Some(true)
+        let is_arriving = |witness: &ElectionPeer<'_>| {
+            !self.peers.witnesses.current.contains(&witness.node.id) && witness.answers == Some(true)
         };
-        self.circle.half(|witness| self.hears(witness) || is_arriving(witness))
+        self.peers.half(|witness| self.hears(witness) || is_arriving(witness))
     }
 
     /// Whether a witness and this node reach each other.
-    pub(super) fn is_backed_by(&self, witness: &Fellow<'_>) -> bool {
+    pub(super) fn is_backed_by(&self, witness: &ElectionPeer<'_>) -> bool {
         self.hears(witness) && !witness.misses.contains(&self.me)
     }
 
     /// Whether this node could keep the address. Otherwise the others would take it for failed.
     pub(super) fn is_reached(&self) -> bool {
-        self.circle.most(|witness| self.is_backed_by(witness))
+        self.peers.most(|witness| self.is_backed_by(witness))
     }
 
     /// The other nodes that could take the address.
-    pub(super) fn able_others(&self) -> impl Iterator<Item = &'a Fellow<'a>> {
-        self.circle.without(self.me).filter(|it| it.is_able())
+    pub(super) fn able_others(&self) -> impl Iterator<Item = &'a ElectionPeer<'a>> {
+        self.peers.without(self.me).filter(|it| it.is_able())
     }
 
     /// Whether the hook of another node is running `claim`.
     pub(super) fn is_contested(&self) -> bool {
-        self.circle.without(self.me).any(|it| it.is_candidate && it.is_present() && it.hook().is_claiming)
+        self.peers.without(self.me).any(|it| it.is_candidate && it.is_present() && it.hook().is_claiming)
     }
 }

@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use overlay_deploy::compose::{History, Image, ImageTags, Placing, StoredHistory};
+use overlay_deploy::compose::{History, Image, ImageTags, RenderInput, StoredHistory};
 
 use super::verify::verified;
 use crate::commands::compose::hosts::{Host, ImageStore};
 use crate::error::{Error, failure};
 
-const SCRIPT: &str = concat!(include_str!("../up/sums.sh"), include_str!("shelf.sh"));
+const SCRIPT: &str = concat!(include_str!("../up/sums.sh"), include_str!("release_store.sh"));
 
 /// Where the project's folder has the copies of its releases, and the files that edits have replaced.
 pub(in crate::commands::compose) const KEPT_FILES: &str = "releases/files";
 
-pub(super) struct Shelf {
+pub(super) struct ReleaseStore {
     folder: String,
     /// The host's history: empty if it has none, and `None` if it is damaged. The next `up` replaces that.
     pub(super) history: Option<StoredHistory>,
@@ -24,7 +24,7 @@ pub(super) struct Shelf {
     pub(super) copies: BTreeSet<String>,
 }
 
-impl Shelf {
+impl ReleaseStore {
     pub(super) fn read(host: &Host, folder: &Path) -> Result<Self, Error> {
         let folder = folder.to_string_lossy().into_owned();
         let output = host.files(&folder).script("read the releases", SCRIPT, &["show", &folder])?;
@@ -48,7 +48,7 @@ impl Shelf {
 
     /// Keeps the copies and images that the host has of a history's releases, and drops those of earlier ones. `named` has the
     /// images that the project's names stand for there.
-    pub(super) fn stock(
+    pub(super) fn retain_releases(
         &self,
         host: &Host,
         project: &str,
@@ -73,7 +73,7 @@ impl Shelf {
         let copies = parts().flat_map(|part| part.copies.values()).map(String::as_str);
         let edited = history.releases().flat_map(|release| release.edited.contents());
         let names: String = copies.chain(edited).chain(["end"]).flat_map(|name| [name, "\n"]).collect();
-        let words = ["stock", &self.folder, Placing::COPIES];
+        let words = ["stock", &self.folder, RenderInput::COPIES];
         host.files(&self.folder)
             .create("keep the release's files", SCRIPT, &words, &mut |input| {
                 input.write_all(names.as_bytes())
@@ -83,7 +83,7 @@ impl Shelf {
 
     /// Puts a copy where containers mount it. Returns whether the host has it.
     pub(super) fn unpack(&self, host: &Host, copy: &str) -> Result<bool, Error> {
-        let words = ["unpack", &self.folder, Placing::COPIES, copy];
+        let words = ["unpack", &self.folder, RenderInput::COPIES, copy];
         Ok(!host
             .files(&self.folder)
             .create("restore the release's files", SCRIPT, &words, &mut |_| Ok(()))?

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use overlay_api::model::{Announcement, FloatingAddress, NodeId};
 use overlay_core::addresses::{
-    Circle, EgressIpId, Election, LanInput, LanTest, LossTest, NodeFitness, Situation, check_interval,
-    is_candidate, key,
+    EgressIpId, Election, ElectionContext, ElectionPeers, LanInput, LanTest, LossTest, NodeFitness,
+    check_interval, is_candidate, key,
 };
-use overlay_core::cluster::facts::{Ability, Advertisement, Card, Claim, Obstacle, View};
+use overlay_core::cluster::facts::{Ability, Advertisement, Card, Claim, Ineligibility, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::Liveness;
 use overlay_core::cluster::witnesses;
@@ -24,8 +24,8 @@ use overlayd_kernel::clock;
 use tokio::sync::Notify;
 use tracing::info;
 
-use super::duty::{Duty, Worker};
 use super::hook::HookCalls;
+use super::lan_task::{LanTask, LanWorker};
 use super::neighbours::NeighbourWatch;
 use super::routes::{Routes, Urgency};
 use crate::datapath::reconciler::Surroundings;
@@ -49,7 +49,7 @@ pub(crate) struct ElectionInput<'a> {
 }
 
 /// This node's state for one floating IP. Its IP addresses and its way of announcing stay the same.
-pub(super) struct Tended {
+pub(super) struct FloatingIpState {
     pub(super) address: FloatingAddress,
     pub(super) election: Election,
     pub(super) advertisement: Option<Advertisement>,
@@ -58,11 +58,11 @@ pub(super) struct Tended {
     loss_test: LossTest,
     neighbours: NeighbourWatch,
     hook: HookCalls,
-    duty: Duty,
-    worker: Worker,
+    lan_task: LanTask,
+    worker: LanWorker,
 }
 
-impl Tended {
+impl FloatingIpState {
     /// Creates the state from a known claim. After a boot, the data path has no entry, so the node announces nothing yet.
     pub(super) fn resume(
         address: &FloatingAddress,
@@ -83,8 +83,8 @@ impl Tended {
             loss_test: LossTest::default(),
             neighbours: NeighbourWatch::new(Arc::clone(news)),
             hook: HookCalls::new(input.config.address_hook.clone(), address.ips.clone(), Arc::clone(news)),
-            duty: Duty::None,
-            worker: Worker::new(Arc::clone(news)),
+            lan_task: LanTask::None,
+            worker: LanWorker::new(Arc::clone(news)),
         }
     }
 
@@ -95,43 +95,43 @@ impl Tended {
         for (verb, answer) in self.hook.take_answers() {
             self.election.hook_answered(verb, answer, check_interval(intent), now);
         }
-        let circle = Circle::of(&self.address, *me, intent, input.view, input.liveness);
-        let card = self.test_lan(&circle, input, routes);
+        let peers = ElectionPeers::of(&self.address, *me, intent, input.view, input.liveness);
+        let card = self.test_lan(&peers, input, routes);
         let (is_egress_ip_here, is_egress_ip) = self.is_egress_ip_by_bgp(input);
-        let mut fitness = self.fitness(&circle, input, routes, is_egress_ip);
+        let mut fitness = self.fitness(&peers, input, routes, is_egress_ip);
         let holder = self.election.claim().map(|claim| claim.holder);
-        if self.loss_test.fails(*me, &circle, input.view, holder, now) {
-            fitness.obstacle.get_or_insert(Obstacle::Lossy);
+        if self.loss_test.fails(*me, &peers, input.view, holder, now) {
+            fitness.ineligibility.get_or_insert(Ineligibility::Lossy);
         }
-        let has_rival = |ip| host.entries.get(ip).is_some_and(|entry| entry.rival.is_some());
-        let situation = Situation {
+        let has_conflict = |ip| host.entries.get(ip).is_some_and(|entry| entry.rival.is_some());
+        let context = ElectionContext {
             me: *me,
-            circle: &circle,
+            peers: &peers,
             announce: self.address.announce,
             is_egress_ip,
             fitness: &fitness,
             is_settled: input.is_settled && routes.are_tested(&self.address.ips),
             reaches_most: witnesses::reaches_most(*me, intent, input.liveness),
-            is_free_on_lan: self.worker.findings().is_free,
-            is_silenced: self.address.ips.iter().any(has_rival),
+            is_free_on_lan: self.worker.probe_results().is_free,
+            is_silenced: self.address.ips.iter().any(has_conflict),
             moved_to,
-            patience: Duration::from_secs(input.config.restart_hold.into()),
+            agent_timeout: Duration::from_secs(input.config.restart_hold.into()),
             now,
             unix_time: clock::unix_seconds(),
         };
         let before = (self.election.claim(), self.election.announces());
-        self.election.step(&situation);
+        self.election.step(&context);
         if (self.election.claim(), self.election.announces()) != before {
             self.log_change(intent);
         }
-        self.is_witness = circle.is_witness(*me);
-        self.advertise(&situation, card, routes, is_egress_ip_here);
-        self.duty = self.duty(host);
+        self.is_witness = peers.is_witness(*me);
+        self.advertise(&context, card, routes, is_egress_ip_here);
+        self.lan_task = self.lan_task(host);
     }
 
     /// Starts what the step has asked for, once the data path has followed it.
     pub(super) fn act(&mut self) {
-        self.worker.assign(&self.duty);
+        self.worker.assign(&self.lan_task);
         for verb in self.election.take_calls() {
             self.hook.start(verb);
         }
@@ -153,7 +153,12 @@ impl Tended {
     }
 
     /// Returns this node's card on the LAN, if the address needs one and it has a link.
-    fn test_lan(&mut self, circle: &Circle<'_>, input: &ElectionInput<'_>, routes: &Routes) -> Option<Card> {
+    fn test_lan(
+        &mut self,
+        peers: &ElectionPeers<'_>,
+        input: &ElectionInput<'_>,
+        routes: &Routes,
+    ) -> Option<Card> {
         let ip = key(&self.address);
         let lan = input.host.lans.get(&ip).copied();
         let Some(lan) = lan.filter(|lan| lan.is_up && self.address.announce == Announcement::Arp) else {
@@ -164,7 +169,7 @@ impl Tended {
         if input.is_settled {
             self.lan_test.step(&LanInput {
                 me: input.me,
-                circle,
+                peers,
                 holder: self.election.claim().map(|claim| claim.holder),
                 card,
                 answers: &self.neighbours.answers(lan),
@@ -193,7 +198,7 @@ impl Tended {
 
     fn fitness(
         &self,
-        circle: &Circle<'_>,
+        peers: &ElectionPeers<'_>,
         input: &ElectionInput<'_>,
         routes: &Routes,
         is_egress_ip: bool,
@@ -205,35 +210,36 @@ impl Tended {
             let ports = HostPorts::on(ips, input.intent).served_by(node, endpoints);
             abilities.extend(ports.into_iter().map(Ability::HostPort));
         }
-        let of_lan = self.lan_test.obstacle().filter(|_| self.address.announce == Announcement::Arp);
-        let of_tests = of_lan.or((!routes.are_tested(ips)).then_some(Obstacle::NotReady));
+        let of_lan = self.lan_test.ineligibility().filter(|_| self.address.announce == Announcement::Arp);
+        let of_tests = of_lan.or((!routes.are_tested(ips)).then_some(Ineligibility::NotReady));
         // A holder does not give the address up because its tests have no result yet.
-        let of_tests = of_tests.filter(|it| *it != Obstacle::NotReady || !self.election.is_holder(input.me));
-        NodeFitness { obstacle: self.obstacle(circle, input, is_egress_ip).or(of_tests), abilities }
+        let of_tests =
+            of_tests.filter(|it| *it != Ineligibility::NotReady || !self.election.is_holder(input.me));
+        NodeFitness { ineligibility: self.ineligibility(peers, input, is_egress_ip).or(of_tests), abilities }
     }
 
-    fn obstacle(
+    fn ineligibility(
         &self,
-        circle: &Circle<'_>,
+        peers: &ElectionPeers<'_>,
         input: &ElectionInput<'_>,
         is_egress_ip: bool,
-    ) -> Option<Obstacle> {
+    ) -> Option<Ineligibility> {
         let ips = || self.address.ips.iter();
         let host = &input.host;
         let [is_arp, is_hook, is_bgp] =
             [Announcement::Arp, Announcement::Hook, Announcement::Bgp].map(|it| it == self.address.announce);
         let all = [
-            (Obstacle::Unmet, !circle.is_candidate(input.me)),
-            (Obstacle::HostHasIt, is_arp && ips().any(|ip| host.own.contains(ip))),
-            (Obstacle::NoLan, is_arp && !ips().all(|ip| host.lans.contains_key(ip))),
-            (Obstacle::NoLink, is_arp && ips().filter_map(|ip| host.lans.get(ip)).any(|lan| !lan.is_up)),
-            (Obstacle::NoHook, is_hook && input.config.address_hook.is_none()),
-            (Obstacle::NotReady, !input.is_serving),
-            (Obstacle::ShuttingDown, input.shuts_down),
-            (Obstacle::Drained, input.is_drained),
-            (Obstacle::NoBackend, is_bgp && !is_egress_ip && !host.has_backend),
+            (Ineligibility::Unmet, !peers.is_candidate(input.me)),
+            (Ineligibility::HostHasIt, is_arp && ips().any(|ip| host.own.contains(ip))),
+            (Ineligibility::NoLan, is_arp && !ips().all(|ip| host.lans.contains_key(ip))),
+            (Ineligibility::NoLink, is_arp && ips().filter_map(|ip| host.lans.get(ip)).any(|lan| !lan.is_up)),
+            (Ineligibility::NoHook, is_hook && input.config.address_hook.is_none()),
+            (Ineligibility::NotReady, !input.is_serving),
+            (Ineligibility::ShuttingDown, input.shuts_down),
+            (Ineligibility::Drained, input.is_drained),
+            (Ineligibility::NoBackend, is_bgp && !is_egress_ip && !host.has_backend),
         ];
-        all.into_iter().find_map(|(obstacle, holds)| holds.then_some(obstacle))
+        all.into_iter().find_map(|(ineligibility, holds)| holds.then_some(ineligibility))
     }
 
     fn log_change(&self, intent: &Intent) {
@@ -246,37 +252,37 @@ impl Tended {
 
     fn advertise(
         &mut self,
-        situation: &Situation<'_>,
+        context: &ElectionContext<'_>,
         card: Option<Card>,
         routes: &Routes,
         is_egress_ip_here: bool,
     ) {
-        let is_holder = self.election.is_holder(situation.me);
+        let is_holder = self.election.is_holder(context.me);
         if !is_holder {
-            self.worker.forget_rival();
+            self.worker.forget_conflict();
         }
-        let mut advertisement = self.election.advertisement(situation);
-        advertisement.rival = self.worker.findings().rival;
+        let mut advertisement = self.election.advertisement(context);
+        advertisement.rival = self.worker.probe_results().conflicting_mac;
         advertisement.is_egress_ip = is_egress_ip_here;
         if let Some(test) = &mut advertisement.self_test {
             test.lost_routes = routes.lost(&self.address.ips);
             self.lan_test.report(card, test);
         }
         // A holder whose agent has just started would seem to hand over.
-        let is_informed = situation.is_settled || !is_holder;
+        let is_informed = context.is_settled || !is_holder;
         let takes_part =
-            self.is_witness || is_holder || is_egress_ip_here || situation.circle.is_candidate(situation.me);
+            self.is_witness || is_holder || is_egress_ip_here || context.peers.is_candidate(context.me);
         self.advertisement = (is_informed && takes_part).then_some(advertisement);
     }
 
-    fn duty(&self, host: &Surroundings) -> Duty {
+    fn lan_task(&self, host: &Surroundings) -> LanTask {
         let lans = self.address.ips.iter().filter_map(|ip| Some((*ip, host.lans.get(ip)?.device))).collect();
         match self.address.announce {
             Announcement::Arp if self.election.announces() => {
-                Duty::Announce(lans, self.election.claim().map_or(0, |claim| claim.term))
+                LanTask::Announce(lans, self.election.claim().map_or(0, |claim| claim.term))
             }
-            Announcement::Arp if self.election.needs_probe() => Duty::Probe(lans),
-            _ => Duty::None,
+            Announcement::Arp if self.election.needs_probe() => LanTask::Probe(lans),
+            _ => LanTask::None,
         }
     }
 

@@ -22,7 +22,7 @@ const PLATFORM_VARIABLE: &str = "DOCKER_DEFAULT_PLATFORM";
 
 /// The Docker that builds the user's images, normally this machine's. If no daemon answers here, the first host builds, and the
 /// user is told.
-pub(in crate::commands::compose) struct Workshop {
+pub(in crate::commands::compose) struct ImageBuilder {
     first_host: Arc<Host>,
     daemon: OnceLock<Daemon>,
     warning: Once,
@@ -57,7 +57,7 @@ impl Daemon {
     }
 }
 
-impl Workshop {
+impl ImageBuilder {
     pub(super) fn new(first_host: Arc<Host>) -> Self {
         Self { first_host, daemon: OnceLock::new(), warning: Once::new() }
     }

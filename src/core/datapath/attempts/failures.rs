@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::{Attempt, Fate};
+use super::{Attempt, AttemptOutcome};
 
 /// The thresholds of lasting failure: the minimum number of failures, their duration, and their share as one in N.
 const MIN_FAILURES: u64 = 5;
@@ -24,7 +24,7 @@ const MAX_CLIENTS: usize = 8;
 
 /// The recent attempts at a target, from a failure on.
 #[derive(Debug, Clone)]
-pub struct Harm {
+pub struct FailureWindow {
     readings: VecDeque<Tally>,
     good_in_a_row: u64,
     /// The latest attempt that has failed.
@@ -44,7 +44,7 @@ struct Tally {
     late: u64,
 }
 
-impl Harm {
+impl FailureWindow {
     pub(super) const fn new(first: Attempt) -> Self {
         Self {
             readings: VecDeque::new(),
@@ -62,13 +62,13 @@ impl Harm {
         }
         let Some(tally) = self.readings.back_mut() else { return };
         // An ignored answer was counted when it came.
-        tally.attempts += if attempt.fate == Fate::Ignored { 0 } else { weight };
+        tally.attempts += if attempt.outcome == AttemptOutcome::Ignored { 0 } else { weight };
         if attempt.is_good() {
             self.good_in_a_row += weight;
             return;
         }
         tally.failed += weight;
-        tally.late += if attempt.fate == Fate::Answered { weight } else { 0 };
+        tally.late += if attempt.outcome == AttemptOutcome::Answered { weight } else { 0 };
         self.good_in_a_row = 0;
         self.latest = *attempt;
         if self.clients.len() < MAX_CLIENTS {

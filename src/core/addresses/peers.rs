@@ -8,7 +8,7 @@ use siphasher::sip::SipHasher13;
 
 use super::fitness::NodeFitness;
 use super::key;
-use crate::cluster::facts::{Ability, Advertisement, Claim, HookReport, Obstacle, SelfTest, View};
+use crate::cluster::facts::{Ability, Advertisement, Claim, HookReport, Ineligibility, SelfTest, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::Liveness;
 use crate::cluster::witnesses::{self, MAX_WITNESSES, Witnesses};
@@ -16,9 +16,9 @@ use crate::services::host_ports::HostPorts;
 
 /// The nodes of the cluster, with their roles in the election for one address.
 #[derive(Debug, Clone)]
-pub struct Circle<'a> {
+pub struct ElectionPeers<'a> {
     /// All nodes, in the order in which equally fit ones take the address. Each address has another order.
-    pub(super) fellows: Vec<Fellow<'a>>,
+    pub(super) nodes: Vec<ElectionPeer<'a>>,
     /// The witnesses according to this node's intent.
     pub(crate) listed: Witnesses,
     /// The witnesses that count: those, or newer ones that a witness names.
@@ -27,7 +27,7 @@ pub struct Circle<'a> {
 
 /// One node in an election, as this node sees it. It may be this node itself.
 #[derive(Debug, Clone)]
-pub(super) struct Fellow<'a> {
+pub(super) struct ElectionPeer<'a> {
     pub(super) node: &'a Node,
     pub(super) is_candidate: bool,
     /// Whether its data path answers, if that is known.
@@ -45,7 +45,7 @@ pub(super) struct Fellow<'a> {
     pub(super) misses: Vec<NodeId>,
 }
 
-impl<'a> Circle<'a> {
+impl<'a> ElectionPeers<'a> {
     /// Returns the peers as the node `me` sees them.
     pub fn of(
         address: &FloatingAddress,
@@ -86,8 +86,8 @@ impl<'a> Circle<'a> {
         let routes = model.iter().flat_map(|test| test.abilities.union(&test.lost_routes));
         let routes = BTreeSet::from_iter(routes.copied().filter(Ability::is_route));
         let host_ports = HostPorts::on(&address.ips, intent);
-        let fellow = |node: &'a Node| {
-            let mut fellow = Fellow {
+        let peer = |node: &'a Node| {
+            let mut peer = ElectionPeer {
                 node,
                 is_candidate: is_candidate(address, node),
                 answers: answers(node.id),
@@ -98,33 +98,33 @@ impl<'a> Circle<'a> {
                 fitness: NodeFitness::advertised(last(node.id), || routes.clone()),
                 misses: view.node(node.id).iter().flat_map(|fact| fact.unreached.keys()).copied().collect(),
             };
-            let missed = fellow.last.filter(|last| last.misses_holder).and_then(|last| last.claim);
-            fellow.misses.extend(missed.map(|claim| claim.holder));
+            let missed = peer.last.filter(|last| last.misses_holder).and_then(|last| last.claim);
+            peer.misses.extend(missed.map(|claim| claim.holder));
             // Its endpoints tell what it does not, or what it has told before the services changed.
-            if fellow.is_older() || !fellow.is_attended {
+            if peer.is_older() || !peer.is_attended {
                 let ports = host_ports.served_by(node, view.endpoints_of(node.id));
-                fellow.fitness.abilities.retain(Ability::is_route);
-                fellow.fitness.abilities.extend(ports.into_iter().map(Ability::HostPort));
+                peer.fitness.abilities.retain(Ability::is_route);
+                peer.fitness.abilities.extend(ports.into_iter().map(Ability::HostPort));
             }
-            fellow
+            peer
         };
-        let mut all = Vec::from_iter(intent.nodes.values().map(fellow));
+        let mut all = Vec::from_iter(intent.nodes.values().map(peer));
         let hasher = SipHasher13::new();
-        all.sort_by_cached_key(|fellow| {
+        all.sort_by_cached_key(|peer| {
             (
-                !fellow.is_candidate,
-                hasher.hash(&[fellow.node.id.as_bytes(), address.name.as_str().as_bytes()].concat()),
+                !peer.is_candidate,
+                hasher.hash(&[peer.node.id.as_bytes(), address.name.as_str().as_bytes()].concat()),
             )
         });
         let listed = Witnesses::stored(intent, &Witnesses::key(&address.name)).unwrap_or_else(|| Witnesses {
-            current: all.iter().take(MAX_WITNESSES).map(|fellow| fellow.node.id).collect(),
+            current: all.iter().take(MAX_WITNESSES).map(|peer| peer.node.id).collect(),
             ..Witnesses::default()
         });
-        let mut circle = Self { fellows: all, witnesses: listed.clone(), listed };
-        while let Some(newer) = circle.newer_witnesses() {
-            circle.witnesses = newer.clone();
+        let mut peers = Self { nodes: all, witnesses: listed.clone(), listed };
+        while let Some(newer) = peers.newer_witnesses() {
+            peers.witnesses = newer.clone();
         }
-        circle
+        peers
     }
 
     /// A later set that one of the witnesses names. A set ends only when most of its nodes know the next one, so a node that
@@ -136,7 +136,7 @@ impl<'a> Circle<'a> {
 
     /// Whether most of the listed witnesses are there, and have stored that list.
     pub(crate) fn is_list_confirmed(&self) -> bool {
-        self.listed.most(|node| self.get(node).and_then(Fellow::named_witnesses) == Some(&self.listed))
+        self.listed.most(|node| self.get(node).and_then(ElectionPeer::named_witnesses) == Some(&self.listed))
     }
 
     /// Whether a node is a witness.
@@ -149,41 +149,41 @@ impl<'a> Circle<'a> {
         self.get(node).is_some_and(|it| it.is_candidate)
     }
 
-    pub(super) fn witnesses(&self) -> impl Iterator<Item = &Fellow<'a>> {
-        self.fellows.iter().filter(|fellow| self.is_witness(fellow.node.id))
+    pub(super) fn witnesses(&self) -> impl Iterator<Item = &ElectionPeer<'a>> {
+        self.nodes.iter().filter(|peer| self.is_witness(peer.node.id))
     }
 
     /// Whether more than half of the witnesses agree.
-    pub(super) fn most(&self, agrees: impl Fn(&Fellow<'a>) -> bool) -> bool {
+    pub(super) fn most(&self, agrees: impl Fn(&ElectionPeer<'a>) -> bool) -> bool {
         self.witnesses.most(|node| self.get(node).is_some_and(&agrees))
     }
 
     /// Whether at least half of the witnesses agree.
-    pub(super) fn half(&self, agrees: impl Fn(&Fellow<'a>) -> bool) -> bool {
+    pub(super) fn half(&self, agrees: impl Fn(&ElectionPeer<'a>) -> bool) -> bool {
         self.witnesses.half(|node| self.get(node).is_some_and(&agrees))
     }
 
-    pub(super) fn get(&self, node: NodeId) -> Option<&Fellow<'a>> {
-        self.fellows.iter().find(|it| it.node.id == node)
+    pub(super) fn get(&self, node: NodeId) -> Option<&ElectionPeer<'a>> {
+        self.nodes.iter().find(|it| it.node.id == node)
     }
 
     /// All nodes but one.
-    pub(super) fn without(&self, node: NodeId) -> impl Iterator<Item = &Fellow<'a>> {
-        self.fellows.iter().filter(move |it| it.node.id != node)
+    pub(super) fn without(&self, node: NodeId) -> impl Iterator<Item = &ElectionPeer<'a>> {
+        self.nodes.iter().filter(move |it| it.node.id != node)
     }
 
     /// The nodes whose claims count.
-    pub(super) fn voices(&self) -> impl Iterator<Item = &Fellow<'a>> {
-        self.fellows.iter().filter(|it| it.is_candidate || self.is_witness(it.node.id))
+    pub(super) fn claimants(&self) -> impl Iterator<Item = &ElectionPeer<'a>> {
+        self.nodes.iter().filter(|it| it.is_candidate || self.is_witness(it.node.id))
     }
 
     /// Returns the highest claim among the nodes whose claims count.
     pub(super) fn highest_claim(&self) -> Option<Claim> {
-        self.voices().filter_map(|it| it.last?.claim).max()
+        self.claimants().filter_map(|it| it.last?.claim).max()
     }
 }
 
-impl<'a> Fellow<'a> {
+impl<'a> ElectionPeer<'a> {
     /// Returns the node's advertisement, unless its agent is away or has just started.
     pub(super) fn advertisement(&self) -> Option<&'a Advertisement> {
         self.last.filter(|_| self.is_attended)
@@ -229,7 +229,7 @@ impl<'a> Fellow<'a> {
     }
 
     pub(super) fn hook(&self) -> HookReport {
-        if self.last.is_some_and(|it| it.obstacle == Some(Obstacle::HookFails)) {
+        if self.last.is_some_and(|it| it.obstacle == Some(Ineligibility::HookFails)) {
             // A node of 0.2.0 says this after three failures.
             return HookReport { is_claiming: false, failures: 3, needs_help: true };
         }

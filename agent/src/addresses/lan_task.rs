@@ -23,7 +23,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// The work on the LAN that an election asks for. The lists have IP addresses with the indexes of their NICs. A new term restarts
 /// the work.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Duty {
+pub(super) enum LanTask {
     None,
     /// Finds out whether the address is free.
     Probe(Vec<(IpAddr, u32)>),
@@ -32,14 +32,14 @@ pub(super) enum Duty {
 
 /// The results of the probes and of the checks for conflicts.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Findings {
+pub(super) struct ProbeResults {
     pub(super) is_free: bool,
-    pub(super) rival: Option<[u8; 6]>,
+    pub(super) conflicting_mac: Option<[u8; 6]>,
 }
 
-/// Runs one [`Duty`] at a time in the background.
-pub(super) struct Worker {
-    duty: Duty,
+/// Runs one [`LanTask`] at a time in the background.
+pub(super) struct LanWorker {
+    lan_task: LanTask,
     shared: Shared,
     /// The running task, which is aborted on drop.
     task: JoinSet<()>,
@@ -47,39 +47,43 @@ pub(super) struct Worker {
 
 #[derive(Clone)]
 struct Shared {
-    findings: Arc<Mutex<Findings>>,
+    probe_results: Arc<Mutex<ProbeResults>>,
     news: Arc<Notify>,
 }
 
-impl Worker {
+impl LanWorker {
     /// Creates an idle worker. `news` is notified when the findings change.
     pub(super) fn new(news: Arc<Notify>) -> Self {
-        Self { duty: Duty::None, shared: Shared { findings: Arc::default(), news }, task: JoinSet::new() }
+        Self {
+            lan_task: LanTask::None,
+            shared: Shared { probe_results: Arc::default(), news },
+            task: JoinSet::new(),
+        }
     }
 
-    pub(super) fn findings(&self) -> Findings {
-        *self.shared.findings.lock()
+    pub(super) fn probe_results(&self) -> ProbeResults {
+        *self.shared.probe_results.lock()
     }
 
     /// Forgets the conflicting MAC address. On a node that is not the holder, that may be the holder's.
-    pub(super) fn forget_rival(&self) {
-        self.shared.findings.lock().rival = None;
+    pub(super) fn forget_conflict(&self) {
+        self.shared.probe_results.lock().conflicting_mac = None;
     }
 
-    pub(super) fn assign(&mut self, duty: &Duty) {
-        if self.duty == *duty {
+    pub(super) fn assign(&mut self, lan_task: &LanTask) {
+        if self.lan_task == *lan_task {
             return;
         }
-        self.duty = duty.clone();
+        self.lan_task = lan_task.clone();
         self.task = JoinSet::new();
         self.shared.report(|it| it.is_free = false);
         let shared = self.shared.clone();
-        let duty = duty.clone();
+        let lan_task = lan_task.clone();
         self.task.spawn(tasks::finite("floating IP", async move {
-            let done = match duty {
-                Duty::None => Ok(()),
-                Duty::Probe(lans) => shared.probe(&lans).await,
-                Duty::Announce(lans, _) => shared.announce(&lans).await,
+            let done = match lan_task {
+                LanTask::None => Ok(()),
+                LanTask::Probe(lans) => shared.probe(&lans).await,
+                LanTask::Announce(lans, _) => shared.announce(&lans).await,
             };
             if let Err(error) = done {
                 warn!(error = format!("{error:#}"), "cannot look after a floating IP");
@@ -89,11 +93,11 @@ impl Worker {
 }
 
 impl Shared {
-    fn report(&self, change: impl FnOnce(&mut Findings)) {
-        let mut findings = self.findings.lock();
-        let before = *findings;
-        change(&mut findings);
-        if *findings != before {
+    fn report(&self, change: impl FnOnce(&mut ProbeResults)) {
+        let mut probe_results = self.probe_results.lock();
+        let before = *probe_results;
+        change(&mut probe_results);
+        if *probe_results != before {
             self.news.notify_one();
         }
     }
@@ -119,17 +123,20 @@ impl Shared {
                 }
             }
             if pause >= Duration::from_secs(1) {
-                // The answer of a rival silences this node, and so ends this duty. The check must still report it.
-                tokio::spawn(self.clone().look_for_rival(lans.to_vec())).await?;
+                // A conflicting answer silences this node, and so ends this task. The check must still report it.
+                tokio::spawn(self.clone().detect_conflict(lans.to_vec())).await?;
             }
             sleep(pause).await;
         }
         Ok(())
     }
 
-    async fn look_for_rival(self, lans: Vec<(IpAddr, u32)>) {
-        let rivals = join_all(lans.iter().map(|(ip, device)| Netlink::rivals_for_own(*ip, *device))).await;
-        self.report(|it| it.rival = rivals.into_iter().flatten().flatten().next().map(|mac| mac.bytes()));
+    async fn detect_conflict(self, lans: Vec<(IpAddr, u32)>) {
+        let conflicts =
+            join_all(lans.iter().map(|(ip, device)| Netlink::conflicts_for_own(*ip, *device))).await;
+        self.report(|it| {
+            it.conflicting_mac = conflicts.into_iter().flatten().flatten().next().map(|mac| mac.bytes());
+        });
     }
 }
 

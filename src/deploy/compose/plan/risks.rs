@@ -15,13 +15,13 @@ use crate::words::quoted;
 
 /// A reason to think that the data of a service is not where the service is to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Doubt {
+pub(super) enum DataRisk {
     /// The host at this place must be asked first.
     Unasked(usize),
-    /// The host is up, but has not answered. Nothing is lost there, so only `cure` is advised.
-    Unanswered { cause: String, cure: String },
-    /// `cause` names a place, and `cure` says how the service gets the data that may be there.
-    Elsewhere { cause: String, cure: String },
+    /// The host is up, but has not answered. Nothing is lost there, so only `fix` is advised.
+    Unanswered { cause: String, fix: String },
+    /// `cause` names a place, and `fix` says how the service gets the data that may be there.
+    Elsewhere { cause: String, fix: String },
 }
 
 impl<'a> Planner<'a> {
@@ -30,26 +30,26 @@ impl<'a> Planner<'a> {
     pub(super) fn check_data(
         self,
         plans: &mut [ServicePlan<'a>],
-        obstacles: &mut Vec<ComposeError>,
+        blockers: &mut Vec<ComposeError>,
     ) -> BTreeSet<usize> {
         let mut unasked = BTreeSet::new();
         let removed = self.removed_data();
         for plan in plans {
             let service = plan.service;
             let mut causes = Vec::new();
-            let mut cures = Vec::new();
+            let mut fixes = Vec::new();
             let mut starts = BTreeSet::new();
             let mut may_be_lost = true;
             let starting = plan.hosts.iter().filter(|(_, it)| it.starts()).map(|(index, _)| *index);
             for index in Vec::from_iter(starting) {
                 let gone = self.on_removed_nodes(plan, index, &removed);
-                for doubt in [gone, self.doubts(plan, index), self.pass_on_volumes(plan, index)].concat() {
-                    may_be_lost &= !matches!(doubt, Doubt::Unanswered { .. });
-                    match doubt {
-                        Doubt::Unasked(host) => _ = unasked.insert(host),
-                        Doubt::Elsewhere { cause, cure } | Doubt::Unanswered { cause, cure } => {
+                for risk in [gone, self.risks(plan, index), self.pass_on_volumes(plan, index)].concat() {
+                    may_be_lost &= !matches!(risk, DataRisk::Unanswered { .. });
+                    match risk {
+                        DataRisk::Unasked(host) => _ = unasked.insert(host),
+                        DataRisk::Elsewhere { cause, fix } | DataRisk::Unanswered { cause, fix } => {
                             causes.extend((!causes.contains(&cause)).then_some(cause));
-                            cures.push(cure);
+                            fixes.push(fix);
                             starts.insert(index);
                         }
                     }
@@ -57,7 +57,7 @@ impl<'a> Planner<'a> {
             }
             plan.unused_data = self.unused_data(plan);
             plan.notes.extend(plan.unused_data.clone());
-            let Some(cure) = cures.into_iter().next() else { continue };
+            let Some(fix) = fixes.into_iter().next() else { continue };
             let cause =
                 format!("on {}, but its data may be elsewhere: {}", self.names(starts), join(&causes));
             if self.options.start_empty.contains(&service.name) {
@@ -67,9 +67,9 @@ impl<'a> Planner<'a> {
                     &service.name,
                     "volumes",
                     format!("it would start {cause}"),
-                    cure,
+                    fix,
                 );
-                obstacles.push(if may_be_lost {
+                blockers.push(if may_be_lost {
                     error.or_start_empty(vec![service.name.clone()])
                 } else {
                     error
@@ -79,27 +79,27 @@ impl<'a> Planner<'a> {
         unasked
     }
 
-    fn doubts(self, plan: &ServicePlan<'a>, index: usize) -> Vec<Doubt> {
+    fn risks(self, plan: &ServicePlan<'a>, index: usize) -> Vec<DataRisk> {
         let service = plan.service;
         let host = &self.cluster.hosts[index];
-        let mut doubts = Vec::new();
+        let mut risks = Vec::new();
         if host.survey().is_none() {
-            return doubts;
+            return risks;
         }
         let stores = Vec::from_iter(self.local_data(service).filter(|store| !store.is_on_every_host()));
         for store in &stores {
-            self.doubt_store(plan, index, store, &mut doubts);
+            self.doubt_store(plan, index, store, &mut risks);
         }
         for store in
             service.stores.keys().filter(|it| !service.deploy.is_spread() && !self.is_in_use(host, it))
         {
-            doubts.extend(self.moved_away(host, store).map(|(project, mark)| Doubt::Elsewhere {
+            risks.extend(self.moved_away(host, store).map(|(project, mark)| DataRisk::Elsewhere {
                 cause: format!(
                     "a move of {project} has left the current {} on {}",
                     self.project.describe(store),
                     mark.peer
                 ),
-                cure: format!("give {} the constraint node.hostname=={}", service.name, mark.peer),
+                fix: format!("give {} the constraint node.hostname=={}", service.name, mark.peer),
             }));
         }
         if self.anonymous_volume(service).is_some() && host.containers_of(&service.name).next().is_none() {
@@ -107,16 +107,16 @@ impl<'a> Planner<'a> {
             let is_known = !stores.is_empty() || self.is_known(service);
             for (other, it) in self.others(plan, index) {
                 if self.leaves_behind(plan, other) && it.containers_of(&service.name).next().is_some() {
-                    doubts.push(self.found_on(service, it, "its anonymous volume"));
+                    risks.push(self.found_on(service, it, "its anonymous volume"));
                 } else if !is_known || !plan.has_data_per_host && self.surely_holds(it, service) {
-                    doubts.extend(silence(other, it));
+                    risks.extend(silence(other, it));
                 }
             }
         }
-        doubts
+        risks
     }
 
-    fn doubt_store(self, plan: &ServicePlan<'a>, index: usize, store: &Store, doubts: &mut Vec<Doubt>) {
+    fn doubt_store(self, plan: &ServicePlan<'a>, index: usize, store: &Store, risks: &mut Vec<DataRisk>) {
         let service = plan.service;
         let host = &self.cluster.hosts[index];
         let here = self.presence(host, store);
@@ -126,26 +126,26 @@ impl<'a> Planner<'a> {
             return;
         }
         if self.has_lost(host, store) {
-            doubts.push(self.lost_on(host, store));
+            risks.push(self.lost_on(host, store));
         }
         let is_found = here == Presence::Content;
         if !is_found {
-            doubts.extend(
+            risks.extend(
                 self.former_mount(service, host, store).or_else(|| self.abandoned_path(service, store)),
             );
             // A container mounts a path of its host whether or not this user can look into it.
             let is_mounted_anyway = here == Presence::Hidden && matches!(store, Store::HostPath(_));
-            doubts.extend(self.places_on(host, store).into_iter().filter(|_| !is_mounted_anyway));
+            risks.extend(self.places_on(host, store).into_iter().filter(|_| !is_mounted_anyway));
         }
         let name = self.project.describe(store);
         for (other, it) in self.others(plan, index) {
             let has_other_data = !is_found && self.has_content(it, store) && !self.is_seed(it, store);
             if plan.has_data_per_host {
                 if !is_recorded && !self.is_known(service) {
-                    doubts.extend(silence(other, it));
+                    risks.extend(silence(other, it));
                 }
                 if has_other_data && !is_recorded && self.leaves_behind(plan, other) {
-                    doubts.push(self.found_on(service, it, &name));
+                    risks.push(self.found_on(service, it, &name));
                 }
                 continue;
             }
@@ -161,14 +161,14 @@ impl<'a> Planner<'a> {
                 continue;
             }
             if !is_recorded || self.is_recorded(it, store) {
-                doubts.extend(silence(other, it));
+                risks.extend(silence(other, it));
             }
             if has_other_data {
-                doubts.push(self.found_on(service, it, &name));
+                risks.push(self.found_on(service, it, &name));
             } else if !is_found && !is_recorded && self.has_lost(it, store) {
-                doubts.push(self.lost_on(it, store));
+                risks.push(self.lost_on(it, store));
             }
-            doubts.extend(self.places_on(it, store));
+            risks.extend(self.places_on(it, store));
         }
     }
 
@@ -201,25 +201,25 @@ impl<'a> Planner<'a> {
                 || !self.hosts().any(|(index, host)| plan.runs_on(index) && self.holds(host, service)))
     }
 
-    pub(super) fn found_on(self, service: &ComposeService, host: &SurveyedHost, what: &str) -> Doubt {
+    pub(super) fn found_on(self, service: &ComposeService, host: &SurveyedHost, what: &str) -> DataRisk {
         let name = &service.name;
         let host = host.name();
-        let cure = match service.deploy.is_spread() {
+        let fix = match service.deploy.is_spread() {
             true => format!("let {name} run on {host}"),
             false => format!("give {name} the constraint node.hostname=={host}"),
         };
-        Doubt::Elsewhere { cause: format!("{host} has {what}"), cure }
+        DataRisk::Elsewhere { cause: format!("{host} has {what}"), fix }
     }
 
-    pub(super) fn lost_on(self, host: &SurveyedHost, store: &Store) -> Doubt {
-        if let Some([cause, cure]) = self.broken_link(host, store) {
-            return Doubt::Elsewhere { cause, cure };
+    pub(super) fn lost_on(self, host: &SurveyedHost, store: &Store) -> DataRisk {
+        if let Some([cause, fix]) = self.broken_link(host, store) {
+            return DataRisk::Elsewhere { cause, fix };
         }
         let host = host.name();
         let store = self.project.describe(store);
-        Doubt::Elsewhere {
+        DataRisk::Elsewhere {
             cause: format!("{host} has had {store}, and no longer has it"),
-            cure: format!("restore {store} on {host}, or mount the disk that has it"),
+            fix: format!("restore {store} on {host}, or mount the disk that has it"),
         }
     }
 
@@ -268,7 +268,7 @@ impl<'a> Planner<'a> {
 
     /// A path with data of the service that the file no longer has, while it has this new one. A path outside of the project may
     /// differ only because somebody else deploys, as with `${HOME}`.
-    fn abandoned_path(self, service: &ComposeService, store: &Store) -> Option<Doubt> {
+    fn abandoned_path(self, service: &ComposeService, store: &Store) -> Option<DataRisk> {
         let current: Vec<_> = self
             .project
             .services
@@ -286,19 +286,19 @@ impl<'a> Planner<'a> {
         };
         self.hosts().find_map(|(_, host)| {
             let path = host.footprint.data.get(&service.name)?.iter().find(is_abandoned)?;
-            Some(Doubt::Elsewhere {
+            Some(DataRisk::Elsewhere {
                 cause: format!(
                     "it has had {path} on {}, and now has {}",
                     host.name(),
                     self.project.describe(store)
                 ),
-                cure: format!("write {path} in the file"),
+                fix: format!("write {path} in the file"),
             })
         })
     }
 
     /// A container of plain Compose that has another path of its host where the file has this one, as with `~/data`.
-    fn former_mount(self, service: &ComposeService, host: &SurveyedHost, store: &Store) -> Option<Doubt> {
+    fn former_mount(self, service: &ComposeService, host: &SurveyedHost, store: &Store) -> Option<DataRisk> {
         let Store::HostPath(path) = store else { return None };
         let plain = host.containers_of(&service.name).filter(|container| container.revision().is_empty());
         let mount = plain.flat_map(|container| &container.mounts).find(|mount| {
@@ -309,40 +309,40 @@ impl<'a> Planner<'a> {
         })?;
         let former = mount.source.display();
         let path = path.display();
-        Some(Doubt::Elsewhere {
+        Some(DataRisk::Elsewhere {
             cause: format!("its container on {} has {former} in place of {path}", host.name()),
-            cure: format!("write {former} in the file"),
+            fix: format!("write {former} in the file"),
         })
     }
 
     /// The places of a host that answers at which data may be, although no container would get it from there.
-    fn places_on(self, host: &SurveyedHost, store: &Store) -> Vec<Doubt> {
+    fn places_on(self, host: &SurveyedHost, store: &Store) -> Vec<DataRisk> {
         let name = host.name();
-        let cure = format!(
+        let fix = format!(
             "run the first `overlayctl compose up` on {name}, in the directory in which Compose has run"
         );
-        let hidden = |path: &Path| Doubt::Elsewhere {
+        let hidden = |path: &Path| DataRisk::Elsewhere {
             cause: format!("root cannot look into {} on {name}", path.display()),
-            cure: format!("let root on {name} enter that path"),
+            fix: format!("let root on {name} enter that path"),
         };
-        let mut doubts = Vec::new();
+        let mut risks = Vec::new();
         if let Store::Folder(path) | Store::HostPath(path) = store
             && self.presence(host, store) == Presence::Hidden
         {
-            doubts.push(hidden(path));
+            risks.push(hidden(path));
         }
-        doubts.extend(self.other_places(host, store).into_iter().map(|(path, presence)| match presence {
+        risks.extend(self.other_places(host, store).into_iter().map(|(path, presence)| match presence {
             Presence::Hidden => hidden(&path),
-            _ => Doubt::Elsewhere { cause: format!("{name} has {}", path.display()), cure: cure.clone() },
+            _ => DataRisk::Elsewhere { cause: format!("{name} has {}", path.display()), fix: fix.clone() },
         }));
         if let Some(volume) = self.volume_without_folder(host, store) {
             let store = self.project.describe(store);
             let cause = format!(
                 "Compose has made {volume} on {name}, and has had {store} in an unknown directory there"
             );
-            doubts.push(Doubt::Elsewhere { cause, cure });
+            risks.push(DataRisk::Elsewhere { cause, fix });
         }
-        doubts
+        risks
     }
 
     /// A volume that shows that plain Compose has run the project on a host, if nothing shows in which folder. A folder in which the
@@ -393,19 +393,19 @@ impl<'a> Planner<'a> {
 }
 
 /// The doubt about a host that has not told what it has.
-fn silence(index: usize, host: &SurveyedHost) -> Option<Doubt> {
+fn silence(index: usize, host: &SurveyedHost) -> Option<DataRisk> {
     let name = host.name();
     match &host.access {
         Access::Answered(_) => None,
-        Access::Unasked => Some(Doubt::Unasked(index)),
+        Access::Unasked => Some(DataRisk::Unasked(index)),
         Access::Absent { cause, hint, why, .. } => {
             let cause = format!("{name} does not answer ({cause})");
-            let cure = if hint.is_empty() { format!("bring {name} back") } else { hint.clone() };
+            let fix = if hint.is_empty() { format!("bring {name} back") } else { hint.clone() };
             Some(if *why == Absence::Down {
-                let cure = if host.is_prunable() { format!("{cure}; {PRUNE}") } else { cure };
-                Doubt::Elsewhere { cause, cure }
+                let fix = if host.is_prunable() { format!("{fix}; {PRUNE}") } else { fix };
+                DataRisk::Elsewhere { cause, fix }
             } else {
-                Doubt::Unanswered { cause, cure }
+                DataRisk::Unanswered { cause, fix }
             })
         }
     }

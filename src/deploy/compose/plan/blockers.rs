@@ -9,17 +9,17 @@ use crate::compose::ComposeError;
 
 impl Planner<'_> {
     /// Combines a plan's errors, and those that `--start-empty` would then meet, into one.
-    pub(super) fn refusal(self, mut obstacles: Vec<ComposeError>) -> ComposeError {
+    pub(super) fn refusal(self, mut blockers: Vec<ComposeError>) -> ComposeError {
         let mut options = UpOptions::clone(self.options);
         loop {
             let waivable =
-                BTreeSet::from_iter(obstacles.iter().flat_map(ComposeError::may_start_empty).cloned());
+                BTreeSet::from_iter(blockers.iter().flat_map(ComposeError::may_start_empty).cloned());
             if waivable.is_subset(&options.start_empty) {
                 let last_resort = (!waivable.is_empty()).then(|| self.start_empty_hint(&options.start_empty));
-                return ComposeError::of_all(obstacles, last_resort);
+                return ComposeError::of_all(blockers, last_resort);
             }
             options.start_empty.extend(waivable);
-            obstacles.extend(Planner { options: &options, ..self }.attempt().err().into_iter().flatten());
+            blockers.extend(Planner { options: &options, ..self }.attempt().err().into_iter().flatten());
         }
     }
 
