@@ -86,7 +86,7 @@ pub(crate) async fn check(member: &MemberHandle, address: &FloatingAddress) -> R
     Err(error.hint("choose an address of the nodes' LAN; in a cloud use --announce hook, and behind routers --announce bgp"))
 }
 
-/// Whether one of these nodes has cards in the subnets of all these IP addresses.
+/// Whether one of these nodes has NICs in the subnets of all these IP addresses.
 ///
 /// # Errors
 /// A machine has one of them.

@@ -152,7 +152,7 @@ impl FloatingIpState {
         }
     }
 
-    /// Returns this node's card on the LAN, if the address needs one and it has a link.
+    /// Returns this node's NIC on the LAN, if the address needs one and it has a link.
     fn test_lan(
         &mut self,
         peers: &ElectionPeers<'_>,

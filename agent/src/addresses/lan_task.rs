@@ -140,7 +140,7 @@ impl Shared {
     }
 }
 
-/// Whether this host is not cut off itself: a default router answers, on these cards if they have one. A host without any router has
+/// Whether this host is not cut off itself: a default router answers, on these NICs if they have one. A host without any router has
 /// only its link to go by.
 async fn is_connected(netlink: &Netlink, lans: &[(IpAddr, u32)]) -> bool {
     let mut routers = Vec::new();

@@ -1,4 +1,4 @@
-//! Keeps asking the cards of other nodes whether they are on this node's LAN.
+//! Keeps asking the NICs of other nodes whether they are on this node's LAN.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl NeighbourWatch {
         Self { lan: None, neighbours: Vec::new(), answers: Arc::default(), news, task: JoinSet::new() }
     }
 
-    /// The answers so far on this card.
+    /// The answers so far on this NIC.
     pub(super) fn answers(&self, lan: Lan) -> BTreeMap<Neighbour, TestResult> {
         if self.lan == Some(lan) { self.answers.lock().clone() } else { BTreeMap::new() }
     }

@@ -1,6 +1,6 @@
 //! How fit a node is to have a floating address.
 //!
-//! A node with an obstacle is unfit. Of two others, one is fitter if it has all abilities of the other, and more. So a move never
+//! An ineligible node is unfit. Of two others, one is fitter if it has all abilities of the other, and more. So a move never
 //! trades one thing that works for another, and two nodes never take an address from each other in turn.
 
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! Tells the LAN of a floating address from another one with the same subnet, such as that of a worker at home.
 //!
-//! A node asks the cards of other candidates by ARP or Neighbour Discovery. The address's LAN is the one on which the cluster has
+//! A node asks the NICs of other candidates by ARP or Neighbour Discovery. The address's LAN is the one on which the cluster has
 //! its own addresses, or else the one with most candidates, or else that of a manager or of the holder. A node that cannot be asked
 //! changes nothing, so the address does not leave its LAN because the nodes there fail.
 
@@ -19,7 +19,7 @@ const MAX_ASKED: usize = 8;
 /// How long the first result waits for nodes that have not said anything yet.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 
-/// A card of another node. It is on this node's LAN if it answers for its address.
+/// A NIC of another node. It is on this node's LAN if it answers for its address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Neighbour {
     /// Its IP address.
@@ -37,7 +37,7 @@ pub struct LanInput<'a> {
     pub peers: &'a ElectionPeers<'a>,
     /// The node that has the address.
     pub holder: Option<NodeId>,
-    /// This node's card in the address's subnet.
+    /// This node's NIC in the address's subnet.
     pub card: Card,
     /// Whether the [`LanTest::neighbours`] answer on it, as far as they have been asked.
     pub answers: &'a BTreeMap<Neighbour, TestResult>,
@@ -96,7 +96,7 @@ impl LanTest {
         test.guesses_lan = self.place == LanMembership::Unopposed;
     }
 
-    /// The cards that this node should keep asking.
+    /// The NICs that this node should keep asking.
     pub fn neighbours(&self) -> &[Neighbour] {
         &self.neighbours
     }

@@ -45,7 +45,7 @@ pub struct Pair<'a> {
 }
 
 impl<'a> Roster<'a> {
-    /// What the policies say about these connections.
+    /// Returns the policies' verdict on these connections.
     pub fn judge(&self, pairs: impl IntoIterator<Item = Pair<'a>>) -> PolicyCheck {
         let mut ends = BTreeSet::new();
         let mut check = PolicyCheck::default();

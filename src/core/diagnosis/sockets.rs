@@ -10,7 +10,7 @@ use super::roster::Roster;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::policies::{Identity, OpenConnection};
 
-/// Beyond so many clients outside of one port, they count as one.
+/// The number of a port's outside clients above which they count as one.
 const MAX_CLIENTS: usize = 16;
 
 /// The sockets of a container that have the same other end and the same server's port.

@@ -221,7 +221,7 @@ impl OneOffInput<'_> {
         Value::Object(document).to_string()
     }
 
-    /// The value for Compose's `--volume`, and the path that the host must have for it. A mount that made a new volume or folder
+    /// The value for Compose's `--volume`, and the path that the host must have for it. A mount that made a new volume or directory
     /// would hide the user's data on a host, where no later command knows of it.
     ///
     /// # Errors

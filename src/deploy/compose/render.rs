@@ -17,7 +17,7 @@ use super::{
 /// The host-specific inputs for rendering a service's file.
 #[derive(Debug, Clone, Copy)]
 pub struct RenderInput<'a> {
-    /// The host's folder for the project's files.
+    /// The host's directory for the project's files.
     pub folder: &'a Path,
     /// The fingerprint of the image there.
     pub image: &'a str,
@@ -30,10 +30,10 @@ pub struct RenderInput<'a> {
 }
 
 impl RenderInput<'_> {
-    /// The folder with a host's copies. Each has its fingerprint as its name, and so never changes under a container.
+    /// The directory with a host's copies. Each has its fingerprint as its name, and so never changes under a container.
     pub const COPIES: &'static str = "files";
 
-    /// The folder in which a host keeps the files that Compose has got, so that a failed change can be taken back.
+    /// The directory in which a host keeps the files that Compose has got, so that a failed change can be taken back.
     pub const REVISIONS: &'static str = "revisions";
 
     fn copy(&self, path: &Path) -> PathBuf {

@@ -15,7 +15,7 @@ use super::{
     Absence, Copied, Footprint, IMAGE_LABEL, Image, REVISION_LABEL, RecordState, SERVICE_LABEL, VolumeDriver,
 };
 
-/// The label in which Compose names the project's folder.
+/// The label in which Compose names the project's directory.
 pub const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
 
 /// A node of the cluster, and what is known about its host.
@@ -76,19 +76,19 @@ pub struct HostSurvey {
     pub images: BTreeMap<String, Image>,
     /// Whether those images have files at the [paths in question](SurveyedHost::idle_volume_paths), by name and path.
     pub has_image_files: BTreeMap<(String, String), bool>,
-    /// The folder for the project's files.
+    /// The directory for the project's files.
     pub folder: PathBuf,
     /// Those of [`Project::paths_to_check`](super::Project::paths_to_check) that exist.
     pub paths: BTreeSet<PathBuf>,
     /// The paths that are known to have no files.
     pub empty_paths: BTreeSet<PathBuf>,
-    /// The paths that may exist, but lie in a folder that root cannot enter, as on a file server.
+    /// The paths that may exist, but lie in a directory that root cannot enter, as on a file server.
     pub hidden_paths: BTreeSet<PathBuf>,
     /// Where those paths lead without symbolic links, and the mounts in the directories of all projects.
     pub real_paths: BTreeMap<PathBuf, PathBuf>,
     /// The paths that are dangling links.
     pub broken_links: BTreeSet<PathBuf>,
-    /// The folders in which plain Compose has run the project, or may have.
+    /// The directories in which plain Compose has run the project, or may have.
     pub former_folders: BTreeSet<PathBuf>,
     /// Whether the host is the user's machine.
     pub is_local: bool,
@@ -122,7 +122,7 @@ impl HostSurvey {
         }
     }
 
-    /// Tells the project's containers from the others with its label. Compose names a project after its folder, so two
+    /// Tells the project's containers from the others with its label. Compose names a project after its directory, so two
     /// applications can have one name. A container is the project's if `overlayctl compose` has made it, or has recorded its
     /// service on the host.
     ///
@@ -390,7 +390,7 @@ impl ComposeContainer {
         self.label(IMAGE_LABEL)
     }
 
-    /// The folder in which plain Compose has made it.
+    /// The directory in which plain Compose has made it.
     pub fn plain_folder(&self) -> Option<&Path> {
         Some(Path::new(self.label(FOLDER_LABEL))).filter(|it| it.is_absolute() && self.revision().is_empty())
     }

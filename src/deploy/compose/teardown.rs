@@ -1,7 +1,7 @@
 //! Plans `compose down`. A thing goes only if it is known to be this project's. A volume or a network also stays if Compose
 //! would keep it.
 //!
-//! Compose's label alone proves nothing. It has the project's name, which is often that of a folder such as `docker`. And it
+//! Compose's label alone proves nothing. It has the project's name, which is often that of a directory such as `docker`. And it
 //! stays on a volume that the file has since dropped, or has declared external.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -29,7 +29,7 @@ use crate::node::member::description::hostname;
 /// The most rows in each table of connections.
 const MAX_ROWS: usize = 200;
 
-/// What is made from the agent's state when a client asks for it.
+/// A document that is made from the agent's state on request.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Document {
     Metrics,

@@ -15,7 +15,7 @@ use crate::datapath::connections::Connections;
 use crate::diagnosis::doctor;
 use crate::node::state::AgentState;
 
-/// A count of the flows is used this many times as long as it has taken. A full table takes a second.
+/// The time for which a count of the flows is reused, as a multiple of the time that it took. A full table takes a second.
 const COUNT_REUSE: u32 = 50;
 
 /// Reads the data path's counters, and remembers the last minutes.
@@ -40,7 +40,7 @@ impl Meter {
         Ok(())
     }
 
-    /// What this node tells a dashboard.
+    /// Returns this node's report for a dashboard.
     pub(crate) fn report(&self, state: &AgentState) -> Result<NodeReport> {
         Ok(NodeReport {
             paths: doctor::paths(state).iter().map(|(node, row)| (*node, row.into())).collect(),

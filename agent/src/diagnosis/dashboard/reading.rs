@@ -115,7 +115,8 @@ fn service(
     }
 }
 
-/// Alerts must see a backend that answers nobody, also while it is ejected, or gets clients for lack of a better one.
+/// Returns a backend's state for the metrics. Alerts must see a backend that answers nobody, also while it is ejected, or gets
+/// clients for lack of a better one.
 fn counted_state(row: &BackendRow) -> BackendState {
     let fails_checks = row.health.as_ref().is_some_and(|health| health.state == HealthState::Unhealthy);
     match row.state {

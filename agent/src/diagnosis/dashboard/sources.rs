@@ -46,7 +46,7 @@ pub(crate) trait LocalViews: Send + Sync {
     ) -> Vec<BackendRow>;
 }
 
-/// What the documents are made from.
+/// The data sources of the dashboard's documents.
 pub(crate) struct Sources {
     pub(super) config: Arc<Config>,
     pub(super) store: Store,

@@ -27,7 +27,7 @@ pub(super) struct Labelled<M, const N: usize> {
 }
 
 impl Families {
-    /// Each series gets the label `node`.
+    /// Creates a registry in which each series has the label `node`.
     pub(super) fn new(node: &str) -> Self {
         let labels = [("node".into(), node.to_owned().into())];
         let mut registry = Registry::with_prefix_and_labels("overlay", labels.into_iter());

@@ -79,7 +79,7 @@ pub(crate) async fn send(
     }
 }
 
-/// A worker learns only of packets that it has sent here.
+/// Returns a probe's events. A worker learns only of packets that it has sent here.
 pub(crate) fn collect(events: &Events, port: u16, asker: &Asker) -> Result<Vec<PacketEvent>> {
     let node = asker.node()?;
     let seen = events.collect_probe(node.id, port)?;

@@ -74,7 +74,7 @@ impl Election {
         announce == Announcement::Arp && is_settled && serves && is_backed && is_fitter
     }
 
-    /// A node of 0.2.0 to which the address should move. Such a node takes it by itself only from a holder with an obstacle.
+    /// A node of 0.2.0 to which the address should move. Such a node takes it by itself only from an ineligible holder.
     fn older_successor(&self, context: &ElectionContext<'_>) -> Option<NodeId> {
         if !context.is_settled || !context.fitness.is_fit() {
             return None;

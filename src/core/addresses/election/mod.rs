@@ -1,7 +1,7 @@
 //! Decides on one node who has a floating address.
 //!
 //! This is no consensus: the highest claim wins wherever it is heard, and the LAN or the provider has the last word. A node claims
-//! only if it is fitter than the holder, or if a user asks for it. A holder is unfit if it has an obstacle, or if it is silent to this
+//! only if it is fitter than the holder, or if a user asks for it. A holder is unfit if it is ineligible, or if it is silent to this
 //! node *and* to most witnesses. So nothing moves back to an equal node.
 //!
 //! Replies and egress follow the claim. So with a hook, a node claims an address whose holder still answers only after the hook has

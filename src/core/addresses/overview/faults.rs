@@ -62,7 +62,7 @@ impl<'a> Overview<'a> {
     /// Returns the address's faults, the worst first.
     pub fn faults(&self) -> Vec<AddressFault> {
         if self.announcers().next().is_none() {
-            // A rival silences the holder for seconds at a time, and is a fault of its own.
+            // An address conflict silences the holder for seconds at a time, and is a fault of its own.
             if self.conflicting_mac().is_some() {
                 return Vec::new();
             }

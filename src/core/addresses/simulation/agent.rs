@@ -16,7 +16,7 @@ pub(super) enum Agent {
     Earlier(Box<EarlierElection>),
 }
 
-/// What an agent finds on its card.
+/// What an agent finds on its NIC.
 pub(super) struct OnLan<'a> {
     pub(super) card: Card,
     pub(super) answers: &'a BTreeMap<Neighbour, TestResult>,

@@ -19,7 +19,7 @@ use crate::membership::WitnessChoice;
 const TICK: Duration = Duration::from_millis(100);
 /// The ticks until an agent that starts has tested itself.
 const SETTLED_AFTER: u32 = 10;
-/// The ticks until a card on the LAN counts as silent.
+/// The ticks until a NIC on the LAN counts as silent.
 const UNANSWERED_AFTER: u32 = 12;
 /// An agent takes a step at least so often.
 const RESYNC: u32 = 50;
@@ -36,7 +36,7 @@ struct Host {
     has_news: bool,
     ticks_running: u32,
     ticks_probing: u32,
-    /// For how long each card that it asks has not answered.
+    /// For how long each NIC that it asks has not answered.
     ticks_unanswered: BTreeMap<Neighbour, u32>,
     /// For how long the address has worked on it, and for how long it would not have.
     ticks_serving: u32,
@@ -328,7 +328,7 @@ fn number(node: NodeId) -> usize {
     node.as_bytes()[0].into()
 }
 
-/// Gives a circle the world's order, and the backends that endpoints would show: the simulation has none.
+/// Gives the peers the world's order, and the backends that endpoints would show: the simulation has none.
 fn arrange(peers: &mut ElectionPeers<'_>, world: &World, faults: &Faults) {
     peers.nodes.sort_by_key(|it| (number(it.node.id) + world.size - world.first) % world.size);
     for peer in &mut peers.nodes {

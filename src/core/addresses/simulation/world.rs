@@ -39,7 +39,7 @@ pub(super) struct World {
     pub(super) is_anchored: bool,
     /// A bit for each node that has version 0.2.0.
     pub(super) older: u8,
-    /// The first node of the address's circle.
+    /// The first node of the address's election.
     pub(super) first: usize,
     pub(super) chance: u64,
 }
@@ -72,7 +72,7 @@ impl World {
     }
 }
 
-/// The card of a node, whose MAC address consists of the node's number.
+/// The NIC of a node, whose MAC address consists of the node's number.
 pub(super) fn card(n: usize) -> Card {
     Card { net: IpNet::new_assert([192, 0, 2, n as u8].into(), 24), mac: [n as u8; 6], router: None }
 }

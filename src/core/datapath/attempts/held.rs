@@ -1,4 +1,4 @@
-//! Finds the attempts that have failed because their server was [held](crate::containers::holds). They are no harm.
+//! Finds the attempts that have failed because their server was [held](crate::containers::holds). They count as no failures.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `ledger` | takes the readings, and keeps the figures and the record of each target |
 //! | `clients` | tells real clients from SYNs with forged sources |
-//! | `failures` | decides when failures are lasting harm, and when that is over |
+//! | `failures` | decides when a target keeps failing, and when it has recovered |
 //! | `held` | finds the attempts that a hold has left unanswered |
 //! | `ejection` | finds the backends that fail while their siblings serve, and ejects them for a while |
 //! | `streaks` | finds the endpoints whose packets keep being dropped |

@@ -52,7 +52,7 @@ pub fn check(roster: &Roster<'_>, TraceQuery { from, to }: &TraceQuery) -> Resul
     Ok(check)
 }
 
-/// Containers use IPv4, unless the `source` is an address of IPv6.
+/// Judges connections between named ends. Containers use IPv4, unless the `source` is an address of IPv6.
 fn of_names<'a>(
     roster: &Roster<'a>,
     clients: &[Party<'a>],
@@ -167,7 +167,7 @@ fn clients<'a>(roster: &Roster<'a>, from: &str) -> Result<Vec<Party<'a>>, ApiErr
     found.or_else(|| node_address(roster, from).map(|_| vec![Party::Host])).ok_or_else(|| unknown(from))
 }
 
-/// Who sends from an address. Nobody does from a group, or from a free address of a network.
+/// Returns the parties that send from an address. Nobody does from a group, or from a free address of a network.
 fn owners<'a>(roster: &Roster<'a>, address: IpAddr) -> Vec<Party<'a>> {
     if !prefix::is_in_cluster(roster, address) && !is_group(address.into()) {
         return vec![Party::Outside(Some(address), None)];
@@ -177,7 +177,7 @@ fn owners<'a>(roster: &Roster<'a>, address: IpAddr) -> Vec<Party<'a>> {
     endpoints.map(Party::Endpoint).collect()
 }
 
-/// An endpoint has only the addresses of its own network before it.
+/// Returns a client's connections to an address. An endpoint has none to the addresses of other networks.
 fn at_address<'a>(roster: &Roster<'a>, client: Party<'a>, to: SocketAddr, protocol: u8) -> Vec<Pair<'a>> {
     let mut networks = roster.intent.networks.values().filter(|network| network.subnet_of(to.ip()).is_some());
     let network = match client {

@@ -12,7 +12,7 @@ use crate::diagnosis::denial::{Pair, Party};
 use crate::diagnosis::roster::Roster;
 use crate::policies::GROUPS;
 
-/// Each part is held against all rules.
+/// The maximum number of parts of a prefix. Each is checked against all rules.
 const MAX_PARTS: usize = 2000;
 /// How many parts a message names.
 const MAX_NAMED: usize = 4;
@@ -52,7 +52,7 @@ pub(super) fn judge<'a>(
     Ok(check)
 }
 
-/// What a container sends to its own address does not leave it.
+/// Whether a container sends to its own address, so that the packet does not leave it.
 fn stays_inside(pair: &Pair<'_>, address: IpAddr) -> bool {
     let Party::Endpoint(client) = pair.client else { return false };
     let Party::Endpoint(server) = pair.server else { return false };

@@ -14,7 +14,7 @@ use crate::datapath::traffic::Traffic;
 pub const STEP: Duration = Duration::from_secs(5);
 /// The number of steps that are kept.
 pub const STEPS: usize = 60;
-/// A node reports the history of at most this many services, the busiest ones.
+/// The maximum number of services whose history a node reports. The busiest come first.
 const MAX_SERVICES: usize = 200;
 
 /// Traffic per second. It is encoded as a list, because reports have thousands of them.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 const KEPT: u64 = 24 * 3600;
 /// The most findings and the most other entries. Each kind has its own room, so that a large deployment displaces no finding.
 const CAPACITY: usize = 500;
-/// A finding that comes back within so many seconds has not ended.
+/// The seconds within which a finding that comes back counts as not having ended.
 const PAUSE: u64 = 60;
 
 /// The entries, the oldest first. Times are in seconds since the Unix epoch.

@@ -16,7 +16,7 @@ use crate::datapath::traffic::Traffic;
 const ROUND_SIZE: usize = 64;
 /// The shortest time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(1500);
-/// A report is forgotten when its history has left the plots.
+/// How long a report is kept: until its history has left the plots.
 const RETENTION: Duration = STEP.saturating_mul(STEPS as u32);
 
 /// The fields of a [`PathRow`] without the names: whether it answers, the round trip in microseconds, the loss and the MTU. It is

@@ -12,7 +12,7 @@ use crate::cluster::facts::{Knock, NodeFact, Path};
 use crate::datapath::tunnel::public_address;
 use crate::membership::ephemeral_timeout;
 
-/// The cure for a node whose handshakes WireGuard takes for replays, unless the node has found it by itself.
+/// The fix for a node whose handshakes WireGuard takes for replays, unless the node has found it by itself.
 pub(super) const AFTER_CLOCK_STEP: &str =
     "if the port is open and a node's clock was set back, run `overlayctl node rotate-key` on that node";
 

@@ -47,7 +47,7 @@ pub fn drop_symptoms(
     drops.iter().filter_map(of_endpoint).collect()
 }
 
-/// Whether a reason is only a warning, what the container sends, and the cure.
+/// Whether a reason is only a warning, what the container sends, and the fix.
 fn meaning(reason: &str, endpoint: &Endpoint) -> Option<(bool, &'static str, &'static str)> {
     Some(match reason {
         "spoofed_mac" => (

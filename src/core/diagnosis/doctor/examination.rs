@@ -69,7 +69,7 @@ impl Examination<'_> {
         Place { nodes, ..Place::default() }
     }
 
-    /// The size on the network cards of a packet that nodes measure with this size. They measure inside the tunnel.
+    /// The size on the NICs of a packet that nodes measure with this size. They measure inside the tunnel.
     pub(super) fn on_the_wire(&self, bytes: u16) -> u16 {
         let own = self.intent.nodes.get(&self.me).filter(|_| self.intent.encryption().has_tunnel());
         bytes.saturating_add(own.map_or(0, |own| tunnel::overhead(UnderlayFamily::of(own.addr))))

@@ -48,7 +48,7 @@ pub struct Surroundings {
 }
 
 impl DeadEnd {
-    /// The cause and the cure, for users.
+    /// The cause and the fix, for users.
     pub fn explain(self) -> (String, &'static str) {
         match self {
             Self::NoRoute => (

@@ -112,7 +112,7 @@ impl Roster<'_> {
         self.about(event, network, service, asker.into_iter().chain(found).map(|found| found.endpoint))
     }
 
-    /// Such as `tcp web1:40000 -> db:5432`.
+    /// Formats the protocol and both ends, as in `tcp web1:40000 -> db:5432`.
     fn ends(
         &self,
         network: Option<&Network>,

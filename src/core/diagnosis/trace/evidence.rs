@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::diagnosis::events::{Headers, PacketEvent, tcp};
 
-/// Probes come from the ports that start here. The programs recognize them by that.
+/// The first source port of probes. The programs recognize them by that.
 pub const FIRST_PROBE_PORT: u16 = 64_512;
 
 /// The packet that a trace follows.

@@ -30,7 +30,7 @@ pub struct Path<'a> {
     clocks: BTreeMap<NodeId, (Duration, Duration)>,
 }
 
-/// One direction.
+/// The path of a probe, or of its reply.
 pub(super) struct Leg<'a> {
     pub(super) hops: Vec<Hop>,
     /// The node at which it ends.

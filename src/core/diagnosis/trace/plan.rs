@@ -206,7 +206,7 @@ impl<'a> Report<'a> {
         })
     }
 
-    /// A client's packet is made up, so it must be one that published ports take.
+    /// Checks that published ports would take the made-up packet of an outside client.
     fn check_outsider(&self, to: IpAddr, port: Option<(Protocol, u16)>) -> Result<(), ApiError> {
         let Sender::Client(client) = self.sender else { return Ok(()) };
         let invalid = |cause: String, hint: &str| Err(ApiError::new(ErrorCode::Invalid, cause).hint(hint));

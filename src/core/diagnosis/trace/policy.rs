@@ -49,6 +49,8 @@ impl Report<'_> {
 fn fault(end: &EndVerdict) -> Fault {
     Fault::new(
         &end.message,
-        denial::fix_command(end).map(|command| format!("on a manager, `{command}` does that")).unwrap_or_default(),
+        denial::fix_command(end)
+            .map(|command| format!("on a manager, `{command}` does that"))
+            .unwrap_or_default(),
     )
 }

@@ -135,7 +135,7 @@ impl<'a> Sender<'a> {
         self.endpoints().iter().filter_map(|endpoint| roster.intent.networks.get(&endpoint.network)).collect()
     }
 
-    /// What messages call it.
+    /// Returns the name for messages.
     pub(super) fn name(&self, roster: &Roster<'_>) -> String {
         match self {
             Self::Container { endpoint, .. } => endpoint.name.to_string(),

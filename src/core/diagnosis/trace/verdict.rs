@@ -279,9 +279,11 @@ impl Report<'_> {
         match (plan.service(), plan.receivers.first()) {
             _ if !plan.receivers.iter().all(is_deaf) => None,
             (Some(service), _) => Some(self.without_backend(plan, service, plan.node, inspections)),
-            (None, Some(receiver)) => {
-                Some(self.fail(TraceStage::Listener, receiver.owner, listener_fault(plan, receiver, inspections)?))
-            }
+            (None, Some(receiver)) => Some(self.fail(
+                TraceStage::Listener,
+                receiver.owner,
+                listener_fault(plan, receiver, inspections)?,
+            )),
             (None, None) => None,
         }
     }
@@ -479,7 +481,11 @@ impl Report<'_> {
 }
 
 /// Why a receiver would not get the packet, if its namespace shows that.
-fn listener_fault(plan: &Plan<'_>, receiver: &ResolvedEndpoint<'_>, inspections: &Inspections) -> Option<Fault> {
+fn listener_fault(
+    plan: &Plan<'_>,
+    receiver: &ResolvedEndpoint<'_>,
+    inspections: &Inspections,
+) -> Option<Fault> {
     let inspection = inspections.get(&receiver.endpoint.id)?.as_ref().ok()?;
     listener(receiver.endpoint, inspection, plan.probe.protocol, plan.arrival_at(receiver)?).err()
 }

@@ -209,7 +209,7 @@ impl<'a> Source<'a> {
                     )],
                     progress,
                 )?;
-                // Without it, only the paths in the project's folder count as the project's.
+                // Without it, only the paths in the project's directory count as the project's.
                 self.config(&[UNRESOLVED], &services).unwrap_or_default()
             }
         };
@@ -399,7 +399,7 @@ fn program() -> Result<Command, Error> {
     Ok(command)
 }
 
-/// The first default file in a folder or above it, and the file that overrides it.
+/// The first default file in a directory or above it, and the file that overrides it.
 fn default_files(start: &Path) -> Vec<PathBuf> {
     let absolute = absolute(start);
     let above = absolute.ancestors().skip(1);
@@ -411,7 +411,7 @@ fn default_files(start: &Path) -> Vec<PathBuf> {
     std::iter::once(file).chain(overrides.into_iter().find(|path| path.exists())).collect()
 }
 
-/// Makes a path absolute as Compose does: it starts from the shell's name of the current folder, and follows no links.
+/// Makes a path absolute as Compose does: it starts from the shell's name of the current directory, and follows no links.
 fn absolute(path: &Path) -> PathBuf {
     let current = env::current_dir().unwrap_or_default();
     let of_shell =

@@ -214,7 +214,11 @@ fn report(CheckArgs { from, to, .. }: &CheckArgs, check: &PolicyCheck) -> String
     text.extend(check.ends.iter().map(|end| format!("  {}\n", printable(&end.message))));
     text.extend(check.warnings.iter().map(|warning| format!("warning: {}\n", printable(warning))));
     text.extend(
-        check.ends.iter().filter_map(fix_command).map(|command| output::hint(&format!("allow it with `{command}`"))),
+        check
+            .ends
+            .iter()
+            .filter_map(fix_command)
+            .map(|command| output::hint(&format!("allow it with `{command}`"))),
     );
     text
 }

@@ -38,7 +38,7 @@ pub fn follow_data(project: &mut Project, hosts: &[SurveyedHost]) -> Vec<String>
     notes
 }
 
-/// Checks that the plan of a rollback finds the data that its services had. Without the sources, nothing could fill a new folder.
+/// Checks that the plan of a rollback finds the data that its services had. Without the sources, nothing could fill a new directory.
 ///
 /// # Errors
 /// A service would start on new data.

@@ -1,4 +1,4 @@
-//! The edits of writable mounts in a release. Such a folder is data, so a release has only the files that an `up` has ever edited.
+//! The edits of writable mounts in a release. Such a directory is data, so a release has only the files that an `up` has ever edited.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::compose::{FileSums, Project, ProjectPlan, Seed};
 
-/// What a release has in the files that were edited before or after it, by the names of their folders.
+/// What a release has in the files that were edited before or after it, by the names of their directories.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EditedFiles(BTreeMap<String, FileSums>);
 

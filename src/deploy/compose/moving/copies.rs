@@ -1,4 +1,4 @@
-//! The volumes and folders that a move copies, and the checks of what both hosts have in them.
+//! The volumes and directories that a move copies, and the checks of what both hosts have in them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::compose::{
 };
 use crate::words::quoted;
 
-/// A volume, folder or file that is copied.
+/// A volume, directory or file that is copied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataCopy {
     /// Its name in the footprints.
@@ -52,7 +52,7 @@ pub struct CopyContent {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CopyKind {
-    /// A folder or a volume.
+    /// A directory or a volume.
     #[default]
     Folder,
     /// A regular file.

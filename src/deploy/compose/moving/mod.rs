@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `plan` | which services move, and from where |
 //! | `checks` | whether the target can run them as they run now |
-//! | `copies` | which volumes and folders are copied, and whether the target has room for them |
+//! | `copies` | which volumes and directories are copied, and whether the target has room for them |
 //! | `records` | what each step writes into the footprints |
 //! | `placeholder` | how a new container gets the copies of anonymous volumes |
 //! | `steps` | the order of the steps, and what follows a failure |

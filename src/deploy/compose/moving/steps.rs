@@ -7,7 +7,7 @@ const ATTEMPTS: u8 = 3;
 /// One operation of a move. An operation that fails may have had its effect, or a part of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MoveStep {
-    /// Marks the target's volumes and folders before they exist.
+    /// Marks the target's volumes and directories before they exist.
     Reserve,
     /// Creates them, deletes what earlier moves have left in them, and checks that they are empty.
     Create,

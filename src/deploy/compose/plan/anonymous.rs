@@ -1,4 +1,4 @@
-//! Gives a new container the anonymous volumes that its service has had, and doubts a start that would leave their data behind.
+//! Gives a new container the anonymous volumes that its service has had, and flags a start that would leave their data behind.
 
 use std::collections::BTreeSet;
 
@@ -117,7 +117,7 @@ impl<'a> Planner<'a> {
         Some([own.chain(of_file).collect(), borrowed])
     }
 
-    /// Returns a doubt if the file mounts the data at the running image's `VOLUME`, and the new image has it at `new`.
+    /// Returns a risk if the file mounts the data at the running image's `VOLUME`, and the new image has it at `new`.
     fn bypassed_mount(self, service: &ComposeService, index: usize, new: &str) -> Option<DataRisk> {
         let image = self.image(service, index).ok()?.0.filter(|_| !self.options.is_rollback)?;
         let containers = || self.cluster.hosts[index].containers_of(&service.name);

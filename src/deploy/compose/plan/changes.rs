@@ -26,7 +26,7 @@ pub struct HostPlan<'a> {
     pub image: ImageSource,
     /// The data that begins there.
     pub new_data: Vec<&'a Store>,
-    /// The folders that the host gets for data, and those that get edits.
+    /// The directories that the host gets for data, and those that get edits.
     pub folders: Vec<DataFolder>,
     /// The anonymous volumes that the new container gets.
     pub anonymous: Vec<AnonymousVolume>,
@@ -45,14 +45,14 @@ pub enum Change<'a> {
     Remove(&'a ComposeContainer),
 }
 
-/// A folder for data that a host does not have yet, or that gets the user's edits.
+/// A directory for data that a host does not have yet, or that gets the user's edits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataFolder {
     /// Its path on the host.
     pub path: PathBuf,
     /// Its path on the user's machine. What is there becomes its first content.
     pub origin: PathBuf,
-    /// Where the host has the data already. The folder then becomes a link to that.
+    /// Where the host has the data already. The directory then becomes a link to that.
     pub existing: Option<PathBuf>,
     /// The file in which the host records what it has got from the user.
     pub record: PathBuf,
@@ -176,7 +176,7 @@ impl<'a> Planner<'a> {
         Ok(on_host)
     }
 
-    /// Finds the data that a host lacks, and the folders for it.
+    /// Finds the data that a host lacks, and the directories for it.
     fn add_stores(self, plan: &mut ServicePlan<'a>, index: usize, on_host: &mut HostPlan<'a>) {
         let host = &self.cluster.hosts[index];
         let Some(survey) = host.survey() else { return };
@@ -239,7 +239,7 @@ impl ServicePlan<'_> {
         self.hosts.values().any(|host| host.reason.is_some())
     }
 
-    /// The folders of the project that it writes to.
+    /// The directories of the project that it writes to.
     pub fn data_folders(&self) -> impl Iterator<Item = &Store> {
         self.service.data.iter().filter(|store| matches!(store, Store::Folder(_)))
     }

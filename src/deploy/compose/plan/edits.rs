@@ -1,4 +1,4 @@
-//! Decides whether the user's edits reach a file or folder that containers can write to. They do only while the host has exactly
+//! Decides whether the user's edits reach a file or directory that containers can write to. They do only while the host has exactly
 //! what it has recorded of our copy, so nothing that a container has written is ever overwritten. Only a rollback removes
 //! files: those that an edit has added.
 
@@ -13,7 +13,7 @@ use super::{DataFolder, Planner, ServicePlan};
 use crate::compose::project::data_path;
 use crate::compose::{ComposeService, Fingerprint, Store, SurveyedHost};
 
-/// The files that only keep an empty folder in a repository.
+/// The files that only keep an empty directory in a repository.
 pub const PLACEHOLDERS: [&str; 5] = [".gitignore", ".gitkeep", ".keep", "README", "README.md"];
 
 /// The SHA-256 of no bytes.
@@ -22,7 +22,7 @@ const EMPTY_SUM: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991
 /// Stands in place of the sum of a file that a release did not have.
 const ABSENT: &str = "absent";
 
-/// The sums of the files in a folder, by their paths in it. A single file has the empty path. What is no regular file has a word in
+/// The sums of the files in a directory, by their paths in it. A single file has the empty path. What is no regular file has a word in
 /// place of its sum. `Display` prints them as `sha256sum` does.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSums(BTreeMap<PathBuf, String>);
@@ -41,7 +41,7 @@ pub struct Seed {
 /// The state of a host's copy of a [`Seed`].
 #[derive(Debug, Clone, Default)]
 pub struct Copied {
-    /// What we have copied. Version 0.2.0 did not record that, and the folders of plain Compose are no copies.
+    /// What we have copied. Version 0.2.0 did not record that, and the directories of plain Compose are no copies.
     pub record: Option<FileSums>,
     /// What it has now of the recorded files and of the user's.
     pub found: FileSums,
@@ -69,7 +69,7 @@ pub struct FolderEdit {
 /// A host's copy that has the user's files once a plan is carried out.
 #[derive(Debug, Clone)]
 pub(in crate::compose) struct FolderState {
-    /// The folder's name, which is the same for all users.
+    /// The directory's name, which is the same for all users.
     pub(in crate::compose) name: String,
     /// What the plan replaces there.
     pub(in crate::compose) replaced: FileSums,
@@ -136,13 +136,13 @@ impl fmt::Display for FileSums {
 }
 
 impl Copied {
-    /// The folder in which a host keeps the records, in the project's folder.
+    /// The directory in which a host keeps the records, in the project's directory.
     pub const RECORDS: &'static str = "copied";
 
     /// The file among the records that has the ids of the containers which have started before an edit.
     pub const STALE: &'static str = "stale";
 
-    /// The record of the store with this name, on a host whose folder for the project is `folder`.
+    /// The record of the store with this name, on a host whose directory for the project is `folder`.
     pub fn record_path(folder: &Path, store: &str) -> PathBuf {
         let mut sum = Fingerprint::default();
         sum.add(store.as_bytes());
@@ -167,7 +167,7 @@ impl Copied {
             return Some("it has been written to there");
         }
         let changed = self.changed(own);
-        // A folder that began empty is for data, and a database that the user has tried out is not text.
+        // A directory that began empty is for data, and a database that the user has tried out is not text.
         let may_be_data = |path: &&PathBuf| match record.0.get(*path) {
             Some(sum) => sum == EMPTY_SUM && seed.binary.contains(*path),
             None => !record.has_content() || seed.binary.contains(*path),
@@ -198,7 +198,7 @@ impl<'a> Planner<'a> {
         self.project.services.values().any(|it| it.stores.get(&store) == Some(&true))
     }
 
-    /// The folder of a host for a store, as it is.
+    /// The directory of a host for a store, as it is.
     pub(super) fn data_folder(self, folder: &Path, origin: &Path) -> DataFolder {
         DataFolder {
             path: data_path(folder, &self.project.folder, origin),
@@ -341,7 +341,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// A path of [`FileSums`] in its folder. `Path::join` would add a slash for the empty path, which no file bears.
+/// A path of [`FileSums`] in its directory. `Path::join` would add a slash for the empty path, which no file bears.
 pub fn path_in(folder: &Path, path: &Path) -> PathBuf {
     folder.iter().chain(path).collect()
 }

@@ -7,7 +7,7 @@
 //! | `policies` | which policies change before the containers, and which after them |
 //! | `groups` | which services must stay together |
 //! | `placement` | how many containers of a service each host has |
-//! | `presence` | what one host has of a volume or folder |
+//! | `presence` | what one host has of a volume or directory |
 //! | `home` | which host has the data of a group |
 //! | `risks` | whether a service may start although its data may be elsewhere |
 //! | `record` | what the project's record gets, and which data has gone with a removed node |

@@ -131,7 +131,7 @@ impl<'a> Planner<'a> {
         }
         let stores = group.iter().flat_map(|service| service.stores.keys());
         for store in stores.filter(|it| matches!(it, Store::HostPath(_) | Store::Folder(_))) {
-            // An empty folder of the project says little: Docker makes one wherever the file has been tried.
+            // An empty directory of the project says little: Docker makes one wherever the file has been tried.
             let is_better = |host: usize| match store {
                 // All hosts are asked anyway before data begins.
                 _ if all[host].survey().is_none() => !group.iter().any(|it| it.data.contains(store)),

@@ -1,4 +1,4 @@
-//! Tells what one host has of a volume or folder, and what the cluster remembers of it there.
+//! Tells what one host has of a volume or directory, and what the cluster remembers of it there.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ impl<'a> Planner<'a> {
         self.project.is_on(host, store)
     }
 
-    /// What a container on this host would find in a store. A folder that the host lacks becomes a link to that of plain Compose.
+    /// What a container on this host would find in a store. A directory that the host lacks becomes a link to that of plain Compose.
     pub(super) fn presence(self, host: &SurveyedHost, store: &Store) -> Presence {
         let Some(survey) = host.survey() else { return Presence::Missing };
         match store {
@@ -36,7 +36,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Whether a host has files in a store. Files in a folder that every host has, such as `/var/log`, say nothing.
+    /// Whether a host has files in a store. Files in a directory that every host has, such as `/var/log`, say nothing.
     pub(super) fn has_content(self, host: &SurveyedHost, store: &Store) -> bool {
         !store.is_on_every_host() && self.presence(host, store) == Presence::Content
     }
@@ -48,7 +48,7 @@ impl<'a> Planner<'a> {
             && !self.has(host, store)
     }
 
-    /// Whether the cluster remembers that a store, or a folder around it, has been used on a host.
+    /// Whether the cluster remembers that a store, or a directory around it, has been used on a host.
     pub(super) fn is_recorded(self, host: &SurveyedHost, store: &Store) -> bool {
         let name = self.project.describe(store);
         host.footprint.data.values().flatten().any(|recorded| Path::new(&name).starts_with(recorded))
@@ -93,8 +93,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Where the containers of a host have a folder of the project, outside of our own folder. Plain Compose has used the paths of
-    /// the machine that it ran on. Any container tells, also one that only reads the folder or a part of it.
+    /// Where the containers of a host have a directory of the project, outside of our own directory. Plain Compose has used the paths of
+    /// the machine that it ran on. Any container tells, also one that only reads the directory or a part of it.
     pub(super) fn mounted(self, host: &SurveyedHost, root: &Path) -> Option<PathBuf> {
         let survey = host.survey()?;
         let mut found = Vec::new();
@@ -126,7 +126,7 @@ impl<'a> Planner<'a> {
         mount.source.ancestors().nth(below.components().count()).map(Path::to_owned)
     }
 
-    /// The other paths of a host that may have the data of a folder: those in the folders in which plain Compose may have run.
+    /// The other paths of a host that may have the data of a directory: those in the directories in which plain Compose may have run.
     pub(super) fn other_places(self, host: &SurveyedHost, store: &Store) -> Vec<(PathBuf, Presence)> {
         let Some(survey) = host.survey() else { return Vec::new() };
         let Store::Folder(origin) = store else { return Vec::new() };

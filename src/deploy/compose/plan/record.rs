@@ -35,7 +35,7 @@ impl<'a> Planner<'a> {
         data
     }
 
-    /// The doubts about a service that begins on a host. A global one begins empty on each new host anyway.
+    /// The data risks of a service that begins on a host. A global one begins empty on each new host anyway.
     pub(super) fn on_removed_nodes(
         self,
         plan: &ServicePlan<'a>,
@@ -44,7 +44,7 @@ impl<'a> Planner<'a> {
     ) -> Vec<DataRisk> {
         let service = plan.service;
         let Some(stores) = &plan.data else { return Vec::new() };
-        // If a member has the service's only data, the other doubts lead there.
+        // If a member has the service's only data, the other risks lead there.
         let hosts =
             if plan.has_data_per_host { &self.cluster.hosts[index..=index] } else { &self.cluster.hosts[..] };
         let is_superseded = |place: &DataPlace| {

@@ -223,7 +223,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The cause and the cure, if a host has used a directory where it was, and that is gone. Only the user knows whether the files
+    /// The cause and the fix, if a host has used a directory where it was, and that is gone. Only the user knows whether the files
     /// at the project's new path are that data, or a checkout beside a disk that is not mounted.
     fn broken_link(self, host: &SurveyedHost, store: &Store) -> Option<[String; 2]> {
         let (survey, Store::Folder(origin)) = (host.survey()?, store) else { return None };
@@ -345,7 +345,7 @@ impl<'a> Planner<'a> {
         risks
     }
 
-    /// A volume that shows that plain Compose has run the project on a host, if nothing shows in which folder. A folder in which the
+    /// A volume that shows that plain Compose has run the project on a host, if nothing shows in which directory. A directory in which the
     /// user has files is more likely to hold settings than data.
     fn volume_without_folder(self, host: &SurveyedHost, store: &Store) -> Option<&'a str> {
         let survey = host.survey()?;
@@ -392,7 +392,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// The doubt about a host that has not told what it has.
+/// The data risk of a host that has not told what it has.
 fn silence(index: usize, host: &SurveyedHost) -> Option<DataRisk> {
     let name = host.name();
     match &host.access {

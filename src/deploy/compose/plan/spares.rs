@@ -109,7 +109,7 @@ impl<'a> Planner<'a> {
         let mut unpinned = service.clone();
         unpinned.deploy.pin = None;
         let mut hosts = self.allowed(&[&unpinned]).unwrap_or_default();
-        // Docker would give the spare an empty folder in place of a path that its host lacks.
+        // Docker would give the spare an empty directory in place of a path that its host lacks.
         let is_needed = |store: &&Store| {
             matches!(store, Store::HostPath(_))
                 && self.hosts().any(|(index, it)| plan.runs_on(index) && self.has(it, store))

@@ -26,7 +26,7 @@ pub struct Hook {
     pub environment: BTreeMap<String, String>,
     /// The user as whom it runs.
     pub user: Option<String>,
-    /// The folder in which it runs.
+    /// The directory in which it runs.
     pub working_dir: Option<String>,
     /// Whether it has all privileges.
     pub is_privileged: bool,

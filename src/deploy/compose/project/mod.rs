@@ -54,7 +54,7 @@ use super::json::{entries, text};
 pub struct Project {
     /// The project's name.
     pub name: String,
-    /// The folder from which relative paths start, on the user's machine.
+    /// The directory from which relative paths start, on the user's machine.
     pub folder: PathBuf,
     /// The services by their names.
     pub services: BTreeMap<String, ComposeService>,
@@ -212,7 +212,7 @@ impl Project {
         Ok(selected)
     }
 
-    /// The paths whose existence on a host matters. `folder` is the project's folder there.
+    /// The paths whose existence on a host matters. `folder` is the project's directory there.
     pub fn paths_on_host(&self, folder: &Path) -> BTreeSet<PathBuf> {
         let stores = self.services.values().flat_map(|service| service.stores.keys());
         let paths = stores.flat_map(|store| match store {

@@ -11,7 +11,7 @@ use crate::compose::json::{items, text};
 use crate::compose::survey::Presence;
 use crate::compose::{ComposeError, HostSurvey, MoveMark, SurveyedHost};
 
-/// The folders in which every host has files of its own.
+/// The directories in which every host has files of its own.
 const ON_EVERY_HOST: [&str; 12] = [
     "/",
     "/etc",
@@ -32,7 +32,7 @@ const ON_EVERY_HOST: [&str; 12] = [
 pub enum Store {
     /// A volume, by its name.
     Volume(String),
-    /// A file or folder of the project that a container writes to, by its path on the user's machine.
+    /// A file or directory of the project that a container writes to, by its path on the user's machine.
     Folder(PathBuf),
     /// A path outside of the project.
     HostPath(PathBuf),
@@ -60,7 +60,7 @@ impl Store {
         }
     }
 
-    /// Whether it is a folder of the system, whose files do not show that a service has run on a host.
+    /// Whether it is a directory of the system, whose files do not show that a service has run on a host.
     pub(crate) fn is_on_every_host(&self) -> bool {
         matches!(self, Self::HostPath(path) if ON_EVERY_HOST.iter().any(|it| path == Path::new(it)))
     }
@@ -105,7 +105,7 @@ impl Project {
         data_path(&survey.folder, &self.folder, origin)
     }
 
-    /// The paths that a host is asked about, once its folders are known.
+    /// The paths that a host is asked about, once its directories are known.
     pub fn paths_to_check(&self, survey: &HostSurvey) -> BTreeSet<PathBuf> {
         let mut paths = self.paths_on_host(&survey.folder);
         for origin in self.data_folders().into_keys() {
@@ -114,12 +114,12 @@ impl Project {
         paths
     }
 
-    /// What a path of the user's machine would be if the project were in another folder.
+    /// What a path of the user's machine would be if the project were in another directory.
     pub(crate) fn path_from(&self, folder: &Path, path: &Path) -> PathBuf {
         resolve(folder, &relative(&self.folder, path))
     }
 
-    /// Whether an absolute path of the user's machine is in the project's folder.
+    /// Whether an absolute path of the user's machine is in the project's directory.
     pub(super) fn contains(&self, path: &Path) -> bool {
         self.folder.parent().is_some() && path.starts_with(&self.folder)
     }
@@ -257,7 +257,7 @@ pub(super) fn find_data(
     }
 }
 
-/// Follows a path from a folder as Compose does, without a look at links.
+/// Follows a path from a directory as Compose does, without a look at links.
 pub(super) fn resolve(folder: &Path, path: &Path) -> PathBuf {
     let mut found = folder.to_owned();
     for part in path.components() {

@@ -7,10 +7,10 @@ use overlay_api::{Connection, Verdict};
 
 use super::party::{Kind, Lineage, Party};
 
-/// A graph with more boxes or arrows than these shows groups.
+/// The numbers of boxes and arrows above which a graph shows groups.
 const FEW_BOXES: usize = 24;
 pub(super) const FEW_ARROWS: usize = 32;
-/// A graph with groups still has no more than these.
+/// The maximum numbers of boxes and arrows in a graph with groups.
 pub(super) const MAX_BOXES: usize = 48;
 pub(super) const MAX_ARROWS: usize = 64;
 
@@ -128,7 +128,7 @@ impl<'a> Graph<'a> {
         Self { vertices, edges: edges.collect(), omitted: BTreeSet::new() }
     }
 
-    /// Keeps the worst, and then the most used.
+    /// Limits the boxes and arrows, keeping those with the worst verdict, and then the most used.
     fn limit(&mut self, boxes: usize, arrows: usize) {
         if self.vertices.len() <= boxes && self.edges.len() <= arrows {
             return;

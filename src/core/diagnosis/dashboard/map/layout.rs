@@ -31,7 +31,7 @@ const MAX_BOX_WIDTH: f64 = 230.0;
 const MIN_BOX_WIDTH: f64 = 100.0;
 /// The room for what is denied inside a group.
 const FAULT_WIDTH: f64 = 136.0;
-/// An arrow with more ports than these has one line for all.
+/// The number of ports above which an arrow has one line for all.
 const MAX_LINES: usize = 3;
 
 /// Boxes and arrows with their places.

@@ -13,7 +13,7 @@ use crate::error::{Error, failure};
 
 const SCRIPT: &str = concat!(include_str!("../up/sums.sh"), include_str!("release_store.sh"));
 
-/// Where the project's folder has the copies of its releases, and the files that edits have replaced.
+/// Where the project's directory has the copies of its releases, and the files that edits have replaced.
 pub(in crate::commands::compose) const KEPT_FILES: &str = "releases/files";
 
 pub(super) struct ReleaseStore {

@@ -45,7 +45,7 @@ fn as_inspected(listed: &Value) -> Value {
     })
 }
 
-/// Completes a survey that has the host's containers, volumes and folder.
+/// Completes a survey that has the host's containers, volumes and directory.
 pub(super) fn look(
     host: &Host,
     project: &Project,

@@ -25,7 +25,7 @@ pub(super) fn measure(helper: &Helper, mounts: &[usize]) -> Result<Vec<CopyConte
     }
 }
 
-/// Checks that both hosts do not see the same folder of a file server. Emptying the one would empty the other.
+/// Checks that both hosts do not see the same directory of a file server. Emptying the one would empty the other.
 pub(super) fn check_apart(from: &Helper, to: &Helper, copies: &[DataCopy]) -> Result<(), Error> {
     let all = numbers(copies);
     let doing = "check that the copy has a place of its own";

@@ -20,7 +20,7 @@ const SCRIPT: &str = include_str!("helper.sh");
 /// The time between two looks at whether the container runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A running container. Its scripts start in a folder in which each mount has its number as its name.
+/// A running container. Its scripts start in a directory in which each mount has its number as its name.
 pub(super) struct Helper {
     pub(super) host: Arc<Host>,
     name: String,

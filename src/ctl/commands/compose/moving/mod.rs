@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `text` | prints the plan and the result |
 //! | `helper` | runs a host's `tar` and `find` in a container that mounts the data |
-//! | `places` | checks the volumes and folders of both hosts, and creates the target's |
+//! | `places` | checks the volumes and directories of both hosts, and creates the target's |
 //! | `data` | measures, copies and compares their content |
 //! | `old` | holds, stops and restarts the old containers |
 //! | `transfer` | carries out the steps |

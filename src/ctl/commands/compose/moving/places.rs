@@ -30,7 +30,7 @@ struct Volume {
 }
 
 impl Volume {
-    /// The folder of the host that it stands for, if it is a bind mount.
+    /// The directory of the host that it stands for, if it is a bind mount.
     fn folder(&self) -> Option<&str> {
         let options = self.options.as_ref()?;
         let is_bind = options.get("o")?.split(',').any(|it| it == "bind" || it == "rbind");
@@ -149,7 +149,7 @@ impl Origin {
         )
     }
 
-    /// Passes on which of the user's files the project's folders have got, so that `up` can go on bringing edits.
+    /// Passes on which of the user's files the project's directories have got, so that `up` can go on bringing edits.
     fn copy_records(&self, plan: &MovePlan, to: &Host) -> Result<(), Error> {
         for copy in plan.copies.iter().filter(|copy| copy.name.starts_with('.')) {
             let [old, new] =
@@ -209,12 +209,12 @@ fn check_old_copies(
     Ok(())
 }
 
-/// The project's folder on a host.
+/// The project's directory on a host.
 fn folder(plan: &MovePlan, host: usize) -> &Path {
     plan.after.hosts[host].survey().map_or(Path::new(""), |survey| &survey.folder)
 }
 
-/// Makes an empty folder or file, unless the path exists. Where the login may not write, Docker does.
+/// Makes an empty directory or file, unless the path exists. Where the login may not write, Docker does.
 fn make_path(host: &Host, folder: &Path, path: &Path, kind: CopyKind) -> Result<(), Error> {
     let doing = format!("create {}", path.display());
     let kind = if kind == CopyKind::File { "file" } else { "folder" };

@@ -23,7 +23,7 @@ pub(super) fn fingerprints(
     let mut sums = BTreeMap::new();
     for service in project.services.values().filter(|service| services.contains(&service.name)) {
         for (path, key) in service.copies() {
-            // Docker makes a folder for a mount that has none, but not for a secret.
+            // Docker makes a directory for a mount that has none, but not for a secret.
             let is_needed = key != "volumes";
             let sum =
                 if is_needed { path.metadata().and_then(|_| fingerprint(path)) } else { fingerprint(path) };
@@ -67,7 +67,7 @@ pub(in crate::commands::compose) fn fingerprint(root: &Path) -> io::Result<Strin
     Ok(sum.finish())
 }
 
-/// The project's folder on a host.
+/// The project's directory on a host.
 pub(in crate::commands::compose) struct Folder<'a> {
     pub(crate) host: &'a Host,
     pub(crate) path: &'a Path,
@@ -85,7 +85,7 @@ impl Folder<'_> {
         if is_present { Ok(()) } else { self.fill(origin, &target, "") }
     }
 
-    /// Makes a folder for data, or writes the user's edits into it.
+    /// Makes a directory for data, or writes the user's edits into it.
     pub(super) fn begin(&self, folder: &DataFolder) -> Result<(), Error> {
         let DataFolder { path, origin, existing, record, edit } = folder;
         match (edit, existing) {
@@ -137,7 +137,7 @@ impl Folder<'_> {
             .map(drop)
     }
 
-    /// Removes all copies and revisions. Returns whether the folder stays, because it has data.
+    /// Removes all copies and revisions. Returns whether the directory stays, because it has data.
     pub(crate) fn remove_copies(&self) -> Result<bool, Error> {
         let arguments =
             ["remove_copies", &self.path.to_string_lossy(), RenderInput::COPIES, RenderInput::REVISIONS];

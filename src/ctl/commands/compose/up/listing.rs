@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 const MAX_BYTES: u64 = 1 << 30;
 const MAX_FILES: usize = 100_000;
 
-/// The files, folders and links at a path, in a fixed order. Only the path itself is followed if it is a link, as by a mount.
+/// The files, directories and links at a path, in a fixed order. Only the path itself is followed if it is a link, as by a mount.
 pub(super) fn walk(root: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
     let mut open = match root.metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
