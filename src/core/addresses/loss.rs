@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use overlay_api::model::NodeId;
 
-use super::Circle;
+use super::ElectionPeers;
 use crate::cluster::facts::View;
 
-/// Loss that begins so soon after the address has come from a lossy node is taken to come from the address's own traffic.
+/// The time after a move from a lossy node in which new loss is blamed on the address's own traffic.
 const FOLLOWING: Duration = Duration::from_secs(120);
 
-/// What a node remembers of loss and one address.
+/// One node's test for packet loss, for one address.
 #[derive(Debug, Default)]
 pub struct LossTest {
     /// When the address was last seen on another node that is lossy.
@@ -24,7 +24,7 @@ impl LossTest {
     pub fn fails(
         &mut self,
         me: NodeId,
-        circle: &Circle<'_>,
+        peers: &ElectionPeers<'_>,
         view: &View,
         holder: Option<NodeId>,
         now: Duration,
@@ -37,8 +37,8 @@ impl LossTest {
         if !view.is_self_lossy || self.has_followed {
             return false;
         }
-        let own = circle.get(me).map(|own| &own.fitness.abilities);
-        let (lossy, sound): (Vec<_>, Vec<_>) = circle
+        let own = peers.get(me).map(|own| &own.fitness.abilities);
+        let (lossy, sound): (Vec<_>, Vec<_>) = peers
             .without(me)
             .filter(|it| it.is_candidate && it.is_present())
             .partition(|it| view.is_lossy(it.node.id));

@@ -1,4 +1,4 @@
-//! Finds the attempts that have failed because their server was [held](crate::containers::holds). They are no harm.
+//! Finds the attempts that have failed because their server was [held](crate::containers::holds). They count as no failures.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use super::{Attempt, Way};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 
-/// An attempt counts as unanswered two seconds after its SYN, and is read up to a second later.
+/// How long an ended hold is remembered. An attempt is unanswered after 2 s, and is read up to 1 s later.
 const MEMORY: Duration = Duration::from_secs(5);
 
 /// The endpoints of all nodes that are held, or were a moment ago.
 #[derive(Debug, Default)]
 pub struct HeldServers {
     view: Arc<View>,
-    /// Each with the end of its hold, once that is known.
+    /// The held endpoints, each with the end of its hold once that is known.
     servers: BTreeMap<(NodeId, EndpointId), (Endpoint, Option<Duration>)>,
 }
 
 impl HeldServers {
-    /// Takes the facts of this moment. Only nodes whose facts have changed cost anything.
+    /// Updates the held endpoints from the current facts. Only nodes whose facts have changed cost anything.
     pub fn follow(&mut self, view: &Arc<View>, now: Duration) {
         for node in view.changed_nodes(&self.view) {
             for (_, (_, end)) in self.servers.iter_mut().filter(|((owner, _), _)| *owner == node) {
@@ -54,7 +54,7 @@ impl HeldServers {
 mod tests {
     use overlay_api::model::HELD_LABEL;
 
-    use super::super::{Fate, Spot};
+    use super::super::{AttemptLocation, AttemptOutcome};
     use super::*;
     use crate::fixtures::{World, attachment};
 
@@ -66,12 +66,12 @@ mod tests {
         let mut held = free.clone();
         held.endpoint.labels.insert(HELD_LABEL.to_owned(), String::new());
         let attempt = |last: u8, backend| Attempt {
-            spot: Spot::Port(80),
+            location: AttemptLocation::Port(80),
             way: Way::Inside,
             client: [10, 1, 0, 9].into(),
             server: ([10, 1, 0, last], 80).into(),
             backend,
-            fate: Fate::Unanswered,
+            outcome: AttemptOutcome::Unanswered,
             is_repeated: true,
             is_crafted: false,
             at: Duration::ZERO,

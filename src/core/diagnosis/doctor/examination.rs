@@ -10,7 +10,7 @@ use crate::cluster::facts::{Path, Report, View};
 use crate::cluster::intent::Intent;
 use crate::datapath::tunnel;
 
-/// For this many seconds, a data port that gives no replies may be that of a host which is not yet known to be down.
+/// The seconds for which a silent data port may belong to a host that is not yet known to be down.
 const SILENCE_GRACE: u64 = 10;
 
 /// Paths, by the node that has probed and the other one.
@@ -69,7 +69,7 @@ impl Examination<'_> {
         Place { nodes, ..Place::default() }
     }
 
-    /// The size on the network cards of a packet that nodes measure with this size. They measure inside the tunnel.
+    /// The size on the NICs of a packet that nodes measure with this size. They measure inside the tunnel.
     pub(super) fn on_the_wire(&self, bytes: u16) -> u16 {
         let own = self.intent.nodes.get(&self.me).filter(|_| self.intent.encryption().has_tunnel());
         bytes.saturating_add(own.map_or(0, |own| tunnel::overhead(UnderlayFamily::of(own.addr))))

@@ -33,7 +33,7 @@ pub(super) struct Hold {
     containers: String,
     endpoints: Vec<EndpointId>,
     began: Instant,
-    /// `None` once the hold is known to have ended.
+    /// The lease, or `None` once the hold is known to have ended.
     lease: Option<Lease>,
 }
 
@@ -41,12 +41,12 @@ pub(super) struct Hold {
 struct Lease {
     host: Arc<Host>,
     name: Name,
-    /// What keeps the thread going that renews it.
+    /// The sender whose drop ends the renewing thread.
     _running: Sender<()>,
 }
 
 impl Hold {
-    /// Returns when SYNs for the containers go unanswered, and their open requests have ended. `None` if nothing is held.
+    /// Begins a hold, and waits until SYNs go unanswered and open requests have ended. `None` if nothing is held.
     pub(super) fn begin(
         clients: Clients<'_>,
         host: &Arc<Host>,
@@ -106,7 +106,8 @@ impl Hold {
         Ok(())
     }
 
-    /// Both hosts show the endpoints while the addresses belong to neither. `None` if the hold has ended.
+    /// Moves the hold and its addresses to `target`, and returns the new lease. Both hosts show the endpoints while the addresses
+    /// belong to neither. `None` if the hold has ended.
     fn hand_over(&self, source: &Lease, target: &Arc<Host>) -> Result<Option<Lease>, Error> {
         let Some(lease) = self.lease_at(target, source.name.clone(), HoldAction::Adopt)? else {
             return Ok(None);
@@ -144,7 +145,7 @@ impl Hold {
         let Some(lease) = self.lease.take() else { return Ok(()) };
         let host = Arc::clone(&lease.host);
         // A hold that has ended never comes back, so one that still exists has had no gap.
-        let state = change(&impatient(&host), &lease.name, HoldAction::Renew);
+        let state = change(&client_with_timeout(&host), &lease.name, HoldAction::Renew);
         drop(lease);
         match state {
             Ok(state) if state.is_active => {
@@ -170,7 +171,7 @@ impl Hold {
             return Ok(None);
         }
         let (running, stop) = mpsc::channel();
-        let agent = impatient(host);
+        let agent = client_with_timeout(host);
         let name = request.name.clone();
         thread::spawn(move || {
             while stop.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -210,16 +211,16 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        change(&impatient(&self.host), &self.name, HoldAction::Release).ok();
+        change(&client_with_timeout(&self.host), &self.name, HoldAction::Release).ok();
     }
 }
 
-/// The request never waits behind the host's other commands.
+/// Sends an action for a hold to an agent. The request never waits behind the host's other commands.
 fn change(agent: &Client, name: &Name, action: HoldAction) -> Result<HoldState, Error> {
     agent.call(routes::CHANGE_HOLD.request(&HoldRequest::new(name.clone(), action)))
 }
 
 /// A client of the host's agent that gives a request up while the lease still lasts.
-fn impatient(host: &Host) -> Client {
+fn client_with_timeout(host: &Host) -> Client {
     host.agent().with_timeout(HoldRequest::LEASE.duration() / 2)
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use overlay_api::routes;
 use overlay_api::text::list;
-use overlay_deploy::compose::{ComposeContainer, Hook, PROJECT_LABEL, Placing, SurveyedHost};
+use overlay_deploy::compose::{ComposeContainer, Hook, PROJECT_LABEL, RenderInput, SurveyedHost};
 
 use super::clients::Clients;
 use super::hosts::{DOCKER, Host};
@@ -58,7 +58,7 @@ fn read(
     let missing =
         |cause: &str| Hook::is_in(container).map_or(Ok(Vec::new()), |_| Err(host.error(&doing, cause)));
     let Some(folder) = folder else { return missing("the project's directory is not recorded") };
-    let path = Path::new(&folder).join(Placing::REVISIONS).join(container.revision());
+    let path = Path::new(&folder).join(RenderInput::REVISIONS).join(container.revision());
     let file =
         host.files(&folder).script(&doing, r#"[ ! -f "$1" ] || cat -- "$1""#, &[&path.to_string_lossy()])?;
     if file.is_empty() {
@@ -68,7 +68,7 @@ fn read(
         .ok_or_else(|| host.error(&doing, &format!("{} is damaged", path.display())))
 }
 
-/// The values of variables stay off the command line, which all users of a machine can see.
+/// Runs a hook in a container. The values of variables stay off the command line, which all users can see.
 fn exec(host: &Host, container: &ComposeContainer, hook: &Hook, key: &str) -> Result<(), Error> {
     let mut command = Command::new(DOCKER);
     let mut lines = String::new();

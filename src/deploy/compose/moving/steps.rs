@@ -7,7 +7,7 @@ const ATTEMPTS: u8 = 3;
 /// One operation of a move. An operation that fails may have had its effect, or a part of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MoveStep {
-    /// Marks the target's volumes and folders before they exist.
+    /// Marks the target's volumes and directories before they exist.
     Reserve,
     /// Creates them, deletes what earlier moves have left in them, and checks that they are empty.
     Create,
@@ -84,7 +84,7 @@ pub enum MoveOutcome {
 /// How far a move is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveState {
-    /// A step is due, and has failed so often.
+    /// A step is due, and has failed this number of times.
     At(MoveStep, u8),
     /// No step is left.
     Ended(MoveOutcome),

@@ -1,4 +1,4 @@
-//! Decides whether the user's edits reach a file or folder that containers can write to. They do only while the host has exactly
+//! Decides whether the user's edits reach a file or directory that containers can write to. They do only while the host has exactly
 //! what it has recorded of our copy, so nothing that a container has written is ever overwritten. Only a rollback removes
 //! files: those that an edit has added.
 
@@ -13,7 +13,7 @@ use super::{DataFolder, Planner, ServicePlan};
 use crate::compose::project::data_path;
 use crate::compose::{ComposeService, Fingerprint, Store, SurveyedHost};
 
-/// The files that only keep an empty folder in a repository.
+/// The files that only keep an empty directory in a repository.
 pub const PLACEHOLDERS: [&str; 5] = [".gitignore", ".gitkeep", ".keep", "README", "README.md"];
 
 /// The SHA-256 of no bytes.
@@ -22,12 +22,12 @@ const EMPTY_SUM: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991
 /// Stands in place of the sum of a file that a release did not have.
 const ABSENT: &str = "absent";
 
-/// The sums of the files in a folder, by their paths in it. A single file has the empty path. What is no regular file has a word in
+/// The sums of the files in a directory, by their paths in it. A single file has the empty path. What is no regular file has a word in
 /// place of its sum. `Display` prints them as `sha256sum` does.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSums(BTreeMap<PathBuf, String>);
 
-/// What the user has at a path that containers can write to.
+/// The user's files at a path that containers can write to.
 #[derive(Debug, Clone, Default)]
 pub struct Seed {
     /// Its files, unless they are too many, too large or unreadable.
@@ -38,10 +38,10 @@ pub struct Seed {
     pub is_of_release: bool,
 }
 
-/// What a host has in its copy of a [`Seed`].
+/// The state of a host's copy of a [`Seed`].
 #[derive(Debug, Clone, Default)]
 pub struct Copied {
-    /// What we have copied. Version 0.2.0 did not record that, and the folders of plain Compose are no copies.
+    /// What we have copied. Version 0.2.0 did not record that, and the directories of plain Compose are no copies.
     pub record: Option<FileSums>,
     /// What it has now of the recorded files and of the user's.
     pub found: FileSums,
@@ -69,7 +69,7 @@ pub struct FolderEdit {
 /// A host's copy that has the user's files once a plan is carried out.
 #[derive(Debug, Clone)]
 pub(in crate::compose) struct FolderState {
-    /// The folder's name, which is the same for all users.
+    /// The directory's name, which is the same for all users.
     pub(in crate::compose) name: String,
     /// What the plan replaces there.
     pub(in crate::compose) replaced: FileSums,
@@ -112,7 +112,7 @@ impl FileSums {
         }
     }
 
-    /// What it has at these paths, also if that is nothing.
+    /// Returns the sums at these paths, with a marker for each absent file.
     pub(in crate::compose) fn at<'p>(&self, paths: impl Iterator<Item = &'p Path>) -> Self {
         Self(paths.map(|path| (path.to_owned(), self.sum(path).to_owned())).collect())
     }
@@ -136,13 +136,13 @@ impl fmt::Display for FileSums {
 }
 
 impl Copied {
-    /// The folder in which a host keeps the records, in the project's folder.
+    /// The directory in which a host keeps the records, in the project's directory.
     pub const RECORDS: &'static str = "copied";
 
     /// The file among the records that has the ids of the containers which have started before an edit.
     pub const STALE: &'static str = "stale";
 
-    /// The record of the store with this name, on a host whose folder for the project is `folder`.
+    /// The record of the store with this name, on a host whose directory for the project is `folder`.
     pub fn record_path(folder: &Path, store: &str) -> PathBuf {
         let mut sum = Fingerprint::default();
         sum.add(store.as_bytes());
@@ -159,7 +159,7 @@ impl Copied {
     }
 
     /// Why the user's changes stay away from this copy. `has_writer` says that an active service writes to it.
-    fn obstacle(&self, seed: &Seed, own: &FileSums, has_writer: bool) -> Option<&'static str> {
+    fn blocker(&self, seed: &Seed, own: &FileSums, has_writer: bool) -> Option<&'static str> {
         let Some(record) = &self.record else { return Some("nothing records what was copied there") };
         if self.count != record.0.len()
             || record.0.iter().any(|(path, sum)| self.found.0.get(path) != Some(sum))
@@ -167,7 +167,7 @@ impl Copied {
             return Some("it has been written to there");
         }
         let changed = self.changed(own);
-        // A folder that began empty is for data, and a database that the user has tried out is not text.
+        // A directory that began empty is for data, and a database that the user has tried out is not text.
         let may_be_data = |path: &&PathBuf| match record.0.get(*path) {
             Some(sum) => sum == EMPTY_SUM && seed.binary.contains(*path),
             None => !record.has_content() || seed.binary.contains(*path),
@@ -198,7 +198,7 @@ impl<'a> Planner<'a> {
         self.project.services.values().any(|it| it.stores.get(&store) == Some(&true))
     }
 
-    /// The folder of a host for a store, as it is.
+    /// The directory of a host for a store, as it is.
     pub(super) fn data_folder(self, folder: &Path, origin: &Path) -> DataFolder {
         DataFolder {
             path: data_path(folder, &self.project.folder, origin),
@@ -220,7 +220,7 @@ impl<'a> Planner<'a> {
                     |path: &Path| changed.iter().any(|file| path_in(origin, file).starts_with(path));
                 service.written_paths().any(is_changed)
             };
-            if !sees(service) || copied.obstacle(seed, own, self.has_writer(origin)).is_some() {
+            if !sees(service) || copied.blocker(seed, own, self.has_writer(origin)).is_some() {
                 continue;
             }
             let mut record = copied.record.clone().unwrap_or_default();
@@ -298,8 +298,8 @@ impl<'a> Planner<'a> {
                     let dropped = Vec::from_iter(
                         recorded.filter(|it| !own.0.contains_key(*it) && copied.found.0.contains_key(*it)),
                     );
-                    let obstacle = copied.obstacle(seed, own, self.has_writer(origin));
-                    let withheld = obstacle.filter(|_| !changed.is_empty());
+                    let blocker = copied.blocker(seed, own, self.has_writer(origin));
+                    let withheld = blocker.filter(|_| !changed.is_empty());
                     if seed.is_of_release {
                         notes.extend(withheld.map(|why| {
                             format!("the edit of {} is NOT taken back in {path} on {name}, because {why}. Change it there", names(changed))
@@ -311,7 +311,7 @@ impl<'a> Planner<'a> {
                              Change it there, or mount it with `:ro`",
                             names(changed)
                         ));
-                    } else if obstacle.is_none() && !dropped.is_empty() && own.has_content() {
+                    } else if blocker.is_none() && !dropped.is_empty() && own.has_content() {
                         notes.insert(format!(
                             "you no longer have {}, which {name} keeps in {path}",
                             names(dropped)
@@ -341,7 +341,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// A path of [`FileSums`] in its folder. `Path::join` would add a slash for the empty path, which no file bears.
+/// A path of [`FileSums`] in its directory. `Path::join` would add a slash for the empty path, which no file bears.
 pub fn path_in(folder: &Path, path: &Path) -> PathBuf {
     folder.iter().chain(path).collect()
 }

@@ -9,7 +9,7 @@ use super::{ImageSource, Planner, ServicePlan};
 use crate::compose::project::Scale;
 use crate::compose::{ComposeContainer, Store, SurveyedHost};
 
-/// With fewer hosts, the one that is left cannot tell a failure from being cut off.
+/// The minimum number of hosts for spares. With fewer, the one that is left cannot tell a failure from being cut off.
 const MIN_HOSTS: usize = 3;
 
 /// The spare of one service on one host.
@@ -59,8 +59,8 @@ impl<'a> Planner<'a> {
         let wanted = if assignment.homes.is_empty() { 0 } else { service.spares };
         let mut chosen = BTreeMap::new();
         if wanted > 0 {
-            let obstacle = self.forbids_spares(plan);
-            if obstacle.is_none() {
+            let blocker = self.forbids_spares(plan);
+            if blocker.is_none() {
                 chosen.extend(
                     self.spare_hosts(plan)
                         .filter_map(|host| self.spare(plan, host, &assignment))
@@ -69,7 +69,7 @@ impl<'a> Planner<'a> {
             }
             let lack = "no further host suits it, takes containers, and has Overlay 0.3.0 or newer";
             plan.spare_note = match chosen.len() {
-                0 => Some(format!("it gets no spare, because {}", obstacle.as_deref().unwrap_or(lack))),
+                0 => Some(format!("it gets no spare, because {}", blocker.as_deref().unwrap_or(lack))),
                 count if count < wanted => {
                     Some(format!("it gets only {count} of {wanted} spares, because {lack}"))
                 }
@@ -109,7 +109,7 @@ impl<'a> Planner<'a> {
         let mut unpinned = service.clone();
         unpinned.deploy.pin = None;
         let mut hosts = self.allowed(&[&unpinned]).unwrap_or_default();
-        // Docker would give the spare an empty folder in place of a path that its host lacks.
+        // Docker would give the spare an empty directory in place of a path that its host lacks.
         let is_needed = |store: &&Store| {
             matches!(store, Store::HostPath(_))
                 && self.hosts().any(|(index, it)| plan.runs_on(index) && self.has(it, store))
@@ -129,7 +129,7 @@ impl<'a> Planner<'a> {
         hosts.into_iter()
     }
 
-    /// `None` if the host cannot get the image.
+    /// Plans the spare on one host. Returns `None` if the host cannot get the image.
     fn spare(
         self,
         plan: &ServicePlan<'a>,

@@ -54,7 +54,7 @@ use super::json::{entries, text};
 pub struct Project {
     /// The project's name.
     pub name: String,
-    /// The folder from which relative paths start, on the user's machine.
+    /// The directory from which relative paths start, on the user's machine.
     pub folder: PathBuf,
     /// The services by their names.
     pub services: BTreeMap<String, ComposeService>,
@@ -89,7 +89,7 @@ impl Project {
         Self::read_as(config, unresolved, folder, Strictness::Strict, &BTreeSet::new())
     }
 
-    /// `idle` has the stores that only services would write to which have never run.
+    /// Reads a project with a given strictness. `idle` has the stores that only services would write to which have never run.
     pub(super) fn read_as(
         config: &str,
         unresolved: &str,
@@ -212,7 +212,7 @@ impl Project {
         Ok(selected)
     }
 
-    /// The paths whose existence on a host matters. `folder` is the project's folder there.
+    /// The paths whose existence on a host matters. `folder` is the project's directory there.
     pub fn paths_on_host(&self, folder: &Path) -> BTreeSet<PathBuf> {
         let stores = self.services.values().flat_map(|service| service.stores.keys());
         let paths = stores.flat_map(|store| match store {

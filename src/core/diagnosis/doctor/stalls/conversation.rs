@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use super::reach::Reach;
 use super::socket::{Phase, TcpSocket};
-use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
+use super::{MAX_CLIENT_WAIT, MIN_AFFECTED, MIN_CLIENT_WAIT, RECENT};
 
-/// So many timeouts in a row are a stall. They take at least 1.4 s.
+/// The number of timeouts in a row that make a stall. They take at least 1.4 s.
 const MIN_TIMEOUTS: u8 = 3;
 
-/// So many timeouts in a row are a stall if only a single connection has them. They take at least 6 s.
+/// The number of timeouts in a row that make a stall if only one connection has them. They take at least 6 s.
 const MIN_TIMEOUTS_ALONE: u8 = 5;
 
 /// The bytes from which on a segment may be too large for a path.
 pub(super) const LARGE: u64 = 1000;
 
-/// A client opens fewer connections at once. So many do not all begin just when it vanishes.
+/// A number of connections that one client does not open at once, so that its vanishing cannot explain them.
 const CROWD: usize = 8;
 
 /// Who the other end is.
@@ -38,7 +38,7 @@ pub(super) struct Conversation {
     pub(super) port: u16,
 }
 
-/// What does not arrive.
+/// The kind of data that is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Loss {
     Large,
@@ -87,8 +87,8 @@ impl Sockets<'_> {
         kinds.filter_map(|(loss, struggles)| Some(self.latest(loss, struggles)?.1.id))
     }
 
-    /// Retransmissions become rare, so a socket notices late that its path works again. A stall counts the shorter, the more
-    /// suggests that.
+    /// Returns the stalled sockets. Retransmissions become rare, so a socket notices late that its path works again. A stall counts
+    /// the shorter, the more suggests that.
     pub(super) fn stalls(&self) -> Vec<&TcpSocket> {
         let [large, any] = [Loss::Large, Loss::Any].map(|loss| self.delivered_at(loss));
         let counts = |socket: &&TcpSocket| {
@@ -132,7 +132,7 @@ impl Sockets<'_> {
             is_narrow
                 || socket.has_gap
                 || is_first_large(socket) && (socket.peer_has_gap || cannot_have_vanished)
-                || heard_at > socket.at(socket.stalled_for) + MIN_PATIENCE
+                || heard_at > socket.at(socket.stalled_for) + MIN_CLIENT_WAIT
         });
         let began_at = stalls.iter().map(|it| it.at(it.stalled_for)).max()?;
         let is_large = |it: &&TcpSocket| it.pending >= LARGE || it.has_gap && it.segments_received > 0;
@@ -162,11 +162,11 @@ impl Sockets<'_> {
         let fed_at = self.all.iter().filter(|it| it.receives_large).map(|it| it.at(it.since_received)).max();
         let waits = |socket: &&TcpSocket| {
             let is_waiting = match socket.phase {
-                Phase::Unclosed => (MIN_PATIENCE..RECENT).contains(&socket.since_heard),
+                Phase::Unclosed => (MIN_CLIENT_WAIT..RECENT).contains(&socket.since_heard),
                 _ => {
                     socket.sent > 0
                         && socket.received < LARGE
-                        && socket.since_sent.min(socket.since_received) >= MIN_PATIENCE
+                        && socket.since_sent.min(socket.since_received) >= MIN_CLIENT_WAIT
                 }
             };
             is_waiting && fed_at < Some(socket.at(socket.since_heard))
@@ -174,15 +174,15 @@ impl Sockets<'_> {
         self.all.iter().copied().filter(waits).collect()
     }
 
-    /// A firewall that inspects data lets the handshake pass.
+    /// Finds connections that are reset after their first request, as by a firewall that inspects data.
     pub(super) fn resets(&self, conversation: Conversation) -> Option<Stalled> {
         let served_at = self.all.iter().filter(|it| it.acked > 1).map(|it| it.at(it.since_sent)).max();
         let counts = |socket: &&&TcpSocket| {
             is_reset(socket) && conversation.port == socket.other.port() && served_at < Some(socket.seen_at)
         };
         let count = self.all.iter().filter(counts).count();
-        let is_fault =
-            count >= MIN_VICTIMS && 2 * count > self.all.iter().filter(|it| it.phase == Phase::Ended).count();
+        let is_fault = count >= MIN_AFFECTED
+            && 2 * count > self.all.iter().filter(|it| it.phase == Phase::Ended).count();
         is_fault.then_some(Stalled {
             conversation,
             loss: Loss::Requests,
@@ -192,19 +192,19 @@ impl Sockets<'_> {
         })
     }
 
-    /// A server whose data is stuck cannot close its side after the client has given up.
+    /// Finds connections that wait in vain for an outside server. With its data stuck, it cannot close its side either.
     pub(super) fn starves(&self, conversation: Conversation, reach: Option<Reach>) -> Option<Stalled> {
         let starved = (conversation.side == Side::OutsideServer).then(|| self.starved())?;
         let unclosed = starved.iter().filter(|it| it.phase == Phase::Unclosed).count();
         let stalled =
             |loss, count, is_certain| Stalled { conversation, loss, count, is_sender: false, is_certain };
-        if matches!(reach, Some(Reach::Narrow(_))) && starved.len() >= MIN_VICTIMS {
+        if matches!(reach, Some(Reach::Narrow(_))) && starved.len() >= MIN_AFFECTED {
             return Some(stalled(Loss::Large, starved.len(), unclosed > 0));
         }
-        let is_unanswered = |it: &&TcpSocket| it.phase != Phase::Unclosed && it.since_sent <= MAX_PATIENCE;
+        let is_unanswered = |it: &&TcpSocket| it.phase != Phase::Unclosed && it.since_sent <= MAX_CLIENT_WAIT;
         let is_mute =
             self.all.iter().all(|it| it.segments_received == 0) && starved.iter().any(is_unanswered);
-        (is_mute && unclosed >= MIN_VICTIMS).then(|| stalled(Loss::Answers, unclosed, false))
+        (is_mute && unclosed >= MIN_AFFECTED).then(|| stalled(Loss::Answers, unclosed, false))
     }
 }
 

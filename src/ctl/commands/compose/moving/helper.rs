@@ -20,7 +20,7 @@ const SCRIPT: &str = include_str!("helper.sh");
 /// The time between two looks at whether the container runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A running container. Its scripts start in a folder in which each mount has its number as its name.
+/// A running container. Its scripts start in a directory in which each mount has its number as its name.
 pub(super) struct Helper {
     pub(super) host: Arc<Host>,
     name: String,
@@ -30,7 +30,7 @@ pub(super) struct Helper {
 }
 
 impl Helper {
-    /// Starts one with these options of `docker run`.
+    /// Starts a helper with these options of `docker run`.
     pub(super) fn start(host: &Arc<Host>, project: &str, options: Vec<String>) -> Result<Self, Error> {
         const DOING: &str = "start a container that reaches the data";
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();

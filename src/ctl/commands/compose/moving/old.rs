@@ -6,7 +6,7 @@ use std::sync::Arc;
 use overlay_api::HOLD_TIME;
 use overlay_api::text::list;
 use overlay_core::services::stand_in::Awaited;
-use overlay_deploy::compose::{ComposeContainer, MovePlan, Patience, Progress};
+use overlay_deploy::compose::{ComposeContainer, MovePlan, Progress, ReadinessCriteria};
 
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
@@ -22,9 +22,9 @@ pub(super) struct OldContainers {
     pub(super) holds: BTreeMap<String, Hold>,
     /// The TCP ports on which each service has listened.
     listened: BTreeMap<String, BTreeSet<u16>>,
-    /// What Docker has said when all had stopped.
+    /// The containers as inspected after all had stopped.
     stopped: Vec<ComposeContainer>,
-    /// When that was, by the clock that dates the host's files.
+    /// The time of the stop, by the clock that dates the host's files.
     pub(super) stopped_at: Option<String>,
 }
 
@@ -73,8 +73,8 @@ impl OldContainers {
         Ok(())
     }
 
-    /// Docker starts a stopped container with `restart: always` again after a reboot, so that policy goes. Returns the containers
-    /// that the host has.
+    /// Removes the restart policy of the stopped containers, which a reboot would start, and checks that none has run since.
+    /// Returns the containers that the host has.
     pub(super) fn seal(&self, host: &Host) -> Result<Vec<ComposeContainer>, Error> {
         let ids = Vec::from_iter(self.stopped.iter().map(|it| it.id.as_str()));
         if !ids.is_empty() {
@@ -101,7 +101,7 @@ impl OldContainers {
         self.stopped.iter().find(|it| it.id == container.id).unwrap_or(container)
     }
 
-    /// The holds end in any case.
+    /// Starts the old containers again. The holds end in any case.
     pub(super) fn restart(
         &mut self,
         clients: Clients<'_>,
@@ -124,7 +124,7 @@ impl OldContainers {
         for container in started {
             lifecycle::post_start(clients, host, container)?;
             let listened = self.listened.get(container.service()).cloned().unwrap_or_default();
-            let patience = Patience {
+            let criteria = ReadinessCriteria {
                 awaited: Awaited::after(&listened, &BTreeSet::new(), &container.exposed()),
                 udp_ports: BTreeSet::new(),
                 must_complete: false,
@@ -134,7 +134,7 @@ impl OldContainers {
                 timeout: Some(HOLD_TIME.duration()),
             };
             if let Progress::Failed(why) | Progress::TimedOut(why) =
-                clients.await_start(host, &container.id, &patience)?
+                clients.await_start(host, &container.id, &criteria)?
             {
                 return Err(Clients::failed(host, container, &why, "`overlayctl compose up` tries again"));
             }

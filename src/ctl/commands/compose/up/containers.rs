@@ -6,13 +6,13 @@ use std::{panic, thread};
 
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
-    Answer, ComposeContainer, ContainerAction, Creation, Patience, Progress, ServicePlan, retry_time,
-    with_image, with_volumes,
+    Answer, ComposeContainer, ContainerAction, Creation, Progress, ReadinessCriteria, ServicePlan,
+    retry_time, with_image, with_volumes,
 };
 
 use super::copies::Folder;
 use super::deployment::Deployment;
-use super::{front, hooks};
+use super::{cluster_service, hooks};
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Host;
@@ -30,7 +30,7 @@ const HAS_CONNECTION: &str = r#"net=/proc/$(docker container inspect -f '{{.Stat
     done"#;
 
 /// A service on one host.
-pub(super) struct Site<'a> {
+pub(super) struct ServiceOnHost<'a> {
     deployment: &'a Deployment<'a>,
     clients: Clients<'a>,
     plan: &'a ServicePlan<'a>,
@@ -39,7 +39,7 @@ pub(super) struct Site<'a> {
     host: Arc<Host>,
 }
 
-impl<'a> Site<'a> {
+impl<'a> ServiceOnHost<'a> {
     pub(super) fn new(
         deployment: &'a Deployment<'a>,
         plan: &'a ServicePlan<'a>,
@@ -65,7 +65,7 @@ impl<'a> Site<'a> {
                 let (hook, _) = host.inspect(&hooks::start(deployment, host, plan, *number, created)?)?;
                 return Ok(Answer::Containers(vec![hook]));
             }
-            ContainerAction::Await(container, patience) => return self.await_start(container, patience),
+            ContainerAction::Await(container, criteria) => return self.await_start(container, criteria),
             ContainerAction::AskConnections(container) => {
                 let answer = host.script("look for connections", HAS_CONNECTION, &[&container.id])?;
                 return Ok(Answer::Connected(!answer.trim().is_empty()));
@@ -95,8 +95,9 @@ impl<'a> Site<'a> {
         self.host.containers(&self.deployment.project.name, Some(self.name))
     }
 
-    /// The host keeps the file: a later change that cannot leave the container running goes back to it, and stopping the container
-    /// needs the hooks in it. Clients may be waiting, so Compose does not wait for that.
+    /// Creates containers from the rendered file. The host keeps the file: a later change that cannot leave the container running
+    /// goes back to it, and stopping the container needs the hooks in it. Clients may be waiting, so Compose does not wait for
+    /// that.
     fn create(&self, creation: Creation, starts: bool) -> Result<(), Error> {
         let file = self.deployment.file(self.plan, self.index)?;
         let with_data = with_volumes(&file, &self.plan.hosts[&self.index].anonymous)
@@ -143,7 +144,12 @@ impl<'a> Site<'a> {
         })?;
         let _pause = Pause::begin(self.name, OnSignal::Warn);
         self.say(format!("going back to the former {}", self.name));
-        front::ensure(self.clients.manager, &self.deployment.project.name, self.plan, Some(awaited))?;
+        cluster_service::ensure(
+            self.clients.manager,
+            &self.deployment.project.name,
+            self.plan,
+            Some(awaited),
+        )?;
         self.compose(&file, &["--detach", "--force-recreate"], count)
     }
 
@@ -151,8 +157,12 @@ impl<'a> Site<'a> {
         compose_up(self.deployment, &self.host, self.name, file, options, scale)
     }
 
-    fn await_start(&self, container: &ComposeContainer, patience: &Patience) -> Result<Answer, Error> {
-        let progress = self.clients.await_start(&self.host, &container.id, patience)?;
+    fn await_start(
+        &self,
+        container: &ComposeContainer,
+        criteria: &ReadinessCriteria,
+    ) -> Result<Answer, Error> {
+        let progress = self.clients.await_start(&self.host, &container.id, criteria)?;
         let is_kept =
             self.plan.hosts[&self.index].kept.iter().any(|kept| kept.id == container.id && !kept.runs());
         if progress == Progress::Completed && !is_kept {
@@ -166,7 +176,7 @@ impl<'a> Site<'a> {
         // A container that was restored keeps the ports that it had.
         if container.revision() == self.plan.revision {
             let _turn = self.deployment.retargeting.lock();
-            front::retarget(self.clients.manager, self.plan)?;
+            cluster_service::retarget(self.clients.manager, self.plan)?;
         }
         self.say(format!("{} serves", container.name()));
         Ok(())
@@ -198,7 +208,7 @@ impl<'a> Site<'a> {
     }
 }
 
-/// Lets Compose give a host so many containers of the service `name`.
+/// Runs `compose up` on a host, for `scale` containers of the service `name`.
 pub(super) fn compose_up(
     deployment: &Deployment<'_>,
     host: &Host,

@@ -6,7 +6,7 @@ use std::io::{self, Read as _, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use overlay_deploy::compose::{ComposeError, DataFolder, Fingerprint, Placing, Project};
+use overlay_deploy::compose::{ComposeError, DataFolder, Fingerprint, Project, RenderInput};
 
 use super::edits;
 use super::listing::walk;
@@ -15,7 +15,7 @@ use crate::error::Error;
 
 const SCRIPT: &str = concat!(include_str!("sums.sh"), include_str!("copies.sh"));
 
-/// Sums up each path that the hosts get a copy of. Owners and times differ between users, and do not count.
+/// Returns the fingerprint of each path that the hosts get a copy of. Owners and times differ between users, and do not count.
 pub(super) fn fingerprints(
     project: &Project,
     services: &BTreeSet<String>,
@@ -23,7 +23,7 @@ pub(super) fn fingerprints(
     let mut sums = BTreeMap::new();
     for service in project.services.values().filter(|service| services.contains(&service.name)) {
         for (path, key) in service.copies() {
-            // Docker makes a folder for a mount that has none, but not for a secret.
+            // Docker makes a directory for a mount that has none, but not for a secret.
             let is_needed = key != "volumes";
             let sum =
                 if is_needed { path.metadata().and_then(|_| fingerprint(path)) } else { fingerprint(path) };
@@ -67,7 +67,7 @@ pub(in crate::commands::compose) fn fingerprint(root: &Path) -> io::Result<Strin
     Ok(sum.finish())
 }
 
-/// The project's folder on a host.
+/// The project's directory on a host.
 pub(in crate::commands::compose) struct Folder<'a> {
     pub(crate) host: &'a Host,
     pub(crate) path: &'a Path,
@@ -76,7 +76,7 @@ pub(in crate::commands::compose) struct Folder<'a> {
 impl Folder<'_> {
     /// Gives the host a copy, unless it has this one. In that case, the origin need not exist.
     pub(super) fn copy(&self, origin: &Path, fingerprint: &str) -> Result<(), Error> {
-        let target = self.path.join(Placing::COPIES).join(fingerprint);
+        let target = self.path.join(RenderInput::COPIES).join(fingerprint);
         let is_present = !self
             .host
             .files(self.path)
@@ -85,7 +85,7 @@ impl Folder<'_> {
         if is_present { Ok(()) } else { self.fill(origin, &target, "") }
     }
 
-    /// Makes a folder for data, or writes the user's edits into it.
+    /// Makes a directory for data, or writes the user's edits into it.
     pub(super) fn begin(&self, folder: &DataFolder) -> Result<(), Error> {
         let DataFolder { path, origin, existing, record, edit } = folder;
         match (edit, existing) {
@@ -109,14 +109,14 @@ impl Folder<'_> {
 
     /// Keeps the file from which a container was made.
     pub(super) fn keep_revision(&self, revision: &str, file: &str) -> Result<(), Error> {
-        let path = self.path.join(Placing::REVISIONS).join(revision);
+        let path = self.path.join(RenderInput::REVISIONS).join(revision);
         let length = file.len().to_string();
         self.at(&path, "keep", &length, &mut |input| input.write_all(file.as_bytes()))
     }
 
     /// The file of a revision, or an empty text if the host does not have it.
     pub(super) fn revision(&self, revision: &str) -> Result<String, Error> {
-        let path = self.path.join(Placing::REVISIONS).join(revision);
+        let path = self.path.join(RenderInput::REVISIONS).join(revision);
         self.host.files(self.path).script(
             "read the former settings",
             SCRIPT,
@@ -132,18 +132,19 @@ impl Folder<'_> {
             .script(
                 &format!("remove old files from {}", self.path.display()),
                 SCRIPT,
-                &["tidy", &self.path.to_string_lossy(), Placing::COPIES, Placing::REVISIONS, &used],
+                &["tidy", &self.path.to_string_lossy(), RenderInput::COPIES, RenderInput::REVISIONS, &used],
             )
             .map(drop)
     }
 
-    /// Removes all copies and revisions. Returns whether the folder stays, because it has data.
+    /// Removes all copies and revisions. Returns whether the directory stays, because it has data.
     pub(crate) fn remove_copies(&self) -> Result<bool, Error> {
-        let arguments = ["remove_copies", &self.path.to_string_lossy(), Placing::COPIES, Placing::REVISIONS];
+        let arguments =
+            ["remove_copies", &self.path.to_string_lossy(), RenderInput::COPIES, RenderInput::REVISIONS];
         Ok(!self.host.files(self.path).script("remove the project's files", SCRIPT, &arguments)?.is_empty())
     }
 
-    /// `record` is the file in which the host records what it has got, or empty.
+    /// Copies `origin` to a new `target` on the host. `record` is the file that lists what the host has got, or empty.
     fn fill(&self, origin: &Path, target: &Path, record: &str) -> Result<(), Error> {
         let entries = walk(origin)
             .map_err(|error| self.host.error(&format!("get {}", origin.display()), &error.to_string()))?;

@@ -151,7 +151,7 @@ fn images(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) ->
 
 fn notes(cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<String> {
     let mut notes = Vec::new();
-    let published = service.front.iter().flat_map(|front| &front.publish);
+    let published = service.cluster_service.iter().flat_map(|cluster_service| &cluster_service.publish);
     let port = |port: &Publish| {
         let address = port.address().map(|address| format!(" of {address}")).unwrap_or_default();
         format!("{}/{}{address}", port.published(), port.protocol())
@@ -233,7 +233,7 @@ fn outage(service: &ServicePlan<'_>) -> Option<[String; 2]> {
     ])
 }
 
-/// Only connections through a network of the cluster can be held.
+/// Describes what clients notice during a pause. Only connections through a network of the cluster can be held.
 fn pause(service: &ServicePlan<'_>, is_moved: bool) -> String {
     if service.networks.is_empty() {
         return "it has no network of the cluster, so its clients are refused meanwhile".to_owned();

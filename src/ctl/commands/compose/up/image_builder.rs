@@ -20,8 +20,9 @@ const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 const DEFAULT_DATA_ROOT: &str = "/var/lib/docker";
 const PLATFORM_VARIABLE: &str = "DOCKER_DEFAULT_PLATFORM";
 
-/// This machine's Docker. If no daemon answers here, the first host builds, and the user is told.
-pub(in crate::commands::compose) struct Workshop {
+/// The Docker that builds the user's images, normally this machine's. If no daemon answers here, the first host builds, and the
+/// user is told.
+pub(in crate::commands::compose) struct ImageBuilder {
     first_host: Arc<Host>,
     daemon: OnceLock<Daemon>,
     warning: Once,
@@ -56,7 +57,7 @@ impl Daemon {
     }
 }
 
-impl Workshop {
+impl ImageBuilder {
     pub(super) fn new(first_host: Arc<Host>) -> Self {
         Self { first_host, daemon: OnceLock::new(), warning: Once::new() }
     }

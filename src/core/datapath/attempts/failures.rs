@@ -4,19 +4,19 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::{Attempt, Fate};
+use super::{Attempt, AttemptOutcome};
 
-/// Harm is lasting after so many failures over such a time, if they are one in so many attempts at least.
+/// The thresholds of lasting failure: the minimum number of failures, their duration, and their share as one in N.
 const MIN_FAILURES: u64 = 5;
 const LASTING: Duration = Duration::from_secs(5);
 const RAREST: u64 = 10;
 /// The number of readings with traffic that count, and their greatest age.
 const READINGS: usize = 30;
 const MEMORY: Duration = Duration::from_mins(5);
-/// Harm is over after a time without failures, unless its clients have always paused that long.
+/// The time without failures after which a target has recovered, unless its clients have always paused that long.
 const QUIET: Duration = Duration::from_secs(30);
-/// It is also over after so many times as many answers in a row as there were attempts for each failure. Failures are known late,
-/// so the last one must have a certain age.
+/// The answers in a row that prove a recovery, as a multiple of the attempts per failure. Failures are known late, so the last one
+/// must have a certain age.
 const PROOF: u64 = 5;
 const SETTLED: Duration = Duration::from_secs(2);
 /// The number of clients that are remembered.
@@ -24,14 +24,14 @@ const MAX_CLIENTS: usize = 8;
 
 /// The recent attempts at a target, from a failure on.
 #[derive(Debug, Clone)]
-pub struct Harm {
+pub struct FailureWindow {
     readings: VecDeque<Tally>,
     good_in_a_row: u64,
     /// The latest attempt that has failed.
     pub latest: Attempt,
     /// Some of the clients whose attempts have failed.
     pub clients: BTreeSet<IpAddr>,
-    /// When the failures began, once they are lasting harm.
+    /// The start of the failures, once they count as lasting.
     pub since: Option<Duration>,
 }
 
@@ -40,11 +40,11 @@ struct Tally {
     at: Duration,
     attempts: u64,
     failed: u64,
-    /// Those of the failed ones that were answered after the client had asked again.
+    /// The failed attempts that were answered after a repeated SYN.
     late: u64,
 }
 
-impl Harm {
+impl FailureWindow {
     pub(super) const fn new(first: Attempt) -> Self {
         Self {
             readings: VecDeque::new(),
@@ -62,13 +62,13 @@ impl Harm {
         }
         let Some(tally) = self.readings.back_mut() else { return };
         // An ignored answer was counted when it came.
-        tally.attempts += if attempt.fate == Fate::Ignored { 0 } else { weight };
+        tally.attempts += if attempt.outcome == AttemptOutcome::Ignored { 0 } else { weight };
         if attempt.is_good() {
             self.good_in_a_row += weight;
             return;
         }
         tally.failed += weight;
-        tally.late += if attempt.fate == Fate::Answered { weight } else { 0 };
+        tally.late += if attempt.outcome == AttemptOutcome::Answered { weight } else { 0 };
         self.good_in_a_row = 0;
         self.latest = *attempt;
         if self.clients.len() < MAX_CLIENTS {
@@ -76,7 +76,7 @@ impl Harm {
         }
     }
 
-    /// Judges after a reading. Returns whether anything is left to remember.
+    /// Decides after a reading whether the failures last. Returns whether anything is left to remember.
     pub(super) fn judge(&mut self, now: Duration) -> bool {
         let is_old = |tally: &Tally| now.saturating_sub(tally.at) > MEMORY;
         while self.readings.len() > READINGS || self.readings.front().is_some_and(is_old) {
@@ -108,17 +108,17 @@ impl Harm {
         self.readings.iter().map(|it| it.attempts).sum::<u64>().max(self.failed())
     }
 
-    /// The number of those that have failed, or had to be repeated.
+    /// The number of recent attempts that have failed, or had to be repeated.
     pub fn failed(&self) -> u64 {
         self.readings.iter().map(|it| it.failed).sum()
     }
 
-    /// The number of those that had to be repeated, and then got their answer.
+    /// The number of recent attempts that were answered after a repeated SYN.
     pub fn late(&self) -> u64 {
         self.readings.iter().map(|it| it.late).sum()
     }
 
-    /// The time over which they were counted.
+    /// The time that the recent attempts span.
     pub fn window(&self) -> Duration {
         let ends = self.readings.front().zip(self.readings.back());
         ends.map(|(first, last)| last.at - first.at).unwrap_or_default() + Duration::from_secs(1)
