@@ -37,3 +37,13 @@ pub(super) fn unix_millis(text: &str) -> Option<i64> {
 pub(super) fn tcp_ports(ports: &Value) -> BTreeSet<u16> {
     entries(ports).filter_map(|(port, _)| port.trim_end_matches("/tcp").parse().ok()).collect()
 }
+
+/// Keeps Compose from replacing variables a second time. It replaces none in keys.
+pub(super) fn escape(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = text.replace('$', "$$"),
+        Value::Array(list) => list.iter_mut().for_each(escape),
+        Value::Object(map) => map.values_mut().for_each(escape),
+        _ => {}
+    }
+}

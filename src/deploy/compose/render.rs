@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use overlay_api::model::{Publish, parse_duration};
 use serde_json::{Map, Value, json};
 
-use super::json::{items, section, text};
+use super::json::{escape, items, section, text};
 use super::project::{NAMESPACE_KEYS, Source, data_path};
 use super::{
     ComposeContainer, ComposeService, DRAIN_TIME, Fingerprint, HostSurvey, IMAGE_LABEL, Image, Project,
@@ -214,15 +214,5 @@ fn join(settings: &mut Map<String, Value>, joined: &BTreeMap<String, String>) {
         if let Some(id) = joined.get(service) {
             *reference = format!("container:{id}{mode}").into();
         }
-    }
-}
-
-/// Keeps Compose from replacing variables a second time. It replaces none in keys.
-pub(super) fn escape(value: &mut Value) {
-    match value {
-        Value::String(text) => *text = text.replace('$', "$$"),
-        Value::Array(list) => list.iter_mut().for_each(escape),
-        Value::Object(map) => map.values_mut().for_each(escape),
-        _ => {}
     }
 }

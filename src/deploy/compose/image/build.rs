@@ -2,8 +2,7 @@
 
 use serde_json::Value;
 
-use crate::compose::json::{entries, items, text};
-use crate::compose::render::escape;
+use crate::compose::json::{entries, escape, items, text};
 use crate::compose::{ComposeError, ComposeService, Project};
 
 /// The services whose images the hosts of one architecture need.

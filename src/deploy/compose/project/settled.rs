@@ -7,8 +7,7 @@ use overlay_core::services::manifest::Strictness;
 use serde_json::Value;
 
 use super::{Project, Store};
-use crate::compose::json::{entries, items, text};
-use crate::compose::render::escape;
+use crate::compose::json::{entries, escape, items, text};
 use crate::compose::survey::Presence;
 use crate::compose::{ComposeError, SurveyedHost, record_of};
 
