@@ -1,11 +1,10 @@
 //! The allocation of Maglev tables in the data path's array. The array holds all tables, and each table has a region of
 //! it.
 //!
-//! A BPF program may read a table at any time, so a table is never changed. Instead, the new table is written to a free
-//! region, and then the entries of the services are switched to it. A region that was in use when a plan was made is
-//! not allocated in that plan.
+//! A BPF program may read a table at any time. So a new table is written to a free region, and then the entries of the services
+//! are switched to it. Only in a full array does a table take the region of the one that it replaces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::FreeRanges;
@@ -66,6 +65,8 @@ pub struct MaglevTable {
 #[derive(Debug)]
 pub struct TableAllocator<'a> {
     tables: BTreeMap<u64, MaglevTable>,
+    /// The digests of the existing tables that are still wanted.
+    kept: BTreeSet<u64>,
     free: &'a mut FreeRanges,
 }
 
@@ -76,16 +77,32 @@ impl<'a> TableAllocator<'a> {
         for table in found {
             tables.entry(table.digest).or_insert(table);
         }
-        Self { tables, free }
+        Self { tables, kept: BTreeSet::new(), free }
     }
 
     /// Returns the existing table with this digest, or allocates the first free region of this size. Returns `None` if
     /// there is no such region.
     pub fn allocate(&mut self, digest: u64, size: u32) -> Option<MaglevTable> {
         if let Some(table) = self.tables.get(&digest) {
+            self.kept.insert(digest);
             return Some(*table);
         }
         let table = MaglevTable { region: Region::new(self.free.take(size)?, size)?, digest };
+        self.tables.insert(digest, table);
+        Some(table)
+    }
+
+    /// Allocates the start of a `former` table's region, unless that is too small or still wanted. While the table is written, each
+    /// entry has an old or a new backend.
+    pub(crate) fn overwrite(&mut self, former: MaglevTable, digest: u64, size: u32) -> Option<MaglevTable> {
+        if size > former.region.size
+            || self.kept.contains(&former.digest)
+            || self.tables.get(&former.digest) != Some(&former)
+        {
+            return None;
+        }
+        let table = MaglevTable { region: Region::new(former.region.offset, size)?, digest };
+        self.tables.remove(&former.digest);
         self.tables.insert(digest, table);
         Some(table)
     }

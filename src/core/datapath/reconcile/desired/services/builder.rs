@@ -11,7 +11,7 @@ use super::{DesiredServices, MaglevInputs, Shortage};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::RoundTrips;
 use crate::datapath::reconcile::tables::{
-    BackendEntry, BackendLocation, PortEntry, PortKey, ServiceEntry, TablesByFamily, VipEntry,
+    BackendEntry, BackendLocation, PortEntry, PortKey, ServiceEntry, ServiceTables, TablesByFamily, VipEntry,
 };
 use crate::services::backends::Fitness;
 use crate::services::lb::{
@@ -30,6 +30,7 @@ pub(super) struct ServiceBuilder<'a, 'room> {
     pub(super) round_trips: &'a RoundTrips,
     pub(super) slots: &'a mut SlotAllocator<'room, ServiceSlot, ServiceId>,
     pub(super) regions: &'a mut TableAllocator<'room>,
+    pub(super) observed: &'a ServiceTables,
     pub(super) desired: &'a mut DesiredServices,
 }
 
@@ -65,7 +66,7 @@ impl ServiceBuilder<'_, '_> {
             let Some((_, usual)) = ports.iter().max_by_key(|(_, [v4, v6])| v4.len() + v6.len()) else {
                 continue;
             };
-            entry = self.with_tables(entry, mode, usual);
+            entry = self.with_tables(self.slot, entry, mode, usual);
             for (port, backends) in ports.iter().filter(|_| mode == PublishMode::Ingress || has_local_backend)
             {
                 let own_tables = (backends != usual)
@@ -84,7 +85,9 @@ impl ServiceBuilder<'_, '_> {
                 let is_there = backend.entry.vni == vni && has_family(&backend.entry, vip.address.is_ipv4());
                 if is_there { backend.fitness() } else { Fitness::Unfit }
             });
-            let entry = VipEntry { service: self.slot, table: self.table(backends) };
+            let former = self.observed.vips.get(&(vni, vip.address)).filter(|it| it.service == self.slot);
+            let entry =
+                VipEntry { service: self.slot, table: self.table(backends, former.and_then(|it| it.table)) };
             self.desired.tables.vips.insert((vni, vip.address), entry);
         }
     }
@@ -120,13 +123,26 @@ impl ServiceBuilder<'_, '_> {
             self.desired.shortages.insert(Shortage::Tables { service: self.service.name.clone() });
             return None;
         };
-        let entry = self.with_tables(ServiceEntry { service, ..entry }, port.mode(), backends);
+        let entry = self.with_tables(slot, ServiceEntry { service, ..entry }, port.mode(), backends);
         self.desired.tables.services.insert(slot, entry);
         Some(slot)
     }
 
-    fn with_tables(&mut self, entry: ServiceEntry, mode: PublishMode, [v4, v6]: &ByFamily) -> ServiceEntry {
-        let tables = TablesByFamily { v4: self.table(v4.clone()), v6: self.table(v6.clone()) };
+    fn with_tables(
+        &mut self,
+        slot: ServiceSlot,
+        entry: ServiceEntry,
+        mode: PublishMode,
+        [v4, v6]: &ByFamily,
+    ) -> ServiceEntry {
+        let former = self
+            .observed
+            .services
+            .get(&slot)
+            .map(|it| if mode == PublishMode::Ingress { it.all } else { it.local });
+        let former = former.unwrap_or_default();
+        let tables =
+            TablesByFamily { v4: self.table(v4.clone(), former.v4), v6: self.table(v6.clone(), former.v6) };
         match mode {
             PublishMode::Ingress => ServiceEntry { all: tables, ..entry },
             PublishMode::Host => ServiceEntry { local: tables, ..entry },
@@ -186,21 +202,36 @@ impl ServiceBuilder<'_, '_> {
         fittest.into_iter().map(|(slot, backend)| entry(*slot, &backend.entry)).collect()
     }
 
-    /// Returns the table of these backends. If the array has no room for a table of the right size, a smaller one is used.
-    pub(super) fn table(&mut self, backends: MaglevBackends) -> Option<MaglevTable> {
+    /// Returns the table of these backends. If the array has no room for it, it overwrites the `former` table, or else is smaller.
+    pub(super) fn table(
+        &mut self,
+        backends: MaglevBackends,
+        former: Option<MaglevTable>,
+    ) -> Option<MaglevTable> {
         if backends.is_empty() {
             return None;
         }
         let service = self.service.id;
         let full_size = maglev::size(&backends);
         for size in maglev::SIZES.into_iter().rev().filter(|size| *size <= full_size) {
-            if let Some(table) = self.regions.allocate(maglev::digest(service, &backends, size), size) {
+            let digest = maglev::digest(service, &backends, size);
+            let table = self.regions.allocate(digest, size).or_else(|| {
+                let former = former.filter(|former| self.stay_in_network(*former, &backends))?;
+                self.regions.overwrite(former, digest, size)
+            });
+            if let Some(table) = table {
                 self.desired.maglev.insert(table, MaglevInputs { service, backends });
                 return Some(table);
             }
             self.desired.shortages.insert(Shortage::Tables { service: self.service.name.clone() });
         }
         None
+    }
+
+    /// Whether the clients of the virtual addresses that use a table would stay in their network with these backends.
+    fn stay_in_network(&self, table: MaglevTable, backends: &MaglevBackends) -> bool {
+        let mut vips = self.observed.vips.iter().filter(|(_, vip)| vip.table == Some(table));
+        vips.all(|((vni, _), _)| backends.values().all(|it| self.backends[&it.slot].entry.vni == *vni))
     }
 }
 

@@ -93,7 +93,7 @@ impl ServiceBuilder<'_, '_> {
                     && fitness(backend) == Some(Fitness::Healthy);
                 if serves { Fitness::Healthy } else { Fitness::Unfit }
             });
-            self.table(others)
+            self.table(others, None)
         });
         if v4.is_some() || v6.is_some() {
             for slot in passed {

@@ -218,9 +218,15 @@ impl Room {
         for slot in old.backends.keys().filter(|slot| !new.backends.contains_key(slot)) {
             self.backends.give_back(slot.range());
         }
-        let [old, new] = [old, new].map(|tables| BTreeSet::from_iter(tables.maglev()));
-        for table in old.difference(&new) {
-            self.maglev.give_back(table.region.range());
+        let [old, new] = [old, new].map(|tables| {
+            BTreeMap::from_iter(tables.maglev().map(|it| (it.region.offset(), it.region.end())))
+        });
+        for (start, end) in old {
+            // A table that overwrites another one may be smaller.
+            let unused = new.get(&start).copied().unwrap_or(start)..end;
+            if !unused.is_empty() {
+                self.maglev.give_back(unused);
+            }
         }
     }
 }

@@ -214,6 +214,7 @@ fn of_part(
             round_trips: found.round_trips,
             slots: &mut service_slots,
             regions: &mut regions,
+            observed,
             desired: &mut desired,
         };
         builder.add_service(&open);

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::ServiceId;
+use overlay_api::model::{EndpointId, ServiceId};
 
 use super::{after, backend, desired, only, world};
 use crate::datapath::reconcile::desired::Shortage;
 use crate::datapath::reconcile::tables::{BackendEntry, ServiceEntry, ServiceTables};
+use crate::fixtures::node_id;
 use crate::services::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
 
 #[test]
@@ -70,4 +71,27 @@ fn a_backend_without_a_free_slot_is_left_out_and_reported() {
     assert_eq!(full.tables.backends.len(), 1);
     assert_eq!(full.maglev[&only(full.tables.services.values()).all.v4.unwrap()].backends.len(), 1);
     assert_eq!(full.shortages, BTreeSet::from([Shortage::Backends { service: "s1".parse().unwrap() }]));
+}
+
+#[test]
+fn a_service_that_loses_backends_keeps_a_table_in_a_full_array() {
+    let mut world = world();
+    let mynet = world.network("mynet");
+    (20..40).for_each(|n| world.add_remote(3, backend(n, &mynet, 1, 1)));
+    let mut observed = after(&world, &ServiceTables::default());
+    let mut other = *only(observed.services.values());
+    let former = other.all.v4.unwrap();
+    let rest = Region::new(former.region.end(), Region::CAPACITY - former.region.end()).unwrap();
+    (other.service, other.all.v4) =
+        (ServiceId::from_bytes([9; 16]), Some(MaglevTable { region: rest, digest: 1 }));
+    observed.services.insert(ServiceSlot::new(7).unwrap(), other);
+    for (lost, size) in [(20..22, 4093), (22..36, 1021)] {
+        for n in lost {
+            world.view.node_view_mut(node_id(3)).endpoints.remove(&EndpointId::from_bytes([n; 16]));
+        }
+        let desired = desired(&world, &observed, true);
+        let table = only(desired.maglev.keys());
+        assert_eq!((table.region.offset(), table.region.size()), (former.region.offset(), size));
+        assert!(table.digest != former.digest && desired.shortages.is_empty());
+    }
 }
