@@ -54,6 +54,26 @@ pub(super) fn for_each_raw_entry(map: &MapData, visit: impl FnMut(&[u8], &[u8]) 
     for_each_of_batches(LOOKUP_BATCH, map, visit)
 }
 
+/// Calls `visit` with the bytes of those elements of an array whose `indexes` ascend. It ignores indexes beyond the array.
+pub(super) fn for_each_element(
+    array: &MapData,
+    indexes: &[u32],
+    mut visit: impl FnMut(u32, &[u8]) -> Result<()>,
+) -> Result<()> {
+    let ((key_size, value_size), length) = (entry_size(array)?, array.info()?.max_entries());
+    let indexes = &indexes[..indexes.partition_point(|index| *index < length)];
+    for batch in indexes.chunk_by(|one, next| one / BATCH_SIZE == next / BATCH_SIZE) {
+        let (first, count) = (batch[0], batch[batch.len() - 1] - batch[0] + 1);
+        let [mut keys, mut values] = [key_size, value_size].map(|size| vec![0; size * count as usize]);
+        read_batch(LOOKUP_BATCH, array, first.checked_sub(1), count, &mut keys, &mut values)
+            .context("reading a batch")?;
+        for index in batch {
+            visit(*index, &values[(index - first) as usize * value_size..][..value_size])?;
+        }
+    }
+    Ok(())
+}
+
 /// Empties a hash map, and returns each key with its value, or with those of all CPUs.
 pub(super) fn take<K: Pod + Default, V: Pod + Default>(map: &MapData) -> Result<Vec<(K, Vec<V>)>> {
     let mut entries = Vec::new();
@@ -73,8 +93,8 @@ fn for_each_of_batches(
     let [mut keys, mut values] = [key_size, value_size].map(|size| vec![0; size * BATCH_SIZE as usize]);
     let mut cursor = None;
     loop {
-        let (count, next) =
-            read_batch(command, map, cursor, &mut keys, &mut values).context("reading a batch")?;
+        let (count, next) = read_batch(command, map, cursor, BATCH_SIZE, &mut keys, &mut values)
+            .context("reading a batch")?;
         let entries = keys.chunks(key_size).zip(values.chunks(value_size));
         entries.take(count).try_for_each(|(key, value)| visit(key, value))?;
         if next.is_none() {
@@ -137,11 +157,12 @@ impl Entries {
     }
 }
 
-/// Reads the entries after `cursor`. Returns their number, and the next cursor if there are more entries.
+/// Reads up to `count` entries after `cursor`. Returns their number, and the next cursor if there are more entries.
 fn read_batch(
     command: libc::c_long,
     map: &MapData,
     cursor: Option<u32>,
+    count: u32,
     keys: &mut [u8],
     values: &mut [u8],
 ) -> io::Result<(usize, Option<u32>)> {
@@ -151,11 +172,11 @@ fn read_batch(
         out_batch: std::ptr::from_mut(&mut next) as u64,
         keys: keys.as_mut_ptr() as u64,
         values: values.as_mut_ptr() as u64,
-        count: BATCH_SIZE,
+        count,
         map_fd: map.fd().as_fd().as_raw_fd().cast_unsigned(),
         ..Attributes::default()
     };
-    // SAFETY: the kernel writes at most `count` keys and values of the map's sizes, for which the only caller has made room.
+    // SAFETY: the kernel writes at most `count` keys and values of the map's sizes, for which both callers have made room.
     match unsafe { bpf(command, &mut attributes) } {
         Ok(_) => Ok((attributes.count as usize, Some(next))),
         // These are the last entries.

@@ -52,7 +52,7 @@ impl<V: Pod> Elements<V> {
         let first = self.0.start.cast::<V>();
         let length = self.0.length.get() / size_of::<V>();
         let zeros = vec![0_u8; BLOCK * size_of::<V>()];
-        let mut elements = BTreeMap::new();
+        let mut elements = Vec::new();
         for block in (0..length).step_by(BLOCK).map(|start| start..length.min(start + BLOCK)) {
             let size = block.len() * size_of::<V>();
             // SAFETY: `length` elements of this size stay mapped until this value is dropped. The start of a page is aligned
@@ -64,7 +64,8 @@ impl<V: Pod> Elements<V> {
                 }
             }
         }
-        elements
+        // This takes a fraction of the time for single insertions.
+        elements.into_iter().collect()
     }
 }
 

@@ -158,15 +158,7 @@ impl Shared {
 async fn run(shared: Arc<Shared>, results: watch::Sender<ReachabilityReport>) {
     let mut alarm = Alarm::default();
     loop {
-        let (reached, next) = shared.state().poll();
-        results.send_if_modified(|results| {
-            let changed = *results != reached;
-            if changed {
-                log_changes(results, &reached);
-                *results = reached;
-            }
-            changed
-        });
+        let next = shared.state().poll(&results);
         tokio::select! {
             () = shared.wake.notified() => {}
             () = alarm.sleep(next.unwrap_or_default()), if next.is_some() => {}
@@ -188,6 +180,16 @@ async fn follow_routers(shared: &Shared, ipv6: bool) -> io::Result<Infallible> {
     }
 }
 
+fn publish(peers: &mut Reachability, results: &watch::Sender<ReachabilityReport>, now: Duration) {
+    if peers.has_news(now) {
+        let report = peers.reached(now);
+        results.send_if_modified(|results| {
+            log_changes(results, &report);
+            std::mem::replace(results, report) != *results
+        });
+    }
+}
+
 fn log_changes(before: &ReachabilityReport, now: &ReachabilityReport) {
     for node in now.unreached.keys().filter(|node| !before.unreached.contains_key(node)) {
         warn!(node = %node.short(), "the node's data port does not reply");
@@ -206,8 +208,8 @@ fn log_changes(before: &ReachabilityReport, now: &ReachabilityReport) {
 }
 
 impl EchoState {
-    /// Reads replies and sends the requests that are due. Returns the results and the delay until the next round.
-    fn poll(&mut self) -> (ReachabilityReport, Option<Duration>) {
+    /// Reads replies and sends the requests that are due. Publishes the results, and returns the delay until the next round.
+    fn poll(&mut self, results: &watch::Sender<ReachabilityReport>) -> Option<Duration> {
         // Replies contain the time in milliseconds.
         let now = Duration::from_millis(clock::since_boot().as_millis() as u64);
         for (node, vtep) in self.peers.awaited(now).collect::<Vec<_>>() {
@@ -216,7 +218,10 @@ impl EchoState {
                 Err(error) => warn!(error = format!("{error:#}"), "cannot read replies"),
             }
         }
-        let Some(underlay) = &self.underlay else { return (self.peers.reached(now), None) };
+        let Some(underlay) = &self.underlay else {
+            publish(&mut self.peers, results, now);
+            return None;
+        };
         for requests in &self.peers.due(now) {
             // A request that the kernel does not send gets no reply, and that is what users are told.
             if let Err(error) = self.echo.request(underlay, self.data_port, self.mark, requests, now) {
@@ -232,10 +237,10 @@ impl EchoState {
                 tracing::debug!(error = format!("{error:#}"), "cannot measure a round trip");
             }
         }
-        let report = self.peers.reached(now);
-        if let Err(error) = self.kernel_mtus.update(underlay, &report.path_mtus, now) {
+        publish(&mut self.peers, results, now);
+        if let Err(error) = self.kernel_mtus.update(underlay, &results.borrow().path_mtus, now) {
             warn!(%error, "cannot tell the kernel the MTUs of paths; datagrams that exceed them may be lost");
         }
-        (report, self.peers.next(now).map(|next| next.saturating_sub(now)))
+        self.peers.next(now).map(|next| next.saturating_sub(now))
     }
 }

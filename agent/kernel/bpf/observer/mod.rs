@@ -130,14 +130,14 @@ impl Observer {
         let services = self.service_ids()?;
         let backends = self.backend_entries()?;
         let mut traffic = Traffic::default();
-        for (slot, counter) in self.counters(backends.keys().copied())? {
+        let counters = self.counters(backends.keys().copied())?;
+        for (slot, counter) in counters.into_iter().filter(|(_, counter)| *counter != Counter::default()) {
             let entry = &backends[&slot];
             let Some(service) = services.get(&entry.service) else { continue };
             let backend = Backend { service: *service, endpoint: entry.endpoint };
             let Counter { flows, packets, bytes } = counter;
             *traffic.backends.entry(backend).or_default() += Counts { flows, packets, bytes };
         }
-        traffic.backends.retain(|_, counts| *counts != Counts::default());
         for ((slot, reason), packets) in self.service_drops()? {
             if let Some(service) = services.get(&slot) {
                 traffic.drops.insert((*service, reason.name().to_owned()), packets);

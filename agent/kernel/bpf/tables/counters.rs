@@ -11,8 +11,9 @@ use overlay_abi::map::{BACKENDS_SIZE, COUNTERS, SERVICE_DROPS};
 use overlay_abi::services::{Counter, ServiceDropKey};
 use overlay_core::services::lb::{BackendSlot, ServiceSlot, Slot as _};
 
-use super::super::batch::possible_cpus;
+use super::super::batch::{self, possible_cpus};
 use super::super::encode::decode_slot;
+use super::super::pod;
 
 /// The most memory that the counters of backends take, in bytes. Each possible CPU has its own, and some virtual
 /// machines have hundreds of them.
@@ -28,21 +29,24 @@ pub(in crate::bpf) fn counters(
     map: &Map,
     slots: impl IntoIterator<Item = BackendSlot>,
 ) -> Result<BTreeMap<BackendSlot, Counter>> {
-    let array: PerCpuArray<_, Counter> = PerCpuArray::try_from(map)?;
-    let of = |slot: BackendSlot| Ok((slot, sum(&array.get(&slot.get(), 0)?)));
-    slots
-        .into_iter()
-        .filter(|slot| slot.get() < array.len())
-        .map(of)
-        .collect::<Result<_>>()
-        .context("reading the BPF map COUNTERS")
+    let mut indexes: Vec<_> = slots.into_iter().map(|slot| slot.get()).collect();
+    indexes.sort_unstable();
+    let mut counters = Vec::with_capacity(indexes.len());
+    batch::for_each_element(super::data(map)?, &indexes, |index, of_cpus| {
+        counters.push((decode_slot(index)?, sum(of_cpus)));
+        Ok(())
+    })
+    .context("reading the BPF map COUNTERS")?;
+    Ok(counters.into_iter().collect())
 }
 
-fn sum(values: &PerCpuValues<Counter>) -> Counter {
-    values.iter().fold(Counter::default(), |sum, cpu| Counter {
-        flows: sum.flows + cpu.flows,
-        packets: sum.packets + cpu.packets,
-        bytes: sum.bytes + cpu.bytes,
+fn sum(of_cpus: &[u8]) -> Counter {
+    of_cpus.chunks(size_of::<Counter>()).map(pod::read::<Counter>).fold(Counter::default(), |sum, cpu| {
+        Counter {
+            flows: sum.flows + cpu.flows,
+            packets: sum.packets + cpu.packets,
+            bytes: sum.bytes + cpu.bytes,
+        }
     })
 }
 

@@ -259,7 +259,7 @@ impl Reconciler {
             .tables
             .take()
             .filter(|tables| !self.resyncs.next_reads(tables.fdb.len() + tables.neighbours.len()));
-        let services = self.services.take_if(|it| !self.service_resyncs.next_reads(it.backends.len()));
+        let services = self.services.take_if(|it| !self.service_resyncs.next_balances(it.backends.len()));
         self.policies.resync();
         self.forget_all_but_policies();
         (self.tables, self.services) = (kept, services);

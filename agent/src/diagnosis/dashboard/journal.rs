@@ -15,8 +15,8 @@ use crate::datapath::events::Events;
 use crate::diagnosis::doctor;
 use crate::node::state::AgentState;
 
-/// The pause after an update is at least so many times as long as the update has taken.
-const REST: u32 = 100;
+/// The pause after an update is at least so many times as long as its CPU time.
+const REST: u32 = 400;
 /// The journal is written at this rate at most, in bytes a second. Some hosts run from a memory card.
 const WRITE_RATE: f32 = 2000.0;
 
@@ -65,12 +65,11 @@ impl JournalKeeper {
             self.add_changes(&mut kept);
             // A node that has just started finds faults that are none.
             if state.member.as_ref().is_some_and(|member| member.snapshot().settled) {
-                kept.journal.record(
-                    &doctor::assess(&self.config, &self.store, state).findings,
-                    clock::unix_seconds(),
-                );
+                let (assessed, cpu_time) =
+                    clock::with_cpu_time(|| doctor::assess(&self.config, &self.store, state));
+                kept.journal.record(&assessed.findings, clock::unix_seconds());
+                kept.next_update = start + cpu_time * REST;
             }
-            kept.next_update = start + start.elapsed() * REST;
         }
         if start >= kept.next_write {
             self.write(&mut kept);

@@ -1,5 +1,6 @@
 //! When one peer gets requests, and which ones.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::model::NodeId;
@@ -44,6 +45,19 @@ pub(super) struct PeerCheck {
     urgent: u8,
     /// The time of the latest direct request with a reply.
     direct_reply: Option<Duration>,
+}
+
+/// All that a report says about one peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct CheckResult {
+    pub(super) vtep: IpAddr,
+    pub(super) liveness: Liveness,
+    /// The time of the first request without a reply, if the peer is silent or lost.
+    pub(super) silent_since: Option<Duration>,
+    pub(super) has_departed: bool,
+    pub(super) is_lossy: bool,
+    pub(super) is_direct: Option<bool>,
+    pub(super) mtu: Option<u16>,
 }
 
 /// When requests were sent.
@@ -123,8 +137,22 @@ impl PeerCheck {
         if self.awaits_reply(now) { request.min(now + TICK) } else { request }
     }
 
+    pub(super) fn result(&self, now: Duration) -> CheckResult {
+        let liveness = self.pulse.liveness(now);
+        let is_silent = matches!(liveness, Liveness::Silent | Liveness::Lost);
+        CheckResult {
+            vtep: self.peer.vtep,
+            liveness,
+            silent_since: if is_silent { self.pulse.unanswered_since() } else { None },
+            has_departed: self.peer.hearsay.has_departed,
+            is_lossy: self.pulse.loss.is_lossy(),
+            is_direct: self.is_direct(now),
+            mtu: self.mtu.known(),
+        }
+    }
+
     /// Whether one of the latest direct requests got a reply, or nothing if there have been too few of them.
-    pub(super) fn is_direct(&self, now: Duration) -> Option<bool> {
+    fn is_direct(&self, now: Duration) -> Option<bool> {
         let sent = self.sent?;
         if self.direct_reply.is_some_and(|reply| sent.latest_round.saturating_sub(reply) < DIRECT_TIMEOUT) {
             return Some(true);

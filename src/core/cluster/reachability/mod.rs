@@ -19,8 +19,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::check::PeerCheck;
 pub use self::check::SMALL_ECHO;
+use self::check::{CheckResult, PeerCheck};
 pub use self::distances::{Distances, RoundTrips};
 pub use self::pulse::Liveness;
 use overlay_api::model::NodeId;
@@ -32,6 +32,8 @@ pub const WATCHED_PEERS: usize = 8;
 #[derive(Debug, Clone, Default)]
 pub struct Reachability {
     peers: BTreeMap<NodeId, PeerCheck>,
+    /// The results at the last call of [`Reachability::has_news`].
+    reported: (Vec<(NodeId, CheckResult)>, Arc<RoundTrips>),
     /// How far some of them are.
     pub distances: Distances,
 }
@@ -176,33 +178,41 @@ impl Reachability {
         self.peers.values().map(|check| check.next(now)).chain(self.distances.next()).min()
     }
 
+    /// Whether [`Reachability::reached`] may have changed since the last call. This costs a fraction of it.
+    pub fn has_news(&mut self, now: Duration) -> bool {
+        let results = self.peers.iter().map(|(node, check)| (*node, check.result(now)));
+        let latest = (results.collect(), self.distances.round_trips());
+        std::mem::replace(&mut self.reported, latest) != self.reported
+    }
+
     /// Returns the results of all checks so far.
     pub fn reached(&self, now: Duration) -> ReachabilityReport {
         let mut all = ReachabilityReport { round_trips: self.distances.round_trips(), ..Default::default() };
         // To build a large map at once takes a fraction of the time for its single entries.
         let (mut of_nodes, mut direct, mut path_mtus) = (Vec::new(), Vec::new(), Vec::new());
         for (node, check) in &self.peers {
-            let liveness = check.pulse.liveness(now);
+            let CheckResult { vtep, liveness, silent_since, has_departed, is_lossy, is_direct, mtu } =
+                check.result(now);
             of_nodes.push((*node, liveness));
-            let lost_since = check.pulse.unanswered_since().filter(|_| liveness == Liveness::Lost);
-            all.lost_since.extend(lost_since.map(|since| (check.peer.vtep, since)));
-            if check.peer.hearsay.has_departed {
+            let lost_since = silent_since.filter(|_| liveness == Liveness::Lost);
+            all.lost_since.extend(lost_since.map(|since| (vtep, since)));
+            if has_departed {
                 continue;
             }
             match liveness {
                 Liveness::Unknown => all.unknown.push(*node),
                 Liveness::Answers => all.reached += 1,
                 Liveness::Silent | Liveness::Lost => {
-                    all.unreached.extend(check.pulse.unanswered_since().map(|since| (*node, since)));
+                    all.unreached.extend(silent_since.map(|since| (*node, since)));
                 }
             }
-            all.lossy.extend(check.pulse.loss.is_lossy().then_some(*node));
-            match check.is_direct(now) {
-                Some(true) => direct.push(check.peer.vtep),
+            all.lossy.extend(is_lossy.then_some(*node));
+            match is_direct {
+                Some(true) => direct.push(vtep),
                 Some(false) => all.not_direct += usize::from(liveness == Liveness::Answers),
                 None => {}
             }
-            path_mtus.extend(check.mtu.known().map(|mtu| (check.peer.vtep, mtu)));
+            path_mtus.extend(mtu.map(|mtu| (vtep, mtu)));
         }
         let (liveness, direct) = (of_nodes.into_iter().collect(), direct.into_iter().collect());
         ReachabilityReport { liveness, direct, path_mtus: path_mtus.into_iter().collect(), ..all }

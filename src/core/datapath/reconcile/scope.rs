@@ -102,6 +102,11 @@ impl Resyncs {
         is_due
     }
 
+    /// The same for computing the services of so many backends again. Each costs what five entries cost.
+    pub const fn next_balances(&mut self, backends: usize) -> bool {
+        self.next_reads(backends * 5)
+    }
+
     /// The same for work on all of so many local endpoints. Each costs what ten entries cost.
     pub const fn next_visits(&mut self, endpoints: usize) -> bool {
         self.next_reads(endpoints * 10)

@@ -98,10 +98,14 @@ impl Permutation {
 
     /// Returns the first free entry of the permutation. The table must have one.
     fn first_free<'a>(&mut self, table: &'a mut [Option<BackendSlot>]) -> &'a mut Option<BackendSlot> {
-        while table[self.next].is_some() {
-            self.next = (self.next + self.step) % table.len();
+        let mut next = self.next;
+        while table[next].is_some() {
+            // This is the remainder, without a division or a branch.
+            next += self.step;
+            next = next.min(next.wrapping_sub(table.len()));
         }
-        &mut table[self.next]
+        self.next = next;
+        &mut table[next]
     }
 }
 
