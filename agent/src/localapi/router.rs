@@ -7,6 +7,7 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{Method, Uri};
 use axum::middleware::{from_fn, from_fn_with_state, map_response_with_state};
 use axum::response::{IntoResponse as _, Response};
+use overlay_api::http::RouteInfo;
 use overlay_api::routes::*;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::diagnosis::doctor::{LOST_MAJORITY_HINT, NO_AGREEMENT_HINT};

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use overlay_api::model::Name;
 use overlay_api::{LockAction, LockRequest};
 
-use super::{HostProjects, compat};
+use super::HostProjects;
 use crate::cluster::intent::{Intent, NodeChange};
+use crate::cluster::projects::compat;
 
 /// The seconds by which a deadline outlives a command that was killed.
 const LEASE: u64 = 40;

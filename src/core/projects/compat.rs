@@ -7,6 +7,7 @@ use overlay_api::model::NodeId;
 use super::Lifetime;
 use super::busy::lock_name;
 use crate::cluster::intent::{Intent, NodeChange};
+pub use crate::cluster::projects::compat::*;
 
 /// How those releases begin the name of a lock's holder. Later ones must not. Agents of 0.3.0 would refuse a new field.
 const FORMER_HOLDER: &str = "process ";

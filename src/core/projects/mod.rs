@@ -5,11 +5,11 @@
 //! |---|---|
 //! | `wanted` | how many containers a service should run |
 //! | `removal` | what must be said and stored before a node is removed |
-//! | `compat` | what the record no longer knows after a command of 0.3.0 |
+//! | [`compat`] | the labels of earlier releases, and what the record no longer knows after a command of 0.3.0 |
 //! | [`busy`] | whether a command is changing a project |
 
 pub mod busy;
-mod compat;
+pub mod compat;
 mod removal;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -68,7 +68,7 @@ impl<'a> Planner<'a> {
             {
                 let hint = match &constraint {
                     HostConstraint::Node(it) => {
-                        it.fix().map(|flag| format!("run `overlayctl node update NODE {flag}`"))
+                        it.cure().map(|flag| format!("run `overlayctl node update NODE {flag}`"))
                     }
                     HostConstraint::Engine { .. } => None,
                 };
