@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use overlay_api::routes;
 use overlay_harness::fleet::{self, GossipCounter};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{ExternalNetwork, Lab, Topology, eventually};
@@ -40,6 +41,10 @@ fn a_death_does_not_make_every_member_tell_every_other() {
             })
         };
         shows(MEMBERS)?;
+
+        worker.ctl_output(&["doctor"])?;
+        let progress = worker.ask(&routes::DOCTOR_PROGRESS.request())?;
+        ensure!([progress.answered, progress.nodes] == [MEMBERS + 1; 2], "{progress:?}");
 
         // A busy machine adds false suspicions, so the best round counts. If all members spoke, none would be below 240.
         let counter = GossipCounter::start(worker)?;
