@@ -17,9 +17,18 @@ const HISTORY: &str = "n1/shop/releases/history.json";
 
 #[test]
 fn a_project_of_9dd4d0e_is_up_to_date_and_can_be_rolled_back() -> Result<()> {
+    check("9dd4d0e")
+}
+
+#[test]
+fn a_project_of_7b6202d_is_up_to_date_and_can_be_rolled_back() -> Result<()> {
+    check("7b6202d")
+}
+
+fn check(release: &str) -> Result<()> {
     let unpacked = tempfile::tempdir()?;
     let folder = unpacked.path();
-    let archive = binaries::workspace().join("tests/fixtures/9dd4d0e-project.tar.gz");
+    let archive = binaries::workspace().join(format!("tests/fixtures/{release}-project.tar.gz"));
     command::output(Command::new("tar").arg("-xzf").arg(archive).current_dir(folder))?;
     let nodes: Vec<NodeDetail> = read(folder, "node-details.json")?;
     let cluster = ClusterSurvey {
