@@ -101,7 +101,7 @@ impl Site {
         self.admin(&commands("## Attach pods", 0)?)?;
         self.docker.run(&QuickStart::read(MANUAL, "")?.script_of(&self.docker))?;
         self.docker.run("docker exec web2 sh -c 'echo container >/www/index.html'")?;
-        self.expect_both_backends()?;
+        self.expect_backends(2)?;
         self.expect("overlayctl status -o json", r#""hook": "xdp""#)?;
         ensure!(self.docker.run("docker exec web2 wget -qO- -T 5 http://web1.overlay")? == PAGE);
         let address =
@@ -146,7 +146,9 @@ impl Site {
         );
         let pod = self.until(&format!("{broken} | grep ' [2-9]$'"))?;
         self.run_plain_pod(pod.split(' ').next().context("no node")?)?;
-        self.expect_both_backends()?;
+        // If the pod's node has the broken agent, nobody checks the pod, and the container gets the new clients.
+        self.expect_backends(1)?;
+        self.docker.run("docker exec web2 wget -qO- -T 5 http://web1.overlay")?;
         ensure!(self.admin(&broken)?.lines().count() == 1, "the update has not stopped");
         self.admin(&commands("## Upgrade", 1)?)?;
         self.admin("kubectl -n kube-system rollout status daemonset/overlayd").map(drop)
@@ -155,7 +157,7 @@ impl Site {
     fn update(&self) -> Result<()> {
         self.admin(&commands("## Upgrade", 0)?)?;
         self.admin("kubectl -n kube-system rollout status daemonset")?;
-        self.expect_both_backends()
+        self.expect_backends(2)
     }
 
     fn reboot(&mut self, lab: &Lab) -> Result<()> {
@@ -171,15 +173,15 @@ impl Site {
         lab.reconnect(&lab.all_nodes()[2])?;
         self.nodes[2].switch_on()?;
         self.nodes[2].run("test -e /etc/cni/net.d/00-overlay-pods.conflist; systemctl start kubelet")?;
-        self.expect_both_backends()?;
+        self.expect_backends(2)?;
         self.until("overlayctl doctor").map(drop)
     }
 
-    /// Waits until the published port of each host leads to the pod and to the container.
-    fn expect_both_backends(&self) -> Result<()> {
+    /// Waits until the published port of each host leads to at least so many backends: the pod and the container.
+    fn expect_backends(&self, count: usize) -> Result<()> {
         self.nodes.iter().chain([&self.docker]).try_for_each(|host| {
             let url = format!("http://{}:8080/?[1-20]", host.address());
-            eventually(&format!("both backends answer at {}", host.name()), TIMEOUT, || {
+            eventually(&format!("{count} backends answer at {}", host.name()), TIMEOUT, || {
                 let pages = self.external.client().output(Command::new("curl").args([
                     "-sSf",
                     "--fail-early",
@@ -187,7 +189,7 @@ impl Site {
                     "5",
                     &url,
                 ]))?;
-                ensure!(pages.lines().collect::<BTreeSet<_>>().len() == 2, "{pages}");
+                ensure!(pages.lines().collect::<BTreeSet<_>>().len() >= count, "{pages}");
                 Ok(())
             })
         })
