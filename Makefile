@@ -141,7 +141,7 @@ reference: ## Writes what is generated from the code: docs/reference
 	OVERLAY_WRITE_REFERENCE=1 cargo test --package overlayd --lib the_reference_is_current
 
 # Named together, the packages share one build of their dependencies.
-SIMULATE := cargo test --release --lib -p overlay-core -p overlay-deploy -p overlayd-cluster
+SIMULATE := cargo test --config profile.release.package.overlay-deploy.opt-level=2 --release --lib -p overlay-core -p overlay-deploy -p overlayd-cluster
 sim: setup ## Simulates the gossip of 1,000 nodes, managers with disk and network failures, floating addresses, spares, and deployments
 	ADDRESS_HISTORIES=2000 $(SIMULATE) addresses::simulation
 	SPARE_HISTORIES=5000 $(SIMULATE) spares::simulation
