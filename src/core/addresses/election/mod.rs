@@ -160,6 +160,7 @@ impl Election {
         if let Some(heard) = context.peers.highest_claim().filter(|heard| Some(*heard) > self.claim) {
             let stays = self.outbids(heard, context);
             self.adopt(heard, context);
+            self.doubt_self_if_mute(heard.holder, context);
             if stays {
                 self.claim_for(context.me, MoveReason::HandedOver, context);
             }

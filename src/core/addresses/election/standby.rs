@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{Announcement, MoveReason};
+use overlay_api::model::{Announcement, MoveReason, NodeId};
 
 use super::{Election, ElectionContext, GRACE, track};
 use crate::addresses::peers::ElectionPeer;
@@ -42,6 +42,17 @@ impl Election {
             return;
         }
         if holder_serves { self.take(reason, context) } else { self.claim_for(me, reason, context) }
+    }
+
+    /// Notes a new claim of a `holder` that does not answer. If most witnesses have just been there too, this node probably cannot
+    /// send. It would get no answer from the LAN either, so it must not count as alone for long.
+    pub(super) fn doubt_self_if_mute(&mut self, holder: NodeId, context: &ElectionContext<'_>) {
+        let ElectionContext { peers, now, .. } = *context;
+        if peers.get(holder).is_some_and(|holder| holder.answers == Some(false))
+            && peers.most(|witness| witness.node.id != holder && witness.last.is_some())
+        {
+            self.seen.last_majority = Some(now);
+        }
     }
 
     /// How many candidates come before this one: those whose hooks have not failed, then those with more abilities.
@@ -143,5 +154,51 @@ impl Election {
         self.seen.holders_hook_fails = fails;
         let could_hold = context.is_settled && context.fitness.ineligibility.is_none_or(|it| it.is_mild());
         could_hold && (self.hook.has_arrived() || self.was_last_routed && fails && context.is_reached())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::addresses::fitness::NodeFitness;
+    use crate::addresses::key;
+    use crate::addresses::peers::ElectionPeers;
+    use crate::cluster::facts::{Advertisement, Claim, View};
+    use crate::fixtures::{cluster, fact, node_id};
+
+    #[test]
+    fn a_holder_that_cannot_send_leaves_the_address_to_its_successor() {
+        let address = serde_json::from_str(r#"{"name": "front", "ips": ["192.0.2.50"]}"#).unwrap();
+        let claim = |n: u8| {
+            Some(Claim { term: n.into(), holder: node_id(n), reason: MoveReason::NodeFailed, since: 0 })
+        };
+        // Without a third node, only the LAN can tell.
+        for (heard, holder) in [(3, 2), (2, 1)] {
+            let (intent, mut view) = (cluster(3), View::default());
+            for n in 1..=heard {
+                let fact = view.node_view_mut(node_id(n)).fact.insert(fact(n, 1500));
+                fact.advertisements
+                    .insert(key(&address), Advertisement { claim: claim(2), ..Default::default() });
+            }
+            let mut election = Election::resume(claim(1), true);
+            for second in 100..130 {
+                election.step(&ElectionContext {
+                    me: node_id(1),
+                    peers: &ElectionPeers::of(&address, node_id(1), &intent, &view, &Default::default()),
+                    announce: Announcement::Arp,
+                    is_egress_ip: false,
+                    fitness: &NodeFitness::default(),
+                    is_settled: true,
+                    reaches_most: false,
+                    is_free_on_lan: true,
+                    is_silenced: false,
+                    moved_to: None,
+                    agent_timeout: Duration::from_secs(20),
+                    now: Duration::from_secs(second),
+                    unix_time: 0,
+                });
+            }
+            assert!(election.is_holder(node_id(holder)), "with the facts of {heard} nodes");
+        }
     }
 }
