@@ -96,7 +96,9 @@ impl System {
     /// Succeeds as soon as the machine can start containers.
     const fn is_ready(self) -> &'static str {
         match self {
-            Self::Sid => "systemctl is-system-running && ([ -e /etc/kubernetes/kubelet.yaml ] || docker version)",
+            Self::Sid => {
+                "systemctl is-system-running && ([ -e /etc/kubernetes/kubelet.yaml ] || docker version)"
+            }
             Self::Bookworm => "systemctl is-system-running",
             Self::Rented => {
                 "test -e /run/cloud-init/result.json; systemctl is-system-running || { systemctl --failed; systemctl list-jobs; false; }"
