@@ -61,10 +61,11 @@ fn changes(release: &Release, cluster: &ClusterSurvey) -> Result<Option<Vec<Stri
 
 fn host(fixture: &Path, node: NodeDetail) -> Result<SurveyedHost> {
     let host = SurveyedHost::new("shop", node);
-    assert_eq!(
-        json!(host.footprint),
-        serde_json::from_str::<Value>(&host.node.labels["overlay.compose.shop"])?
-    );
+    let mut label = json!(host.footprint);
+    if !host.project("shop").outdates_record {
+        label["recorded"] = true.into();
+    }
+    assert_eq!(label, serde_json::from_str::<Value>(&host.node.labels["overlay.compose.shop"])?);
     let folder = fixture.join(host.name());
     let survey = HostSurvey {
         engine: read(&folder, "engine.json")?,
