@@ -61,6 +61,13 @@ pub struct MaglevTable {
     pub digest: u64,
 }
 
+impl MaglevTable {
+    /// The same region, with a digest that stands for no inputs and for no other region.
+    pub(crate) fn invalidated(self) -> Self {
+        Self { digest: self.region.offset.into(), ..self }
+    }
+}
+
 /// Allocates regions for Maglev tables.
 #[derive(Debug)]
 pub struct TableAllocator<'a> {
@@ -128,6 +135,19 @@ mod tests {
         assert_eq!(regions.allocate(7, 5), Some(table(20, 5, 7)));
         assert_eq!(regions.allocate(8, 1), Some(table(46, 1, 8)));
         assert_eq!(regions.allocate(4, 5), Some(table(0, 5, 4)));
+    }
+
+    #[test]
+    fn a_table_is_overwritten_once_and_only_if_nobody_wants_it() {
+        let found @ [wanted, unwanted] = [table(0, 10, 1), table(10, 10, 2)];
+        let mut free = Region::free_beside(found);
+        let mut regions = TableAllocator::observed(found, &mut free);
+        assert_eq!(regions.allocate(1, 10), Some(wanted));
+        assert_eq!(regions.overwrite(wanted, 3, 10), None);
+        assert_eq!(regions.overwrite(unwanted, 3, 11), None);
+        assert_eq!(regions.overwrite(unwanted, 3, 5), Some(table(10, 5, 3)));
+        assert_eq!(regions.overwrite(unwanted, 4, 5), None);
+        assert_eq!(regions.allocate(2, 10), Some(table(20, 10, 2)));
     }
 
     #[test]

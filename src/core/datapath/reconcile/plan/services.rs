@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::datapath::reconcile::desired::DesiredServices;
-use crate::datapath::reconcile::tables::{ServiceAction, ServiceTables, Steps};
+use crate::datapath::reconcile::tables::{
+    ServiceAction, ServiceEntry, ServiceTables, Steps, TablesByFamily, VipEntry,
+};
 use crate::services::lb::{MaglevTable, maglev};
 
 /// Returns the steps from the observed service tables to the desired ones.
@@ -30,8 +32,33 @@ pub fn plan_services(desired: &DesiredServices, observed: &ServiceTables) -> Vec
 /// The steps that write the Maglev tables to which no observed entry refers.
 fn maglev_tables(desired: &DesiredServices, observed: &ServiceTables) -> impl Iterator<Item = ServiceAction> {
     let written: BTreeSet<MaglevTable> = observed.maglev().collect();
-    desired.maglev.iter().filter(move |(table, _)| !written.contains(table)).map(|(table, inputs)| {
+    let new = Vec::from_iter(desired.maglev.iter().filter(|(table, _)| !written.contains(table)));
+    let offsets = new.iter().map(|(table, _)| table.region.offset()).collect();
+    let writes = new.into_iter().map(|(table, inputs)| {
         let entries = maglev::table(inputs.service, &inputs.backends, table.region.size());
         ServiceAction::WriteTable(table.region, entries)
-    })
+    });
+    invalidations(observed, &offsets).into_iter().chain(writes)
+}
+
+/// The steps that invalidate the digests of the tables at `offsets`, which are about to be overwritten. If the agent stops
+/// in between, no entry vouches for content that its table has lost.
+fn invalidations(observed: &ServiceTables, offsets: &BTreeSet<u32>) -> Vec<ServiceAction> {
+    let one = |table: Option<MaglevTable>| {
+        table.map(|it| if offsets.contains(&it.region.offset()) { it.invalidated() } else { it })
+    };
+    let both = |tables: TablesByFamily| TablesByFamily { v4: one(tables.v4), v6: one(tables.v6) };
+    let services = observed.services.iter().filter_map(|(slot, old)| {
+        let new = ServiceEntry { all: both(old.all), local: both(old.local), ..*old };
+        (new != *old).then_some(ServiceAction::PutService(*slot, new))
+    });
+    let detours = observed.detours.iter().filter_map(|((backend, asked), old)| {
+        let new = both(*old);
+        (new != *old).then_some(ServiceAction::PutDetour(*backend, *asked, new))
+    });
+    let vips = observed.vips.iter().filter_map(|((vni, address), old)| {
+        let new = VipEntry { table: one(old.table), ..*old };
+        (new != *old).then_some(ServiceAction::PutVip(*vni, *address, new))
+    });
+    services.chain(detours).chain(vips).collect()
 }

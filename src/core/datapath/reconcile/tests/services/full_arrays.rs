@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{EndpointId, ServiceId};
 
-use super::{after, backend, desired, only, world};
+use super::{after, backend, desired, only, service_mut, world};
 use crate::datapath::reconcile::desired::Shortage;
-use crate::datapath::reconcile::tables::{BackendEntry, ServiceEntry, ServiceTables};
-use crate::fixtures::node_id;
+use crate::datapath::reconcile::plan::plan_services;
+use crate::datapath::reconcile::tables::{BackendEntry, ServiceAction, ServiceEntry, ServiceTables};
+use crate::fixtures::{World, attachment, create, membership, network, node_id};
 use crate::services::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
 
 #[test]
@@ -73,8 +74,8 @@ fn a_backend_without_a_free_slot_is_left_out_and_reported() {
     assert_eq!(full.shortages, BTreeSet::from([Shortage::Backends { service: "s1".parse().unwrap() }]));
 }
 
-#[test]
-fn a_service_that_loses_backends_keeps_a_table_in_a_full_array() {
+/// A service with 22 backends, the tables of a node whose array is full, and the service's table.
+fn with_a_full_array() -> (World, ServiceTables, MaglevTable) {
     let mut world = world();
     let mynet = world.network("mynet");
     (20..40).for_each(|n| world.add_remote(3, backend(n, &mynet, 1, 1)));
@@ -85,6 +86,40 @@ fn a_service_that_loses_backends_keeps_a_table_in_a_full_array() {
     (other.service, other.all.v4) =
         (ServiceId::from_bytes([9; 16]), Some(MaglevTable { region: rest, digest: 1 }));
     observed.services.insert(ServiceSlot::new(7).unwrap(), other);
+    (world, observed, former)
+}
+
+#[test]
+fn an_overwritten_table_is_written_again_if_the_agent_stops_and_its_backends_return() {
+    let (mut world, mut observed, former) = with_a_full_array();
+    let whole = world.view.clone();
+    world.view.node_view_mut(node_id(3)).endpoints.remove(&EndpointId::from_bytes([20; 16]));
+    let overwrites = |step: &ServiceAction| matches!(step, ServiceAction::WriteTable(region, _) if *region == former.region);
+    let plan = plan_services(&desired(&world, &observed, true), &observed);
+    for step in &plan[..=plan.iter().position(overwrites).unwrap()] {
+        observed.apply(step);
+    }
+    world.view = whole;
+    assert!(plan_services(&desired(&world, &observed, true), &observed).iter().any(overwrites));
+}
+
+#[test]
+fn the_table_of_a_virtual_address_is_not_overwritten_with_backends_of_another_network() {
+    let (mut world, observed, former) = with_a_full_array();
+    network(&mut world.intent, create(2, "other", &["10.2.0.0/24"])).unwrap();
+    let other = world.network("other");
+    service_mut(&mut world, 1).networks.push(other.id);
+    let mut stranger = attachment(50, &other, [10, 2, 0, 50]);
+    stranger.endpoint.service = membership(1, 1);
+    world.add_remote(3, stranger);
+    let desired = desired(&world, &observed, true);
+    assert_eq!(desired.tables.backends.len(), observed.backends.len() + 1);
+    assert_eq!(*only(desired.maglev.keys()), former);
+}
+
+#[test]
+fn a_service_that_loses_backends_keeps_a_table_in_a_full_array() {
+    let (mut world, observed, former) = with_a_full_array();
     for (lost, size) in [(20..22, 4093), (22..36, 1021)] {
         for n in lost {
             world.view.node_view_mut(node_id(3)).endpoints.remove(&EndpointId::from_bytes([n; 16]));
