@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use overlay_api::model::{Endpoint, EndpointId, Name, NetworkId, NodeId, Service, ServiceId};
 
-use crate::cluster::facts::{NodeView, Presence, View};
+use crate::cluster::facts::{NodeView, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::RoundTrips;
 use crate::services::status::Pool;
@@ -123,10 +123,6 @@ impl Directory {
     /// The backends of a service, in whatever state.
     pub(super) fn backends(&self, network: NetworkId, service: &Service) -> Vec<(NodeId, &Endpoint)> {
         self.holders(&self.by_service, network, &service.name)
-    }
-
-    pub(super) fn presence(&self, node: NodeId) -> Presence {
-        self.view.presence(node)
     }
 
     pub(super) fn pool(&self, members: &[(NodeId, &Endpoint)]) -> Pool<'_> {

@@ -14,7 +14,7 @@ use crate::cluster::facts::Presence;
 use crate::services::outliers::Ejection;
 use crate::services::preference::keep_preferred;
 use crate::services::stand_in;
-use crate::services::status::Pool;
+use crate::services::status::BackendStatus;
 
 /// The prefix of a service's name, or of an alias, that leads to the containers behind it.
 const TASKS: &str = "tasks.";
@@ -38,6 +38,13 @@ pub struct ServicePort {
     pub host: String,
     /// The port.
     pub port: u16,
+}
+
+/// An endpoint that a name may lead to.
+struct Candidate<'a> {
+    node: NodeId,
+    endpoint: &'a Endpoint,
+    status: BackendStatus,
 }
 
 impl Directory {
@@ -164,19 +171,16 @@ impl Directory {
             endpoint.name.as_str().eq_ignore_ascii_case(name)
                 || self.service_of(endpoint).is_none_or(|it| self.intent.check_in_service(*node, it).is_ok())
         });
-        let pool = self.pool(&named);
-        drop_outdated(&pool, &mut named, asker);
+        let mut named = self.candidates(named, asker);
         let is_namesake = |endpoint: &Endpoint| {
             endpoint.is_joined_by_docker()
                 && endpoint.dns_names().next().is_some_and(|own| own.eq_ignore_ascii_case(name))
         };
-        let is_here = named.iter().any(|(node, endpoint)| *node == asker.node && is_namesake(endpoint));
-        let meant = named
-            .into_iter()
-            .filter(|(node, endpoint)| *node == asker.node || !is_here || !is_namesake(endpoint));
-        let mut meant = self.most_present(meant.collect(), Presence::Unattended);
-        keep_if_any(&mut meant, |(node, it)| pool.status(*node, it).ejection != Some(Ejection::LossyNode));
-        Some(without_nodes(meant)).filter(|meant| !meant.is_empty())
+        let is_here = named.iter().any(|it| it.node == asker.node && is_namesake(it.endpoint));
+        named.retain(|it| it.node == asker.node || !is_here || !is_namesake(it.endpoint));
+        keep_most_present(&mut named, Presence::Unattended);
+        keep_if_any(&mut named, |it| it.status.ejection != Some(Ejection::LossyNode));
+        Some(endpoints(named)).filter(|named| !named.is_empty())
     }
 
     /// Those of a group of endpoints that the asker gets to know. Clients get the healthy ones. The members of a database
@@ -184,47 +188,38 @@ impl Directory {
     /// everybody does while none is healthy or answers. A preference chooses among the healthy ones.
     fn offered<'a>(
         &self,
-        mut members: Vec<(NodeId, &'a Endpoint)>,
+        members: Vec<(NodeId, &'a Endpoint)>,
         asker: &Asker,
         prefer: Preference,
     ) -> Vec<&'a Endpoint> {
-        let pool = self.pool(&members);
-        drop_outdated(&pool, &mut members, asker);
-        let members = members.into_iter().filter(|(node, endpoint)| self.is_active(*node, endpoint));
-        let (mut fit, unfit): (Vec<_>, Vec<_>) = members.partition(|(node, endpoint)| {
-            let status = pool.status(*node, endpoint);
-            (endpoint.is_healthy() || status.is_spared) && status.presence.answers()
-        });
-        if fit.is_empty()
-            || fit.iter().chain(&unfit).any(|(_, endpoint)| !endpoint.is_healthy() && asker.has(endpoint))
+        let mut members = self.candidates(members, asker);
+        members.retain(|it| it.status.is_active && is_running(it.endpoint));
+        let is_fit = |it: &Candidate<'_>| {
+            (it.endpoint.is_healthy() || it.status.is_spared) && it.status.presence.answers()
+        };
+        if !members.iter().any(is_fit)
+            || members.iter().any(|it| !it.endpoint.is_healthy() && asker.has(it.endpoint))
         {
-            fit.extend(unfit);
-            return without_nodes(self.most_present(fit, Presence::Unattended));
+            keep_most_present(&mut members, Presence::Unattended);
+            return endpoints(members);
         }
-        keep_if_any(&mut fit, |(node, it)| pool.status(*node, it).ejection.is_none());
-        let mut best = self.most_present(fit, Presence::Present);
-        keep_preferred(&mut best, prefer, asker.node, &self.round_trips, |(node, _)| Some(*node));
-        without_nodes(best)
+        members.retain(is_fit);
+        keep_if_any(&mut members, |it| it.status.ejection.is_none());
+        keep_most_present(&mut members, Presence::Present);
+        keep_preferred(&mut members, prefer, asker.node, &self.round_trips, |it| Some(it.node));
+        endpoints(members)
     }
 
-    /// The endpoints on the nodes that can be relied on most. More presence than `enough` makes no difference.
-    fn most_present<'a>(
-        &self,
-        mut endpoints: Vec<(NodeId, &'a Endpoint)>,
-        enough: Presence,
-    ) -> Vec<(NodeId, &'a Endpoint)> {
-        let presence = |node: NodeId| self.presence(node).min(enough);
-        let most = endpoints.iter().map(|(node, _)| presence(*node)).max();
-        endpoints.retain(|(node, _)| Some(presence(*node)) == most);
-        endpoints
-    }
-
-    /// Whether the endpoint is neither drained, nor paused, nor about to stop.
-    fn is_active(&self, node: NodeId, endpoint: &Endpoint) -> bool {
-        endpoint.container_info.as_ref().is_none_or(|info| info.state == ContainerState::Running)
-            && self
-                .service_of(endpoint)
-                .is_none_or(|service| self.intent.is_active(service, endpoint.id, node))
+    /// The `members` with their status, without the outdated ones if a current one serves. A container still finds itself, as
+    /// it may bind to its name.
+    fn candidates<'a>(&self, members: Vec<(NodeId, &'a Endpoint)>, asker: &Asker) -> Vec<Candidate<'a>> {
+        let pool = self.pool(&members);
+        let candidate = |(node, endpoint)| Candidate { node, endpoint, status: pool.status(node, endpoint) };
+        let mut candidates = Vec::from_iter(members.into_iter().map(candidate));
+        if candidates.iter().any(|it| it.status.serves()) {
+            candidates.retain(|it| !it.status.is_outdated || asker.has(it.endpoint));
+        }
+        candidates
     }
 
     fn service_of(&self, endpoint: &Endpoint) -> Option<&Service> {
@@ -232,11 +227,16 @@ impl Directory {
     }
 }
 
-/// Leaves out the outdated endpoints if a current one serves. A container still finds itself, as it may bind to its name.
-fn drop_outdated(pool: &Pool<'_>, endpoints: &mut Vec<(NodeId, &Endpoint)>, asker: &Asker) {
-    if endpoints.iter().any(|(node, it)| pool.status(*node, it).serves()) {
-        endpoints.retain(|(node, it)| !pool.status(*node, it).is_outdated || asker.has(it));
-    }
+/// Whether the endpoint's container is neither paused nor about to stop.
+fn is_running(endpoint: &Endpoint) -> bool {
+    endpoint.container_info.as_ref().is_none_or(|info| info.state == ContainerState::Running)
+}
+
+/// Keeps the candidates on the nodes that can be relied on most. More presence than `enough` makes no difference.
+fn keep_most_present(candidates: &mut Vec<Candidate<'_>>, enough: Presence) {
+    let presence = |it: &Candidate<'_>| it.status.presence.min(enough);
+    let most = candidates.iter().map(presence).max();
+    candidates.retain(|it| Some(presence(it)) == most);
 }
 
 /// Keeps only the better items, unless there are none.
@@ -246,6 +246,6 @@ fn keep_if_any<T>(items: &mut Vec<T>, is_better: impl Fn(&T) -> bool) {
     }
 }
 
-fn without_nodes(endpoints: Vec<(NodeId, &Endpoint)>) -> Vec<&Endpoint> {
-    endpoints.into_iter().map(|(_, endpoint)| endpoint).collect()
+fn endpoints(candidates: Vec<Candidate<'_>>) -> Vec<&Endpoint> {
+    candidates.into_iter().map(|it| it.endpoint).collect()
 }

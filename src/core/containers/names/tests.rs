@@ -420,3 +420,21 @@ fn names_lead_to_an_outdated_container_only_if_no_current_one_serves() {
         assert_eq!(lookups.addresses(&["mynet"], name), some(&["10.1.0.3"]), "{name}");
     }
 }
+
+#[test]
+fn ejection_takes_at_most_half_of_the_backends_out_of_an_answer() {
+    let mut world = World::new();
+    service(&mut world.intent, create_service(1, "s1", &[1], &[])).unwrap();
+    for n in 11..15 {
+        let mut backend = attachment(n, &world.network("mynet"), [10, 1, 0, n]);
+        backend.endpoint.service = membership(1, 1);
+        world.add_remote(2, backend);
+    }
+    let mut lookups = Lookups::new(world);
+    for (ejected, offered) in [(11, 3), (12, 2), (13, 4)] {
+        let fact = lookups.world.view.node_view_mut(node_id(2)).fact.as_mut().unwrap();
+        fact.ejected.insert(EndpointId::from_bytes([ejected; 16]));
+        lookups.update();
+        assert_eq!(lookups.addresses(&["mynet"], "tasks.s1").unwrap().len(), offered, "{ejected}");
+    }
+}
