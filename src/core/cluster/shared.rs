@@ -235,14 +235,3 @@ pub(crate) mod pairs {
         Vec::<(K, V)>::deserialize(deserializer).map(SharedMap::from_iter)
     }
 }
-
-/// The keys that only one of two maps has, or at which their values differ.
-pub(crate) fn differing_keys<'a, K: Ord, V: PartialEq>(
-    one: &'a BTreeMap<K, V>,
-    other: &'a BTreeMap<K, V>,
-) -> impl Iterator<Item = &'a K> {
-    let changed = one.iter().filter(|(key, value)| other.get(key) != Some(value)).map(|(key, _)| key);
-    let added = other.keys().filter(|key| !one.contains_key(key));
-    // Mostly they are equal, which takes no lookups to see.
-    (one != other).then(|| changed.chain(added)).into_iter().flatten()
-}

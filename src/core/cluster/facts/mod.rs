@@ -58,6 +58,7 @@
 
 mod advertisement;
 mod annex;
+mod compat;
 mod contact;
 mod digest;
 mod endpoint;

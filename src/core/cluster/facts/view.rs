@@ -11,7 +11,8 @@ use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId};
 
 use super::shards::Shards;
 use super::{NodeFact, NodeView, Presence, Reporters};
-use crate::cluster::shared::{SharedMap, differing_keys};
+use crate::cluster::diff::differences;
+use crate::cluster::shared::SharedMap;
 
 /// The facts of all nodes that are alive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,11 +57,11 @@ impl View {
         let has_other_facts = |node: &NodeId| {
             before.node_view(*node).zip(self.node_view(*node)).is_none_or(|(old, new)| !old.is_same_host(new))
         };
-        differing_keys(doubts, &before.doubts)
-            .chain(differing_keys(departed, &before.departed))
-            .chain(differing_keys(unheard, &before.unheard))
-            .chain(lossy.symmetric_difference(&before.lossy))
-            .copied()
+        differences(doubts, &before.doubts)
+            .into_iter()
+            .chain(differences(departed, &before.departed))
+            .chain(differences(unheard, &before.unheard))
+            .chain(lossy.symmetric_difference(&before.lossy).copied())
             .chain(self.changed_nodes(before).into_iter().filter(has_other_facts))
     }
 
@@ -167,17 +168,6 @@ impl View {
     /// Whether `node` has ejected this backend of its own on any port.
     pub fn is_ejected_on_any_port(&self, node: NodeId, backend: EndpointId) -> bool {
         self.node(node).is_some_and(|fact| fact.ejected_on_any_port().any(|id| id == backend))
-    }
-
-    /// What speaks against giving clients to a backend on `node`, for users.
-    pub fn doubt(&self, node: NodeId, backend: EndpointId) -> Option<&'static str> {
-        let ejected = || {
-            self.is_ejected_on_any_port(node, backend).then_some("ejected: it has left clients unanswered")
-        };
-        self.presence(node)
-            .doubt()
-            .or_else(ejected)
-            .or_else(|| self.is_lossy(node).then_some("its node loses packets"))
     }
 
     /// Whether only the data path of `node` answers, and not its agent.

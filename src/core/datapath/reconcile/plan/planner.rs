@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use overlay_api::model::{Attachment, EndpointId, NodeId};
 
 use super::{in_order, steps};
+use crate::cluster::diff::differences;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::desired::{DesiredTables, Host};
 use crate::datapath::reconcile::scope::Changed;
-use crate::datapath::reconcile::tables::{Keys, TableAction, Tables, differences};
+use crate::datapath::reconcile::tables::{Keys, TableAction, Tables};
 
 /// The desired tables, and the keys at which the kernel may differ from them. Its plans equal those of [`super::plan_tables`],
 /// but only these keys are compared.

@@ -6,8 +6,9 @@ use std::net::IpAddr;
 
 use overlay_api::model::Vni;
 
+use crate::cluster::diff::differences;
 use crate::datapath::reconcile::desired::DesiredPolicies;
-use crate::datapath::reconcile::tables::{Keys, PolicyAction, PolicyTables, Steps, differences};
+use crate::datapath::reconcile::tables::{Keys, PolicyAction, PolicyTables, Steps};
 
 /// Plans from one pass to the next. Its plans equal those of [`plan_policies`], but it compares only the guards, rules and security
 /// identities that have changed.

@@ -11,7 +11,7 @@ pub use endpoints::*;
 pub use policies::*;
 pub use services::*;
 pub use table::{Entries, Set, Store, Table};
-pub(super) use table::{Keys, Steps, differences};
+pub(super) use table::{Keys, Steps};
 
 /// The BPF programs of the data path, with their hooks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use overlay_api::model::{MacAddr, Vni};
 
+use crate::cluster::diff::{changed, removed};
 use crate::policies::RuleEntry;
 
 /// A table that the reconciler keeps in the BPF maps.
@@ -96,39 +97,6 @@ impl<A> Steps<A> {
             self.deletes.splice(..0, removed(desired, observed).copied().map(delete));
         }
     }
-}
-
-/// The keys at which two tables differ.
-pub(in crate::datapath::reconcile) fn differences<K: Ord + Copy, V: PartialEq>(
-    desired: &BTreeMap<K, V>,
-    observed: &BTreeMap<K, V>,
-) -> BTreeSet<K> {
-    changed(desired, observed).map(|(key, _)| key).chain(removed(desired, observed)).copied().collect()
-}
-
-/// Returns the entries of `desired` that are missing in `observed` or have another value there. The maps are traversed
-/// in parallel, because 100,000 lookups would take ten times as long.
-fn changed<'a, K: Ord, V: PartialEq>(
-    desired: &'a BTreeMap<K, V>,
-    observed: &'a BTreeMap<K, V>,
-) -> impl Iterator<Item = (&'a K, &'a V)> {
-    let mut observed = observed.iter().peekable();
-    desired.iter().filter(move |entry| {
-        while observed.next_if(|(key, _)| *key < entry.0).is_some() {}
-        observed.peek() != Some(entry)
-    })
-}
-
-/// Returns the keys of `observed` that are missing in `desired`, in the same way.
-fn removed<'a, K: Ord, V>(
-    desired: &'a BTreeMap<K, V>,
-    observed: &'a BTreeMap<K, V>,
-) -> impl Iterator<Item = &'a K> {
-    let mut desired = desired.keys().peekable();
-    observed.keys().filter(move |key| {
-        while desired.next_if(|wanted| wanted < key).is_some() {}
-        desired.peek() != Some(key)
-    })
 }
 
 /// Declares a struct of tables, and the enum of the steps that change it.

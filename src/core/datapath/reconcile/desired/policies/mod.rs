@@ -23,13 +23,14 @@ pub use self::containers::{GuardedContainer, container_id};
 use self::security_identities::{Scope, SecurityIdentities};
 use super::Host;
 use crate::addresses::EgressIpId;
+use crate::cluster::diff::differences;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 use crate::cluster::typed::TypedMap;
 use crate::datapath::reconcile::links::BridgePort;
 use crate::datapath::reconcile::scope::Changed;
-use crate::datapath::reconcile::tables::{GuardEntry, Keys, PolicyTables, differences};
+use crate::datapath::reconcile::tables::{GuardEntry, Keys, PolicyTables};
 use crate::policies::{Id, Identity, PerContainer, Rulebook, Selection};
 
 /// How many compiled rules a node has at most.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use overlay_api::model::{Attachment, EndpointId, Network, NetworkId, Node, NodeId, Service, ServiceId};
 
 use super::ServiceInput;
+use crate::cluster::diff::differences;
 use crate::cluster::intent::{IndexedMap, Intent, SharedMap};
 use crate::cluster::reachability::RoundTrips;
-use crate::cluster::shared::differing_keys;
 use crate::datapath::reconcile::links::Underlay;
 use crate::datapath::reconcile::scope::Changed;
 use crate::datapath::reconcile::tables::AddressEntry;
@@ -56,11 +56,12 @@ impl Peers {
     /// The nodes whose entries in the intent have changed, and the VTEPs about which anything has.
     pub(super) fn changes_since(&self, before: &Self) -> (BTreeSet<NodeId>, BTreeSet<IpAddr>) {
         let nodes = || self.nodes.changes_since(&before.nodes).flat_map(|(_, old, new)| [old, new]).flatten();
-        let vteps = differing_keys(&self.path_mtus, &before.path_mtus)
-            .chain(differing_keys(&self.lost_for, &before.lost_for))
-            .chain(self.direct.symmetric_difference(&before.direct))
-            .chain(nodes().map(|node| &node.addr));
-        (nodes().map(|node| node.id).collect(), vteps.copied().collect())
+        let vteps = differences(&self.path_mtus, &before.path_mtus)
+            .into_iter()
+            .chain(differences(&self.lost_for, &before.lost_for))
+            .chain(self.direct.symmetric_difference(&before.direct).copied())
+            .chain(nodes().map(|node| node.addr));
+        (nodes().map(|node| node.id).collect(), vteps.collect())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Knows the backends and the entries of each service, so that a change costs what the services cost that it concerns.
+//! An index of the backends and the entries of each service, with which a pass computes only the services that have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
