@@ -1,5 +1,6 @@
 //! The rules for DNS do not make the kernel track a container's connections, and its own stateful rules work all the same.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use overlay_harness::dns::Dnsmasq;
 use overlay_harness::traffic::tcp_transfer;
-use overlay_harness::{Lab, Machine, Netns, System, Topology, eventually};
+use overlay_harness::{Lab, Machine, Netns, System, Topology, eventually, fails_with};
 
 use super::quick_start::wait_for_network;
 use crate::steps::TIMEOUT;
@@ -122,9 +123,9 @@ impl<'a> Host<'a> {
         self.finds_names(container).context("behind a firewall")?;
         tcp_transfer(&container.netns, &self.db.netns, self.db.address, 1000)?;
         let server = container.netns.run(|| Ok(TcpListener::bind((container.address, 0))?))?;
-        let connect = || Ok(TcpStream::connect_timeout(&server.local_addr()?, Duration::from_millis(200))?);
-        ensure!(self.db.netns.run(connect).is_err(), "the firewall lets a new connection in");
-        Ok(())
+        let target = server.local_addr()?;
+        let connect = || TcpStream::connect_timeout(&target, Duration::from_millis(200));
+        self.db.netns.run(|| fails_with(ErrorKind::TimedOut, connect())).context("through the firewall")
     }
 
     fn obeys_nat(&self, container: &Container) -> Result<()> {
