@@ -66,7 +66,7 @@ impl HostCounters {
         Self { stalled }
     }
 
-    /// Those that can be read.
+    /// Returns the host's counters, without those that cannot be read.
     pub fn read(&self) -> Counters {
         let mut counters = read().unwrap_or_default();
         let times = [

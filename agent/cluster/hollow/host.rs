@@ -61,7 +61,7 @@ impl Host {
         Ok(host)
     }
 
-    /// An agent's programs answer the requests, which cost its process nothing. So a round has only one.
+    /// Sends and answers echoes. A round has only one request, because an agent's programs answer it at no cost to its process.
     async fn echo(self: Arc<Self>, socket: UdpSocket, agents: Vec<SocketAddr>) {
         let request =
             [&HEADER[..], &Echo { kind: EchoKind::Request, id: 1, from: self.node.addr.into() }.frame()]

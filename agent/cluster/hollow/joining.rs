@@ -27,7 +27,7 @@ use crate::peers::wire::Examined;
 use crate::peers::{Answers, Server, add_common_answers};
 use crate::store::Store;
 
-/// An agent needs about so long to examine itself.
+/// The time that an agent typically needs to examine itself.
 const EXAMINATION: Duration = Duration::from_secs(2);
 
 const RETRIES: usize = 50;

@@ -55,12 +55,13 @@ struct Message {
 }
 
 impl Peers {
-    /// For a program that is no running member. It connects to every node that it asks.
+    /// Returns a client for a program that is no running member. It connects to every node that it asks.
     pub const fn new(credentials: Arc<Credentials>) -> Self {
         Self { credentials, membership: None }
     }
 
-    /// For a running member. It answers itself with the handlers of its `server`, and learns from `facts` whose agent is away.
+    /// Returns a client for a running member. It answers itself with the handlers of its `server`, and learns from `facts` whose agent
+    /// is away.
     pub fn of_member(
         credentials: Arc<Credentials>,
         server: &Server,

@@ -49,7 +49,7 @@ pub(super) fn for_each_entry<K: Pod + Default, V: Pod + Default>(
     for_each_raw_entry(map, |key, value| visit(&pod::read(key), &pod::read(value)))
 }
 
-/// The same with the bytes of keys and values, and also for an array. A per-CPU map has the values of all CPUs in one.
+/// Calls `visit` with the bytes of each key and value of a hash map or an array. A per-CPU map has the values of all CPUs in one.
 pub(super) fn for_each_raw_entry(map: &MapData, visit: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
     for_each_of_batches(LOOKUP_BATCH, map, visit)
 }

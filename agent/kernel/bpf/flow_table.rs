@@ -86,7 +86,7 @@ pub(super) fn for_each_entry(entries: &MapData, visit: impl FnMut(Entry<'_>) -> 
     for_each_entry_where(entries, |_| true, visit)
 }
 
-/// The same for the flows with some stamps. The others cost little.
+/// Calls `visit` for each flow whose stamp `is_wanted`. The others cost little.
 pub(super) fn for_each_entry_where(
     entries: &MapData,
     is_wanted: impl Fn(Stamp) -> bool,

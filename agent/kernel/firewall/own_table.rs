@@ -265,8 +265,9 @@ impl OwnTable {
         )
     }
 
-    /// With `bridge-nf-call-iptables`, the frames between a bridge's ports pass the chain `forward`, such as those of virtual machines.
-    /// The host has always carried these, so they pass although the bridge is closed.
+    /// Returns the rules that accept frames within a closed bridge. With `bridge-nf-call-iptables`, the frames between a bridge's ports
+    /// pass the chain `forward`, such as those of virtual machines. The host has always carried these, so they pass although the bridge
+    /// is closed.
     fn bridged(&self) -> String {
         let rule = |device: &String| format!("iifname \"{device}\" oifname \"{device}\" accept\n");
         self.closed[0].union(&self.closed[1]).map(rule).collect()

@@ -124,7 +124,7 @@ fn check_port(protocol: Protocol, key: &str, port: u16) -> Option<Hinted> {
     ))
 }
 
-/// Without --force, Docker refuses on a manager, and explains what the swarm would lose.
+/// The hint to leave a swarm. Without --force, Docker refuses on a manager, and explains what the swarm would lose.
 const LEAVE_SWARM: &str =
     "if this host is in a Docker swarm that no longer needs it, run `docker swarm leave`";
 

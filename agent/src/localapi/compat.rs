@@ -14,7 +14,7 @@ use super::audit::Caller;
 use super::handler::ErrorResponse;
 use crate::error::internal;
 
-/// No `overlayctl` is larger, in bytes.
+/// The maximum size of an `overlayctl`, in bytes.
 const MAX_PROGRAM_SIZE: u64 = 128 << 20;
 /// A scope of flows that only the `overlayctl` of 3b8f79e knows.
 const FORMER_SCOPE: &[u8] = b"egress-return";
@@ -53,7 +53,7 @@ fn is_earlier_overlayctl(request: &Request) -> bool {
         && !request.headers().contains_key(header::USER_AGENT)
 }
 
-/// Only the caller's program tells the two apart. If it cannot be read, it counts as the later one. Blocks.
+/// Whether the caller's program is the `overlayctl` of 3b8f79e. If it cannot be read, it counts as the later one. Blocks.
 fn runs_3b8f79e(caller: &Caller) -> bool {
     let mut program = Vec::new();
     let read = File::open(format!("/proc/{}/exe", caller.pid))

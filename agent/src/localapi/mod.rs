@@ -154,7 +154,7 @@ impl LocalApi {
         Ok(Self { listener, socket: socket.to_owned(), examine, dashboard: None })
     }
 
-    /// Also serves the dashboard and the metrics on this port.
+    /// Sets the TCP listener for the dashboard and the metrics.
     #[must_use]
     pub fn with_dashboard(self, dashboard: Option<tokio::net::TcpListener>) -> Self {
         Self { dashboard, ..self }

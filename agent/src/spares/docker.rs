@@ -70,7 +70,8 @@ fn has_containers(state: &AgentState) -> bool {
     state.attachments.values().chain(state.missing.values()).any(|it| it.endpoint.is_joined_by_docker())
 }
 
-/// Only Docker unmounts a container's network namespace, so the endpoint of one that exits without it stays.
+/// Marks the endpoints of exited containers as stopping. Only Docker unmounts a container's network namespace, so the endpoint of one
+/// that exits without it stays.
 async fn mark_exited(requests: &mpsc::Sender<Request>, state: &watch::Receiver<Arc<AgentState>>) {
     let runs = |it: &Attachment| {
         it.endpoint.is_joined_by_docker() && !it.awaits_handover && !is_stopping(&it.endpoint)

@@ -232,9 +232,9 @@ pub mod gateway_port {
 
 /// Bits of [`LocalEndpoint::flags`].
 pub mod endpoint_flag {
-    /// It forwards packets for others. Its source IP addresses are not checked.
+    /// The endpoint forwards packets for others. Its source IP addresses are not checked.
     pub const FORWARDS: u8 = 1;
-    /// Its interface is in the host's own namespace. The host may forward what it gets there.
+    /// The endpoint's interface is in the host's own namespace. The host may forward what it gets there.
     pub const OF_HOST: u8 = 2;
 }
 
@@ -447,7 +447,8 @@ shared! {
     Translation: 20 {
         /// The address of its VTEP.
         vtep: Address = 0,
-        /// 1 if the agent's latest echo request to it has asked for them. The programs write this field and the next.
+        /// 1 if the agent's latest echo request to the peer has asked for translated packets. The programs write this field and the
+        /// next.
         is_wanted: u16 = 16,
         /// 1 if its latest echo has offered to take such packets, too.
         is_offered: u16 = 18,

@@ -39,7 +39,7 @@ pub struct LanInput<'a> {
     pub holder: Option<NodeId>,
     /// This node's NIC in the address's subnet.
     pub card: Card,
-    /// Whether the [`LanTest::neighbours`] answer on it, as far as they have been asked.
+    /// Whether each of the [`LanTest::neighbours`] that has been asked answers on this node's NIC.
     pub answers: &'a BTreeMap<Neighbour, TestResult>,
     /// The time since the host's boot.
     pub now: Duration,

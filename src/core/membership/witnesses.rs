@@ -15,7 +15,7 @@ use crate::cluster::facts::View;
 use crate::cluster::intent::{Command, Intent, NodeChange};
 use crate::cluster::witnesses::{MAX_WITNESSES, WITNESSES_LABEL, Witnesses, is_supported_by};
 
-/// For so long a witness may be away before another node takes its place.
+/// How long a witness may be away before another node takes its place.
 const MAX_ABSENCE: Duration = Duration::from_secs(10);
 
 /// The number of witnesses while fewer than [`MAX_WITNESSES`] nodes run. Four would survive no more failures, and two none.

@@ -16,8 +16,8 @@ use crate::cluster::reachability::Liveness;
 use crate::cluster::witnesses;
 use crate::services::status::BackendStatus;
 
-/// For so long a node must have reached most others before a spare starts, and enough containers must have served before it
-/// stops. After a boot or a partition, a node hears of the others one by one.
+/// How long a node must have reached most others before a spare starts, and enough containers must have served before it stops. After a
+/// boot or a partition, a node hears of the others one by one.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// How long a spare waits for each spare before it, whose node may see things otherwise.

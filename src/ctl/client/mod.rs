@@ -220,7 +220,7 @@ impl Client {
         }
     }
 
-    /// If the agent gives its status after a request has timed out, another part is late.
+    /// Replaces a timeout by an error that says which part is late, if the agent still gives its status.
     fn explain_timeout(&self, error: Error, target: &str) -> Error {
         let call = routes::STATUS.request();
         if !matches!(error.on_any_host(), Error::TimedOut { .. }) || target == call.target {

@@ -18,7 +18,7 @@ use self::links::{Link, Links};
 use self::merged::Merged;
 use self::written::{Environment, FileReader, WrittenPolicy, policies};
 
-/// So many included and extended files are looked into. That also ends a circle of them.
+/// The maximum number of included and extended files that are searched. That also ends a circle of them.
 const MAX_LINKED_FILES: usize = 1000;
 
 /// What a project's files may refer to.

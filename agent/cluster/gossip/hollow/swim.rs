@@ -15,9 +15,9 @@ use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::membership::{PROBE_PERIOD, config};
 use crate::gossip::wire::Payload;
 
-/// So many updates fit into a packet.
+/// The maximum number of updates in a packet.
 const MAX_UPDATES: usize = 32;
-/// The SWIM library sends its updates to so many members at this interval.
+/// The number of members to which the SWIM library sends its updates in each interval.
 const GOSSIP_FANOUT: usize = 3;
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -14,9 +14,9 @@ use super::{Node, Timer};
 use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::membership::SUSPECT_TO_DOWN;
 
-/// After so long without an answer, a node asks the member that it has heard last. Its probes may just have met dead ones.
+/// The time without an answer after which a node asks the member that it has heard last. Its probes may just have met dead ones.
 const SELF_TEST_AFTER: Duration = Duration::from_secs(1);
-/// After so long, it doubts itself.
+/// The time without an answer after which a node doubts its own verdicts.
 const DOUBT_AFTER: Duration = Duration::from_millis(2500);
 
 /// How often, and at which interval, a member is asked before another node's verdict on it counts.

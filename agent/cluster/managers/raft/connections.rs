@@ -125,7 +125,7 @@ impl ManagerConnections {
         *manager.moved.lock() = self.addr(node).ok().map(|listed| (listed, addr));
     }
 
-    /// Also closes the idle connections to removed nodes, which no request would take again.
+    /// Returns the connections to a manager. Also closes the idle connections to removed nodes, which no request would take again.
     fn manager(&self, node: NodeId) -> Arc<Manager> {
         let intent = Arc::clone(&self.0.intent.borrow());
         let mut managers = self.0.managers.lock();

@@ -115,7 +115,7 @@ pub fn force_new_cluster(store: &Store) -> Result<(), ClusterError> {
 /// As [`force_new_cluster`], and with what `inquiry` has found: this manager may have lagged.
 ///
 /// # Errors
-/// The same.
+/// This node has no Raft log, or the store cannot be read or written.
 pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
     let identity = store.get::<Identity>(Key::Identity)?.ok_or(ClusterError::NotMember)?;
     let me = identity.node;

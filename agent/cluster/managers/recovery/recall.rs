@@ -26,7 +26,7 @@ use crate::store::{Key, Store, StoreError};
 /// The pause between two calls. It doubles from the shortest to the longest.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// For this long, in seconds, a node is called that only witnesses know. `node rm` ends the calls to a member.
+/// How many seconds the manager keeps calling a node that only witnesses know. `node rm` ends the calls to a member.
 const STRANGER_TIMEOUT: u64 = 7 * 24 * 60 * 60;
 
 /// The nodes that this manager has yet to call.

@@ -30,7 +30,7 @@ use crate::clock;
 /// A flow that is otherwise unchanged is copied again if its latest packet is so many nanoseconds later.
 const SEEN_TOLERANCE: u64 = 5_000_000_000;
 
-/// So many flows are in the agent's memory at once, if the present table has room for all.
+/// The number of flows in the agent's memory at once, if the present table has room for all.
 const BATCH: usize = 1 << 14;
 
 /// Pinned maps of another version or size.

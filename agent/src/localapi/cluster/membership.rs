@@ -78,7 +78,7 @@ pub(crate) async fn join_ephemeral(
     join_with(&context, request.join, Some(timeout)).await
 }
 
-/// With a `timeout`, the node joins as an ephemeral worker.
+/// Joins a cluster, as an ephemeral worker if there is a `timeout`.
 async fn join_with(
     context: &Context,
     request: ClusterJoin,

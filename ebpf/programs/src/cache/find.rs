@@ -93,7 +93,7 @@ fn holds(ctx: &TcContext, packet: &mut PacketContext, entry: &Shared<CacheEntry>
     has_fitting_size(ctx, packet, &packet.draft.decision, offset)
 }
 
-/// Only frames without outer headers go to peers.
+/// Whether the packet's size suits the cached decision. Only frames without outer headers go to peers.
 #[inline(always)]
 fn has_fitting_size(ctx: &TcContext, packet: &PacketContext, decision: &Decision, offset: usize) -> bool {
     (decision.was_merged != 0 || !skb::is_gso(ctx))

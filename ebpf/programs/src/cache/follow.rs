@@ -11,7 +11,8 @@ use crate::packet::skb::{self, Outcome, Verdict};
 use crate::tunnel::encap::{self, Passage};
 use crate::tunnel::route_out;
 
-/// For a packet that an endpoint sends. It is a function of its own, because the exits need the stack that the search has used.
+/// Applies the cached decision to a packet that an endpoint sends. It is a function of its own, because the exits need the stack that
+/// the search has used.
 #[inline(never)]
 pub(super) fn send(ctx: &TcContext) -> Outcome {
     let packet = context::get().ok_or(DropReason::NoNode)?;
@@ -22,7 +23,7 @@ pub(super) fn send(ctx: &TcContext) -> Outcome {
     leave(ctx, packet).inspect_err(|reason| count_drop(&packet.draft.decision, *reason))
 }
 
-/// For a packet from a peer, which is always for an endpoint. Behind removed headers, the frame still has the outer Ethernet header.
+/// Delivers a peer's packet by the cached decision. Behind removed headers, the frame still has the outer Ethernet header.
 #[inline(always)]
 pub(super) fn deliver(ctx: &TcContext, packet: &mut PacketContext, had_outer_headers: bool) -> Outcome {
     change_headers(ctx, packet)?;

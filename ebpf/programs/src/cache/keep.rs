@@ -13,7 +13,7 @@ use crate::packet::skb;
 use crate::shared::field;
 use crate::state::flow_table;
 
-/// For a packet that enters the endpoint behind a host device.
+/// Caches the decision for a packet that enters the endpoint behind a host device.
 #[inline(always)]
 pub fn keep_for_endpoint(ctx: &TcContext, packet: &mut PacketContext, device: u32) {
     // What returns to its sender has not got its headers from the context.
@@ -22,7 +22,7 @@ pub fn keep_for_endpoint(ctx: &TcContext, packet: &mut PacketContext, device: u3
     }
 }
 
-/// For a packet that is about to be encapsulated. `mtu` is that of the path to the peer.
+/// Caches the decision for a packet that is about to be encapsulated. `mtu` is that of the path to the peer.
 #[inline(always)]
 pub fn keep_for_peer(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address, mtu: u16) {
     if packet.draft.is_open {
@@ -31,7 +31,7 @@ pub fn keep_for_peer(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer
     }
 }
 
-/// For a packet that is about to be routed out of the overlay.
+/// Caches the decision for a packet that is about to be routed out of the overlay.
 #[inline(always)]
 pub fn keep_for_outside(ctx: &TcContext, packet: &mut PacketContext) {
     if packet.draft.is_open {

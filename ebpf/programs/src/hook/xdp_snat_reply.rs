@@ -40,7 +40,7 @@ pub fn is_vxlan(ctx: &XdpContext, v4: bool) -> bool {
             .is_some_and(|[_, to]| maps::node().is_some_and(|node| node.data_port == to))
 }
 
-/// Not inlined, so that each address family has the stack to itself.
+/// Forwards a reply to a client with SNAT. Not inlined, so that each address family has the stack to itself.
 #[inline(never)]
 pub fn forward4(ctx: &XdpContext) -> xdp_action::Type {
     forward::<true>(ctx).unwrap_or(xdp_action::XDP_PASS)
@@ -82,7 +82,7 @@ fn forward<const V4: bool>(ctx: &XdpContext) -> Option<xdp_action::Type> {
     Some(next_hop::transmit_from_xdp(node, next_hop.device()))
 }
 
-/// Not inlined, so that its copies of the addresses do not stay on the stack.
+/// Returns the next hop to a client. Not inlined, so that its copies of the addresses do not stay on the stack.
 #[inline(never)]
 fn find_next_hop(from: &Address, client: &Address, now: u64) -> Option<&'static ClientNextHop> {
     next_hop::to_client(&[from.copy_by_words(), client.copy_by_words()], now, XDP_RENEWAL_INTERVAL)

@@ -69,7 +69,7 @@ pub fn forward(ctx: &XdpContext) -> xdp_action::Type {
     }
 }
 
-/// Not inlined, so that each address family has the stack to itself.
+/// Sends a client's IPv4 packet to its backend. Not inlined, so that each address family has the stack to itself.
 #[inline(never)]
 fn send_to_backend4(ctx: &XdpContext) -> xdp_action::Type {
     read4(ctx).and_then(|packet| send_to_backend(ctx, &packet)).unwrap_or(xdp_action::XDP_PASS)
@@ -149,7 +149,7 @@ fn read4(ctx: &XdpContext) -> Option<ClientPacket> {
     read(ctx, xdp::ip4(ctx, IP_AT)?, IP_AT + ip::V4_LEN)
 }
 
-/// Not inlined, so that its copies of the addresses do not stay on the stack.
+/// Parses a client's IPv6 packet. Not inlined, so that its copies of the addresses do not stay on the stack.
 #[inline(never)]
 fn read6(ctx: &XdpContext) -> Option<ClientPacket> {
     read(ctx, xdp::ip6(ctx, IP_AT)?, IP_AT + ip::V6_LEN)

@@ -379,7 +379,8 @@ fn send_through_ingress(ctx: &TcContext, packet: &mut PacketContext, endpoint: &
     Ok(Verdict::Redirect)
 }
 
-/// Not inlined, like the next one, so that their copies of the address do not stay on the stack.
+/// Returns the MTU of the path to the ingress node. Not inlined, like the next one, so that their copies of the address do not stay on
+/// the stack.
 #[inline(never)]
 fn mtu_to_ingress(packet: &PacketContext) -> Option<u16> {
     maps::vtep(packet.flow.via).map(|vtep| vtep.mtu)

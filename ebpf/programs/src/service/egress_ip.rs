@@ -96,7 +96,7 @@ pub fn receive(ctx: &TcContext, node: &Node, packet: &mut PacketContext, peer: &
     Ok(Verdict::Pass)
 }
 
-/// Only the holder of an endpoint's own egress IP may send it packets in the name of the outside.
+/// Checks that a reply from the outside comes through the holder of the endpoint's own egress IP.
 #[inline(never)]
 fn check_reply(packet: &PacketContext, peer: &Address, egress_ip: u32) -> Result<(), DropReason> {
     let device = node_local::ifindex(&packet.ip().destination()).ok_or(DropReason::UnknownDestination)?;

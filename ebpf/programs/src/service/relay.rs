@@ -21,7 +21,7 @@ pub fn send(ctx: &TcContext, packet: &mut PacketContext, holder: &Address) -> Ou
     encap::send(ctx, packet, VNI, holder, passage).map(|()| Verdict::Redirect)
 }
 
-/// Not inlined, so that its copy of the address does not stay on the stack.
+/// Returns how the packet fits the path to the holder. Not inlined, so that its copy of the address does not stay on the stack.
 #[inline(never)]
 fn passage(ctx: &TcContext, packet: &PacketContext, holder: &Address) -> Option<encap::Passage> {
     encap::passage(ctx, packet.ip(), maps::vtep(*holder)?.mtu)

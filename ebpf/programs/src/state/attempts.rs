@@ -28,7 +28,7 @@ const MICROSECOND: u64 = 1000;
 const KEPT: u64 = PATIENCE as u64 * MICROSECOND + 2 * SECOND;
 /// A SYN that comes again within this time is the same packet, which XDP has left to tc.
 const SAME_PACKET: u64 = 20 * MILLISECOND;
-/// No operating system repeats a SYN sooner.
+/// The shortest time after which any operating system repeats a SYN.
 const SHORTEST_TIMEOUT: u64 = 200 * MILLISECOND;
 /// How long Linux keeps a half-open connection whose SYN-ACKs get no answer (`tcp_synack_retries` in tcp(7)).
 const HALF_OPEN: u64 = 64 * SECOND;

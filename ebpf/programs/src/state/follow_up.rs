@@ -22,7 +22,7 @@ pub fn after<T>(result: T) -> T {
     result
 }
 
-/// The same for a program that the agent runs. Its connections need no proof.
+/// Does the tasks of a program that the agent runs, and returns its result. Its connections need no proof.
 #[inline(always)]
 pub fn after_agent<T>(result: T) -> T {
     do_tasks(tasks::PROVEN);

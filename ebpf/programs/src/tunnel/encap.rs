@@ -119,7 +119,7 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
     Ok(())
 }
 
-/// Not inlined, so that the stack has room for all outer headers.
+/// Builds the outer headers without a known next hop. Not inlined, so that the stack has room for all outer headers.
 #[inline(never)]
 fn encap_without_next_hop<const V4: bool>(
     packet: &mut PacketContext,

@@ -70,7 +70,7 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
     Ok(())
 }
 
-/// Not inlined: on Linux 6.1, the stack of [`route`] has no room for the lookup.
+/// Returns the next hop to the client. Not inlined: on Linux 6.1, the stack of [`route`] has no room for the lookup.
 #[inline(never)]
 fn find_next_hop(packet: &PacketContext) -> Option<&'static ClientNextHop> {
     let ends = [packet.ip().source(), packet.ip().destination()];

@@ -12,7 +12,7 @@ use crate::cluster::witnesses::is_supported_by;
 /// How many reporters a node has, if the cluster is large enough.
 pub const REPORTERS: usize = 5;
 
-/// So many reporters announce their paths to a dead node. That tells `doctor` since when it is dead.
+/// The number of reporters that announce their paths to a dead node. That tells `doctor` since when it is dead.
 const REPORTERS_OF_DEAD: usize = 2;
 
 /// How long the reporters get to announce a failure that this node has just noticed.

@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 const DEFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long another manager must have more links before a leader without links to a majority steps down.
 const SHORT_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// The same for any other leader. It outlasts the time in which the managers notice a failure one after the other.
+/// How long another manager must have more links before a leader with links to a majority steps down. It outlasts the time in which the
+/// managers notice a failure one after the other.
 const LONG_GRACE_PERIOD: Duration = Duration::from_secs(6);
 /// How long only others must have a leader before a manager stops waiting for it.
 const LEFT_OUT_TIMEOUT: Duration = Duration::from_secs(3);

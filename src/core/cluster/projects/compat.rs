@@ -18,7 +18,7 @@ const FOOTPRINT: &str = "overlay.compose.";
 const SERIAL: &str = "overlay.record.";
 const RECORD: &str = "overlay.project.";
 const ATTEMPT: &str = "overlay.attempt.";
-/// After the project, these have a dot and a service.
+/// The prefixes of the labels whose keys end with `PROJECT.SERVICE`.
 const SPARE: &str = "overlay.spare.";
 const CURRENT: &str = "overlay.current.";
 /// A lock's name follows.

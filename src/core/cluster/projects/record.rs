@@ -137,7 +137,7 @@ impl ProjectRecord {
         found.into_iter().collect()
     }
 
-    /// No container of these services should run any more, also on a host that does not answer.
+    /// Records that no container of these services should run, also on a host that does not answer.
     pub fn take_down(&mut self, is_among: impl Fn(&str) -> bool) {
         for (_, service) in self.services.iter_mut().filter(|(name, _)| is_among(name)) {
             service.homes.values_mut().for_each(|count| *count = 0);

@@ -17,7 +17,7 @@ const MAX_MISSED: usize = 14;
 /// A silent peer is lost this long after the first request without a reply.
 const LOST_AFTER: Duration = Duration::from_secs(5);
 
-/// No reply is awaited for longer.
+/// The longest wait for the reply to an echo.
 pub(super) const MAX_ROUND_TRIP: Duration = Duration::from_secs(1);
 
 /// The round trip that is assumed until the first reply.

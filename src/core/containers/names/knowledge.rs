@@ -29,7 +29,7 @@ pub struct Knowledge {
     pub lacks_facts: bool,
     /// Its endpoints.
     pub attachments: Arc<TypedMap<EndpointId, Attachment>>,
-    /// Its Docker's containers.
+    /// The containers of this node's Docker.
     pub docker: Arc<DockerContainers>,
     /// How far the other nodes are.
     pub round_trips: Arc<RoundTrips>,

@@ -63,7 +63,7 @@ pub fn script(name: &str, table: &Table, own: OwnRules<'_>, places: &[Place]) ->
     script + "COMMIT\n"
 }
 
-/// The same for the rules for the tunnel.
+/// Returns the input for `iptables-restore` that changes the tunnel's rules.
 pub fn tunnel_script(name: &str, TunnelChange { removed, added, device }: &TunnelChange) -> String {
     let mut script = format!("*{name}\n");
     script.extend(removed.iter().filter_map(|(_, id)| deletion(id)));

@@ -122,7 +122,7 @@ pub fn script(name: &TableName, table: &Table, own: OwnRules<'_>, places: &[Plac
     script
 }
 
-/// The same for the rules for the tunnel.
+/// Returns the script for `nft` that changes the tunnel's rules.
 pub fn tunnel_script(name: &TableName, TunnelChange { removed, added, device }: &TunnelChange) -> String {
     let mut script: String = removed.iter().filter_map(|(chain, id)| deletion(name, chain, id)).collect();
     for (chain, port) in added {

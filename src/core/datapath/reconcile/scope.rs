@@ -11,7 +11,7 @@ use crate::cluster::shared::SharedMap;
 use crate::cluster::typed::TypedMap;
 use crate::policies::PerContainer;
 
-/// So many entries are read from the kernel and compared for each resync, on average. That takes some milliseconds.
+/// The average number of entries that a resync reads from the kernel and compares. That takes some milliseconds.
 const ENTRIES_PER_RESYNC: usize = 5_000;
 
 /// Returns the nodes other than `me` whose endpoints have changed since the view `before`. `None` if a node itself has changed.
@@ -102,12 +102,12 @@ impl Resyncs {
         is_due
     }
 
-    /// The same for computing the services of so many backends again. Each costs what five entries cost.
+    /// Counts a resync, and returns whether it computes the services of all `backends` again. Each costs what five entries cost.
     pub const fn next_balances(&mut self, backends: usize) -> bool {
         self.next_reads(backends * 5)
     }
 
-    /// The same for work on all of so many local endpoints. Each costs what ten entries cost.
+    /// Counts a resync, and returns whether it visits all local `endpoints`. Each costs what ten entries cost.
     pub const fn next_visits(&mut self, endpoints: usize) -> bool {
         self.next_reads(endpoints * 10)
     }

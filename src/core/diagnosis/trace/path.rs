@@ -24,7 +24,7 @@ pub struct Path<'a> {
     pub(super) request: Leg<'a>,
     /// There is one if the request was delivered.
     pub(super) reply: Option<Leg<'a>>,
-    /// Whether that reply is a reset.
+    /// Whether the reply to the probe is a TCP reset.
     pub(super) is_reset: bool,
     /// For each node with a known clock: its time at a moment, and the time since the packet was sent at that moment.
     clocks: BTreeMap<NodeId, (Duration, Duration)>,

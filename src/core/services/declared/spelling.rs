@@ -21,7 +21,7 @@ const ALIASES: [(&str, &str); 2] =
 
 /// A key with more wrong letters is the user's own.
 const MAX_MISTAKES: usize = 2;
-/// So is a longer one.
+/// The maximum length of a key that can count as misspelled.
 pub(super) const MAX_KEY_BYTES: usize = 100;
 
 fn keys_of_service() -> impl Iterator<Item = &'static str> {

@@ -16,7 +16,8 @@ use crate::output::printable;
 use crate::ssh::Destination;
 use crate::steps::{self, Reporter};
 
-/// With more nodes, a login ends after the survey, so that a large cluster does not take a process for each host.
+/// The maximum number of logins that stay open. With more nodes, a login ends after the survey, so that a large cluster does not take a
+/// process for each host.
 const MAX_OPEN_LOGINS: usize = 32;
 
 /// Servers, each with its login at the same index.

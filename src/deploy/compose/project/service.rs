@@ -82,7 +82,7 @@ pub struct ComposeService {
 pub struct Condition {
     /// The other service must serve, and not only run.
     pub is_healthy: bool,
-    /// The other service must end with success.
+    /// Whether the dependency must exit with code 0 (`service_completed_successfully`).
     pub is_completed: bool,
     /// Whether a failure of the other service stops this one.
     pub is_required: bool,

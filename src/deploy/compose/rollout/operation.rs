@@ -131,7 +131,7 @@ pub enum Creation {
     Recreate(usize),
 }
 
-/// The end of an operation.
+/// A finished operation of a rollout, with its result.
 #[derive(Debug, Clone)]
 pub struct Event {
     /// The operation.

@@ -78,7 +78,7 @@ struct Checker {
 }
 
 impl HealthChecks {
-    /// Nothing is checked before [`HealthChecks::update`]. The event loop publishes `state`, and gets the results as
+    /// Returns a checker that is idle until [`HealthChecks::update`]. The event loop publishes `state`, and gets the results as
     /// `requests`.
     pub(super) fn new(state: watch::Receiver<Arc<AgentState>>, requests: mpsc::Sender<Request>) -> Self {
         Self { state, requests, running: HashMap::new() }

@@ -28,13 +28,13 @@ use super::{compat, replies};
 use crate::containers::gateway::resolver::{Resolver, Settings, Source};
 use crate::containers::gateway::server::{MAX_FRAME, Server};
 
-/// It is not the agent's, so that whoever kills that by its name spares the standby.
+/// The standby's process name. Whoever kills the agent by its name spares the standby.
 pub(super) const PROCESS_NAME: &str = "overlay-dns";
 
 /// How often the standby tries to connect: while it has the device, and otherwise.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(40);
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
-/// It believes what so many attempts in a row have shown, because an agent does not open or close its sockets at once.
+/// The number of attempts in a row that must agree, because an agent does not open or close its sockets at once.
 const CONFIRMATIONS: u32 = 3;
 /// The pause after a dismissal.
 const DISMISSED_PAUSE: Duration = Duration::from_secs(5);
@@ -42,8 +42,8 @@ const DISMISSED_PAUSE: Duration = Duration::from_secs(5);
 const BORROW_INTERVAL: Duration = Duration::from_secs(10);
 /// How long it waits for other resolvers before it lets the device go. Further queries wait meanwhile.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
-/// It takes over if the agent has not answered a ping within this time. That and the pause between two pings is the longest that
-/// a query waits.
+/// How long the standby waits for the agent to answer a ping before it takes over. That and the pause between two pings is the longest
+/// that a query waits.
 const PING_TIMEOUT: Duration = Duration::from_millis(80);
 const PING_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of frames that may wait for the agent.

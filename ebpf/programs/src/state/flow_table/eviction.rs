@@ -67,7 +67,7 @@ pub const LONG_IDLE: u64 = 120 * SECOND;
 const UNSURE_TIME: u64 = 3600 * SECOND;
 /// The recent flows among the slots beyond which they are [`Kind::Surplus`].
 const FEW_RECENT: u32 = 4;
-/// After so many slots, a cheap flow that has long been idle is good enough. The table of an old ingress node is full of them.
+/// The number of slots after which a long-idle cheap flow ends the search. The table of an old ingress node is full of them.
 const FIRST_SLOTS: u32 = SLOTS / 4;
 
 /// The age in epochs from which a flow has had its time. Before, fewer new flows than a sixteenth of the table may have come, and an

@@ -146,7 +146,7 @@ impl Found {
         arrays::slot(index).inspect(|slot| self.read_stamp(slot))
     }
 
-    /// The same for an index that may be a place in the waiting room.
+    /// Moves the search to a slot, or to a place in the waiting room.
     #[inline(always)]
     pub(super) fn visit_any(&mut self, index: u32) -> Option<&'static Shared<FlowSlot>> {
         self.slot = index;

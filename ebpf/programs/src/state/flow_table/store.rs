@@ -23,7 +23,7 @@ pub fn put(key: &FlowKey, flow: &Flow) -> bool {
     store_flow(key, flow, true, Expected::NOTHING)
 }
 
-/// The same for a flow of another table.
+/// Stores a flow of another table, as [`put`] does.
 #[inline(always)]
 pub fn carry(key: &FlowKey, flow: &Flow) -> bool {
     store_flow(key, flow, true, Expected::UNKNOWN)

@@ -270,7 +270,7 @@ impl DesiredPolicies {
         self.tables.limits.extend(on_bridge.is_limited.then_some((container.id(), rates)));
     }
 
-    /// No policy selects a host's endpoint, and nobody opens a connection to it.
+    /// Adds the guard of a host's endpoint, which no policy selects, and to which nobody may open a connection.
     fn guard_host(&mut self, device: u32, attachment: &Attachment, intent: &Intent) {
         let guard = GuardEntry {
             policy_set: Id::ANYBODY,

@@ -69,7 +69,7 @@ impl Peers {
 type Endpoints = SharedMap<EndpointId, (Attachment, Option<u32>)>;
 
 impl Basis {
-    /// With the `last` basis and what has changed since, the other endpoints are taken from that one.
+    /// Returns the basis of `input`. Endpoints that have not changed are taken from the `last` basis.
     pub(super) fn of(input: ServiceInput<'_>, last: Option<(&Self, &Changed)>) -> Self {
         let ServiceInput { host, intent, attachments, found, .. } = input;
         let select = |known: fn(&Self) -> &Endpoints, is_meant: fn(&Attachment) -> bool| {

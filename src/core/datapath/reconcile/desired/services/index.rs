@@ -27,7 +27,7 @@ pub struct ServiceIndex {
     view: View,
     /// The endpoints on other nodes that name a service, whether it exists or not.
     remote: BTreeMap<Name, BTreeSet<(NodeId, EndpointId)>>,
-    /// The services that are in the tables.
+    /// The keys of each service's entries in the tables.
     entries: BTreeMap<ServiceId, EntryKeys>,
     room: Room,
 }
