@@ -15,7 +15,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{interval, sleep};
 
-use super::joining::Cluster;
+use super::cluster::Cluster;
 use crate::follower::candidates::rank;
 use crate::identity::Credentials;
 use crate::listen;

@@ -14,6 +14,7 @@ use overlay_core::cluster::intent::{Command, GrantBlock, Intent, Reply};
 use overlay_core::config::Config;
 
 use super::FleetConfig;
+use super::cluster::Cluster;
 use super::host::Host;
 use crate::follower::{Follower, IntentLog as _, NewMembership, join};
 use crate::gossip::hollow::HollowGossip;
@@ -32,15 +33,6 @@ const EXAMINATION: Duration = Duration::from_secs(2);
 
 const RETRIES: usize = 50;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-
-/// What all members share.
-pub(super) struct Cluster {
-    config: FleetConfig,
-    pub(super) follower: Follower,
-    pub(super) gossip: HollowGossip,
-    /// The data ports of the real nodes.
-    pub(super) agents: Vec<SocketAddr>,
-}
 
 impl Cluster {
     /// Lets the first member join. All nodes that it finds are real.
@@ -62,10 +54,6 @@ impl Cluster {
     pub(super) async fn join(self: Arc<Self>, number: usize) -> Result<Arc<Host>> {
         let (membership, signer) = ask_to_join(&self.config, number).await?;
         self.start(number, membership, signer).await
-    }
-
-    pub(super) fn intent(&self) -> Arc<Intent> {
-        Arc::clone(&self.follower.watch().borrow())
     }
 
     async fn start(

@@ -1,6 +1,7 @@
 //! Hollow members, after the idea of Kubemark: workers without hosts, programs or containers, a thousand of which fit into one
 //! process. They join, follow a manager, gossip and answer echoes over real sockets. The agent does not use this module.
 
+mod cluster;
 mod host;
 mod joining;
 
@@ -16,8 +17,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use overlay_api::model::NodeId;
 use tokio::runtime::Runtime;
 
+use self::cluster::Cluster;
 use self::host::Host;
-use self::joining::Cluster;
 use crate::follower::IntentLog as _;
 use crate::identity::Token;
 

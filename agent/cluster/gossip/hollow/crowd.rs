@@ -15,7 +15,7 @@ use overlayd_kernel::clock;
 use rand::seq::IteratorRandom as _;
 use tokio::net::UdpSocket;
 
-use super::swim::Swim;
+use super::swim_state::Swim;
 use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::membership::SUSPECT_TO_DOWN;
 use crate::gossip::node::SignatureMap;

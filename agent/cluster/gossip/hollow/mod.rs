@@ -6,10 +6,12 @@
 //! | `crowd` | holds the members, lets them die and return, and decides what they announce |
 //! | `facts` | pushes their facts, and answers pulls and exchanges |
 //! | `swim` | answers probes, and sends each agent its share of all probes and updates |
+//! | `swim_state` | holds the members' states, and the updates that are still to be sent |
 
 mod crowd;
 mod facts;
 mod swim;
+mod swim_state;
 
 use std::io;
 use std::net::SocketAddr;

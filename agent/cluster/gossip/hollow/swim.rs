@@ -1,8 +1,6 @@
 //! SWIM between the hollow members and the agents. Each member chooses its partners at random, so an agent receives as many probes,
 //! and as many copies of each update, as one member sends.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use foca::{Header, Member, Message, State};
@@ -11,43 +9,14 @@ use overlay_core::cluster::witnesses::is_supported_by;
 use rand::seq::IteratorRandom as _;
 
 use super::crowd::{Crowd, Timer};
+use super::swim_state::MAX_UPDATES;
 use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::membership::{PROBE_PERIOD, config};
 use crate::gossip::wire::Payload;
 
-/// The maximum number of updates in a packet.
-const MAX_UPDATES: usize = 32;
 /// The number of members to which the SWIM library sends its updates in each interval.
 const GOSSIP_FANOUT: usize = 3;
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
-
-/// What all hollow members know about the membership.
-#[derive(Default)]
-pub(super) struct Swim {
-    pub(super) states: BTreeMap<NodeId, Member<MemberIdentity>>,
-    /// For each agent: how often it will still hear the state of each node.
-    backlogs: BTreeMap<NodeId, BTreeMap<NodeId, usize>>,
-    false_verdicts: usize,
-}
-
-impl Swim {
-    pub(super) fn active(&self) -> impl Iterator<Item = &Member<MemberIdentity>> {
-        self.states.values().filter(|member| member.state() != State::Down)
-    }
-
-    fn take_updates(&mut self, agent: NodeId) -> Vec<Member<MemberIdentity>> {
-        let backlog = self.backlogs.entry(agent).or_default();
-        let mut newest = Vec::from_iter(backlog.iter_mut());
-        newest.sort_by_key(|(_, left)| Reverse(**left));
-        let take = |(node, left): (&NodeId, &mut usize)| {
-            *left -= 1;
-            self.states[node].clone()
-        };
-        let updates = newest.into_iter().take(MAX_UPDATES).map(take).collect();
-        backlog.retain(|_, left| *left > 0);
-        updates
-    }
-}
 
 impl Crowd {
     /// How often an agent has declared a living hollow member down.
