@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use overlay_api::model::{Announcement, FloatingAddress, NodeId};
 use overlay_core::addresses::{
-    EgressIpId, Election, ElectionContext, ElectionPeers, LanInput, LanTest, LossTest, NodeFitness,
-    check_interval, is_candidate, key,
+    EgressIpId, Election, ElectionContext, ElectionPeers, Eligibility, LanInput, LanTest, LossTest,
+    NodeFitness, check_interval, is_candidate, key,
 };
 use overlay_core::cluster::facts::{Ability, Advertisement, Card, Claim, Ineligibility, View};
 use overlay_core::cluster::intent::Intent;
@@ -210,36 +210,20 @@ impl FloatingIpState {
             let ports = HostPorts::on(ips, input.intent).served_by(node, endpoints);
             abilities.extend(ports.into_iter().map(Ability::HostPort));
         }
-        let of_lan = self.lan_test.ineligibility().filter(|_| self.address.announce == Announcement::Arp);
-        let of_tests = of_lan.or((!routes.are_tested(ips)).then_some(Ineligibility::NotReady));
-        // A holder does not give the address up because its tests have no result yet.
-        let of_tests =
-            of_tests.filter(|it| *it != Ineligibility::NotReady || !self.election.is_holder(input.me));
-        NodeFitness { ineligibility: self.ineligibility(peers, input, is_egress_ip).or(of_tests), abilities }
-    }
-
-    fn ineligibility(
-        &self,
-        peers: &ElectionPeers<'_>,
-        input: &ElectionInput<'_>,
-        is_egress_ip: bool,
-    ) -> Option<Ineligibility> {
-        let ips = || self.address.ips.iter();
-        let host = &input.host;
-        let [is_arp, is_hook, is_bgp] =
-            [Announcement::Arp, Announcement::Hook, Announcement::Bgp].map(|it| it == self.address.announce);
-        let all = [
-            (Ineligibility::Unmet, !peers.is_candidate(input.me)),
-            (Ineligibility::HostHasIt, is_arp && ips().any(|ip| host.own.contains(ip))),
-            (Ineligibility::NoLan, is_arp && !ips().all(|ip| host.lans.contains_key(ip))),
-            (Ineligibility::NoLink, is_arp && ips().filter_map(|ip| host.lans.get(ip)).any(|lan| !lan.is_up)),
-            (Ineligibility::NoHook, is_hook && input.config.address_hook.is_none()),
-            (Ineligibility::NotReady, !input.is_serving),
-            (Ineligibility::ShuttingDown, input.shuts_down),
-            (Ineligibility::Drained, input.is_drained),
-            (Ineligibility::NoBackend, is_bgp && !is_egress_ip && !host.has_backend),
-        ];
-        all.into_iter().find_map(|(ineligibility, holds)| holds.then_some(ineligibility))
+        let eligibility = Eligibility {
+            is_candidate: peers.is_candidate(input.me),
+            is_holder: self.election.is_holder(input.me),
+            host_addresses: &input.host.own,
+            has_link: ips.iter().filter_map(|ip| Some((*ip, input.host.lans.get(ip)?.is_up))).collect(),
+            has_hook: input.config.address_hook.is_some(),
+            is_serving: input.is_serving,
+            shuts_down: input.shuts_down,
+            is_drained: input.is_drained,
+            is_needed: is_egress_ip || input.host.has_backend,
+            lan_test: self.lan_test.ineligibility(),
+            are_routes_tested: routes.are_tested(ips),
+        };
+        NodeFitness { ineligibility: eligibility.ineligibility(ips, self.address.announce), abilities }
     }
 
     fn log_change(&self, intent: &Intent) {

@@ -3,6 +3,7 @@
 //!
 //! | module | does |
 //! |---|---|
+//! | `eligibility` | says whether this node may have an address at all |
 //! | `fitness` | says which of two nodes is fitter to have an address |
 //! | `peers` | says which nodes take part for an address, and what this node knows of them |
 //! | `hook` | decides when the user's hook runs, and what its answers mean |
@@ -16,6 +17,7 @@
 mod egress;
 mod egress_ip;
 mod election;
+mod eligibility;
 mod fitness;
 mod hook;
 mod lan;
@@ -32,6 +34,7 @@ use overlay_api::model::FloatingAddress;
 pub use self::egress::{describe_egress, egress_of_service};
 pub use self::egress_ip::{EgressIpId, announced_egress_ip, wanted_egress_ip};
 pub use self::election::{Election, ElectionContext};
+pub use self::eligibility::Eligibility;
 pub use self::fitness::{NodeFitness, TestResult};
 pub use self::hook::{HOOK_TIMEOUT, HookVerb, check_interval};
 pub use self::lan::{LanInput, LanTest, Neighbour};
