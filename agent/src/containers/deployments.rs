@@ -5,6 +5,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 use overlay_api::{EndpointsConfirm, LockRequest};
 use overlay_core::containers::locks::Locks;
+use overlay_core::services::status::BackendStatus;
 use parking_lot::Mutex;
 
 use crate::node::state::{AgentState, STARTING};
@@ -15,9 +16,10 @@ pub(crate) fn knows_endpoints(state: &AgentState, request: &EndpointsConfirm) ->
     let intent = member.intent();
     let snapshot = member.snapshot();
     let known = snapshot.view.endpoints_with(member.node, &state.attachments).filter(|(node, endpoint)| {
-        let service = || intent.service_named(&endpoint.service.as_ref()?.service);
-        let serves =
-            || endpoint.is_healthy() && service().is_none_or(|it| intent.is_active(it, endpoint.id, *node));
+        let serves = || {
+            endpoint.is_healthy()
+                && BackendStatus::announced(&intent, &snapshot.view, *node, endpoint).is_active
+        };
         // Docker tells the names of a container after its start.
         let has_names = || !endpoint.is_joined_by_docker() || endpoint.dns_names().next().is_some();
         request.endpoints.contains(&endpoint.id) && has_names() && (!request.serving || serves())

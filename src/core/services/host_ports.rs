@@ -45,6 +45,8 @@ impl<'a> HostPorts<'a> {
         served.into_iter().take(MAX_PORTS).collect()
     }
 
+    /// Whether the port would answer if the node held the address. Unlike in [`super::status`], a drain of the node does not count,
+    /// and neither does an ejection: the node's last backend keeps the port's clients, and a suspicion must not move an address.
     fn serves(&self, node: &Node, endpoint: &Endpoint, service: &Service, port: &Publish) -> bool {
         service.is_backend(endpoint)
             && is_published(self.intent, service, endpoint)
