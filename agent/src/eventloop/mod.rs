@@ -196,10 +196,7 @@ pub struct EventLoop {
     holds: Holds,
     /// The endpoints as the last pass has shown them.
     shown: Shown,
-    announced: Announced,
-    suppression: Suppression,
-    /// When an observation is due that was left to other nodes so far.
-    next_announcement: Option<Instant>,
+    announcements: Announcements,
     proposals: JoinSet<()>,
     /// The running check whether a majority of the managers answers.
     majority_check: JoinSet<bool>,
@@ -231,6 +228,15 @@ pub struct EventLoop {
     state: watch::Sender<Arc<AgentState>>,
 }
 
+/// What this node tells the others by gossip.
+#[derive(Default)]
+struct Announcements {
+    endpoints: Announced,
+    suppression: Suppression,
+    /// When an observation is due that was left to other nodes so far.
+    next: Option<Instant>,
+}
+
 impl EventLoop {
     /// Makes the loop, with the state that an earlier run stored. Nothing changes before [`EventLoop::run`].
     pub(crate) fn new(parts: Parts) -> Self {
@@ -257,9 +263,7 @@ impl EventLoop {
             vacated: Vacated::default(),
             holds: Holds::default(),
             shown: Shown::default(),
-            announced: Announced::default(),
-            suppression: Suppression::default(),
-            next_announcement: None,
+            announcements: Announcements::default(),
             proposals: JoinSet::default(),
             majority_check: JoinSet::default(),
             reclaims: JoinSet::default(),
@@ -342,7 +346,7 @@ impl EventLoop {
                 }
                 () = self.reconciler.firewall_changed() => {}
                 () = sleep_until(self.next_pass) => {}
-                () = sleep_until(self.next_announcement) => {
+                () = sleep_until(self.announcements.next) => {
                     self.announce_again();
                     continue;
                 }

@@ -66,7 +66,7 @@ impl EventLoop {
 
     /// Announces this node's facts without a pass.
     pub(super) fn announce_again(&mut self) {
-        self.next_announcement = None;
+        self.announcements.next = None;
         if let Some(intent) = self.member.as_ref().map(Member::intent) {
             self.announce(&intent);
         }
@@ -298,7 +298,7 @@ impl EventLoop {
     fn announce(&mut self, intent: &Intent) {
         let Some(member) = &self.member else { return };
         let Some(underlay) = &self.underlay else { return };
-        let endpoints = self.announced.update(&self.shown.endpoints, intent);
+        let endpoints = self.announcements.endpoints.update(&self.shown.endpoints, intent);
         let private = self.reconciler.private_addresses(underlay).into_iter().map(|net| net.addr());
         let mut fact = NodeFact {
             shuts_down: self.shuts_down,
@@ -316,8 +316,14 @@ impl EventLoop {
         };
         self.monitor.add_observations(&mut fact);
         let now = clock::since_boot();
-        self.suppression.apply(member.node(), &Reporters::new(&member.snapshot().view), &mut fact, now);
-        self.next_announcement = self.suppression.next(now).map(|delay| Instant::now() + delay);
+        self.announcements.suppression.apply(
+            member.node(),
+            &Reporters::new(&member.snapshot().view),
+            &mut fact,
+            now,
+        );
+        self.announcements.next =
+            self.announcements.suppression.next(now).map(|delay| Instant::now() + delay);
         member.gossip().announce(fact, endpoints);
     }
 

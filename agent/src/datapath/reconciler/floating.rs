@@ -36,10 +36,14 @@ impl Reconciler {
         self.interfaces().await?;
         let Some(interfaces) = &self.interfaces else { anyhow::bail!("the interfaces are unknown") };
         let ips = intent.floating.values().flat_map(|address| &address.ips);
-        let has_backend = self.services.as_ref().or(self.left.services.as_ref()).is_some_and(|tables| {
-            let published = BTreeSet::from_iter(tables.ports.values().map(|port| port.service));
-            tables.backends.values().any(|it| it.accepts && !it.vip_only && published.contains(&it.service))
-        });
+        let has_backend =
+            self.services.tables.as_ref().or(self.left.services.as_ref()).is_some_and(|tables| {
+                let published = BTreeSet::from_iter(tables.ports.values().map(|port| port.service));
+                tables
+                    .backends
+                    .values()
+                    .any(|it| it.accepts && !it.vip_only && published.contains(&it.service))
+            });
         let lans = ips.filter_map(|ip| Some((*ip, interfaces.lan_of(*ip, &self.config)?))).collect();
         let for_bgp = if self.floating.is_none() { self.netlink.routes_for_bgp() } else { BTreeSet::new() };
         Ok(Surroundings { entries, for_bgp, lans, own: interfaces.addresses(), has_backend })

@@ -105,7 +105,7 @@ impl Reconciler {
         observed: &OverlayDevices,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
-        let published = self.services.as_ref().is_some_and(|services| !services.ports.is_empty())
+        let published = self.services.tables.as_ref().is_some_and(|services| !services.ports.is_empty())
             || !input.floating.entries.is_empty();
         let ifindex = input.underlay.map(|underlay| underlay.xdp_device().1);
         let underlay_is_awaited = input.underlay_is_awaited();

@@ -29,7 +29,7 @@ impl Reconciler {
         observed: &Links,
         pass: &mut Pass,
     ) -> anyhow::Result<()> {
-        if let Some(services) = &self.services {
+        if let Some(services) = &self.services.tables {
             let clashes = PortClash::all(services, host_settings::first_ephemeral_port());
             let ports = SourcePorts { clashes, data_port: self.config.data_port };
             pass.record(&PORTS_STEP, self.firewall.want_source_ports(ports));
@@ -37,7 +37,7 @@ impl Reconciler {
         let Some(tables) = &self.tables else {
             return Ok(());
         };
-        let Some(services) = &self.services else {
+        let Some(services) = &self.services.tables else {
             return Ok(());
         };
         let Some(vxlan) = &observed.vxlan else {

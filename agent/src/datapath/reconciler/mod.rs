@@ -124,16 +124,13 @@ pub struct Reconciler {
     /// The addresses for which the host has local routes. These are read again, too.
     local_addresses: Option<BTreeSet<IpAddr>>,
     /// The content of the tables. Nobody reports when others change it, so it is read again after
-    /// [`Reconciler::forget`]. The same holds for the next two fields.
+    /// [`Reconciler::forget`]. The same holds for the next field.
     tables: Option<Tables>,
-    services: Option<ServiceTables>,
     /// The attached programs, with the name and index of the device.
     hooks: Option<BTreeMap<(Program, String), u32>>,
-    /// The index of the service tables, if the last pass has completed them.
-    service_index: Option<desired::ServiceIndex>,
+    services: Services,
     visits: Visits,
     resyncs: Resyncs,
-    service_resyncs: Resyncs,
     policies: Policies,
     /// The floating addresses whose routes are there.
     floating: Option<DesiredFloating>,
@@ -182,6 +179,16 @@ struct Left {
     hooks: BTreeMap<(Program, String), u32>,
 }
 
+/// What the reconciler knows of the service tables.
+#[derive(Default)]
+struct Services {
+    /// Their content. It is read again after [`Reconciler::forget`].
+    tables: Option<ServiceTables>,
+    /// Their index, if the last pass has completed them.
+    index: Option<desired::ServiceIndex>,
+    resyncs: Resyncs,
+}
+
 impl Reconciler {
     /// Continues with what an earlier run left in the kernel. `mark` is the mark of the data path's own packets.
     pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32) -> Self {
@@ -195,12 +202,10 @@ impl Reconciler {
             to_nodes: None,
             local_addresses: None,
             tables: None,
-            services: None,
+            services: Services::default(),
             hooks: None,
-            service_index: None,
             visits: Visits::default(),
             resyncs: Resyncs::default(),
-            service_resyncs: Resyncs::default(),
             policies: Policies::start(),
             floating: None,
             takeovers: Takeovers::default(),
@@ -244,7 +249,7 @@ impl Reconciler {
         (self.to_nodes, self.local_addresses) = Default::default();
 
         self.left.tables = self.tables.take();
-        self.left.services = self.services.take();
+        self.left.services = self.services.tables.take();
         self.left.hooks = self.hooks.take().unwrap_or_default();
         self.groups.take_if(|tables| !tables.groups.is_empty());
         self.tunnel.forget();
@@ -259,10 +264,11 @@ impl Reconciler {
             .tables
             .take()
             .filter(|tables| !self.resyncs.next_reads(tables.fdb.len() + tables.neighbours.len()));
-        let services = self.services.take_if(|it| !self.service_resyncs.next_balances(it.backends.len()));
+        let services =
+            self.services.tables.take_if(|it| !self.services.resyncs.next_balances(it.backends.len()));
         self.policies.resync();
         self.forget_all_but_policies();
-        (self.tables, self.services) = (kept, services);
+        (self.tables, self.services.tables) = (kept, services);
         visits_all
     }
 

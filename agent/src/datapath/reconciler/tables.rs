@@ -106,16 +106,17 @@ impl Reconciler {
     }
 
     fn follow_backends(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Option<()> {
-        let mut index = self.service_index.take()?;
+        let mut index = self.services.index.take()?;
         let addresses = BTreeMap::new();
         let lost_for = input.lost_for();
-        let found = input.observed_host(&self.visits.usable, &addresses, self.services.as_ref()?, &lost_for);
+        let found =
+            input.observed_host(&self.visits.usable, &addresses, self.services.tables.as_ref()?, &lost_for);
         let host = input.host(&self.config, self.mark);
         let (desired, observed) = index.follow_backends(input.for_services(&host, found))?;
-        let mut all = self.services.take()?;
+        let mut all = self.services.tables.take()?;
         let is_written = self.write_services(input, plan::plan_services(&desired, &observed), &mut all, pass);
-        self.services = Some(all);
-        is_written.then(|| self.service_index = Some(index))
+        self.services.tables = Some(all);
+        is_written.then(|| self.services.index = Some(index))
     }
 
     /// Returns whether all steps have succeeded. Later entries refer to earlier ones, so the first failure ends the step, and the next
@@ -172,9 +173,9 @@ impl Reconciler {
         changed: Option<&Changed>,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
-        let may_follow = self.services.is_some() && self.audit.is_none() && input.complete;
-        let index = self.service_index.take().filter(|_| may_follow);
-        let mut now = match self.services.take() {
+        let may_follow = self.services.tables.is_some() && self.audit.is_none() && input.complete;
+        let index = self.services.index.take().filter(|_| may_follow);
+        let mut now = match self.services.tables.take() {
             Some(services) => services,
             None => self.data_path.observe_services().context("cannot read the data path's maps")?,
         };
@@ -216,9 +217,9 @@ impl Reconciler {
             let host = input.host(&self.config, self.mark);
             let found = input.observed_host(&self.visits.usable, &addresses, &now, &lost_for);
             let index = index.unwrap_or_else(|| desired::ServiceIndex::of(input.for_services(&host, found)));
-            self.service_index = Some(index);
+            self.services.index = Some(index);
         }
-        self.services = Some(now);
+        self.services.tables = Some(now);
         if complete {
             self.audit_tables(&desired)?;
         }
