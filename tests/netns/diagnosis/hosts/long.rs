@@ -58,10 +58,7 @@ fn name_wrong_neighbour(topology: Topology) {
             "add table bridge card; add chain bridge card in { type filter hook forward priority 0; }";
         lab.switch()?.output(Command::new("nft").arg(format!("{chain}; {rule}")))?;
         set_neighbour(n2, n1.addr(), WRONG_MAC)?;
-        eventually("the entry does harm", TIMEOUT, || {
-            ensure!(Ping::to(a.ip4()).all_answered(&b.netns).is_err(), "pings are answered");
-            Ok(())
-        })?;
+        eventually("the entry does harm", TIMEOUT, || Ping::to(a.ip4()).none_answered(&b.netns))?;
         // n1 cannot ask n2, and hears of it through n3.
         let address = n1.addr().to_string();
         let named =
@@ -83,7 +80,7 @@ fn a_wrong_entry_of_the_router_and_a_foreign_source_address_are_named() {
         eventually("the container reaches the outside", TIMEOUT, ping)?;
         set_neighbour(n1, [198, 51, 100, 254].into(), WRONG_MAC)?;
         let finding = expect_finding(n1, "wrong_neighbour", &[n1], &["198.51.100.254"])?;
-        ensure!(ping().is_err(), "the entry does no harm");
+        Ping::to(external.address(false)).none_answered(&app.netns)?;
         follow(n1, &finding.hint)?;
         eventually("the container reaches the outside again", TIMEOUT, ping)?;
         expect_quiet(n1)?;

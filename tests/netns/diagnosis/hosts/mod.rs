@@ -62,7 +62,7 @@ fn failed_lookups_and_a_changed_mac_address_are_named() {
         eventually("the container reaches its gateway", TIMEOUT, ping)?;
         app.netns.ip("link set eth0 address 02:00:5e:10:00:07")?;
         let words = ["02:00:5e:10:00:07", &app.row.endpoint.mac.to_string()];
-        ensure!(ping().is_err(), "the changed MAC address does no harm");
+        Ping::to(gateway.ip()).none_answered(&app.netns)?;
         follow(n1, &expect_finding(n1, "interface_changed", &[n1], &words)?.hint)?;
         eventually("the container reaches its gateway again", TIMEOUT, ping)?;
         expect_quiet(n1)
