@@ -5,8 +5,6 @@ on:
   pull_request:
 permissions:
   contents: read
-env:
-  CARGO_INCREMENTAL: 0
 jobs:
   ci:
     runs-on: ubuntu-24.04
