@@ -346,7 +346,14 @@ Examples:
 
 /// Promotes or demotes nodes.
 fn set_role(client: &Client, args: &NodesArgs, role: Role, out: &mut dyn Write) -> Result<(), Error> {
-    let (_, result) = for_each(&args.nodes, |node| {
+    let mut nodes = args.nodes.clone();
+    if role == Role::Worker {
+        // The node that takes the requests comes last: as a worker, it could demote no other.
+        nodes.sort_by_cached_key(|node| {
+            client.call(routes::INSPECT_NODE.request(node)).is_ok_and(|it| it.row.this)
+        });
+    }
+    let (_, result) = for_each(&nodes, |node| {
         client.call(routes::SET_NODE_ROLE.request(node, &NodeRole { role }))?;
         Ok(writeln!(out, "{node} is now a {role}")?)
     });

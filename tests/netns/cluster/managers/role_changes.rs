@@ -39,6 +39,19 @@ fn the_only_manager_role_moves_between_nodes_without_packet_loss() {
 }
 
 #[test]
+fn a_manager_demotes_itself_and_another_one_in_one_command() {
+    Lab::run(Topology::of(3), |lab| {
+        let [n1, n2, n3] = lab.nodes();
+        lab.form_cluster()?;
+        promote(n1, &[n2, n3])?;
+        n1.ctl(&["node", "demote", "n1", "n2"])?;
+        create_network_eventually(n3, "by-n3")?;
+        ensure!(managers(n3)? == ["n3"], "{:?}", managers(n3)?);
+        Ok(())
+    });
+}
+
+#[test]
 fn the_remaining_manager_works_after_the_leader_leaves_or_is_removed_by_force() {
     Lab::run(Topology::of(3), |lab| {
         let nodes: [&Node; 3] = lab.nodes();
