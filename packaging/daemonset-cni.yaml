@@ -7,7 +7,7 @@ metadata:
   labels:
     app: overlay-cni
 spec:
-  # The new installer starts before the old one ends, so the plugin stays during an update.
+  # The new installer starts before the old one ends, so the plugin stays during an update, and if a pod is deleted.
   updateStrategy:
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   minReadySeconds: 5
@@ -41,6 +41,6 @@ spec:
             - { name: cni-conf, mountPath: /etc/cni/net.d }
             - { name: cni-bin, mountPath: /opt/cni/bin }
       volumes:
-        # These paths must be containerd's conf_dir, and one of its bin_dirs.
+        # These paths must be containerd's conf_dir, and that of its bin_dirs which has the pod network's plugins.
         - { name: cni-conf, hostPath: { path: /etc/cni/net.d, type: Directory } }
         - { name: cni-bin, hostPath: { path: /opt/cni/bin, type: Directory } }

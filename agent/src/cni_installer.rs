@@ -12,13 +12,16 @@ use overlay_core::config::SizeLimit;
 use overlay_core::containers::cni_chain::{self, FILE, PLUGIN};
 use overlayd_kernel::process::host_shutdown;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use crate::files;
 
 /// How often the pod network's file is read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long an installer that ends waits for the next one. Kubernetes kills it after 30 seconds.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(20);
 
 const DIRECTORY_HINT: &str =
     "mount the directories that containerd's settings `conf_dir` and `bin_dirs` name";
@@ -68,7 +71,7 @@ impl CniInstaller {
         }
         lock.unlock()?;
         // After a reboot, pods may start before the installer does.
-        if host_shutdown::may_have_begun() || lock.try_lock().is_err() {
+        if host_shutdown::may_have_begun() || await_successor(&lock).await? {
             return Ok(());
         }
         self.uninstall()
@@ -107,7 +110,7 @@ impl CniInstaller {
         if fs::read_dir(&self.bin_dir)?.flatten().all(|entry| entry.file_name() == PLUGIN) {
             bail!(Hinted::new(
                 format!("{} has no plugin of a pod network", self.bin_dir.display()),
-                DIRECTORY_HINT
+                "set the hostPath cni-bin to the directory with the pod network's plugins, such as /usr/lib/cni"
             ));
         }
         Ok(())
@@ -117,6 +120,20 @@ impl CniInstaller {
         remove(&self.conf_dir.join(FILE))?;
         remove(&self.bin_dir.join(PLUGIN))
     }
+}
+
+/// Returns whether another installer takes over, as after the deletion of this one's pod. Without the plugin, pods would start
+/// without their second interface meanwhile. If none does, this process has the `lock` alone.
+async fn await_successor(lock: &File) -> io::Result<bool> {
+    let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+    while lock.try_lock().is_ok() {
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        lock.unlock()?;
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(true)
 }
 
 fn namespace(text: &str) -> Result<String, &'static str> {

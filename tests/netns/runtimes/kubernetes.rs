@@ -40,6 +40,8 @@ fn the_manual_works_on_kubernetes_from_the_first_cluster_to_its_removal() {
         site.form_cluster()?;
         done("formed");
         site.attach_pods()?;
+        site.serve_a_neighbour_by_snat()?;
+        site.replace_an_installer()?;
         done("attached");
         site.respect_translated_ports()?;
         site.survive_broken_update()?;
@@ -116,6 +118,27 @@ impl Site {
         self.admin("sed -i 's/\"bridge\",/& \"mtu\": 1400,/' /etc/cni/net.d/10-pods.conflist")?;
         self.until("grep 1400 /etc/cni/net.d/00-overlay-pods.conflist")?;
         self.admin("sed -i 's/ \"mtu\": 1400,//' /etc/cni/net.d/10-pods.conflist").map(drop)
+    }
+
+    /// A plain pod is on the backend's bridge, so the backend would answer its own address directly.
+    fn serve_a_neighbour_by_snat(&self) -> Result<()> {
+        self.admin("overlayctl service update web --source-ip snat")?;
+        self.start_pod("neighbour", "n3", "", &json!([]))?;
+        self.expect(
+            &format!("kubectl exec neighbour -- wget -qO- -T 2 {}:8080", self.nodes[2].address()),
+            PAGE,
+        )?;
+        self.admin("kubectl delete pod neighbour; overlayctl service update web --source-ip preserve")
+            .map(drop)
+    }
+
+    fn replace_an_installer(&self) -> Result<()> {
+        self.admin(
+            "kubectl -n kube-system delete pod -l app=overlay-cni --field-selector spec.nodeName=n1 &
+            while kill -0 $! 2>/dev/null; do ls /etc/cni/net.d/00-overlay-pods.conflist >/dev/null; sleep 0.1; done
+            wait $!",
+        )
+        .map(drop)
     }
 
     fn respect_translated_ports(&self) -> Result<()> {
