@@ -4,7 +4,7 @@
 //! only the containers of its own host. Rules in the namespace send these queries to the gateway, which asks Docker's
 //! resolver, and then those of the host, for all names that the cluster does not have.
 //!
-//! The rules are [`stateless`] where that is possible, and use NAT elsewhere.
+//! The rules are `stateless` where that is possible, and use NAT elsewhere.
 
 mod stateless;
 

@@ -1,5 +1,5 @@
 //! The local API, which `overlayctl` and plugins use: HTTP with JSON bodies on a Unix socket. [`overlay_api`] declares its routes
-//! and their types, [`router`] names the handler of each, and the wings have the handlers.
+//! and their types, `router` names the handler of each, and the wings have the handlers.
 
 mod addresses;
 mod audit;

@@ -103,7 +103,7 @@ impl ReplyAddresses {
     }
 
     /// Writes a TCP reset over IPv4, as the reply to a segment with this TCP header and `payload` bytes of data. See
-    /// [`Self::write_reset`] for `offloaded`.
+    /// `write_reset` for `offloaded`.
     #[inline(always)]
     pub fn write_reset4(
         &self,

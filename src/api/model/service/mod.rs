@@ -15,6 +15,8 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+#[cfg(doc)]
+use super::EndpointMode;
 use super::{
     Endpoint, EndpointId, Health, HealthState, Invalid, Labels, Name, NetworkId, PREFER_LABEL, Preference,
     Publish, ServiceDeclaration, ServiceId, ServiceOptions,

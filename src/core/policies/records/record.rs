@@ -44,7 +44,7 @@ pub(in crate::policies) struct Watched {
 /// The records of one workload. A report shares them with the ledger, until that changes them.
 pub(super) type Records = Arc<Vec<(ConnectionRecord, Tally)>>;
 
-/// The connections of a container with one peer on one port. A [`Tally`] counts them.
+/// The connections of a container with one peer on one port. A `Tally` counts them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ConnectionRecord {
     /// Who opens them.

@@ -91,7 +91,7 @@ pub(super) fn vpn_address(number: u8, ipv6: bool) -> IpAddr {
     }
 }
 
-/// Connects a container to Docker's bridge on a node of [`World::Docker`]. It has the addresses 172.17.0.2 and fd17::2.
+/// Connects a container to Docker's bridge on a node of [`super::World::Docker`]. It has the addresses 172.17.0.2 and fd17::2.
 ///
 /// # Errors
 /// `ip` fails.
@@ -156,7 +156,7 @@ pub(super) fn move_to_bridge(node: &Node, calls_netfilter: bool) -> Result<()> {
     Ok(())
 }
 
-/// Connects a machine to the bridge of a node of [`World::Bridge`]. It has addresses of the nodes' LAN, and their router.
+/// Connects a machine to the bridge of a node of [`super::World::Bridge`]. It has addresses of the nodes' LAN, and their router.
 ///
 /// # Errors
 /// `ip` fails.
