@@ -70,8 +70,9 @@ impl CniInstaller {
             last_error = error;
         }
         lock.unlock()?;
-        // After a reboot, pods may start before the installer does.
-        if host_shutdown::may_have_begun() || await_successor(&lock).await? {
+        // After a reboot, pods may start before the installer does. The shutdown may also begin during the wait.
+        if host_shutdown::may_have_begun() || await_successor(&lock).await? || host_shutdown::may_have_begun()
+        {
             return Ok(());
         }
         self.uninstall()
