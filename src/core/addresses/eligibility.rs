@@ -51,11 +51,14 @@ impl Eligibility<'_> {
             (Ineligibility::NoBackend, announce == Announcement::Bgp && !self.is_needed),
         ];
         let of_routes = (!self.are_routes_tested).then_some(Ineligibility::NotReady);
-        let of_tests = self.lan_test.filter(|_| is_arp).or(of_routes);
-        // A holder does not give the address up because its tests have no result yet.
-        let of_tests = of_tests.filter(|it| *it != Ineligibility::NotReady || !self.is_holder);
+        let of_tests = of_self_test(self.lan_test.filter(|_| is_arp).or(of_routes), self.is_holder);
         of_host.into_iter().find_map(|(reason, holds)| holds.then_some(reason)).or(of_tests)
     }
+}
+
+/// What the `result` of a self-test rules out. A holder does not give the address up because its test has no result yet.
+pub(super) fn of_self_test(result: Option<Ineligibility>, is_holder: bool) -> Option<Ineligibility> {
+    result.filter(|it| *it != Ineligibility::NotReady || !is_holder)
 }
 
 #[cfg(test)]

@@ -38,11 +38,15 @@ pub fn fitness(endpoint: &Endpoint) -> Fitness {
     }
 }
 
+/// Whether the endpoint's container is neither paused nor about to stop.
+pub(crate) fn is_running(endpoint: &Endpoint) -> bool {
+    endpoint.container_info.as_ref().is_none_or(|info| info.state == ContainerState::Running)
+}
+
 /// As [`fitness`], for the virtual address. If aliases lead there, it is open while no backend is healthy, as on a bridge: the
 /// health of a container can depend on a client that connects first.
 pub(crate) fn fitness_for_vip(endpoint: &Endpoint, has_aliases: bool) -> Fitness {
-    let runs = endpoint.container_info.as_ref().is_none_or(|info| info.state == ContainerState::Running);
-    let least = if runs && has_aliases { Fitness::LastResort } else { Fitness::Unfit };
+    let least = if is_running(endpoint) && has_aliases { Fitness::LastResort } else { Fitness::Unfit };
     fitness(endpoint).max(least)
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::earlier::EarlierElection;
+use crate::addresses::eligibility::of_self_test;
 use crate::addresses::{
     Election, ElectionContext, HookVerb, LanInput, LanTest, Neighbour, NodeFitness, TestResult,
 };
@@ -99,9 +100,7 @@ impl Agent {
             let holder = election.claim().map(|claim| claim.holder);
             lan_test.step(&LanInput { me, peers, holder, card, answers, now });
         }
-        let of_lan = lan
-            .and(lan_test.ineligibility())
-            .filter(|it| *it != Ineligibility::NotReady || !election.is_holder(me));
+        let of_lan = of_self_test(lan.and(lan_test.ineligibility()), election.is_holder(me));
         let fitness = NodeFitness {
             ineligibility: context.fitness.ineligibility.or(of_lan),
             ..context.fitness.clone()

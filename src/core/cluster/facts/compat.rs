@@ -1,4 +1,4 @@
-//! What earlier releases have exported, and Overlay itself no longer calls.
+//! What 0.2.0 to 0.4.0 have exported, and Overlay itself no longer calls.
 
 use overlay_api::model::{EndpointId, NodeId};
 

@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::{
-    ContainerState, Endpoint, EndpointMode, NetworkId, NodeId, Preference, Protocol, Service,
-};
+use overlay_api::model::{Endpoint, EndpointMode, NetworkId, NodeId, Preference, Protocol, Service};
 
 use super::asker::{Asker, NameSource, Scope};
 use super::directory::Directory;
 use crate::cluster::facts::Presence;
+use crate::services::backends::is_running;
 use crate::services::outliers::Ejection;
 use crate::services::preference::keep_preferred;
 use crate::services::stand_in;
@@ -225,11 +224,6 @@ impl Directory {
     fn service_of(&self, endpoint: &Endpoint) -> Option<&Service> {
         self.service(endpoint.network, endpoint.service.as_ref()?.service.as_str())
     }
-}
-
-/// Whether the endpoint's container is neither paused nor about to stop.
-fn is_running(endpoint: &Endpoint) -> bool {
-    endpoint.container_info.as_ref().is_none_or(|info| info.state == ContainerState::Running)
 }
 
 /// Keeps the candidates on the nodes that can be relied on most. More presence than `enough` makes no difference.
