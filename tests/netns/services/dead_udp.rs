@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
 use overlay_api::{BackendState, ServiceRow};
 use overlay_harness::client::{Conversation, ask_often};
-use overlay_harness::{EchoServer, Lab, Netns, Node, Topology, eventually};
+use overlay_harness::{EchoServer, Lab, Netns, Node, Topology, eventually, is_unanswered};
 
 use super::commands::inspect_service;
 use super::health::expect_backend;
@@ -49,7 +49,7 @@ fn new_and_known_clients_leave_a_closed_port_and_come_back() {
 
         n1.ctl(&["service", "update", "web", "--health", "none"])?;
         eventually("without the check, clients fail", TIMEOUT, || {
-            ensure!(ask_often(udp[0].0, Protocol::Udp, udp[0].1, 8).is_err());
+            ensure!(is_unanswered(ask_often(udp[0].0, Protocol::Udp, udp[0].1, 8))?);
             Ok(())
         })?;
         n1.ctl(&["service", "update", "web", "--health", "ports"])?;

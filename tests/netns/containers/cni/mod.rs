@@ -17,7 +17,7 @@ use overlay_harness::{EchoServer, Lab, Netns, Topology, binaries, eventually};
 use serde_json::{Value, json};
 
 use crate::steps::{TIMEOUT, create_network};
-use runtime::{Container, Runtime};
+use runtime::{Container, Runtime, is_refused};
 
 /// The addresses in the result of an ADD.
 pub(crate) fn addresses(result: &Value) -> Result<Vec<IpAddr>> {
@@ -51,7 +51,7 @@ fn a_container_is_added_and_deleted() {
             runtime.del(&container, &result)?;
             ensure!(container.netns.interfaces()? == ["lo"], "{:?}", container.netns.interfaces()?);
             ensure!(n1.endpoints()? == ["mynet/other"], "{:?}", n1.endpoints()?);
-            ensure!(runtime.check(&container, &result).is_err(), "CHECK finds a container that is gone");
+            ensure!(is_refused(runtime.check(&container, &result))?, "CHECK finds a container that is gone");
             runtime.del(&container, &result)?;
         }
         Ok(())
@@ -197,9 +197,9 @@ fn problems_are_reported() {
         runtime.check(&container, &result)?;
         let mut other = result.clone();
         other["ips"][0]["address"] = "10.77.0.200/24".into();
-        ensure!(runtime.check(&container, &other).is_err(), "CHECK accepts another address");
+        ensure!(is_refused(runtime.check(&container, &other))?, "CHECK accepts another address");
         n1.ctl(&["endpoint", "detach", "web"])?;
-        ensure!(runtime.check(&container, &result).is_err(), "CHECK accepts a detached container");
+        ensure!(is_refused(runtime.check(&container, &result))?, "CHECK accepts a detached container");
         Ok(())
     });
 }

@@ -6,7 +6,7 @@ use overlay_harness::{Lab, Topology, eventually};
 use serde_json::{Value, json};
 
 use super::addresses;
-use super::runtime::{Container, Runtime};
+use super::runtime::{Container, Runtime, is_refused};
 use crate::steps::{TIMEOUT, create_network};
 
 #[test]
@@ -39,7 +39,7 @@ fn pods_of_two_namespaces_have_one_name(lab: &Lab, runtime: &Runtime<'_>) -> Res
         })?;
     }
     ensure!(runtime.add(&blog)? == of_blog, "a repeated ADD gives another endpoint");
-    ensure!(runtime.add(&pod("twin", "blog")?).is_err(), "two pods of one namespace have one name");
+    ensure!(is_refused(runtime.add(&pod("twin", "blog")?))?, "two pods of one namespace have one name");
     Ok(())
 }
 
@@ -54,7 +54,7 @@ fn del_follows_a_refused_add(lab: &Lab, runtime: &Runtime<'_>) -> Result<()> {
         container.capabilities = json!({ "aliases": ["_ldap", "www", "www"] });
         runtime.add(&container)?;
         container.capabilities = wish;
-        ensure!(runtime.add(&container).is_err(), "ADD accepts {}", container.capabilities);
+        ensure!(is_refused(runtime.add(&container))?, "ADD accepts {}", container.capabilities);
         runtime.del(&container, &json!({ "ips": "none" }))?;
         ensure!(container.netns.interfaces()? == ["lo"], "{:?}", container.netns.interfaces()?);
     }

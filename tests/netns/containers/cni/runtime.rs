@@ -166,3 +166,11 @@ impl<'a> Runtime<'a> {
         config
     }
 }
+
+/// Whether the plugin has run, and has answered with an error as the specification describes it.
+pub(super) fn is_refused<T>(call: Result<T>) -> Result<bool> {
+    let Err(error) = call else { return Ok(false) };
+    let text = error.to_string();
+    let answer = text.split_once(" fails: ").and_then(|(_, json)| serde_json::from_str::<Value>(json).ok());
+    if answer.is_some_and(|it| it["code"].is_u64() && it["msg"].is_string()) { Ok(true) } else { Err(error) }
+}

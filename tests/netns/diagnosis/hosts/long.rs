@@ -9,7 +9,7 @@ use overlay_api::model::Protocol;
 use overlay_api::{Finding, Severity};
 use overlay_harness::client::Conversation;
 use overlay_harness::traffic::Ping;
-use overlay_harness::{ExternalNetwork, Lab, Node, Topology, eventually};
+use overlay_harness::{ExternalNetwork, Lab, Node, Topology, eventually, is_unanswered};
 use socket2::{Domain, Socket, Type};
 
 use crate::diagnosis::doctor::{examine, expect_finding, expect_quiet};
@@ -150,7 +150,7 @@ fn a_route_that_overlaps_a_network_is_named() {
         let finding = expect_finding(n1, "route_overlap", &[n1], &[route])?;
         ensure!(finding.severity == Severity::Warning, "{finding:#?}");
         eventually("the clients there make it an error", TIMEOUT * 4, || {
-            ensure!(connect_from(&external, client, published).is_err(), "the client has an answer");
+            ensure!(is_unanswered(connect_from(&external, client, published))?, "the client has an answer");
             connect_from(&external, external.address(false), published)?;
             let findings = examine(n1)?.1.findings;
             let [found] = &findings[..] else { bail!("{findings:#?}") };
