@@ -21,6 +21,7 @@ const REQUEST: &[u8] = b"how many?";
 /// The length of the IPv4 and UDP headers in bytes.
 const HEADERS: u64 = 28;
 
+#[cfg(feature = "long")]
 #[test]
 fn service_stats_add_up_the_counters_of_all_nodes_in_tc() {
     Lab::run(Hook::Tc.three_nodes(), |lab| check_service_stats(lab, Hook::Tc));

@@ -54,6 +54,7 @@ fn firewalld() {
     check_all(World::Firewalld);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn routers_with_a_smaller_mtu() {
     check_all(World::SmallMtu);
@@ -89,6 +90,7 @@ fn a_vpn_to_everything_outside() {
     check_all(World::Vpn);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn an_exit_node_of_a_vpn() {
     check_all(World::ExitNode);

@@ -111,6 +111,7 @@ impl FailingDisk for ReadOnlyDisk {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_follower_with_a_full_disk_stops_its_manager_role_until_there_is_space() {
     Lab::run(Topology::of(3), |lab| {
@@ -135,6 +136,7 @@ fn a_follower_with_a_read_only_disk_stops_its_manager_role_until_the_disk_is_rep
     });
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_leader_with_a_read_only_disk_stops_its_manager_role_until_the_disk_is_replaced() {
     Lab::run(Topology::of(3), |lab| {

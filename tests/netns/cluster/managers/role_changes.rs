@@ -82,6 +82,7 @@ fn the_remaining_manager_works_after_the_leader_leaves_or_is_removed_by_force() 
 
 /// When one of two managers is dead, the other has no majority. It can only continue by force, and the error message
 /// says how.
+#[cfg(feature = "long")]
 #[test]
 fn one_of_two_managers_continues_with_force_new_cluster_after_the_other_died() {
     Lab::run(Topology::of(2), |lab| {

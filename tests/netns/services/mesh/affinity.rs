@@ -13,6 +13,7 @@ use crate::steps::TIMEOUT;
 
 const PORT: u16 = 8080;
 
+#[cfg(feature = "long")]
 #[test]
 fn client_ip_affinity_keeps_a_client_on_one_backend_in_tc() {
     client_ip_affinity_keeps_a_client_on_one_backend(Hook::Tc);

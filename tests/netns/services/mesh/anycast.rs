@@ -16,6 +16,7 @@ const ROUTE_CHANGES: usize = 6;
 /// How many answers each conversation must get between two route changes.
 const ANSWERS: u64 = 15;
 
+#[cfg(feature = "long")]
 #[test]
 fn no_packet_is_lost_when_a_client_is_rerouted_to_another_node_in_tc() {
     no_packet_is_lost_when_a_client_is_rerouted_to_another_node(Hook::Tc);

@@ -20,6 +20,7 @@ const CONVERSATIONS: usize = 1000;
 const EQUAL_PORT: u16 = 8080;
 const WEIGHTED_PORT: u16 = 8081;
 
+#[cfg(feature = "long")]
 #[test]
 fn every_node_balances_connections_by_weight_in_tc() {
     every_node_balances_connections_by_weight(Hook::Tc, ExpectedSource::Client);
@@ -35,6 +36,7 @@ fn every_node_balances_connections_by_weight_with_snat_in_tc() {
     every_node_balances_connections_by_weight(Hook::Tc, ExpectedSource::Target);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn every_node_balances_connections_by_weight_with_snat_in_xdp() {
     every_node_balances_connections_by_weight(Hook::Xdp, ExpectedSource::Target);

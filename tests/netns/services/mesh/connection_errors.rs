@@ -21,6 +21,7 @@ const PORT: u16 = 8080;
 /// Longer than any answer takes. When a request times out, the client got no error.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+#[cfg(feature = "long")]
 #[test]
 fn clients_get_an_error_when_their_backend_is_gone_in_tc() {
     clients_get_an_error_when_their_backend_is_gone(Hook::Tc);

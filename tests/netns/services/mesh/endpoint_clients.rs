@@ -32,6 +32,7 @@ fn endpoints_reach_published_ports_on_every_node_in_tc() {
     Lab::run(Hook::Tc.three_nodes(), reach_published_ports);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn endpoints_reach_published_ports_on_every_node_in_xdp() {
     Lab::run(Hook::Xdp.three_nodes(), reach_published_ports);

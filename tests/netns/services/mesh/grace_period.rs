@@ -32,6 +32,7 @@ fn connections_of_a_drained_backend_end_after_the_grace_period_in_tc() {
     connections_of_a_drained_backend_end_after_the_grace_period(Hook::Tc);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn connections_of_a_drained_backend_end_after_the_grace_period_in_xdp() {
     connections_of_a_drained_backend_end_after_the_grace_period(Hook::Xdp);

@@ -14,6 +14,7 @@ use crate::steps::TIMEOUT;
 const PORT: u16 = 8080;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+#[cfg(feature = "long")]
 #[test]
 fn a_host_mode_port_is_open_only_on_nodes_with_a_backend_in_tc() {
     Lab::run(Hook::Tc.three_nodes(), is_open_only_on_nodes_with_a_backend);

@@ -28,6 +28,7 @@ const PORTS: [u16; 5] = [1, 2376, 7945, 7947, 65535];
 /// A name of the maximum length, with every kind of character that is valid in a name.
 const NAME: &str = "0-_.--..__A.service-that-is-named.as_oddly-as-any.may_BE.64-1--";
 
+#[cfg(feature = "long")]
 #[test]
 fn all_published_ports_are_served_in_tc() {
     all_published_ports_are_served(Hook::Tc);

@@ -27,6 +27,7 @@ fn a_large_tcp_transfer_is_not_corrupted_in_tc() {
     transfer(Hook::Tc, ExpectedSource::Client, &OFFLOADS, BYTES);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn a_large_tcp_transfer_with_snat_is_not_corrupted_in_tc() {
     transfer(Hook::Tc, ExpectedSource::Target, &OFFLOADS, BYTES);
