@@ -84,7 +84,7 @@ demo-etcd: build ## Shows a key-value store that loses a member and no key
 
 # Most labs wait most of the time. Half of the threads start one only while a core is idle: tests/harness/src/admission.rs.
 test test-labs: export RUST_TEST_THREADS = $(shell echo $$(($$(nproc) * 4)))
-test: $(if $(ONLY),,build) ## Runs the unit tests, and with root the golden packets and some labs (ONLY=A,B: the tests with A or B in their names)
+test: $(if $(ONLY),,build) ## Runs the unit tests, and with root most golden packets and some labs (ONLY=A,B: the tests with A or B in their names)
 	@$(if $(ONLY),scripts/test-only '$(ONLY)',scripts/test quick)
 
 test-labs: $(if $(ONLY),,build) ## Runs the other labs, also with Docker, and the simulations at full size (ONLY as above; needs root)
