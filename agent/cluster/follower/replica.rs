@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use overlay_api::model::Level;
-use overlay_core::cluster::intent::{Intent, IntentDelta, Revision};
+use overlay_core::cluster::intent::{Intent, IntentDelta, Mark, Revision};
 
 use crate::store::{Key, Store, StoreError, WriteBatch};
 
@@ -25,6 +25,12 @@ pub fn stored_intent(store: &Store) -> Result<Intent, StoreError> {
         for change in changes {
             change.apply_to(&mut intent).map_err(|error| store.damaged(Key::IntentChanges, error))?;
         }
+        // An earlier release may have added changes since the mark was stored.
+        if let Some((revision, mark)) = store.get::<(Revision, Mark)>(Key::IntentMark)?
+            && revision == Revision::of(&intent)
+        {
+            intent.mark = Some(mark);
+        }
     }
     Ok(intent)
 }
@@ -33,6 +39,7 @@ pub fn stored_intent(store: &Store) -> Result<Intent, StoreError> {
 pub(crate) fn put(batch: &mut WriteBatch<'_>, intent: &Intent) -> Result<(), StoreError> {
     batch.put(Key::Format, &intent.level().format())?;
     batch.put(Key::IntentReplica, intent)?;
+    batch.remove(Key::IntentMark)?;
     batch.remove(Key::IntentChanges)
 }
 
@@ -41,6 +48,7 @@ pub(crate) fn remove(batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
     batch.put(Key::Format, &Level::BASE.format())?;
     batch.remove(Key::Forks)?;
     batch.remove(Key::IntentReplica)?;
+    batch.remove(Key::IntentMark)?;
     batch.remove(Key::IntentChanges)
 }
 
@@ -68,7 +76,8 @@ impl Replica {
     /// # Errors
     /// The store cannot be written. The replica is then the previous intent or the new one.
     pub(super) fn write(&mut self, intent: Arc<Intent>) -> Result<(), StoreError> {
-        let change = IntentDelta::between(&self.intent, &intent);
+        let mut change = IntentDelta::between(&self.intent, &intent);
+        let mark = change.split_off_mark(intent.level());
         let size = serde_json::to_vec(&change).map_or(MAX_CHANGES_SIZE, |json| json.len());
         let size = self.changes_size.saturating_add(size);
         // If this write fails, the content of the disk is unknown, and the next write must replace all of it.
@@ -80,7 +89,12 @@ impl Replica {
             self.changes_size = 0;
         } else {
             self.changes.push(change);
-            self.store.put(Key::IntentChanges, &(self.base, &self.changes))?;
+            self.store.write(|batch| {
+                if let Some(mark) = mark {
+                    batch.put(Key::IntentMark, &(Revision::of(&intent), mark))?;
+                }
+                batch.put(Key::IntentChanges, &(self.base, &self.changes))
+            })?;
             self.changes_size = size;
         }
         self.intent = intent;
@@ -90,7 +104,7 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use overlay_core::cluster::intent::{Command, NodeChange, State, apply};
+    use overlay_core::cluster::intent::{Command, NodeChange, State, Trail, apply};
 
     use super::*;
     use crate::follower::testing::{initial, network};
@@ -125,6 +139,25 @@ mod tests {
         let intent = changed(&mut state, &network("another"));
         replica.write(intent).unwrap();
         assert_eq!(stored_intent(&store).unwrap(), state.intent);
+    }
+
+    #[test]
+    fn at_the_base_level_the_mark_is_kept_outside_of_the_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let mut replica = Replica::new(store.clone(), Arc::default());
+        let mut intent = initial().intent;
+        intent.cluster.as_mut().unwrap().level = Level::BASE;
+        for is_marked in [true, true, true, false] {
+            intent.version += 1;
+            Trail::default().extend(&mut intent, &network("one"));
+            intent.mark = intent.mark.filter(|_| is_marked);
+            replica.write(Arc::new(intent.clone())).unwrap();
+            assert_eq!(stored_intent(&store).unwrap(), intent);
+        }
+        let (_, changes): (Revision, Vec<serde_json::Value>) =
+            store.get(Key::IntentChanges).unwrap().unwrap();
+        assert_eq!(Vec::from_iter(changes.iter().map(|change| change.get("mark"))), [None; 3]);
     }
 
     #[test]

@@ -54,6 +54,8 @@ pub enum Key {
     IntentReplica,
     /// The changes to the intent since [`Key::IntentReplica`] was written.
     IntentChanges,
+    /// The revision and the mark of the last of those changes, at a level whose changes cannot have a mark.
+    IntentMark,
     /// The address of an interface of this node, if the advertised address is translated to it.
     ListenAddr,
     /// The endpoints that are attached on this node.
@@ -106,6 +108,7 @@ impl Key {
             Self::Identity => "identity",
             Self::IntentReplica => "intent-copy",
             Self::IntentChanges => "intent-changes",
+            Self::IntentMark => "intent-mark",
             Self::ListenAddr => "listen-addr",
             Self::Attachments => "attachments",
             Self::Generation => "generation",

@@ -85,7 +85,8 @@ impl PublishedIntent {
     }
 
     fn next(&self, intent: Arc<Intent>) -> Self {
-        let line = LineRef::Change(&IntentDelta::between(&self.intent, &intent)).serialize_line();
+        let change = IntentDelta::between(&self.intent, &intent).readable_by_members(&intent);
+        let line = LineRef::Change(&change).serialize_line();
         let mut changes = self.changes.clone();
         changes.push_back(PublishedChange { from: self.revision, line });
         let mut size: usize = changes.iter().map(|change| change.line.len()).sum();

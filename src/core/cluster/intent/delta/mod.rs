@@ -5,6 +5,7 @@
 //! backup was restored.
 
 mod changes;
+mod compat;
 
 #[cfg(test)]
 mod tests;
