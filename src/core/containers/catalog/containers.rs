@@ -9,7 +9,7 @@ use overlay_api::model::{
     ExposedPort, HealthState, LabelPrefixes, Labels, MacAddr, Name, Network, NetworkId, NodeId, Service,
 };
 
-use crate::cluster::facts::View;
+use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 use crate::services::outdated;
@@ -187,8 +187,8 @@ impl<'a> CatalogInput<'a> {
         BackendStatus::announced(self.intent, self.view, node, endpoint)
     }
 
-    /// The health of the endpoints whose checks do not tell whether they get clients: the ejected and the spared ones. They stay
-    /// in the catalog, so that monitoring keeps them.
+    /// The health of the endpoints whose checks do not tell whether they get clients: the ejected, the spared, and the backends
+    /// that nobody checks while a checked one serves. They stay in the catalog, so that monitoring keeps them.
     fn overruled_health(
         &self,
         containers: &[(NodeId, Vec<&'a Endpoint>)],
@@ -202,11 +202,14 @@ impl<'a> CatalogInput<'a> {
             }
         }
         let mut overruled = BTreeMap::new();
-        for members in pools.values() {
+        for ((service, _), members) in &pools {
             let pool = Pool::new(self.intent, self.view, members);
-            for (node, endpoint) in members {
-                let status = pool.status(*node, endpoint);
-                if status.ejection.is_some() {
+            let statuses = Vec::from_iter(members.iter().map(|(node, it)| (it, pool.status(*node, it))));
+            let has_checked_backend = service.is_some()
+                && statuses.iter().any(|(_, it)| it.serves() && it.presence == Presence::Present);
+            for (endpoint, status) in statuses {
+                if status.ejection.is_some() || has_checked_backend && status.presence == Presence::Unattended
+                {
                     overruled.insert(endpoint.id, HealthState::Unhealthy);
                 } else if status.is_spared {
                     overruled.insert(endpoint.id, HealthState::Healthy);

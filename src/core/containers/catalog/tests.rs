@@ -304,8 +304,9 @@ fn an_outdated_container_is_offered_only_if_no_current_one_serves() {
 }
 
 #[test]
-fn a_backend_that_is_ejected_or_on_a_lossy_node_is_unhealthy_unless_it_is_the_last() {
-    let suspicions: [fn(&mut World); 2] = [
+fn a_backend_that_is_ejected_or_on_a_lossy_or_unattended_node_is_unhealthy_unless_it_is_the_last() {
+    let suspicions: [fn(&mut World); 3] = [
+        |world| world.view.set_presence(node_id(2), Presence::Unattended),
         |world| world.view.lossy = [node_id(2)].into(),
         |world| {
             let fact = world.view.node_view_mut(node_id(2)).fact.as_mut().unwrap();
