@@ -1,10 +1,12 @@
 //! Which nodes get a package, and which faults stop the upgrade.
 
+use overlay_api::model::Level;
 use overlay_api::text::{Hinted, list};
 use overlay_api::{Diagnosis, Finding, ManagerState, NodeRow, Place, Severity};
 use overlay_core::config::Destination;
 use overlay_core::diagnosis::doctor::FindingKind;
 
+use super::compat;
 use super::package::{Installed, Packages};
 use super::step::Step;
 use super::survey::Server;
@@ -110,6 +112,27 @@ fn plan_one(server: &Server, packages: &Packages, allow_downgrade: bool) -> Resu
         step: (!is_done).then_some(Step::InstallAgent(package)),
         repair: server.survey.has("unfinished_dpkg").then_some(Step::FinishDpkg),
     })
+}
+
+/// Refuses a package that is too old for a cluster of this `level`.
+///
+/// # Errors
+/// The package's agent would not start.
+pub fn check_level(upgrades: &[NodeUpgrade], level: Level) -> Result<(), Hinted> {
+    for upgrade in upgrades {
+        if let Some(Step::InstallAgent(package)) = &upgrade.step
+            && compat::highest_level(&package.version).is_some_and(|highest| highest < level)
+        {
+            return Err(Hinted::new(
+                format!(
+                    "the cluster has level {level}, at which an agent of {} does not start",
+                    package.version
+                ),
+                "name a newer package with --package; the only way back is a new cluster, from a backup made before the level rose",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to restart a manager without which the others have no majority, while that is only so because managers are away. Those

@@ -60,7 +60,7 @@ fn the_commands_for_servers_do_no_harm() {
         only_nodes_reach_the_agents(provider.external.client(), &servers[..3])?;
         a_dead_node_keeps_no_server_out(&laptop, &mut servers)?;
         a_broken_package_stops_at_its_first_node(&laptop, &servers)?;
-        the_last_release_is_upgraded(&laptop, &servers[0])
+        a_release_below_the_level_is_refused(&laptop, &servers)
     });
 }
 
@@ -268,17 +268,9 @@ fn a_broken_package_stops_at_its_first_node(laptop: &Laptop, servers: &[Server<'
     eventually("doctor is quiet", 6 * TIMEOUT, || laptop.run("overlayctl doctor")).map(drop)
 }
 
-/// The laptop talks to the agent of that release while it replaces it.
-fn the_last_release_is_upgraded(laptop: &Laptop, server: &Server<'_>) -> Result<()> {
-    let (version, _) = server.agent()?;
+fn a_release_below_the_level_is_refused(laptop: &Laptop, servers: &[Server<'_>]) -> Result<()> {
     laptop.copy(&release("7b6202d")?.join("overlayd.deb"), "/root/former.deb")?;
-    laptop.enter(&format!(
-        "overlayctl node upgrade --allow-downgrade --package former.deb {}",
-        server.name()
-    ))?;
-    ensure!(server.run("overlayctl status")?.contains("overlayd 0.4.0"), "{:?}", server.agent());
-    let upgrade = format!("overlayctl -H ssh://{} node upgrade --all", server.login());
-    laptop.expect(&upgrade, &[&format!("Upgraded without a new fault: {}.", server.name())])?;
-    ensure!(server.agent()?.0 == version, "{:?}", server.agent());
-    laptop.expect(&upgrade, &["No server needs a change."]).map(drop)
+    let downgrade = "! overlayctl node upgrade --allow-downgrade --package former.deb n1";
+    without_changes(servers, || laptop.expect(downgrade, &["the cluster has level 6"]))?;
+    laptop.expect("overlayctl node upgrade --all", &["No server needs a change."]).map(drop)
 }

@@ -76,6 +76,8 @@ pub(in crate::commands) fn upgrade(
         return Err(refused(unreached.iter().map(with_hint).collect(), progress));
     }
     let upgrades = plan(&fleet, &candidates, args, progress)?;
+    let level = entry.call(routes::STATUS.request())?.level.unwrap_or_default();
+    upgrade::check_level(&upgrades, level).map_err(|refusal| refused(vec![refusal], progress))?;
 
     if args.all && !upgrade::faults_of_upgraded(&upgrades, &diagnose(entry)?).is_empty() {
         // The last node of an interrupted run may only need a moment more.

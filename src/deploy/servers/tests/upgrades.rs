@@ -1,10 +1,13 @@
 //! Which nodes get a package, and what stops the upgrade.
 
+use overlay_api::model::Level;
 use overlay_api::{Diagnosis, Finding, ManagerState, Place, UnconfirmedNode};
 use overlay_core::diagnosis::doctor::FindingKind;
 
 use super::*;
-use crate::servers::upgrade::{NodeUpgrade, check_majority, faults_of_upgraded, new_faults, plan};
+use crate::servers::upgrade::{
+    NodeUpgrade, check_level, check_majority, faults_of_upgraded, new_faults, plan,
+};
 
 const OLD: &str = "0.3.0+20261201090000.99.gfffffff";
 const NEW: &str = "0.3.0+20261201090000.100.g0000000";
@@ -128,4 +131,14 @@ fn fewer_dead_nodes_are_no_new_fault() {
     };
     assert!(new_faults(&down(&["w1", "w2"]), &down(&["w2"])).is_empty());
     assert_eq!(new_faults(&down(&["w1", "w2"]), &down(&["n1", "w2"])).len(), 1);
+}
+
+#[test]
+fn no_node_goes_back_to_a_release_below_the_clusters_level() {
+    for (version, level, is_allowed) in
+        [("0.4.0-1", 5, true), ("0.4.0-1", 6, false), ("0.1.0", 5, false), ("0.5.0", 6, true)]
+    {
+        let upgrades = upgrade(&["deb 0.5.1 installed".to_owned()], version, true).unwrap();
+        assert_eq!(check_level(&upgrades, Level(level)).is_ok(), is_allowed, "{version} at {level}");
+    }
 }
