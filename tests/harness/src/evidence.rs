@@ -98,8 +98,10 @@ fn netns_state(netns: &Netns) -> String {
 fn bpf_objects(node: &Node) -> String {
     let mut text = String::new();
     // The flow table's arrays take minutes to print.
-    for pin in
-        node.pins().iter().filter(|pin| !pin.ends_with("FLOW_ENTRIES") && !pin.ends_with("FLOW_BUCKETS"))
+    for pin in node
+        .pins()
+        .iter()
+        .filter(|pin| !["FLOW_ENTRIES", "FLOW_BUCKETS", "FLOW_QUEUE"].iter().any(|name| pin.ends_with(name)))
     {
         for what in [["map", "dump"], ["link", "show"], ["prog", "show"]] {
             // bpftool succeeds only with the subcommand that matches the type of the pinned object.
