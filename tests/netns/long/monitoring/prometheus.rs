@@ -70,7 +70,7 @@ fn a_frozen_redis_raises_an_alert_while_nobody_runs_doctor() {
         lab.form_cluster()?;
         create_network(n1, "blue", &[], &nodes)?;
         let (app, redis) = (lab.attach(n1, "blue", "app", &[])?, lab.attach(n2, "blue", "redis", &[])?);
-        let mut server = Command::new("redis-server");
+        let mut server = Command::new("/usr/bin/redis-server");
         server.args(["--protected-mode", "no", "--pidfile", "redis.pid", "--logfile", "redis.log"]);
         let _server = Running::start(&redis.netns, server.current_dir(lab.folder()))?;
         let ping = format!("echo PING | nc -W 1 -w 1 {} 6379 | grep -q PONG", redis.ip4());
