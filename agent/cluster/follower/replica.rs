@@ -77,7 +77,7 @@ impl Replica {
     /// The store cannot be written. The replica is then the previous intent or the new one.
     pub(super) fn write(&mut self, intent: Arc<Intent>) -> Result<(), StoreError> {
         let mut change = IntentDelta::between(&self.intent, &intent);
-        let mark = change.split_off_mark(intent.level());
+        let mark = change.split_off_mark();
         let size = serde_json::to_vec(&change).map_or(MAX_CHANGES_SIZE, |json| json.len());
         let size = self.changes_size.saturating_add(size);
         // If this write fails, the content of the disk is unknown, and the next write must replace all of it.
@@ -142,12 +142,11 @@ mod tests {
     }
 
     #[test]
-    fn at_the_base_level_the_mark_is_kept_outside_of_the_changes() {
+    fn the_mark_is_kept_outside_of_the_changes() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         let mut replica = Replica::new(store.clone(), Arc::default());
         let mut intent = initial().intent;
-        intent.cluster.as_mut().unwrap().level = Level::BASE;
         for is_marked in [true, true, true, false] {
             intent.version += 1;
             Trail::default().extend(&mut intent, &network("one"));

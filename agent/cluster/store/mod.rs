@@ -54,7 +54,7 @@ pub enum Key {
     IntentReplica,
     /// The changes to the intent since [`Key::IntentReplica`] was written.
     IntentChanges,
-    /// The revision and the mark of the last of those changes, at a level whose changes cannot have a mark.
+    /// The revision and the mark of the last of those changes.
     IntentMark,
     /// The address of an interface of this node, if the advertised address is translated to it.
     ListenAddr,
