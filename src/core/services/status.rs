@@ -61,6 +61,11 @@ impl BackendStatus {
     pub fn serves(&self) -> bool {
         self.works() && self.is_active && self.presence.stays() && !self.is_outdated
     }
+
+    /// Whether the backend serves, and an agent checks that.
+    fn is_known_to_serve(&self) -> bool {
+        self.serves() && self.presence == Presence::Present
+    }
 }
 
 /// Endpoints that can take each other's clients: the backends of a service, or the containers behind a name. Whether a
@@ -100,6 +105,15 @@ impl<'a> Pool<'a> {
             is_outdated: self.outdated.contains(&endpoint.id),
             ..announced
         }
+    }
+
+    /// The `members` that get no clients because their agent is away, while a member that an agent checks serves.
+    pub(crate) fn unchecked_standbys(&self, members: &[(NodeId, &Endpoint)]) -> BTreeSet<EndpointId> {
+        if !members.iter().any(|(node, endpoint)| self.status(*node, endpoint).is_known_to_serve()) {
+            return BTreeSet::new();
+        }
+        let unchecked = members.iter().filter(|(node, _)| self.view.presence(*node) == Presence::Unattended);
+        unchecked.map(|(_, endpoint)| endpoint.id).collect()
     }
 
     /// Why other members get the clients of a healthy one, for users.

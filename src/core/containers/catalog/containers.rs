@@ -9,7 +9,7 @@ use overlay_api::model::{
     ExposedPort, HealthState, LabelPrefixes, Labels, MacAddr, Name, Network, NetworkId, NodeId, Service,
 };
 
-use crate::cluster::facts::{Presence, View};
+use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
 use crate::services::outdated;
@@ -204,12 +204,10 @@ impl<'a> CatalogInput<'a> {
         let mut overruled = BTreeMap::new();
         for ((service, _), members) in &pools {
             let pool = Pool::new(self.intent, self.view, members);
-            let statuses = Vec::from_iter(members.iter().map(|(node, it)| (it, pool.status(*node, it))));
-            let has_checked_backend = service.is_some()
-                && statuses.iter().any(|(_, it)| it.serves() && it.presence == Presence::Present);
-            for (endpoint, status) in statuses {
-                if status.ejection.is_some() || has_checked_backend && status.presence == Presence::Unattended
-                {
+            let standbys = if service.is_some() { pool.unchecked_standbys(members) } else { BTreeSet::new() };
+            for (node, endpoint) in members {
+                let status = pool.status(*node, endpoint);
+                if status.ejection.is_some() || standbys.contains(&endpoint.id) {
                     overruled.insert(endpoint.id, HealthState::Unhealthy);
                 } else if status.is_spared {
                     overruled.insert(endpoint.id, HealthState::Healthy);
