@@ -15,7 +15,7 @@ const MIN_IDLE_TICKS: u64 = 4;
 
 static RUNNING: AtomicUsize = AtomicUsize::new(0);
 
-/// A lab counts as running until this is dropped.
+/// A lab, or one of its machines, counts as a running lab until this is dropped.
 pub(crate) struct Admission(());
 
 impl Admission {
@@ -24,6 +24,11 @@ impl Admission {
         static QUEUE: Mutex<()> = Mutex::new(());
         let (_first_in_line, guaranteed) = (QUEUE.lock(), guaranteed_labs());
         while RUNNING.load(Ordering::Relaxed) >= guaranteed && !has_idle_time() {}
+        Self::at_once()
+    }
+
+    /// Counts a machine of a running lab. With systemd and Docker, it needs as much CPU time as a whole lab without machines.
+    pub(crate) fn at_once() -> Self {
         RUNNING.fetch_add(1, Ordering::Relaxed);
         Self(())
     }

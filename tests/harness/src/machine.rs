@@ -19,6 +19,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 pub use self::disk::Disk;
+use crate::admission::Admission;
 use crate::lab::{Lab, READY_TIMEOUT};
 use crate::netns::Netns;
 use crate::node::Node;
@@ -117,6 +118,7 @@ pub struct Machine {
     netns: Netns,
     folder: PathBuf,
     first_process: Option<Child>,
+    _admission: Admission,
 }
 
 impl Machine {
@@ -194,6 +196,7 @@ impl Machine {
             netns: node.netns().clone(),
             folder: folder(node),
             first_process: None,
+            _admission: Admission::at_once(),
         }
     }
 
