@@ -27,7 +27,7 @@ impl Admission {
         Self::at_once()
     }
 
-    /// Counts a machine of a running lab. With systemd and Docker, it needs as much CPU time as a whole lab without machines.
+    /// Counts one more lab without waiting. A machine does that, because its own lab has been admitted already.
     pub(crate) fn at_once() -> Self {
         RUNNING.fetch_add(1, Ordering::Relaxed);
         Self(())
