@@ -58,6 +58,26 @@ fn docker_removes_a_network_only_if_no_host_may_need_it() {
 }
 
 #[test]
+fn a_manager_removes_a_network_as_soon_as_its_own_last_container_is_gone() {
+    Lab::run(Topology::of(1), |lab| {
+        let machines = Machine::cluster::<1>(lab, System::Sid)?;
+        let [host] = &machines;
+        // The driver gives up a reservation within a second, so one attempt could miss it.
+        for network in ["one", "two", "three"] {
+            host.run(&format!("overlayctl network create {network}"))?;
+            wait_for_network(&machines, network)?;
+            host.run(&format!(
+                "docker run -d --name web --network {network} nginx; docker stop --time 0 web"
+            ))?;
+            let error = host.run(&format!("! overlayctl network rm {network} 2>&1"))?;
+            ensure!(error.contains("web on node n1"), "{error}");
+            host.run(&format!("docker rm web; overlayctl network rm {network}"))?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn no_prune_removes_a_network() {
     Lab::run(Topology::of(1), |lab| {
         let machines = Machine::cluster::<1>(lab, System::Sid)?;

@@ -133,6 +133,8 @@ pub(crate) async fn check_unused(
     let mut rows = rows_of(context, member, network);
     // These go with their network.
     rows.retain(|row| !row.endpoint.is_of_host());
+    // A reservation outlives its container for a moment. As on the other nodes, Docker is asked whether the container is there.
+    rows.retain(|row| !(row.is_reserved() && row.endpoint.is_joined_by_docker()));
     if let Some(first) = rows.first() {
         return Err(in_use(network, first, rows.len()));
     }
