@@ -53,6 +53,8 @@ struct Observations {
     vacant_since: Option<Duration>,
     away_since: Option<Duration>,
     silent_since: Option<Duration>,
+    /// Since when the holder's facts have lacked the address, as they do just after its agent has started.
+    unadvertised_since: Option<Duration>,
     /// Since when this node has been fitter than the holder or, if it announces itself, less fit than another.
     uneven_since: Option<Duration>,
     /// When this node last reached enough witnesses to confirm the holder's failure.

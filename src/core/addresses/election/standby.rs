@@ -92,6 +92,8 @@ impl Election {
         let may_improve = is_heard && holder.is_present() && context.is_reached();
         let is_fitter = self.is_uneven_for(GRACE, may_improve && fitness.exceeds(&holder.fitness), now);
         let away_since = track(&mut self.seen.away_since, holder.advertisement().is_none(), now);
+        // A returning agent has not told its fitness yet, so any node would seem to cover it. The wait begins anew.
+        let away_since = track(&mut self.seen.unadvertised_since, holder.last.is_none(), now).or(away_since);
         if let Some(since) = track(&mut self.seen.silent_since, holder.answers == Some(false), now) {
             return self.has_failed(holder, since, context).then_some(MoveReason::NodeFailed);
         }

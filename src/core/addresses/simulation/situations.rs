@@ -40,6 +40,15 @@ fn an_agent_that_stays_away_keeps_the_address_from_less_fit_nodes() {
 }
 
 #[test]
+fn an_agent_that_returns_late_keeps_the_address_from_less_fit_nodes() {
+    let mut cluster = Cluster::new(World::of(3, Arp, 1));
+    let lacks = [Fault::NoBackend(1), Fault::NoRoute(2)];
+    cluster.run_with(&[Fault::AgentStops(0), lacks[0], lacks[1]], 400);
+    cluster.run_with(&lacks, 100);
+    assert_eq!((cluster.announcers(), cluster.claims.len()), (vec![0], 1), "{:?}", cluster.claims);
+}
+
+#[test]
 fn an_api_that_fails_for_all_moves_nothing_and_gets_few_calls() {
     for answer in [TestResult::No, TestResult::Unknown] {
         let outage = |older| {
