@@ -222,6 +222,7 @@ impl Cluster {
         host.ticks_probing =
             if host.agent.needs_probe() && !is_answered { host.ticks_probing + 1 } else { 0 };
         let ineligibility = self.faults.has(Fault::Drain(me)).then_some(Ineligibility::Drained);
+        let is_stalled = self.faults.has(Fault::AgentStalls(me));
         let Observer { view, report, is_settled, .. } = &host.observer;
         let mut peers =
             ElectionPeers::of(&self.address, node_id(me as u8), &host.intent, view, &report.liveness);
@@ -232,7 +233,7 @@ impl Cluster {
             announce: self.world.announce,
             is_egress_ip: false,
             fitness: &NodeFitness { ineligibility, abilities: self.faults.abilities(me) },
-            is_settled: *is_settled && host.ticks_running > SETTLED_AFTER,
+            is_settled: *is_settled && host.ticks_running > SETTLED_AFTER && !is_stalled,
             reaches_most: witnesses::reaches_most(node_id(me as u8), &host.intent, &report.liveness),
             is_free_on_lan: is_arp && host.ticks_probing >= 3,
             is_silenced: host.silenced_by.is_some(),

@@ -49,6 +49,17 @@ fn an_agent_that_returns_late_keeps_the_address_from_less_fit_nodes() {
 }
 
 #[test]
+fn an_agent_that_returns_but_never_advertises_loses_the_address_after_a_new_wait() {
+    let mut cluster = Cluster::new(World::of(3, Arp, 1));
+    cluster.run_with(&[Fault::AgentStops(0)], 150);
+    cluster.run_with(&[Fault::AgentStalls(0)], 150);
+    assert_eq!(cluster.claims.len(), 1, "{:?}", cluster.claims);
+    cluster.run_with(&[Fault::AgentStalls(0)], 150);
+    assert_eq!(cluster.claims.last().unwrap().reason, MoveReason::AgentAway);
+    assert!(cluster.announcers().len() == 1 && cluster.announcers() != [0]);
+}
+
+#[test]
 fn an_api_that_fails_for_all_moves_nothing_and_gets_few_calls() {
     for answer in [TestResult::No, TestResult::Unknown] {
         let outage = |older| {

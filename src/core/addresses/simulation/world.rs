@@ -14,6 +14,8 @@ use crate::fixtures::node;
 pub(super) enum Fault {
     PowerCut(usize),
     AgentStops(usize),
+    /// The node's agent gossips, but never gets far enough to advertise anything about the address.
+    AgentStalls(usize),
     Drain(usize),
     /// The node reaches no other one, not even by ARP, but still its router.
     CutOff(usize),
