@@ -60,6 +60,9 @@ const CAVEAT: &str = "The devices are veths. A NIC's driver adds its own time to
 
 /// The data path treats a UDP flow like a single query during its first second.
 const FLOW_AGE: Duration = Duration::from_millis(1100);
+/// The rounds in a machine that counts instructions. In the first four, a known flow may have been idle for a second since the
+/// warm-up, and XDP then takes the full lookup. The median must be of the later ones.
+const COUNTED_ROUNDS: usize = 9;
 
 /// Measures the rows whose name contains `filter`.
 pub(crate) fn print(effort: &Effort, filter: &str) -> Result<()> {
@@ -73,7 +76,7 @@ pub(crate) fn print(effort: &Effort, filter: &str) -> Result<()> {
 
 /// The same in a machine whose clock counts instructions. Counts hardly vary, and the goals are not about them.
 pub(crate) fn print_instructions(filter: &str) -> Result<()> {
-    print_table(&ROWS.map(|row| Row { goal: None, ..row }), filter, "instructions", 3).map(drop)
+    print_table(&ROWS.map(|row| Row { goal: None, ..row }), filter, "instructions", COUNTED_ROUNDS).map(drop)
 }
 
 /// The agents get the feeder's core too. A packet from another core would move a veth's polling there, and the feeder would
