@@ -185,7 +185,7 @@ fn wait_until_healthy(
             thread::sleep(SPREAD_TIME);
             return Ok(());
         }
-        let cause = error.unwrap_or_else(|| "it has not been checked yet".to_owned());
+        let cause = why_no_clients(backend.state, error);
         if start.elapsed() >= timeout {
             let cause = format!("{cause} (after {} s)", timeout.as_secs());
             return Err(Error::NotHealthy { endpoint, cause });
@@ -195,6 +195,17 @@ fn wait_until_healthy(
             reported = cause;
         }
         thread::sleep(POLL_INTERVAL.min(timeout.saturating_sub(start.elapsed())));
+    }
+}
+
+/// Says why a backend gets no clients. A drain comes before the last check's error, because no check ends it.
+fn why_no_clients(state: BackendState, error: Option<String>) -> String {
+    match state {
+        BackendState::Draining | BackendState::Drained => "it is drained".to_owned(),
+        BackendState::NodeDraining | BackendState::NodeDrained => "its node is drained".to_owned(),
+        BackendState::Active | BackendState::Starting | BackendState::Unhealthy => {
+            error.unwrap_or_else(|| "it has not been checked yet".to_owned())
+        }
     }
 }
 
@@ -393,5 +404,19 @@ impl Inspected for EndpointRow {
         client
             .call(routes::INSPECT_ENDPOINT.request(reference))
             .map(|detail| (detail.endpoint.id.to_string(), detail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drained_backend_is_not_called_unchecked() {
+        let refused = || Some("connection refused".to_owned());
+        assert_eq!(why_no_clients(BackendState::Drained, None), "it is drained");
+        assert_eq!(why_no_clients(BackendState::NodeDraining, refused()), "its node is drained");
+        assert_eq!(why_no_clients(BackendState::Unhealthy, refused()), "connection refused");
+        assert_eq!(why_no_clients(BackendState::Starting, None), "it has not been checked yet");
     }
 }
