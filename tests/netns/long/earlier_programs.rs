@@ -137,6 +137,28 @@ fn this_overlayctl_works_with_the_agent_of_7b6202d() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_overlayctl_of_ce2c40d_works_with_this_agent() -> Result<()> {
+    Programs {
+        ctl: release("ce2c40d")?.join("overlayctl"),
+        agent: binaries::overlayd()?,
+        since_98b5dfd: true,
+    }
+    .test();
+    Ok(())
+}
+
+#[test]
+fn this_overlayctl_works_with_the_agent_of_ce2c40d() -> Result<()> {
+    Programs {
+        ctl: binaries::overlayctl()?,
+        agent: release("ce2c40d")?.join("overlayd"),
+        since_98b5dfd: true,
+    }
+    .test();
+    Ok(())
+}
+
 /// Commands with options that an agent of 0b44f1c takes and ignores, each with the words for its option.
 const IGNORED_BY_0B44F1C: [(&str, &str); 7] = [
     ("network create lan --multicast", "--multicast"),

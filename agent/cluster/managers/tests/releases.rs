@@ -62,7 +62,7 @@ fn a_backup_is_restored_with_all_options() {
 
 #[test]
 fn the_connections_that_releases_have_recorded_are_read() {
-    for fixture in ["173ed4e", "9dd4d0e", "7b6202d"].map(fixture) {
+    for fixture in ["173ed4e", "9dd4d0e", "7b6202d", "ce2c40d"].map(fixture) {
         let store = Store::open(&fixture.path().join("n4/state")).unwrap();
         let report: ConnectionReport = store.get(Key::ConnectionRecords).unwrap().unwrap();
         let connections = merge(&[report], backup_of(&fixture).taken_at);

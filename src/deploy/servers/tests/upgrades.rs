@@ -135,9 +135,13 @@ fn fewer_dead_nodes_are_no_new_fault() {
 
 #[test]
 fn no_node_goes_back_to_a_release_below_the_clusters_level() {
-    for (version, level, is_allowed) in
-        [("0.4.0-1", 5, true), ("0.4.0-1", 6, false), ("0.1.0", 5, false), ("0.5.0", 6, true)]
-    {
+    for (version, level, is_allowed) in [
+        ("0.4.0-1", 5, true),
+        ("0.4.0-1", 6, false),
+        ("0.1.0", 5, false),
+        ("0.5.0", 6, true),
+        ("0.5.0", 7, false),
+    ] {
         let upgrades = upgrade(&["deb 0.5.1 installed".to_owned()], version, true).unwrap();
         assert_eq!(check_level(&upgrades, Level(level)).is_ok(), is_allowed, "{version} at {level}");
     }

@@ -24,6 +24,11 @@ use crate::services::mesh::{
 use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
 
 #[test]
+fn nodes_of_ce2c40d_are_upgraded_and_taken_back_in_any_order() {
+    upgrade_and_take_back("ce2c40d");
+}
+
+#[test]
 fn nodes_of_7b6202d_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("7b6202d");
 }
@@ -46,6 +51,11 @@ fn nodes_of_0b44f1c_are_upgraded_and_taken_back_in_any_order() {
 #[test]
 fn nodes_of_98b5dfd_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("98b5dfd");
+}
+
+#[test]
+fn connections_survive_an_upgrade_from_ce2c40d_and_the_way_back() {
+    connections_survive_both_ways("ce2c40d");
 }
 
 #[test]
@@ -345,9 +355,18 @@ fn a_cluster_of_7b6202d_comes_up_whole() {
 
 #[test]
 fn a_cluster_of_format_6_comes_up_whole() {
+    comes_up_at_level_6("format6");
+}
+
+#[test]
+fn a_cluster_of_ce2c40d_comes_up_whole() {
+    comes_up_at_level_6("ce2c40d");
+}
+
+fn comes_up_at_level_6(fixture: &str) {
     Lab::run(Topology::of(4), |lab| {
         let _tunnels = Tunnel::on_all(lab)?;
-        super::comes_up_whole(lab, "format6", 6)?;
+        super::comes_up_whole(lab, fixture, 6)?;
         let nodes = lab.all_nodes()[3].ctl(&["node", "inspect", "n2", "n3", "-o", "json"])?;
         ensure!(
             ["shop_data", "overlay.spare.shop.db", "db:17"].iter().all(|it| nodes.contains(it)),

@@ -33,6 +33,16 @@ const BANDWIDTH: f64 = 4e6;
 const PARTNER_PORT: u16 = 443;
 
 #[test]
+fn nodes_of_ce2c40d_share_a_cluster_that_one_of_them_has_created() {
+    share_a_cluster("ce2c40d", ["n1", "n3"]);
+}
+
+#[test]
+fn nodes_of_ce2c40d_share_a_cluster_that_they_have_joined() {
+    share_a_cluster("ce2c40d", ["n2", "n4"]);
+}
+
+#[test]
 fn nodes_of_7b6202d_share_a_cluster_that_one_of_them_has_created() {
     share_a_cluster("7b6202d", ["n1", "n3"]);
 }

@@ -130,6 +130,7 @@ fn entries_of_level_5_keep_their_encoding() {
 #[test]
 fn entries_of_level_6_keep_their_encoding() {
     is_encoded_as_in("format6");
+    is_encoded_as_in("ce2c40d");
 }
 
 fn is_encoded_as_in(release: &str) {
