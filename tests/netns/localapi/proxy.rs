@@ -1,5 +1,7 @@
 //! `overlayctl proxy` over a real sshd. The user sits at n2, and n1 is the manager.
 
+use std::io;
+use std::io::ErrorKind::{ConnectionReset, UnexpectedEof, WouldBlock};
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
@@ -51,7 +53,10 @@ fn a_local_port_leads_to_a_container_as_policies_allow() {
         };
         ensure!(ask()? == "green");
         n1.ctl(&["policy", "create", "closed", "--for", "name=db", "--in", "name=nobody", "--wait"])?;
-        ensure!(ask().is_err());
+        // The proxy accepts the connection, and then ends it or leaves it waiting.
+        let denied = ask().err().context("the policy lets the proxy through")?;
+        let kind = denied.downcast_ref().map(io::Error::kind);
+        ensure!(matches!(kind, Some(ConnectionReset | UnexpectedEof | WouldBlock)), "{denied:#}");
         proxy.wait_for("policy check host db.green:80")?;
         let checked = n1.ctl_output(&["policy", "check", "host", "db.green:80"])?;
         ensure!(String::from_utf8_lossy(&checked.stdout).contains("closed"), "{checked:?}");

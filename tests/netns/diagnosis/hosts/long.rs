@@ -1,5 +1,6 @@
 //! The faults that take seconds to show.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use overlay_api::model::Protocol;
 use overlay_api::{Finding, Severity};
 use overlay_harness::client::Conversation;
 use overlay_harness::traffic::Ping;
-use overlay_harness::{ExternalNetwork, Lab, Node, Topology, eventually, is_unanswered};
+use overlay_harness::{ExternalNetwork, Lab, Node, Topology, eventually, fails_with, is_unanswered};
 use socket2::{Domain, Socket, Type};
 
 use crate::diagnosis::doctor::{examine, expect_finding, expect_quiet};
@@ -179,7 +180,11 @@ fn a_route_that_overlaps_a_network_is_named() {
             let connect = || connect_to(address);
             eventually("the host reaches the container", TIMEOUT, connect)?;
             host.ip_batch(&fault)?;
-            ensure!(connect().is_err(), "{fault} does no harm");
+            if fault.contains("blackhole") {
+                fails_with(ErrorKind::InvalidInput, connect())?;
+            } else {
+                ensure!(is_unanswered(connect())?, "{fault} does no harm");
+            }
             let finding = expect_finding(n1, "route_overlap", &[n1], &[&words])?;
             ensure!(finding.severity == Severity::Error, "{finding:#?}");
             follow(n1, &finding.hint)?;

@@ -5,6 +5,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use overlay_api::model::Protocol;
+use overlay_harness::client::is_closed;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Netns, Topology, binaries, command, eventually};
 use serde_json::Value;
@@ -41,7 +43,7 @@ fn prometheus_gets_clean_metrics_fires_alerts_and_answers_grafanas_queries() {
         firing("alertname='OverlayFault', kind='data_port_blocked'")?;
         firing("alertname='OverlayServiceDown', service='web'")?;
         expect("overlay_peer_up{node='n2', peer='n3'} == 0", READY_TIMEOUT)?;
-        ensure!(application.use_it().is_err());
+        ensure!(is_closed(application.external.client(), Protocol::Tcp, application.target)?);
         expect("overlay_service_dropped_packets_total{node='n1', service='web'} > 0", READY_TIMEOUT)?;
 
         for node in [n1, n2] {
