@@ -11,10 +11,11 @@
 //! | [`datapath`] | keeps the kernel as the core plans it, and listens to the BPF programs |
 //! | `addresses` | decides with the other nodes who announces the floating addresses |
 //! | `multicast` | finds the groups that containers have joined |
-//! | [`eventloop`] | handles requests and events one after the other, and publishes the state |
-//! | `policies` | records who talks to whom |
+//! | [`requests`] | what the other modules can ask of the event loop |
+//! | `policies` | decides which policies a pass enforces, and records who talks to whom |
 //! | [`containers`] | what the agent does for containers and their clients: DNS, checks, Docker's API |
 //! | `spares` | starts and stops the containers that stand in for those of other hosts |
+//! | [`eventloop`] | handles requests and events one after the other, and publishes the state |
 //! | `cover` | lets other nodes take a node's work over before it is drained or shuts down |
 //! | [`diagnosis`] | observes this node, and serves the metrics and the dashboard |
 //! | `answers` | names the handler of each request of other nodes |
@@ -39,4 +40,5 @@ pub mod localapi;
 mod multicast;
 pub mod node;
 mod policies;
+pub mod requests;
 mod spares;

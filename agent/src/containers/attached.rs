@@ -11,8 +11,8 @@ use overlayd_docker::{ContainerEvent, EventHandler, Inspection};
 use overlayd_kernel::netns;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::eventloop::Request;
 use crate::node::state::AgentState;
+use crate::requests::Request;
 
 /// Completes a request that names a container.
 ///

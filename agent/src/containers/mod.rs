@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`gateway`] | what comes from the gateway address of each network: DNS, also while the agent is away, and the checks of backends |
 //! | [`catalog`] | serves the read-only part of Docker's API for the whole cluster, to proxies |
+//! | `local` | this node's endpoints with their holds, addresses and resolvers, as the event loop keeps them |
 //! | `attached` | attaches containers that are not on the cluster's networks in Docker |
 //! | `deployments` | answers for clients that replace containers: which endpoints this node knows, and who has a lock |
 //! | `neighbours` | tells the gateway what only this host's Docker knows about names |
@@ -15,5 +16,6 @@ pub mod catalog;
 pub(crate) mod deployments;
 pub mod gateway;
 pub(crate) mod health_check;
+pub(crate) mod local;
 pub(crate) mod neighbours;
 pub(crate) mod network_users;

@@ -1,19 +1,14 @@
 //! Starts, restarts and ends this node's membership in a cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_api::ApiError;
-use overlay_api::model::NodeId;
-use overlay_core::cluster::facts::View;
-use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::ReachabilityReport;
 use overlayd_cluster::managers;
-use overlayd_kernel::clock;
 
+use super::pass::PassInput;
 use super::{EventLoop, StoreChange};
-use crate::datapath::reconciler::ReconcileInput;
 use crate::node::member::Member;
 
 impl EventLoop {
@@ -37,7 +32,7 @@ impl EventLoop {
         }
         let store = self.store.clone();
         let changed = tokio::task::spawn_blocking(move || change(&store)).await;
-        self.abandon_proposals();
+        self.containers.proposals.abandon();
         self.join(seeds).await?;
         changed.map_err(crate::error::internal)
     }
@@ -55,41 +50,23 @@ impl EventLoop {
         if self.member.is_none() {
             return Err(crate::error::not_member());
         }
-        self.attachments.clear();
-        self.holds = Default::default();
-        self.attachments.save()?;
+        self.containers.attachments.clear();
+        self.containers.holds = Default::default();
+        self.containers.attachments.save()?;
         self.reconcile().await;
         if let Some(member) = self.member.take() {
             member.gossip().wait_until_pushed().await;
             member.stop(Duration::ZERO).await;
         }
-        self.abandon_proposals();
+        self.containers.proposals.abandon();
         self.addresses.clear();
-        self.enforced = None;
-        self.underlay = None;
-        self.underlay_error = None;
+        self.policies.enforced = None;
+        self.connectivity.clear();
         self.next_pass = None;
-        self.is_serving = false;
-        self.is_booting = false;
-        self.monitor.set_peers(None, &BTreeMap::new());
-        self.monitor.measure(&BTreeSet::new(), &BTreeMap::new());
         managers::delete_membership(&self.store)?;
-        let empty = ReconcileInput {
-            me: NodeId::from_bytes([0; 16]),
-            intent: &Intent::default(),
-            view: &View::default(),
-            complete: true,
-            attachments: self.attachments.present(),
-            shown: &self.shown,
-            underlay: None,
-            reachability: &ReachabilityReport::default(),
-            tunnel_secret: None,
-            floating: self.addresses.desired(),
-            memberships: &self.groups.memberships,
-            is_booting: false,
-            now: clock::since_epoch(),
-        };
-        self.reconciler.run(&empty).await;
+        let (empty, paths) = (PassInput::outside_of_cluster(), ReachabilityReport::default());
+        let input = empty.with(&self.containers, &self.connectivity, &self.addresses, &self.groups, &paths);
+        self.reconciler.run(&input).await;
         self.publish();
         Ok(())
     }

@@ -1,162 +1,48 @@
 //! The agent's event loop. Each request, new intent, new facts, change in the kernel and timer tick leads to one pass
 //! of the reconciler. Then the loop announces this node's facts to the other nodes. The most frequent event in a large cluster,
 //! an endpoint or a backend that changes on another node, needs only a short pass.
+//!
+//! Each wing keeps its state in a struct of its own directory. The loop only hands them their inputs, in the order of `pass`.
 
 mod endpoints;
 pub(crate) mod flow_growth;
-mod holds;
 mod membership;
-mod names;
 mod pass;
-mod proposals;
-mod quarantine;
 mod steps;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::IpNet;
-use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef, NodeId};
-use overlay_api::{ApiError, EndpointUpdate, HoldRequest};
-use overlay_core::cluster::facts::{SpareFacts, SpareState, Suppression, View};
-use overlay_core::cluster::intent::{Command, Encryption, Intent};
 use overlay_core::config::Config;
-use overlay_core::containers::attach;
-use overlay_core::containers::holds::{Holds, Shown};
-use overlay_core::containers::life::Vacated;
-use overlay_core::containers::quarantine::{Address, Quarantine, Question};
-use overlay_core::datapath::attempts::Verdicts;
-use overlay_core::datapath::reconcile::links::Underlay;
-use overlay_core::policies::{Announced, PerContainer};
 use overlayd_cluster::peers::Answers;
 use overlayd_cluster::store::Store;
-use overlayd_kernel::docker_dns::DockerDns;
 use overlayd_kernel::netlink::NetlinkEvent;
-use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::addresses::Addresses;
+use crate::containers::local::LocalContainers;
+use crate::datapath::connectivity::Connectivity;
 use crate::datapath::reachability::Monitor;
-use crate::datapath::reconciler::{Audit, Reconciler};
+use crate::datapath::reconciler::Reconciler;
 use crate::multicast::{Groups, Reports};
-use crate::node::attachments::{Attachments, Endpoints};
+use crate::node::announcer::Announcer;
+use crate::node::attachments::Attachments;
 use crate::node::member::Member;
-use crate::node::resolv_conf::NetnsFiles;
-use crate::node::state::{AgentState, Examinations};
+use crate::node::state::AgentState;
+use crate::policies::enforcement::{Enforcement, NameLink};
+use crate::spares::status::SpareStatus;
 use endpoints::EndpointChanges;
-use names::Names;
+use pass::PassInput;
 
-pub(crate) use names::{NameInput, NameLink, NameProgress};
-pub use steps::{StepOutcome, StepRequest};
+pub use crate::requests::{
+    AttachOutcome, AttachRequest, Reply, Request, StepOutcome, StepRequest, StoreChange,
+};
 
 /// The interval at which the loop reads everything from the kernel and compares it, without an event. Changes that
 /// others make to the tables raise no event, and are repaired after this time, or [later](Reconciler::resync) if these are
 /// large. Steps that failed are tried again, too.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The delay between detaching a drained backend and removing its drain from the intent. By then, every node knows that
-/// the backend is gone. Otherwise a node could take it for an active backend again.
-const DRAIN_REMOVAL_DELAY: Duration = Duration::from_secs(60);
-
-/// A request of the local API to the event loop.
-pub enum Request {
-    /// Starts the membership that `init` or `join` has stored. The node follows these managers first.
-    Join(Vec<SocketAddr>, Reply<()>),
-    /// Stops the membership, changes the store, and starts the membership again, also with these managers.
-    Restart(StoreChange, Vec<SocketAddr>, Reply<()>),
-    /// Ends the membership, and removes its state and every endpoint on this node.
-    Leave(Reply<()>),
-    /// Attaches an endpoint to a network namespace.
-    Attach(Box<AttachRequest>, Reply<AttachOutcome>),
-    /// Changes the names or the service of a local endpoint.
-    Update(EndpointId, Box<EndpointUpdate>, Reply<AttachOutcome>),
-    /// Detaches a local endpoint.
-    Detach(EndpointId, Reply<Endpoint>),
-    /// Takes a step in the life of a Docker container.
-    Step(Box<StepRequest>, Reply<StepOutcome>),
-    /// Begins, renews or ends a hold.
-    Hold(HoldRequest, Reply<()>),
-    /// Another node asks under which of these addresses the kernel still knows a former container.
-    Remembered(NodeId, Vec<Question>, Reply<BTreeSet<Address>>),
-    /// Tells all nodes that this host is about to shut down.
-    PrepareShutdown(Reply<()>),
-    /// Asks the spares of other nodes to stand in for this node's containers, until then.
-    AskForCover(Instant),
-    /// The node leaves its floating IPs to others, because it will be drained or shut down by this time.
-    HandOver(Instant),
-    /// This node's spares have these states.
-    Spares(BTreeMap<String, SpareState>),
-    /// Whether this host's Docker is down.
-    DockerDown(bool),
-    /// The Compose services that have a failed container on this host.
-    FailedServices(BTreeSet<String>),
-    /// Publishes the current state, with current counters.
-    Refresh(Reply<()>),
-    /// Runs a pass with an audit, and returns the services whose tables it has found changed.
-    Audit(Audit, Reply<Vec<Name>>),
-    /// Gives the flow table room for so many flows, and returns whether it did.
-    GrowFlowTable(u32, oneshot::Sender<bool>),
-    /// The node has examined itself.
-    Examined(Arc<Examinations>),
-    /// These local backends fail their clients, and no others.
-    Judged(Verdicts),
-    /// Docker has started a container that a user has attached by hand.
-    ContainerStarted {
-        /// The container's id.
-        container: String,
-        /// Its network namespace.
-        netns: NetnsRef,
-    },
-    /// The health of a local backend has changed. `None` means that it is not checked any more.
-    Health {
-        /// The backend.
-        endpoint: EndpointId,
-        /// Its network namespace when it was checked.
-        netns: NetnsId,
-        /// Its new health.
-        health: Option<Health>,
-    },
-}
-
-impl From<Verdicts> for Request {
-    fn from(verdicts: Verdicts) -> Self {
-        Self::Judged(verdicts)
-    }
-}
-
-/// A change of the store that the membership must not see half done. It may block.
-pub type StoreChange = Box<dyn FnOnce(&Store) + Send + Sync>;
-
-/// The channel for the answer to a request.
-pub type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
-
-/// The parameters of [`Request::Attach`].
-pub struct AttachRequest {
-    /// The user's request.
-    pub endpoint: overlay_api::EndpointAttach,
-    /// The network namespace that the request names.
-    pub netns: NetnsRef,
-    /// The names of the interfaces that exist in the namespace.
-    pub ifnames: BTreeSet<String>,
-    /// The subnets in which the managers have given this request no further address.
-    pub exhausted: BTreeSet<IpNet>,
-    /// Random bytes for this request.
-    pub random: attach::Random,
-}
-
-/// The outcome of [`Request::Attach`].
-pub enum AttachOutcome {
-    /// The endpoint is attached.
-    Attached(Box<Attachment>),
-    /// The managers must first accept this command, which grants addresses to this node.
-    NeedsGrant(Box<Command>),
-    /// The endpoint cannot be attached now, but a later attempt may succeed.
-    Retry(ApiError),
-}
 
 /// What the event loop takes over when the agent starts.
 pub(crate) struct Parts {
@@ -175,66 +61,21 @@ pub(crate) struct Parts {
 pub struct EventLoop {
     config: Config,
     store: Store,
-    reconciler: Reconciler,
-    monitor: Monitor,
     member: Option<Member>,
-    attachments: Attachments,
-    addresses: Addresses,
-    groups: Groups,
-    names: Names,
     /// For the membership, which may start later.
     answers: Answers,
-    resolv_conf: NetnsFiles,
-    docker_dns: DockerDns,
-    /// The containers whose routes it has.
-    with_docker_dns: PerContainer<NetnsId>,
-    /// Granted addresses that no endpoint uses any more, until they are returned to the managers.
-    unused_grants: attach::UnusedGrants,
-    vacated: Vacated,
-    quarantine: Arc<Mutex<Quarantine>>,
-    saved_quarantine: quarantine::Saved,
-    holds: Holds,
-    /// The endpoints as the last pass has shown them.
-    shown: Shown,
-    announcements: Announcements,
-    proposals: JoinSet<()>,
-    /// The running check whether a majority of the managers answers.
-    majority_check: JoinSet<bool>,
-    /// Running requests for what local endpoints already use.
-    reclaims: JoinSet<()>,
-    /// The version of the intent and the endpoints with which no such request was needed.
-    reclaimed: Option<(u64, Arc<Endpoints>)>,
-    underlay: Option<Underlay>,
-    /// Why no underlay device was found.
-    underlay_error: Option<String>,
+    reconciler: Reconciler,
+    connectivity: Connectivity,
+    containers: LocalContainers,
+    addresses: Addresses,
+    groups: Groups,
+    policies: Enforcement,
+    spares: SpareStatus,
+    announcer: Announcer,
+    last_input: Option<PassInput>,
     /// When a pass is due without an event, as at the end of the grace period of a drained backend.
     next_pass: Option<Instant>,
-    /// The intent, the facts, and whether these were complete, in the last pass.
-    last_input: Option<(Arc<Intent>, Arc<View>, bool)>,
-    /// Whether the node comes back after its host's boot, and has not had its underlay since.
-    is_booting: bool,
-    /// This field and the next four are published in [`crate::node::state::LocalState`], which describes them.
-    is_serving: bool,
-    enforced: Option<Arc<Intent>>,
-    encryption: Encryption,
-    shuts_down: bool,
-    examined: Arc<Examinations>,
-    /// The local backends that fail their clients.
-    verdicts: Verdicts,
-    /// The states of this node's spares, and of its Docker.
-    spares: SpareFacts,
-    /// Until when the spares of other nodes are asked to stand in for this node's containers.
-    cover_until: Option<Instant>,
     state: watch::Sender<Arc<AgentState>>,
-}
-
-/// What this node tells the others by gossip.
-#[derive(Default)]
-struct Announcements {
-    endpoints: Announced,
-    suppression: Suppression,
-    /// When an observation is due that was left to other nodes so far.
-    next: Option<Instant>,
 }
 
 impl EventLoop {
@@ -242,48 +83,24 @@ impl EventLoop {
     pub(crate) fn new(parts: Parts) -> Self {
         let Parts { config, store, reconciler, monitor, member, attachments, answers, state } = parts;
         let is_serving = reconciler.data_path().links().is_ok_and(|links| !links.is_empty());
-        let is_booting = member.is_some() && !is_serving;
         let mut this = Self {
-            config,
+            connectivity: Connectivity::new(monitor, member.is_some(), is_serving),
+            containers: LocalContainers::new(attachments, store.clone(), config.label_prefixes.clone()),
             addresses: Addresses::new(store.clone()),
-            quarantine: Arc::new(Mutex::new(quarantine::load(&store))),
-            saved_quarantine: quarantine::Saved::Unknown,
             groups: Groups::default(),
-            names: Names::default(),
-            store,
-            reconciler,
-            monitor,
-            member,
-            attachments,
-            answers,
-            resolv_conf: NetnsFiles::default(),
-            docker_dns: DockerDns::start(),
-            with_docker_dns: PerContainer::default(),
-            unused_grants: attach::UnusedGrants::default(),
-            vacated: Vacated::default(),
-            holds: Holds::default(),
-            shown: Shown::default(),
-            announcements: Announcements::default(),
-            proposals: JoinSet::default(),
-            majority_check: JoinSet::default(),
-            reclaims: JoinSet::default(),
-            reclaimed: None,
-            underlay: None,
-            underlay_error: None,
-            next_pass: None,
+            policies: Enforcement::default(),
+            spares: SpareStatus::default(),
+            announcer: Announcer::default(),
             last_input: None,
-            is_booting,
-            is_serving,
-            enforced: None,
-            encryption: Encryption::default(),
-            shuts_down: false,
-            examined: Arc::default(),
-            verdicts: Verdicts::default(),
-            spares: SpareFacts::default(),
-            cover_until: None,
+            next_pass: None,
+            config,
+            store,
+            member,
+            answers,
+            reconciler,
             state,
         };
-        this.follow_holds();
+        this.containers.follow_holds(this.member.as_ref());
         // Readers need the membership even before the first pass is done.
         this.publish();
         this
@@ -296,7 +113,7 @@ impl EventLoop {
 
     /// Where the gateway learns whose names it must resolve.
     pub(crate) fn name_link(&self) -> NameLink {
-        self.names.link()
+        self.policies.link()
     }
 
     /// Runs until the sender of `ended` is dropped. The data path stays in place.
@@ -318,8 +135,11 @@ impl EventLoop {
                     self.handle(std::mem::take(&mut pending)).await;
                     continue;
                 }
-                Some(has_majority) = self.majority_check.join_next() => {
-                    self.return_unused_grants(has_majority.unwrap_or(false));
+                Some(has_majority) = self.containers.proposals.majority_checked() => {
+                    if has_majority && let Some(member) = &self.member {
+                        let LocalContainers { proposals, attachments, holds, .. } = &mut self.containers;
+                        proposals.return_unused_grants(member, attachments, holds);
+                    }
                     continue;
                 }
                 address_changed = member_changed(self.member.as_mut()) => {
@@ -335,43 +155,47 @@ impl EventLoop {
                         continue;
                     }
                 }
-                () = self.monitor.changed() => {}
-                () = self.attachments.changed() => {}
+                () = self.connectivity.monitor.changed() => {}
+                () = self.containers.attachments.changed() => {}
                 () = self.addresses.changed() => {}
-                () = self.names.changed() => {}
+                () = self.policies.changed() => {}
                 () = self.groups.wait() => {
                     if !self.follow_groups().await {
                         continue;
                     }
                 }
-                () = self.reconciler.firewall_changed() => {}
+                () = self.reconciler.host_stack.changed() => {}
                 () = sleep_until(self.next_pass) => {}
-                () = sleep_until(self.announcements.next) => {
+                () = sleep_until(self.announcer.deadline) => {
                     self.announce_again();
                     continue;
                 }
                 _ = tick.tick() => {
                     if self.reconciler.resync() {
-                        self.attachments.resync();
-                        self.compact_store();
+                        self.containers.attachments.resync();
+                        self.containers.compact();
                     }
-                    self.find_unused_grants();
-                    self.expire_quarantine();
+                    if let Some(member) = &self.member {
+                        self.containers.tick(member);
+                    }
                 }
             }
             self.reconcile().await;
         }
-        self.compact_store();
+        self.containers.compact();
         if let Some(member) = self.member.take() {
-            let hold = if self.shuts_down { 0 } else { self.config.restart_hold.into() };
+            let hold = if self.announcer.shuts_down { 0 } else { self.config.restart_hold.into() };
             member.stop(Duration::from_secs(hold)).await;
         }
     }
 
-    /// Writes the lists whole that were edited, so that an earlier release can read them.
-    fn compact_store(&mut self) {
-        self.attachments.compact();
-        self.compact_quarantine();
+    /// Notes the endpoints of other nodes that have begun or ended since the last call.
+    fn follow_remote_quarantine(&self) {
+        if let Some(member) = &self.member {
+            member
+                .handle()
+                .with_knowledge(|known| self.containers.quarantine.current.lock().follow_facts(known));
+        }
     }
 
     /// Handles the waiting requests. Endpoints that are attached and detached at the same time share one pass, because
@@ -392,10 +216,10 @@ impl EventLoop {
                     changes.steps.extend(self.step(&request, is_first, reply).await);
                 }
                 Request::Health { endpoint, netns, health } => {
-                    changes.health |= self.attachments.set_health(endpoint, netns, health);
+                    changes.health |= self.containers.attachments.set_health(endpoint, netns, health);
                 }
                 Request::ContainerStarted { container, netns } => {
-                    if self.attachments.follow_container(&container, &netns) {
+                    if self.containers.attachments.follow_container(&container, &netns) {
                         self.reconcile().await;
                     }
                 }
@@ -407,7 +231,7 @@ impl EventLoop {
                     drop(reply.send(self.remembered(asker, &questions)));
                 }
                 Request::PrepareShutdown(reply) => {
-                    self.shuts_down = true;
+                    self.announcer.shuts_down = true;
                     self.reconcile().await;
                     drop(reply.send(Ok(())));
                 }
@@ -417,7 +241,7 @@ impl EventLoop {
                 }
                 Request::Examined(examined) => self.set_examined(examined),
                 Request::Judged(verdicts) => {
-                    self.verdicts = verdicts;
+                    self.announcer.verdicts = verdicts;
                     self.reconcile().await;
                 }
                 Request::HandOver(until) => {
@@ -425,19 +249,19 @@ impl EventLoop {
                     self.reconcile().await;
                 }
                 Request::AskForCover(until) => {
-                    self.cover_until = Some(until);
+                    self.spares.ask_for_cover(until);
                     self.reconcile().await;
                 }
                 Request::Spares(states) => {
-                    self.spares.states = states;
+                    self.spares.reported.states = states;
                     self.reconcile().await;
                 }
                 Request::FailedServices(services) => {
-                    self.spares.failed = services;
+                    self.spares.reported.failed = services;
                     self.reconcile().await;
                 }
                 Request::DockerDown(is_down) => {
-                    self.spares.is_docker_down = is_down;
+                    self.spares.reported.is_docker_down = is_down;
                     self.reconcile().await;
                 }
                 Request::Refresh(reply) => {

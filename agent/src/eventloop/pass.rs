@@ -1,45 +1,268 @@
 //! One pass: gathers the reconciler's input, runs it, and tells the other nodes and the rest of the agent the result.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, Name, Nat, NodeId};
-use overlay_core::cluster::facts::{MAX_PRIVATE, NodeFact, Reporters, SpareFacts, View};
+use overlay_api::model::{Attachment, Name, NodeId};
+use overlay_api::{ApiError, ErrorCode};
+use overlay_core::cluster::facts::{MAX_PRIVATE, NodeFact, View};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::cluster::reachability::Peer;
+use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::cluster::shared::SharedMap;
 use overlay_core::containers::attach;
+use overlay_core::containers::quarantine::{Address, Question};
 use overlay_core::datapath::reconcile::scope;
-use overlay_core::datapath::tunnel::TRIAL;
-use overlay_core::membership;
 use overlay_core::services::preference;
 use overlayd_kernel::clock;
 use tokio::time::Instant;
-use tracing::{info, warn};
 
 use super::EventLoop;
-use crate::addresses::ElectionInput;
+use crate::addresses::{Addresses, ElectionInput};
+use crate::containers::local::LocalContainers;
+use crate::datapath::connectivity::{Connectivity, Paths};
 use crate::datapath::encryption::keys;
 use crate::datapath::reconciler::{Audit, ReconcileInput, Surroundings};
+use crate::multicast::Groups;
 use crate::node::member::{Member, node_fact};
-use crate::node::state::{AgentState, Examinations, LocalState};
+use crate::node::state::{AgentState, Examinations, LocalState, STARTING};
 
 /// The pause between two passes while encryption is turned on or off. Nothing reports a handshake.
 const TUNNEL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// What the node knows of its cluster at the start of a pass. All steps of the pass work from it.
+#[derive(Clone)]
+pub(super) struct PassInput {
+    me: NodeId,
+    intent: Arc<Intent>,
+    view: Arc<View>,
+    /// Whether `view` is complete.
+    is_settled: bool,
+    /// The time since the Unix epoch.
+    now: Duration,
+}
+
+impl PassInput {
+    pub(super) fn outside_of_cluster() -> Self {
+        let (me, now) = (NodeId::from_bytes([0; 16]), clock::since_epoch());
+        Self { me, intent: Arc::default(), view: Arc::default(), is_settled: true, now }
+    }
+
+    /// Adds what the wings want of the kernel. The result has no key for the tunnel.
+    pub(super) fn with<'a>(
+        &'a self,
+        containers: &'a LocalContainers,
+        connectivity: &'a Connectivity,
+        addresses: &'a Addresses,
+        groups: &'a Groups,
+        reachability: &'a ReachabilityReport,
+    ) -> ReconcileInput<'a> {
+        ReconcileInput {
+            me: self.me,
+            intent: &self.intent,
+            view: &self.view,
+            complete: self.is_settled,
+            attachments: containers.attachments.present(),
+            shown: &containers.shown,
+            underlay: connectivity.underlay.as_ref(),
+            reachability,
+            tunnel_secret: None,
+            floating: addresses.desired(),
+            memberships: &groups.memberships,
+            is_booting: connectivity.is_booting,
+            now: self.now,
+        }
+    }
+}
+
 impl EventLoop {
     /// Withdraws endpoints whose namespace is gone, runs a pass, and publishes the new state.
     pub(super) async fn reconcile(&mut self) {
-        for withdrawn in self.attachments.withdraw() {
-            self.endpoint_withdrawn(&withdrawn.endpoint);
-        }
+        self.containers.withdraw(self.member.as_ref());
         self.pass().await;
-        if self.restore_endpoints() {
+        let (veths, prefix) = (self.reconciler.veths(), &self.config.veth_prefix);
+        if self.member.as_ref().is_some_and(|member| self.containers.restore(member, veths, prefix)) {
             self.pass().await;
         }
-        self.update_resolvers();
+        let intent = self.member.as_ref().map(Member::intent).unwrap_or_default();
+        self.containers.resolvers.update(&self.containers.attachments, &intent, &self.config);
         self.publish();
+    }
+
+    /// Runs one pass of the reconciler, and announces this node's facts.
+    async fn pass(&mut self) {
+        if let Some(member) = &self.member {
+            self.connectivity.find_underlay(member, &mut self.reconciler.kernel).await;
+        }
+        self.follow_groups().await;
+        self.containers.begin_pass(self.member.as_ref());
+        let Some((input, paths)) = self.gather() else { return };
+        self.elect(&input, &paths).await;
+        let (started, was_serving) = (Instant::now(), self.connectivity.is_serving);
+        self.write_kernel(&input, &paths).await;
+        self.addresses.act();
+        self.next_pass = self.next_deadline(&input, started, was_serving);
+        self.follow_up(&input, &paths);
+        self.announce(&input.intent);
+    }
+
+    /// Takes the intent, the facts and the paths to the peers for a pass. There are none outside of a cluster.
+    fn gather(&mut self) -> Option<(PassInput, Paths)> {
+        if self.policies.read_progress() {
+            self.reconciler.policies.judge_again();
+        }
+        let Some(member) = &self.member else {
+            self.policies.forget();
+            return None;
+        };
+        let me = member.node();
+        let intent = self.policies.admit(me, member.intent(), self.containers.attachments.present());
+        let snapshot = member.snapshot();
+        let (view, is_settled) = (Arc::clone(&snapshot.view), snapshot.settled);
+        let input =
+            self.last_input.insert(PassInput { me, intent, view, is_settled, now: clock::since_epoch() });
+        self.containers.proposals.unused_grants.forget_released(&input.intent);
+        let peers = self.connectivity.peers(me, &input.view, self.addresses.watched());
+        let awaited = input.intent.nodes.keys().filter(|_| !is_settled);
+        let is_deaf = self.reconciler.data_path().needs_handover();
+        Some((input.clone(), self.connectivity.begin_pass(member, peers, awaited, is_deaf)))
+    }
+
+    /// Takes a step in the elections for floating IPs.
+    async fn elect(&mut self, PassInput { me, intent, view, is_settled, .. }: &PassInput, paths: &Paths) {
+        let host = if intent.floating.is_empty() {
+            Ok(Surroundings::default())
+        } else {
+            self.reconciler.surroundings(intent).await
+        };
+        // Removed nodes may be most of the witnesses that they know, and would fight the cluster for its addresses. If the
+        // kernel cannot be read, the reconciler says so.
+        if self.member.as_ref().is_some_and(Member::is_removed) {
+            self.addresses.clear();
+        } else if let Ok(host) = host {
+            let is_drained = self.addresses.follow_drain(*me, intent);
+            self.addresses.decide(&ElectionInput {
+                me: *me,
+                config: &self.config,
+                intent,
+                view,
+                is_settled: *is_settled,
+                liveness: &paths.report.liveness,
+                is_serving: self.connectivity.is_serving,
+                shuts_down: self.announcer.shuts_down,
+                is_drained,
+                host,
+                underlay: self.connectivity.underlay.as_ref(),
+                attachments: self.containers.attachments.present(),
+            });
+        }
+    }
+
+    /// Runs the reconciler, and notes how far the kernel has the intent.
+    async fn write_kernel(&mut self, input: &PassInput, paths: &Paths) {
+        let Some(member) = &self.member else { return };
+        let desired = ReconcileInput {
+            tunnel_secret: keys::for_tunnel(&self.store, &input.intent, input.me),
+            ..input.with(&self.containers, &self.connectivity, &self.addresses, &self.groups, &paths.report)
+        };
+        if self.reconciler.run(&desired).await {
+            self.connectivity.note_complete(&input.intent, paths);
+            member.applied(input.intent.version);
+        }
+        if self.reconciler.policies.are_written() {
+            self.policies.enforced = Some(Arc::clone(&input.intent));
+        }
+    }
+
+    /// Returns the earliest deadline of the intent and of the wings. The reconciler has `started` at that time.
+    fn next_deadline(&self, input: &PassInput, started: Instant, was_serving: bool) -> Option<Instant> {
+        let PassInput { intent, now, .. } = input;
+        // A node that has just begun to serve may be a candidate now.
+        if self.connectivity.is_serving != was_serving && !intent.floating.is_empty() {
+            return Some(started);
+        }
+        let grace = intent.next_grace_end(*now).map(|end| end - *now);
+        let of_intent = [grace, intent.encryption().step.map(|_| TUNNEL_INTERVAL)];
+        let of_wings = [self.addresses.next_step(), self.reconciler.next_step(), self.containers.next_step()];
+        let of_wings = of_wings.into_iter().flatten().map(|delay| started.elapsed() + delay);
+        started.checked_add(of_intent.into_iter().flatten().chain(of_wings).min()?)
+    }
+
+    /// Starts what had to wait for the kernel: the checks of the peers, and the requests to the managers.
+    fn follow_up(&mut self, PassInput { intent, view, .. }: &PassInput, paths: &Paths) {
+        let Some(member) = &self.member else { return };
+        let is_deaf = self.reconciler.data_path().needs_handover();
+        self.connectivity.end_pass(paths, is_deaf, &preference::nodes_to_measure(intent, view));
+        let LocalContainers { proposals, attachments, holds, .. } = &mut self.containers;
+        proposals.reclaim(member, intent, attachments.present(), holds);
+    }
+
+    /// Collects this node's facts from the wings, and announces them.
+    fn announce(&mut self, intent: &Intent) {
+        let (Some(member), Some(underlay)) = (&self.member, self.connectivity.underlay.as_ref()) else {
+            return;
+        };
+        let private = self.reconciler.kernel.private_addresses(underlay).into_iter().map(|net| net.addr());
+        let mut fact = NodeFact {
+            private: private.filter(|address| *address != underlay.advertised).take(MAX_PRIVATE).collect(),
+            advertisements: self.addresses.advertisements(),
+            groups: self.groups.memberships.announced(),
+            spares: self.spares.announced(),
+            ..node_fact(underlay)
+        };
+        self.connectivity.monitor.add_observations(&mut fact);
+        self.announcer.announce(member, intent, fact, &self.containers.shown.endpoints);
+    }
+
+    /// Follows the current intent and facts if these differ from those of the last pass in endpoints and observations at most, and
+    /// returns whether it has. The snapshot also contains gossip's counters, which need no pass at all.
+    pub(super) fn follow_without_whole_pass(&mut self) -> bool {
+        let (Some(member), Some(last)) = (&self.member, &self.last_input) else { return false };
+        let (me, snapshot) = (member.node(), member.snapshot());
+        if !Arc::ptr_eq(&last.intent, &member.intent()) || last.is_settled != snapshot.settled {
+            return false;
+        }
+        if Arc::ptr_eq(&last.view, &snapshot.view) {
+            return true;
+        }
+        let Some(nodes) = scope::only_endpoints(me, &last.view, &snapshot.view) else { return false };
+        let missed = snapshot.view.changed_misses(&last.view);
+        if self.addresses.depend_on(me, &missed) {
+            return false;
+        }
+        let (changed, none) = (snapshot.view.only(&nodes), SharedMap::default());
+        let is_replaced =
+            |it: &Attachment| attach::is_replaced(&it.endpoint, me, &last.intent, &changed, &none);
+        let input = PassInput { view: Arc::clone(&snapshot.view), now: clock::since_epoch(), ..last.clone() };
+        let report = self.connectivity.monitor.report();
+        // A short pass leaves the tunnel alone, and so needs no key.
+        let desired =
+            input.with(&self.containers, &self.connectivity, &self.addresses, &self.groups, &report);
+        if self.containers.attachments.missing().values().any(is_replaced)
+            || !self.reconciler.follow_endpoints(&desired, &nodes)
+        {
+            return false;
+        }
+        self.last_input = Some(input);
+        if !missed.is_empty() {
+            let peers = self.connectivity.peers(me, &snapshot.view, self.addresses.watched());
+            self.connectivity.monitor.set_peers(self.connectivity.underlay.as_ref(), &peers);
+            self.announce_again();
+        }
+        // The state itself is the same, but its readers also wait for new facts.
+        self.state.send_modify(|_| {});
+        true
+    }
+
+    /// Returns the addresses under which the kernel knows another container than the one that `asker` has there now.
+    pub(super) fn remembered(
+        &self,
+        asker: NodeId,
+        asked: &[Question],
+    ) -> Result<BTreeSet<Address>, ApiError> {
+        let last = self.last_input.as_ref();
+        last.and_then(|last| self.reconciler.policies.remembered(&last.intent, &last.view, asker, asked))
+            .ok_or_else(|| ApiError::new(ErrorCode::Unavailable, STARTING))
     }
 
     /// Runs a pass with an audit, and returns the services whose tables it has found changed.
@@ -56,8 +279,8 @@ impl EventLoop {
 
     /// Publishes what the node has found wrong, and tells the other nodes.
     pub(super) fn set_examined(&mut self, examined: Arc<Examinations>) {
-        let has_news = examined.history.announced() != self.examined.history.announced();
-        self.examined = examined;
+        let has_news = examined.history.announced() != self.announcer.examined.history.announced();
+        self.announcer.examined = examined;
         if has_news {
             self.announce_again();
         }
@@ -66,7 +289,7 @@ impl EventLoop {
 
     /// Announces this node's facts without a pass.
     pub(super) fn announce_again(&mut self) {
-        self.announcements.next = None;
+        self.announcer.deadline = None;
         if let Some(intent) = self.member.as_ref().map(Member::intent) {
             self.announce(&intent);
         }
@@ -75,287 +298,38 @@ impl EventLoop {
     /// Returns whether the multicast groups of this node's containers have changed.
     pub(super) async fn follow_groups(&mut self) -> bool {
         let intent = self.member.as_ref().map(Member::intent).unwrap_or_default();
-        self.groups.follow(&intent, self.attachments.present()).await
-    }
-
-    /// Takes note of the addresses that the gateway has opened for names.
-    fn follow_names(&mut self) {
-        if self.names.read_progress() {
-            self.reconciler.judge_again();
-        }
-        if self.member.is_none() {
-            self.names.forget();
-        }
-    }
-
-    /// Runs one pass of the reconciler, and announces this node's facts.
-    async fn pass(&mut self) {
-        self.find_underlay().await;
-        self.follow_groups().await;
-        if let Some(member) = &self.member {
-            let endpoints = self.attachments.present().values().map(|attachment| &attachment.endpoint);
-            let displaced = membership::displaced(member.node(), &member.intent(), endpoints);
-            self.attachments.evict(&displaced);
-            self.attachments.choose_primaries(member.node(), &member.intent());
-        }
-        self.follow_holds();
-        self.follow_quarantine();
-        self.save_quarantine();
-        self.follow_names();
-        if let Some(member) = &self.member {
-            let intent = self.names.admit(member.node(), member.intent(), self.attachments.present());
-            let snapshot = member.snapshot();
-            let now = clock::since_epoch();
-            self.last_input = Some((Arc::clone(&intent), Arc::clone(&snapshot.view), snapshot.settled));
-            self.unused_grants.forget_released(&intent);
-            let peers = self.peers(member.node(), &snapshot.view);
-            // An endpoint remembers for ten minutes that a packet was too big. So the data path must not use an old MTU when
-            // the endpoints get a larger one.
-            self.monitor.set_mtus(&peers);
-            let reachability = self.monitor.report();
-            // Programs on former maps record the replies where this agent does not read them.
-            let was_deaf = self.reconciler.data_path().needs_handover();
-            let mut liveness = if was_deaf { BTreeMap::new() } else { reachability.liveness.clone() };
-            // Gossip waits for the verdicts on the nodes that are about to be asked.
-            for node in peers.keys().chain(intent.nodes.keys().filter(|_| !snapshot.settled)) {
-                liveness.entry(*node).or_default();
-            }
-            member.gossip().set_liveness(liveness);
-            let host = if intent.floating.is_empty() {
-                Ok(Surroundings::default())
-            } else {
-                self.reconciler.surroundings(&intent).await
-            };
-            // Removed nodes may be most of the witnesses that they know, and would fight the cluster for its addresses. If the
-            // kernel cannot be read, the reconciler says so.
-            if member.is_removed() {
-                self.addresses.clear();
-            } else if let Ok(host) = host {
-                let is_drained = self.addresses.follow_drain(member.node(), &intent);
-                self.addresses.decide(&ElectionInput {
-                    me: member.node(),
-                    config: &self.config,
-                    intent: &intent,
-                    view: &snapshot.view,
-                    is_settled: snapshot.settled,
-                    liveness: &reachability.liveness,
-                    is_serving: self.is_serving,
-                    shuts_down: self.shuts_down,
-                    is_drained,
-                    host,
-                    underlay: self.underlay.as_ref(),
-                    attachments: self.attachments.present(),
-                });
-            }
-            let input = ReconcileInput {
-                me: member.node(),
-                intent: &intent,
-                view: &snapshot.view,
-                complete: snapshot.settled,
-                attachments: self.attachments.present(),
-                shown: &self.shown,
-                underlay: self.underlay.as_ref(),
-                reachability: &reachability,
-                tunnel_secret: keys::for_tunnel(&self.store, &intent, member.node()),
-                floating: self.addresses.desired(),
-                memberships: &self.groups.memberships,
-                is_booting: self.is_booting,
-                now,
-            };
-            let started = Instant::now();
-            let was_serving = self.is_serving;
-            if self.reconciler.run(&input).await {
-                self.encryption = intent.encryption();
-                member.applied(intent.version);
-                self.is_serving |=
-                    reachability.unknown.is_empty() && reachability.liveness.len() == peers.len();
-            }
-            if self.reconciler.has_policies() {
-                self.enforced = Some(Arc::clone(&intent));
-            }
-            self.addresses.act();
-            let election = if self.is_serving == was_serving || intent.floating.is_empty() {
-                self.addresses.next_step().map(|delay| started.elapsed() + delay)
-            } else {
-                Some(Duration::ZERO)
-            };
-            let grace = intent.next_grace_end(now).map(|end| end - now);
-            let trial = self.reconciler.tries_shortcut().then(|| started.elapsed() + TRIAL);
-            let hold =
-                self.holds.next_end().map(|end| started.elapsed() + end.saturating_sub(clock::since_boot()));
-            let delays = [grace, intent.encryption().step.map(|_| TUNNEL_INTERVAL), trial, election, hold];
-            self.next_pass = delays.into_iter().flatten().min().and_then(|delay| started.checked_add(delay));
-            self.is_booting &= self.underlay.is_none();
-            if was_deaf && !self.reconciler.data_path().needs_handover() {
-                self.monitor.set_peers(None, &BTreeMap::new());
-            }
-            self.monitor.set_peers(self.underlay.as_ref(), &peers);
-            self.monitor.measure(&preference::nodes_to_measure(&intent, &snapshot.view), &peers);
-            self.reclaim(&intent);
-            self.announce(&intent);
-        }
-    }
-
-    /// Finds the device that has this node's address. A missing device is logged once, because after a boot the
-    /// agent may start before the address exists.
-    async fn find_underlay(&mut self) {
-        let Some(member) = &self.member else { return };
-        let snapshot = member.snapshot();
-        let vteps = snapshot.view.nodes().chain(snapshot.view.departed()).map(|(_, fact)| fact.vtep);
-        // The programs must stay on the devices that lead to nodes whose facts have yet to come.
-        let intent = member.intent();
-        let awaited = intent.nodes.values().filter(|_| !snapshot.settled).map(|node| node.addr);
-        let mut vteps: BTreeSet<_> = vteps.chain(awaited).filter(|vtep| *vtep != member.addr()).collect();
-        // Only the tunnel leads to these.
-        vteps.retain(|vtep| !Nat::is_granted(*vtep) || intent.encryption().is_off());
-        let underlay = if intent.nodes.get(&member.node()).is_some_and(|own| own.nat().is_some()) {
-            let manager = intent.managers().next().map(|manager| manager.addr);
-            self.reconciler.underlay_behind_nat(member.addr(), manager, vteps).await
-        } else {
-            self.reconciler.underlay(member.listen_addr(), member.addr(), vteps).await
-        };
-        let underlay = underlay.map(|underlay| underlay.with_tunnel(intent.encryption().stage));
-        let (underlay, error) = match member.check_underlay(underlay) {
-            Ok(underlay) => (Some(underlay), None),
-            Err(error) => (None, Some(format!("{error:#}"))),
-        };
-        if error != self.underlay_error {
-            match &error {
-                Some(error) => warn!(%error, "waiting for the underlay device"),
-                None => info!(addr = %member.listen_addr(), "the underlay device is available"),
-            }
-        }
-        self.underlay = underlay;
-        self.underlay_error = error;
-    }
-
-    fn peers(&self, me: NodeId, view: &View) -> BTreeMap<NodeId, Peer> {
-        let own = self.underlay.as_ref();
-        let mut peers = own.map(|own| view.peers_to_check(me, own.advertised, own.mtu)).unwrap_or_default();
-        for holder in self.addresses.watched() {
-            peers.entry(holder).and_modify(|peer| peer.is_watched = !peer.hearsay.has_departed);
-        }
-        peers
-    }
-
-    /// Follows the current intent and facts if these differ from those of the last pass in endpoints and observations at most, and
-    /// returns whether it has. The snapshot also contains gossip's counters, which need no pass at all.
-    pub(super) fn follow_without_whole_pass(&mut self) -> bool {
-        let Some(member) = &self.member else {
-            return false;
-        };
-        let Some((intent, view, settled)) = &mut self.last_input else {
-            return false;
-        };
-        let me = member.node();
-        let snapshot = member.snapshot();
-        if !Arc::ptr_eq(intent, &member.intent()) || *settled != snapshot.settled {
-            return false;
-        }
-        if Arc::ptr_eq(view, &snapshot.view) {
-            return true;
-        }
-        let Some(nodes) = scope::only_endpoints(me, view, &snapshot.view) else { return false };
-        let missed = snapshot.view.changed_misses(view);
-        if self.addresses.depend_on(me, &missed) {
-            return false;
-        }
-        let changed = snapshot.view.only(&nodes);
-        let none = SharedMap::default();
-        let is_replaced = |it: &Attachment| attach::is_replaced(&it.endpoint, me, intent, &changed, &none);
-        let input = ReconcileInput {
-            me,
-            intent,
-            view: &snapshot.view,
-            complete: *settled,
-            attachments: self.attachments.present(),
-            shown: &self.shown,
-            underlay: self.underlay.as_ref(),
-            reachability: &self.monitor.report(),
-            // A short pass leaves the tunnel alone.
-            tunnel_secret: None,
-            floating: self.addresses.desired(),
-            memberships: &self.groups.memberships,
-            is_booting: self.is_booting,
-            now: clock::since_epoch(),
-        };
-        if self.attachments.missing().values().any(is_replaced)
-            || !self.reconciler.follow_endpoints(&input, &nodes)
-        {
-            return false;
-        }
-        *view = Arc::clone(&snapshot.view);
-        if !missed.is_empty() {
-            self.monitor.set_peers(self.underlay.as_ref(), &self.peers(me, &snapshot.view));
-            self.announce_again();
-        }
-        // The state itself is the same, but its readers also wait for new facts.
-        self.state.send_modify(|_| {});
-        true
-    }
-
-    /// Announces this node's facts to the other nodes: the node itself, and its endpoints in networks that exist.
-    fn announce(&mut self, intent: &Intent) {
-        let Some(member) = &self.member else { return };
-        let Some(underlay) = &self.underlay else { return };
-        let endpoints = self.announcements.endpoints.update(&self.shown.endpoints, intent);
-        let private = self.reconciler.private_addresses(underlay).into_iter().map(|net| net.addr());
-        let mut fact = NodeFact {
-            shuts_down: self.shuts_down,
-            private: private.filter(|address| *address != underlay.advertised).take(MAX_PRIVATE).collect(),
-            ejected: self.verdicts.ejected.clone(),
-            troubles: self.verdicts.troubles.clone(),
-            advertisements: self.addresses.advertisements(),
-            report: self.examined.history.announced(),
-            groups: self.groups.memberships.announced(),
-            spares: SpareFacts {
-                asks_for_cover: self.cover_until.is_some_and(|end| Instant::now() < end),
-                ..self.spares.clone()
-            },
-            ..node_fact(underlay)
-        };
-        self.monitor.add_observations(&mut fact);
-        let now = clock::since_boot();
-        self.announcements.suppression.apply(
-            member.node(),
-            &Reporters::new(&member.snapshot().view),
-            &mut fact,
-            now,
-        );
-        self.announcements.next =
-            self.announcements.suppression.next(now).map(|delay| Instant::now() + delay);
-        member.gossip().announce(fact, endpoints);
+        self.groups.follow(&intent, self.containers.attachments.present()).await
     }
 
     pub(super) fn publish(&self) {
         let drops = self.reconciler.data_path().drops().unwrap_or_default();
         let state = AgentState {
             member: self.member.as_ref().map(Member::handle),
-            attachments: Arc::clone(self.attachments.present()),
-            missing: Arc::clone(self.attachments.missing()),
-            shown: Arc::clone(&self.shown.endpoints),
-            holds: self.holds.clone(),
-            quarantine: Arc::clone(&self.quarantine),
+            attachments: Arc::clone(self.containers.attachments.present()),
+            missing: Arc::clone(self.containers.attachments.missing()),
+            shown: Arc::clone(&self.containers.shown.endpoints),
+            holds: self.containers.holds.clone(),
+            quarantine: Arc::clone(&self.containers.quarantine.current),
             local: LocalState {
-                interfaces: self.reconciler.known_interfaces(),
-                underlay: self.underlay.clone(),
-                underlay_error: self.underlay_error.clone(),
+                interfaces: self.reconciler.kernel.known_interfaces(),
+                underlay: self.connectivity.underlay.clone(),
+                underlay_error: self.connectivity.underlay_error.clone(),
                 failures: self.reconciler.failures(),
-                firewall: self.reconciler.firewall_problems(),
-                host_access: self.reconciler.host_access().cloned(),
+                firewall: self.reconciler.host_stack.firewall_problems(),
+                host_access: self.reconciler.host_stack.access().cloned(),
                 mesh: self.reconciler.mesh().clone(),
-                encryption: self.encryption,
+                encryption: self.connectivity.encryption,
                 tunnel: self.reconciler.tunnel().cloned(),
-                reachability: self.monitor.report(),
+                reachability: self.connectivity.monitor.report(),
                 drops,
-                evicted: self.attachments.evicted().to_vec(),
-                is_serving: self.is_serving,
-                shuts_down: self.shuts_down,
-                is_docker_down: self.spares.is_docker_down,
-                examined: Arc::clone(&self.examined),
+                evicted: self.containers.attachments.evicted().to_vec(),
+                is_serving: self.connectivity.is_serving,
+                shuts_down: self.announcer.shuts_down,
+                is_docker_down: self.spares.reported.is_docker_down,
+                examined: Arc::clone(&self.announcer.examined),
                 in_too_many_groups: self.groups.memberships.with_too_many(),
-                enforced: self.enforced.clone(),
-                guarded: Arc::clone(self.reconciler.guarded()),
+                enforced: self.policies.enforced.clone(),
+                guarded: Arc::clone(&self.reconciler.policies.guarded),
                 address_moves: self.addresses.moves(),
             },
         };

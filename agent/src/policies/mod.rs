@@ -2,6 +2,7 @@
 //!
 //! | module | does |
 //! |---|---|
+//! | `enforcement` | decides which policies a pass enforces, while the gateway resolves their names |
 //! | `delivery` | asks the nodes whether they have the current policies |
 //! | `quarantine` | asks the nodes whether they have forgotten former containers |
 //! | `ends` | finds out who the ends are of the connections that the data path has counted |
@@ -11,6 +12,7 @@
 
 pub(crate) mod delivery;
 mod ends;
+pub(crate) mod enforcement;
 pub(crate) mod open;
 pub(crate) mod quarantine;
 pub(crate) mod recorder;

@@ -13,8 +13,8 @@ use overlayd_cluster::peers::table::REMEMBERED;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::eventloop::Request;
 use crate::node::state::AgentState;
+use crate::requests::Request;
 
 /// The pause between two reviews. An address has been free for as long before one asks about it, so healthy nodes have heard.
 const INTERVAL: Duration = Duration::from_secs(2);

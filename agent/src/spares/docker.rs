@@ -14,8 +14,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::eventloop::Request;
 use crate::node::state::{AgentState, MemberHandle};
+use crate::requests::Request;
 
 /// The pause between two questions to Docker.
 const INTERVAL: Duration = Duration::from_secs(1);

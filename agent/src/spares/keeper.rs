@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
 use super::docker::mark_as_stopping;
-use crate::eventloop::Request;
 use crate::node::state::{AgentState, MemberHandle};
+use crate::requests::Request;
 
 /// How often Docker is asked for the spares.
 const LIST_INTERVAL: Duration = Duration::from_secs(1);

@@ -40,8 +40,8 @@ pub(crate) use self::resolver::Live;
 use self::resolver::{Resolver, Source};
 use self::server::{MAX_FRAME, Server};
 use self::standby::{Keeper, News, Port};
-use crate::eventloop;
 use crate::multicast::Reports;
+use crate::requests::Request;
 
 /// How long an agent that starts leaves the queries to the standby because Docker has not described all containers.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +53,7 @@ pub struct Gateway {
     device: String,
     resolver: Arc<Resolver>,
     live: Live,
-    requests: mpsc::Sender<eventloop::Request>,
+    requests: mpsc::Sender<Request>,
     standby: Keeper,
     /// Whether the agent has learned what the one before it knew.
     is_informed: bool,
@@ -70,7 +70,7 @@ impl Gateway {
     pub(crate) fn new(
         config: &Config,
         port: Port,
-        requests: mpsc::Sender<eventloop::Request>,
+        requests: mpsc::Sender<Request>,
         live: Live,
     ) -> anyhow::Result<Self> {
         Ok(Self {

@@ -9,7 +9,7 @@ use overlay_core::datapath::reconcile::tables::ServiceAction;
 use overlay_core::services::lb::maglev;
 use overlayd_kernel::repairs;
 
-use super::{Pass, ReconcileInput, Reconciler};
+use super::{Kernel, Pass, ReconcileInput};
 
 /// What the next pass does in addition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,51 +20,50 @@ pub enum Audit {
     Repair(BTreeSet<EndpointId>),
 }
 
-impl Reconciler {
-    /// Makes the next pass carry out `audit`.
-    pub fn plan_audit(&mut self, audit: Audit) {
-        if matches!(audit, Audit::Repair(_)) {
-            self.forget();
-        }
-        self.audit = Some(audit);
-    }
+/// The audit that passes carry out at the moment, and its findings.
+#[derive(Default)]
+pub(super) struct Auditor {
+    pub(super) audit: Option<Audit>,
+    pub(super) damaged_tables: BTreeSet<ServiceId>,
+}
 
-    /// Ends the audit, and returns the services whose Maglev tables it has found changed.
-    pub fn end_audit(&mut self) -> BTreeSet<ServiceId> {
-        self.audit = None;
-        std::mem::take(&mut self.damaged_tables)
-    }
-
-    pub(super) async fn audit_interfaces(
+impl Auditor {
+    pub(super) async fn repair_interfaces(
         &self,
+        kernel: &Kernel,
         input: &ReconcileInput<'_>,
         desired: &DesiredLinks,
         pass: &mut Pass,
     ) {
         let Some(Audit::Repair(endpoints)) = &self.audit else { return };
         let attachments = endpoints.iter().filter_map(|id| input.attachments.get(id));
-        for spec in attachments.filter_map(|it| desired.veths.get(&it.host_ifname(&self.config.veth_prefix)))
+        for spec in
+            attachments.filter_map(|it| desired.veths.get(&it.host_ifname(&kernel.config.veth_prefix)))
         {
             repairs::report(format!("the interface behind {}", spec.host_ifname));
             pass.record(
                 &format!("repair the interface behind {}", spec.host_ifname),
-                self.netlink.restore_veth(spec).await,
+                kernel.netlink.restore_veth(spec).await,
             );
         }
     }
 
     /// The pass must have written all of `desired`.
-    pub(super) fn audit_tables(&mut self, desired: &DesiredServices) -> anyhow::Result<()> {
+    pub(super) fn check_tables(
+        &mut self,
+        kernel: &mut Kernel,
+        desired: &DesiredServices,
+    ) -> anyhow::Result<()> {
         let Some(audit) = &self.audit else { return Ok(()) };
         for (table, inputs) in &desired.maglev {
             let entries = maglev::table(inputs.service, &inputs.backends, table.region.size());
-            if self.data_path.holds_table(table.region, &entries)? {
+            if kernel.data_path.holds_table(table.region, &entries)? {
                 continue;
             }
             self.damaged_tables.insert(inputs.service);
             if matches!(audit, Audit::Repair(_)) {
                 repairs::report(format!("the table of backends of the service {}", inputs.service.short()));
-                self.data_path.apply_service(&ServiceAction::WriteTable(table.region, entries))?;
+                kernel.data_path.apply_service(&ServiceAction::WriteTable(table.region, entries))?;
             }
         }
         Ok(())

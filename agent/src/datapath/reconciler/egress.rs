@@ -19,7 +19,8 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-use super::{ReconcileInput, Reconciler};
+use super::host_stack::HostStack;
+use super::{Kernel, ReconcileInput};
 
 /// The time after a move in which packets may still come from the former holder.
 const SETTLE_TIME: Duration = Duration::from_millis(50);
@@ -36,29 +37,39 @@ pub(super) struct Egress {
     held: Option<BTreeSet<IpAddr>>,
 }
 
-impl Reconciler {
+impl Kernel {
+    /// The subnets that endpoints reach without their egress IPs.
+    pub(super) async fn inside(&mut self, intent: &Intent) -> Result<Arc<[IpNet]>> {
+        let addresses = self.host_addresses().await?.into_keys().map(IpNet::from);
+        Ok(egress::inside(intent, addresses.chain(self.interfaces().await?.bridge_subnets())))
+    }
+}
+
+impl Egress {
     /// Runs when the data path has the new ways.
-    pub(super) async fn egress(
+    pub(super) async fn apply(
         &mut self,
+        kernel: &mut Kernel,
         input: &ReconcileInput<'_>,
         changed: Option<&Changed>,
+        host_stack: &HostStack,
     ) -> Result<()> {
-        self.forget_former_egress_clients(input);
+        self.forget_former_clients(input, host_stack);
         let ReconcileInput { me, intent, view, attachments, floating, .. } = *input;
-        self.egress.keepalives.retain(|id, _| attachments.contains_key(id));
-        self.egress.paths.forget_gone(changed.map(|it| &it.endpoints), attachments);
+        self.keepalives.retain(|id, _| attachments.contains_key(id));
+        self.paths.forget_gone(changed.map(|it| &it.endpoints), attachments);
         let attachments = changed.map_or(attachments, |it| &it.attachments);
-        let changes = self.egress.paths.update(attachments, intent, &floating.egress_ips, (me, view));
+        let changes = self.paths.update(attachments, intent, &floating.egress_ips, (me, view));
         if changes.is_empty() {
             return Ok(());
         }
-        let inside = self.inside(intent).await?;
+        let inside = kernel.inside(intent).await?;
         let select = |attachment: &Attachment, own: Vec<IpAddr>| {
             let vni = intent.networks.get(&attachment.endpoint.network).filter(|_| !own.is_empty())?.vni;
             let filter = EgressFilter::new(attachment, own, Arc::clone(&inside), intent);
             Some(Connections::new(
                 attachment,
-                attachment.host_ifname(&self.config.veth_prefix),
+                attachment.host_ifname(&kernel.config.veth_prefix),
                 vni,
                 Arc::new(move |protocol, own, other| filter.selects(protocol, own, other)),
             ))
@@ -74,31 +85,24 @@ impl Reconciler {
                 ));
                 tasks.spawn(tasks::finite("UDP keepalives", logged(keep_udp(connections))));
             }
-            self.egress.keepalives.insert(attachment.endpoint.id, tasks);
+            self.keepalives.insert(attachment.endpoint.id, tasks);
         }
         join_all(endings.into_iter().map(logged)).await;
         Ok(())
     }
 
-    /// The subnets that endpoints reach without their egress IPs.
-    pub(super) async fn inside(&mut self, intent: &Intent) -> Result<Arc<[IpNet]>> {
-        let addresses = self.host_addresses().await?.into_keys().map(IpNet::from);
-        Ok(egress::inside(intent, addresses.chain(self.interfaces().await?.bridge_subnets())))
-    }
-
     /// The host's entries for an address that it has lost become outdated. If the address came back, they would reject the connections'
     /// packets. If it has changed, they would keep translating to it.
-    fn forget_former_egress_clients(&mut self, input: &ReconcileInput<'_>) {
+    fn forget_former_clients(&mut self, input: &ReconcileInput<'_>, host_stack: &HostStack) {
         let Some(underlay) = input.underlay else { return };
         let held = input.floating.held_by(underlay.vtep);
-        let before =
-            self.egress.held.take().unwrap_or_else(|| input.floating.sources.keys().copied().collect());
+        let before = self.held.take().unwrap_or_else(|| input.floating.sources.keys().copied().collect());
         let lost = &before - &held;
-        self.egress.held = Some(held);
+        self.held = Some(held);
         if lost.is_empty() {
             return;
         }
-        let rules_written = self.firewall.prepared();
+        let rules_written = host_stack.prepared();
         tokio::spawn(async move {
             rules_written.await;
             if let Ok(Err(error)) = spawn_blocking(move || conntrack::forget(&lost)).await {

@@ -5,9 +5,12 @@ use std::net::IpAddr;
 
 use anyhow::Result;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::datapath::moves::Moves;
 use overlay_core::datapath::reconcile::floating::{DesiredFloating, FloatingEntry, Lan};
 
-use super::{Pass, ReconcileInput, Reconciler};
+use super::moves::follow_moves;
+use super::takeovers::Takeovers;
+use super::{Kernel, Pass, ReconcileInput};
 
 const ROUTES_STEP: &str = "set the routes of the floating IPs";
 
@@ -26,40 +29,51 @@ pub struct Surroundings {
     pub has_backend: bool,
 }
 
-impl Reconciler {
-    /// Looks at what the floating addresses of this intent depend on.
-    ///
-    /// # Errors
-    /// The kernel fails.
-    pub async fn surroundings(&mut self, intent: &Intent) -> Result<Surroundings> {
-        let entries = self.data_path.observe_floating()?;
-        self.interfaces().await?;
-        let Some(interfaces) = &self.interfaces else { anyhow::bail!("the interfaces are unknown") };
+/// The floating IPs, as the passes have left them.
+#[derive(Default)]
+pub(super) struct FloatingIps {
+    /// The addresses whose routes are there.
+    routed: Option<DesiredFloating>,
+    takeovers: Takeovers,
+    moves: Moves,
+}
+
+impl FloatingIps {
+    pub(super) fn has_routes_for(&self, desired: &DesiredFloating) -> bool {
+        self.routed.as_ref() == Some(desired)
+    }
+
+    pub(super) async fn surroundings(
+        &self,
+        kernel: &mut Kernel,
+        intent: &Intent,
+        has_backend: bool,
+    ) -> Result<Surroundings> {
+        let entries = kernel.data_path.observe_floating()?;
+        kernel.interfaces().await?;
+        let Some(interfaces) = &kernel.interfaces else { anyhow::bail!("the interfaces are unknown") };
         let ips = intent.floating.values().flat_map(|address| &address.ips);
-        let has_backend =
-            self.services.tables.as_ref().or(self.left.services.as_ref()).is_some_and(|tables| {
-                let published = BTreeSet::from_iter(tables.ports.values().map(|port| port.service));
-                tables
-                    .backends
-                    .values()
-                    .any(|it| it.accepts && !it.vip_only && published.contains(&it.service))
-            });
-        let lans = ips.filter_map(|ip| Some((*ip, interfaces.lan_of(*ip, &self.config)?))).collect();
-        let for_bgp = if self.floating.is_none() { self.netlink.routes_for_bgp() } else { BTreeSet::new() };
+        let lans = ips.filter_map(|ip| Some((*ip, interfaces.lan_of(*ip, &kernel.config)?))).collect();
+        let for_bgp = if self.routed.is_none() { kernel.netlink.routes_for_bgp() } else { BTreeSet::new() };
         Ok(Surroundings { entries, for_bgp, lans, own: interfaces.addresses(), has_backend })
     }
 
     /// Runs after the services, so that an address is served before it is announced.
-    pub(super) async fn floating(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Result<()> {
+    pub(super) async fn apply(
+        &mut self,
+        kernel: &mut Kernel,
+        input: &ReconcileInput<'_>,
+        pass: &mut Pass,
+    ) -> Result<()> {
         let desired = input.floating;
-        if self.floating.as_ref() == Some(desired) && *desired == DesiredFloating::default() {
+        if self.has_routes_for(desired) && *desired == DesiredFloating::default() {
             return Ok(());
         }
         // An agent that starts has yet to hear of a move that the data path has followed without it.
-        if !input.complete && desired.is_behind(&self.data_path.observe_candidates()?) {
+        if !input.complete && desired.is_behind(&kernel.data_path.observe_candidates()?) {
             return Ok(());
         }
-        let observed = self.data_path.observe_floating()?;
+        let observed = kernel.data_path.observe_floating()?;
         for ip in BTreeSet::from_iter(observed.keys().chain(desired.entries.keys())) {
             let before = observed.get(ip);
             // A program may have heard a rival since the election.
@@ -68,16 +82,19 @@ impl Reconciler {
             let wanted =
                 desired.entries.get(ip).map(|wanted| FloatingEntry { rival: rival(wanted), ..*wanted });
             if before != wanted.as_ref() {
-                pass.record(&format!("write the floating IP {ip}"), self.data_path.set_floating(*ip, wanted));
+                pass.record(
+                    &format!("write the floating IP {ip}"),
+                    kernel.data_path.set_floating(*ip, wanted),
+                );
             }
         }
-        pass.record(&"write the egress IPs", self.data_path.set_egress_ips(&desired.egress_ips));
-        self.takeovers(input, pass);
-        if self.is_resync() || self.floating.as_ref() != Some(desired) {
-            let set = self.netlink.set_floating(desired).await;
-            self.floating = set.is_ok().then(|| desired.clone());
+        pass.record(&"write the egress IPs", kernel.data_path.set_egress_ips(&desired.egress_ips));
+        self.takeovers.apply(kernel, input, pass);
+        if pass.is_resync || !self.has_routes_for(desired) {
+            let set = kernel.netlink.set_floating(desired).await;
+            self.routed = set.is_ok().then(|| desired.clone());
             pass.record(&ROUTES_STEP, set);
         }
-        self.follow_moves(input, observed.into_keys()).await
+        follow_moves(&mut self.moves, kernel, input, observed.into_keys()).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use overlay_api::FirewallProblem;
 use overlay_api::model::Attachment;
 use overlay_api::text::Hinted;
@@ -10,10 +10,12 @@ use overlay_core::containers::exposure::Forwarding;
 use overlay_core::datapath::firewall::TunnelInput;
 use overlay_core::datapath::reconcile::host_access::{HostAccess, PortClash};
 use overlay_core::datapath::reconcile::links::Links;
-use overlayd_kernel::firewall::{Egress, SourcePorts};
+use overlay_core::datapath::reconcile::tables::{ServiceTables, Tables};
+use overlayd_kernel::firewall::{Egress, Firewall, SourcePorts};
+use overlayd_kernel::netns::Follower;
 use overlayd_kernel::{host_settings, resolved};
 
-use super::{Pass, ReconcileInput, Reconciler};
+use super::{Kernel, Pass, ReconcileInput};
 
 /// The names of the steps.
 const TUNNEL_STEP: &str = "update the host's firewall for the tunnel";
@@ -21,26 +23,35 @@ const PORTS_STEP: &str = "keep the host's connections off the published ports";
 const SUBNETS_STEP: &str = "keep Docker's bridges off the networks' subnets";
 const STEP: &str = "let endpoints reach the host and the outside";
 
-impl Reconciler {
+/// What the reconciler has asked of the host's firewall, of systemd-resolved and of Docker.
+pub struct HostStack {
+    firewall: Firewall,
+    resolved: Follower<resolved::Links>,
+    /// The subnets that Docker was last told to avoid.
+    marked_subnets: Option<BTreeSet<Ipv4Net>>,
+}
+
+impl HostStack {
+    pub(super) fn start() -> Self {
+        Self { firewall: Firewall::default(), resolved: Follower::start(), marked_subnets: None }
+    }
+
     /// Prepares the host's own network stack for endpoints.
-    pub(super) async fn host_stack(
+    pub(super) async fn apply(
         &mut self,
+        kernel: &mut Kernel,
         input: &ReconcileInput<'_>,
         observed: &Links,
+        (tables, services): (Option<&Tables>, Option<&ServiceTables>),
+        of_host: &[Attachment],
         pass: &mut Pass,
     ) -> anyhow::Result<()> {
-        if let Some(services) = &self.services.tables {
+        if let Some(services) = services {
             let clashes = PortClash::all(services, host_settings::first_ephemeral_port());
-            let ports = SourcePorts { clashes, data_port: self.config.data_port };
+            let ports = SourcePorts { clashes, data_port: kernel.config.data_port };
             pass.record(&PORTS_STEP, self.firewall.want_source_ports(ports));
         }
-        let Some(tables) = &self.tables else {
-            return Ok(());
-        };
-        let Some(services) = &self.services.tables else {
-            return Ok(());
-        };
-        let Some(vxlan) = &observed.vxlan else {
+        let (Some(tables), Some(services), Some(vxlan)) = (tables, services, &observed.vxlan) else {
             return Ok(());
         };
         pass.record(&"let the data path look up routes", host_settings::allow_route_lookups(&vxlan.name));
@@ -48,17 +59,17 @@ impl Reconciler {
             pass.record(&"let the host use published ports", host_settings::accept_own_addresses());
         }
         let egress_ips = &input.floating.sources;
-        let attachments = self.visits.of_host.iter();
+        let attachments = of_host.iter();
         let Some(access) = HostAccess::new(&vxlan.name, (tables, services), egress_ips, attachments) else {
             // Without an endpoint, what is there does no harm.
             return self.firewall.want_egress(None, std::iter::empty());
         };
         let is_known =
-            !self.is_resync() && self.firewall.egress().is_some_and(|egress| egress.access == access);
-        if !is_known || pass.previous.contains_key(STEP) {
-            pass.record(&STEP, self.netlink.add_host_routes(&access.device, access.mtu).await);
-            let egress = Egress { access, outside: self.netlink.default_devices().await };
-            let devices: Vec<String> = self.interfaces().await?.names().collect();
+            !pass.is_resync && self.firewall.egress().is_some_and(|egress| egress.access == access);
+        if !is_known || pass.previous.steps.contains_key(STEP) {
+            pass.record(&STEP, kernel.netlink.add_host_routes(&access.device, access.mtu).await);
+            let egress = Egress { access, outside: kernel.netlink.default_devices().await };
+            let devices: Vec<String> = kernel.interfaces().await?.names().collect();
             pass.record(&STEP, self.firewall.want_egress(Some(egress), devices.into_iter()));
         }
         pass.record(&STEP, self.firewall.egress_outcome().result());
@@ -66,19 +77,20 @@ impl Reconciler {
     }
 
     /// Lets systemd-resolved, if it runs, ask the gateways of exposed networks for their names.
-    pub(super) fn host_names(&self, input: &ReconcileInput<'_>) {
+    pub(super) fn set_names(&self, kernel: &Kernel, input: &ReconcileInput<'_>, of_host: &[Attachment]) {
         let link = |attachment: &Attachment| {
             let network = input.intent.networks.get(&attachment.endpoint.network)?;
-            let index = self.interfaces.as_ref()?.index_of(&attachment.ifname)?;
-            Some((index, Forwarding::of(network, &self.config.dns_zone)?))
+            let index = kernel.interfaces.as_ref()?.index_of(&attachment.ifname)?;
+            Some((index, Forwarding::of(network, &kernel.config.dns_zone)?))
         };
-        let links = self.visits.of_host.iter().filter_map(link).collect();
+        let links = of_host.iter().filter_map(link).collect();
         self.resolved.update(None, resolved::Links::wanted(links));
     }
 
     /// Keeps the host's Docker, if it has one, from choosing the subnet of a network for a bridge.
     pub(super) async fn mark_subnets(
         &mut self,
+        kernel: &Kernel,
         input: &ReconcileInput<'_>,
         observed: &Links,
         pass: &mut Pass,
@@ -88,10 +100,10 @@ impl Reconciler {
         let subnets: BTreeSet<_> = subnets
             .filter_map(|subnet| if let IpNet::V4(net) = subnet.net { Some(net.trunc()) } else { None })
             .collect();
-        if (self.is_resync() || self.marked_subnets.as_ref() != Some(&subnets))
+        if (pass.is_resync || self.marked_subnets.as_ref() != Some(&subnets))
             && overlayd_docker::is_installed()
         {
-            let marked = self.netlink.mark_subnets(&vxlan.name, &subnets).await;
+            let marked = kernel.netlink.mark_subnets(&vxlan.name, &subnets).await;
             self.marked_subnets = marked.is_ok().then_some(subnets);
             pass.record(&SUBNETS_STEP, marked);
         }
@@ -99,23 +111,23 @@ impl Reconciler {
 
     /// Keeps the host's firewall from dropping what the BPF programs leave to the VXLAN device. A node without endpoints needs that
     /// too, for the replies to its clients.
-    pub(super) fn tunnel_firewall(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) {
-        let wanted = self.firewall.want_tunnel(TunnelInput::new(&self.config, input.intent, input.me));
+    pub(super) fn admit_tunnel(&mut self, kernel: &Kernel, input: &ReconcileInput<'_>, pass: &mut Pass) {
+        let wanted = self.firewall.want_tunnel(TunnelInput::new(&kernel.config, input.intent, input.me));
         pass.record(&TUNNEL_STEP, wanted.and_then(|()| self.firewall.tunnel_outcome().result()));
     }
 
     /// Waits until the node's endpoints can open connections to the outside, or that has failed.
-    pub fn firewall_prepared(&self) -> impl Future<Output = ()> + use<> {
+    pub fn prepared(&self) -> impl Future<Output = ()> + use<> {
         self.firewall.prepared()
     }
 
     /// What the host's network stack is to do for endpoints.
-    pub fn host_access(&self) -> Option<&HostAccess> {
+    pub fn access(&self) -> Option<&HostAccess> {
         self.firewall.egress().map(|egress| &egress.access)
     }
 
     /// Waits until there is news about the host's firewall.
-    pub async fn firewall_changed(&mut self) {
+    pub async fn changed(&mut self) {
         self.firewall.changed().await;
     }
 

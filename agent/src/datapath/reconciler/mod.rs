@@ -5,6 +5,8 @@
 //! endpoint gets its entries only after its guard, and a program is attached to a device only after the tables are complete. The
 //! program of a new endpoint is attached before the services are written, because services send clients to the endpoint. A step
 //! that fails is stored, and the next pass tries it again.
+//!
+//! Each step has a struct for what it remembers. It gets the [`Kernel`], the input, and what it needs of other steps as arguments.
 
 mod audit;
 mod egress;
@@ -35,34 +37,32 @@ use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::cluster::typed::TypedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::holds::Shown;
-use overlay_core::datapath::moves::Moves;
 use overlay_core::datapath::reconcile::desired;
 use overlay_core::datapath::reconcile::floating::DesiredFloating;
-use overlay_core::datapath::reconcile::groups::GroupTables;
-use overlay_core::datapath::reconcile::links::{FarEnd, Underlay};
+use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::datapath::reconcile::mesh::Mesh;
-use overlay_core::datapath::reconcile::plan::Planner;
-use overlay_core::datapath::reconcile::scope::{self, Resyncs};
-use overlay_core::datapath::reconcile::tables::{Program, ServiceTables, Tables};
 use overlay_core::datapath::tunnel::SecretKey;
 use overlay_core::multicast::Memberships;
+use overlayd_kernel::bpf::DataPath;
+use overlayd_kernel::netlink::{Netlink, NetlinkEvent};
+use overlayd_kernel::{clock, repairs};
 use tracing::warn;
 
 pub use self::audit::Audit;
-pub use self::floating::Surroundings;
-use overlayd_kernel::bpf::DataPath;
-use overlayd_kernel::firewall::Firewall;
-use overlayd_kernel::netlink::{Interfaces, Netlink};
-use overlayd_kernel::netns::Follower;
-use overlayd_kernel::{clock, resolved};
-
+use self::audit::Auditor;
 use self::egress::Egress;
-use self::observation::ToNodes;
-use self::policies::Policies;
-use self::stranded::Stranded;
-use self::takeovers::Takeovers;
+use self::floating::FloatingIps;
+pub use self::floating::Surroundings;
+use self::groups::GroupMaps;
+use self::hooks::Hooks;
+pub use self::host_stack::HostStack;
+use self::links::Devices;
+pub use self::observation::Kernel;
+pub use self::policies::Policies;
+use self::tables::{EndpointTables, Services};
 use self::tunnel::Tunnel;
 use self::visits::Visits;
+use crate::node::state::TunnelState;
 
 /// The input of one pass.
 pub struct ReconcileInput<'a> {
@@ -112,129 +112,41 @@ impl<'a> ReconcileInput<'a> {
 
 /// Brings the kernel to the desired state, and remembers what failed.
 pub struct Reconciler {
-    config: Config,
-    netlink: Netlink,
-    data_path: DataPath,
-    mark: u32,
-    planner: Planner,
-    /// The host's devices and addresses, if they were read. The kernel reports their changes.
-    interfaces: Option<Interfaces>,
-    /// The way to these VTEPs. The kernel reports no changed IPsec policies, so this is read again like the tables.
-    to_nodes: Option<(BTreeSet<IpAddr>, ToNodes)>,
-    /// The addresses for which the host has local routes. These are read again, too.
-    local_addresses: Option<BTreeSet<IpAddr>>,
-    /// The content of the tables. Nobody reports when others change it, so it is read again after
-    /// [`Reconciler::forget`]. The same holds for the next field.
-    tables: Option<Tables>,
-    /// The attached programs, with the name and index of the device.
-    hooks: Option<BTreeMap<(Program, String), u32>>,
-    services: Services,
+    pub(crate) kernel: Kernel,
     visits: Visits,
-    resyncs: Resyncs,
-    policies: Policies,
-    /// The floating addresses whose routes are there.
-    floating: Option<DesiredFloating>,
-    takeovers: Takeovers,
-    egress: Egress,
-    moves: Moves,
-    stranded: Stranded,
-    /// The multicast groups. Unless there are none, they are read again like the tables.
-    groups: Option<GroupTables>,
-    /// The ids of the endpoints' namespaces, as the data path has them.
-    namespaces: Option<BTreeMap<u32, u32>>,
-    /// The indexes of the host's bridges, likewise.
-    bridges: Option<BTreeSet<u32>>,
-    left: Left,
-    failures: BTreeMap<String, FailedAction>,
-    /// For each device, the cause of its first step that failed in the last pass.
-    device_failures: BTreeMap<String, String>,
-    mesh: Mesh,
-    /// The index of an underlay device on which XDP does not work, and the reason.
-    xdp_failure: Option<(u32, String)>,
-    firewall: Firewall,
-    resolved: Follower<resolved::Links>,
-    /// The subnets that Docker was last told to avoid.
-    marked_subnets: Option<BTreeSet<ipnet::Ipv4Net>>,
+    auditor: Auditor,
     tunnel: Tunnel,
-    /// The host ends of veth pairs that existed at the end of the last pass.
-    veths: BTreeSet<String>,
-    /// The endpoints' interfaces as this agent has left them, by the names of the host ends.
-    far_ends: BTreeMap<String, FarEnd>,
-    /// How often their links had flapped when this agent last repaired them.
-    repaired: BTreeMap<String, u32>,
-    /// What passes do in addition at the moment, and the services whose tables it has found changed.
-    audit: Option<Audit>,
-    damaged_tables: BTreeSet<ServiceId>,
-}
-
-/// The kernel as the passes have left it. What differs from this, others have changed.
-#[derive(Default)]
-struct Left {
-    /// The devices that were wanted, if all steps have succeeded.
-    links: Option<desired::DesiredLinks>,
-    /// Whether the endpoints' namespaces were written since their map was last read.
-    has_new_namespaces: bool,
-    tables: Option<Tables>,
-    services: Option<ServiceTables>,
-    hooks: BTreeMap<(Program, String), u32>,
-}
-
-/// What the reconciler knows of the service tables.
-#[derive(Default)]
-struct Services {
-    /// Their content. It is read again after [`Reconciler::forget`].
-    tables: Option<ServiceTables>,
-    /// Their index, if the last pass has completed them.
-    index: Option<desired::ServiceIndex>,
-    resyncs: Resyncs,
+    devices: Devices,
+    pub(crate) policies: Policies,
+    tables: EndpointTables,
+    groups: GroupMaps,
+    services: Services,
+    floating: FloatingIps,
+    pub(crate) host_stack: HostStack,
+    hooks: Hooks,
+    egress: Egress,
+    failures: Failures,
 }
 
 impl Reconciler {
     /// Continues with what an earlier run left in the kernel. `mark` is the mark of the data path's own packets.
     pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32) -> Self {
         Self {
-            config,
-            netlink,
-            data_path,
-            mark,
-            planner: Planner::default(),
-            interfaces: None,
-            to_nodes: None,
-            local_addresses: None,
-            tables: None,
-            services: Services::default(),
-            hooks: None,
+            kernel: Kernel::new(config, netlink, data_path, mark),
             visits: Visits::default(),
-            resyncs: Resyncs::default(),
-            policies: Policies::start(),
-            floating: None,
-            takeovers: Takeovers::default(),
-            egress: Egress::default(),
-            moves: Moves::default(),
-            stranded: Stranded::default(),
-            groups: None,
-            namespaces: None,
-            bridges: None,
-            left: Left::default(),
-            failures: BTreeMap::new(),
-            device_failures: BTreeMap::new(),
-            mesh: Mesh::default(),
-            xdp_failure: None,
-            firewall: Firewall::default(),
-            resolved: Follower::start(),
-            marked_subnets: None,
+            auditor: Auditor::default(),
             tunnel: Tunnel::default(),
-            veths: BTreeSet::new(),
-            far_ends: BTreeMap::new(),
-            repaired: BTreeMap::new(),
-            audit: None,
-            damaged_tables: BTreeSet::new(),
+            devices: Devices::default(),
+            policies: Policies::start(),
+            tables: EndpointTables::default(),
+            groups: GroupMaps::default(),
+            services: Services::default(),
+            floating: FloatingIps::default(),
+            host_stack: HostStack::start(),
+            hooks: Hooks::default(),
+            egress: Egress::default(),
+            failures: Failures::default(),
         }
-    }
-
-    /// Whether this pass reads the hooks from the kernel, and so looks for what others have changed.
-    const fn is_resync(&self) -> bool {
-        self.hooks.is_none()
     }
 
     /// Makes the next pass read the tables and hooks again, so that it finds changes that others made. The kernel
@@ -242,64 +154,102 @@ impl Reconciler {
     pub fn forget(&mut self) {
         self.visits.interfaces = None;
         self.policies.forget();
-        self.forget_all_but_policies();
-    }
-
-    fn forget_all_but_policies(&mut self) {
-        (self.to_nodes, self.local_addresses) = Default::default();
-
-        self.left.tables = self.tables.take();
-        self.left.services = self.services.tables.take();
-        self.left.hooks = self.hooks.take().unwrap_or_default();
-        self.groups.take_if(|tables| !tables.groups.is_empty());
-        self.tunnel.forget();
+        self.tables.forget();
+        self.services.forget();
+        self.forget_small_state();
     }
 
     /// Does the same periodically, but keeps large tables, and what it knows of many containers, until it is their turn. Returns whether
     /// it is that of the containers.
     pub fn resync(&mut self) -> bool {
-        let visits_all = self.visits.resyncs.next_visits(self.veths.len());
-        self.visits.interfaces.take_if(|_| visits_all);
-        let kept = self
-            .tables
-            .take()
-            .filter(|tables| !self.resyncs.next_reads(tables.fdb.len() + tables.neighbours.len()));
-        let services =
-            self.services.tables.take_if(|it| !self.services.resyncs.next_balances(it.backends.len()));
         self.policies.resync();
-        self.forget_all_but_policies();
-        (self.tables, self.services.tables) = (kept, services);
-        visits_all
+        self.tables.resync();
+        self.services.resync();
+        self.forget_small_state();
+        self.visits.resync(self.devices.veths.len())
+    }
+
+    fn forget_small_state(&mut self) {
+        self.kernel.forget_routes();
+        self.hooks.forget();
+        self.groups.forget();
+        self.tunnel.forget();
+    }
+
+    /// Takes note of the kernel's events, and returns whether they need a pass.
+    pub async fn handle_events(&mut self, events: &BTreeSet<NetlinkEvent>) -> bool {
+        let touched = self.devices.forget_rules(&self.kernel, events);
+        let may_need_rules = !touched.is_empty();
+        self.visits.touched.extend(touched);
+        self.kernel.handle_events(events).await || may_need_rules
+    }
+
+    /// Returns the time until a pass is due without an event.
+    pub fn next_step(&self) -> Option<Duration> {
+        self.tunnel.next_step()
+    }
+
+    /// Makes the next pass carry out `audit`.
+    pub fn plan_audit(&mut self, audit: Audit) {
+        if matches!(audit, Audit::Repair(_)) {
+            self.forget();
+        }
+        self.auditor.audit = Some(audit);
+    }
+
+    /// Ends the audit, and returns the services whose Maglev tables it has found changed.
+    pub fn end_audit(&mut self) -> BTreeSet<ServiceId> {
+        std::mem::take(&mut self.auditor).damaged_tables
+    }
+
+    /// Looks at what the floating addresses of this intent depend on.
+    ///
+    /// # Errors
+    /// The kernel fails.
+    pub async fn surroundings(&mut self, intent: &Intent) -> anyhow::Result<Surroundings> {
+        self.floating.surroundings(&mut self.kernel, intent, self.services.has_backend()).await
+    }
+
+    /// Gives the flow table room for so many flows, which replaces all programs. Returns whether it did.
+    pub fn grow_flow_table(&mut self, flows: u32) -> bool {
+        let Kernel { config, data_path, .. } = &mut self.kernel;
+        // Copying a large table takes seconds.
+        let grown = tokio::task::block_in_place(|| data_path.grow_flow_table(flows, &config.idle));
+        grown.unwrap_or_else(|error| {
+            warn!(flows, error = format!("{error:#}"), "the flow table cannot grow");
+            self.forget();
+            false
+        })
+    }
+
+    /// The tunnel, if this node has one.
+    pub const fn tunnel(&self) -> Option<&TunnelState> {
+        self.tunnel.state.as_ref()
     }
 
     /// The failed steps, which the next pass tries again.
     pub fn failures(&self) -> Vec<FailedAction> {
-        self.failures.values().cloned().collect()
+        self.failures.steps.values().cloned().collect()
     }
 
     /// Why the last pass could not create or change this device.
     pub fn failure_of_device(&self, device: &str) -> Option<&str> {
-        self.device_failures.get(device).map(String::as_str)
+        self.failures.of_devices.get(device).map(String::as_str)
     }
 
     /// The hook where the mesh program runs since the last pass.
     pub const fn mesh(&self) -> &Mesh {
-        &self.mesh
+        &self.hooks.mesh
     }
 
     /// The host ends of the veth pairs that exist.
     pub const fn veths(&self) -> &BTreeSet<String> {
-        &self.veths
-    }
-
-    /// The netlink client.
-    pub const fn netlink(&self) -> &Netlink {
-        &self.netlink
+        &self.devices.veths
     }
 
     /// The data path.
     pub const fn data_path(&self) -> &DataPath {
-        &self.data_path
+        &self.kernel.data_path
     }
 
     /// Writes the deadlines of holds whose endpoints are as in the last pass.
@@ -307,77 +257,143 @@ impl Reconciler {
     /// # Errors
     /// The map cannot be written.
     pub fn renew_holds(&mut self, shown: &Shown) -> anyhow::Result<()> {
-        self.data_path.hold(&shown.deadlines)
+        self.kernel.data_path.hold(&shown.deadlines)
     }
 
     /// Runs one pass and returns whether the tables are complete. Steps that failed are in [`Reconciler::failures`]
     /// afterwards.
     pub async fn run(&mut self, input: &ReconcileInput<'_>) -> bool {
-        self.device_failures.clear();
         let is_routine = self.is_routine(input);
-        let mut pass = Pass { previous: std::mem::take(&mut self.failures), current: BTreeMap::new() };
-        let complete = self.run_steps(input, &mut pass).await.unwrap_or_else(|error| {
+        let previous = std::mem::take(&mut self.failures);
+        let mut pass =
+            Pass { is_resync: self.hooks.attached.is_none(), previous, failures: Failures::default() };
+        let complete = self.run_steps(input, is_routine, &mut pass).await.unwrap_or_else(|error| {
             pass.record_failure("read the kernel's state", &error);
             self.forget();
-            self.interfaces = None;
+            self.kernel.interfaces = None;
             false
         });
-        if complete && pass.current.is_empty() && is_routine {
-            self.visits.interfaces.clone_from(&self.interfaces);
+        if complete && pass.failures.steps.is_empty() && is_routine {
+            self.visits.interfaces.clone_from(&self.kernel.interfaces);
         }
-        self.failures = pass.current;
+        self.failures = pass.failures;
         complete
     }
 
-    async fn run_steps(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> anyhow::Result<bool> {
-        pass.record(&"hold new connections", self.data_path.hold(&input.shown.deadlines));
-        self.tunnel_device(input, pass).await?;
-        self.tunnel_routes(input, pass).await?;
-        self.tunnel_firewall(input, pass);
-        let pinned = self.pins();
-        let changed = self.changed_containers(input);
+    /// Whether a pass is like any other. Such a one may rely on the last, and the next on it.
+    fn is_routine(&self, input: &ReconcileInput<'_>) -> bool {
+        input.complete
+            && input.underlay.is_some()
+            && *input.shown.endpoints == *input.attachments
+            && self.auditor.audit.is_none()
+            && !self.kernel.data_path.needs_handover()
+    }
+
+    async fn run_steps(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        is_routine: bool,
+        pass: &mut Pass,
+    ) -> anyhow::Result<bool> {
+        let Self {
+            kernel,
+            visits,
+            auditor,
+            tunnel,
+            devices,
+            policies,
+            tables,
+            services,
+            host_stack,
+            hooks,
+            ..
+        } = self;
+        pass.record(&"hold new connections", kernel.data_path.hold(&input.shown.deadlines));
+        tunnel.set_device(kernel, input, pass).await?;
+        tunnel.set_routes(kernel, input, pass).await?;
+        host_stack.admit_tunnel(kernel, input, pass);
+
+        let pinned = repair_pins(kernel, visits, pass);
+        let changed = visits.changed(kernel, input, is_routine, devices, &self.floating);
         let changed = changed.as_ref();
-        let devices = changed.map(|it| &it.devices);
-        self.set_other_hooks_aside(changed);
-        let observed = self.links(input, changed, pass).await?;
-        let former = scope::take(&mut self.visits.ifindexes, devices);
-        self.visits.ifindexes.extend(observed.ifindexes.clone());
+        let only = changed.map(|it| &it.devices);
+        hooks.set_others_aside(changed, policies.hooks(changed));
+        let observed = devices.apply(kernel, input, changed, auditor, pass).await?;
+        let former = devices.note_indexes(only, &observed);
         pinned?;
-        self.namespaces(devices, &former.values().copied().collect(), pass);
-        self.bridges(pass);
-        let mut complete = self.policy_tables(input, changed, &observed.ifindexes, pass).await?;
-        complete &= self.tables(input, changed, pass)?;
+        devices.write_namespaces(kernel, only, &former, pass);
+        devices.write_bridges(kernel, pass);
+
+        let mut complete = policies.apply(kernel, input, changed, &devices.ifindexes, tables, pass).await?;
+        policies.note_usable(only, &observed.ifindexes);
+        complete &= tables.apply(kernel, input, changed, &policies.usable, pass)?;
         // A full map of groups must not keep the node from serving.
-        self.groups(input, pass);
-        self.attach_new_endpoints(input, &observed.links, pass);
-        match devices {
-            Some(names) => names.iter().for_each(|name| drop(self.veths.take(name))),
-            None => self.veths.clear(),
-        }
-        self.veths.extend(observed.links.veths.keys().cloned());
-        complete &= self.services(input, changed, pass).await.unwrap_or_else(|error| {
+        self.groups.apply(kernel, input, tables, pass);
+        hooks.attach_new_endpoints(kernel, input, &observed.links, &devices.veths, pass);
+        devices.note_veths(only, &observed.links);
+        let written = services.apply(kernel, input, changed, &policies.usable, auditor, pass).await;
+        complete &= written.unwrap_or_else(|error| {
             pass.record_failure("read the service tables", &error);
             false
         });
-        self.floating(input, pass).await?;
-        self.mark_subnets(input, &observed.links, pass).await;
-        self.host_stack(input, &observed.links, pass).await?;
-        self.host_names(input);
-        self.translations(input, &observed, pass);
-        self.programs(input, changed, &observed, pass)?;
-        self.default_deny(changed);
-        self.tunnel_peers(input, &observed, pass);
-        self.translations(input, &observed, pass);
-        self.egress(input, changed).await?;
+        self.floating.apply(kernel, input, pass).await?;
+
+        host_stack.mark_subnets(kernel, input, &observed.links, pass).await;
+        let maps = (tables.observed.as_ref(), services.observed.as_ref());
+        host_stack.apply(kernel, input, &observed.links, maps, &visits.of_host, pass).await?;
+        host_stack.set_names(kernel, input, &visits.of_host);
+
+        tunnel.set_translations(kernel, input, &observed, pass);
+        hooks.apply(kernel, input, &observed, services.observed.as_ref(), policies.hooks(changed), pass)?;
+        policies.default_deny(kernel, changed, |program, ifname| hooks.runs(kernel, program, ifname));
+        tunnel.set_peers(kernel, input, &observed, pass);
+        tunnel.set_translations(kernel, input, &observed, pass);
+        self.egress.apply(kernel, input, changed, host_stack).await?;
         Ok(complete)
+    }
+
+    /// Runs a short pass, which writes only the entries of these nodes' endpoints and groups, and of the services that they are backends of.
+    /// Nothing else may have changed since the last pass; see [`overlay_core::datapath::reconcile::scope`].
+    /// Returns false if a whole pass is needed all the same.
+    pub fn follow_endpoints(&mut self, input: &ReconcileInput<'_>, nodes: &[NodeId]) -> bool {
+        let Self { kernel, policies, tables, groups, services, failures, .. } = self;
+        let Some(mut observed) = tables.observed.take_if(|_| failures.steps.is_empty()) else { return false };
+        tables.planner.update_endpoints(input.view, nodes);
+        let pass = &mut Pass::default();
+        let is_written = policies.follow_endpoints(kernel, input, tables, pass)
+            && tables.write(kernel, input, &mut observed, pass)
+            && services.follow_backends(kernel, input, &policies.usable, pass).is_some();
+        tables.observed = Some(observed);
+        let is_written = is_written && groups.apply(kernel, input, tables, pass);
+        *failures = std::mem::take(&mut pass.failures);
+        is_written
     }
 }
 
-/// The failures of the previous pass, and those of this one.
+/// Checks the maps' pins whenever the hooks are read again, which does not wait for the turn of large tables.
+fn repair_pins(kernel: &mut Kernel, visits: &mut Visits, pass: &Pass) -> anyhow::Result<()> {
+    if pass.is_resync && !kernel.data_path.repair_pins()?.is_empty() {
+        repairs::report(format!("the pins or the mount of {}", kernel.config.bpf_dir.display()));
+        visits.interfaces = None;
+    }
+    Ok(())
+}
+
+/// What has failed in a pass.
+#[derive(Default)]
+struct Failures {
+    steps: BTreeMap<String, FailedAction>,
+    /// For each device, the cause of its first step that failed.
+    of_devices: BTreeMap<String, String>,
+}
+
+/// The pass that runs.
 #[derive(Default)]
 struct Pass {
-    previous: BTreeMap<String, FailedAction>,
-    current: BTreeMap<String, FailedAction>,
+    /// Whether it reads the hooks from the kernel, and so looks for what others have changed.
+    is_resync: bool,
+    previous: Failures,
+    failures: Failures,
 }
 
 impl Pass {
@@ -390,10 +406,10 @@ impl Pass {
     fn record_failure(&mut self, action: impl Display, error: &anyhow::Error) {
         let action = action.to_string();
         let cause = format!("{error:#}");
-        let attempts = self.previous.get(&action).map_or(0, |failure| failure.attempts) + 1;
+        let attempts = self.previous.steps.get(&action).map_or(0, |failure| failure.attempts) + 1;
         if attempts == 1 {
             warn!(action, cause, "a step failed; the agent retries it");
         }
-        self.current.insert(action.clone(), FailedAction { action, cause, attempts });
+        self.failures.steps.insert(action.clone(), FailedAction { action, cause, attempts });
     }
 }

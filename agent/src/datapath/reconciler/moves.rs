@@ -9,7 +9,7 @@ use anyhow::Result;
 use overlay_api::model::{Attachment, Protocol, Vni};
 use overlay_core::datapath::egress::{Probing, ROUND_INTERVAL};
 use overlay_core::datapath::moves::{
-    AddressChanges, Affected, BackendConnections, Ends, Introduction, MoveInput,
+    AddressChanges, Affected, BackendConnections, Ends, Introduction, MoveInput, Moves,
 };
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlayd_kernel::bpf::{EchoClient, Injector};
@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use super::egress::{logged, probe};
-use super::{ReconcileInput, Reconciler};
+use super::{Kernel, ReconcileInput};
 
 /// How long keepalives wait after a move. By then, routers have learned it, and the introduced clients have their ports.
 const KEEPALIVE_DELAY: Duration = Duration::from_millis(500);
@@ -42,57 +42,56 @@ struct Introducer {
     mark: u32,
 }
 
-impl Reconciler {
-    /// Runs when the data path has the floating addresses of this pass. It has `served` these before.
-    pub(super) async fn follow_moves(
-        &mut self,
-        input: &ReconcileInput<'_>,
-        served: impl Iterator<Item = IpAddr>,
-    ) -> Result<()> {
-        let ReconcileInput { me, intent, view, floating, .. } = *input;
-        let Some(underlay) = input.underlay else { return Ok(()) };
-        let known = MoveInput { me, vtep: underlay.vtep, intent, view, floating, now: clock::since_boot() };
-        let mut changes = if input.complete { self.moves.update(&known) } else { AddressChanges::default() };
-        changes.add_removed(served, intent);
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let inside = self.inside(intent).await?;
-        let backends =
-            Vec::from_iter(input.attachments.values().filter(|it| it.serves()).filter_map(|attachment| {
-                let vni = intent.networks.get(&attachment.endpoint.network)?.vni;
-                Some((attachment.clone(), vni, attachment.host_ifname(&self.config.veth_prefix)))
-            }));
-        let introducer = Introducer {
-            client: self.data_path.echo_client()?,
-            injector: self.data_path.injector()?,
-            underlay: underlay.clone(),
-            data_port: self.config.data_port,
-            mark: self.mark,
-        };
-        let observer = self.data_path.observer();
-        let idle = self.config.idle;
-        let is_certain = changes.is_certain;
-        let read = spawn_blocking(move || {
-            let mut affected = Affected::default();
-            observer.for_each_flow(|flow| {
-                if flow.is_live(&idle) {
-                    changes.collect(&flow, &inside, &mut affected);
-                }
-            })?;
-            anyhow::Ok(affected)
-        });
-        tokio::spawn(async move {
-            match read.await {
-                Ok(Ok(affected)) => look_after(affected, &backends, &introducer, is_certain).await,
-                Ok(Err(error)) => {
-                    warn!(%error, "cannot read the flows of a floating IP; idle clients may hang");
-                }
-                Err(_) => {}
-            }
-        });
-        Ok(())
+/// Runs when the data path has the floating addresses of this pass. It has `served` these before.
+pub(super) async fn follow_moves(
+    moves: &mut Moves,
+    kernel: &mut Kernel,
+    input: &ReconcileInput<'_>,
+    served: impl Iterator<Item = IpAddr>,
+) -> Result<()> {
+    let ReconcileInput { me, intent, view, floating, .. } = *input;
+    let Some(underlay) = input.underlay else { return Ok(()) };
+    let known = MoveInput { me, vtep: underlay.vtep, intent, view, floating, now: clock::since_boot() };
+    let mut changes = if input.complete { moves.update(&known) } else { AddressChanges::default() };
+    changes.add_removed(served, intent);
+    if changes.is_empty() {
+        return Ok(());
     }
+    let inside = kernel.inside(intent).await?;
+    let backends =
+        Vec::from_iter(input.attachments.values().filter(|it| it.serves()).filter_map(|attachment| {
+            let vni = intent.networks.get(&attachment.endpoint.network)?.vni;
+            Some((attachment.clone(), vni, attachment.host_ifname(&kernel.config.veth_prefix)))
+        }));
+    let introducer = Introducer {
+        client: kernel.data_path.echo_client()?,
+        injector: kernel.data_path.injector()?,
+        underlay: underlay.clone(),
+        data_port: kernel.config.data_port,
+        mark: kernel.mark,
+    };
+    let observer = kernel.data_path.observer();
+    let idle = kernel.config.idle;
+    let is_certain = changes.is_certain;
+    let read = spawn_blocking(move || {
+        let mut affected = Affected::default();
+        observer.for_each_flow(|flow| {
+            if flow.is_live(&idle) {
+                changes.collect(&flow, &inside, &mut affected);
+            }
+        })?;
+        anyhow::Ok(affected)
+    });
+    tokio::spawn(async move {
+        match read.await {
+            Ok(Ok(affected)) => look_after(affected, &backends, &introducer, is_certain).await,
+            Ok(Err(error)) => {
+                warn!(%error, "cannot read the flows of a floating IP; idle clients may hang");
+            }
+            Err(_) => {}
+        }
+    });
+    Ok(())
 }
 
 async fn look_after(affected: Affected, backends: &[Backend], introducer: &Introducer, is_certain: bool) {

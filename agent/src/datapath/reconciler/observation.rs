@@ -3,26 +3,49 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_core::datapath::reconcile::links::{FarEnd, Underlay};
+use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::datapath::reconcile::tables::AddressEntry;
+use overlayd_kernel::bpf::DataPath;
 use overlayd_kernel::ipsec;
-use overlayd_kernel::netlink::{Interfaces, NetlinkEvent, RoutedDevices};
+use overlayd_kernel::netlink::{Interfaces, Netlink, NetlinkEvent, RoutedDevices};
 use tracing::warn;
 
-use super::Reconciler;
+/// The access to the kernel that all steps share, with what they have read of the host's network.
+pub struct Kernel {
+    pub(super) config: Config,
+    pub(super) netlink: Netlink,
+    pub(super) data_path: DataPath,
+    /// The mark of the data path's own packets.
+    pub(super) mark: u32,
+    /// The host's devices and addresses, if they were read. The kernel reports their changes.
+    pub(super) interfaces: Option<Interfaces>,
+    /// The way to these VTEPs. The kernel reports no changed IPsec policies, so this is read again like the tables.
+    to_nodes: Option<(BTreeSet<IpAddr>, ToNodes)>,
+    /// The addresses for which the host has local routes. These are read again, too.
+    local_addresses: Option<BTreeSet<IpAddr>>,
+}
 
 /// The way to the other nodes.
-pub(super) struct ToNodes {
+struct ToNodes {
     /// The devices that lead there.
     devices: RoutedDevices,
     /// Whether a policy demands IPsec on the way.
     ipsec: bool,
 }
 
-impl Reconciler {
+impl Kernel {
+    pub(super) const fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32) -> Self {
+        Self { config, netlink, data_path, mark, interfaces: None, to_nodes: None, local_addresses: None }
+    }
+
+    pub(super) fn forget_routes(&mut self) {
+        (self.to_nodes, self.local_addresses) = Default::default();
+    }
+
     /// Reads the devices and addresses that may have changed, and returns whether they or the routes to other nodes
     /// differ. Most events come from the agent's own changes, which are already known.
-    pub async fn handle_events(&mut self, events: &BTreeSet<NetlinkEvent>) -> bool {
+    pub(super) async fn handle_events(&mut self, events: &BTreeSet<NetlinkEvent>) -> bool {
         let outdated = self.to_nodes.take_if(|(vteps, to_nodes)| {
             events.iter().any(|event| match event {
                 NetlinkEvent::Routes(Some(subnet)) => vteps.iter().any(|vtep| subnet.contains(vtep)),
@@ -32,33 +55,13 @@ impl Reconciler {
                 NetlinkEvent::Routes(None) | NetlinkEvent::Everything => true,
             })
         });
-        let may_need_rules = self.forget_rules(events);
         let Some(interfaces) = &mut self.interfaces else { return true };
         let differs = self.netlink.update(interfaces, events).await.unwrap_or_else(|error| {
             warn!(error = format!("{error:#}"), "cannot read the changed devices");
             self.interfaces = None;
             true
         });
-        differs || outdated.is_some() || may_need_rules
-    }
-
-    /// Makes the next pass look at the routing rules in the namespaces that have changed. Returns whether there are any.
-    fn forget_rules(&mut self, events: &BTreeSet<NetlinkEvent>) -> bool {
-        let mut has_forgotten = false;
-        for event in events {
-            let NetlinkEvent::Inside(change) = *event else { continue };
-            let names: Vec<String> = match &self.interfaces {
-                Some(interfaces) => interfaces.concerned_by(change).map(str::to_owned).collect(),
-                None => self.far_ends.keys().cloned().collect(),
-            };
-            for name in names {
-                if self.far_ends.get_mut(&name).is_some_and(FarEnd::forget_rules) {
-                    has_forgotten = true;
-                    self.visits.touched.insert(name);
-                }
-            }
-        }
-        has_forgotten
+        differs || outdated.is_some()
     }
 
     /// Finds the device that has `address`, and the others that lead to these VTEPs. Other nodes know the address as

@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, NetnsId, Vni};
+use overlay_api::model::{Attachment, EndpointId, NetnsId, NodeId, Vni};
 use overlay_api::text::list;
+use overlay_core::cluster::facts::View;
+use overlay_core::cluster::intent::Intent;
+use overlay_core::containers::quarantine::{Address, Question};
 use overlay_core::datapath::reconcile::desired::{
     DesiredPolicies, GuardedContainer, MAX_COMPILED_RULES, PolicyHost, container_id,
 };
@@ -20,13 +23,14 @@ use overlayd_kernel::netns::{self, Follower};
 use overlayd_kernel::{ports, repairs};
 use tracing::debug;
 
-use super::{Pass, ReconcileInput, Reconciler};
+use super::tables::EndpointTables;
+use super::{Kernel, Pass, ReconcileInput};
 use crate::node::state::Guarded;
 
 const ON_BRIDGES: [Program; 2] = [Program::TcBridgeOut, Program::TcBridgeIn];
 
 /// What the reconciler knows of the tables of policies.
-pub(super) struct Policies {
+pub struct Policies {
     desired: DesiredPolicies,
     planner: PolicyPlanner,
     /// The content of the policy tables. Nobody reports when others change it, so it is read again from time to time.
@@ -38,7 +42,10 @@ pub(super) struct Policies {
     /// Whether the connections must be judged again although the tables stay. An earlier agent may have ended before it had them
     /// judged by its last change.
     needs_judging: bool,
-    guarded: Arc<Guarded>,
+    /// The containers that have guards.
+    pub(crate) guarded: Arc<Guarded>,
+    /// The indexes of Overlay's devices that may carry traffic.
+    pub(super) usable: BTreeMap<String, u32>,
     default_deny: Follower<DefaultDeny>,
 }
 
@@ -53,6 +60,7 @@ impl Policies {
             is_first_pass: true,
             needs_judging: true,
             guarded: Arc::default(),
+            usable: BTreeMap::new(),
             default_deny: Follower::start(),
         }
     }
@@ -93,70 +101,80 @@ impl Policies {
         let present = self.observed.as_ref().filter(|it| it.is_on).and_then(|it| it.guards.get(&device));
         present.is_some_and(|it| it.is_enforced() && (it.egress_ip.is_some() || wanted.egress_ip.is_none()))
     }
-}
-
-impl Reconciler {
-    /// The containers that have guards.
-    pub const fn guarded(&self) -> &Arc<Guarded> {
-        &self.policies.guarded
-    }
 
     /// Whether each container has the rules that the last pass has computed.
-    pub fn has_policies(&self) -> bool {
-        self.policies.observed.as_ref().is_some_and(|it| it.guards == self.policies.desired.tables().guards)
+    pub fn are_written(&self) -> bool {
+        self.observed.as_ref().is_some_and(|it| it.guards == self.desired.tables().guards)
     }
 
-    /// Tells whether the rules of a container know an endpoint under an address. `None` if the tables could not be read.
-    pub fn security_identity_lookup(&self) -> Option<impl Fn(Vni, IpAddr) -> bool> {
-        let tables = self.policies.observed.as_ref()?;
+    /// Returns the addresses under which the rules know another container than the one that `asker` has there now. The last pass had
+    /// this intent and these facts. `None` if the tables could not be read.
+    pub fn remembered(
+        &self,
+        intent: &Intent,
+        view: &View,
+        asker: NodeId,
+        questions: &[Question],
+    ) -> Option<BTreeSet<Address>> {
+        let tables = self.observed.as_ref()?;
         let epochs = BTreeSet::from_iter(tables.guards.values().map(|guard| guard.epoch));
-        Some(move |vni: Vni, address: IpAddr| {
+        let has_security_identity = |vni: Vni, address: IpAddr| {
             epochs
                 .iter()
                 .any(|epoch| tables.security_identities.contains_key(&(*epoch, Some(vni), address.into())))
-        })
+        };
+        let is_applied = |id: EndpointId| {
+            self.are_written() && view.node_view(asker).is_some_and(|it| it.endpoints.contains_key(&id))
+        };
+        let is_remembered = |question: &&Question| {
+            let (network, address) = question.address;
+            intent.networks.get(&network).is_some_and(|network| has_security_identity(network.vni, address))
+                && !question.successor.is_some_and(is_applied)
+        };
+        Some(questions.iter().filter(is_remembered).map(|question| question.address).collect())
     }
 
     /// Has the open connections judged again in the next pass.
     pub const fn judge_again(&mut self) {
-        self.policies.needs_judging = true;
+        self.needs_judging = true;
     }
 
     /// Waits until a container can use no interface that its policies do not cover.
     pub fn default_deny_applied(&self, netns: NetnsId) -> impl Future<Output = ()> + use<> {
-        self.policies.default_deny.wait_for(netns)
+        self.default_deny.wait_for(netns)
     }
 
-    /// Writes the tables of policies. Returns whether they are complete, and notes which of the visited devices may carry traffic: an endpoint whose
-    /// guard could not be written is not among them.
-    pub(super) async fn policy_tables(
+    /// Writes the tables of policies. Returns whether they are complete.
+    pub(super) async fn apply(
         &mut self,
+        kernel: &mut Kernel,
         input: &ReconcileInput<'_>,
         changed: Option<&Changed>,
         ifindexes: &BTreeMap<String, u32>,
+        tables: &EndpointTables,
         pass: &mut Pass,
     ) -> Result<bool> {
-        let mut observed = match self.policies.observed.take() {
+        let mut observed = match self.observed.take() {
             Some(tables) => tables,
             None => {
-                self.policies.planner.compare_all();
-                self.data_path.observe_policies().context("cannot read the data path's maps")?
+                self.planner.compare_all();
+                kernel.data_path.observe_policies().context("cannot read the data path's maps")?
             }
         };
-        if self.policies.left.take().is_some_and(|left| left != observed) {
+        if self.left.take().is_some_and(|left| left != observed) {
             repairs::report("the BPF maps of policies");
         }
-        let bridge_subnets = self.want_policies(input, changed).await?;
-        if std::mem::take(&mut self.policies.is_first_pass) {
+        let bridge_subnets = self.want(kernel, input, changed, ifindexes).await?;
+        if std::mem::take(&mut self.is_first_pass) {
             self.remove_former_default_deny(input, &observed).await;
         }
-        let open = self.open_connections(&observed, changed).await;
-        let is_written = self.write_policies(&mut observed, input.complete, pass);
+        let open = self.open_connections(kernel, &observed, changed).await;
+        let is_written = self.write(kernel, tables, &mut observed, input.complete, pass);
         // A connection that is not adopted is judged by its next packet.
-        let _ = open.iter().try_for_each(|(device, connection)| self.data_path.adopt(*device, connection));
-        self.policies.observed = Some(observed);
+        let _ = open.iter().try_for_each(|(device, connection)| kernel.data_path.adopt(*device, connection));
+        self.observed = Some(observed);
 
-        let Policies { desired, guarded, .. } = &mut self.policies;
+        let Policies { desired, guarded, .. } = self;
         let too_large = Vec::from_iter(desired.too_large());
         if !too_large.is_empty() {
             let cause = anyhow!(
@@ -169,58 +187,78 @@ impl Reconciler {
         if (desired.containers(), &bridge_subnets) != (&guarded.containers, &guarded.bridge_subnets) {
             *guarded = Arc::new(Guarded { containers: desired.containers().clone(), bridge_subnets });
         }
-        scope::take(&mut self.visits.usable, changed.map(|it| &it.devices));
-        let covered = ifindexes.clone().into_iter().filter(|(_, device)| self.policies.is_covered(*device));
-        self.visits.usable.extend(covered);
         Ok(is_written)
     }
 
+    /// Notes which of the visited devices may carry traffic. An endpoint whose guard could not be written may not.
+    pub(super) fn note_usable(&mut self, only: Option<&BTreeSet<String>>, visited: &BTreeMap<String, u32>) {
+        scope::take(&mut self.usable, only);
+        let covered: Vec<_> =
+            visited.clone().into_iter().filter(|(_, device)| self.is_covered(*device)).collect();
+        self.usable.extend(covered);
+    }
+
     /// The short pass. Returns false if a whole one is needed.
-    pub(super) fn follow_security_identities(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> bool {
-        if !self.policies.desired.tables().is_on {
+    pub(super) fn follow_endpoints(
+        &mut self,
+        kernel: &mut Kernel,
+        input: &ReconcileInput<'_>,
+        tables: &EndpointTables,
+        pass: &mut Pass,
+    ) -> bool {
+        if !self.desired.tables().is_on {
             return true;
         }
-        let Some(mut observed) = self.policies.observed.take() else { return false };
-        let is_written = self.policies.desired.update_endpoints(input.intent, input.view)
-            && self.write_policies(&mut observed, input.complete, pass);
-        self.policies.observed = Some(observed);
+        let Some(mut observed) = self.observed.take() else { return false };
+        let is_written = self.desired.update_endpoints(input.intent, input.view)
+            && self.write(kernel, tables, &mut observed, input.complete, pass);
+        self.observed = Some(observed);
         is_written
     }
 
     /// Computes the desired tables, and returns the subnets of the host's bridges if they matter.
-    async fn want_policies(
+    async fn want(
         &mut self,
+        kernel: &mut Kernel,
         input: &ReconcileInput<'_>,
         changed: Option<&Changed>,
+        ifindexes: &BTreeMap<String, u32>,
     ) -> Result<Vec<IpNet>> {
         // Without any guard, only the changed containers can need one.
-        let candidates = changed.filter(|_| !self.policies.desired.tables().is_on);
+        let candidates = changed.filter(|_| !self.desired.tables().is_on);
         if !DesiredPolicies::are_needed(
             input.intent,
             candidates.map_or(input.attachments, |it| &it.attachments),
         ) {
-            self.policies.desired = DesiredPolicies::default();
+            self.desired = DesiredPolicies::default();
             return Ok(Vec::new());
         }
-        let addresses = self.host_addresses().await?.into_keys().collect();
-        let interfaces = self.interfaces.as_ref().context("the interfaces are unknown")?;
+        let addresses = kernel.host_addresses().await?.into_keys().collect();
+        let interfaces = kernel.interfaces.as_ref().context("the interfaces are unknown")?;
         let found = PolicyHost {
-            ifindexes: &self.visits.ifindexes,
+            ifindexes,
             addresses,
             bridge_subnets: interfaces.bridge_subnets(),
-            bridges_beside: &|index| interfaces.bridges_beside(index, &self.config),
+            bridges_beside: &|index| interfaces.bridges_beside(index, &kernel.config),
         };
-        let host = input.host(&self.config, self.mark);
-        self.policies.desired.update(&host, input.intent, input.view, &input.shown.endpoints, found, changed);
+        let host = input.host(&kernel.config, kernel.mark);
+        self.desired.update(&host, input.intent, input.view, &input.shown.endpoints, found, changed);
         Ok(interfaces.bridge_subnets())
     }
 
     /// Returns whether all steps have succeeded.
-    fn write_policies(&mut self, observed: &mut PolicyTables, complete: bool, pass: &mut Pass) -> bool {
+    fn write(
+        &mut self,
+        kernel: &mut Kernel,
+        tables: &EndpointTables,
+        observed: &mut PolicyTables,
+        complete: bool,
+        pass: &mut Pass,
+    ) -> bool {
         // A security identity goes only after its endpoint's other entries have.
-        let tables = self.tables.as_ref().or(self.left.tables.as_ref());
+        let tables = tables.last_known();
         let is_spared = |vni, address| tables.is_none_or(|it| it.neighbours.contains_key(&(vni, address)));
-        let Policies { desired, planner, needs_judging, .. } = &mut self.policies;
+        let Policies { desired, planner, needs_judging, .. } = self;
         let mut plan = planner.plan(desired, observed, complete, is_spared);
         if std::mem::take(needs_judging) && plan.is_empty() && desired.tables().is_on {
             plan.push(PolicyAction::Judge(true));
@@ -229,7 +267,7 @@ impl Reconciler {
         for action in plan {
             if is_written || action == PolicyAction::Judge(true) {
                 debug!(%action, "policy");
-                let result = self.data_path.apply_policy(&action).map(|()| observed.apply(&action));
+                let result = kernel.data_path.apply_policy(&action).map(|()| observed.apply(&action));
                 is_written &= result.is_ok();
                 pass.record(&action, result);
             }
@@ -241,20 +279,20 @@ impl Reconciler {
     /// opened them.
     async fn open_connections(
         &self,
+        kernel: &Kernel,
         observed: &PolicyTables,
         changed: Option<&Changed>,
     ) -> Vec<(u32, ports::Connected)> {
         let is_watched =
             |tables: &PolicyTables, device| tables.guards.get(device).is_some_and(|it| it.is_watched);
         let mut all = Vec::new();
-        for container in self.policies.visited(changed) {
+        for container in self.visited(changed) {
             let GuardedContainer { netns, endpoints, bridges, .. } = &**container;
             let is_running = |attachment: &Attachment| {
-                let ifname = attachment.host_ifname(&self.config.veth_prefix);
-                self.data_path.attached(Program::TcEndpoint, &ifname).unwrap_or(false)
+                let ifname = attachment.host_ifname(&kernel.config.veth_prefix);
+                kernel.data_path.attached(Program::TcEndpoint, &ifname).unwrap_or(false)
             };
-            let is_new =
-                |device| is_watched(self.policies.desired.tables(), device) && !is_watched(observed, device);
+            let is_new = |device| is_watched(self.desired.tables(), device) && !is_watched(observed, device);
             let mut devices = endpoints.keys().chain(bridges.iter().map(|port| &port.ifindex));
             let is_newly_watched = devices.any(is_new) && endpoints.values().any(is_running);
             if !is_newly_watched {
@@ -274,17 +312,18 @@ impl Reconciler {
     }
 
     /// Lets each container with an enforced policy or an egress IP use the interfaces that are guarded by now, and no others.
-    pub(super) fn default_deny(&self, changed: Option<&Changed>) {
-        let Policies { desired, default_deny: follower, .. } = &self.policies;
-        let Some(interfaces) = &self.interfaces else {
+    pub(super) fn default_deny(
+        &self,
+        kernel: &Kernel,
+        changed: Option<&Changed>,
+        runs: impl Fn(Program, &str) -> bool,
+    ) {
+        let Policies { desired, default_deny: follower, .. } = self;
+        let Some(interfaces) = &kernel.interfaces else {
             return;
         };
-        let runs = |program, name: &String| {
-            self.hooks.as_ref().is_some_and(|hooks| hooks.contains_key(&(program, name.clone())))
-                || self.data_path.runs_earlier_program(program, name).unwrap_or(false)
-        };
         let is_guarded = |port: &&BridgePort| {
-            self.policies.is_covered(port.ifindex) && ON_BRIDGES.iter().all(|it| runs(*it, &port.name))
+            self.is_covered(port.ifindex) && ON_BRIDGES.iter().all(|it| runs(*it, &port.name))
         };
         let rules_of = |GuardedContainer { netns, endpoints, bridges, .. }: &GuardedContainer| {
             desired.tables().guards.get(endpoints.keys().next()?).filter(|guard| guard.is_enforced())?;
@@ -292,7 +331,7 @@ impl Reconciler {
             let indexes = own.chain(bridges.iter().filter(is_guarded).map(|port| port.far_index)).collect();
             Some((netns.id, DefaultDeny { netns: netns.clone(), indexes }))
         };
-        let rules = self.policies.visited(changed).into_iter().filter_map(|it| rules_of(it));
+        let rules = self.visited(changed).into_iter().filter_map(|it| rules_of(it));
         follower.update(changed.map(|it| &it.containers), rules.collect());
     }
 
@@ -301,7 +340,7 @@ impl Reconciler {
         let enforced = |tables: &PolicyTables| {
             BTreeSet::from_iter(tables.guards.values().filter(|it| it.is_enforced()).map(|it| it.container))
         };
-        let former = &enforced(observed) - &enforced(self.policies.desired.tables());
+        let former = &enforced(observed) - &enforced(self.desired.tables());
         for attachment in input.attachments.values().filter(|it| former.contains(&container_id(&it.netns))) {
             if let Err(error) = default_deny::remove(&attachment.netns).await {
                 debug!("cannot open the interfaces of {}: {error:#}", attachment.endpoint.name);

@@ -17,7 +17,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::warn;
 
 use super::egress::{logged, probe};
-use super::{ReconcileInput, Reconciler};
+use super::{Kernel, ReconcileInput};
 
 /// The backends that may have left clients behind.
 #[derive(Default)]
@@ -30,26 +30,27 @@ pub(super) struct Stranded {
 /// The ends of connections, by the network and the address of their client.
 type ByClient = BTreeMap<(Vni, IpAddr), BTreeSet<(SocketAddr, SocketAddr)>>;
 
-impl Reconciler {
+impl Stranded {
     /// Notes a step that has changed the service tables, which were `before`.
     pub(super) fn note_backend(
         &mut self,
+        kernel: &Kernel,
         input: &ReconcileInput<'_>,
         action: &ServiceAction,
         before: &ServiceTables,
     ) {
         match *action {
-            ServiceAction::PutBackend(_, backend) => self.stranded.backends.forget(backend.endpoint),
+            ServiceAction::PutBackend(_, backend) => self.backends.forget(backend.endpoint),
             ServiceAction::DeleteBackend(slot) if let Some(backend) = before.backends.get(&slot) => {
                 let is_silent = before
                     .services
                     .get(&backend.service)
                     .is_some_and(|service| service.unavailable == Unavailable::Drop);
-                let counters = self.data_path.observer().counters([slot]).unwrap_or_default();
+                let counters = kernel.data_path.observer().counters([slot]).unwrap_or_default();
                 let is_unused = counters.get(&slot).is_some_and(|counter| counter.packets == 0);
                 if !is_silent && !is_unused {
                     let in_flows = (slot, backend.generation);
-                    self.stranded.backends.insert(
+                    self.backends.insert(
                         backend.endpoint,
                         in_flows,
                         backend.location,
@@ -63,14 +64,12 @@ impl Reconciler {
     }
 
     /// Starts to reset the connections to the removed backends that are known to be gone by now.
-    pub(super) fn reset_stranded(&mut self, input: &ReconcileInput<'_>) {
-        if !input.complete || self.stranded.search.as_ref().is_some_and(|search| !search.is_finished()) {
+    pub(super) fn reset(&mut self, kernel: &Kernel, input: &ReconcileInput<'_>) {
+        if !input.complete || self.search.as_ref().is_some_and(|search| !search.is_finished()) {
             return;
         }
-        let gone = self
-            .stranded
-            .backends
-            .take_gone(input.intent, input.view, |id| input.attachments.contains_key(&id));
+        let gone =
+            self.backends.take_gone(input.intent, input.view, |id| input.attachments.contains_key(&id));
         if gone.is_empty() {
             return;
         }
@@ -78,8 +77,8 @@ impl Reconciler {
             Some((client.clone(), input.intent.networks.get(&client.endpoint.network)?.vni))
         };
         let clients: Vec<_> = input.attachments.values().filter_map(with_vni).collect();
-        let (observer, veth_prefix) = (self.data_path.observer(), self.config.veth_prefix.clone());
-        self.stranded.search = Some(spawn_blocking(move || {
+        let (observer, veth_prefix) = (kernel.data_path.observer(), kernel.config.veth_prefix.clone());
+        self.search = Some(spawn_blocking(move || {
             let mut found = connections_to(&gone, &observer).unwrap_or_else(|error| {
                 warn!(%error, "cannot read the flows of removed backends; idle clients may hang");
                 ByClient::new()

@@ -1,16 +1,14 @@
 //! The reconciler's steps that write the BPF maps.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use overlay_api::model::NodeId;
-use overlay_core::cluster::facts::View;
-use overlay_core::cluster::intent::Intent;
 use overlay_core::config::MeshHook;
-use overlay_core::datapath::reconcile::scope::Changed;
+use overlay_core::datapath::reconcile::plan::Planner;
+use overlay_core::datapath::reconcile::scope::{Changed, Resyncs};
 use overlay_core::datapath::reconcile::tables::{
     AddressEntry, Program, ServiceAction, ServiceTables, Tables,
 };
@@ -18,7 +16,9 @@ use overlay_core::datapath::reconcile::{desired, plan};
 use overlayd_kernel::repairs;
 use tracing::debug;
 
-use super::{Pass, ReconcileInput, Reconciler};
+use super::audit::Auditor;
+use super::stranded::Stranded;
+use super::{Kernel, Pass, ReconcileInput};
 
 impl<'a> ReconcileInput<'a> {
     fn for_services(
@@ -48,115 +48,74 @@ impl<'a> ReconcileInput<'a> {
     }
 }
 
-impl Reconciler {
-    /// Checks the maps' pins whenever the hooks are read again, which does not wait for the turn of large tables.
-    pub(super) fn pins(&mut self) -> anyhow::Result<()> {
-        if self.is_resync() && !self.data_path.repair_pins()?.is_empty() {
-            repairs::report(format!("the pins or the mount of {}", self.config.bpf_dir.display()));
-            self.visits.interfaces = None;
-        }
-        Ok(())
+/// The tables of endpoints and peers.
+#[derive(Default)]
+pub(super) struct EndpointTables {
+    pub(super) planner: Planner,
+    /// Their content. Nobody reports when others change it, so it is read again from time to time.
+    pub(super) observed: Option<Tables>,
+    /// The tables as the passes have left them. What differs from this, others have changed.
+    left: Option<Tables>,
+    resyncs: Resyncs,
+}
+
+impl EndpointTables {
+    pub(super) fn last_known(&self) -> Option<&Tables> {
+        self.observed.as_ref().or(self.left.as_ref())
     }
 
-    pub(super) fn tables(
+    pub(super) fn forget(&mut self) {
+        self.left = self.observed.take();
+    }
+
+    /// Forgets the tables if it is their turn to be read again.
+    pub(super) fn resync(&mut self) {
+        self.observed.take_if(|tables| self.resyncs.next_reads(tables.fdb.len() + tables.neighbours.len()));
+        self.left = None;
+    }
+
+    pub(super) fn apply(
         &mut self,
+        kernel: &mut Kernel,
         input: &ReconcileInput<'_>,
         changed: Option<&Changed>,
+        usable: &BTreeMap<String, u32>,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
-        let mut observed = match self.tables.take() {
+        let mut observed = match self.observed.take() {
             Some(tables) => tables,
             None => {
-                let tables = self.data_path.observe().context("cannot read the data path's maps")?;
-                if self.left.tables.take().is_some_and(|left| left != tables) {
+                let tables = kernel.data_path.observe().context("cannot read the data path's maps")?;
+                if self.left.take().is_some_and(|left| left != tables) {
                     repairs::report("the BPF maps of endpoints and peers");
                 }
                 self.planner.compare_all(&tables);
                 tables
             }
         };
-        let host = input.host(&self.config, self.mark);
-        self.planner.update(
-            &host,
-            input.intent,
-            input.view,
-            &input.shown.endpoints,
-            &self.visits.usable,
-            changed,
-        );
-        let is_written = self.write_tables(&mut observed, input.intent, input.view, input.complete, pass);
-        self.tables = Some(observed);
+        let host = input.host(&kernel.config, kernel.mark);
+        self.planner.update(&host, input.intent, input.view, &input.shown.endpoints, usable, changed);
+        let is_written = self.write(kernel, input, &mut observed, pass);
+        self.observed = Some(observed);
         Ok(input.complete && is_written)
     }
 
-    /// Runs a short pass, which writes only the entries of these nodes' endpoints and groups, and of the services that they are backends of.
-    /// Nothing else may have changed since the last pass; see [`overlay_core::datapath::reconcile::scope`].
-    /// Returns false if a whole pass is needed all the same.
-    pub fn follow_endpoints(&mut self, input: &ReconcileInput<'_>, nodes: &[NodeId]) -> bool {
-        let Some(mut observed) = self.tables.take_if(|_| self.failures.is_empty()) else { return false };
-        let mut pass = Pass::default();
-        self.planner.update_endpoints(input.view, nodes);
-        let is_written = self.follow_security_identities(input, &mut pass)
-            && self.write_tables(&mut observed, input.intent, input.view, input.complete, &mut pass)
-            && self.follow_backends(input, &mut pass).is_some();
-        self.tables = Some(observed);
-        let is_written = is_written && self.groups(input, &mut pass);
-        self.failures = pass.current;
-        is_written
-    }
-
-    fn follow_backends(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Option<()> {
-        let mut index = self.services.index.take()?;
-        let addresses = BTreeMap::new();
-        let lost_for = input.lost_for();
-        let found =
-            input.observed_host(&self.visits.usable, &addresses, self.services.tables.as_ref()?, &lost_for);
-        let host = input.host(&self.config, self.mark);
-        let (desired, observed) = index.follow_backends(input.for_services(&host, found))?;
-        let mut all = self.services.tables.take()?;
-        let is_written = self.write_services(input, plan::plan_services(&desired, &observed), &mut all, pass);
-        self.services.tables = Some(all);
-        is_written.then(|| self.services.index = Some(index))
-    }
-
-    /// Returns whether all steps have succeeded. Later entries refer to earlier ones, so the first failure ends the step, and the next
-    /// pass continues.
-    fn write_services(
-        &mut self,
-        input: &ReconcileInput<'_>,
-        plan: Vec<ServiceAction>,
-        observed: &mut ServiceTables,
-        pass: &mut Pass,
-    ) -> bool {
-        for action in plan {
-            debug!(%action, "service");
-            if let Err(error) = self.data_path.apply_service(&action) {
-                pass.record_failure(&action, &error);
-                return false;
-            }
-            self.note_backend(input, &action, observed);
-            observed.apply(&action);
-        }
-        self.reset_stranded(input);
-        true
-    }
-
     /// Returns whether all steps have succeeded.
-    fn write_tables(
+    pub(super) fn write(
         &mut self,
+        kernel: &mut Kernel,
+        input: &ReconcileInput<'_>,
         observed: &mut Tables,
-        intent: &Intent,
-        view: &View,
-        complete: bool,
         pass: &mut Pass,
     ) -> bool {
+        let ReconcileInput { intent, view, complete, .. } = *input;
         let mut actions = self.planner.plan(observed, complete);
         let kept = LazyCell::new(|| view.vteps_to_keep());
         plan::spare_peers(&mut actions, observed, intent, |vtep| kept.contains_key(vtep));
         let mut is_written = true;
         for action in actions {
             debug!(%action, "table");
-            let result = self.data_path.apply(&action);
+            let result = kernel.data_path.apply(&action);
             if result.is_ok() {
                 observed.apply(&action);
             }
@@ -165,30 +124,64 @@ impl Reconciler {
         }
         is_written
     }
+}
+
+/// The tables of services.
+#[derive(Default)]
+pub(super) struct Services {
+    /// Their content, and the same as the passes have left it, as in [`EndpointTables`].
+    pub(super) observed: Option<ServiceTables>,
+    left: Option<ServiceTables>,
+    /// Their index, if the last pass has completed them.
+    index: Option<desired::ServiceIndex>,
+    resyncs: Resyncs,
+    stranded: Stranded,
+}
+
+impl Services {
+    /// Whether a published port has a backend that takes clients.
+    pub(super) fn has_backend(&self) -> bool {
+        self.observed.as_ref().or(self.left.as_ref()).is_some_and(|tables| {
+            let published = BTreeSet::from_iter(tables.ports.values().map(|port| port.service));
+            tables.backends.values().any(|it| it.accepts && !it.vip_only && published.contains(&it.service))
+        })
+    }
+
+    pub(super) fn forget(&mut self) {
+        self.left = self.observed.take();
+    }
+
+    /// Forgets the tables if it is their turn to be read again.
+    pub(super) fn resync(&mut self) {
+        self.left = self.observed.take_if(|tables| self.resyncs.next_balances(tables.backends.len()));
+    }
 
     /// Writes the service tables. It computes only the services that have changed, unless it reads the tables again or audits them.
-    pub(super) async fn services(
+    pub(super) async fn apply(
         &mut self,
+        kernel: &mut Kernel,
         input: &ReconcileInput<'_>,
         changed: Option<&Changed>,
+        usable: &BTreeMap<String, u32>,
+        auditor: &mut Auditor,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
-        let may_follow = self.services.tables.is_some() && self.audit.is_none() && input.complete;
-        let index = self.services.index.take().filter(|_| may_follow);
-        let mut now = match self.services.tables.take() {
+        let may_follow = self.observed.is_some() && auditor.audit.is_none() && input.complete;
+        let index = self.index.take().filter(|_| may_follow);
+        let mut now = match self.observed.take() {
             Some(services) => services,
-            None => self.data_path.observe_services().context("cannot read the data path's maps")?,
+            None => kernel.data_path.observe_services().context("cannot read the data path's maps")?,
         };
-        if self.left.services.take().is_some_and(|left| left != now) {
+        if self.left.take().is_some_and(|left| left != now) {
             repairs::report("the BPF maps of services");
         }
-        let mut addresses = self.host_addresses().await?;
+        let mut addresses = kernel.host_addresses().await?;
         for ip in input.floating.entries.keys() {
-            addresses.insert(*ip, self.entry_of_floating(*ip).await?);
+            addresses.insert(*ip, kernel.entry_of_floating(*ip).await?);
         }
-        let host = input.host(&self.config, self.mark);
+        let host = input.host(&kernel.config, kernel.mark);
         let lost_for = input.lost_for();
-        let found = input.observed_host(&self.visits.usable, &addresses, &now, &lost_for);
+        let found = input.observed_host(usable, &addresses, &now, &lost_for);
         let service_input = input.for_services(&host, found);
         let part = index.and_then(|mut index| Some((index.follow(service_input, changed)?, index)));
         let (part, index) = part.unzip();
@@ -201,28 +194,73 @@ impl Reconciler {
         }
         if !desired.tables.ports.is_empty() || observed.is_some() && !now.ports.is_empty() {
             // Verifying them takes a while, and a port should open on all hooks at once.
-            let has_xdp = self.config.mesh_hook == MeshHook::Xdp && !input.intent.encryption().needs_tunnel();
+            let has_xdp =
+                kernel.config.mesh_hook == MeshHook::Xdp && !input.intent.encryption().needs_tunnel();
             let xdp = has_xdp.then_some(Program::XdpUnderlay);
             for program in xdp.into_iter().chain([Program::TcClient]) {
-                pass.record(&format!("load {program}"), self.data_path.load_program(program));
+                pass.record(&format!("load {program}"), kernel.data_path.load_program(program));
             }
         }
-        let complete = self.write_services(
+        let complete = self.write(
+            kernel,
             input,
             plan::plan_services(&desired, observed.as_ref().unwrap_or(&now)),
             &mut now,
             pass,
         );
         if complete && input.complete && desired.shortages.is_empty() {
-            let host = input.host(&self.config, self.mark);
-            let found = input.observed_host(&self.visits.usable, &addresses, &now, &lost_for);
+            let host = input.host(&kernel.config, kernel.mark);
+            let found = input.observed_host(usable, &addresses, &now, &lost_for);
             let index = index.unwrap_or_else(|| desired::ServiceIndex::of(input.for_services(&host, found)));
-            self.services.index = Some(index);
+            self.index = Some(index);
         }
-        self.services.tables = Some(now);
+        self.observed = Some(now);
         if complete {
-            self.audit_tables(&desired)?;
+            auditor.check_tables(kernel, &desired)?;
         }
         Ok(complete)
+    }
+
+    /// The short pass. Returns `None` if a whole one is needed.
+    pub(super) fn follow_backends(
+        &mut self,
+        kernel: &mut Kernel,
+        input: &ReconcileInput<'_>,
+        usable: &BTreeMap<String, u32>,
+        pass: &mut Pass,
+    ) -> Option<()> {
+        let mut index = self.index.take()?;
+        let addresses = BTreeMap::new();
+        let lost_for = input.lost_for();
+        let found = input.observed_host(usable, &addresses, self.observed.as_ref()?, &lost_for);
+        let host = input.host(&kernel.config, kernel.mark);
+        let (desired, observed) = index.follow_backends(input.for_services(&host, found))?;
+        let mut all = self.observed.take()?;
+        let is_written = self.write(kernel, input, plan::plan_services(&desired, &observed), &mut all, pass);
+        self.observed = Some(all);
+        is_written.then(|| self.index = Some(index))
+    }
+
+    /// Returns whether all steps have succeeded. Later entries refer to earlier ones, so the first failure ends the step, and the next
+    /// pass continues.
+    fn write(
+        &mut self,
+        kernel: &mut Kernel,
+        input: &ReconcileInput<'_>,
+        plan: Vec<ServiceAction>,
+        observed: &mut ServiceTables,
+        pass: &mut Pass,
+    ) -> bool {
+        for action in plan {
+            debug!(%action, "service");
+            if let Err(error) = kernel.data_path.apply_service(&action) {
+                pass.record_failure(&action, &error);
+                return false;
+            }
+            self.stranded.note_backend(kernel, input, &action, observed);
+            observed.apply(&action);
+        }
+        self.stranded.reset(kernel, input);
+        true
     }
 }

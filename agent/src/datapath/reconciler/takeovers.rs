@@ -13,7 +13,7 @@ use overlayd_kernel::process::tasks;
 use tokio::task::JoinSet;
 use tracing::debug;
 
-use super::{Pass, ReconcileInput, Reconciler};
+use super::{Kernel, Pass, ReconcileInput};
 
 /// The pause between two notices. No answer tells whether one has arrived.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,32 +28,32 @@ pub(super) struct Takeovers {
     task: JoinSet<()>,
 }
 
-impl Reconciler {
-    pub(super) fn takeovers(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) {
+impl Takeovers {
+    pub(super) fn apply(&mut self, kernel: &mut Kernel, input: &ReconcileInput<'_>, pass: &mut Pass) {
         let basis = Some((input.intent.version, input.floating.egress_ips.clone()));
-        if self.takeovers.candidates_of != basis {
-            let written = self.data_path.set_candidates(&input.floating.candidates(input.intent, input.me));
-            self.takeovers.candidates_of = basis.filter(|_| written.is_ok());
+        if self.candidates_of != basis {
+            let written = kernel.data_path.set_candidates(&input.floating.candidates(input.intent, input.me));
+            self.candidates_of = basis.filter(|_| written.is_ok());
             pass.record(&"write the candidates for the floating IPs", written);
         }
-        pass.record(&"tell nodes without an agent of the floating IPs", self.send_notices(input));
+        pass.record(&"tell nodes without an agent of the floating IPs", self.send_notices(kernel, input));
     }
 
-    fn send_notices(&mut self, input: &ReconcileInput<'_>) -> Result<()> {
+    fn send_notices(&mut self, kernel: &Kernel, input: &ReconcileInput<'_>) -> Result<()> {
         let wanted = input.underlay.and_then(|underlay| {
             let notices = input.floating.notices(underlay.vtep, input.intent, input.view);
             (!notices.is_empty()).then(|| (notices, underlay.clone()))
         });
-        if wanted == self.takeovers.notices {
+        if wanted == self.notices {
             return Ok(());
         }
-        self.takeovers.task = JoinSet::new();
-        self.takeovers.notices = None;
+        self.task = JoinSet::new();
+        self.notices = None;
         let Some((notices, underlay)) = wanted.clone() else { return Ok(()) };
-        let client = self.data_path.echo_client()?;
-        let data_port = self.config.data_port;
-        let mark = self.mark;
-        self.takeovers.task.spawn(tasks::endless("takeovers", async move {
+        let client = kernel.data_path.echo_client()?;
+        let data_port = kernel.config.data_port;
+        let mark = kernel.mark;
+        self.task.spawn(tasks::endless("takeovers", async move {
             loop {
                 for (peer, notice) in &notices {
                     if let Err(error) = client.notify(&underlay, data_port, mark, *peer, *notice) {
@@ -63,7 +63,7 @@ impl Reconciler {
                 tokio::time::sleep(NOTICE_INTERVAL).await;
             }
         }));
-        self.takeovers.notices = wanted;
+        self.notices = wanted;
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
@@ -17,7 +18,7 @@ use overlayd_kernel::repairs;
 use overlayd_kernel::{clock, host_settings, wireguard};
 use tracing::{debug, info};
 
-use super::{Pass, ReconcileInput, Reconciler};
+use super::{Kernel, Pass, ReconcileInput};
 use crate::node::state::TunnelState;
 
 /// The MTU of the device while the underlay is unknown. It allows IPv6.
@@ -28,7 +29,7 @@ const MTU_UNKNOWN: u16 = 1280;
 pub(super) struct Tunnel {
     peers: Peers,
     shortcuts: Shortcuts,
-    state: Option<TunnelState>,
+    pub(super) state: Option<TunnelState>,
     /// The index of the device to which `state` belongs, unless that must be read again.
     read_from: Option<u32>,
     /// The index of the device that this agent has completed, and the address that it has given it.
@@ -41,25 +42,7 @@ pub(super) struct Tunnel {
     translating: Option<BTreeMap<u32, IpAddr>>,
 }
 
-impl Tunnel {
-    pub(super) fn forget(&mut self) {
-        self.read_from = None;
-        // Where there should be no routes, nobody makes any.
-        self.routes.take_if(|routes| routes.is_some());
-    }
-}
-
-impl Reconciler {
-    /// The tunnel, if this node has one.
-    pub const fn tunnel(&self) -> Option<&TunnelState> {
-        self.tunnel.state.as_ref()
-    }
-
-    /// Whether the next pass is due after [`tunnel::TRIAL`].
-    pub fn tries_shortcut(&self) -> bool {
-        self.tunnel.shortcuts.is_trying()
-    }
-
+impl Kernel {
     /// The host's addresses in the private networks that carry the tunnel's packets whole.
     pub fn private_addresses(&self, underlay: &Underlay) -> Vec<IpNet> {
         let Some(interfaces) = self.interfaces.as_ref().filter(|_| underlay.tunnel != TunnelStage::Off)
@@ -70,13 +53,31 @@ impl Reconciler {
         let private = interfaces.private_addresses(&self.config, underlay.vtep.is_ipv4()).into_iter();
         private.filter(|(_, mtu)| tunnel::mtu(*mtu, family) >= underlay.mtu).map(|(net, _)| net).collect()
     }
+}
+
+impl Tunnel {
+    /// Returns the time until the trial of a shortcut needs a pass.
+    pub(super) fn next_step(&self) -> Option<Duration> {
+        self.shortcuts.is_trying().then_some(tunnel::TRIAL)
+    }
+
+    pub(super) fn forget(&mut self) {
+        self.read_from = None;
+        // Where there should be no routes, nobody makes any.
+        self.routes.take_if(|routes| routes.is_some());
+    }
 
     /// Creates, completes or removes the device.
-    pub(super) async fn tunnel_device(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Result<()> {
-        let name = self.config.tunnel_device.clone();
-        let observed = self.interfaces().await?.tunnel(&name);
+    pub(super) async fn set_device(
+        &mut self,
+        kernel: &mut Kernel,
+        input: &ReconcileInput<'_>,
+        pass: &mut Pass,
+    ) -> Result<()> {
+        let name = kernel.config.tunnel_device.clone();
+        let observed = kernel.interfaces().await?.tunnel(&name);
         let is_wanted = input.intent.encryption().has_tunnel();
-        let was_up = self.tunnel.state.as_ref().is_some_and(|state| state.device.up);
+        let was_up = self.state.as_ref().is_some_and(|state| state.device.up);
         if is_wanted && was_up && observed.as_ref().is_none_or(|(device, _)| !device.up) {
             repairs::report(format!("the device {name}"));
         }
@@ -84,20 +85,20 @@ impl Reconciler {
             (true, None) => {
                 pass.record(
                     &format!("create the WireGuard device {name}"),
-                    self.netlink.create_tunnel(&name).await,
+                    kernel.netlink.create_tunnel(&name).await,
                 );
             }
             (false, Some((device, _))) if !device.in_user_space => {
                 let action = LinkAction::Delete(name.clone());
                 info!(%action, "device");
-                pass.record(&action, self.netlink.apply(&action).await);
+                pass.record(&action, kernel.netlink.apply(&action).await);
             }
             (false, None) => return Ok(()),
             (_, Some(_)) => {}
         }
-        let Some(interfaces) = &mut self.interfaces else { return Ok(()) };
+        let Some(interfaces) = &mut kernel.interfaces else { return Ok(()) };
         if observed.is_none() || !is_wanted {
-            self.netlink.update_named(interfaces, &name).await?;
+            kernel.netlink.update_named(interfaces, &name).await?;
         }
         let Some((device, index)) = interfaces.tunnel(&name) else { return Ok(()) };
         if is_wanted {
@@ -106,7 +107,7 @@ impl Reconciler {
         let own = input.intent.nodes.get(&input.me);
         let address = own.filter(|_| is_wanted).and_then(tunnel::device_address);
         let mtu = input.underlay.map_or(device.mtu.max(MTU_UNKNOWN), |underlay| underlay.mtu);
-        let is_complete = self.tunnel.completed == Some((index, address))
+        let is_complete = self.completed == Some((index, address))
             && address.is_none_or(|address| interfaces.addresses().contains(&address))
             && (!is_wanted || device.up && device.mtu == mtu);
         if is_complete {
@@ -115,135 +116,146 @@ impl Reconciler {
         let mut result = Ok(());
         if is_wanted {
             info!(name, mtu, "bring the tunnel up");
-            result = self.netlink.complete_tunnel(&name, mtu).await;
+            result = kernel.netlink.complete_tunnel(&name, mtu).await;
         }
         if result.is_ok() {
-            result = self.netlink.set_tunnel_address(index, address).await;
+            result = kernel.netlink.set_tunnel_address(index, address).await;
         }
-        self.netlink.update_named(interfaces, &name).await?;
+        kernel.netlink.update_named(interfaces, &name).await?;
         // Routes go when their device goes down.
-        self.tunnel.forget();
-        self.tunnel.completed = result.is_ok().then_some((index, address));
+        self.forget();
+        self.completed = result.is_ok().then_some((index, address));
         pass.record(&format!("set up the WireGuard device {name}"), result);
         Ok(())
     }
 
     /// Sets the key and the peers.
-    pub(super) fn tunnel_peers(
+    pub(super) fn set_peers(
         &mut self,
+        kernel: &Kernel,
         input: &ReconcileInput<'_>,
         observed: &OverlayDevices,
         pass: &mut Pass,
     ) {
         let device =
-            observed.links.tunnel.as_ref().zip(observed.ifindexes.get(&self.config.tunnel_device).copied());
+            observed.links.tunnel.as_ref().zip(observed.ifindexes.get(&kernel.config.tunnel_device).copied());
         let is_wanted = input.intent.encryption().has_tunnel();
         match device {
             Some((device, index)) if is_wanted => {
-                let result = self.configure_wireguard(input, device, index);
+                let result = self.configure_wireguard(kernel, input, device, index);
                 pass.record(&"set the tunnel's key and peers", result);
-                let result = self.try_shortcuts(input, device);
+                let result = self.try_shortcuts(kernel, input, device);
                 pass.record(&"lead the tunnel through a private network", result);
             }
             // Only its program removes a device in user space.
-            Some((device, _)) if self.tunnel.state.take().is_some() => {
+            Some((device, _)) if self.state.take().is_some() => {
                 let result = wireguard::read(device).and_then(|state| {
                     wireguard::apply(device, &Peers::removals(input.intent, input.me, &state))
                 });
                 pass.record(&"remove the tunnel's peers", result);
             }
-            _ => self.tunnel.state = None,
+            _ => self.state = None,
         }
-        if self.tunnel.state.is_none() || input.underlay.is_none() {
-            self.tunnel.shortcuts = Shortcuts::default();
+        if self.state.is_none() || input.underlay.is_none() {
+            self.shortcuts = Shortcuts::default();
         }
     }
 
     /// Tells the programs whose numbers WireGuard has. This comes before and after the peers change, so no number is ever taken for
     /// another peer's. It also comes before programs replace those of another build, to which peers send translated packets already.
-    pub(super) fn translations(
+    pub(super) fn set_translations(
         &mut self,
+        kernel: &mut Kernel,
         input: &ReconcileInput<'_>,
         observed: &OverlayDevices,
         pass: &mut Pass,
     ) {
         let device = observed.links.tunnel.as_ref().filter(|_| input.intent.encryption().has_tunnel());
         let of = |wireguard: &tunnel::Device| tunnel::translating(input.intent, input.me, wireguard);
-        let peers = match (device, &self.tunnel.state) {
+        let peers = match (device, &self.state) {
             (None, _) => Some(BTreeMap::new()),
             (Some(_), Some(state)) => Some(of(&state.wireguard)),
             // The step for the peers reports a device that cannot be read.
-            (Some(device), None) if self.tunnel.translating.is_none() => {
+            (Some(device), None) if self.translating.is_none() => {
                 Some(wireguard::read(device).as_ref().map(of).unwrap_or_default())
             }
             (Some(_), None) => None,
         };
-        if let Some(peers) = peers.filter(|peers| self.tunnel.translating.as_ref() != Some(peers)) {
-            let result = self.data_path.set_translations(&peers);
-            self.tunnel.translating = result.is_ok().then_some(peers);
+        if let Some(peers) = peers.filter(|peers| self.translating.as_ref() != Some(peers)) {
+            let result = kernel.data_path.set_translations(&peers);
+            self.translating = result.is_ok().then_some(peers);
             pass.record(&"write the peers that get TCP without VXLAN", result);
         }
     }
 
     /// Sets the routes. Without the device, they lead nowhere.
-    pub(super) async fn tunnel_routes(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Result<()> {
+    pub(super) async fn set_routes(
+        &mut self,
+        kernel: &mut Kernel,
+        input: &ReconcileInput<'_>,
+        pass: &mut Pass,
+    ) -> Result<()> {
         let routes = match input.underlay {
             _ if !input.intent.encryption().has_tunnel() => None,
             None => return Ok(()),
             Some(underlay) => {
-                let name = self.config.tunnel_device.clone();
-                let device = self.interfaces().await?.tunnel(&name).filter(|(device, _)| device.up);
+                let name = kernel.config.tunnel_device.clone();
+                let device = kernel.interfaces().await?.tunnel(&name).filter(|(device, _)| device.up);
                 let paths = input.reachability.path_mtus.iter().map(|(peer, mtu)| (*peer, *mtu));
                 Some(TunnelRoutes {
                     device: device.map(|(_, index)| index),
                     source: underlay.vtep,
-                    mark: mark_for_tunnel(self.mark),
+                    mark: mark_for_tunnel(kernel.mark),
                     has_nat: input.intent.nodes_behind_nat().next().is_some(),
                     is_behind_nat: input.intent.nodes.get(&input.me).is_some_and(|own| own.nat().is_some()),
                     narrow_paths: paths.filter(|(peer, mtu)| peer.is_ipv4() && *mtu < underlay.mtu).collect(),
                 })
             }
         };
-        if self.tunnel.routes.as_ref() != Some(&routes) {
-            let result = self.netlink.set_tunnel_routes(self.config.data_port, routes.as_ref()).await;
-            if matches!(result, Ok(true)) && self.tunnel.left_routes == routes {
+        if self.routes.as_ref() != Some(&routes) {
+            let result = kernel.netlink.set_tunnel_routes(kernel.config.data_port, routes.as_ref()).await;
+            if matches!(result, Ok(true)) && self.left_routes == routes {
                 repairs::report("the routes and rules into the tunnel");
             }
-            self.tunnel.left_routes = routes.clone().filter(|_| result.is_ok());
-            self.tunnel.routes = result.is_ok().then_some(routes);
+            self.left_routes = routes.clone().filter(|_| result.is_ok());
+            self.routes = result.is_ok().then_some(routes);
             pass.record(&"route packets into the tunnel", result.map(drop));
         }
         Ok(())
     }
 
-    fn try_shortcuts(&mut self, input: &ReconcileInput<'_>, device: &TunnelDevice) -> Result<()> {
+    fn try_shortcuts(
+        &mut self,
+        kernel: &Kernel,
+        input: &ReconcileInput<'_>,
+        device: &TunnelDevice,
+    ) -> Result<()> {
         let Some(underlay) = input.underlay else {
             return Ok(());
         };
-        let Some(state) = &self.tunnel.state else {
+        let Some(state) = &self.state else {
             return Ok(());
         };
         let Some(own) = input.intent.nodes.get(&input.me) else {
             return Ok(());
         };
-        let subnets = self.private_addresses(underlay);
+        let subnets = kernel.private_addresses(underlay);
         let shortcuts_to = |peer: &Node| {
             let answers =
                 input.intent.encryption().sends() && input.reachability.answers(peer.id) == Some(true);
             let private = &input.view.node(peer.id).filter(|_| answers)?.private;
             Some(tunnel::shortcuts(input.intent, (own, &subnets), (peer, private)))
         };
-        let steps =
-            self.tunnel.shortcuts.plan(input.intent, &state.wireguard, clock::since_boot(), shortcuts_to);
+        let steps = self.shortcuts.plan(input.intent, &state.wireguard, clock::since_boot(), shortcuts_to);
         if steps.is_empty() {
             return Ok(());
         }
-        self.tunnel.read_from = None;
+        self.read_from = None;
         wireguard::apply(device, &steps)?;
-        let echo = self.data_path.echo_client()?;
+        let echo = kernel.data_path.echo_client()?;
         for step in steps {
             if let Step::PutPeer { allowed: peer, .. } = step {
-                echo.probe(underlay, self.config.data_port, self.mark, peer, SMALL_ECHO)?;
+                echo.probe(underlay, kernel.config.data_port, kernel.mark, peer, SMALL_ECHO)?;
             }
         }
         Ok(())
@@ -251,11 +263,12 @@ impl Reconciler {
 
     fn configure_wireguard(
         &mut self,
+        kernel: &Kernel,
         input: &ReconcileInput<'_>,
         device: &TunnelDevice,
         index: u32,
     ) -> Result<()> {
-        let Tunnel { peers, shortcuts, state, read_from, .. } = &mut self.tunnel;
+        let Tunnel { peers, shortcuts, state, read_from, .. } = self;
         let is_current = read_from.take() == Some(index)
             && input.intent.encryption().step.is_none()
             && !shortcuts.is_trying();
@@ -272,7 +285,7 @@ impl Reconciler {
         }
         let steps = if input.underlay.is_some() {
             let secret = input.tunnel_secret.context("this node has no key yet")?;
-            let port = self.config.tunnel_port;
+            let port = kernel.config.tunnel_port;
             let secret = (wireguard.secret != Some(secret)).then_some(Step::SetSecret(secret));
             let port = (wireguard.port != port).then_some(Step::SetPort(port));
             shortcuts.note_new_peers(input.intent, &wireguard);

@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::probes::{PortState, Target};
 use super::stack::Stack;
-use crate::eventloop::Request;
 use crate::node::state::AgentState;
+use crate::requests::Request;
 
 /// How long a new container gets no clients because a UDP port is not open: after it has passed a check, and without checks. It
 /// may never open the port, or use a network stack of its own.

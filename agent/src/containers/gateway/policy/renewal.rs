@@ -23,7 +23,7 @@ use tracing::{debug, warn};
 use super::resolve;
 use crate::containers::gateway::clients::{Client, Clients};
 use crate::containers::gateway::resolver::Live;
-use crate::eventloop::{NameInput, NameLink, NameProgress};
+use crate::policies::enforcement::{NameInput, NameLink, NameProgress};
 
 /// The time between two upkeeps if nothing happens.
 const INTERVAL: Duration = Duration::from_secs(60);

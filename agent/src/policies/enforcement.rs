@@ -1,5 +1,5 @@
-//! Lets the node open the addresses of a new rule's exact names before the rule closes the rest. The gateway resolves the names. The
-//! loop never waits for that: meanwhile, its passes go on with the former policies.
+//! Decides which policies a pass enforces. The node opens the addresses of a new rule's exact names before the rule closes the rest.
+//! The gateway resolves the names. The event loop never waits for that: meanwhile, its passes go on with the former policies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use overlay_api::model::{Attachment, NodeId};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::policies::has_exact_names;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::node::attachments::Endpoints;
 
@@ -38,9 +38,9 @@ pub(crate) struct NameLink {
     pub(crate) progress: watch::Sender<NameProgress>,
 }
 
-/// The loop's ends.
+/// The policies that the passes enforce, with the event loop's ends of the channels.
 #[derive(Default)]
-pub(super) struct Names {
+pub(crate) struct Enforcement {
     input: watch::Sender<Option<NameInput>>,
     progress: watch::Sender<NameProgress>,
     /// The progress when the last pass began.
@@ -49,15 +49,17 @@ pub(super) struct Names {
     admitted: Option<Arc<Intent>>,
     /// Until when later policies wait, if some do.
     deadline: Option<Instant>,
+    /// The latest intent whose policies the kernel has had in full.
+    pub(crate) enforced: Option<Arc<Intent>>,
 }
 
-impl Names {
-    pub(super) fn link(&self) -> NameLink {
+impl Enforcement {
+    pub(crate) fn link(&self) -> NameLink {
         NameLink { input: self.input.subscribe(), progress: self.progress.clone() }
     }
 
     /// Waits until another pass is due.
-    pub(super) async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         let is_news = |now: &NameProgress| {
             now.new_names != self.seen.new_names
                 || self.deadline.is_some() && now.version != self.seen.version
@@ -65,19 +67,19 @@ impl Names {
         let mut progress = self.progress.subscribe();
         tokio::select! {
             () = async { drop(progress.wait_for(is_news).await) } => {}
-            () = super::sleep_until(self.deadline) => {}
+            () = sleep_until(self.deadline.unwrap_or_else(Instant::now)), if self.deadline.is_some() => {}
         }
     }
 
     /// Begins a pass. Returns whether addresses have opened to which connections may have been denied.
-    pub(super) fn read_progress(&mut self) -> bool {
+    pub(crate) fn read_progress(&mut self) -> bool {
         let before = std::mem::replace(&mut self.seen, *self.progress.borrow());
         before.new_names != self.seen.new_names
     }
 
     /// Returns the intent for the pass. While names are resolved, it has the former policies, and the former version: the node has
     /// not applied the change.
-    pub(super) fn admit(
+    pub(crate) fn admit(
         &mut self,
         me: NodeId,
         intent: Arc<Intent>,
@@ -99,8 +101,8 @@ impl Names {
         intent
     }
 
-    /// Takes the place of [`Names::admit`] outside of a cluster.
-    pub(super) fn forget(&mut self) {
+    /// Takes the place of [`Enforcement::admit`] outside of a cluster.
+    pub(crate) fn forget(&mut self) {
         self.deadline = None;
         self.admitted = None;
         self.input.send_if_modified(|input| input.take().is_some());
