@@ -23,14 +23,14 @@ const NETNS_COMMANDS: [&str; 7] = [
 ];
 
 /// Saves the evidence of a lab, and prints the folder.
-pub(crate) fn save(lab: &Lab) {
-    match collect(lab) {
+pub(crate) fn save(lab: &Lab, with_bpf_objects: bool) {
+    match collect(lab, with_bpf_objects) {
         Ok(folder) => eprintln!("evidence saved: {}", folder.display()),
         Err(error) => eprintln!("cannot save evidence: {error}"),
     }
 }
 
-fn collect(lab: &Lab) -> anyhow::Result<PathBuf> {
+fn collect(lab: &Lab, with_bpf_objects: bool) -> anyhow::Result<PathBuf> {
     let test = std::thread::current().name().unwrap_or("unnamed").replace("::", "-");
     let folder = binaries::target()?.join("lab-evidence").join(test);
     if folder.exists() {
@@ -39,7 +39,9 @@ fn collect(lab: &Lab) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(&folder)?;
     for node in lab.all_nodes() {
         std::fs::write(folder.join(format!("{}.agent", node.name())), agent_state(node))?;
-        std::fs::write(folder.join(format!("{}.bpf", node.name())), bpf_objects(node))?;
+        if with_bpf_objects {
+            std::fs::write(folder.join(format!("{}.bpf", node.name())), bpf_objects(node))?;
+        }
         // Not every node has run an agent, and only some tests have machines.
         let _ = std::fs::copy(node.log_path(), folder.join(format!("{}.log", node.name())));
         let _ = std::fs::copy(machine::log(node), folder.join(format!("{}.machine", node.name())));

@@ -45,10 +45,16 @@ impl ExternalNetwork {
         external.connect_client()?;
         external.router.sysctl("net.ipv4.ip_forward", "1")?;
         external.router.sysctl("net.ipv6.conf.all.forwarding", "1")?;
-        for node in lab.all_nodes() {
-            underlay::add_default_routes(node.netns(), addresses)?;
-        }
+        lab.all_nodes().iter().try_for_each(Self::add_default_routes)?;
         Ok(external)
+    }
+
+    /// Gives a node its default routes via the router, as after a boot.
+    ///
+    /// # Errors
+    /// The node has them already.
+    pub fn add_default_routes(node: &Node) -> Result<()> {
+        underlay::add_default_routes(node.netns(), [false, true].map(underlay::router_address))
     }
 
     fn connect_client(&self) -> Result<()> {

@@ -152,6 +152,24 @@ impl Lab {
         }
     }
 
+    /// Runs a test in a lab as [`Self::run`] does, but returns its error, saves no evidence, and reuses no programs.
+    ///
+    /// # Errors
+    /// The lab cannot be built, the test fails, or an agent has panicked.
+    pub fn try_run(topology: Topology, test: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
+        let _admission = Admission::wait();
+        let mut lab = Self::new(topology).context("the lab cannot be built")?;
+        let result = test(&lab);
+        let result = lab.nodes.iter().try_for_each(crate::panics::check).and(result);
+        lab.nodes.clear();
+        result
+    }
+
+    /// Saves the evidence of a failure, except for the BPF objects, which take a minute.
+    pub fn save_evidence(&self) {
+        evidence::save(self, false);
+    }
+
     /// Builds a lab. No agent runs in it yet.
     ///
     /// # Errors
@@ -268,6 +286,12 @@ impl Lab {
         Ok(netns)
     }
 
+    /// Removes a namespace before the lab ends, with the files that an agent has written for it.
+    pub fn remove_namespace(&self, netns: &Netns) {
+        sweep::remove_netns(netns.name());
+        self.netns.lock().expect("no thread panics while it holds the lock").retain(|other| other != netns);
+    }
+
     /// Gives the lab the namespace at `path`, for tests that send traffic in it.
     pub(crate) fn add_existing_namespace(&self, name: &str, path: &Path) -> Result<Netns> {
         let netns = Netns::name_existing(&format!("{}-{name}", self.prefix), path)?;
@@ -368,7 +392,7 @@ impl Drop for Lab {
     fn drop(&mut self) {
         let agents = self.nodes.iter().try_for_each(crate::panics::check);
         if std::thread::panicking() || agents.is_err() {
-            evidence::save(self);
+            evidence::save(self, true);
         }
         self.recorder = None;
         self.nodes.clear();

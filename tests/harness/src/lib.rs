@@ -55,6 +55,7 @@ pub mod netns;
 mod netns_files;
 pub mod node;
 mod panics;
+mod power;
 pub mod probe;
 pub mod probe_mesh;
 mod release;

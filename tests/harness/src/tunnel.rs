@@ -82,7 +82,7 @@ impl Tunnel {
     /// There is none.
     pub fn delete(&mut self) -> Result<()> {
         self.netns.ip(&format!("link delete {}", self.device))?;
-        self.end();
+        self.stop();
         Ok(())
     }
 
@@ -98,7 +98,8 @@ impl Tunnel {
         format!("/var/run/wireguard/{}.sock", self.device).into()
     }
 
-    fn end(&mut self) {
+    /// Kills `wireguard-go`, if it runs.
+    pub fn stop(&mut self) {
         if let Some(mut program) = self.program.take() {
             // It may have ended with its device, and removed its socket.
             let _ = program.kill();
@@ -110,6 +111,6 @@ impl Tunnel {
 
 impl Drop for Tunnel {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
     }
 }
