@@ -4,7 +4,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help setup build package demo demo-voting demo-etcd test test-labs worlds kernels arm64 fresh test-long setup-runtimes test-runtimes \
-  first-hour release rehearsal affected sim fuzz check bench clean record-interface reference
+  first-hour release rehearsal storm affected sim fuzz check bench clean record-interface reference
 
 # Scripts and tests find what Cargo has built there, whatever its own settings say.
 override export CARGO_TARGET_DIR := $(if $(filter /%,$(CARGO_TARGET_DIR)),,$(CURDIR)/)$(or $(CARGO_TARGET_DIR),target)
@@ -130,6 +130,15 @@ rehearsal: build ## Upgrades Overlay and redeploys applications under load, and 
 	@scripts/setup labs traefik
 	@tests/rehearsal/application/image.sh
 	cargo test --bench rehearsal -- $(STEP)
+
+# A storm may draw a node of the last release. AGENTS runs all nodes with a release, as a control.
+STEPS ?= 300
+SHRINK ?= 20
+storm: build ## Takes five agents through random commands and faults (STEPS=N, SEED=N, REPLAY=FILE, SHRINK=MINUTES, AGENTS=COMMIT; needs root)
+	@scripts/setup labs
+	@scripts/build-old-release $(lastword $(RELEASES)) >/dev/null
+	$(if $(AGENTS),OVERLAY_BIN_DIR=$$(scripts/build-old-release $(AGENTS))) cargo test --bench storm -- \
+	  --seed $(SEED) --steps $(STEPS) --shrink $(SHRINK) $(if $(REPLAY),--replay '$(abspath $(REPLAY))')
 
 affected: ## Runs the long suites that the changes since a commit call for (SINCE=COMMIT; DRY=1: only says which, and why)
 	@scripts/affected $(if $(DRY),--dry) $(SINCE)

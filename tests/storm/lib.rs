@@ -1,0 +1,121 @@
+//! The storm takes five real agents through random commands and faults, and compares the cluster with a model of the manual.
+//! `docs/internals/storm.md` says how to run it, and how to add a feature.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `model` | what must hold, without any I/O |
+//! | `site` | the lab, its servers and its clients |
+//! | `steps` | the commands and faults, with one file for each feature |
+//! | `checks` | the comparison of the two |
+//! | `shape`, `history` | the cluster at the start; a failure's steps, and how they are shrunk |
+
+mod checks;
+mod dice;
+mod history;
+mod model;
+mod shape;
+mod site;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+use std::time::Instant;
+
+use anyhow::{Context as _, Result};
+pub use history::History;
+use overlay_harness::Lab;
+
+use self::checks::{Broken, Watch};
+use self::dice::Dice;
+use self::model::Model;
+use self::shape::Shape;
+use self::site::Site;
+use self::steps::{Cluster, Generator, Step};
+
+/// What a storm has done, and how it has ended.
+pub struct Report {
+    /// The steps that have run, including one that has failed.
+    pub history: History,
+    /// The first fault that was found.
+    pub result: Result<()>,
+}
+
+impl Report {
+    /// Whether both storms have failed, and have found the same promise broken.
+    pub fn fails_like(&self, other: &Self) -> bool {
+        let broken =
+            |report: &Self| report.result.as_ref().err().map(|error| error.downcast_ref::<Broken>().copied());
+        broken(self).is_some() && broken(self) == broken(other)
+    }
+}
+
+/// Draws a cluster and at least so many steps from a seed, and runs them. It calls `progress` with each line of the history.
+pub fn draw(seed: u64, steps: usize, progress: &dyn Fn(&str)) -> Report {
+    let mut dice = Dice::new(seed);
+    let shape = Shape::draw(&mut dice);
+    let mut generator = Generator::new(dice);
+    let (mut drawn, mut burst_end) = (0, generator.burst_length());
+    let next = |model: &Model| {
+        if drawn == burst_end {
+            burst_end += generator.burst_length();
+            return (drawn < steps).then_some(None);
+        }
+        drawn += 1;
+        Some(Some(generator.next(model)))
+    };
+    run(shape, next, progress)
+}
+
+/// Runs a history again, and skips the steps that are not possible. It calls `progress` with each line that it runs.
+pub fn replay(history: &History, progress: &dyn Fn(&str)) -> Report {
+    let mut lines = history.lines.iter().cloned();
+    let next = |model: &Model| lines.find(|line| line.as_ref().is_none_or(|step| step.is_possible(model)));
+    run(history.shape.clone(), next, progress)
+}
+
+/// Runs the lines that `next` returns, in a new lab.
+fn run(shape: Shape, next: impl FnMut(&Model) -> Option<Option<Step>>, progress: &dyn Fn(&str)) -> Report {
+    let mut history = History { shape, lines: Vec::new() };
+    progress(history.to_string().trim_end());
+    let began = Instant::now();
+    let note = |line: &str| progress(&format!("{:5.0} s  {line}", began.elapsed().as_secs_f32()));
+    let result = Lab::try_run(history.shape.topology(), |lab| {
+        let site = Site::new(lab)?;
+        let model = history.shape.form_cluster(&site).context("the cluster cannot be formed")?;
+        let mut cluster = Cluster { site, model };
+        run_bursts(&mut cluster, next, &mut history.lines, &note).inspect_err(|_| lab.save_evidence())
+    });
+    Report { history, result }
+}
+
+fn run_bursts(
+    cluster: &mut Cluster<'_>,
+    mut next: impl FnMut(&Model) -> Option<Option<Step>>,
+    lines: &mut Vec<Option<Step>>,
+    progress: &dyn Fn(&str),
+) -> Result<()> {
+    // The samples of the checks have dice of their own, so that they do not change which steps a seed draws.
+    let mut dice = Dice::new(0);
+    let mut watch = Watch::start(cluster, &mut dice)?;
+    checks::wait_until_whole(cluster, &watch, &mut dice, progress)?;
+    loop {
+        let line = next(&cluster.model);
+        let step = line.as_ref().and_then(Option::as_ref);
+        progress(&history::line(step));
+        lines.push(step.cloned());
+        if let Some(step) = step {
+            step.run(cluster)?;
+            watch.judge(&cluster.model)?;
+            watch.update(cluster, cluster.model.probes())?;
+            continue;
+        }
+        cluster.heal()?;
+        checks::wait_until_whole(cluster, &watch, &mut dice, progress)?;
+        cluster.model.settle();
+        drop(watch);
+        if line.is_none() {
+            return checks::wait_for_silence(&cluster.site, &cluster.model);
+        }
+        watch = Watch::start(cluster, &mut dice)?;
+    }
+}

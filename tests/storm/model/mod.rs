@@ -1,0 +1,33 @@
+//! A model of the manual. It says what must hold, and never asks the cluster or uses the product's code.
+//!
+//! A limit that the manual states is its only excuse for a packet. If the storm fails although the product is right, the manual
+//! gets that limit first, and the model second.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`names`], [`config`] | the things that a storm has, and what the operator asks for |
+//! | [`state`] | [`Model`]: the versions that each node may have, the containers, and the faults |
+//! | [`probe`] | the connections that are tried |
+//! | [`reach`], [`policies`], [`sources`], [`dns`] | who reaches whom, from which address, and by which name |
+//! | [`sessions`] | what becomes of open connections |
+
+mod answer;
+mod config;
+mod dns;
+mod names;
+mod policies;
+mod probe;
+mod reach;
+mod sessions;
+mod sources;
+mod state;
+
+pub(crate) use answer::Answer;
+pub(crate) use config::{Config, Member, Peer, Policy, PortMode, Rule, Selector, Service};
+pub(crate) use names::{
+    Addresses, Availability, Constraint, ContainerId, Family, Floating, Host, NetworkName, PORT, PolicyName,
+    Protocol, ReturnPath, ServiceName, Tier, Visitor, Zone,
+};
+pub(crate) use probe::{Client, Probe, Server, Target};
+pub(crate) use sessions::Fate;
+pub(crate) use state::{Container, Faults, LockedOut, Model, Outage};

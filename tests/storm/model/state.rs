@@ -1,0 +1,217 @@
+//! The state of the model: the versions of the configuration that each node may have, the containers, and the faults.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use super::answer::Answer;
+use super::config::{Config, Member};
+use super::names::{Addresses, ContainerId, Host, NetworkName, ServiceName, Tier};
+
+/// All that the storm knows about the cluster without asking it.
+#[derive(Debug, Clone)]
+pub(crate) struct Model {
+    latest: Rc<Config>,
+    /// For each host, the versions that it may still act on. A node without its agent or its managers keeps an old one.
+    versions: [Vec<Rc<Config>>; Host::ALL.len()],
+    pub(crate) containers: BTreeMap<ContainerId, Container>,
+    pub(crate) faults: Faults,
+    pub(crate) burst: Burst,
+    /// The ephemeral workers that have expired, and cannot return by themselves.
+    pub(crate) locked_out: BTreeMap<Host, LockedOut>,
+    /// The hosts that have lost packets. Others may avoid them for up to 16 minutes.
+    pub(crate) once_lossy: BTreeSet<Host>,
+    /// The configuration at the time of the backup, while a backup can be restored.
+    pub(crate) backup: Option<Rc<Config>>,
+    /// Whether the workers' token has ever been rotated, so that a worker's ticket may be outdated.
+    pub(crate) has_new_token: bool,
+    /// The host whose agent is of the last release.
+    pub(crate) older_node: Option<Host>,
+    /// The highest number that a container has had.
+    pub(crate) last_container: u32,
+}
+
+/// A network namespace with one endpoint, and with servers for both protocols.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Container {
+    pub(crate) id: ContainerId,
+    pub(crate) host: Host,
+    pub(crate) network: NetworkName,
+    pub(crate) service: Option<ServiceName>,
+    pub(crate) tier: Tier,
+    pub(crate) addresses: Addresses,
+    /// Whether it was removed in this burst. What it has received before is still judged.
+    pub(crate) is_gone: bool,
+}
+
+/// The faults that last at the moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Faults {
+    /// The hosts whose agent does not work.
+    pub(crate) outages: BTreeMap<Host, Outage>,
+    pub(crate) unplugged: BTreeSet<Host>,
+    /// The switch drops all packets from the first host of a pair to the second.
+    pub(crate) blocked: BTreeSet<(Host, Host)>,
+    pub(crate) lossy: BTreeSet<Host>,
+}
+
+/// Why a host's agent does not work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outage {
+    Ended,
+    Frozen,
+    PoweredOff,
+}
+
+/// What has happened since the cluster was last found whole.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Burst {
+    /// The hosts that may have lost packets to or from another one.
+    pub(crate) disturbed: BTreeSet<Host>,
+    pub(crate) rebooted: BTreeSet<Host>,
+    /// The hosts whose agent has been away.
+    pub(crate) unattended: BTreeSet<Host>,
+    pub(crate) has_changed: bool,
+    pub(crate) has_new_containers: bool,
+    pub(crate) has_moved_address: bool,
+    /// Whether the CA was rotated, or the managers were replaced.
+    pub(crate) has_new_trust: bool,
+}
+
+/// An ephemeral worker that is no member.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LockedOut {
+    pub(crate) member: Member,
+    /// Whether the current token lets it return. Otherwise it must leave, and join as a new node.
+    pub(crate) needs_only_token: bool,
+}
+
+impl Model {
+    pub(crate) fn new(config: Config, older_node: Option<Host>) -> Self {
+        let latest = Rc::new(config);
+        Self {
+            versions: Host::ALL.map(|_| vec![latest.clone()]),
+            latest,
+            containers: BTreeMap::new(),
+            faults: Faults::default(),
+            burst: Burst::default(),
+            locked_out: BTreeMap::new(),
+            once_lossy: BTreeSet::new(),
+            backup: None,
+            has_new_token: false,
+            older_node,
+            last_container: 0,
+        }
+    }
+
+    /// What the operator has asked for by now.
+    pub(crate) const fn config(&self) -> &Rc<Config> {
+        &self.latest
+    }
+
+    /// Adds a version, which each node may get at any time from now on.
+    pub(crate) fn change(&mut self, edit: impl FnOnce(&mut Config)) {
+        edit(Rc::make_mut(&mut self.latest));
+        self.versions.iter_mut().for_each(|versions| versions.push(self.latest.clone()));
+        self.burst.has_changed = true;
+    }
+
+    /// The versions that a host may act on.
+    pub(crate) fn versions(&self, host: Host) -> impl Iterator<Item = &Config> {
+        self.versions[host as usize].iter().map(|version| &**version)
+    }
+
+    /// Answers a question that this host decides.
+    pub(crate) fn at<T: Into<Answer>>(&self, host: Host, question: impl Fn(&Config) -> T) -> Answer {
+        Answer::common(self.versions(host).map(|version| question(version).into()))
+    }
+
+    /// Whether a value is the same in all versions that any member may act on.
+    pub(crate) fn is_constant<T: PartialEq>(&self, value: impl Fn(&Config) -> T) -> bool {
+        let latest = value(&self.latest);
+        self.members().flat_map(|host| self.versions(host)).all(|version| value(version) == latest)
+    }
+
+    /// Returns the model of the healed cluster. All members have the latest version. A host that is no member has reached a
+    /// manager, and must not allow more than the members do.
+    pub(crate) fn healed(&self) -> Self {
+        let mut healed = self.clone();
+        healed.versions = Host::ALL.map(|_| vec![self.latest.clone()]);
+        healed.containers.retain(|_, container| !container.is_gone);
+        healed.burst = Burst::default();
+        healed
+    }
+
+    /// Begins the next burst. A host that is no member has not learned the latest version, and acts on its own when it returns.
+    pub(crate) fn settle(&mut self) {
+        let former = std::mem::replace(self, self.healed());
+        for (host, versions) in Host::ALL.into_iter().zip(former.versions) {
+            if !self.is_member(host) {
+                self.versions[host as usize] = versions;
+            }
+        }
+    }
+
+    /// Notes that the CA or the managers are replaced. A worker that has expired can then return only as a new node.
+    pub(crate) fn replace_trust(&mut self) {
+        self.burst.has_new_trust = true;
+        self.locked_out.values_mut().for_each(|worker| worker.needs_only_token = false);
+    }
+
+    pub(crate) fn members(&self) -> impl Iterator<Item = Host> {
+        self.latest.members.keys().copied()
+    }
+
+    pub(crate) fn is_member(&self, host: Host) -> bool {
+        self.latest.members.contains_key(&host)
+    }
+
+    /// The containers that have not been removed.
+    pub(crate) fn present(&self) -> impl Iterator<Item = &Container> {
+        self.containers.values().filter(|container| !container.is_gone)
+    }
+
+    /// Whether the host's agent answers commands.
+    pub(crate) fn is_attended(&self, host: Host) -> bool {
+        !self.faults.outages.contains_key(&host)
+    }
+
+    /// Whether the agents of two hosts can talk to each other.
+    pub(crate) fn are_linked(&self, one: Host, other: Host) -> bool {
+        let Faults { unplugged, blocked, lossy, .. } = &self.faults;
+        let hears =
+            |from, to| !unplugged.contains(&to) && !lossy.contains(&to) && !blocked.contains(&(from, to));
+        self.is_attended(one)
+            && self.is_attended(other)
+            && (one == other || hears(one, other) && hears(other, one))
+    }
+
+    /// The managers that reach a quorum, so that they take commands.
+    pub(crate) fn working_managers(&self) -> Vec<Host> {
+        let managers = self.latest.managers();
+        let links = |host| managers.iter().filter(|other| self.are_linked(host, **other)).count();
+        managers.iter().copied().filter(|host| 2 * links(*host) > managers.len()).collect()
+    }
+
+    /// Whether the host is an ephemeral worker that the managers may have removed in this burst.
+    pub(crate) fn may_have_expired(&self, host: Host) -> bool {
+        self.latest.is_ephemeral(host) && self.burst.disturbed.contains(&host)
+    }
+
+    /// Whether the managers surely list the host.
+    pub(crate) fn is_listed(&self, host: Host) -> bool {
+        self.is_member(host) && !self.may_have_expired(host)
+    }
+
+    /// Whether the host is a member that reaches the working managers.
+    pub(crate) fn is_in_touch(&self, host: Host) -> bool {
+        let managers = self.working_managers();
+        self.is_listed(host)
+            && !managers.is_empty()
+            && managers.iter().all(|manager| self.are_linked(host, *manager))
+    }
+
+    /// Whether no fault lasts.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.faults == Faults::default()
+    }
+}

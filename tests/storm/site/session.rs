@@ -1,0 +1,120 @@
+//! A TCP connection or a UDP socket that keeps asking its server during a burst.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::AbortHandle;
+use tokio::time::{interval, sleep};
+
+use super::traffic::{Arrival, ClientSocket, MESSAGE_INTERVAL, Record, Records, Route, Traffic, receive};
+use crate::model::Probe;
+
+/// An open session. It ends when it is dropped.
+pub(crate) struct Session {
+    pub(crate) probe: Probe,
+    number: u64,
+    records: Records,
+    progress: Arc<Mutex<Progress>>,
+    task: AbortHandle,
+}
+
+/// What the client of a session has experienced.
+#[derive(Default)]
+struct Progress {
+    last_answer: Option<Instant>,
+    longest_gap: Duration,
+    error: Option<io::ErrorKind>,
+}
+
+impl Session {
+    /// Starts a session, and does not wait for its first answer.
+    pub(crate) fn start(traffic: &Traffic, route: &Route, is_two_way: bool) -> Result<Self> {
+        let socket = traffic.open_sockets(std::slice::from_ref(route))?.pop().context("no socket")?;
+        let number = traffic.register(Record { arrival: None, is_two_way });
+        let (progress, destination) = (Arc::<Mutex<Progress>>::default(), route.destination);
+        let shared = progress.clone();
+        let task = traffic.runtime.spawn(async move {
+            let ended = converse(socket, destination, number, || shared.lock().note_answer()).await;
+            shared.lock().error = ended.err().map(|error| error.kind());
+        });
+        Ok(Self {
+            probe: route.probe,
+            number,
+            records: traffic.records.clone(),
+            progress,
+            task: task.abort_handle(),
+        })
+    }
+
+    /// The latest message that a server has received.
+    pub(crate) fn arrival(&self) -> Option<Arrival> {
+        self.records.lock().get(&self.number)?.arrival
+    }
+
+    /// The time since the latest answer, if there has been one.
+    pub(crate) fn silence(&self) -> Option<Duration> {
+        self.progress.lock().last_answer.map(|answer| answer.elapsed())
+    }
+
+    /// The longest time without an answer, after the first one.
+    pub(crate) fn longest_gap(&self) -> Duration {
+        self.silence().unwrap_or_default().max(self.progress.lock().longest_gap)
+    }
+
+    /// The error that has ended the session.
+    pub(crate) fn error(&self) -> Option<io::ErrorKind> {
+        self.progress.lock().error
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.task.abort();
+        self.records.lock().remove(&self.number);
+    }
+}
+
+impl Progress {
+    fn note_answer(&mut self) {
+        if let Some(former) = self.last_answer.replace(Instant::now()) {
+            self.longest_gap = self.longest_gap.max(former.elapsed());
+        }
+    }
+}
+
+async fn converse(
+    socket: ClientSocket,
+    destination: SocketAddr,
+    number: u64,
+    answered: impl Fn(),
+) -> io::Result<()> {
+    match socket {
+        ClientSocket::Tcp(socket) => {
+            let mut stream = socket.connect(destination).await?;
+            loop {
+                stream.write_u64(number).await?;
+                stream.read_u64().await?;
+                answered();
+                sleep(MESSAGE_INTERVAL).await;
+            }
+        }
+        ClientSocket::Udp(socket) => {
+            socket.connect(destination).await?;
+            let mut ticks = interval(MESSAGE_INTERVAL);
+            // An ICMP error fails one call, and does not end the session.
+            loop {
+                tokio::select! {
+                    _ = ticks.tick() => drop(socket.send(&number.to_be_bytes()).await),
+                    received = receive(&socket) => if received.is_ok_and(|received| received == number) {
+                        answered();
+                    },
+                }
+            }
+        }
+    }
+}

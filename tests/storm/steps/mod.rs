@@ -1,0 +1,110 @@
+//! The steps of a storm: all that an operator does, and all that happens to the hosts.
+//!
+//! Each feature has one file, with an enum of its steps that implements [`Action`], and one row in the table below.
+
+mod addresses;
+mod cluster;
+mod containers;
+mod faults;
+mod manifest;
+mod networks;
+mod nodes;
+mod policies;
+mod recovery;
+mod secrets;
+mod services;
+
+use anyhow::Result;
+pub(crate) use cluster::Cluster;
+pub(crate) use nodes::join;
+use serde::{Deserialize, Serialize};
+
+use crate::dice::Dice;
+use crate::model::Model;
+
+/// The steps of one feature.
+trait Action: Sized {
+    /// Draws a step. It need not be possible.
+    fn draw(dice: &mut Dice, model: &Model) -> Option<Self>;
+
+    /// Whether the step makes sense now, and has an outcome that the model can tell. A replay skips the step otherwise.
+    fn is_possible(&self, model: &Model) -> bool;
+
+    /// Carries the step out, and enters it into the model.
+    fn run(&self, cluster: &mut Cluster<'_>) -> Result<()>;
+}
+
+/// Declares [`Step`] from rows with a feature's name, its steps, and how often they are drawn.
+macro_rules! features {
+    ($($name:ident($steps:ty) * $weight:literal,)+) => {
+        /// One line of a history.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        pub(crate) enum Step { $($name($steps),)+ }
+
+        type Draw = fn(&mut Dice, &Model) -> Option<Step>;
+        const FEATURES: &[(Draw, usize)] = &[$((|dice, model| <$steps>::draw(dice, model).map(Step::$name), $weight),)+];
+
+        impl Step {
+            pub(crate) fn is_possible(&self, model: &Model) -> bool {
+                match self { $(Self::$name(step) => step.is_possible(model),)+ }
+            }
+
+            pub(crate) fn run(&self, cluster: &mut Cluster<'_>) -> Result<()> {
+                match self { $(Self::$name(step) => step.run(cluster),)+ }
+            }
+        }
+    };
+}
+
+features! {
+    Network(networks::NetworkStep) * 4,
+    Container(containers::ContainerStep) * 7,
+    Service(services::ServiceStep) * 4,
+    Policy(policies::PolicyStep) * 3,
+    Address(addresses::AddressStep) * 3,
+    Manifest(manifest::Apply) * 1,
+    Node(nodes::NodeStep) * 5,
+    Secret(secrets::SecretStep) * 2,
+    Recovery(recovery::RecoveryStep) * 3,
+    Fault(faults::Fault) * 10,
+}
+
+/// Draws steps. Each storm favours other features, so that some storms go deep where others hardly go at all.
+pub(crate) struct Generator {
+    dice: Dice,
+    /// Each feature stands here as often as its weight says.
+    urn: Vec<Draw>,
+}
+
+impl Generator {
+    pub(crate) fn new(mut dice: Dice) -> Self {
+        let copies = |(draw, weight): &(Draw, usize)| vec![*draw; weight * dice.pick([1, 2, 2, 4])];
+        Self { urn: FEATURES.iter().flat_map(copies).collect(), dice }
+    }
+
+    /// Returns the number of steps of the next burst.
+    pub(crate) fn burst_length(&mut self) -> usize {
+        7 + self.dice.below(7)
+    }
+
+    /// Returns a possible step. While the cluster has no service or few containers, the step is likely to make them.
+    pub(crate) fn next(&mut self, model: &Model) -> Step {
+        let has_service = !model.config().services.is_empty();
+        let is_sparse = !has_service || model.present().count() < 4;
+        loop {
+            let draw = self.urn[self.dice.below(self.urn.len())];
+            let Some(step) = draw(&mut self.dice, model).filter(|step| step.is_possible(model)) else {
+                continue;
+            };
+            let builds = if has_service {
+                matches!(step, Step::Container(_))
+            } else {
+                matches!(step, Step::Network(_) | Step::Service(_))
+            };
+            if builds || !is_sparse || self.dice.one_in(8) {
+                return step;
+            }
+        }
+    }
+}
