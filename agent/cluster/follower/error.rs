@@ -24,6 +24,14 @@ pub enum ProposeError {
         /// Why it could not be reached.
         cause: String,
     },
+    /// A manager's certificate has expired, or is not valid yet.
+    #[error("the manager at {addr} cannot be trusted: {cause}")]
+    OutOfDate {
+        /// The manager.
+        addr: SocketAddr,
+        /// What is wrong with the certificate's dates.
+        cause: String,
+    },
     /// The managers have no majority, or did not agree in time.
     #[error("{cause}")]
     Unavailable {
@@ -71,6 +79,10 @@ impl From<ProposeError> for ApiError {
                  existing endpoints keep working, and nothing new can be created",
                 addr.port()
             )),
+            ProposeError::OutOfDate { .. } => Self::new(ErrorCode::Unavailable, text).hint(
+                "check the clocks of this node and of that manager with `date`; once they are right, the manager \
+                 replaces its certificate by itself within seconds",
+            ),
             ProposeError::Unavailable { .. } => Self::new(ErrorCode::Unavailable, text).hint(
                 NO_AGREEMENT_HINT
             ),

@@ -43,6 +43,9 @@ impl AfterFailure {
             return Self::TryNext(ProposeError::Excluded(exclusion));
         }
         match error {
+            _ if error.is_out_of_date() => {
+                Self::TryNext(ProposeError::OutOfDate { addr, cause: error.to_string() })
+            }
             ClientError::NotSent(_) | ClientError::Untrusted(_) | ClientError::Excluded(_) => {
                 Self::TryNext(ProposeError::Unreachable { addr, cause: error.to_string() })
             }

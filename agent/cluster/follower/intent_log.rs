@@ -46,6 +46,11 @@ pub trait IntentLog: Send + Sync {
 
     /// Follows the manager at this address next, whatever the intent says.
     fn recall(&self, _manager: SocketAddr) {}
+
+    /// The latest address that [`IntentLog::recall`] was given.
+    fn last_recall(&self) -> Option<SocketAddr> {
+        None
+    }
 }
 
 /// The state of a node's connection to the manager that it follows.

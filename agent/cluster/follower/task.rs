@@ -66,6 +66,8 @@ struct Shared {
     seeds: Vec<SocketAddr>,
     /// A manager that has called this node, and is followed next.
     recalled: watch::Sender<Option<SocketAddr>>,
+    /// The last such manager. A node cannot follow it before it has a valid certificate from there.
+    last_recall: Mutex<Option<SocketAddr>>,
     store: Store,
     /// The managers' intent. It is locked while it or the leftovers change.
     replicated: tokio::sync::Mutex<Arc<Intent>>,
@@ -112,6 +114,7 @@ impl Follower {
             credentials,
             seeds,
             recalled: watch::Sender::new(None),
+            last_recall: Mutex::default(),
             store,
             intent: watch::Sender::new(with_leftovers(&intent, &leftovers)),
             replicated: intent.into(),
@@ -184,7 +187,12 @@ impl IntentLog for Follower {
     }
 
     fn recall(&self, manager: SocketAddr) {
+        *self.shared.last_recall.lock() = Some(manager);
         self.shared.recalled.send_replace(Some(manager));
+    }
+
+    fn last_recall(&self) -> Option<SocketAddr> {
+        *self.shared.last_recall.lock()
     }
 }
 
@@ -413,8 +421,12 @@ impl Shared {
             self.publish(&intent, leftovers);
             *replicated = intent;
         }
-        // This node's own manager role may not know yet that the other managers go on without it.
-        let excluded = self.link.borrow().excluded.filter(|_| self.is_own(addr));
+        // This node's own manager role may not know yet that the other managers go on without it. But it has a
+        // majority only if they accept this node's certificate.
+        let is_refuted =
+            |excluded| excluded == Exclusion::CertificateExpired && majority == Majority::Answers;
+        let excluded =
+            self.link.borrow().excluded.filter(|excluded| self.is_own(addr) && !is_refuted(*excluded));
         self.set_link(ManagerLink { addr, reachable: true, majority, excluded, last_error });
     }
 
@@ -526,7 +538,7 @@ const fn priority(error: &ProposeError) -> u8 {
     match error {
         ProposeError::Excluded(Exclusion::Removed) | ProposeError::Forked(_) => 3,
         ProposeError::Unavailable { .. } => 2,
-        ProposeError::Excluded(_) => 1,
+        ProposeError::Excluded(_) | ProposeError::OutOfDate { .. } => 1,
         _ => 0,
     }
 }

@@ -117,7 +117,8 @@ fn requested_node(subject: &DistinguishedName) -> Option<NodeId> {
 fn valid_for(validity: Duration, common_name: &str) -> CertificateParams {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
-    params.not_before = (now - CLOCK_SKEW).into();
+    // A host without a battery for its clock boots in 1970, and TLS refuses a certificate with an earlier date.
+    params.not_before = (now - CLOCK_SKEW).max(SystemTime::UNIX_EPOCH).into();
     params.not_after = (now + validity).into();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);

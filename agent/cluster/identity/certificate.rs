@@ -4,10 +4,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use overlay_api::model::NodeId;
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
+use x509_parser::time::ASN1Time;
 
 use super::{MANAGER_NAME, SERVER_NAME};
 
@@ -18,6 +19,8 @@ pub struct NodeCertificate {
     pub node: NodeId,
     /// Whether the node was a manager when the certificate was signed.
     pub manager: bool,
+    /// The start of the certificate's validity.
+    pub starts_at: SystemTime,
     /// The end of the certificate's validity.
     pub expires_at: SystemTime,
     /// The key of the CA that signed the certificate.
@@ -37,9 +40,20 @@ impl NodeCertificate {
         Some(Self {
             node: names.iter().find_map(|name| node_of_name(name))?,
             manager: names.contains(&MANAGER_NAME),
-            expires_at: end(&certificate)?,
+            starts_at: system_time(certificate.validity().not_before),
+            expires_at: system_time(certificate.validity().not_after),
             issuer: KeyIdentifier(issuer?.0.to_vec()),
         })
+    }
+
+    /// Whether `now` is within the certificate's validity.
+    pub fn is_valid_at(&self, now: SystemTime) -> bool {
+        (self.starts_at..=self.expires_at).contains(&now)
+    }
+
+    /// A time at which the certificate is valid, for a verifier that has to ignore its dates.
+    pub(super) fn first_moment(&self) -> UnixTime {
+        UnixTime::since_unix_epoch(self.starts_at.duration_since(UNIX_EPOCH).unwrap_or_default())
     }
 
     /// Finds the CA that signed this certificate among the given CA certificates (PEM).
@@ -67,11 +81,11 @@ impl KeyIdentifier {
 /// The end of the first certificate in a PEM text.
 pub fn end_of(pem: &str) -> Option<SystemTime> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
-    end(&x509_parser::parse_x509_certificate(&certificate).ok()?.1)
+    Some(system_time(x509_parser::parse_x509_certificate(&certificate).ok()?.1.validity().not_after))
 }
 
-fn end(certificate: &X509Certificate<'_>) -> Option<SystemTime> {
-    Some(UNIX_EPOCH + Duration::from_secs(certificate.validity().not_after.timestamp().try_into().ok()?))
+fn system_time(time: ASN1Time) -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(time.timestamp().try_into().unwrap_or_default())
 }
 
 /// The node that a certificate identifies.

@@ -3,8 +3,10 @@
 //! So code that opens or accepts a connection asks [`Credentials`] for the TLS settings each time, and never stores
 //! them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
@@ -39,7 +41,7 @@ impl CredentialsSnapshot {
             certificate: identity.certificate()?,
             members_only: identity.server(ClientCertificate::Required, revoked)?,
             open: identity.server(ClientCertificate::Optional, revoked)?,
-            client: identity.client(revoked)?,
+            client: identity.client(revoked, BTreeSet::new())?,
             identity,
         })
     }
@@ -78,6 +80,24 @@ impl Credentials {
     /// TLS settings for a connection that is opened now.
     pub fn client_config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.current().client)
+    }
+
+    /// As [`Credentials::client_config`], for a call to a member whose certificate may have expired.
+    ///
+    /// # Errors
+    /// The same as [`Credentials::new`].
+    pub fn client_config_excusing(&self, member: NodeId) -> Result<Arc<ClientConfig>, IdentityError> {
+        self.current().identity.client(&self.revoked, [member].into())
+    }
+
+    /// As [`Credentials::client_config`], but the client shows no certificate.
+    ///
+    /// # Errors
+    /// The same as [`Credentials::new`].
+    pub fn anonymous_client_config(&self) -> Result<Arc<ClientConfig>, IdentityError> {
+        Ok(Arc::new(
+            self.current().identity.client_builder(&self.revoked, BTreeSet::new())?.with_no_client_auth(),
+        ))
     }
 
     /// Replaces the certificate and the private key. The trusted CAs stay as they are; [`Credentials::update_trust`]

@@ -12,6 +12,7 @@
 //! | `credentials` | this node's current certificate and trusted CAs, which change while the agent runs |
 //! | `foreign` | recognises peers of other clusters |
 //! | `joining` | TLS settings of a node that has no certificate yet |
+//! | `proof` | shows that a node has the key of a certificate that has expired |
 //! | `revocation` | rejects removed nodes during the handshake |
 //! | `tls` | TLS settings of a member |
 //! | `token` | the join token |
@@ -21,6 +22,7 @@ mod certificate;
 mod credentials;
 mod foreign;
 mod joining;
+mod proof;
 mod revocation;
 mod tls;
 mod token;
@@ -40,6 +42,7 @@ pub use certificate::{NodeCertificate, end_of, peer_node};
 pub use credentials::{Credentials, CredentialsSnapshot};
 pub use foreign::ForeignCluster;
 pub use joining::joining_client_config;
+pub use proof::ProvenRequest;
 pub use revocation::Suspension;
 pub use tls::{ClientCertificate, manager_name, server_name};
 pub(crate) use token::sha256;

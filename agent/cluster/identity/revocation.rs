@@ -11,8 +11,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::ForeignCluster;
 use super::certificate::node_of;
+use super::{ForeignCluster, NodeCertificate};
 
 /// The nodes that were removed from the cluster, as far as this node knows, and whether this host must not speak for its own
 /// node. Clones share both.
@@ -62,6 +62,8 @@ pub(super) struct RevocationVerifier<V: ?Sized> {
     pub(super) revoked: RevokedNodes,
     /// This node's certificate.
     pub(super) own: CertificateDer<'static>,
+    /// The servers whose certificates count whatever their dates are.
+    pub(super) excused: BTreeSet<NodeId>,
     pub(super) inner: Arc<V>,
 }
 
@@ -74,6 +76,8 @@ impl ServerCertVerifier for RevocationVerifier<dyn ServerCertVerifier> {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let excused = NodeCertificate::parse(end_entity).filter(|shown| self.excused.contains(&shown.node));
+        let now = excused.map_or(now, |shown| shown.first_moment());
         let verified =
             self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let verified = verified.map_err(|error| ForeignCluster::refine(error, end_entity, &self.own))?;

@@ -1,16 +1,18 @@
 //! TLS settings of a member.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use overlay_api::model::NodeId;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::client::{Resumption, WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 
 use super::revocation::{RevocationVerifier, RevokedNodes};
 use super::{Identity, IdentityError, MANAGER_NAME, SERVER_NAME};
@@ -42,7 +44,19 @@ impl Identity {
     /// # Errors
     /// The same as [`Identity::server_config`].
     pub fn client_config(&self) -> Result<Arc<ClientConfig>, IdentityError> {
-        self.client(&RevokedNodes::default())
+        self.client_config_excusing(BTreeSet::new())
+    }
+
+    /// As [`Identity::client_config`], but ignores the dates in the certificates of the servers `members`. A manager would
+    /// renew these certificates, so it may as well believe their nodes.
+    ///
+    /// # Errors
+    /// The same as [`Identity::server_config`].
+    pub fn client_config_excusing(
+        &self,
+        members: BTreeSet<NodeId>,
+    ) -> Result<Arc<ClientConfig>, IdentityError> {
+        self.client(&RevokedNodes::default(), members)
     }
 
     pub(super) fn server(
@@ -61,6 +75,7 @@ impl Identity {
             .with_client_cert_verifier(Arc::new(RevocationVerifier {
                 revoked: revoked.clone(),
                 own: self.leaf()?,
+                excused: BTreeSet::new(),
                 inner,
             }))
             .with_single_cert(self.decoded_chain()?, self.private_key()?)?;
@@ -71,23 +86,32 @@ impl Identity {
         Ok(Arc::new(config))
     }
 
-    pub(super) fn client(&self, revoked: &RevokedNodes) -> Result<Arc<ClientConfig>, IdentityError> {
-        let inner: Arc<dyn ServerCertVerifier> =
-            WebPkiServerVerifier::builder_with_provider(self.roots()?, provider()).build()?;
-        let mut config = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(RevocationVerifier {
-                revoked: revoked.clone(),
-                own: self.leaf()?,
-                inner,
-            }))
-            .with_client_auth_cert(self.decoded_chain()?, self.private_key()?)?;
+    pub(super) fn client(
+        &self,
+        revoked: &RevokedNodes,
+        excused: BTreeSet<NodeId>,
+    ) -> Result<Arc<ClientConfig>, IdentityError> {
+        let builder = self.client_builder(revoked, excused)?;
+        let mut config = builder.with_client_auth_cert(self.decoded_chain()?, self.private_key()?)?;
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }
 
-    fn roots(&self) -> Result<Arc<RootCertStore>, IdentityError> {
+    pub(super) fn client_builder(
+        &self,
+        revoked: &RevokedNodes,
+        excused: BTreeSet<NodeId>,
+    ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, IdentityError> {
+        let inner: Arc<dyn ServerCertVerifier> =
+            WebPkiServerVerifier::builder_with_provider(self.roots()?, provider()).build()?;
+        let verifier = RevocationVerifier { revoked: revoked.clone(), own: self.leaf()?, excused, inner };
+        Ok(ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier)))
+    }
+
+    pub(super) fn roots(&self) -> Result<Arc<RootCertStore>, IdentityError> {
         let mut roots = RootCertStore::empty();
         for ca in CertificateDer::pem_slice_iter(self.ca.as_bytes()) {
             roots.add(ca?)?;

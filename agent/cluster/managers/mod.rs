@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `routes` | [`serve`]: starts a node's API server, with the routes to propose, read and watch |
 //! | `admission` | the routes to join the cluster, to return to it, and to renew a certificate |
+//! | `late_renewal` | the route to replace a member's certificate that has expired |
 //! | `permissions` | which commands a node may propose |
 //! | `quotas` | proposes a worker's commands, unless they exceed its quotas |
 //! | `pruning` | forgets removed nodes once their certificates have expired |
@@ -19,6 +20,7 @@
 mod admission;
 mod error;
 mod init;
+mod late_renewal;
 mod leader_tasks;
 mod permissions;
 mod pruning;

@@ -12,6 +12,7 @@ use futures_util::stream;
 use overlay_api::model::{EndpointId, Level, NodeId};
 use overlay_core::cluster::intent::{Command, Descent, Intent, IntentError, Position};
 
+use super::late_renewal::LateRenewal;
 use super::permissions::may_propose;
 use super::quotas::WorkerQueues;
 use super::raft::{self, CommandResult, ManagerRole};
@@ -21,7 +22,7 @@ use crate::follower::watch_stream::StreamWriter;
 use crate::identity::{Credentials, NodeCertificate};
 use crate::limits::rates::{RateLimits, RejectReason};
 use crate::peers::access::{Gate, is_manager};
-use crate::peers::table::{HISTORY, PROPOSE, READ, WATCH};
+use crate::peers::table::{HISTORY, PROPOSE, READ, RENEW_LATE, WATCH};
 use crate::peers::wire::{HistoryRequest, ProposeResponse, WatchQuery};
 use crate::peers::{AnswerError, Answers, Asker, HttpError, ListenError, Server, Shutdown};
 
@@ -50,6 +51,12 @@ pub async fn serve(
         is_in_raft_group: Box::new(move |node| group.is_in_raft_group(node)),
     };
     admission::add_answers(&mut answers, &role, Arc::clone(&limits), listen.ip());
+    let late = LateRenewal {
+        role: role.clone(),
+        credentials: Arc::clone(&credentials),
+        limits: Arc::clone(&limits),
+    };
+    answers.add(RENEW_LATE, &late, LateRenewal::answer);
     recovery::add_answers(&mut answers, Arc::clone(&log), role.clone());
     raft::add_answers(&mut answers, &role);
     answers.add(READ, &role, |role, (), _| async move { Ok(role.read().await?) });

@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use overlay_api::model::NodeId;
 use overlay_core::cluster::codec;
 use rustls::pki_types::ServerName;
-use rustls::{AlertDescription, ClientConfig};
+use rustls::{AlertDescription, CertificateError, ClientConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
@@ -64,6 +64,11 @@ pub enum ClientError {
 impl ClientError {
     fn connection_lost(error: impl std::fmt::Display) -> Self {
         Self::NoResponse(format!("the connection broke: {error}"))
+    }
+
+    /// Whether this node refuses the server's certificate for its dates.
+    pub(crate) fn is_out_of_date(&self) -> bool {
+        matches!(self, Self::Untrusted(error) if describe_dates(error).is_some())
     }
 
     /// Whether this error of a request to `manager` means that the manager rejects this node altogether.
@@ -260,7 +265,22 @@ fn exclusion_alert(error: &hyper::Error) -> Option<Exclusion> {
 }
 
 fn describe_untrusted(error: &rustls::Error) -> String {
-    if ForeignCluster::is_cause_of(error) { ForeignCluster.to_string() } else { error.to_string() }
+    match describe_dates(error) {
+        Some(flaw) => format!("by this node's clock, its certificate {flaw}"),
+        None if ForeignCluster::is_cause_of(error) => ForeignCluster.to_string(),
+        None => error.to_string(),
+    }
+}
+
+const fn describe_dates(error: &rustls::Error) -> Option<&'static str> {
+    use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    match error {
+        rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. }) => Some("has expired"),
+        rustls::Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. }) => {
+            Some("is not valid yet")
+        }
+        _ => None,
+    }
 }
 
 fn handshake_failed(error: &std::io::Error) -> ClientError {

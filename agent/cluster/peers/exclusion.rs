@@ -12,7 +12,7 @@ pub enum Exclusion {
     Removed,
     /// The manager's intent does not contain the node.
     Unknown,
-    /// The node's certificate has expired.
+    /// The node's certificate has expired, or is not valid yet. TLS has one alert for both.
     CertificateExpired,
     /// The manager belongs to another cluster.
     OtherCluster {
@@ -29,9 +29,9 @@ impl Exclusion {
                 "run `overlayctl cluster leave --force` on this node; it may then join again, as a new node"
             }
             Self::CertificateExpired => {
-                "check this node's clock; if the certificates of all managers have expired, run \
-                 `overlayctl cluster init --force-new-cluster` on one of them; if the clock is right and another manager \
-                 works, run `overlayctl cluster leave --force` on this node, and let it join again"
+                "check the clocks of this node and of the managers; a member gets a new certificate by itself once most \
+                 managers run; only if `overlayctl node ls` on a manager lacks this node, or the managers are older than \
+                 0.6.0, run `overlayctl cluster leave --force` on this node, and let it join again"
             }
             Self::OtherCluster { .. } => {
                 "start a manager of this node's own cluster; if all have lost their state, `overlayctl cluster restore` on \
@@ -53,7 +53,7 @@ impl fmt::Display for Exclusion {
                 "the managers do not know this node: it may have joined after the backup that they were restored from, or be \
                  an ephemeral worker whose log says why it has not joined again"
             }
-            Self::CertificateExpired => "this node's certificate expired before it could be renewed",
+            Self::CertificateExpired => "by a manager's clock, this node's certificate has expired or is not valid yet",
         })
     }
 }

@@ -34,6 +34,7 @@ use super::wire::{
     RaftGroupStatus, RecallRequest, RejoinRequest, RenewRequest, ReplicaResponse, SendProbeRequest, Sight,
     SightRequest, TunnelObstacle, WatchProbeRequest, WatchQuery, WayOutRequest,
 };
+use crate::identity::ProvenRequest;
 
 macro_rules! requests {
     ($(
@@ -73,6 +74,8 @@ requests! {
         max_body(MAX_JOIN_REQUEST), even_if_away();
     /// A new certificate and its CA's, PEM.
     pub(crate) RENEW: "/v1/renew", RenewRequest => String, Member, 10 s;
+    /// As [`RENEW`], for a member whose certificate TLS refuses for its dates. The request proves who asks.
+    pub(crate) RENEW_LATE: "/v1/renew/late", ProvenRequest => String, Anybody, 10 s, max_body(MAX_JOIN_REQUEST);
     /// Executes a command. `managers::permissions` says which commands a worker may propose.
     pub(crate) PROPOSE: "/v1/propose", Command => Result<ProposeResponse, IntentError>, Member, 10 s,
         max_body(MAX_REQUEST), without_unknown_fields();

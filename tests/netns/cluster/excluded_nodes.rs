@@ -82,11 +82,11 @@ fn a_node_that_joined_after_the_restored_backup_reports_that_it_is_unknown() {
 }
 
 #[test]
-fn a_node_reports_that_its_certificate_expired_while_it_was_stopped() {
+fn a_node_whose_certificate_expired_while_it_was_stopped_gets_a_new_one() {
     Lab::run(Topology::of(2), |lab| {
         let nodes: [&Node; 2] = lab.nodes();
         let [n1, n2] = nodes;
-        let token = lab.form_cluster_of(&nodes)?;
+        lab.form_cluster_of(&nodes)?;
         create_network(n1, "blue", &[], &nodes)?;
         let [on_n1, on_n2] = attach_each(lab, "blue", nodes)?;
         let sibling = lab.attach(n2, "blue", "sibling", &[])?;
@@ -103,11 +103,11 @@ fn a_node_reports_that_its_certificate_expired_while_it_was_stopped() {
             Ok(())
         })?;
         n2.start()?;
-        expect_reported(n2, "certificate expired")?;
+        create_network(n1, "after", &["--allow-overlap"], &nodes)?;
+        n2.wait_ready(READY_TIMEOUT)?;
         probes.wait_for_traffic()?;
         probes.stop_without_loss()?;
 
-        leave_and_join(n2, &token, n1)?;
         let again = lab.attach(n2, "blue", "again", &[])?;
         wait_for_ping(&again, &on_n1)
     });

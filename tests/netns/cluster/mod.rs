@@ -10,6 +10,8 @@ pub(crate) mod excluded_nodes;
 #[cfg(feature = "long")]
 mod fleet;
 pub(crate) mod liveness;
+#[cfg(feature = "long")]
+pub(crate) mod long_fake_clock;
 mod lossy;
 pub(crate) mod managers;
 pub(crate) mod membership;

@@ -1,20 +1,28 @@
 //! Renews this node's certificate: before it expires, after the node's role has changed, and after another CA has taken
 //! over. It also tells the managers which CA has signed the certificate in use.
+//!
+//! A certificate is also replaced after its end, or if a wrong clock has dated it in the future. TLS refuses such a
+//! certificate, so the node proves its key in the request. A manager that nobody helps signs its own.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
+use hyper::StatusCode;
 use overlay_api::model::Node;
 use overlay_core::cluster::intent::{Cluster, Command, Intent};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::intent_log::IntentLog;
 use super::own_address::{OwnAddress, api_addr};
-use crate::identity::{CertificateRequest, Credentials, NodeCertificate};
-use crate::peers::client::post;
-use crate::peers::table::RENEW;
+use crate::identity::{Authority, CertificateRequest, Credentials, IdentityError, NodeCertificate};
+use crate::peers::Exclusion;
+use crate::peers::client::{ClientError, post};
+use crate::peers::table::{RENEW, RENEW_LATE};
 use crate::peers::wire::RenewRequest;
 use crate::store::{Key, Store};
 
@@ -22,7 +30,13 @@ use crate::store::{Key, Store};
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The certificate is checked at least this often, because the host's clock may jump.
-const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+const OUT_OF_DATE: DueAction = DueAction::Renew("it has expired, or is not valid yet");
+const EXPIRES_SOON: DueAction = DueAction::Renew("it expires soon");
+/// The cause if the certificate that a manager has just signed is of no use.
+const CLOCKS_DIFFER: &str =
+    "the dates of the new certificate do not fit this node's clock; check both clocks";
 
 /// Whether this node takes part in the managers' Raft group. It then needs a manager's certificate, whatever the intent
 /// says.
@@ -30,6 +44,9 @@ pub trait RaftMembership: Send + Sync {
     /// Whether the Raft group still lists this node. A demoted manager stays in the group until the others have removed
     /// it.
     fn is_listed(&self) -> bool;
+
+    /// The CA that signs certificates, while the Raft library runs on this node.
+    fn authority(&self) -> Option<Authority>;
 
     /// Completes when this node's part in the group has changed.
     fn changed(&mut self) -> BoxFuture<'_, ()>;
@@ -70,34 +87,50 @@ impl Renewal {
                 }
                 Err(cause) => {
                     self.set_last_error(Some(cause));
-                    sleep(retry_interval(failures)).await;
+                    self.back_off(&intent, jitter, retry_interval(failures)).await;
                     failures += 1;
                 }
             }
         }
     }
 
-    /// Does what is due now. Returns the time until the next check.
-    async fn check(&self, intent: &Intent, jitter: f64) -> Result<Duration, String> {
-        let me = self.credentials.current().identity.node;
-        let Some(cluster) = &intent.cluster else {
-            return Ok(MAX_CHECK_INTERVAL);
-        };
-        let Some(node) = intent.nodes.get(&me) else {
-            return Ok(MAX_CHECK_INTERVAL);
+    /// Waits for `pause`. It ends sooner if the clock is corrected, or if this node is locked out meanwhile.
+    async fn back_off(&self, intent: &Intent, jitter: f64, pause: Duration) {
+        let (failed, end) = (self.due(intent, jitter), Instant::now() + pause);
+        while Instant::now() < end {
+            sleep_until(end.min(Instant::now() + MAX_CHECK_INTERVAL)).await;
+            if failed == OUT_OF_DATE || self.due(intent, jitter) != failed {
+                return;
+            }
+        }
+    }
+
+    fn due(&self, intent: &Intent, jitter: f64) -> DueAction {
+        let certificate = &self.credentials.current().certificate;
+        let Some((cluster, node)) = intent.cluster.as_ref().zip(intent.nodes.get(&certificate.node)) else {
+            return DueAction::Wait(MAX_CHECK_INTERVAL);
         };
         let node = Node { manager: node.manager || self.raft.is_listed(), ..node.clone() };
-        let now = SystemTime::now();
-        match due_action(&self.credentials.current().certificate, cluster, &node, now, jitter) {
-            DueAction::Renew(reason) => {
+        due_action(certificate, cluster, &node, SystemTime::now(), jitter)
+    }
+
+    /// Does what is due now. Returns the time until the next check.
+    async fn check(&self, intent: &Intent, jitter: f64) -> Result<Duration, String> {
+        let Some(cluster) = &intent.cluster else { return Ok(MAX_CHECK_INTERVAL) };
+        match self.due(intent, jitter) {
+            due @ DueAction::Renew(reason) => {
                 self.renew(intent, cluster).await?;
                 tracing::info!(reason, "renewed the certificate");
+                if due == EXPIRES_SOON && self.due(intent, jitter) == due {
+                    return Err(CLOCKS_DIFFER.to_owned());
+                }
                 // The reason may persist while the manager that signed has another version of the intent than this
                 // node.
                 Ok(MIN_RETRY_INTERVAL)
             }
             DueAction::ReportIssuer(issuer) => {
-                let command = Command::SetCertificateIssuer { node: me, issuer };
+                let node = self.credentials.current().identity.node;
+                let command = Command::SetCertificateIssuer { node, issuer };
                 self.log.propose(command).await.map_err(|error| error.to_string())?;
                 Ok(MAX_CHECK_INTERVAL)
             }
@@ -107,24 +140,13 @@ impl Renewal {
 
     /// Has a manager sign a new key. The certificate is on disk before it is used.
     async fn renew(&self, intent: &Intent, cluster: &Cluster) -> Result<(), String> {
+        if let Some(suspension) = self.credentials.suspension() {
+            return Err(suspension.cause);
+        }
         let request = CertificateRequest::new(self.credentials.current().identity.node)
             .map_err(|error| error.to_string())?;
-        let query = RenewRequest { csr: request.csr().to_owned() };
-        let own = OwnAddress::load(&self.store, self.credentials.current().identity.node);
-        let own = own.map_err(|error| error.to_string())?;
-        let mut last_error = "no manager is known".to_owned();
-        let mut chain: Option<String> = None;
-        for manager in intent.managers() {
-            let addr = api_addr(manager, &own);
-            match post(addr, &self.credentials.client_config(), RENEW, &query).await {
-                Ok(signed) => {
-                    chain = Some(signed);
-                    break;
-                }
-                Err(error) => last_error = format!("{} ({addr}): {error}", manager.hostname),
-            }
-        }
-        let chain = chain.ok_or_else(|| format!("the certificate cannot be renewed: {last_error}"))?;
+        let chain = self.obtain(intent, cluster, request.csr()).await;
+        let chain = chain.map_err(|cause| format!("the certificate cannot be renewed: {cause}"))?;
         let trusted = cluster.trusted().collect();
         let identity = request.complete(chain, trusted).map_err(|error| error.to_string())?;
         let store = self.store.clone();
@@ -132,6 +154,59 @@ impl Renewal {
         let written = tokio::task::spawn_blocking(move || store.put(Key::Identity, &stored)).await;
         written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         self.credentials.renew(identity).map_err(|error| error.to_string())
+    }
+
+    /// Returns a certificate that is valid by this node's clock, and its CA's.
+    async fn obtain(&self, intent: &Intent, cluster: &Cluster, csr: &str) -> Result<String, String> {
+        let current = self.credentials.current();
+        let me = current.identity.node;
+        let own = OwnAddress::load(&self.store, me).map_err(|error| error.to_string())?;
+        // A manager asks itself last, so that its own clock alone dates no certificate while others answer.
+        let (this, others): (Vec<_>, Vec<_>) = intent.managers().partition(|manager| manager.id == me);
+        let mut managers: Vec<_> = others.into_iter().chain(this).map(|node| api_addr(node, &own)).collect();
+        managers.extend(self.log.last_recall().filter(|addr| !managers.contains(addr)));
+        let (mut last_error, mut is_excluded) = ("no manager is known".to_owned(), false);
+        for addr in managers {
+            let cause = match self.ask(addr, csr).await {
+                Ok(chain) if is_valid_now(&chain) => return Ok(chain),
+                Ok(_) => CLOCKS_DIFFER.to_owned(),
+                Err(ClientError::Excluded(Exclusion::Removed | Exclusion::Unknown)) => {
+                    (last_error, is_excluded) =
+                        (format!("the manager at {addr} does not list this node"), true);
+                    continue;
+                }
+                Err(error) => error.to_string(),
+            };
+            if !is_excluded {
+                last_error = format!("the manager at {addr}: {cause}");
+            }
+        }
+        // Without valid certificates, the managers can neither form a majority nor ask themselves.
+        let is_locked_out = !is_excluded && !current.certificate.is_valid_at(SystemTime::now());
+        let authority = self.raft.authority().filter(|_| is_locked_out).ok_or(last_error)?;
+        let signed =
+            authority.sign(csr, me, true, cluster.cert_lifetime).map_err(|error| error.to_string())?;
+        tracing::info!("this manager has signed its own certificate, because no other one could");
+        Ok(signed.chain)
+    }
+
+    async fn ask(&self, manager: SocketAddr, csr: &str) -> Result<String, ClientError> {
+        let current = self.credentials.current();
+        let request = RenewRequest { csr: csr.to_owned() };
+        let as_member = async { post(manager, &self.credentials.client_config(), RENEW, &request).await };
+        if current.certificate.is_valid_at(SystemTime::now()) {
+            return as_member.await;
+        }
+        let not_sent = |error: IdentityError| ClientError::NotSent(error.to_string());
+        let proven = current.identity.prove(csr).map_err(not_sent)?;
+        let anonymous = self.credentials.anonymous_client_config().map_err(not_sent)?;
+        match post(manager, &anonymous, RENEW_LATE, &proven).await {
+            // The certificate may be valid by the manager's clock.
+            Err(refusal @ ClientError::Status { status: StatusCode::FORBIDDEN, .. }) => {
+                as_member.await.or(Err(refusal))
+            }
+            answer => answer,
+        }
     }
 
     /// Publishes the error, and logs it if it is a new one.
@@ -169,6 +244,9 @@ fn due_action(
     now: SystemTime,
     jitter: f64,
 ) -> DueAction {
+    if !certificate.is_valid_at(now) {
+        return OUT_OF_DATE;
+    }
     if certificate.manager != node.manager {
         return DueAction::Renew("the node's role has changed");
     }
@@ -187,8 +265,16 @@ fn due_action(
     let left = certificate.expires_at.duration_since(now).unwrap_or_default();
     match left.checked_sub(margin).filter(|wait| !wait.is_zero()) {
         Some(wait) => DueAction::Wait(wait),
-        None => DueAction::Renew("it expires soon"),
+        None => EXPIRES_SOON,
     }
+}
+
+fn is_valid_now(chain: &str) -> bool {
+    let certificate = CertificateDer::from_pem_slice(chain.as_bytes()).ok();
+    certificate
+        .as_ref()
+        .and_then(NodeCertificate::parse)
+        .is_some_and(|new| new.is_valid_at(SystemTime::now()))
 }
 
 fn retry_interval(failures: u32) -> Duration {

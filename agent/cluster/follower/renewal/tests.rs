@@ -51,6 +51,17 @@ fn a_certificate_is_renewed_when_a_third_of_its_lifetime_is_left() {
 }
 
 #[test]
+fn a_certificate_that_has_expired_or_is_not_valid_yet_is_renewed() {
+    let case = Case::new();
+    assert!(matches!(case.due(HOUR * 24, 0.0), DueAction::Wait(_)), "a clock may be behind by a day");
+    assert_eq!(case.due(HOUR * 26, 0.0), OUT_OF_DATE);
+    let certificate = case.identity(true).certificate().unwrap();
+    let intent = &case.state.intent;
+    let (cluster, node) = (intent.cluster.as_ref().unwrap(), &intent.nodes[&certificate.node]);
+    assert_eq!(due_action(&certificate, cluster, node, certificate.expires_at + HOUR, 0.0), OUT_OF_DATE);
+}
+
+#[test]
 fn a_certificate_for_another_role_is_renewed() {
     let case = Case::new();
     let of_a_worker = case.due_for(&case.identity(false), HOUR, 0.0);

@@ -19,6 +19,7 @@ use super::error::RaftRequestError;
 use super::types::TypeConfig;
 use crate::follower::watch_stream::PublishedIntent;
 use crate::follower::{Majority, RaftMembership};
+use crate::identity::Authority;
 
 /// A manager without a majority keeps its followers for this long, in case the majority returns soon.
 const MAJORITY_GRACE_PERIOD: Duration = Duration::from_secs(3);
@@ -185,6 +186,10 @@ impl ManagerRole {
 impl RaftMembership for ManagerRole {
     fn is_listed(&self) -> bool {
         self.is_in_raft_group(self.me)
+    }
+
+    fn authority(&self) -> Option<Authority> {
+        self.secrets().ok()?.ca.clone().map(Authority::from)
     }
 
     fn changed(&mut self) -> BoxFuture<'_, ()> {

@@ -13,9 +13,9 @@ use super::recall::Recall;
 use crate::follower::IntentLog;
 use crate::identity::{Identity, IdentityError};
 use crate::managers::ManagerRole;
-use crate::peers::MAX_CONCURRENT;
 use crate::peers::client::ClientError;
 use crate::peers::wire::ReplicaResponse;
+use crate::peers::{Exclusion, MAX_CONCURRENT};
 
 /// The first round asks the nodes of the old intent, the second one those that their replicas name.
 const ROUNDS: usize = 2;
@@ -34,7 +34,7 @@ pub struct Inquiry {
 
 impl Inquiry {
     /// Asks all nodes of `old`, and those that they know, in the name of `identity`. `me` describes this node, and `own` has
-    /// its replica if that counts.
+    /// its replica if that counts. The nodes of `old` are heard even if their certificates have expired.
     ///
     /// # Errors
     /// The identity is not usable.
@@ -44,7 +44,7 @@ impl Inquiry {
         old: &Intent,
         own: Option<&dyn IntentLog>,
     ) -> Result<Self, IdentityError> {
-        let tls = identity.client_config()?;
+        let tls = identity.client_config_excusing(old.nodes.keys().copied().collect())?;
         let mut inquiry = Self::default();
         inquiry.witnesses.extend(own.map(|log| Witness {
             node: me.id,
@@ -96,6 +96,23 @@ impl Inquiry {
         }
     }
 
+    /// Returns the witnesses for the restore of a backup that is `age` seconds old. After a certificate's lifetime, they may
+    /// have forgotten a removal, and the backup would let that node renew its certificate. So a node that such a backup has
+    /// and a witness lacks counts as removed.
+    pub(super) fn witnesses_of_backup(&self, backup: &Intent, age: u64) -> Vec<Witness> {
+        let mut witnesses = self.witnesses.clone();
+        if backup.cluster.as_ref().is_some_and(|cluster| age > u64::from(cluster.cert_lifetime.0)) {
+            for witness in &mut witnesses {
+                for id in backup.nodes.keys() {
+                    if !witness.intent.nodes.contains_key(id) && !witness.intent.removed.contains(id) {
+                        Arc::make_mut(&mut witness.intent).removed.insert(*id);
+                    }
+                }
+            }
+        }
+        witnesses
+    }
+
     /// Adds what this manager knows of forks. A node of an earlier release cannot tell that itself.
     pub fn note_forks(&mut self, role: &ManagerRole) {
         for witness in &mut self.witnesses {
@@ -136,6 +153,12 @@ impl Inquiry {
 
 fn describe(error: &ClientError) -> String {
     match error {
+        _ if error.is_out_of_date() => {
+            format!("{error}; if the clocks are right, it must leave and join again, because it is no member here")
+        }
+        ClientError::Excluded(Exclusion::CertificateExpired) => {
+            "by its clock, this manager's certificate has expired or is not valid yet; check both clocks".to_owned()
+        }
         ClientError::Untrusted(_) => {
             "its certificate is from another CA; if the CA was rotated since, its endpoints keep running, and \
              it needs a newer backup or must leave and join again"

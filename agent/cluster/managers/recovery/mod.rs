@@ -39,6 +39,8 @@ use crate::store::{Key, Store};
 /// A backup that this node is about to restore, as the only manager.
 pub struct Restoration {
     backup: State,
+    /// When the backup was made, in seconds since the Unix epoch.
+    taken_at: u64,
     node: Node,
     cluster: NewCluster,
 }
@@ -49,7 +51,7 @@ impl Restoration {
     /// # Errors
     /// The backup cannot be used.
     pub fn new(backup: &Backup, node: Node) -> Result<Self, ClusterError> {
-        let backup = state_of(backup)?;
+        let (taken_at, backup) = (backup.taken_at, state_of(backup)?);
         let no_ca = || BackupError::Damaged("it contains no certificate authority".to_owned());
         let authority = Authority::from(backup.secrets.ca.clone().ok_or_else(no_ca)?);
         let secret = backup.secrets.worker_secret.0.parse();
@@ -57,7 +59,7 @@ impl Restoration {
         let token = Token { ca: authority.digest()?, secret };
         let (identity, key) = sign_own(&authority, node.id, &backup.intent)?;
         let node = Node { key, ..node };
-        Ok(Self { backup, node, cluster: NewCluster { authority, identity, token } })
+        Ok(Self { backup, taken_at, node, cluster: NewCluster { authority, identity, token } })
     }
 
     /// The backup's intent.
@@ -81,10 +83,11 @@ impl Restoration {
     /// # Errors
     /// This node is another member, it is in conflict with the intent, or the store cannot be written.
     pub fn store(self, store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
-        let Self { backup: State { intent, secrets }, node, cluster: NewCluster { identity, .. } } = self;
-        let me = node.id;
-        let Recovered { intent, epoch, newest, vouched, mut report } =
-            recover(&intent, me, &inquiry.witnesses, unix_seconds());
+        let Self { backup: State { intent, secrets }, taken_at, node, cluster: NewCluster { identity, .. } } =
+            self;
+        let (me, now) = (node.id, unix_seconds());
+        let witnesses = inquiry.witnesses_of_backup(&intent, now.abs_diff(taken_at));
+        let Recovered { intent, epoch, newest, vouched, mut report } = recover(&intent, me, &witnesses, now);
         let intent = before_replacement(intent, &node, &mut report);
         let mut state = State::default();
         apply(&mut state, &Command::Restore { state: Box::new(State { intent, secrets }), node, epoch })?;
@@ -125,9 +128,9 @@ pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<Recove
     let mut state = State { intent, secrets };
     apply(&mut state, &Command::ForceNewCluster { node: me, epoch })?;
     let recall = inquiry.conclude(me, &state.intent, newest, &vouched, &mut report);
-    // A renewal needs a valid certificate, also where a manager asks itself.
-    let has_expired = identity.certificate()?.expires_at <= SystemTime::now();
-    let renewed = match state.secrets.ca.clone().filter(|_| has_expired) {
+    // The command ends with a request to this manager itself, which must not wait for the renewal.
+    let is_valid = identity.certificate()?.is_valid_at(SystemTime::now());
+    let renewed = match state.secrets.ca.clone().filter(|_| !is_valid) {
         Some(ca) => Some(sign_own(&ca.into(), me, &state.intent)?.0),
         None => None,
     };

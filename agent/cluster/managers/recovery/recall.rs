@@ -179,7 +179,7 @@ impl RecallTask {
 
     /// Tells a node where this manager is. Returns its leftovers once it follows.
     pub(super) async fn tell(&self, node: &Node, epoch: u64) -> anyhow::Result<Leftovers> {
-        let tls = self.credentials.client_config();
+        let tls = self.credentials.client_config_excusing(node.id)?;
         let mut connection = Connection::open(node.api_addr(), &tls, server_name()).await?;
         anyhow::ensure!(connection.node() == Some(node.id), "another node answers there");
         match connection.post(RECALL, &RecallRequest { manager: self.addr, epoch }).await {

@@ -41,7 +41,8 @@ impl RecallTask {
     }
 
     async fn look_after(&self, role: &ManagerRole, intent: &Intent, node: &Node) -> Option<()> {
-        let (id, answer) = ask(&self.credentials.client_config(), node.api_addr()).await.ok()?;
+        let tls = self.credentials.client_config_excusing(node.id).ok()?;
+        let (id, answer) = ask(&tls, node.api_addr()).await.ok()?;
         let replica = Position::of(&answer.intent);
         let descent = role.compare(id, HistoryRequest { replica, was_forked: false }).await.ok()?;
         // Only a recovery calls nodes into another epoch: this manager may be a test of a backup.

@@ -7,6 +7,7 @@
 //! | `access` | rejected clients, certificates and requests |
 //! | `workers` | the limits on a node's id and address, a worker's quotas, and pruning |
 //! | `certificates` | join tokens, renewal of certificates, removed nodes, and rotation of the CA |
+//! | `dates` | certificates that have expired, or are not valid yet |
 //! | `several_managers` | loss of a leader, of the majority and of a log |
 //! | `role_changes` | promotion, demotion and removal of managers |
 //! | `watch_stream` | the stream that carries the intent to followers |
@@ -20,6 +21,7 @@ mod access;
 mod certificates;
 mod cluster;
 mod constraints;
+mod dates;
 mod fanout;
 mod forks;
 mod mixed_versions;

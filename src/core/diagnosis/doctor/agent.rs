@@ -170,10 +170,10 @@ impl AgentObservation {
             return None;
         };
         let hint = if left.is_zero() {
-            "check the clock; if it is right, the node must leave and join again; only if the certificates of all managers \
-             have expired, run `overlayctl cluster init --force-new-cluster` on one of them"
+            "check the clock, and start most managers: a member then gets a new certificate by itself; a node that they do not \
+             list must leave and join again"
         } else {
-            "check the clock, and let the node reach a manager; once expired, it must leave and join again"
+            "check the clock, and let the node reach a manager"
         };
         let texts = [text, "without a certificate, the other nodes refuse this one", hint];
         let kind = FindingKind::CertificateExpires;

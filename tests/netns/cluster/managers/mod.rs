@@ -6,6 +6,8 @@ mod disk;
 mod faults;
 mod history;
 mod linearizability;
+#[cfg(feature = "long")]
+mod long_clocks;
 mod majority;
 mod recovery;
 mod role_changes;

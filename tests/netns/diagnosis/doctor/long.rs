@@ -3,16 +3,16 @@
 use std::fs;
 use std::io::Write as _;
 use std::net::UdpSocket;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MsFlags, mount};
 use overlay_api::Severity;
 use overlay_harness::dns::Dnsmasq;
-use overlay_harness::{Lab, Node, Topology, binaries, command, eventually, firewall};
+use overlay_harness::{Lab, Node, Topology, command, eventually, firewall};
 
 use super::{examine, expect_finding, expect_in_status, expect_quiet};
+use crate::cluster::long_fake_clock::FakeClock;
 use crate::datapath::handover::set_max_flows;
 use crate::hints::{command_in, follow};
 use crate::services::commands::inspect_service;
@@ -277,29 +277,13 @@ fn a_certificate_that_cannot_be_renewed_is_named_without_a_manager() {
 fn a_wrong_clock_is_named() {
     Lab::run(Topology::of(3), |lab| {
         let [n1, n2, n3] = lab.nodes();
-        // libfaketime reads the clock's offset from a file whenever the agent asks for the time.
-        let (offset, agent) = (lab.folder().join("offset"), lab.folder().join("overlayd"));
-        let set_clock = |seconds: i32| {
-            let new = offset.with_extension("new");
-            fs::write(&new, format!("{seconds:+}\n")).and_then(|()| fs::rename(&new, &offset))
-        };
-        let script = format!(
-            "#!/bin/sh\nLD_PRELOAD=/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1 FAKETIME_TIMESTAMP_FILE={} \
-             FAKETIME_NO_CACHE=1 DONT_FAKE_MONOTONIC=1 exec {} \"$@\"\n",
-            std::env::consts::ARCH,
-            offset.display(),
-            binaries::overlayd()?.display()
-        );
-        fs::write(&agent, script)?;
-        fs::set_permissions(&agent, fs::Permissions::from_mode(0o755))?;
-        set_clock(0)?;
-        n3.install(agent);
+        let clock = FakeClock::install(lab, &[n3])?;
         lab.form_cluster()?;
         for (seconds, words) in [(600, "ahead"), (-60, "behind")] {
-            set_clock(seconds)?;
+            clock.set(seconds)?;
             expect_finding(n1, "wrong_clock", &[n3], &["The clock is wrong at n3", words])?;
             expect_finding(n3, "wrong_clock", &[n3], &[])?;
-            set_clock(0)?;
+            clock.set(0)?;
             expect_quiet(n2)?;
         }
         Ok(())
