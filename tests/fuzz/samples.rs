@@ -14,7 +14,7 @@ use overlay_core::cluster::codec;
 use overlay_core::cluster::facts::{Delta, FactStore, NodeFact, Pull};
 use overlay_core::cluster::intent::{
     AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, FloatingCommand, GossipKeys,
-    GrantBlock, GrantMac, PolicyCommand, ReleaseBlock, ServiceChange, SetTunnel,
+    GrantBlock, GrantMac, PolicyCommand, ReleaseBlock, ServiceChange, SetTunnel, Transition,
 };
 use overlay_packet::{Address, arp, ip};
 use overlayd::containers::gateway;
@@ -243,6 +243,7 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::AdvanceEncryption { step: 1 },
         Command::SetWorkerPorts(Some(vec![publish().published()])),
         Command::ForgetNodes([id].into()),
+        Command::Membership(Transition::Expire(id).into()),
         Command::SetOptions(options.fold(ClusterOptions::default(), ClusterOptions::or)),
     ]
     .into_iter()

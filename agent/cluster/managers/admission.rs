@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
-use overlay_api::model::{Availability, Level, Nat, Node, NodeId, Seconds, Tunnel};
-use overlay_core::cluster::intent::{
-    AdmitNode, Cluster, Command, EncryptionError, Intent, IntentError, Secrets,
-};
-use overlay_core::membership::{EPHEMERAL_LABEL, check_ephemeral, ephemeral_timeout};
+use overlay_api::model::{Level, Node, NodeId, Seconds};
+use overlay_core::cluster::intent::{Cluster, Command, EncryptionError, Intent, IntentError, Reply, Secrets};
+use overlay_core::membership::{Applicant, Transition, ephemeral_timeout};
+use overlayd_kernel::clock::unix_seconds;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -22,7 +21,7 @@ use super::raft::{CommandResult, ManagerRole, RaftRequestError};
 use crate::identity::{Authority, Secret, SignedCertificate};
 use crate::limits::rates::{RateLimits, RejectReason};
 use crate::peers::access::too_many_guesses;
-use crate::peers::table::{JOIN, JOIN_EPHEMERAL, REJOIN, RENEW, SIGHT, TICKET};
+use crate::peers::table::{JOIN, JOIN_EPHEMERAL, REJOIN, RENEW, RETURN, SIGHT, TICKET};
 use crate::peers::wire::{
     JoinRefusal, JoinRequest, JoinResponse, RejoinRequest, RenewRequest, Sight, SightRequest,
 };
@@ -50,6 +49,7 @@ pub(super) fn add_answers(
     answers.add(JOIN, &context, join);
     answers.add(JOIN_EPHEMERAL, &context, join);
     answers.add(REJOIN, &context, rejoin);
+    answers.add(RETURN, &context, rejoin);
     answers.add(TICKET, role, ticket);
     answers.add(SIGHT, &context, sight);
     answers.add(RENEW, role, renew);
@@ -128,17 +128,9 @@ async fn admit(
         Ok(signed) => signed,
         Err(error) => return Ok(Err(JoinRefusal::BadRequest(error.to_string()))),
     };
-    let node = Node {
-        manager,
-        availability: Availability::Active,
-        drained_at: 0,
-        ca_generation: 0,
-        key,
-        tunnel: tunnel(&intent, from, &request.node),
-        ..request.node
-    };
-    let CommandResult { version, outcome } =
-        enrol(&context.role, &intent, from, node.clone(), &authority).await?;
+    let node = Node { manager, ca_generation: 0, key, ..request.node };
+    let applicant = Applicant { node: node.clone(), from, issuer: authority.cert().to_owned() };
+    let CommandResult { version, outcome } = enrol(&context.role, &intent, applicant.join(&intent)).await?;
     match outcome {
         Ok(_) => {}
         Err(IntentError::NodeExists { .. }) => return Ok(Err(JoinRefusal::AlreadyMember)),
@@ -153,31 +145,30 @@ async fn admit(
     Ok(Ok(JoinResponse { chain, ca: authority.cert().to_owned(), intent }))
 }
 
-/// Adds a node to the intent. Of its labels, it keeps only the one that makes it ephemeral.
+/// Proposes the transition that adds a node, unless the node was refused. The leader completes the steps after the admission if
+/// they fail.
 async fn enrol(
     role: &ManagerRole,
     intent: &Intent,
-    from: IpAddr,
-    mut node: Node,
-    authority: &Authority,
+    transition: Result<Transition, IntentError>,
 ) -> Result<CommandResult, HttpError> {
-    node.labels.retain(|key, _| key == EPHEMERAL_LABEL);
-    let replaces = replaced_member(intent, from, &node);
-    let ephemeral =
-        node.labels.values().try_for_each(|timeout| check_ephemeral(intent, node.manager, timeout));
-    let ephemeral =
-        ephemeral.map_err(|refusal| IntentError::Limit { cause: refusal.cause, hint: refusal.hint });
-    if let Err(error) = ephemeral.and_then(|()| intent.check_newcomer(&node, replaces)) {
-        return Ok(CommandResult { version: intent.version, outcome: Err(error) });
-    }
-    let admit = AdmitNode { node, issuer: authority.cert().to_owned(), replaces };
-    let result = role.propose(&Command::AdmitNode(admit)).await?;
-    // Clouds give the address of a destroyed worker to the next one, often before its time is over.
-    if let Some(former) = replaces.filter(|id| ephemeral_timeout(&intent.nodes[id]).is_some())
-        && result.outcome.is_ok()
-        && let Err(error) = role.propose(&Command::ForgetNodes([former].into())).await
-    {
-        tracing::warn!(%error, "cannot forget a replaced ephemeral worker");
+    let mut result = CommandResult { version: intent.version, outcome: Ok(Reply::Done) };
+    let commands = match transition {
+        Ok(transition) => transition.commands(intent),
+        Err(refusal) => return Ok(CommandResult { outcome: Err(refusal), ..result }),
+    };
+    let mut is_admitted = false;
+    for command in commands {
+        if !is_admitted {
+            result = role.propose(&command).await?;
+            is_admitted = matches!(command, Command::AdmitNode(_));
+        } else if let Err(error) = role.propose(&command).await {
+            tracing::warn!(%error, ?command, "cannot complete the admission of a node");
+            break;
+        }
+        if result.outcome.is_err() {
+            break;
+        }
     }
     Ok(result)
 }
@@ -205,20 +196,14 @@ async fn rejoin(
         let cause = "the workers' join token has changed since this node was last a member".to_owned();
         return Err(asker.reject(&context.limits, RejectReason::JoinRefused, cause).into());
     }
-    let intent = Arc::clone(&running.intent.borrow());
-    let node = Node { manager: false, tunnel: tunnel(&intent, asker.addr(), &node), ..node };
-    let outcome = enrol(&context.role, &intent, asker.addr(), node, &signing_ca(&secrets)?).await?.outcome;
-    Ok(outcome.map(|_| tracing::info!(node = %id, "an ephemeral worker joined again")))
-}
-
-/// The new node's end of the tunnel, if the cluster has one. A node is behind NAT if it names a private address, or if it allows
-/// that and its request comes from an address that it does not have.
-fn tunnel(intent: &Intent, from: IpAddr, node: &Node) -> Option<Tunnel> {
-    let tunnel = node.tunnel.clone().filter(|_| intent.encryption().needs_tunnel())?;
-    let is_translated = from != node.addr && !node.has_on_link(from);
-    let nat = tunnel.nat.as_ref().filter(|asked| asked.private.is_some() || is_translated);
-    let nat = nat.map(|_| Nat { private: Some(node.addr), public: None });
-    Some(Tunnel { nat, ..tunnel })
+    // A manager that lags may have the record of an earlier absence.
+    let state = context.role.latest_state().await?;
+    let issuer = signing_ca(&state.secrets)?.cert().to_owned();
+    let applicant = Applicant { node: Node { manager: false, ..node }, from: asker.addr(), issuer };
+    let outcome =
+        enrol(&context.role, &state.intent, applicant.rejoin(&state, unix_seconds())).await?.outcome;
+    let is_known = state.absent.get(id).is_some();
+    Ok(outcome.map(|_| tracing::info!(node = %id, is_known, "an ephemeral worker joined again")))
 }
 
 /// The error in a form that this node can decode.
@@ -269,12 +254,4 @@ fn role_of_secret(secrets: &Secrets, presented: &str) -> Option<bool> {
     let is_worker = presented.matches(&secrets.worker_secret.0);
     let is_manager = presented.matches(&secrets.manager_secret.0);
     (is_worker || is_manager).then_some(is_manager)
-}
-
-/// The member that the new node was before its state was deleted: one with the same address and gossip port, which two
-/// agents cannot share. The request must come from that address.
-fn replaced_member(intent: &Intent, from: IpAddr, new: &Node) -> Option<NodeId> {
-    let same_address = |node: &&Node| (node.addr, node.gossip_port) == (new.addr, new.gossip_port);
-    let known = intent.nodes.values().filter(|node| node.id != new.id).find(same_address)?;
-    (from == new.addr).then_some(known.id)
 }

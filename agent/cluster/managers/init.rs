@@ -114,6 +114,7 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
             Key::ConnectionRecords,
             Key::Claims,
             Key::Ticket,
+            Key::LockedOut,
             Key::Recall,
             Key::RemovedFor,
         ];

@@ -1,6 +1,7 @@
 //! The reasons for which managers reject a node altogether, with a text and a hint for the person at the node.
 //!
-//! The node only reports an exclusion. It keeps its replica and its data path, because a single manager may be wrong.
+//! The node keeps its replica and its containers' networks, because a single manager may be wrong.
+//! [`overlay_core::membership::Rejection`] decides whether it goes on serving clients.
 
 use std::fmt;
 use std::net::SocketAddr;

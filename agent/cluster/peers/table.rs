@@ -72,6 +72,9 @@ requests! {
     /// Admits an ephemeral worker again, under the id in its certificate.
     pub REJOIN: "/v1/join/again", RejoinRequest => Result<(), IntentError>, Anybody, 10 s,
         max_body(MAX_JOIN_REQUEST), even_if_away();
+    /// As [`REJOIN`]. A manager of 0.5.0 lacks this request, and would admit the worker without its labels.
+    pub RETURN: "/v1/join/return", RejoinRequest => Result<(), IntentError>, Anybody, 10 s,
+        max_body(MAX_JOIN_REQUEST), even_if_away();
     /// A new certificate and its CA's, PEM.
     pub(crate) RENEW: "/v1/renew", RenewRequest => String, Member, 10 s;
     /// As [`RENEW`], for a member whose certificate TLS refuses for its dates. The request proves who asks.

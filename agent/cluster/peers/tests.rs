@@ -55,6 +55,7 @@ const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/join", ANYBODY, 10, AS_503),
     ("/v1/join/again", ANYBODY, 10, AS_503),
     ("/v1/join/ephemeral", ANYBODY, 10, AS_503),
+    ("/v1/join/return", ANYBODY, 10, AS_503),
     ("/v1/join/sight", ANYBODY, 10, AS_503),
     ("/v1/join/ticket", MEMBERS, 3, AS_503),
     ("/v1/knows-endpoints", MEMBERS, 3, IN_BODY),

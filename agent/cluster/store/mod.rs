@@ -92,6 +92,8 @@ pub enum Key {
     Claims,
     /// The ticket with which this ephemeral worker returns after its removal.
     Ticket,
+    /// Present while the managers reject this node, and it serves no clients.
+    LockedOut,
 }
 
 impl Key {
@@ -103,6 +105,7 @@ impl Key {
             Self::ConnectionRecords => "talks",
             Self::Claims => "claims",
             Self::Ticket => "ticket",
+            Self::LockedOut => "locked-out",
             Self::Quarantine => "quarantine",
             Self::RemovedFor => "removed-for",
             Self::Identity => "identity",

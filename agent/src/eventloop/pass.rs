@@ -135,11 +135,8 @@ impl EventLoop {
         } else {
             self.reconciler.surroundings(intent).await
         };
-        // Removed nodes may be most of the witnesses that they know, and would fight the cluster for its addresses. If the
-        // kernel cannot be read, the reconciler says so.
-        if self.member.as_ref().is_some_and(Member::is_removed) {
-            self.addresses.clear();
-        } else if let Ok(host) = host {
+        // If the kernel cannot be read, the reconciler says so.
+        if let Ok(host) = host {
             let is_drained = self.addresses.follow_drain(*me, intent);
             self.addresses.decide(&ElectionInput {
                 me: *me,

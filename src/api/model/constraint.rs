@@ -36,6 +36,7 @@ impl Constraint {
     const MAX_LENGTH: usize = 512;
 
     /// Whether the node meets it. As in Docker, the case of a value does not matter, and a missing label differs from every value.
+    /// An [unknown](Node::is_unknown) node meets no constraint.
     pub fn is_met_by(&self, node: &Node) -> bool {
         let is = |actual: &str| actual.eq_ignore_ascii_case(&self.value);
         let is_equal = match &self.attribute {
@@ -44,7 +45,7 @@ impl Constraint {
             NodeAttribute::Role => is(if node.manager { Role::Manager } else { Role::Worker }.as_str()),
             NodeAttribute::Label(key) => node.labels.get(key).is_some_and(|label| is(label)),
         };
-        is_equal != self.is_negated
+        is_equal != self.is_negated && !node.is_unknown()
     }
 
     /// The flag of `node update` after which a node meets it, if it is about a label.
@@ -174,6 +175,9 @@ mod tests {
         ] {
             let constraint: Constraint = text.parse().unwrap();
             assert_eq!(constraint.is_met_by(&worker), is_met, "{text}");
+            let mut unknown = worker.clone();
+            unknown.labels.insert(Node::UNKNOWN_LABEL.to_owned(), String::new());
+            assert!(!constraint.is_met_by(&unknown), "{text}");
             assert_eq!(constraint.to_string().parse(), Ok(constraint));
         }
     }

@@ -23,8 +23,10 @@ impl Level {
     pub const FIFTH: Self = Self(5);
     /// The level of the table of Compose projects.
     pub const SIXTH: Self = Self(6);
+    /// The level at which a node's expiry, return or removal is a single command.
+    pub const SEVENTH: Self = Self(7);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::SIXTH;
+    pub const SUPPORTED: Self = Self::SEVENTH;
 
     const IN_VERSION: &str = ".level";
 

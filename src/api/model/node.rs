@@ -48,6 +48,14 @@ pub struct Node {
 }
 
 impl Node {
+    /// The label of a node whose labels the managers may have lost. Its value is the cause.
+    pub const UNKNOWN_LABEL: &str = "overlay.unknown";
+
+    /// Whether the managers may have lost this node's labels. Such a node meets no constraint until a user confirms it.
+    pub fn is_unknown(&self) -> bool {
+        self.labels.contains_key(Self::UNKNOWN_LABEL)
+    }
+
     /// Returns the host name and the address, for messages.
     pub fn display_name(&self) -> String {
         format!("{} ({})", self.hostname, self.addr)

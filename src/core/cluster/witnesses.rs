@@ -10,10 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::compat::predates;
 use super::intent::Intent;
+pub use super::intent::WITNESSES_LABEL;
 use super::reachability::Liveness;
-
-/// The key of the label with the cluster's witnesses. For those of an address, a dot and its name follow.
-pub const WITNESSES_LABEL: &str = "overlay.witnesses";
 
 /// The number of witnesses in a cluster that is large enough.
 pub const MAX_WITNESSES: usize = 5;

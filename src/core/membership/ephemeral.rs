@@ -7,19 +7,10 @@ use overlay_api::text::{Hinted, list};
 
 use super::absence::Absences;
 use crate::cluster::facts::View;
-use crate::cluster::intent::Intent;
+use crate::cluster::intent::{Intent, ephemeral_timeout};
 use crate::cluster::witnesses::is_supported_by;
 use crate::config::Config;
 use crate::projects::data_on;
-
-/// The label of an ephemeral worker. Its value is the time of silence after which the worker is removed.
-pub const EPHEMERAL_LABEL: &str = "overlay.ephemeral";
-
-/// The time of silence after which a node is removed, if it is an ephemeral worker.
-pub fn ephemeral_timeout(node: &Node) -> Option<Seconds> {
-    let timeout: Seconds = node.labels.get(EPHEMERAL_LABEL)?.parse().ok()?;
-    (!node.manager && timeout >= Config::MIN_EPHEMERAL_TIMEOUT).then_some(timeout)
-}
 
 /// Checks that a node can be ephemeral, with this value of the label.
 ///

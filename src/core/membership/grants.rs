@@ -6,9 +6,8 @@ use ipnet::IpNet;
 use overlay_api::model::{Endpoint, EndpointId, Name, NodeId};
 use overlay_api::text::{Hinted, list};
 
-use super::ephemeral::ephemeral_timeout;
 use crate::cluster::facts::View;
-use crate::cluster::intent::{Claim, Intent};
+use crate::cluster::intent::{Claim, Intent, ephemeral_timeout};
 
 /// Says how many addresses of a subnet dead nodes hold, and how to get them back.
 pub fn held_by_dead_nodes(intent: &Intent, view: &View, network: &Name, subnet: IpNet) -> Option<Hinted> {

@@ -9,10 +9,9 @@ use std::time::Duration;
 use overlay_api::model::{FloatingAddress, Labels, Name, Node, NodeId};
 
 use super::absence::Absences;
-use super::ephemeral::ephemeral_timeout;
 use crate::addresses::{ElectionPeers, is_candidate};
 use crate::cluster::facts::View;
-use crate::cluster::intent::{Command, Intent, NodeChange};
+use crate::cluster::intent::{Command, Intent, NodeChange, ephemeral_timeout};
 use crate::cluster::witnesses::{MAX_WITNESSES, WITNESSES_LABEL, Witnesses, is_supported_by};
 
 /// How long a witness may be away before another node takes its place.
@@ -81,7 +80,11 @@ impl WitnessChoice {
         let peers = ElectionPeers::from_view(address, intent, view, None);
         let listed = &peers.listed;
         let choose = |incumbents| self.choose(intent, incumbents, |node| is_candidate(address, node));
-        if !self.known.contains(&address.name) {
+        // The former leader has died before it stored a set, and the members that stand in for one cannot consent to another.
+        let is_orphan = listed.serial == 0
+            && !listed.most(|node| view.is_attended(node))
+            && intent.nodes.values().all(|node| is_supported_by(&node.version));
+        if is_orphan || !self.known.contains(&address.name) {
             return successor(listed, choose(of_cluster), BTreeSet::new(), intent);
         }
         if !listed.next.is_empty() && peers.is_list_confirmed() {

@@ -7,7 +7,7 @@ use overlay_api::model::{Node, NodeId};
 use overlay_api::text::{Hinted, list};
 
 use super::Projects;
-use crate::cluster::intent::{AdmitNode, Command, Intent, NodeChange, State, apply, report_projects_of};
+use crate::cluster::intent::{Command, Intent, NodeChange, State, apply, report_projects_of};
 
 /// Names the current data of all projects on a node, and how to take it off. The old copy of a move does not
 /// count, and neither does data without which the user has started its service elsewhere.
@@ -44,10 +44,13 @@ pub fn data_on(projects: &Projects<'_>, node: NodeId) -> Option<Hinted> {
 /// The commands that the leader writes before one that removes a node. They hand the node's records on, with the data that its
 /// footprints name. They do no harm if the removal is then refused.
 pub fn before_removal(intent: &Intent, command: &Command) -> Vec<Command> {
-    let (Command::RemoveNode { id, .. } | Command::AdmitNode(AdmitNode { replaces: Some(id), .. })) = command
-    else {
-        return Vec::new();
+    let leaving = match command {
+        Command::RemoveNode { id, .. } => Some(*id),
+        Command::AdmitNode(admission) => admission.replaces,
+        Command::Membership(transition) => transition.leaving(),
+        _ => None,
     };
+    let Some(id) = &leaving else { return Vec::new() };
     let projects = intent.projects();
     let mut concerned: BTreeSet<String> =
         Projects::from_labels(intent.nodes.get(id)).records().into_keys().collect();

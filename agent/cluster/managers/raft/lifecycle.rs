@@ -190,7 +190,7 @@ impl Supervisor {
         });
         let (journal, machine) = opened.await?.map_err(|error| describe(&error))?;
         let (intent, secrets) = (machine.intent(), machine.secrets());
-        let trail = machine.trail();
+        let (trail, absent) = (machine.trail(), machine.absent());
         let config = config(self.rank()).validate().map_err(|error| error.to_string())?;
         let connections = self.connections.clone();
         let log_store = LogStore::new(self.me, journal);
@@ -203,6 +203,7 @@ impl Supervisor {
             raft,
             intent,
             secrets,
+            absent,
             trail,
             dissent: Arc::default(),
             published,

@@ -83,6 +83,19 @@ impl ManagerRole {
         }
     }
 
+    /// The managers' state, with every change that was confirmed to a client before the call.
+    ///
+    /// # Errors
+    /// As [`ManagerRole::read`], or this manager does not catch up.
+    pub(in crate::managers) async fn latest_state(&self) -> Result<State, RaftRequestError> {
+        let (version, mut intents) = (self.read().await?.version, self.running()?.intent);
+        let caught_up = intents.wait_for(|intent| intent.version >= version);
+        if !matches!(timeout_at(Instant::now() + TIMEOUT, caught_up).await, Ok(Ok(_))) {
+            return Err(RaftRequestError::NotExecuted("this manager is behind the leader".to_owned()));
+        }
+        self.state().await
+    }
+
     /// As [`ManagerRole::read`], if this manager is the leader.
     pub(super) async fn read_as_leader(&self) -> Result<RaftGroupStatus, RaftRequestError> {
         self.running_as_leader()?.group_status(self.me, Instant::now() + TIMEOUT).await
@@ -208,6 +221,7 @@ impl RunningRaft {
         let state = State {
             intent: Intent::clone(&self.intent.borrow()),
             secrets: Secrets::clone(&self.secrets.borrow()),
+            ..State::default()
         };
         match state.rise_for(command) {
             Ok(rise) => self.write(&rise, deadline).await,

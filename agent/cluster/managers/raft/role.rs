@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use openraft::{EmptyNode, Raft, RaftMetrics};
 use overlay_api::model::NodeId;
-use overlay_core::cluster::intent::{Dissent, Intent, Secrets, State, Trail};
+use overlay_core::cluster::intent::{AbsentNodes, Dissent, Intent, Secrets, State, Trail};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -49,6 +49,7 @@ pub(in crate::managers) struct RunningRaft {
     pub(in crate::managers) raft: Raft<TypeConfig>,
     pub(in crate::managers) intent: watch::Receiver<Arc<Intent>>,
     pub(in crate::managers) secrets: watch::Receiver<Arc<Secrets>>,
+    pub(super) absent: watch::Receiver<AbsentNodes>,
     pub(super) trail: watch::Receiver<Trail>,
     pub(super) dissent: Arc<parking_lot::Mutex<Dissent>>,
     /// The intent, prepared for followers.
@@ -115,7 +116,8 @@ impl ManagerRole {
         let mut running = self.running()?;
         loop {
             let intent = Intent::clone(&running.intent.borrow_and_update());
-            let state = State { intent, secrets: Secrets::clone(&running.secrets.borrow()) };
+            let secrets = Secrets::clone(&running.secrets.borrow());
+            let state = State { intent, secrets, absent: running.absent.borrow().clone() };
             // New secrets are published a moment before the intent that belongs to them.
             if state.is_consistent() {
                 return Ok(state);

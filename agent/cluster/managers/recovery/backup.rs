@@ -20,6 +20,8 @@ pub async fn backup(role: &ManagerRole) -> Result<Backup, RaftRequestError> {
     let mut state = role.state().await?;
     // Managers that were upgraded apart mark one version differently, and a restore begins a new history.
     state.intent.mark = None;
+    // The nodes may return and get other labels before the backup is restored.
+    state.absent = Default::default();
     let text =
         serde_json::to_string(&state).map_err(|error| RaftRequestError::NotExecuted(error.to_string()))?;
     let level = state.intent.level();

@@ -19,7 +19,8 @@ use std::time::SystemTime;
 
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{Backup, RecoveryReport};
-use overlay_core::cluster::intent::{Cluster, Command, Intent, Recovered, State, apply, recover};
+use overlay_core::cluster::intent::{Cluster, Command, Intent, Recovered, Revision, State, apply, recover};
+use overlay_core::membership::as_restorer;
 use overlay_core::projects::before_replacement;
 
 pub use self::backup::backup;
@@ -83,14 +84,21 @@ impl Restoration {
     /// # Errors
     /// This node is another member, it is in conflict with the intent, or the store cannot be written.
     pub fn store(self, store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
-        let Self { backup: State { intent, secrets }, taken_at, node, cluster: NewCluster { identity, .. } } =
-            self;
+        let Self {
+            backup: State { intent, secrets, .. },
+            taken_at,
+            node,
+            cluster: NewCluster { identity, .. },
+        } = self;
         let (me, now) = (node.id, unix_seconds());
         let witnesses = inquiry.witnesses_of_backup(&intent, now.abs_diff(taken_at));
-        let Recovered { intent, epoch, newest, vouched, mut report } = recover(&intent, me, &witnesses, now);
+        let Recovered { intent, epoch, newest, vouched, absent, mut report } =
+            recover(&intent, me, &witnesses, now);
         let intent = before_replacement(intent, &node, &mut report);
-        let mut state = State::default();
-        apply(&mut state, &Command::Restore { state: Box::new(State { intent, secrets }), node, epoch })?;
+        let node = as_restorer(&intent, node, &mut report);
+        let restored = Box::new(State { intent, secrets, ..State::default() });
+        let mut state = State { absent, ..State::default() };
+        apply(&mut state, &Command::Restore { state: restored, node, epoch })?;
         let recall = inquiry.conclude(me, &state.intent, newest, &vouched, &mut report);
         if store.get::<Identity>(Key::Identity)?.is_some_and(|own| own.node == me) {
             // The log may be too damaged to be opened.
@@ -122,10 +130,12 @@ pub fn force_new_cluster(store: &Store) -> Result<(), ClusterError> {
 pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
     let identity = store.get::<Identity>(Key::Identity)?.ok_or(ClusterError::NotMember)?;
     let me = identity.node;
-    let State { intent, secrets } = read_state(store.dir())?;
-    let Recovered { intent, epoch, newest, vouched, mut report } =
-        recover(&intent, me, &inquiry.witnesses, unix_seconds());
-    let mut state = State { intent, secrets };
+    let State { intent: own, secrets, absent: own_records } = read_state(store.dir())?;
+    let Recovered { intent, epoch, newest, vouched, absent, mut report } =
+        recover(&own, me, &inquiry.witnesses, unix_seconds());
+    // The records of a manager that has lagged may be outdated.
+    let absent = if newest == Revision::of(&own) { own_records } else { absent };
+    let mut state = State { intent, secrets, absent };
     apply(&mut state, &Command::ForceNewCluster { node: me, epoch })?;
     let recall = inquiry.conclude(me, &state.intent, newest, &vouched, &mut report);
     // The command ends with a request to this manager itself, which must not wait for the renewal.

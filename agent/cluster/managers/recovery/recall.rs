@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use overlay_api::model::{Labels, Node, NodeId};
-use overlay_core::cluster::intent::{Command, Intent, Leftovers, Revision};
+use overlay_api::model::{Node, NodeId};
+use overlay_core::cluster::intent::{Intent, Leftovers, Revision};
+use overlay_core::membership;
 use overlayd_kernel::clock::unix_seconds;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -17,6 +18,7 @@ use tracing::{debug, info, warn};
 use super::client::{ask, is_earlier_release};
 use crate::follower::{IntentLog, ProposeError};
 use crate::identity::{Credentials, server_name};
+use crate::managers::ManagerRole;
 use crate::peers::MAX_CONCURRENT;
 use crate::peers::client::Connection;
 use crate::peers::table::RECALL;
@@ -112,6 +114,8 @@ pub struct RecallTask {
     pub credentials: Arc<Credentials>,
     /// The intent.
     pub log: Arc<dyn IntentLog>,
+    /// This manager, which has the records of absent nodes.
+    pub role: ManagerRole,
     /// The store.
     pub store: Store,
 }
@@ -164,15 +168,13 @@ impl RecallTask {
         let (id, response) = ask(&self.credentials.client_config(), named.api_addr()).await?;
         let own = response.intent.nodes.get(&id).filter(|_| id == named.id);
         let own = own.ok_or_else(|| anyhow::anyhow!("another node answers there"))?;
-        let node = Node {
-            id,
-            addr: named.addr,
-            manager: false,
-            labels: Labels::new(),
-            ca_generation: 0,
-            ..own.clone()
-        };
-        self.log.propose(Command::PutNode(node.clone())).await?;
+        let node = Node { id, addr: named.addr, ..own.clone() };
+        let state = self.role.latest_state().await?;
+        for command in membership::recovered(&state, node, unix_seconds()).commands(&state.intent) {
+            self.log.propose(command).await?;
+        }
+        let node = self.log.watch().borrow().nodes.get(&id).cloned();
+        let node = node.ok_or_else(|| anyhow::anyhow!("this node's replica does not have it yet"))?;
         info!(node = node.hostname, "recovered a node that had joined after the backup");
         Ok(node)
     }
@@ -191,7 +193,7 @@ impl RecallTask {
     }
 
     async fn recover(&self, node: &Node, leftovers: &Leftovers) -> Result<(), ProposeError> {
-        for command in leftovers.commands() {
+        for command in leftovers.doubt(node).into_iter().chain(leftovers.commands()) {
             match self.log.propose(command.clone()).await {
                 Ok(_) => info!(node = node.hostname, ?command, "recovered what a node had kept"),
                 // The node goes on keeping it, and names it in its status.

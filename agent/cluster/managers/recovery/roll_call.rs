@@ -15,7 +15,6 @@ use tokio::time::sleep;
 use super::client::ask;
 use super::recall::RecallTask;
 use crate::gossip::Snapshot;
-use crate::managers::ManagerRole;
 use crate::peers::wire::HistoryRequest;
 
 /// The pause between two rounds.
@@ -25,26 +24,25 @@ const ASKED: usize = 4;
 
 impl RecallTask {
     /// Asks members until the future is dropped.
-    pub async fn call_roll(self, role: ManagerRole, facts: watch::Receiver<Arc<Snapshot>>) {
-        let mut heard = Arc::new(BTreeSet::from([role.node()]));
+    pub async fn call_roll(self, facts: watch::Receiver<Arc<Snapshot>>) {
+        let mut heard = Arc::new(BTreeSet::from([self.role.node()]));
         loop {
             let intent = Arc::clone(&self.log.watch().borrow());
             let is_unheard = |node: &&Node| !heard.contains(&node.id);
             let mut nodes: Vec<&Node> = intent.nodes.values().filter(is_unheard).collect();
             nodes.shuffle(&mut rand::rng());
-            let calls: Vec<_> =
-                nodes.iter().take(ASKED).map(|node| self.look_after(&role, &intent, node)).collect();
+            let calls: Vec<_> = nodes.iter().take(ASKED).map(|node| self.look_after(&intent, node)).collect();
             join_all(calls).await;
             sleep(INTERVAL).await;
             heard = Arc::clone(&facts.borrow().alive);
         }
     }
 
-    async fn look_after(&self, role: &ManagerRole, intent: &Intent, node: &Node) -> Option<()> {
+    async fn look_after(&self, intent: &Intent, node: &Node) -> Option<()> {
         let tls = self.credentials.client_config_excusing(node.id).ok()?;
         let (id, answer) = ask(&tls, node.api_addr()).await.ok()?;
         let replica = Position::of(&answer.intent);
-        let descent = role.compare(id, HistoryRequest { replica, was_forked: false }).await.ok()?;
+        let descent = self.role.compare(id, HistoryRequest { replica, was_forked: false }).await.ok()?;
         // Only a recovery calls nodes into another epoch: this manager may be a test of a backup.
         let is_same_history = matches!(descent, Descent::Continues | Descent::Unproven);
         if is_same_history && !answer.has_managers {

@@ -10,8 +10,7 @@ use overlay_api::{
     NodeStatus, NodeUpdate, ShutdownPrepared,
 };
 use overlay_core::cluster::intent::{Command, Intent, NodeChange};
-use overlay_core::containers::attach::forget_drains_of_node;
-use overlay_core::membership::{EPHEMERAL_LABEL, check_ephemeral};
+use overlay_core::membership::{EPHEMERAL_LABEL, Transition, check_ephemeral};
 use overlay_core::projects::data_on;
 use overlayd_cluster::gossip::Snapshot;
 use overlayd_cluster::peers::RaftGroupStatus;
@@ -114,11 +113,12 @@ pub(crate) async fn set_role(
     consistency::sync_replica(&member).await?;
     let node = consistency::find_node(&member.intent(), &member, &reference)?.id;
     let manager = role == Role::Manager;
-    member.log.propose(Command::SetRole { node, manager }).await?;
-    if manager && member.intent().nodes.get(&node).is_some_and(|it| it.labels.contains_key(EPHEMERAL_LABEL)) {
-        // It must not expire after a later demotion.
-        let change = NodeChange { labels_rm: vec![EPHEMERAL_LABEL.to_owned()], ..NodeChange::default() };
-        member.log.propose(Command::UpdateNode { node, change, at: 0 }).await?;
+    let commands = match role {
+        Role::Manager => Transition::Promote(node).commands(&member.intent()),
+        Role::Worker => vec![Command::SetRole { node, manager }],
+    };
+    for command in commands {
+        member.log.propose(command).await?;
     }
     wait_for_role(&member, node, manager).await?;
     let is_applied = |intent: &Intent| intent.nodes.get(&node).is_some_and(|node| node.manager == manager);
@@ -170,8 +170,11 @@ pub(crate) async fn remove(
         return Err(conflict(format!("the node {} is alive", row.hostname))
             .hint("run `overlayctl cluster leave` on it, or use --force to exclude it at once"));
     }
-    member.log.propose(Command::RemoveNode { id: row.id, force }).await?;
-    for command in forget_drains_of_node(&rows.intent, row.id) {
+    let mut commands = Transition::Remove { id: row.id, force }.commands(&rows.intent).into_iter();
+    if let Some(removal) = commands.next() {
+        member.log.propose(removal).await?;
+    }
+    for command in commands {
         if let Err(error) = member.log.propose(command).await {
             tracing::warn!(%error, "cannot forget that a backend of the removed node was drained");
             break;

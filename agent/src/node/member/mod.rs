@@ -4,6 +4,7 @@
 pub mod address;
 pub mod description;
 mod lag;
+mod lockout;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -27,7 +28,7 @@ use overlayd_cluster::managers::{
     self, AbsenceWatch, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask,
     RecallTask,
 };
-use overlayd_cluster::peers::{Answers, Exclusion, Peers, Server, add_common_answers};
+use overlayd_cluster::peers::{Answers, Peers, Server, add_common_answers};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::version;
 use overlayd_kernel::clock;
@@ -39,6 +40,7 @@ use tracing::{debug, info, warn};
 
 use self::address::AddressWatch;
 use self::lag::LagWatch;
+use self::lockout::LockoutWatch;
 use crate::error::internal;
 use crate::node::state::{AddressState, MemberHandle};
 
@@ -69,6 +71,8 @@ pub struct Member {
     unreached_managers: watch::Receiver<Vec<String>>,
     gossip: Gossip,
     intent: watch::Receiver<Arc<Intent>>,
+    /// The intent that counts in its place while this node is locked out.
+    lockout: watch::Receiver<Option<Arc<Intent>>>,
     facts: GrantedFacts,
     /// Why this node's certificate cannot be renewed, if renewal fails.
     certificate_error: watch::Receiver<Option<String>>,
@@ -127,11 +131,12 @@ impl Member {
             addr: SocketAddr::new(addresses.advertised, config.api_port),
             credentials: Arc::clone(&credentials),
             log: Arc::clone(&log),
+            role: role.clone(),
             store: store.clone(),
         };
         let roll_call = {
-            let (recall, role, facts) = (recall.clone(), role.clone(), gossip.watch());
-            move || recall.clone().call_roll(role.clone(), facts.clone())
+            let (recall, facts) = (recall.clone(), gossip.watch());
+            move || recall.clone().call_roll(facts.clone())
         };
         let search = ManagerSearch {
             credentials: Arc::clone(&credentials),
@@ -163,6 +168,7 @@ impl Member {
         let absences = AbsenceWatch {
             me: node,
             log: Arc::clone(&log),
+            role: role.clone(),
             peers: Arc::clone(&peers),
             facts: gossip.watch(),
         };
@@ -175,7 +181,10 @@ impl Member {
             lag: watch::Sender::new(None),
         };
         let lag = lag_watch.lag.subscribe();
+        let lockout_watch = LockoutWatch::new(node, &*log, gossip.watch(), store.clone())?;
+        let lockout = lockout_watch.intent();
         let tasks = vec![
+            tasks::spawn("lockout", lockout_watch.run()),
             tasks::spawn("lag", lag_watch.run()),
             tasks::spawn("gossip peers", update_gossip(log.watch(), peers_sender, keys_sender)),
             tasks::spawn(
@@ -221,6 +230,7 @@ impl Member {
             unreached_managers,
             gossip,
             intent,
+            lockout,
             facts,
             certificate_error,
             tasks,
@@ -285,11 +295,6 @@ impl Member {
         Ok(underlay)
     }
 
-    /// Whether a manager has said that this node was removed.
-    pub fn is_removed(&self) -> bool {
-        self.follower.status().borrow().excluded == Some(Exclusion::Removed)
-    }
-
     /// Whether the membership must start again, with another address or as a clone.
     pub fn needs_restart(&self) -> bool {
         self.address.borrow().needs_restart
@@ -305,9 +310,9 @@ impl Member {
         &self.gossip
     }
 
-    /// The newest intent that this node has.
+    /// The newest intent that this node has. While the node is locked out, that is without published ports and floating IPs.
     pub fn intent(&self) -> Arc<Intent> {
-        Arc::clone(&self.intent.borrow())
+        self.lockout.borrow().clone().unwrap_or_else(|| Arc::clone(&self.intent.borrow()))
     }
 
     /// The newest facts that this node has, as far as the intent grants them.
@@ -339,6 +344,7 @@ impl Member {
         // All senders live as long as the membership.
         tokio::select! {
             _ = self.intent.changed() => {}
+            _ = self.lockout.changed() => {}
             () = self.facts.changed() => {}
             _ = self.address.changed() => return true,
         }

@@ -58,6 +58,19 @@ impl<'a> ElectionContext<'a> {
         self.peers.half(|witness| self.hears(witness) || is_arriving(witness))
     }
 
+    /// Whether this node reaches half of the witnesses, counting those whose agents are away. These vote on no other side either.
+    pub(super) fn misses_only_agents(&self) -> bool {
+        let is_agent_away = |witness: &ElectionPeer<'_>| {
+            let named = witness.self_test().and_then(|test| test.witnesses.as_ref());
+            let is_current = named.is_some_and(|named| named.serial <= self.peers.witnesses.serial);
+            witness.answers == Some(true) && !witness.is_attended && is_current
+        };
+        // If this node hears no agent at all, it is more likely that its own gossip is cut than that three agents are away.
+        let may_be_deaf =
+            self.peers.witnesses.current.len() >= 3 && self.peers.without(self.me).all(|it| !it.is_attended);
+        !may_be_deaf && self.peers.half(|witness| self.hears(witness) || is_agent_away(witness))
+    }
+
     /// Whether a witness and this node reach each other.
     pub(super) fn is_backed_by(&self, witness: &ElectionPeer<'_>) -> bool {
         self.hears(witness) && !witness.misses.contains(&self.me)

@@ -30,7 +30,7 @@ impl Election {
         let ElectionContext { fitness, announce, now, .. } = *context;
         if announce != Announcement::Arp {
             // Without half of the witnesses, another node may have claimed, and the two would undo each other's work.
-            let is_backed = context.blocks_other_quorums();
+            let is_backed = context.blocks_other_quorums() || self.announces && context.misses_only_agents();
             return fitness.ineligibility != Some(Ineligibility::NoHook)
                 && if context.is_settled { is_backed } else { self.announces };
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use overlay_api::model::{Announcement, FloatingAddress, Name, NodeId};
+use overlay_api::model::{Announcement, FloatingAddress, Level, Name, NodeId};
 
 use super::agent::{Agent, OnLan};
 use super::cloud::Cloud;
@@ -13,8 +13,9 @@ use crate::cluster::facts::simulation::Observer;
 use crate::cluster::facts::{Ability, Advertisement, Claim, Ineligibility, NodeFact};
 use crate::cluster::intent::Intent;
 use crate::cluster::witnesses;
-use crate::fixtures::{apply, cluster, fact, node_id};
-use crate::membership::WitnessChoice;
+use crate::fixtures::{cluster, fact, node_id};
+use crate::membership::Rejection;
+use crate::membership::simulation::{Manager, make_ephemeral};
 
 const TICK: Duration = Duration::from_millis(100);
 /// The ticks until an agent that starts has tested itself.
@@ -43,6 +44,8 @@ struct Host {
     ticks_useless: u32,
     /// Its replica of the intent.
     intent: Intent,
+    /// Whether the manager has rejected it, and has not accepted it since.
+    is_locked_out: bool,
     /// What its agent knows, or has known when it stopped.
     observer: Observer,
     /// Whose gossip was late in the last tick.
@@ -53,7 +56,7 @@ pub(super) struct Cluster {
     world: World,
     address: FloatingAddress,
     /// The state of the manager, which is node 0.
-    choice: WitnessChoice,
+    manager: Manager,
     hosts: Vec<Host>,
     ticks: u32,
     faults: Faults,
@@ -71,6 +74,11 @@ impl Cluster {
         let address = FloatingAddress::new(Name::fit("front"), [[192, 0, 2, 250].into()], world.announce);
         let mut intent = cluster(1);
         intent.nodes = (0..world.size).map(|n| (node_id(n as u8), world.member(n))).collect();
+        if world.ephemeral != 0 {
+            let level = if world.chance.is_multiple_of(2) { Level::SIXTH } else { Level::SEVENTH };
+            let workers = (0..world.size).filter(|n| world.is_ephemeral(*n));
+            make_ephemeral(&mut intent, level, workers.map(|n| node_id(n as u8)));
+        }
         intent.floating.insert(address.name.clone(), address.clone());
         let host = |n| Host {
             agent: Agent::start(world.is_older(n), None, false, false),
@@ -83,13 +91,14 @@ impl Cluster {
             ticks_serving: 0,
             ticks_useless: 0,
             intent: intent.clone(),
+            is_locked_out: false,
             observer: Observer::start(node_id(n as u8), Duration::ZERO),
             is_late: vec![false; world.size],
         };
         let mut cluster = Self {
             world,
             address,
-            choice: WitnessChoice::new(&intent),
+            manager: Manager::new(&intent),
             hosts: (0..world.size).map(host).collect(),
             ticks: 0,
             faults: Faults::default(),
@@ -107,6 +116,11 @@ impl Cluster {
         (0..self.hosts.len())
             .filter(|n| self.hosts[*n].answers && self.hosts[*n].silenced_by.is_none())
             .collect()
+    }
+
+    /// The nodes that the manager has as members.
+    pub(super) fn members(&self) -> Vec<usize> {
+        self.hosts[0].intent.nodes.keys().copied().map(number).collect()
     }
 
     /// The witnesses that the manager has stored.
@@ -194,6 +208,12 @@ impl Cluster {
         self.listen(me, now);
         self.follow_manager(me, now);
         let host = &mut self.hosts[me];
+        if host.is_locked_out {
+            host.agent = Agent::start(false, None, false, false);
+            host.ticks_running += 1;
+            self.cloud.forget_answers(me);
+            return self.publish(me, None);
+        }
         for (verb, answer) in self.cloud.answers_for(me, self.ticks) {
             host.agent.hook_answered(verb, answer, now);
             host.has_news = true;
@@ -294,33 +314,51 @@ impl Cluster {
             self.hosts[me].observer = Observer::start(node_id(me as u8), now);
         }
         let faults = &self.faults;
+        // Nodes drop the packets of one that they do not list.
+        let accepts: Vec<bool> =
+            self.hosts.iter().map(|host| host.intent.nodes.contains_key(&node_id(me as u8))).collect();
         for other in (0..self.hosts.len()).filter(|other| *other != me) {
             self.world.chance = self.world.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let relays = |n| faults.runs(n) && faults.reaches(me, n) && faults.reaches(n, other);
             let has_way = faults.reaches(me, other) || (0..self.hosts.len()).any(relays);
             let [host, speaker] = self.hosts.get_disjoint_mut([me, other]).unwrap();
             host.is_late[other] = self.world.chance >> 62 == 0 && !host.is_late[other];
-            if has_way && !host.is_late[other] {
+            if has_way && accepts[other] && !host.is_late[other] {
                 host.observer.hear(&speaker.observer, speaker.ticks_running > 0);
             }
         }
         let host = &mut self.hosts[me];
-        host.has_news |= host.observer.advance(&host.intent, |node| faults.reaches(me, number(node)), now);
+        let reaches = |node| faults.reaches(me, number(node)) && accepts[number(node)];
+        host.has_news |= host.observer.advance(&host.intent, reaches, now);
     }
 
-    /// The manager chooses the witnesses. Only the nodes that reach it get its intent.
+    /// The manager leads the membership. Only the members that reach it get its intent, and an expired worker asks to return.
     fn follow_manager(&mut self, me: usize, now: Duration) {
-        let manager = &mut self.hosts[0];
-        if manager.ticks_running == 0 {
-            self.choice = WitnessChoice::new(&manager.intent);
-        } else if me == 0 && manager.observer.is_settled && self.ticks.is_multiple_of(10) {
-            for command in self.choice.step(&manager.intent, &manager.observer.view, now) {
-                apply(&mut manager.intent, &command).unwrap();
-                manager.has_news = true;
+        let id = node_id(me as u8);
+        let Ok([manager, host]) = self.hosts.get_disjoint_mut([0, me]) else { return self.lead(now) };
+        if manager.ticks_running == 0 || !self.faults.reaches(me, 0) {
+            return;
+        }
+        if manager.intent.nodes.contains_key(&id) {
+            if manager.intent.version > host.intent.version {
+                (host.intent, host.is_locked_out, host.has_news) = (manager.intent.clone(), false, true);
             }
-        } else if manager.intent.version > self.hosts[me].intent.version && self.faults.reaches(me, 0) {
-            self.hosts[me].intent = self.hosts[0].intent.clone();
-            self.hosts[me].has_news = true;
+        } else if !host.is_locked_out {
+            host.is_locked_out = Rejection::NotListed.locks_out(id, &host.intent, &host.observer.view);
+        } else if self.ticks.is_multiple_of(20) && !self.faults.has(Fault::TokenRotated) {
+            self.manager.readmit(&mut manager.intent, &host.intent.nodes[&id]).unwrap();
+            manager.has_news = true;
+        }
+    }
+
+    fn lead(&mut self, now: Duration) {
+        let host = &mut self.hosts[0];
+        if host.ticks_running == 0 {
+            self.manager.restart(&host.intent);
+        } else if host.observer.is_settled && self.ticks.is_multiple_of(10) {
+            let version = host.intent.version;
+            self.manager.lead(&mut host.intent, node_id(0), &host.observer.view, now);
+            host.has_news |= host.intent.version != version;
         }
     }
 }

@@ -6,12 +6,14 @@
 //! | `agent`, `earlier` | the agents of this version and of 0.2.0 |
 //! | `cluster` | runs them, and notes each move that does harm |
 //! | `past` | histories after which nodes stay dead, or split |
+//! | `ephemeral` | histories in which workers expire, and return |
 //! | `situations` | single histories |
 
 mod agent;
 mod cloud;
 mod cluster;
 mod earlier;
+mod ephemeral;
 mod past;
 mod situations;
 mod world;

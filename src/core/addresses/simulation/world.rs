@@ -28,6 +28,8 @@ pub(super) enum Fault {
     /// The node's hook says no to everything.
     HookBroken(usize),
     Api(Service),
+    /// The manager refuses the tickets of expired workers.
+    TokenRotated,
 }
 
 /// A cluster. Node 0 is its manager.
@@ -41,6 +43,8 @@ pub(super) struct World {
     pub(super) is_anchored: bool,
     /// A bit for each node that has version 0.2.0.
     pub(super) older: u8,
+    /// A bit for each worker that expires after 10 seconds.
+    pub(super) ephemeral: u8,
     /// The first node of the address's election.
     pub(super) first: usize,
     pub(super) chance: u64,
@@ -52,11 +56,15 @@ pub(super) struct Faults(pub(super) Vec<Fault>);
 
 impl World {
     pub(super) const fn of(size: usize, announce: Announcement, chance: u64) -> Self {
-        Self { size, announce, at_home: 0, is_anchored: true, older: 0, first: 0, chance }
+        Self { size, announce, at_home: 0, is_anchored: true, older: 0, ephemeral: 0, first: 0, chance }
     }
 
     pub(super) const fn is_older(&self, n: usize) -> bool {
         n < 8 && self.older & (1 << n) != 0
+    }
+
+    pub(super) const fn is_ephemeral(&self, n: usize) -> bool {
+        n > 0 && n < 8 && self.ephemeral & (1 << n) != 0
     }
 
     pub(super) fn is_at_home(&self, n: usize) -> bool {

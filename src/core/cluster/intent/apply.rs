@@ -3,11 +3,12 @@
 //! Managers of other versions apply the same log, and each applies its old entries again when it starts. So a rule never
 //! changes within a level: a new rule asks for [`Intent::level`].
 
-use overlay_api::model::{Network, NetworkId, NodeId};
+use overlay_api::model::{Network, NetworkId, Node, NodeId};
 
+use super::membership::RecordChange;
 use super::{
-    Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State, batch, encryption,
-    floating, levels, limits, members, multicast, networks, options, policies, services, trust,
+    Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State, Transition, batch,
+    encryption, floating, levels, limits, members, multicast, networks, options, policies, services, trust,
 };
 
 /// Applies a command to the managers' state.
@@ -19,8 +20,10 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
     if !creates_cluster && state.intent.cluster.is_none() {
         return Err(IntentError::NotInitialized);
     }
-    let State { intent, secrets } = state;
+    let records = RecordChange::of(command, &state.intent);
+    let State { intent, secrets, absent } = state;
     let changed = match command {
+        Command::Membership(transition) => return change_membership(state, transition),
         Command::CreateNetwork(request) => return networks::create(intent, request),
         Command::RemoveNetwork { id } => return networks::remove(intent, *id),
         Command::UpdateNetwork { id, change } => return multicast::update(intent, *id, change),
@@ -69,6 +72,19 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
         Command::RaiseLevel(level) => levels::raise(intent, *level),
     };
     intent.version += u64::from(changed?);
+    if let Some(change) = records {
+        absent.follow(change, intent);
+    }
+    Ok(Reply::Done)
+}
+
+fn change_membership(state: &mut State, transition: &Transition) -> Result<Reply, IntentError> {
+    let mut next = state.clone();
+    for step in transition.steps(&state.intent) {
+        apply(&mut next, &step)?;
+    }
+    next.intent.version = next.intent.version.min(state.intent.version + 1);
+    *state = next;
     Ok(Reply::Done)
 }
 
@@ -130,10 +146,12 @@ fn grant_mac(intent: &mut Intent, request: &GrantMac) -> Result<Reply, IntentErr
 fn network_for_grant(intent: &Intent, network: NetworkId, node: NodeId) -> Result<&Network, IntentError> {
     let unknown = || IntentError::NoSuchNetwork { reference: network.to_string() };
     let network = intent.networks.get(&network).ok_or_else(unknown)?;
-    if !intent.nodes.contains_key(&node) {
-        return Err(IntentError::NoSuchNode { node });
+    let mut node = intent.nodes.get(&node).ok_or(IntentError::NoSuchNode { node })?.clone();
+    // Managers of 0.5.0 know no unknown nodes. So the manager that takes the request refuses those, and not this rule.
+    node.labels.remove(Node::UNKNOWN_LABEL);
+    if network.options.constraints.iter().any(|constraint| !constraint.is_met_by(&node)) {
+        intent.check_in_network(node.id, network)?;
     }
-    intent.check_in_network(node, network)?;
     Ok(network)
 }
 

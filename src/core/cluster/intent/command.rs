@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Batch, Block, CaKeys, Cluster, FloatingCommand, PolicyCommand, SecretString, Secrets, SetTunnel, State,
+    Transition,
 };
 
 /// A requested change of the managers' state. The proposer draws all random values in it, such as ids, because `apply`
@@ -198,6 +199,8 @@ pub enum Command {
         /// The changes. It is no error if an address to remove is not shared.
         change: NetworkUpdate,
     },
+    /// Executes all steps of a change of membership, or none. [`Transition::commands`] makes this command.
+    Membership(Box<Transition>),
 }
 
 /// The arguments of [`Command::AdmitNode`].

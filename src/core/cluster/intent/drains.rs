@@ -4,9 +4,10 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use overlay_api::model::{Availability, Endpoint, EndpointId, Node, NodeId, PublishMode, Service};
+use overlay_api::model::{Availability, Endpoint, EndpointId, Node, NodeId, PublishMode, Service, ServiceId};
+use serde::{Deserialize, Serialize};
 
-use super::{Intent, ServiceKey};
+use super::{Command, Intent, ServiceKey};
 
 /// The shortest and the longest time for which a host drains before it shuts down. systemd waits 90 seconds for a unit.
 const SHUTDOWN_DRAIN: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(60);
@@ -22,7 +23,52 @@ pub enum DrainState {
     Drained,
 }
 
+/// The drain of one backend of a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackendDrain {
+    /// The service.
+    pub service: ServiceId,
+    /// The backend.
+    pub endpoint: EndpointId,
+    /// The start of the drain, in seconds since the Unix epoch.
+    pub since: u64,
+}
+
+impl BackendDrain {
+    /// Returns the command that drains the backend.
+    pub(super) const fn begin(&self) -> Command {
+        Command::DrainBackend { service: self.service, endpoint: self.endpoint, since: Some(self.since) }
+    }
+
+    /// Returns the command that makes the service forget the drain.
+    pub(super) const fn end(&self) -> Command {
+        Command::DrainBackend { service: self.service, endpoint: self.endpoint, since: None }
+    }
+}
+
 impl Intent {
+    /// Returns the drains of the backends on a member. The id of an endpoint tells its address, so this needs no facts.
+    pub fn drains_on(&self, node: NodeId) -> Vec<BackendDrain> {
+        let is_on_node = |BackendDrain { endpoint, .. }: &BackendDrain| {
+            self.grants.iter().any(|(network, grants)| {
+                let mut addresses = grants
+                    .blocks
+                    .iter()
+                    .filter(|block| block.node == node)
+                    .flat_map(|block| block.addresses());
+                addresses.any(|address| EndpointId::new(*endpoint.as_bytes(), *network, address) == *endpoint)
+            })
+        };
+        let all = self.services.with(ServiceKey::Drains).flat_map(|service| {
+            service.drained.iter().map(|(&endpoint, &since)| BackendDrain {
+                service: service.id,
+                endpoint,
+                since,
+            })
+        });
+        all.filter(is_on_node).collect()
+    }
+
     /// The drain state of a backend of `service` at the time `now`, which counts from the Unix epoch. `node` is the
     /// backend's node, if the caller knows it. A backend on a removed node accepts no new flows. One on a node
     /// outside the service's constraints gets no grace period.

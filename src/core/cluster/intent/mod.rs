@@ -8,6 +8,7 @@
 //! | `state`, `cluster` | the managers' state: the intent, the cluster's keys and certificates, the secrets |
 //! | `command` | the commands and their arguments |
 //! | `apply`, `members`, `networks`, `services`, `policies`, `floating`, `trust` | the execution of the commands |
+//! | `membership` | the states of a node, their transitions, and the records of absent nodes |
 //! | `batch` | several changes in one command |
 //! | `maps` | the maps that versions of the intent share, and their indexes |
 //! | `taken` | the ports and virtual addresses that one command's services cannot have |
@@ -42,6 +43,7 @@ mod levels;
 mod limits;
 mod maps;
 mod members;
+mod membership;
 mod multicast;
 mod networks;
 mod options;
@@ -70,9 +72,9 @@ pub use command::{
     AdmitNode, Command, CreateNetwork, CreateService, GrantBlock, GrantMac, NodeChange, ReleaseBlock, Reply,
     ServiceChange,
 };
-pub use constraints::{Constrained, UnmetConstraint};
+pub use constraints::{Constrained, UnmetConstraint, confirmation_hint};
 pub use delta::{IntentDelta, InvalidRevision, Revision, WrongBase};
-pub use drains::DrainState;
+pub use drains::{BackendDrain, DrainState};
 pub use encryption::{Encryption, SetTunnel};
 pub use error::IntentError;
 pub use error::encryption::EncryptionError;
@@ -85,9 +87,13 @@ pub use floating::{FloatingCommand, MAX_FLOATING};
 pub use history::{Descent, Dissent, FORK_HINT, Mark, Position, Trail};
 pub use maps::{Change, Indexed, IndexedMap, NetworkKey, ServiceKey, SharedMap};
 pub use members::MAX_MANAGERS;
+pub use membership::{
+    AbsentNode, AbsentNodes, EPHEMERAL_LABEL, Transition, WITNESSES_LABEL, ephemeral_timeout, mark_unknown,
+    user_labels,
+};
 pub use policies::{MAX_POLICIES, MAX_RULES, PolicyCommand};
-pub(crate) use recovery::report_projects_of;
 pub use recovery::{Leftovers, Recovered, Witness, recover};
+pub(crate) use recovery::{report_if_unknown, report_projects_of};
 pub use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};
 pub use subnets::warning_of_docker_pool;

@@ -4,21 +4,24 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Intent;
+use super::{AbsentNodes, Intent};
 
-/// The state that [`super::apply`] changes. The managers' log, snapshots and backups contain exactly this.
+/// The state that [`super::apply`] changes. The managers' log and snapshots contain exactly this.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// The intent, which every node may read.
     pub intent: Intent,
     /// The secrets, which only managers may read.
     pub secrets: Secrets,
+    /// The records of the nodes that may return. Backups leave them out.
+    #[serde(default, skip_serializing_if = "AbsentNodes::is_empty")]
+    pub absent: AbsentNodes,
 }
 
 impl State {
     /// A state with empty secrets. A node that knows only the intent uses it to try commands that need no secrets.
     pub fn without_secrets(intent: Intent) -> Self {
-        Self { intent, secrets: Secrets::default() }
+        Self { intent, ..Self::default() }
     }
 
     /// Whether the intent and the secrets fit together: the secrets have the private key of exactly the CAs that the

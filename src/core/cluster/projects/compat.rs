@@ -94,7 +94,8 @@ impl HostProjects {
         ProjectLabels::parse(labels).host
     }
 
-    fn to_labels(&self) -> Labels {
+    /// The labels that stand for these rows.
+    pub(crate) fn to_labels(&self) -> Labels {
         let mut labels: Labels =
             self.locks.iter().map(|(lock, end)| (lock_key(lock), end.to_string())).collect();
         for (project, row) in &self.projects {

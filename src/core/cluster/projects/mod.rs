@@ -17,11 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{Node, NodeId};
 use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 
 pub use self::footprint::{AnonymousVolume, Footprint, Starting};
 pub use self::host::{Assignment, HostChange, HostProjects, ProjectOnHost};
 pub use self::moves::{CopyState, MoveMark};
 pub use self::record::{DataPlace, ImageDigests, Lifetime, ProjectRecord, WantedService};
+use super::codec;
 use super::shared::SharedMap;
 
 /// The stored table. Each node has an entry of its own, so a change on one host of a large project makes a small delta.
@@ -69,6 +71,14 @@ impl<'a> Projects<'a> {
         let on_hosts = self.hosts().flat_map(|(_, host)| host.footprints()).map(|(project, _)| project);
         let names: BTreeSet<&str> = self.table.records.keys().map(String::as_str).chain(on_hosts).collect();
         names.into_iter().map(|project| (project.to_owned(), self.record(project))).collect()
+    }
+
+    /// Returns a number that changes whenever a command deploys, stops or removes something of a project.
+    pub fn deployment(&self, project: &str) -> u64 {
+        let ProjectRecord { histories, images, services, .. } = self.stored(project);
+        let stopped: Vec<_> =
+            services.iter().filter(|(_, service)| service.stopped).map(|(name, _)| name).collect();
+        SipHasher13::new().hash(&codec::encode(&(histories, images, stopped)).unwrap_or_default())
     }
 
     fn hosts_of(&self, project: &str) -> impl Iterator<Item = (&'a Node, &ProjectOnHost)> {

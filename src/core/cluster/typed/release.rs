@@ -90,6 +90,10 @@ pub struct Mark<'a> {
 }
 
 impl<'a> Mark<'a> {
+    /// The text of a mark for a node that may have missed deployments. No container has its release, so a container there is
+    /// current only if one on a node without a mark has the same release.
+    pub const UNKNOWN: &'static str = "unknown// new-settings";
+
     /// The mark of a service on a node.
     pub fn of(host: &'a HostProjects, project: &str, service: &str) -> Option<Self> {
         Self::parse(host.projects.get(project)?.current.get(service)?)

@@ -30,7 +30,7 @@ use crate::services::health;
 pub use error::AttachError;
 pub use missing::{is_replaced, replaces};
 pub use resolve::{ResolvedEndpoint, resolve_backend, resolve_endpoint};
-pub use unused_grants::{UnusedGrants, forget_drain, forget_drains_of_node, reclaim};
+pub use unused_grants::{UnusedGrants, forget_drain, reclaim};
 
 /// The state that the decision depends on.
 #[derive(Debug, Clone, Copy)]

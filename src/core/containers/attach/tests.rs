@@ -463,6 +463,8 @@ fn the_drains_of_a_removed_node_are_forgotten() {
     let service = service(&mut world.intent, create_service(1, "shop", &[1], &[])).unwrap().id;
     let drain = |since| Command::DrainBackend { service, endpoint, since };
     apply(&mut world.intent, &drain(Some(1))).unwrap();
-    assert_eq!(forget_drains_of_node(&world.intent, node_id(1)), [drain(None)]);
-    assert_eq!(forget_drains_of_node(&world.intent, node_id(2)), []);
+    let after_removal =
+        |n| crate::membership::Transition::Remove { id: node_id(n), force: true }.commands(&world.intent);
+    assert_eq!(after_removal(1)[1..], [drain(None)]);
+    assert_eq!(after_removal(2)[1..], []);
 }

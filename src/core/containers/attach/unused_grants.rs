@@ -151,21 +151,6 @@ pub fn forget_drain(intent: &Intent, backend: EndpointId) -> Vec<Command> {
     services.map(forget).collect()
 }
 
-/// The same for all backends of a node that is removed, and so will not do that itself. `intent` still has the node. The id of an
-/// endpoint tells its address, so this needs no facts.
-pub fn forget_drains_of_node(intent: &Intent, node: NodeId) -> Vec<Command> {
-    let is_of_node = |id: &EndpointId| {
-        intent.grants.iter().any(|(network, grants)| {
-            let mut addresses =
-                grants.blocks.iter().filter(|it| it.node == node).flat_map(|it| it.addresses());
-            addresses.any(|address| EndpointId::new(*id.as_bytes(), *network, address) == *id)
-        })
-    };
-    let drained =
-        intent.services.with(ServiceKey::Drains).flat_map(|service| service.drained.keys().copied());
-    drained.filter(is_of_node).flat_map(|backend| forget_drain(intent, backend)).collect()
-}
-
 /// Returns the grants of node `me` that are unused and that other nodes may need.
 fn idle<'a>(me: NodeId, intent: &Intent, attachments: impl Attachments<'a>) -> Blocks {
     let endpoints = attachments.into_iter().map(|(_, attachment)| &attachment.endpoint);

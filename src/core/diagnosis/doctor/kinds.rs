@@ -123,6 +123,9 @@ kinds! {
         AgentTooOld = "agent_too_old", Error, "The node has gone back to a version below the cluster's level.";
         NotMember = "not_member", Error, "The host has not joined, was removed, is a clone, or lacks its address.",
             hides [NoManager, NoMajority];
+        NodeUnknown = "node_unknown", Error,
+            "The managers may have lost the node's labels, so it meets no constraint until you [confirm it](../how-to/limit-nodes.md#confirm-an-unknown-node).",
+            mild if "no network, service or floating IP has a constraint";
         AddressChanged = "address_changed", Error, "The node has a new address, and the managers still list its former one.",
             hides [PathBlocked, DataPortBlocked, TunnelBlocked, GossipPortBlocked, ApiPortBlocked, NodeCutOff];
         ManagerStopped = "manager_stopped", Error, "The node's manager role has failed.";

@@ -26,7 +26,7 @@
 //! | `paths`, `blame` | find faults between nodes, and the place that explains them |
 //! | `symptoms` | merges the symptoms that several nodes have |
 //! | `settings` | finds full subnets and devices with a small MTU |
-//! | `constraints` | finds endpoints that are ignored because of a constraint |
+//! | `constraints` | finds unknown nodes, and endpoints that are ignored because of a constraint |
 //! | `labels` | finds labels of options whose values are wrong |
 //! | `announced` | finds endpoints without a grant, shared names and too large labels |
 //! | `split_data` | finds services of Compose that keep separate data on several hosts |

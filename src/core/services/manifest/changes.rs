@@ -7,7 +7,7 @@ use overlay_api::model::{Network, Node, Service};
 
 use super::settings::{Settings, network_request, service_request};
 use super::{floating, policies};
-use crate::cluster::intent::{Command, Intent, Secrets, State, apply};
+use crate::cluster::intent::{Command, Intent, State, apply};
 use crate::services::reset_after;
 
 /// An object's keys with their values. A list may have a pair for each item.
@@ -15,7 +15,7 @@ type Pairs = BTreeSet<(String, String)>;
 
 /// Returns a line for each object that `command` changes, or `None` if the command does not apply to `before`.
 pub fn describe_command(before: &Intent, command: &Command) -> Option<Vec<String>> {
-    let mut state = State { intent: before.clone(), secrets: Secrets::default() };
+    let mut state = State::without_secrets(before.clone());
     let line = match command {
         Command::RotateToken { manager: true, .. } => "the managers' join token was rotated",
         Command::RotateToken { manager: false, .. } => "the workers' join token was rotated",

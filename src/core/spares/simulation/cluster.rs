@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use overlay_api::model::{
-    Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, HealthState, Network, NodeId,
+    Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, HealthState, Level, Network,
+    NodeId,
 };
 
 use crate::cluster::facts::simulation::Observer;
 use crate::cluster::facts::{NodeFact, SpareFacts};
-use crate::cluster::intent::Intent;
+use crate::cluster::intent::{Command, Intent, NodeChange};
 use crate::cluster::witnesses::{WITNESSES_LABEL, Witnesses};
 use crate::fixtures::{apply, attachment, cluster, create, fact, network, node_id, set_release};
-use crate::membership::WitnessChoice;
+use crate::membership::simulation::{Manager, make_ephemeral};
+use crate::projects::{HostChange, compat};
 use crate::spares::{Action, Assignment, Container, Election, Situation, is_covered};
 
 const SERVICE: &str = "shop/web";
@@ -58,6 +60,8 @@ struct Host {
     age: Option<u32>,
     is_draining: bool,
     agent: Option<Agent>,
+    /// The last intent that had it as a member, while it has expired.
+    replica: Option<Intent>,
 }
 
 struct Agent {
@@ -66,12 +70,14 @@ struct Agent {
     /// For how many ticks its Docker has not answered.
     without_docker: u32,
     observer: Observer,
-    /// Only the first node, which is the manager, uses this.
-    choice: WitnessChoice,
 }
 
 pub(super) struct Cluster {
     intent: Intent,
+    /// The state of the first node, which is the manager.
+    manager: Manager,
+    /// What `compose` has last told the spares.
+    assignment: Option<Assignment>,
     network: Network,
     hosts: Vec<Host>,
     faults: Vec<Fault>,
@@ -81,6 +87,8 @@ pub(super) struct Cluster {
     pub(super) starts: usize,
     /// The sum of [`Cluster::lacking`] over all ticks.
     pub(super) shortage: usize,
+    /// How often a worker has returned after its expiry.
+    pub(super) returns: usize,
 }
 
 fn id(n: usize) -> NodeId {
@@ -101,6 +109,9 @@ impl Cluster {
         };
         let (hosts, faults) = ((0..size).map(host).collect(), Vec::new());
         let mut this = Self {
+            manager: Manager::new(&intent),
+            assignment: None,
+            returns: 0,
             intent,
             network,
             hosts,
@@ -115,26 +126,43 @@ impl Cluster {
         this
     }
 
+    /// Makes all workers ephemeral.
+    pub(super) fn with_ephemeral_workers(mut self, level: Level) -> Self {
+        make_ephemeral(&mut self.intent, level, (1..self.hosts.len()).map(id));
+        self
+    }
+
     pub(super) fn run(&mut self, faults: &[Fault], seconds: u32) {
         self.faults = faults.to_vec();
         let homes =
             self.hosts.iter().enumerate().filter(|(_, it)| it.regular > 0).map(|(n, it)| (id(n), it.regular));
         let assignment = Assignment { homes: homes.collect(), stopped: faults.contains(&Fault::ComposeStop) };
-        for (n, host) in self.hosts.iter().enumerate() {
-            let node = self.intent.nodes.get_mut(&id(n)).unwrap();
-            node.availability =
-                if faults.contains(&Fault::Drain(n)) { Availability::Drain } else { Availability::Active };
-            if host.has_spare {
-                crate::fixtures::assign(node, SERVICE, assignment.clone());
+        if self.assignment.replace(assignment.clone()).as_ref() != Some(&assignment) {
+            let change = NodeChange::from(compat::update(
+                "shop",
+                [HostChange::Spare("web".to_owned(), Some(assignment))],
+            ));
+            for n in (0..self.hosts.len()).filter(|n| self.hosts[*n].has_spare) {
+                apply(&mut self.intent, &Command::UpdateNode { node: id(n), change: change.clone(), at: 0 })
+                    .unwrap();
             }
         }
         for _ in 0..2 * seconds {
             self.now += TICK;
+            for n in 0..self.hosts.len() {
+                let availability =
+                    if self.has(Fault::Drain(n)) { Availability::Drain } else { Availability::Active };
+                self.intent
+                    .nodes
+                    .get_mut(&id(n))
+                    .into_iter()
+                    .for_each(|node| node.availability = availability);
+            }
             (0..self.hosts.len()).for_each(|n| self.age(n));
             self.shortage += self.lacking();
             if self.elects {
                 self.gossip();
-                self.choose_witnesses();
+                self.lead();
                 (0..self.hosts.len()).for_each(|n| self.elect(n));
             }
         }
@@ -176,6 +204,11 @@ impl Cluster {
     }
 
     fn reaches(&self, from: usize, to: usize) -> bool {
+        // The members drop the packets of a worker that has expired.
+        self.hosts[from].replica.is_some() == self.hosts[to].replica.is_some() && self.has_path(from, to)
+    }
+
+    fn has_path(&self, from: usize, to: usize) -> bool {
         self.faults.iter().all(|fault| match *fault {
             Fault::PowerCut(n) => n != from && n != to,
             Fault::Split(one, other) => [one, other].contains(&from) == [one, other].contains(&to),
@@ -210,7 +243,6 @@ impl Cluster {
             election: Election::default(),
             without_docker: 0,
             observer: Observer::start(id(n), self.now),
-            choice: WitnessChoice::new(&self.intent),
         };
         host.agent = has_agent.then(|| host.agent.take().unwrap_or_else(start));
         if let Some(agent) = &mut host.agent {
@@ -235,15 +267,26 @@ impl Cluster {
                 }
             }
             let reaches = |node: NodeId| self.reaches(n, usize::from(node.as_bytes()[0]) - 1);
-            agent.observer.advance(&self.intent, reaches, self.now);
+            agent.observer.advance(self.hosts[n].replica.as_ref().unwrap_or(&self.intent), reaches, self.now);
             self.hosts[n].agent = Some(agent);
         }
     }
 
-    fn choose_witnesses(&mut self) {
-        let Some(manager) = self.hosts[0].agent.as_mut().filter(|it| it.observer.is_settled) else { return };
-        for command in manager.choice.step(&self.intent, &manager.observer.view, self.now) {
-            apply(&mut self.intent, &command).unwrap();
+    /// The manager chooses the witnesses, removes silent workers, and admits those that reach it again.
+    fn lead(&mut self) {
+        let Some(agent) = self.hosts[0].agent.as_ref().filter(|it| it.observer.is_settled) else {
+            return self.manager.restart(&self.intent);
+        };
+        let before = self.intent.clone();
+        self.manager.lead(&mut self.intent, id(0), &agent.observer.view, self.now);
+        for n in 1..self.hosts.len() {
+            let asks = self.hosts[n].agent.is_some() && self.has_path(n, 0);
+            if let Some(replica) = self.hosts[n].replica.take_if(|_| asks) {
+                self.manager.readmit(&mut self.intent, &replica.nodes[&id(n)]).unwrap();
+                self.returns += 1;
+            } else if !self.intent.nodes.contains_key(&id(n)) {
+                self.hosts[n].replica.get_or_insert_with(|| before.clone());
+            }
         }
     }
 
@@ -284,9 +327,10 @@ impl Cluster {
         let Some(agent) = host.agent.as_mut().filter(|_| host.has_spare) else { return };
         agent.age += 1;
         let Observer { view, report, is_settled, .. } = &agent.observer;
+        let intent = host.replica.as_ref().unwrap_or(&self.intent);
         let situation = Situation {
             me: id(n),
-            intent: &self.intent,
+            intent,
             view,
             liveness: &report.liveness,
             is_settled: *is_settled,
@@ -299,10 +343,10 @@ impl Cluster {
         };
         match agent.election.step(&situation, SERVICE, container) {
             Some(Action::Start) => {
-                let witnesses = Witnesses::stored(&self.intent, WITNESSES_LABEL).unwrap_or_default();
+                let witnesses = Witnesses::stored(intent, WITNESSES_LABEL).unwrap_or_default();
                 let has_witnesses =
                     witnesses.most(|node| node == id(n) || report.answers(node) == Some(true));
-                let is_most = 2 * (report.reached + 1) > self.intent.nodes.len();
+                let is_most = 2 * (report.reached + 1) > intent.nodes.len();
                 assert!(is_most || has_witnesses, "a node that is cut off has started its spare");
                 host.age = Some(0);
                 self.starts += 1;

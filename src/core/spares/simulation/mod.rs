@@ -2,6 +2,7 @@
 
 mod cluster;
 
+use overlay_api::model::Level;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{RngSeed, TestRunner};
@@ -194,4 +195,33 @@ fn a_cluster_that_is_left_alone_with_a_dead_home_ends_with_its_spares_running() 
         cluster.run(&dead, 70);
         assert_eq!((cluster.running().len(), cluster.lacking()), (1, 0), "{homes:?} {history:?}");
     }
+}
+
+#[test]
+fn a_worker_that_has_expired_and_returned_still_has_its_spare() {
+    for level in [Level::SIXTH, Level::SEVENTH] {
+        let mut cluster = Cluster::new(&[1, 1], 1, 1).with_ephemeral_workers(level);
+        cluster.run(&[Fault::Split(2, 2)], 30);
+        cluster.run(&[], 10);
+        assert_eq!((cluster.returns, cluster.starts), (1, 0));
+        cluster.run(&[Fault::PowerCut(1)], 40);
+        assert_eq!((cluster.running(), cluster.lacking()), (vec![2], 0), "also after the home has expired");
+        cluster.run(&[], 30);
+        assert_eq!((cluster.returns, cluster.running()), (2, vec![]));
+    }
+}
+
+#[test]
+fn a_healed_cluster_of_ephemeral_workers_ends_with_exactly_the_containers_of_the_file() {
+    let (mut runner, mut returns) = (runner(), 0);
+    let levels = [Level::SIXTH, Level::SEVENTH].into_iter().cycle();
+    for ((homes, spares, others), level) in LAYOUTS.into_iter().cycle().zip(levels).take(histories() / 2) {
+        let history = history(homes.len() + spares + others).new_tree(&mut runner).unwrap().current();
+        let mut cluster = Cluster::new(homes, spares, others).with_ephemeral_workers(level);
+        history.iter().for_each(|(faults, seconds)| cluster.run(faults, *seconds));
+        cluster.run(&[], 30);
+        assert_eq!((cluster.running(), cluster.lacking()), (vec![], 0), "{homes:?} {history:?}");
+        returns += cluster.returns;
+    }
+    assert!(returns > 0);
 }

@@ -57,7 +57,7 @@ Examples:
   overlayctl cluster update --worker-ports 80,443,8000-8999
   overlayctl cluster update --worker-ports none
   overlayctl cluster update --worker-ports all
-  overlayctl cluster update --level 6";
+  overlayctl cluster update --level 7";
 
 pub(super) fn update(
     client: &Client,

@@ -7,7 +7,7 @@ use std::thread;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use overlay_api::model::{Availability, Labels, Role};
+use overlay_api::model::{Availability, Labels, Node, Role};
 use overlay_api::{
     ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity,
     ShutdownPrepared, routes,
@@ -268,13 +268,17 @@ pub(crate) struct NodeChangeArgs {
     /// Key of a label to remove; may be repeated
     #[arg(long = "label-rm", value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     label_rm: Vec<String>,
+    /// Confirm that an unknown node has the right labels, so that it can meet constraints again
+    #[arg(long)]
+    confirm: bool,
 }
 
 const UPDATE_EXAMPLES: &str = "\
 Examples:
   overlayctl node update web-2 --availability drain --wait
   overlayctl node update self --availability active
-  overlayctl node update web-2 --label-add rack=b4";
+  overlayctl node update web-2 --label-add rack=b4
+  overlayctl node update web-2 --label-add zone=dmz --confirm";
 
 fn update(
     client: &Client,
@@ -282,9 +286,10 @@ fn update(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
+    let confirmation = args.change.confirm.then(|| Node::UNKNOWN_LABEL.to_owned());
     let request = NodeUpdate {
         availability: args.change.availability,
-        labels_rm: args.change.label_rm.clone(),
+        labels_rm: args.change.label_rm.iter().cloned().chain(confirmation).collect(),
         labels_add: args.change.label_add.iter().cloned().collect(),
     };
     let changed = client.call(routes::UPDATE_NODE.request(&args.node, &request))?;

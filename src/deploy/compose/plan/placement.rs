@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use overlay_core::cluster::intent::confirmation_hint;
+
 use super::Planner;
 use super::home::narrow;
 use crate::compose::project::{HostConstraint, ProjectNetwork, Scale};
@@ -66,7 +68,11 @@ impl<'a> Planner<'a> {
             for constraint in
                 service.deploy.constraints.iter().chain(&service.deploy.pin).cloned().chain(of_cluster)
             {
+                let unknown = hosts.iter().find(|host| host.node.is_unknown()).map(|host| host.name());
                 let hint = match &constraint {
+                    HostConstraint::Node(_) if unknown.is_some() => unknown.map(|name| {
+                        format!("{name} is unknown, and meets no constraint; {}", confirmation_hint(name))
+                    }),
                     HostConstraint::Node(it) => {
                         it.cure().map(|flag| format!("run `overlayctl node update NODE {flag}`"))
                     }

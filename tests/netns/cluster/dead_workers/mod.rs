@@ -40,8 +40,24 @@ fn wait_for_members(at: &Node, expected: &[&str]) -> Result<()> {
     })
 }
 
+/// Creates the network `inner`, which is closed to the nodes in the zone `dmz`.
+fn create_inner(manager: &Node) -> Result<()> {
+    manager.ctl(&["network", "create", "inner", "--constraint", "node.labels.zone!=dmz"]).map(drop)
+}
+
+/// Checks that a node refuses an endpoint in the network `inner`, with this text.
+fn expect_kept_out(lab: &Lab, node: &Node, text: &str) -> Result<()> {
+    let netns = lab.namespace(&format!("probe-{}", node.name()))?;
+    let refusal = node.attach(&netns, "inner", "probe", &[]).err().map(|error| format!("{error:#}"));
+    ensure!(
+        refusal.as_ref().is_some_and(|it| it.contains("does not meet") && it.contains(text)),
+        "{refusal:?}"
+    );
+    Ok(())
+}
+
 #[test]
-fn an_ephemeral_worker_that_was_cut_off_returns_with_the_addresses_that_are_still_free() {
+fn an_ephemeral_worker_that_was_cut_off_returns_with_its_labels_and_the_addresses_that_are_still_free() {
     Lab::run(Topology::of(2), |lab| {
         let nodes @ [n1, n2] = lab.nodes();
         let token = init_cluster(n1)?;
@@ -58,8 +74,10 @@ fn an_ephemeral_worker_that_was_cut_off_returns_with_the_addresses_that_are_stil
         create_network(n1, "blue", &[], &nodes)?;
         let [on_manager, kept] = &attach_each(lab, "blue", nodes)?;
         let lost = lab.attach(n2, "blue", "lost", &[])?;
+        create_inner(n1)?;
 
         lab.disconnect(n2)?;
+        n1.ctl(&["node", "update", "n2", "--label-add", "zone=dmz"])?;
         wait_for_members(n1, &["n1"])?;
         let heir = lab.attach(n1, "blue", "heir", &["--ip", &lost.ip4().to_string()])?;
         lab.reconnect(n2)?;
@@ -73,7 +91,7 @@ fn an_ephemeral_worker_that_was_cut_off_returns_with_the_addresses_that_are_stil
         );
         let findings = String::from_utf8(n2.ctl_output(&["doctor"])?.stdout)?;
         ensure!(findings.contains(&format!("lost had {}", lost.ip4())), "{findings}");
-        Ok(())
+        expect_kept_out(lab, n2, "--label-rm zone")
     });
 }
 

@@ -355,18 +355,23 @@ fn a_cluster_of_7b6202d_comes_up_whole() {
 
 #[test]
 fn a_cluster_of_format_6_comes_up_whole() {
-    comes_up_at_level_6("format6");
+    comes_up_with_projects("format6", 6);
 }
 
 #[test]
 fn a_cluster_of_ce2c40d_comes_up_whole() {
-    comes_up_at_level_6("ce2c40d");
+    comes_up_with_projects("ce2c40d", 6);
 }
 
-fn comes_up_at_level_6(fixture: &str) {
+#[test]
+fn a_cluster_of_format_7_comes_up_whole() {
+    comes_up_with_projects("format7", 7);
+}
+
+fn comes_up_with_projects(fixture: &str, level: u8) {
     Lab::run(Topology::of(4), |lab| {
         let _tunnels = Tunnel::on_all(lab)?;
-        super::comes_up_whole(lab, fixture, 6)?;
+        super::comes_up_whole(lab, fixture, level)?;
         let nodes = lab.all_nodes()[3].ctl(&["node", "inspect", "n2", "n3", "-o", "json"])?;
         ensure!(
             ["shop_data", "overlay.spare.shop.db", "db:17"].iter().all(|it| nodes.contains(it)),

@@ -108,9 +108,9 @@ fn an_encrypted_cluster_with_dead_workers_is_upgraded_under_load_and_the_former_
             || page(stage, 20).and_then(|_| ask()),
             || {
                 for (arguments, level) in [
-                    ("current.deb --all", "level6"),
+                    ("current.deb --all", "level7"),
                     ("former.deb --allow-downgrade n2", "level5"),
-                    ("current.deb n2", "level6"),
+                    ("current.deb n2", "level7"),
                 ] {
                     install(stage, arguments)?;
                     stage.expect("overlayctl node ls | grep -w n2", &[level])?;

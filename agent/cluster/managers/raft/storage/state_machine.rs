@@ -11,7 +11,7 @@ use openraft::{
     AnyError, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
     StorageIOError, StoredMembership,
 };
-use overlay_core::cluster::intent::{Intent, Reply, Secrets, State, Trail, apply};
+use overlay_core::cluster::intent::{AbsentNodes, Intent, Reply, Secrets, State, Trail, apply};
 use tokio::sync::watch;
 
 use super::journal::Journal;
@@ -34,6 +34,7 @@ pub(crate) struct StateMachine<C: IntentTypeConfig> {
     trail: watch::Sender<Trail>,
     intent: watch::Sender<Arc<Intent>>,
     secrets: watch::Sender<Arc<Secrets>>,
+    absent: watch::Sender<AbsentNodes>,
 }
 
 impl<C: IntentTypeConfig> StateMachine<C> {
@@ -55,6 +56,7 @@ impl<C: IntentTypeConfig> StateMachine<C> {
             membership,
             intent: watch::Sender::new(Arc::new(state.intent.clone())),
             secrets: watch::Sender::new(Arc::new(state.secrets.clone())),
+            absent: watch::Sender::new(state.absent.clone()),
             state,
             trail: watch::Sender::new(trail),
         })
@@ -68,6 +70,11 @@ impl<C: IntentTypeConfig> StateMachine<C> {
     /// The current secrets, and all later ones. The sender ends with the state machine.
     pub(crate) fn secrets(&self) -> watch::Receiver<Arc<Secrets>> {
         self.secrets.subscribe()
+    }
+
+    /// The records of absent nodes. Each change is here before its intent is published.
+    pub(crate) fn absent(&self) -> watch::Receiver<AbsentNodes> {
+        self.absent.subscribe()
     }
 
     /// The marks of the latest versions. Each is here before its intent is published.
@@ -96,6 +103,7 @@ impl<C: IntentTypeConfig> StateMachine<C> {
         if self.state.secrets != **self.secrets.borrow() {
             self.secrets.send_replace(Arc::new(self.state.secrets.clone()));
         }
+        self.absent.send_replace(self.state.absent.clone());
         self.intent.send_replace(Arc::new(self.state.intent.clone()));
     }
 

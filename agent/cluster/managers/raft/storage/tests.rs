@@ -133,6 +133,11 @@ fn entries_of_level_6_keep_their_encoding() {
     is_encoded_as_in("ce2c40d");
 }
 
+#[test]
+fn entries_of_level_7_keep_their_encoding() {
+    is_encoded_as_in("format7");
+}
+
 fn is_encoded_as_in(release: &str) {
     let fixture = fixture(release);
     let dir = fixture.path().join("n1/state");

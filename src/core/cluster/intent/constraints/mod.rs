@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{Constraint, Endpoint, Name, Network, NetworkId, NodeId, Service};
+use overlay_api::model::{Constraint, Endpoint, Name, Network, NetworkId, Node, NodeId, Service};
 use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,9 @@ pub struct UnmetConstraint {
     pub constraint: Constraint,
     /// The node's host name.
     pub hostname: String,
+    /// Whether the node is [unknown](Node::is_unknown), and so meets no constraint.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unknown: bool,
 }
 
 /// Something that has constraints.
@@ -44,6 +47,12 @@ impl std::fmt::Display for Constrained {
 impl UnmetConstraint {
     /// What the user can do.
     pub fn hint(&self) -> String {
+        if self.is_unknown {
+            return format!(
+                "the node is unknown, and meets no constraint; {}",
+                confirmation_hint(&self.hostname)
+            );
+        }
         let cure = match (self.constraint.cure(), &self.constrained) {
             (Some(flag), _) => format!("run `overlayctl node update {} {flag}`", self.hostname),
             (None, Constrained::Service(name)) => {
@@ -53,6 +62,14 @@ impl UnmetConstraint {
         };
         format!("start the container on another node, or {cure} on a manager")
     }
+}
+
+/// Returns the hint for an [unknown](Node::is_unknown) node. `node` is how a command names it.
+pub fn confirmation_hint(node: &str) -> String {
+    format!(
+        "on a manager, give it the labels that it should have with `overlayctl node update {node} --label-add KEY=VALUE`, and then \
+         run `overlayctl node update {node} --confirm`"
+    )
 }
 
 impl From<UnmetConstraint> for ApiError {
@@ -69,6 +86,16 @@ impl Intent {
         constraints: &'a BTreeSet<Constraint>,
     ) -> Option<&'a Constraint> {
         constraints.iter().find(|it| !self.nodes.get(&node).is_some_and(|node| it.is_met_by(node)))
+    }
+
+    /// Returns all that has constraints, each as in "network blue" and with its constraints.
+    pub fn all_constraints(&self) -> impl Iterator<Item = (String, &BTreeSet<Constraint>)> {
+        let networks = self.networks.values().map(|it| ("network", &it.name, &it.options.constraints));
+        let services = self.services.values().map(|it| ("service", &it.name, &it.options.constraints));
+        let floating = self.floating.values().map(|it| ("floating IP", &it.name, &it.constraints));
+        let all =
+            networks.chain(services).chain(floating).filter(|(.., constraints)| !constraints.is_empty());
+        all.map(|(kind, name, constraints)| (format!("{kind} {name}"), constraints))
     }
 
     /// Whether the node with this VTEP meets the constraints. The tables in the kernel know nodes only by that.
@@ -130,7 +157,13 @@ impl Intent {
         constrained: impl FnOnce() -> Constrained,
     ) -> Result<(), UnmetConstraint> {
         let Some(constraint) = self.first_unmet(node, constraints).cloned() else { return Ok(()) };
-        Err(UnmetConstraint { constrained: constrained(), constraint, hostname: self.hostname(node) })
+        let is_unknown = self.nodes.get(&node).is_some_and(Node::is_unknown);
+        Err(UnmetConstraint {
+            constrained: constrained(),
+            constraint,
+            hostname: self.hostname(node),
+            is_unknown,
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use overlay_api::model::{NetworkId, NodeId, Service};
 
 use super::refusal;
 use crate::cluster::codec;
-use crate::cluster::intent::{Command, Intent, IntentError, State, apply};
+use crate::cluster::intent::{Command, GrantBlock, GrantMac, Intent, IntentError, State, apply};
 
 /// The addresses that a worker may have in a subnet of any size. One real host can fill a /24.
 const MIN_ADDRESSES: usize = 256;
@@ -64,6 +64,13 @@ impl Intent {
     /// [`IntentError::Limit`], or the error of [`apply`].
     pub fn check_quotas(&self, worker: NodeId, command: &Command) -> Result<(), IntentError> {
         self.check_worker_ports(command)?;
+        // `apply` grants addresses to an unknown node, and a worker of 0.5.0 asks for them.
+        if let Command::GrantBlock(GrantBlock { network, .. }) | Command::GrantMac(GrantMac { network, .. }) =
+            command
+            && let Some(network) = self.networks.get(network)
+        {
+            self.check_in_network(worker, network)?;
+        }
         let mut state = State::without_secrets(self.clone());
         if command.level() > self.level() {
             apply(&mut state, &Command::RaiseLevel(command.level()))?;

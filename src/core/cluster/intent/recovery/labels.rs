@@ -3,16 +3,19 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Labels, Node};
+use overlay_api::model::{Labels, Node, NodeId};
 
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Sources};
-use crate::cluster::intent::{Intent, Revision};
+use crate::cluster::intent::{Intent, Revision, mark_unknown, user_labels};
 use crate::cluster::projects::compat::{is_of_table, project_of};
 
+/// The cause for which a node is unknown if too few witnesses have its last labels.
+pub(super) const UNCONFIRMED_LABELS: &str = "a recovery could not confirm the last change of its labels";
+
 /// Gives the nodes the newest labels that two witnesses confirm. For those of projects, the only witness is enough. The others
-/// could let that witness into a network that it was shut out of.
-pub(super) fn recover(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
+/// could let that witness into a network that it was shut out of. A node whose labels stay in doubt becomes unknown.
+pub(super) fn recover(intent: &mut Intent, me: NodeId, sources: &Sources<'_>, report: &mut RecoveryReport) {
     let (mut recovered, mut doubted) = (BTreeSet::new(), BTreeSet::new());
     for node in intent.nodes.values_mut() {
         let (changed, unconfirmed) =
@@ -23,7 +26,9 @@ pub(super) fn recover(intent: &mut Intent, sources: &Sources<'_>, report: &mut R
         if !changed.is_empty() {
             report.recovered.push(format!("labels of node {}", node.hostname));
         }
-        if !unconfirmed.is_empty() {
+        if let Some(cause) = cause_of_doubt(node, sources).filter(|_| node.id != me) {
+            mark_unknown(&mut node.labels, cause);
+        } else if !unconfirmed.is_empty() {
             report.unrecovered.push(format!(
                 "the labels of node {0}: it takes two nodes to confirm their change; constraints may depend on them, so \
                  check them with `overlayctl node inspect {0}`",
@@ -40,6 +45,20 @@ pub(super) fn recover(intent: &mut Intent, sources: &Sources<'_>, report: &mut R
     for node in sources.best().nodes.values().filter(|node| !intent.nodes.contains_key(&node.id)) {
         report_projects_of(sources.best(), node, report);
     }
+}
+
+/// Says why a node may have had other labels than those that were recovered, if it may.
+fn cause_of_doubt(node: &Node, sources: &Sources<'_>) -> Option<&'static str> {
+    let labels = user_labels(node);
+    let labels_in = |intent: &Intent| intent.nodes.get(&node.id).map(user_labels);
+    let agreeing = sources.all().filter(|source| labels_in(source.intent).as_ref() == Some(&labels));
+    let last_agreed = agreeing.map(|source| Revision::of(source.intent)).max();
+    let is_newer =
+        |intent: &Intent| Some(Revision::of(intent)) > last_agreed && !intent.removed.contains(&node.id);
+    if sources.doubt(node.id, |intent| is_newer(intent) && labels_in(intent).is_none()) {
+        return Some("it had expired before a recovery, so no node knew its last labels");
+    }
+    sources.doubt(node.id, is_newer).then_some(UNCONFIRMED_LABELS)
 }
 
 /// Recovers the labels whose keys are `in_part`. Returns the keys that have changed, and those of a newer, unconfirmed change.

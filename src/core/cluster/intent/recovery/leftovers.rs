@@ -3,10 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Endpoint, Name, Network, NetworkId, NodeId, Service, Vni};
+use overlay_api::model::{Endpoint, Labels, Name, Network, NetworkId, Node, NodeId, Service, Vni};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::intent::{Command, CreateNetwork, CreateService, Grants, Intent, Revision, services};
+use crate::cluster::intent::{
+    Command, CreateNetwork, CreateService, Grants, Intent, NodeChange, Revision, mark_unknown, services,
+    user_labels,
+};
 
 /// For this long, in seconds, a node still accepts addresses that other nodes had in the previous epoch. Their nodes ask
 /// for them again as soon as they follow the new one.
@@ -20,6 +23,9 @@ pub struct Leftovers {
     networks: Vec<Network>,
     services: Vec<Service>,
     grants: BTreeMap<NetworkId, Grants>,
+    /// The users' labels of this node, if the new epoch has other ones.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    labels: BTreeMap<NodeId, Labels>,
     /// When the node changed the epoch, in seconds since the Unix epoch.
     since: u64,
 }
@@ -32,13 +38,17 @@ impl Leftovers {
             networks: intent.networks.values().cloned().collect(),
             services: intent.services.values().cloned().collect(),
             grants: intent.grants.iter().map(|(id, grants)| (*id, grants.clone())).collect(),
+            labels: intent.nodes.values().map(|node| (node.id, user_labels(node))).collect(),
             since: now,
         }
     }
 
     /// Whether nothing is left.
     pub fn is_empty(&self) -> bool {
-        self.networks.is_empty() && self.services.is_empty() && self.grants.is_empty()
+        self.networks.is_empty()
+            && self.services.is_empty()
+            && self.grants.is_empty()
+            && self.labels.is_empty()
     }
 
     /// Drops for good what the managers' `intent` has, and what the `endpoints` of the node `me` do not need.
@@ -55,6 +65,8 @@ impl Leftovers {
                 && (has_backend || service.networks.iter().any(|network| kept.contains(network)))
         });
         let is_recent = now.abs_diff(self.since) < GRANTS_GRACE_PERIOD;
+        let own = intent.nodes.get(&me).filter(|own| is_recent && !own.is_unknown()).map(user_labels);
+        self.labels.retain(|node, labels| *node == me && own.as_ref().is_some_and(|own| own != labels));
         self.grants.retain(|network, grants| {
             if !kept.contains(network) {
                 let vips = intent.reserved_in(*network);
@@ -124,6 +136,14 @@ impl Leftovers {
                 Command::CreateService(CreateService { id, name, networks, publish, options, labels })
             });
         networks.chain(services).collect()
+    }
+
+    /// The command that makes `node` unknown, if these are its leftovers and it has had other labels than it has now.
+    pub fn doubt(&self, node: &Node) -> Option<Command> {
+        self.labels.get(&node.id).filter(|labels| **labels != user_labels(node))?;
+        let mut change = NodeChange::default();
+        mark_unknown(&mut change.labels_add, super::labels::UNCONFIRMED_LABELS);
+        Some(Command::UpdateNode { node: node.id, change, at: 0 })
     }
 
     /// The networks and services, as texts for users.

@@ -10,12 +10,14 @@
 //! | `constraints` | the level that constraints depend on |
 //! | `labels` | the nodes' labels, and with them the projects |
 //! | `grants` | which node has which addresses |
+//! | `losses` | what users are told that the recovery takes back |
 //! | `leftovers` | what a node keeps for its endpoints although the new epoch lacks it |
 
 mod constraints;
 mod grants;
 mod labels;
 mod leftovers;
+mod losses;
 mod nodes;
 mod sources;
 #[cfg(test)]
@@ -25,12 +27,13 @@ use std::collections::BTreeSet;
 
 pub(crate) use self::labels::report_projects_of;
 pub use self::leftovers::Leftovers;
+pub(crate) use self::losses::report_if_unknown;
 pub use self::sources::Witness;
 use overlay_api::model::{Level, Name, Network, NodeId, Service, Subnet};
 use overlay_api::{RecoveryReport, hex};
 
 use self::sources::{Candidate, Sources};
-use super::{Encryption, Intent, Revision, SharedMap, services, subnets};
+use super::{AbsentNodes, Encryption, Intent, Revision, SharedMap, services, subnets};
 
 /// The result of [`recover`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +46,8 @@ pub struct Recovered {
     pub newest: Revision,
     /// The nodes that may become members as soon as they show their certificates.
     pub vouched: BTreeSet<NodeId>,
+    /// The records of those of these nodes that have not answered, as far as two witnesses agree on them.
+    pub absent: AbsentNodes,
     /// What differs from the old intent.
     pub report: RecoveryReport,
 }
@@ -68,7 +73,8 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     recover_whole(&mut intent.policies, |it| &it.policies, "policies", &sources, &mut report);
     recover_whole(&mut intent.floating, |it| &it.floating, "floating IPs", &sources, &mut report);
     constraints::raise_level(&mut intent, &sources);
-    labels::recover(&mut intent, &sources, &mut report);
+    labels::recover(&mut intent, me, &sources, &mut report);
+    nodes::recover_availability(&mut intent, &sources);
     intent.move_projects_to_table();
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
@@ -84,6 +90,8 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
             .push(format!("{meaning}; if it is right, run `overlayctl cluster update --{flag} {value}`"));
     }
 
+    losses::report(&intent, me, &sources, &mut report);
+
     compare(&mut report, "network", &old.networks, &intent.networks, |network| &network.name);
     compare(&mut report, "service", &old.services, &intent.services, |service| &service.name);
     compare(&mut report, "policy", &old.policies, &intent.policies, |policy| &policy.name);
@@ -91,7 +99,8 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     let revisions = || sources.all().map(|source| Revision::of(source.intent));
     intent.version = revisions().map(|revision| revision.version).max().unwrap_or(old.version);
     let newest = revisions().max().unwrap_or_default();
-    Recovered { intent, epoch: now.max(newest.epoch + 1), newest, vouched, report }
+    let absent = nodes::records(&intent, &vouched, &sources);
+    Recovered { intent, epoch: now.max(newest.epoch + 1), newest, vouched, absent, report }
 }
 
 fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Availability, Node, NodeId};
+use overlay_api::model::{Node, NodeId};
 
 use super::RecoveryReport;
-use super::sources::{CONFIRMED, Witness};
-use crate::cluster::intent::{Intent, members};
+use super::sources::{CONFIRMED, Sources, Witness};
+use crate::cluster::intent::{AbsentNode, AbsentNodes, Intent, Revision, members};
 
 /// The nodes that two members of `old` know as members, and that nobody knows as removed.
 pub(super) fn vouched_for(old: &Intent, me: NodeId, witnesses: &[&Witness]) -> BTreeSet<NodeId> {
@@ -62,26 +62,58 @@ pub(super) fn recover(
             ));
         }
     }
-    keep_drains(intent, me, &members);
     // Nodes that have come and gone since still have valid certificates.
     let gone = members.iter().flat_map(|witness| &witness.intent.removed);
     let gone: Vec<NodeId> = gone.copied().filter(|id| *id != me && !intent.nodes.contains_key(id)).collect();
     intent.removed.extend(gone);
 }
 
-/// Drains the nodes that are no witnesses, if enough witnesses have them as drained. A host in maintenance is often down.
-fn keep_drains(intent: &mut Intent, me: NodeId, witnesses: &[&Witness]) {
-    for node in intent.nodes.values_mut().filter(|node| witnesses.iter().all(|it| it.node != node.id)) {
-        let drains = witnesses.iter().filter_map(|witness| {
-            let known =
-                witness.intent.nodes.get(&node.id).filter(|it| it.availability == Availability::Drain)?;
-            Some((witness.weight(me), known.drained_at))
-        });
-        let (weight, since) = drains.fold((0, u64::MAX), |all, one| (all.0 + one.0, all.1.min(one.1)));
-        if weight >= CONFIRMED {
-            (node.availability, node.drained_at) = (Availability::Drain, since);
+/// Gives each node the newest availability that two witnesses confirm, unless its own replica is as new. A host in maintenance is
+/// often down, or was cut off when it was drained.
+pub(super) fn recover_availability(intent: &mut Intent, sources: &Sources<'_>) {
+    for node in intent.nodes.values_mut() {
+        let own =
+            sources.all().find(|source| source.nodes.contains(&node.id)).map(|own| Revision::of(own.intent));
+        let newer = sources.all().filter(|source| Some(Revision::of(source.intent)) > own);
+        let statements: Vec<_> =
+            newer.filter_map(|source| Some((source, source.intent.nodes.get(&node.id)?))).collect();
+        let weight = |availability| {
+            statements
+                .iter()
+                .filter(|(_, it)| it.availability == availability)
+                .map(|(source, _)| source.weight)
+                .sum::<usize>()
+        };
+        let confirmed = statements.iter().filter(|(_, it)| weight(it.availability) >= CONFIRMED);
+        if let Some((_, newest)) = confirmed.max_by_key(|(source, _)| Revision::of(source.intent)) {
+            (node.availability, node.drained_at) = (newest.availability, newest.drained_at);
         }
     }
+}
+
+/// Returns the records of the `vouched` nodes that are no members yet. A node gets one only if two witnesses have its newest labels.
+pub(super) fn records(intent: &Intent, vouched: &BTreeSet<NodeId>, sources: &Sources<'_>) -> AbsentNodes {
+    let mut absent = AbsentNodes::default();
+    for id in vouched.iter().filter(|id| !intent.nodes.contains_key(id)) {
+        let record_in = |intent: &Intent| Some(AbsentNode::of(intent, intent.nodes.get(id)?));
+        let Some(newest) = record_in(sources.newest().intent) else { continue };
+        let statements: Vec<_> =
+            sources.all().filter_map(|source| Some((source, record_in(source.intent)?))).collect();
+        let weight = |record: &AbsentNode| {
+            statements
+                .iter()
+                .filter(|(_, other)| other == record)
+                .map(|(source, _)| source.weight)
+                .sum::<usize>()
+        };
+        let confirmed = statements
+            .iter()
+            .filter(|(_, record)| record.labels == newest.labels && weight(record) >= CONFIRMED);
+        if let Some((_, record)) = confirmed.max_by_key(|(source, _)| Revision::of(source.intent)) {
+            absent.insert(*id, record.clone(), intent);
+        }
+    }
+    absent
 }
 
 /// Adds a node that has joined since. As when it joined, it replaces a member whose address it has.

@@ -6,7 +6,9 @@ use overlay_api::model::{
 };
 
 use super::*;
-use crate::cluster::intent::{Block, Command, GrantBlock, ReleaseBlock, Reply};
+use crate::cluster::intent::{
+    Block, Command, GrantBlock, NodeChange, ReleaseBlock, Reply, State, mark_unknown,
+};
 use crate::fixtures::{
     apply, attachment, cluster, create, create_service, network, node, node_id, publish, service,
 };
@@ -264,10 +266,17 @@ fn a_leftover_gives_way_to_what_was_made_since() {
 fn a_node_that_is_down_stays_drained_if_two_others_know_it() {
     use overlay_api::model::Availability::{Active, Drain};
     let mut drained = backup();
-    let change = crate::cluster::intent::NodeChange { availability: Some(Drain), ..Default::default() };
+    let change = NodeChange { availability: Some(Drain), ..Default::default() };
     apply(&mut drained, &Command::UpdateNode { node: node_id(4), change, at: 7 }).unwrap();
     let after = |witnesses: &[_]| recover_from(&backup(), witnesses).intent.nodes[&node_id(4)].availability;
     assert_eq!([after(&[(2, &drained)]), after(&[(2, &drained), (3, &drained)])], [Active, Drain]);
+    assert_eq!(
+        after(&[(2, &drained), (3, &drained), (4, &backup())]),
+        Drain,
+        "it was cut off when it was drained"
+    );
+    let report = recover_from(&backup(), &[(2, &drained), (3, &backup())]).report;
+    assert!(report.unrecovered[0].ends_with("node update host-4 --availability drain`"), "{report:?}");
 }
 
 #[test]
@@ -279,7 +288,9 @@ fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_con
     crate::fixtures::set_zone(&mut forged, 4, "a");
     forged.version += 1;
     let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &later), (3, &later), (4, &forged)]);
-    assert_eq!((intent.level(), &intent.nodes), (Level::FOURTH, &later.nodes));
+    let mut expected = later.nodes.clone();
+    mark_unknown(&mut expected.get_mut(&node_id(4)).unwrap().labels, labels::UNCONFIRMED_LABELS);
+    assert_eq!((intent.level(), &intent.nodes), (Level::FOURTH, &expected));
     assert!(report.recovered.iter().any(|it| it.starts_with("level 4")), "{report:?}");
     assert!(report.unrecovered.iter().any(|it| it.starts_with("the labels of node host-4")), "{report:?}");
 
@@ -342,4 +353,86 @@ fn a_lost_history_comes_back_although_the_manager_has_overtaken_it() {
 
     let outnumbered = [forked(2), witness(3, &overtaken), witness(4, &overtaken)];
     assert_eq!(recover(&overtaken, node_id(1), &outnumbered, NOW).intent, overtaken);
+}
+
+fn in_dmz(mut intent: Intent, n: u8) -> Intent {
+    crate::fixtures::set_zone(&mut intent, n, "dmz");
+    intent.version += 1;
+    intent
+}
+
+#[test]
+fn a_node_that_has_joined_since_and_is_away_gets_the_labels_that_two_nodes_know_or_is_unknown() {
+    let mut joined = backup();
+    apply(&mut joined, &Command::PutNode(node(5))).unwrap();
+    let labelled = in_dmz(joined.clone(), 5);
+    let returned = |witnesses: &[_]| {
+        let Recovered { mut intent, absent, .. } = recover_from(&backup(), witnesses);
+        let state = State { absent, ..State::without_secrets(intent.clone()) };
+        for command in crate::membership::recovered(&state, node(5), NOW).commands(&state.intent) {
+            apply(&mut intent, &command).unwrap();
+        }
+        intent.nodes[&node_id(5)].clone()
+    };
+    assert_eq!(
+        returned(&[(2, &labelled), (3, &labelled), (4, &joined)]).labels,
+        labelled.nodes[&node_id(5)].labels
+    );
+    assert!(returned(&[(2, &joined), (3, &joined)]).labels.is_empty());
+    assert!(returned(&[(2, &labelled), (3, &joined), (4, &joined)]).is_unknown());
+}
+
+#[test]
+fn a_member_whose_last_labels_are_lost_is_unknown_but_not_on_the_word_of_one_of_several_others() {
+    let (old, labelled) = (backup(), in_dmz(backup(), 4));
+    let mut expired = labelled.clone();
+    apply(&mut expired, &Command::RemoveNode { id: node_id(4), force: false }).unwrap();
+    apply(&mut expired, &Command::ForgetNodes([node_id(4)].into())).unwrap();
+    for (witnesses, is_unknown) in [
+        (&[(2, &expired), (3, &expired)][..], true),
+        (&[(2, &expired), (4, &old)], true),
+        (&[(2, &labelled)], true),
+        (&[(2, &old), (3, &old), (4, &labelled)], true),
+        (&[(2, &labelled), (3, &labelled), (4, &old)], false),
+        (&[(2, &expired), (3, &old)], false),
+    ] {
+        let Recovered { intent, report, .. } = recover_from(&old, witnesses);
+        assert_eq!(intent.nodes[&node_id(4)].is_unknown(), is_unknown, "{report:?}");
+        assert_eq!(report.unrecovered.iter().any(|line| line.ends_with("--confirm`")), is_unknown);
+    }
+}
+
+#[test]
+fn a_member_that_was_away_with_the_only_copy_of_its_labels_becomes_unknown() {
+    let mut restored = backup();
+    assert_eq!(leftovers(&later(), &restored, &[]).doubt(&node(2)), None);
+    let command = leftovers(&in_dmz(backup(), 2), &restored, &[]).doubt(&node(2)).unwrap();
+    apply(&mut restored, &command).unwrap();
+    assert!(restored.nodes[&node_id(2)].is_unknown());
+}
+
+#[test]
+fn what_is_taken_back_and_affects_traffic_is_named() {
+    let named = |old: &Intent, witnesses: &[(u8, &Intent)]| {
+        recover_from(old, witnesses).report.unrecovered.join("\n")
+    };
+    let encrypted = crate::fixtures::encrypted(4);
+    let in_clear = Intent { version: encrypted.version + 1, ..cluster(4) };
+    let text = named(&encrypted, &[(2, &in_clear), (3, &in_clear)]);
+    assert!(text.contains("UDP port 7945") && text.ends_with("cluster encryption off`"), "{text}");
+
+    let (old, mut changed) = (backup(), later());
+    changed.services.values_mut().for_each(|service| service.publish.clear());
+    let text = named(&old, &[(2, &changed), (3, &old), (4, &old)]);
+    assert!(text.contains("the last change of the service old"), "{text}");
+    let text = named(&old, &[(2, &without_old(backup())), (3, &old)]);
+    assert!(text.contains("the removal of the network old"), "{text}");
+
+    let mut by_role = backup();
+    by_role
+        .networks
+        .values_mut()
+        .for_each(|it| it.options.constraints = ["node.role==manager".parse().unwrap()].into());
+    let text = named(&by_role, &[(2, &by_role), (3, &by_role)]);
+    assert!(text.contains("constraints of network old; `overlayctl node promote host-1`"), "{text}");
 }

@@ -38,6 +38,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         1 => (1u8..9, any::<bool>()).prop_map(|(n, force)| Command::RemoveNode { id: node_id(n), force }),
         2 => (1u8..9, any::<bool>()).prop_map(|(n, manager)| Command::SetRole { node: node_id(n), manager }),
         1 => admit(),
+        1 => membership(),
         1 => set_options(),
         4 => trust_command(),
         2 => release(0..6, &NETS),
@@ -117,6 +118,23 @@ fn set_options() -> impl Strategy<Value = Command> {
             Command::SetOptions(if reset { change.with_defaults() } else { change })
         },
     )
+}
+
+fn membership() -> impl Strategy<Value = Command> {
+    (admit(), 0..6_usize, any::<bool>()).prop_map(|(command, kind, force)| {
+        let Command::AdmitNode(mut admission) = command else { unreachable!() };
+        admission.node.labels.insert(EPHEMERAL_LABEL.to_owned(), "5m".to_owned());
+        let (id, node) = (admission.node.id, admission.node.clone());
+        let transitions = [
+            Transition::Join(admission.clone()),
+            Transition::Return { admission, drains: Vec::new() },
+            Transition::Recover { node, drains: Vec::new() },
+            Transition::Expire(id),
+            Transition::Promote(id),
+            Transition::Remove { id, force },
+        ];
+        Command::Membership(transitions[kind].clone().into())
+    })
 }
 
 fn admit() -> impl Strategy<Value = Command> {
@@ -341,7 +359,7 @@ pub(crate) fn check(intent: &Intent) {
 }
 
 /// Checks the invariants of membership, gossip keys and CAs.
-fn check_trust(State { intent, secrets }: &State) {
+fn check_trust(State { intent, secrets, .. }: &State) {
     assert!((1..=MAX_MANAGERS).contains(&intent.managers().count()));
     assert!(!intent.nodes.keys().any(|id| intent.removed.contains(id)), "{:?}", intent.removed);
     let cluster = intent.cluster.as_ref().unwrap();

@@ -1,5 +1,8 @@
 //! Which ephemeral workers return, and which stay out.
 
+mod restores;
+mod returns;
+
 use std::fs;
 
 use anyhow::ensure;

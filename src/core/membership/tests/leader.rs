@@ -1,12 +1,14 @@
+//! What the leader decides by its view.
+
 use std::time::Duration;
 
 use overlay_api::model::{Announcement, FloatingAddress, Level, Name};
 
-use super::*;
 use crate::cluster::facts::{NodeFact, Presence, View};
-use crate::cluster::intent::{Command, Intent};
+use crate::cluster::intent::{Command, Intent, NodeChange};
 use crate::cluster::witnesses::{WITNESSES_LABEL, Witnesses};
 use crate::fixtures::{apply, cluster, fact, node_id};
+use crate::membership::*;
 
 const FRONT: &str = "overlay.witnesses.front";
 
@@ -21,7 +23,7 @@ struct Leader {
 impl Leader {
     fn of(nodes: u8, ephemeral: &[u8]) -> Self {
         let mut intent = cluster(nodes);
-        intent.cluster.as_mut().unwrap().level = Level::FIFTH;
+        intent.cluster.as_mut().unwrap().level = Level::SIXTH;
         intent.nodes.values_mut().for_each(|node| "0.5.0".clone_into(&mut node.version));
         let choice = WitnessChoice::new(&intent);
         let mut leader = Self { intent, choice, expiry: Expiry::default(), now: Duration::ZERO };
@@ -79,7 +81,10 @@ impl Leader {
 #[test]
 fn only_an_ephemeral_worker_without_data_expires_and_only_after_unbroken_silence() {
     let mut leader = Leader::of(6, &[4, 5, 6]);
-    leader.label(5, "overlay.compose.shop", r#"{"services":["db"],"data":{"db":["shop_data"]}}"#);
+    let footprint = r#"{"services":["db"],"data":{"db":["shop_data"]}}"#;
+    let labels_add = [("overlay.compose.shop".to_owned(), footprint.to_owned())].into();
+    let change = NodeChange { labels_add, ..NodeChange::default() };
+    apply(&mut leader.intent, &Command::UpdateNode { node: node_id(5), change, at: 0 }).unwrap();
     leader.intent.nodes.get_mut(&node_id(6)).unwrap().manager = true;
     assert!(leader.run(&[3, 4, 5, 6], 59).is_empty());
     leader.run(&[3, 5, 6], 1);
@@ -145,4 +150,26 @@ fn an_address_has_no_chosen_witnesses_while_an_older_node_runs() {
     leader.run(&[], 1);
     assert!(leader.witnesses(FRONT).is_empty());
     assert_eq!(leader.witnesses(WITNESSES_LABEL), [1, 2, 3]);
+}
+
+#[test]
+fn an_address_gets_living_witnesses_although_the_leader_has_died_right_after_its_creation() {
+    let mut leader = Leader::of(12, &[]);
+    leader.create_address();
+    leader.choice = WitnessChoice::new(&leader.intent);
+    leader.run(&[4, 5, 6, 7, 8, 9, 10, 11, 12], 1);
+    assert_eq!(leader.witnesses(FRONT), [1, 2, 3]);
+}
+
+#[test]
+fn only_a_node_that_the_cluster_has_gone_on_without_is_locked_out() {
+    let leader = Leader::of(4, &[4]);
+    let locks_out = |n, dead: &[u8]| {
+        [Rejection::Removed, Rejection::NotListed, Rejection::Untrusted]
+            .map(|rejection| rejection.locks_out(node_id(n), &leader.intent, &leader.view(dead)))
+    };
+    assert_eq!(locks_out(3, &[1]), [true, false, false], "the manager may have returned from a snapshot");
+    assert_eq!(locks_out(3, &[1, 2, 4]), [true, true, false]);
+    assert_eq!(locks_out(4, &[]), [true, true, false], "the manager's clock may be wrong");
+    assert_eq!(locks_out(4, &[1, 2, 3]), [true; 3]);
 }

@@ -1,0 +1,2 @@
+mod leader;
+mod transitions;
