@@ -79,7 +79,10 @@ pub(super) async fn run<C: IntentTypeConfig<NodeId = NodeId>>(
             );
             // The library steps down only for a higher vote. This one is for no node, so any candidate of its term outbids it.
             let nobody = Vote::new(vote.leader_id.term + 1, NodeId::from_bytes([0; 16]));
-            drop(raft.vote(VoteRequest::new(nobody, Some(LogId::new(vote.leader_id, u64::MAX)))).await);
+            let request = VoteRequest::new(nobody, Some(LogId::new(vote.leader_id, u64::MAX)));
+            if let Err(error) = raft.vote(request).await {
+                tracing::warn!(%error, "cannot give up the lead");
+            }
         }
         let new = RaftContact {
             silent: (silence >= 2 * LEASE).then_some(vote),
