@@ -208,7 +208,7 @@ impl Model {
                 Answer::No => lets_in(Other::Partner),
                 Answer::Maybe => Answer::common([as_anybody, lets_in(Other::Partner)]),
             },
-            Client::Host(host) if host == server.host => Answer::common([as_anybody, lets_in(Other::Host)]),
+
             Client::Host(_) => as_anybody,
             Client::Container(id) => {
                 let client = &self.containers[&id];
@@ -219,7 +219,7 @@ impl Model {
                     & self.is_attached(client)
             }
         };
-        is_allowed & self.is_attached(server)
+        (is_allowed | self.leaks_as_host(client, service, server, protocol)) & self.is_attached(server)
     }
 
     /// Whether the nodes replace the addresses of a service's clients.

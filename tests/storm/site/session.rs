@@ -17,6 +17,8 @@ use crate::model::Probe;
 /// An open session. It ends when it is dropped.
 pub(crate) struct Session {
     pub(crate) probe: Probe,
+    /// Whether its UDP server also sends unasked.
+    pub(crate) is_two_way: bool,
     number: u64,
     records: Records,
     progress: Arc<Mutex<Progress>>,
@@ -44,6 +46,7 @@ impl Session {
         });
         Ok(Self {
             probe: route.probe,
+            is_two_way,
             number,
             records: traffic.records.clone(),
             progress,
