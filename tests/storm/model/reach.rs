@@ -140,7 +140,9 @@ impl Model {
                     && (!service.is_private || client == Client::Visitor(Visitor::Partner))
             })
         };
-        self.at(ingress, is_open) & self.selects_backend(ingress, name, backend)
+        self.at(ingress, is_open)
+            & self.selects_backend(ingress, name, backend)
+            & !self.knows_of_lockout(ingress)
     }
 
     /// Whether the networks and the policies let the connection pass.

@@ -16,6 +16,8 @@ pub(crate) struct Model {
     pub(crate) containers: BTreeMap<ContainerId, Container>,
     pub(crate) faults: Faults,
     pub(crate) burst: Burst,
+    /// Whether each host has had the time to reach a manager.
+    is_healed: bool,
     /// The ephemeral workers that have expired, and cannot return by themselves.
     pub(crate) locked_out: BTreeMap<Host, LockedOut>,
     /// The hosts that have lost packets. Others may avoid them for up to 16 minutes.
@@ -94,6 +96,7 @@ impl Model {
             containers: BTreeMap::new(),
             faults: Faults::default(),
             burst: Burst::default(),
+            is_healed: false,
             locked_out: BTreeMap::new(),
             once_lossy: BTreeSet::new(),
             backup: None,
@@ -131,24 +134,22 @@ impl Model {
         self.members().flat_map(|host| self.versions(host)).all(|version| value(version) == latest)
     }
 
-    /// Returns the model of the healed cluster. All members have the latest version. A host that is no member has reached a
-    /// manager, and must not allow more than the members do.
+    /// Returns the model of the healed cluster. All members have the latest version, and other hosts keep theirs.
     pub(crate) fn healed(&self) -> Self {
-        let mut healed = self.clone();
-        healed.versions = Host::ALL.map(|_| vec![self.latest.clone()]);
+        let mut healed = Self { burst: Burst::default(), is_healed: true, ..self.clone() };
+        self.members().for_each(|host| healed.versions[host as usize] = vec![self.latest.clone()]);
         healed.containers.retain(|_, container| !container.is_gone);
-        healed.burst = Burst::default();
         healed
     }
 
-    /// Begins the next burst. A host that is no member has not learned the latest version, and acts on its own when it returns.
+    /// Begins the next burst.
     pub(crate) fn settle(&mut self) {
-        let former = std::mem::replace(self, self.healed());
-        for (host, versions) in Host::ALL.into_iter().zip(former.versions) {
-            if !self.is_member(host) {
-                self.versions[host as usize] = versions;
-            }
-        }
+        *self = Self { is_healed: false, ..self.healed() };
+    }
+
+    /// Whether the host has learned from a manager that it is no member. An older agent does not act on that.
+    pub(super) fn knows_of_lockout(&self, host: Host) -> bool {
+        self.is_healed && !self.is_member(host) && self.older_node != Some(host)
     }
 
     /// Notes that the CA or the managers are replaced. A worker that has expired can then return only as a new node.
