@@ -84,9 +84,12 @@ pub fn recovered(state: &State, mut node: Node, now: u64) -> Transition {
     Transition::Recover { node, drains }
 }
 
-/// Returns the `node` that restores a backup, with what users have said of it according to the recovered `intent`.
+/// Returns the `node` that restores a backup, with what users have said of it according to the recovered `intent`. As after
+/// a promotion, it is no longer ephemeral.
 pub fn as_restorer(intent: &Intent, mut node: Node, report: &mut RecoveryReport) -> Node {
-    if let Some(Node { labels, availability, drained_at, .. }) = intent.nodes.get(&node.id).cloned() {
+    node.labels.remove(EPHEMERAL_LABEL);
+    if let Some(Node { mut labels, availability, drained_at, .. }) = intent.nodes.get(&node.id).cloned() {
+        labels.remove(EPHEMERAL_LABEL);
         return Node { labels, availability, drained_at, ..node };
     }
     if let Some(former) = intent.nodes.values().find(|former| former.addr == node.addr) {

@@ -331,3 +331,15 @@ fn a_new_node_is_unknown_only_in_the_place_of_a_permanent_one_whose_labels_kept_
         assert_eq!(world.admits(heir.id), !is_unknown);
     }
 }
+
+#[test]
+fn an_ephemeral_worker_that_restores_a_backup_becomes_permanent() {
+    let World { mut intent, own, .. } = World::at(Level::SIXTH);
+    for is_in_backup in [true, false] {
+        if !is_in_backup {
+            intent.nodes.remove(&WORKER);
+        }
+        let restorer = as_restorer(&intent, own.nodes[&WORKER].clone(), &mut RecoveryReport::default());
+        assert_eq!(restorer.labels.get(EPHEMERAL_LABEL), None);
+    }
+}
