@@ -105,7 +105,7 @@ fn run_bursts(
         lines.push(step.cloned());
         if let Some(step) = step {
             step.run(cluster)?;
-            watch.judge(&cluster.model)?;
+            watch.judge(cluster)?;
             watch.update(cluster, cluster.model.probes())?;
             continue;
         }

@@ -33,7 +33,7 @@ pub(crate) fn wait_until_whole(
     let (deadline, mut reported) = (Instant::now() + HEAL_TIMEOUT, Instant::now());
     loop {
         let result = members::check(cluster).and_then(|()| compare(cluster, watch, dice));
-        watch.judge(&cluster.model)?;
+        watch.judge(cluster)?;
         match result {
             Err(error) if Instant::now() < deadline => {
                 if reported.elapsed() > PROGRESS_INTERVAL {

@@ -2,7 +2,7 @@
 //!
 //! | module | when | checks |
 //! |---|---|---|
-//! | [`watch`] | at all times | that nothing denied passes, that sessions go on, and who announces by BGP |
+//! | [`watch`] | at all times | that nothing passes that is denied or in clear, that sessions go on, and who announces by BGP |
 //! | [`healed`] | after each burst | reachability, source addresses, names, holders and `policy check` |
 //! | [`members`] | after each burst | what the managers say of each node |
 //! | [`leftovers`] | after each burst | that the kernels have nothing of what was removed |
@@ -24,6 +24,7 @@ pub(crate) use watch::Watch;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Broken {
     Denial,
+    Encryption,
     Source,
     Session,
     Holder,
@@ -39,6 +40,7 @@ impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Denial => "something passes that is denied",
+            Self::Encryption => "an encrypted cluster sends packets in clear",
             Self::Source => "a server sees a wrong source address",
             Self::Session => "a session does not go on",
             Self::Holder => "a floating IP has wrong holders",

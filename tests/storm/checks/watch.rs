@@ -48,6 +48,8 @@ pub(crate) struct Watch {
     sessions: Vec<(Session, Server)>,
     /// Who announced by BGP when the burst began.
     announcers: BTreeSet<Host>,
+    /// The count of packets in clear at that time.
+    in_clear: u64,
 }
 
 impl Watch {
@@ -58,7 +60,8 @@ impl Watch {
         let (traffic, hosts, router) = (site.traffic.clone(), site.hosts(), site.external.router().clone());
         let announcers = router::bgp_announcers(&hosts);
         std::thread::spawn(move || patrol(&traffic, &hosts, &router, &received, &seen));
-        let watch = Self { orders, sightings, sessions: open_sessions(cluster, dice)?, announcers };
+        let in_clear = site.packets_in_clear()?;
+        let watch = Self { orders, sightings, sessions: open_sessions(cluster, dice)?, announcers, in_clear };
         watch.update(cluster, cluster.model.probes())?;
         Ok(watch)
     }
@@ -76,7 +79,11 @@ impl Watch {
     }
 
     /// Judges all that has happened since the last call.
-    pub(crate) fn judge(&self, model: &Model) -> Result<()> {
+    pub(crate) fn judge(&self, Cluster { site, model }: &Cluster<'_>) -> Result<()> {
+        if Host::ALL.into_iter().all(|host| model.at(host, |config| config.is_encrypted) == Answer::Yes) {
+            let packets = site.packets_in_clear()? - self.in_clear;
+            report(Broken::Encryption, (packets > 0).then(|| format!("{packets} have passed the switch")))?;
+        }
         let mut arrivals = Vec::new();
         for sighting in self.sightings.try_iter() {
             match sighting {

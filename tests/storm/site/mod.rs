@@ -54,6 +54,11 @@ impl<'a> Site<'a> {
             "table inet quiet { chain output { type filter hook output priority 0; icmp type redirect drop; \
              icmpv6 type nd-redirect drop; }; }",
         ))?;
+        // After UDP and VXLAN, a container's frame begins with an endpoint's MAC address, and an echo does not.
+        lab.switch()?.output(Command::new("nft").arg(
+            "table bridge wire { counter clear { }; chain forward { type filter hook forward priority 0; \
+             udp dport 4789 @th,128,16 0x066f counter name clear; }; }",
+        ))?;
         lab.stop_flooding()?;
         let partner = traffic.serve(external.client(), Server::Partner, &Visitor::Partner.addresses().0)?;
         let tunnels = Tunnel::on_all(lab)?;
@@ -139,8 +144,20 @@ impl<'a> Site<'a> {
         }
         let file = self.lab.folder().join("switch.nft");
         let chain = format!("chain forward {{\ntype filter hook forward priority 0;\n{rules}}}");
-        fs::write(&file, format!("flush ruleset\ntable bridge faults {{\n{chain}\n}}\n"))?;
+        fs::write(
+            &file,
+            format!("table bridge faults\ndelete table bridge faults\ntable bridge faults {{\n{chain}\n}}\n"),
+        )?;
         self.lab.switch()?.output(Command::new("nft").arg("-f").arg(file)).map(drop)
+    }
+
+    /// The number of containers' packets that have passed the switch in clear.
+    pub(crate) fn packets_in_clear(&self) -> Result<u64> {
+        let listed = self
+            .lab
+            .switch()?
+            .output(Command::new("nft").args(["--json", "list counter bridge wire clear"]))?;
+        serde_json::from_str::<Value>(&listed)?["nftables"][1]["counter"]["packets"].as_u64().context(listed)
     }
 
     /// Returns the routes of those probes whose client runs.
