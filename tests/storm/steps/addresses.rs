@@ -33,7 +33,10 @@ impl Action for AddressStep {
         let (config, has_quorum) = (model.config(), !model.working_managers().is_empty());
         match *self {
             Self::Set(address, constraint) => {
-                has_quorum && config.addresses.get(&address) != Some(&constraint)
+                // The managers refuse a constraint that no node meets.
+                let is_met =
+                    model.members().any(|host| model.is_listed(host) && config.meets(host, constraint));
+                has_quorum && is_met && config.addresses.get(&address) != Some(&constraint)
             }
             Self::Move(address, host) => config.addresses.contains_key(&address) && model.is_in_touch(host),
             Self::Remove(address) => {
