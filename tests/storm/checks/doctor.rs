@@ -24,8 +24,9 @@ const OF_THE_PAST: [&str; 9] = [
     "endpoint_evicted",
 ];
 
-/// How long these findings may outlast the storm.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long these findings may outlast the storm. A node remembers failed connections for five minutes, and the manual allows
+/// its findings a delay of two.
+const SILENCE_TIMEOUT: Duration = Duration::from_mins(5 + 2);
 
 /// Checks that `doctor` finds only what the operator has asked for, or what the burst has done.
 pub(super) fn check(site: &Site<'_>, model: &Model) -> Result<()> {

@@ -16,7 +16,7 @@ use crate::model::{Addresses, Family, Floating, Host};
 const BGP_TABLE: &str = "table 2853";
 
 /// Leads the prefixes, one of each family, to a host.
-pub(crate) fn route(router: &Netns, prefixes: [String; 2], host: Host) -> Result<()> {
+pub(crate) fn route(router: &Netns, prefixes: &[String; 2], host: Host) -> Result<()> {
     let via = host.addresses().texts();
     router.ip_batch(
         &[0, 1].map(|family| format!("route replace {} via {}\n", prefixes[family], via[family])).concat(),
@@ -64,7 +64,7 @@ pub(crate) fn follow_bgp(router: &Netns, announcers: &BTreeSet<Host>) -> Result<
     let addresses = Floating::Bgp.addresses();
     match (next_hop(router, addresses)?, announcers.last()) {
         (Some(current), _) if announcers.contains(&current) => Ok(()),
-        (_, Some(next)) => route(router, addresses.texts(), *next),
+        (_, Some(next)) => route(router, &addresses.texts(), *next),
         (Some(_), None) => {
             router.ip_batch(&addresses.texts().map(|address| format!("route del {address}\n")).concat())
         }

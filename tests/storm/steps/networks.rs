@@ -101,7 +101,7 @@ impl Action for NetworkStep {
                         config.exposed.insert((host, network), admits_partner);
                         config.routes.insert(network, host);
                     });
-                    router::route(cluster.site.external.router(), network.subnets(), host)?;
+                    router::route(cluster.site.external.router(), &network.subnets(), host)?;
                 }
                 Ok(())
             }

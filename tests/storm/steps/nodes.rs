@@ -107,7 +107,7 @@ impl Action for NodeStep {
             }
             Self::Availability(host, availability) => {
                 update(format!("node update {host} --availability {availability}"), host, &|member| {
-                    member.availability = availability
+                    member.availability = availability;
                 })
             }
             Self::Promote(host) => update(format!("node promote {host}"), host, &|member| {
