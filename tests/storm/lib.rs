@@ -32,6 +32,15 @@ use self::shape::Shape;
 use self::site::Site;
 use self::steps::{Cluster, Generator, Step};
 
+/// Whether a storm ends with a wait until `doctor` has forgotten the harm of its faults and probes, which can take minutes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// It ends with the checks of its last burst.
+    Quick,
+    /// It waits.
+    Silent,
+}
+
 /// What a storm has done, and how it has ended.
 pub struct Report {
     /// The steps that have run, including one that has failed.
@@ -50,7 +59,7 @@ impl Report {
 }
 
 /// Draws a cluster and at least so many steps from a seed, and runs them. It calls `progress` with each line of the history.
-pub fn draw(seed: u64, steps: usize, progress: &dyn Fn(&str)) -> Report {
+pub fn draw(seed: u64, steps: usize, ending: Ending, progress: &dyn Fn(&str)) -> Report {
     let mut dice = Dice::new(seed);
     let shape = Shape::draw(&mut dice);
     let mut generator = Generator::new(dice);
@@ -63,18 +72,23 @@ pub fn draw(seed: u64, steps: usize, progress: &dyn Fn(&str)) -> Report {
         drawn += 1;
         Some(Some(generator.next(model)))
     };
-    run(shape, next, progress)
+    run(shape, next, ending, progress)
 }
 
 /// Runs a history again, and skips the steps that are not possible. It calls `progress` with each line that it runs.
 pub fn replay(history: &History, progress: &dyn Fn(&str)) -> Report {
     let mut lines = history.lines.iter().cloned();
     let next = |model: &Model| lines.find(|line| line.as_ref().is_none_or(|step| step.is_possible(model)));
-    run(history.shape.clone(), next, progress)
+    run(history.shape.clone(), next, Ending::Silent, progress)
 }
 
 /// Runs the lines that `next` returns, in a new lab.
-fn run(shape: Shape, next: impl FnMut(&Model) -> Option<Option<Step>>, progress: &dyn Fn(&str)) -> Report {
+fn run(
+    shape: Shape,
+    next: impl FnMut(&Model) -> Option<Option<Step>>,
+    ending: Ending,
+    progress: &dyn Fn(&str),
+) -> Report {
     let mut history = History { shape, lines: Vec::new() };
     progress(history.to_string().trim_end());
     let began = Instant::now();
@@ -83,7 +97,12 @@ fn run(shape: Shape, next: impl FnMut(&Model) -> Option<Option<Step>>, progress:
         let site = Site::new(lab)?;
         let model = history.shape.form_cluster(&site).context("the cluster cannot be formed")?;
         let mut cluster = Cluster { site, model };
-        run_bursts(&mut cluster, next, &mut history.lines, &note).inspect_err(|_| lab.save_evidence())
+        let mut result = run_bursts(&mut cluster, next, &mut history.lines, &note);
+        if result.is_ok() && ending == Ending::Silent {
+            note("# waiting until doctor has forgotten the storm");
+            result = checks::wait_for_silence(&cluster.site, &cluster.model);
+        }
+        result.inspect_err(|_| lab.save_evidence())
     });
     Report { history, result }
 }
@@ -114,7 +133,7 @@ fn run_bursts(
         cluster.model.settle();
         drop(watch);
         if line.is_none() {
-            return checks::wait_for_silence(&cluster.site, &cluster.model);
+            return Ok(());
         }
         watch = Watch::start(cluster, &mut dice)?;
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use overlay_harness::binaries;
-use overlay_storm::{History, Report};
+use overlay_storm::{Ending, History, Report};
 
 /// A cluster gets about so many steps. A longer run takes further seeds, and so further shapes.
 const STEPS_OF_A_SEED: usize = 100;
@@ -57,7 +57,7 @@ fn run(options: &Options) -> Result<bool> {
     for seed in (0..).map(|offset| options.seed.wrapping_add(offset)) {
         println!("seed {seed}, after {steps} of {} steps", options.steps);
         let (name, length) = (format!("seed-{seed}"), STEPS_OF_A_SEED.min(options.steps - steps));
-        let report = named(&name, || overlay_storm::draw(seed, length, &print))?;
+        let report = named(&name, || overlay_storm::draw(seed, length, Ending::Silent, &print))?;
         steps += report.history.steps().max(1);
         if !conclude(&name, &report, options)? {
             failed.push(seed);

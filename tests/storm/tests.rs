@@ -122,7 +122,7 @@ fn shrinking_keeps_only_the_steps_that_a_failure_needs() {
 #[test]
 #[ignore = "needs root"]
 fn a_short_storm_passes() {
-    let report = crate::draw(1, 30, &|line| println!("{line}"));
+    let report = crate::draw(1, 30, crate::Ending::Quick, &|line| println!("{line}"));
     if let Err(error) = report.result {
         panic!("{error:#}\nhint: save this history, and run: make storm REPLAY=FILE\n{}", report.history);
     }
