@@ -10,7 +10,7 @@ use overlay_harness::{Netns, eventually};
 
 use super::{Broken, report};
 use crate::dice::Dice;
-use crate::model::{Answer, Family, Fate, Floating, Host, Model, Outage, Probe, Protocol, Server, Target};
+use crate::model::{Answer, Family, Fate, Floating, Host, Model, Probe, Protocol, Server, Target};
 use crate::site::{Arrival, Route, Session, Traffic, router};
 use crate::steps::Cluster;
 
@@ -142,11 +142,8 @@ impl Watch {
             Broken::Holder,
             intruders.map(|host| format!("{host} announces by BGP, and does not meet the constraint")),
         )?;
-        let must_stay = |host: &&Host| {
-            !model.may_move(Floating::Bgp)
-                && !model.burst.unattended.contains(host)
-                && model.faults.outages.get(host) != Some(&Outage::PoweredOff)
-        };
+        let must_stay =
+            |host: &&Host| !model.may_move(Floating::Bgp) && !model.burst.unattended.contains(host);
         let withdrawn = self.announcers.difference(announcers).filter(must_stay);
         report(
             Broken::Holder,
