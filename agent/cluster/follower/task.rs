@@ -423,8 +423,10 @@ impl Shared {
         }
         // This node's own manager role may not know yet that the other managers go on without it. But it has a
         // majority only if they accept this node's certificate.
-        let is_refuted =
-            |excluded| excluded == Exclusion::CertificateExpired && majority == Majority::Answers;
+        let is_refuted = |excluded| {
+            matches!(excluded, Exclusion::CertificateExpired | Exclusion::OtherCa)
+                && majority == Majority::Answers
+        };
         let excluded =
             self.link.borrow().excluded.filter(|excluded| self.is_own(addr) && !is_refuted(*excluded));
         self.set_link(ManagerLink { addr, reachable: true, majority, excluded, last_error });

@@ -78,6 +78,9 @@ impl ClientError {
             Self::Untrusted(error) if ForeignCluster::is_cause_of(error) => {
                 Some(Exclusion::OtherCluster { manager })
             }
+            Self::Untrusted(rustls::Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature,
+            )) => Some(Exclusion::OtherCa),
             _ => None,
         }
     }
@@ -259,6 +262,10 @@ fn exclusion_alert(error: &hyper::Error) -> Option<Exclusion> {
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRevoked)) => Some(Exclusion::Removed),
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateExpired)) => {
             Some(Exclusion::CertificateExpired)
+        }
+        // All CAs of a cluster have one name. So the server may try the wrong one, and report a bad signature.
+        Some(rustls::Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError)) => {
+            Some(Exclusion::OtherCa)
         }
         _ => None,
     }

@@ -15,6 +15,8 @@ pub enum Exclusion {
     Unknown,
     /// The node's certificate has expired, or is not valid yet. TLS has one alert for both.
     CertificateExpired,
+    /// The node and the manager trust different CAs of their cluster, as after a rotation that went on without the node.
+    OtherCa,
     /// The manager belongs to another cluster.
     OtherCluster {
         /// The manager's address. This node's own cluster has or had a manager there.
@@ -33,6 +35,10 @@ impl Exclusion {
                 "check the clocks of this node and of the managers; a member gets a new certificate by itself once most \
                  managers run; only if `overlayctl node ls` on a manager lacks this node, or the managers are older than \
                  0.6.0, run `overlayctl cluster leave --force` on this node, and let it join again"
+            }
+            Self::OtherCa => {
+                "if the managers were restored from a backup older than the last rotation of the CA, restore a newer one; \
+                 otherwise run `overlayctl cluster leave --force` on this node, and let it join again"
             }
             Self::OtherCluster { .. } => {
                 "start a manager of this node's own cluster; if all have lost their state, `overlayctl cluster restore` on \
@@ -54,6 +60,7 @@ impl fmt::Display for Exclusion {
                 "the managers do not know this node: it may have joined after the backup that they were restored from, or be \
                  an ephemeral worker whose log says why it has not joined again"
             }
+            Self::OtherCa => "this node and the managers trust different CAs: one of them has missed a rotation",
             Self::CertificateExpired => "by a manager's clock, this node's certificate has expired or is not valid yet",
         })
     }

@@ -159,7 +159,7 @@ fn describe(error: &ClientError) -> String {
         ClientError::Excluded(Exclusion::CertificateExpired) => {
             "by its clock, this manager's certificate has expired or is not valid yet; check both clocks".to_owned()
         }
-        ClientError::Untrusted(_) => {
+        ClientError::Untrusted(_) | ClientError::Excluded(Exclusion::OtherCa) => {
             "its certificate is from another CA; if the CA was rotated since, its endpoints keep running, and \
              it needs a newer backup or must leave and join again"
                 .to_owned()

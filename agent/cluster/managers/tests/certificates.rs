@@ -219,7 +219,7 @@ async fn requests_succeed_during_a_rotation_of_the_ca() {
             }
         }
     };
-    let next = Authority::new("next").unwrap();
+    let next = Authority::new(&first.log.watch().borrow().cluster.as_ref().unwrap().id).unwrap();
     let rotation = async {
         third.log.propose(Command::AddCa(next.keys().clone())).await.unwrap();
         let done = |intent: &Arc<Intent>| {
@@ -247,5 +247,31 @@ async fn requests_succeed_during_a_rotation_of_the_ca() {
     let signed = trusted.sign(request.csr(), worker.id(), true, Cluster::CERT_LIFETIME).unwrap();
     let forged = request.complete(signed.chain, next.cert().to_owned()).unwrap();
     let outcome = get(first.addr(), &forged.client_config().unwrap(), WATCH.row.path).await;
-    assert!(matches!(outcome, Err(ClientError::NoResponse(_) | ClientError::NotSent(_))), "{outcome:?}");
+    assert!(
+        matches!(outcome, Err(ClientError::Excluded(Exclusion::OtherCa) | ClientError::NotSent(_))),
+        "{outcome:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_node_that_has_missed_a_rotation_of_the_ca_learns_that_it_is_excluded() {
+    let manager = Manager::start().await;
+    let former = manager.cluster.authority.clone();
+    let next = Authority::new(&manager.log.watch().borrow().cluster.as_ref().unwrap().id).unwrap();
+    manager.log.propose(Command::AddCa(next.keys().clone())).await.unwrap();
+    let is_done = |intent: &Arc<Intent>| intent.cluster.as_ref().unwrap().trusted().eq([next.cert()]);
+    wait_until(manager.log.watch(), is_done).await;
+
+    // It has left before the rotation began, or has heard of the next CA and got no certificate from it.
+    for trusted in [former.cert().to_owned(), format!("{}{}", former.cert(), next.cert())] {
+        let node = NodeId::from_bytes(rand::random());
+        let request = CertificateRequest::new(node).unwrap();
+        let signed = former.sign(request.csr(), node, false, Cluster::CERT_LIFETIME).unwrap();
+        let tls = request.complete(signed.chain, trusted).unwrap().client_config().unwrap();
+        let is_told = async || {
+            let error = get(manager.addr(), &tls, WATCH.row.path).await.err();
+            error.and_then(|error| error.exclusion(manager.addr())) == Some(Exclusion::OtherCa)
+        };
+        tokio::time::timeout(Duration::from_secs(20), async { while !is_told().await {} }).await.unwrap();
+    }
 }

@@ -82,6 +82,8 @@ const fn rejection(exclusion: Exclusion) -> Rejection {
     match exclusion {
         Exclusion::Removed => Rejection::Removed,
         Exclusion::Unknown => Rejection::NotListed,
-        Exclusion::CertificateExpired | Exclusion::OtherCluster { .. } => Rejection::Untrusted,
+        Exclusion::CertificateExpired | Exclusion::OtherCa | Exclusion::OtherCluster { .. } => {
+            Rejection::Untrusted
+        }
     }
 }
