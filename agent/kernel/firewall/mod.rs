@@ -98,12 +98,29 @@ pub struct Firewall {
     first: u64,
     /// Whether the kernel had the table for source ports when this handle first looked.
     had_source_ports: Option<bool>,
+    /// The last answer of [`Firewall::may_name_addresses`].
+    had_addresses: Option<bool>,
 }
 
 impl Firewall {
     /// What was last asked for endpoints.
     pub const fn egress(&self) -> Option<&Egress> {
         self.request.wanted.egress.as_ref()
+    }
+
+    /// Whether the rules for endpoints may name addresses, because the thread has not written any others since.
+    pub fn may_name_addresses(&mut self) -> bool {
+        let names =
+            |Egress { access, .. }: &Egress| !(access.egress_ips.is_empty() && access.routed.is_empty());
+        let is_written = |(_, reports): &(_, watch::Receiver<Report>)| {
+            let report = reports.borrow();
+            report.number >= self.first && report.egress.error.is_none()
+        };
+        let had_addresses = self.had_addresses.unwrap_or_else(own_table::exists);
+        let may_name = self.egress().map_or(had_addresses, |egress| {
+            names(egress) || had_addresses && !self.thread.as_ref().is_some_and(is_written)
+        });
+        *self.had_addresses.insert(may_name)
     }
 
     /// Tells the thread what to keep in place for endpoints, and does not wait for it. With `None`, it leaves these rules as they

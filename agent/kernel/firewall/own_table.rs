@@ -343,6 +343,11 @@ fn is_off(setting: &str) -> bool {
     fs::read_to_string(setting).is_ok_and(|value| value.trim() == "0")
 }
 
+/// Whether the kernel has the table. This starts no program.
+pub(super) fn exists() -> bool {
+    nfnetlink::counted_packets(TABLE, REFUSED).is_some()
+}
+
 /// Removes the table, and switches packet forwarding off again as [`super::remove`] describes.
 pub(super) fn remove(devices: &BTreeSet<String>) -> Result<()> {
     let Some(rules) = nft::table(TABLE)? else { return Ok(()) };

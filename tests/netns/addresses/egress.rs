@@ -10,7 +10,7 @@ use overlay_harness::client::{Conversation, ExpectedSource, is_closed};
 use overlay_harness::firewall::{enable_ufw, load_nftables};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::{Ping, tcp_transfer};
-use overlay_harness::{Capture, EchoServer, ExternalNetwork, Lab, Netns, Topology, World, eventually};
+use overlay_harness::{Capture, EchoServer, ExternalNetwork, Lab, Netns, Node, Topology, World, eventually};
 
 use super::connections::{Connection, Fate, expect};
 use super::lan::{CREATE, IPS};
@@ -129,6 +129,28 @@ fn a_partner_sees_one_address_from_a_containers_first_packet_and_across_a_failov
         lab.reconnect(holder)?;
         partner.comes_to_serve(&near.netns)?;
         partner.has_seen_no_stranger()
+    });
+}
+
+#[test]
+fn a_node_without_endpoints_keeps_no_rule_for_a_removed_address() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, n2] = lab.nodes();
+        let _external = ExternalNetwork::of(lab)?;
+        lab.form_cluster()?;
+        let wait_for_rules = |node: &Node, is_expected: bool| {
+            eventually("the rules follow the address", TIMEOUT, || {
+                let rules = node.netns().output(Command::new("nft").args(["list", "ruleset"]))?;
+                ensure!(rules.contains(IPS[0]) == is_expected, "{rules}");
+                Ok(())
+            })
+        };
+        n1.ctl(&CREATE)?;
+        wait_for_rules(n1, true).and(wait_for_rules(n2, true))?;
+        n2.kill()?;
+        n1.ctl(&["address", "rm", "front"])?;
+        n2.start()?;
+        wait_for_rules(n1, false).and(wait_for_rules(n2, false))
     });
 }
 

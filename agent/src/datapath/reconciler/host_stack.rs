@@ -59,9 +59,11 @@ impl HostStack {
             pass.record(&"let the host use published ports", host_settings::accept_own_addresses());
         }
         let egress_ips = &input.floating.sources;
-        let attachments = of_host.iter();
-        let Some(access) = HostAccess::new(&vxlan.name, (tables, services), egress_ips, attachments) else {
-            // Without an endpoint, what is there does no harm.
+        let has_rules = self.firewall.may_name_addresses();
+        let Some(access) =
+            HostAccess::new(&vxlan.name, (tables, services), egress_ips, of_host.iter(), has_rules)
+        else {
+            // Rules without addresses do no harm.
             return self.firewall.want_egress(None, std::iter::empty());
         };
         let is_known =

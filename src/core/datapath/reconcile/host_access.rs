@@ -33,18 +33,20 @@ pub struct HostAccess {
 }
 
 impl HostAccess {
-    /// Computes the parameters. Without an endpoint or an egress IP on this node, the host needs nothing.
+    /// Computes the parameters. Without an endpoint or an egress IP on this node, the host needs nothing, unless it `has_rules`
+    /// from earlier ones: those must not keep an address that was removed.
     pub fn new<'a>(
         device: &str,
         (tables, services): (&Tables, &ServiceTables),
         egress_ips: &BTreeMap<IpAddr, EgressIpId>,
         attachments: impl Iterator<Item = &'a Attachment>,
+        has_rules: bool,
     ) -> Option<Self> {
-        let of_egress_clients =
-            tables.vteps.values().map(|peer| peer.mtu).chain([USUAL_MTU]).filter(|_| !egress_ips.is_empty());
+        let of_egress_clients = tables.vteps.values().map(|peer| peer.mtu).chain([USUAL_MTU]);
         let of_networks = tables.networks.values().map(|network| network.mtu).min();
         // A network's MTU is that of the narrowest path already.
-        let mtu = of_networks.or_else(|| of_egress_clients.min())?;
+        let mtu = of_networks
+            .or_else(|| of_egress_clients.min().filter(|_| has_rules || !egress_ips.is_empty()))?;
         let routed = attachments.filter(|it| it.netns.is_host()).flat_map(|attachment| {
             exposure::allowed(&attachment.endpoint)
                 .into_iter()
