@@ -6,6 +6,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
+use overlay_abi::policies::FIRST_CLIENT_PORT;
 use overlay_api::EndpointSockets;
 use overlay_api::model::{Direction, Ports, Protocol, Publish};
 use overlay_core::diagnosis::doctor::Listener;
@@ -115,7 +116,7 @@ pub struct Connected {
     pub own: SocketAddr,
     /// The other end.
     pub other: SocketAddr,
-    /// Who has opened it: the other end, if this one listens on the port.
+    /// Who has opened it: the other end, if this one listens on the port, or if only the other has the port of a client.
     pub direction: Direction,
 }
 
@@ -131,8 +132,9 @@ pub fn connections() -> io::Result<Vec<Connected>> {
         };
         let own = parse_socket(local)?;
         let other = parse_socket(remote)?;
-        let direction =
-            if listening.contains(&(protocol, own.port())) { Direction::In } else { Direction::Out };
+        let is_accepted = listening.contains(&(protocol, own.port()))
+            || own.port() < FIRST_CLIENT_PORT && other.port() >= FIRST_CLIENT_PORT;
+        let direction = if is_accepted { Direction::In } else { Direction::Out };
         let is_open = other.port() != 0 && !matches!(u8::from_str_radix(state, 16), Ok(SYN_SENT | TIME_WAIT));
         (is_open && own.ip() != other.ip() && !other.ip().is_loopback()).then_some(Connected {
             protocol: number,
@@ -148,6 +150,22 @@ pub fn connections() -> io::Result<Vec<Connected>> {
         }
     }
     Ok(connections)
+}
+
+/// The UDP sockets without a fixed peer. Their other end has the port 0.
+///
+/// # Errors
+/// The kernel's tables cannot be read.
+pub fn unconnected_udp() -> io::Result<Vec<Connected>> {
+    let unconnected =
+        sockets(Protocol::Udp)?.into_iter().filter(|it| !it.is_connected && !it.address.is_loopback());
+    let socket = |Socket { address, port, .. }| Connected {
+        protocol: Ports::UDP,
+        own: SocketAddr::new(address, port),
+        other: SocketAddr::new(address, 0),
+        direction: Direction::In,
+    };
+    Ok(unconnected.map(socket).collect())
 }
 
 /// Whether the kernel has no port left for a socket that asks for none.

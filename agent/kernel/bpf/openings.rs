@@ -94,7 +94,7 @@ impl Observer {
         let now = clock::since_boot();
         let mut open = BTreeMap::new();
         self.for_each_guarded_flow(|key, flow| {
-            if flow.judged & judged::VERDICT == judged::DENIED {
+            if flow.judged & judged::VERDICT == judged::DENIED || flow.origin == abi::origin::UNKNOWN {
                 return Ok(());
             }
             let (state, idle_for) = liveness(key, flow, now)?;

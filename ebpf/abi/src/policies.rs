@@ -68,8 +68,7 @@ pub mod judged {
     pub const ENDPOINT: u8 = 2;
     /// The other end is this host.
     pub const HOST: u8 = 4;
-    /// The connection's first packet was not seen, or its other end is not known yet. It is not counted, and its verdict may be
-    /// wrong.
+    /// The connection's first packet was not seen. It is not counted, and its verdict may be wrong.
     pub const GUESSED: u8 = 8;
     /// The container is the other end itself, as the backend of its own service. That was judged when the packet left.
     pub const OWN: u8 = 0x40;
@@ -82,6 +81,22 @@ pub mod judged {
     /// A verdict: it is dropped.
     pub const DENIED: u8 = 0x30;
 }
+
+/// Values of [`crate::services::Flow::origin`]: what the frames have shown of another end that is no known endpoint.
+pub mod origin {
+    /// It is who its address says.
+    pub const PLAIN: u8 = 0;
+    /// Its packets have come from another device or namespace. So it is not this host, even if NAT has given it the host's address.
+    pub const FORWARDED: u8 = 1;
+    /// It is an endpoint of which gossip has not told yet.
+    pub const UNKNOWN: u8 = 2;
+}
+
+/// In [`SecurityIdentityKey::vni`]: the host's addresses, as others use them after NAT. No network has this VNI.
+pub const FORWARDED_VNI: u32 = 2;
+
+/// The first port that Linux gives to clients by default (`ip_local_port_range`).
+pub const FIRST_CLIENT_PORT: u16 = 32_768;
 
 /// Further bits of [`Opening::judged`], which never has [`judged::GUESSED`]: how far the connections have come.
 pub mod outcome {
@@ -148,7 +163,7 @@ shared! {
     SecurityIdentityKey: 24 {
         /// The epoch that the entry belongs to, as in [`Guard::epoch`].
         epoch: u32 = 0,
-        /// The VNI of the endpoint's network, or 0 for all that is no endpoint.
+        /// The VNI of the endpoint's network, 0 for all that is no endpoint, or [`FORWARDED_VNI`].
         vni: u32 = 4,
         /// The address.
         address: Address = 8,
@@ -215,7 +230,7 @@ shared! {
         header: [u8; 16] = 0,
         /// Who has opened the connection: a [`direction`].
         direction: u32 = 16,
-        /// The key of its flow.
+        /// The key of its flow. Without a destination port, it stands for a UDP socket that has no fixed peer.
         key: FlowKey = 20,
     }
 }

@@ -480,8 +480,8 @@ shared! {
         client_port: u16 = 56,
         /// In [`scope::GUARDED`]: see [`crate::policies::judged`].
         judged: u8 = 58,
-        /// Zero.
-        reserved: [u8; 1] = 59,
+        /// In that scope, unless the other end is an endpoint: one of the values in [`crate::policies::origin`].
+        origin: u8 = 59,
         /// In that scope: the DNS name that has allowed it, as in [`crate::policies::Named::ids`], or 0. In [`scope::INGRESS`]: the
         /// hash that selects its entry in the service's Maglev table, or 0.
         name: u32 = 60,
@@ -503,7 +503,8 @@ shared! {
         port: u16 = 54,
         resets_to_hold: u8 = 56,
         state: u8 = 57,
-        reserved: [u8; 9] = 58,
+        reserved: [u8; 8] = 58,
+        origin: u8 = 66,
         judged: u8 = 67,
         name: u32 = 68,
     }

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use overlay_api::model::{Direction, Endpoint, Network, NodeId, Peer, Ports, Protocol, Rule, Service};
+use overlay_api::model::{
+    Direction, Endpoint, Network, NodeId, Peer, Ports, Protocol, Rule, Service, SourceIp,
+};
 use overlay_api::text::list;
 use overlay_api::{EndVerdict, Event, EventKind, PolicyCheck, Verdict};
 
@@ -90,12 +92,19 @@ impl<'a> Roster<'a> {
         let transport = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| it.number() == protocol);
         let published =
             transport.filter(|_| node.is_some() || own.is_none()).and_then(|it| self.publisher(it, to));
-        // An endpoint asks a published port from its node's address.
-        let seen_as =
-            own.map_or(client, |own| Party::Outside(self.intent.nodes.get(&own).map(|node| node.addr), None));
+        let seen_as = |service: &Service, backend: ResolvedEndpoint<'_>| match client {
+            Party::Host if node == Some(backend.owner) => client,
+            Party::Outside(..) if service.options.source_ip != SourceIp::Snat => client,
+            // An endpoint asks another node from the address of its own.
+            Party::Endpoint(it) if service.options.source_ip != SourceIp::Snat && node != own => {
+                Party::Outside(self.intent.nodes.get(&it.owner).map(|node| node.addr), None)
+            }
+            _ => Party::Outside(Some(to.ip()), None),
+        };
         let backends = published.into_iter().flat_map(|(service, publish)| {
-            self.backends(service)
-                .filter_map(move |it| Some(pair(seen_as, Party::Endpoint(it), publish.target_of(to.port())?)))
+            self.backends(service).filter_map(move |it| {
+                Some(pair(seen_as(service, it), Party::Endpoint(it), publish.target_of(to.port())?))
+            })
         });
         backends.chain([pair(client, server, to.port())]).collect()
     }

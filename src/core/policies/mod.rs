@@ -44,7 +44,7 @@ pub use self::per_container::PerContainer;
 pub use self::records::{
     Census, ConnectionLedger, ConnectionRecord, ConnectionReport, Outcome, Sighting, merge, odd_name_warnings,
 };
-pub use self::rulebook::{Id, PortPrefix, RuleEntry, Rulebook, SecurityIdentity};
+pub use self::rulebook::{FORWARDED_VNI, Id, PortPrefix, RuleEntry, Rulebook, SecurityIdentity};
 pub(crate) use self::selection::{GROUPS, is_group};
 pub use self::selection::{Judgement, OtherEnd, Selection};
 pub use self::suggestion::{name_for, suggest};

@@ -18,6 +18,9 @@ use super::identity::Identity;
 use super::names::name_id;
 use super::selection::{GROUPS, Selection, is_group};
 
+/// The VNI under which the results of [`Rulebook::identify_forwarded`] are stored. No network has it.
+pub const FORWARDED_VNI: u32 = 2;
+
 /// A policy set, or the other end of a compiled rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id(pub [u32; 2]);
@@ -158,6 +161,12 @@ impl Rulebook {
     pub fn identify_host(&mut self, address: IpAddr) -> SecurityIdentity {
         let numbers = self.subnets_around(address.into()).chain([self.numbers[&Peer::Host]]).collect();
         SecurityIdentity { id: self.security_identity(&numbers), is_host: true, is_near: false }
+    }
+
+    /// The security identity of the clients to which NAT has given this address of the host.
+    pub fn identify_forwarded(&mut self, address: IpAddr) -> SecurityIdentity {
+        let numbers = self.subnets_around(address.into()).chain([self.numbers[&Peer::Outside]]).collect();
+        SecurityIdentity { id: self.security_identity(&numbers), is_host: false, is_near: true }
     }
 
     /// The security identities of all that is no endpoint. The longest prefix counts.

@@ -7,6 +7,7 @@ mod connections;
 mod cyclonus;
 mod explanations;
 mod forgotten;
+mod guesses;
 mod impact;
 mod learning;
 #[cfg(feature = "long")]

@@ -94,9 +94,7 @@ impl Watch {
         judge_arrivals(model, &arrivals)?;
         let fault = |(session, server): &(Session, Server)| {
             let fate = model.fate(session.probe, *server);
-            let arrival = session
-                .arrival()
-                .filter(|_| fate != Fate::MayEnd && !model.may_misjudge_session(session.is_two_way))?;
+            let arrival = session.arrival().filter(|_| fate != Fate::MayEnd)?;
             let what = match session.error() {
                 Some(error) => format!("has ended: {error}"),
                 None if arrival.server != *server => format!("has moved to {}", arrival.server),
@@ -120,14 +118,12 @@ impl Watch {
             let is_denied = healed.passes(session.probe, arrival.server) == Answer::No;
             is_denied.then(|| format!("the open session {} still reaches {}", session.probe, arrival.server))
         };
-        let judged =
-            || self.sessions.iter().filter(|(session, _)| !burst.may_misjudge_session(session.is_two_way));
-        report(Broken::Denial, judged().filter_map(is_heard))?;
+        report(Broken::Denial, self.sessions.iter().filter_map(is_heard))?;
         let is_silent = |(session, server): &&(Session, Server)| {
             burst.fate(session.probe, *server) != Fate::MayEnd
                 && session.silence().is_none_or(|silence| silence > RECENT)
         };
-        let silent = judged().filter(is_silent);
+        let silent = self.sessions.iter().filter(is_silent);
         report(
             Broken::Session,
             silent.map(|(session, server)| format!("{} to {server} gets no answer", session.probe)),

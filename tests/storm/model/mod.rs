@@ -10,12 +10,10 @@
 //! | [`probe`] | the connections that are tried |
 //! | [`reach`], [`policies`], [`sources`], [`dns`] | who reaches whom, from which address, and by which name |
 //! | [`sessions`] | what becomes of open connections |
-//! | [`leaks`] | the ways around a policy that the manual admits |
 
 mod answer;
 mod config;
 mod dns;
-mod leaks;
 mod names;
 mod policies;
 mod probe;

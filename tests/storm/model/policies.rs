@@ -11,7 +11,7 @@ use super::state::Container;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Other<'a> {
     Container(&'a Container),
-    /// Somebody who enters by `network expose`.
+    /// A program of the container's host, or somebody who enters by `network expose`.
     Host,
     Partner,
     /// Anybody else, such as a client of a published port.

@@ -154,7 +154,7 @@ impl Model {
                 _ => Answer::Yes,
             },
             (Server::Container(id), Target::Port(service, _) | Target::FloatingPort(service, _)) => {
-                self.admits_by_port(client, service, &self.containers[&id], protocol)
+                self.admits_by_port(probe, service, &self.containers[&id])
             }
             (Server::Container(id), _) => {
                 let server = &self.containers[&id];
@@ -193,13 +193,13 @@ impl Model {
             & self.uses_endpoint(server.host, entrance, network)
     }
 
-    /// A client of a published port counts as `outside`, or by its address. With SNAT, that is a node's address.
+    /// A client of a published port counts as `outside`, or by its address. With SNAT, that is a node's address. A program that asks
+    /// its own host counts as `host` there.
     fn admits_by_port(
         &self,
-        client: Client,
+        Probe { client, target, protocol, .. }: Probe,
         service: ServiceName,
         server: &Container,
-        protocol: Protocol,
     ) -> Answer {
         let lets_in = |other| self.at(server.host, |config| config.lets_in(server, other, protocol));
         let as_anybody = lets_in(Other::Outside);
@@ -210,7 +210,13 @@ impl Model {
                 Answer::No => lets_in(Other::Partner),
                 Answer::Maybe => Answer::common([as_anybody, lets_in(Other::Partner)]),
             },
-
+            Client::Host(host) if target == Target::Port(service, host) && host == server.host => {
+                lets_in(Other::Host)
+            }
+            // A floating IP may be one of the host's own addresses.
+            Client::Host(host) if matches!(target, Target::FloatingPort(..)) && host == server.host => {
+                Answer::common([as_anybody, lets_in(Other::Host)])
+            }
             Client::Host(_) => as_anybody,
             Client::Container(id) => {
                 let client = &self.containers[&id];
@@ -221,7 +227,7 @@ impl Model {
                     & self.is_attached(client)
             }
         };
-        (is_allowed | self.leaks_as_host(client, service, server, protocol)) & self.is_attached(server)
+        is_allowed & self.is_attached(server)
     }
 
     /// Whether the nodes replace the addresses of a service's clients.

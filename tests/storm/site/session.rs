@@ -17,8 +17,6 @@ use crate::model::Probe;
 /// An open session. It ends when it is dropped.
 pub(crate) struct Session {
     pub(crate) probe: Probe,
-    /// Whether its UDP server also sends unasked.
-    pub(crate) is_two_way: bool,
     number: u64,
     records: Records,
     progress: Arc<Mutex<Progress>>,
@@ -34,7 +32,7 @@ struct Progress {
 }
 
 impl Session {
-    /// Starts a session, and does not wait for its first answer.
+    /// Starts a session, and does not wait for its first answer. The UDP server of one that `is_two_way` also sends unasked.
     pub(crate) fn start(traffic: &Traffic, route: &Route, is_two_way: bool) -> Result<Self> {
         let socket = traffic.open_sockets(std::slice::from_ref(route))?.pop().context("no socket")?;
         let number = traffic.register(Record { arrival: None, is_two_way });
@@ -46,7 +44,6 @@ impl Session {
         });
         Ok(Self {
             probe: route.probe,
-            is_two_way,
             number,
             records: traffic.records.clone(),
             progress,

@@ -17,13 +17,14 @@ use overlay_core::addresses::EgressIpId;
 use overlay_core::datapath::reconcile::tables::{
     Entries, GuardEntry, Guards, Limits, Rules, SecurityIdentities, Set, Store, Table,
 };
-use overlay_core::policies::{Id, PortPrefix, RuleEntry, SecurityIdentity};
+use overlay_core::policies::{FORWARDED_VNI, Id, PortPrefix, RuleEntry, SecurityIdentity};
 
 use super::{InHashMap, get, map, set, unless_missing};
 use crate::bpf::DataPath;
 use crate::bpf::encode::Encode;
 
 const _: () = assert!(Id::ANYBODY.0[1] == abi::ANYBODY[1] && Id::of_name(1).0[0] == abi::id_of_name(1)[0]);
+const _: () = assert!(FORWARDED_VNI == abi::FORWARDED_VNI);
 
 /// The bits of an IPv6 address before the IPv4 address that it stands for.
 const MAPPED_BITS: u32 = 96;

@@ -21,7 +21,7 @@ use overlay_core::datapath::reconcile::tables::{PolicyAction, PolicyTables, Prog
 use overlayd_kernel::firewall::default_deny::{self, DefaultDeny};
 use overlayd_kernel::netns::{self, Follower};
 use overlayd_kernel::{ports, repairs};
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::tables::EndpointTables;
 use super::{Kernel, Pass, ReconcileInput};
@@ -169,9 +169,17 @@ impl Policies {
             self.remove_former_default_deny(input, &observed).await;
         }
         let open = self.open_connections(kernel, &observed, changed).await;
+        let (unconnected, connected): (Vec<_>, Vec<_>) =
+            open.into_iter().partition(|(_, it)| it.other.port() == 0);
+        // A connection that is not adopted is judged by its next packet. The sockets must be known before the first datagram is.
+        let adopt = |kernel: &mut Kernel, all: &[(u32, ports::Connected)]| {
+            if let Err(error) = all.iter().try_for_each(|(device, it)| kernel.data_path.adopt(*device, it)) {
+                warn!("cannot tell the data path of the connections that are open: {error:#}");
+            }
+        };
+        adopt(kernel, &unconnected);
         let is_written = self.write(kernel, tables, &mut observed, input.complete, pass);
-        // A connection that is not adopted is judged by its next packet.
-        let _ = open.iter().try_for_each(|(device, connection)| kernel.data_path.adopt(*device, connection));
+        adopt(kernel, &connected);
         self.observed = Some(observed);
 
         let Policies { desired, guarded, .. } = self;
@@ -275,8 +283,8 @@ impl Policies {
         is_written
     }
 
-    /// The connections of running containers that no policy has watched so far, with their devices. No packet would tell who has
-    /// opened them.
+    /// The connections and UDP sockets of running containers that no policy has watched so far, with their devices. No packet would
+    /// tell who has opened them.
     async fn open_connections(
         &self,
         kernel: &Kernel,
@@ -293,12 +301,17 @@ impl Policies {
                 kernel.data_path.attached(Program::TcEndpoint, &ifname).unwrap_or(false)
             };
             let is_new = |device| is_watched(self.desired.tables(), device) && !is_watched(observed, device);
-            let mut devices = endpoints.keys().chain(bridges.iter().map(|port| &port.ifindex));
-            let is_newly_watched = devices.any(is_new) && endpoints.values().any(is_running);
+            let devices = endpoints.keys().chain(bridges.iter().map(|port| &port.ifindex));
+            let is_newly_watched = devices.clone().any(is_new) && endpoints.values().any(is_running);
             if !is_newly_watched {
                 continue;
             }
-            for connection in netns::run_in(netns, || Ok(ports::connections()?)).await.unwrap_or_default() {
+            let read = || Ok([ports::connections()?, ports::unconnected_udp()?].concat());
+            for connection in netns::run_in(netns, read).await.unwrap_or_default() {
+                if connection.own.ip().is_unspecified() {
+                    all.extend(devices.clone().map(|device| (*device, connection)));
+                    continue;
+                }
                 match endpoints
                     .iter()
                     .find(|(_, it)| it.endpoint.addresses().any(|own| own == connection.own.ip()))

@@ -7,7 +7,7 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::policies::{OpenConnection, judged};
 
 use crate::packet::context;
-use crate::policy::connection;
+use crate::policy::{connection, stream};
 
 /// Returns whether a flow was stored.
 #[inline(never)]
@@ -16,5 +16,8 @@ pub fn run(ctx: &TcContext) -> bool {
     let Ok(direction) = ctx.load::<u32>(offset_of!(OpenConnection, direction)) else { return false };
     let Ok(key) = ctx.load(offset_of!(OpenConnection, key)) else { return false };
     packet.key = key;
+    if packet.key.destination_port == 0 {
+        return stream::note_socket(packet);
+    }
     connection::adopt(packet, direction as u8 & judged::DIRECTION)
 }

@@ -1,23 +1,23 @@
 //! The connections of guarded devices. Each is judged by who opens it, and its flow keeps the verdict until the policies have another
-//! generation. A new connection that is denied stores no flow. A TCP connection that has lost its flow is judged again, and the
-//! container's [`socket`] tells who has opened it.
+//! generation, or a packet tells more about its [`peer`]. A new connection that is denied stores no flow. A TCP connection that has lost
+//! its flow is judged again, and the container's [`socket`] tells who has opened it. For UDP, [`stream`] does.
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::multicast::EVERYBODY;
-use overlay_abi::policies::{Guard, direction, judged, mode};
+use overlay_abi::policies::{Guard, direction, judged, mode, origin};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_packet::ip;
 use overlay_packet::transport::tcp;
-use overlay_packet::{ethernet, ip};
 
 use super::socket::{self, Socket};
-use super::{OWN, ends, openings, rules};
+use super::{ANSWERS, FORWARDED, OWN, ends, openings, peer, rules, stream, with_guard};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
-use crate::state::{events, flow, flow_table, groups};
+use crate::state::{events, flow, flow_table};
 
-/// Checks a packet of a watched device. `way` has its direction, and perhaps [`OWN`].
+/// Checks a packet of a watched device. `way` has its direction, and bits such as [`OWN`].
 #[inline(always)]
 pub(super) fn check(
     ctx: &TcContext,
@@ -43,10 +43,13 @@ pub(super) fn check(
     set_key(packet, device, way as u8 & judged::DIRECTION);
     let judged = match follow_connection(packet, device, way) {
         0 if packet.is_icmp_error() => return unless_enforced(DropReason::UnknownError),
-        0 => {
-            let socket = find_socket(ctx, packet, guard, way);
-            open_connection(packet, device, way, backend, socket)
-        }
+        0 => match find_stream(packet, way) {
+            stream::NEW => {
+                let socket = find_socket(ctx, packet, guard, way);
+                open_connection(packet, device, way, backend, socket)
+            }
+            opener => resume_stream(packet, device, way, backend, opener as u8),
+        },
         judged => judged,
     };
     if judged as u8 & judged::VERDICT == judged::DENIED {
@@ -55,6 +58,18 @@ pub(super) fn check(
         Err(DropReason::BesideExit)
     } else {
         Ok(())
+    }
+}
+
+/// Who has opened the UDP stream of a packet without a flow, or [`stream::NEW`].
+#[inline(always)]
+fn find_stream(packet: &mut PacketContext, way: u32) -> u32 {
+    let transport = &packet.transport;
+    let is_datagram = transport.protocol == ip::protocol::UDP && transport.part != Part::LaterFragment;
+    if is_datagram && way & OWN == 0 && !events::is_probe(transport.source_port) {
+        stream::find_opener(packet, way)
+    } else {
+        stream::NEW
     }
 }
 
@@ -98,12 +113,16 @@ extern "C" fn follow_connection(packet: *mut PacketContext, device: u32, way: u3
     let Some(mut found) = flow_table::find_expecting(&packet.key, transport.now, !transport.opens()) else {
         return 0;
     };
-    if starts_anew(found, transport, way as u8 & judged::DIRECTION) {
+    if starts_anew(found, transport, way) {
         return 0;
     }
-    if found.generation != super::generation() {
+    let correction = peer::correction(packet, found, way);
+    if found.generation != super::generation() || correction.is_some() {
         // SAFETY: both are valid, and in different maps. An assignment would copy through the stack.
         unsafe { core::ptr::copy_nonoverlapping(&raw const found.flow, &raw mut packet.flow, 1) };
+        if let Some(peer) = correction {
+            peer::note(&mut packet.flow, peer);
+        }
         rules::judge_connection(packet, device);
         flow_table::put(&packet.key, &packet.flow);
         // The entry has another version now, and the former copy could not record this packet's FIN.
@@ -121,13 +140,24 @@ extern "C" fn follow_connection(packet: *mut PacketContext, device: u32, way: u3
         flow::track_either(found, &packet.transport, way as u8 & judged::DIRECTION == direction::OUT);
     } else if found.judged & judged::GUESSED != 0 {
         return 0;
+    } else if packet.transport.protocol == ip::protocol::UDP
+        && way as u8 & judged::DIRECTION == direction::OUT
+    {
+        // If the flow expired, the container's next datagram would open the stream again, as its own.
+        flow::track(found, &packet.transport);
     }
     found.judged.into()
 }
 
 /// Whether the packet opens another connection between the same ports. So the server of one cannot turn it round.
 #[inline(always)]
-fn starts_anew(flow: &Flow, transport: &Transport, direction: u8) -> bool {
+fn starts_anew(flow: &Flow, transport: &Transport, way: u32) -> bool {
+    let direction = way as u8 & judged::DIRECTION;
+    if transport.protocol == ip::protocol::UDP {
+        return way & ANSWERS != 0
+            && flow.judged & judged::DIRECTION == direction::OUT
+            && transport.part != Part::Quoted;
+    }
     let is_repeated = transport.protocol != ip::protocol::TCP || flow.state == state::SYN;
     transport.opens() && !(is_repeated && flow.judged & judged::DIRECTION == direction)
 }
@@ -152,8 +182,8 @@ extern "C" fn open_connection(
         is_later || !transport.opens() && (transport.flags != 0 || transport.protocol == ip::protocol::TCP);
     let is_kept = !is_later && transport.flags & tcp::RST == 0;
     match Socket(socket).opener() {
-        Some(opener) => restore_flow(packet, direction, opener, backend, Socket(socket).state()),
-        None => _ = draft_connection(packet, direction, direction, backend),
+        Some(opener) => restore_flow(packet, way, opener, backend, Socket(socket).state()),
+        None => _ = draft_connection(packet, way, direction, backend),
     }
     // Nobody learns from the packet of a trace.
     if is_guessed || events::is_probe(packet.transport.source_port) {
@@ -169,11 +199,45 @@ extern "C" fn open_connection(
     packet.flow.judged.into()
 }
 
+/// Judges a UDP stream that has no flow, and that `opener` has opened. Returns [`Flow::judged`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn resume_stream(
+    packet: *mut PacketContext,
+    device: u32,
+    way: u32,
+    backend: u32,
+    opener: u8,
+) -> u32 {
+    // SAFETY: the caller lends the spare context.
+    let Some(packet) = (unsafe { context::spare_of_caller(packet) }) else { return judged::DENIED.into() };
+    let direction = way as u8 & judged::DIRECTION;
+    // A guess must let no datagram pass that could not open a stream. The other end's next datagram then stores the flow.
+    let is_refused = opener != direction && way & ANSWERS == 0 && {
+        draft_connection(packet, way, direction, backend);
+        packet.flow.judged |= judged::GUESSED;
+        rules::judge_connection(packet, device);
+        packet.flow.judged & judged::VERDICT == judged::DENIED
+    };
+    let backend = if backend == 0 { peer::backend(packet) } else { backend };
+    draft_connection(packet, way, opener & judged::DIRECTION, backend);
+    rules::judge_connection(packet, device);
+    let is_denied = packet.flow.judged & judged::VERDICT == judged::DENIED;
+    if is_denied && direction == direction::OUT {
+        // The denial must last for as long as the container sends. Others get no flow stored that way.
+        packet.flow.state = state::ESTABLISHED;
+    } else if is_denied || is_refused {
+        return judged::DENIED.into();
+    }
+    flow_table::put(&packet.key, &packet.flow);
+    packet.flow.judged.into()
+}
+
 /// Fills in the flow of a connection that has lost it. It has been allowed once, so the DNS name of its other end may have expired.
 #[inline(always)]
-fn restore_flow(packet: &mut PacketContext, direction: u8, opener: u8, backend: u32, state: u8) {
-    let backend = if backend == 0 { backend_of_connection(packet) } else { backend };
-    draft_connection(packet, direction, opener, backend);
+fn restore_flow(packet: &mut PacketContext, way: u32, opener: u8, backend: u32, state: u8) {
+    let backend = if backend == 0 { peer::backend(packet) } else { backend };
+    draft_connection(packet, way, opener, backend);
     packet.flow.judged |= judged::ALLOWED;
     if opener == direction::IN && maps::backend(backend).is_some_and(|it| it.ifindex == packet.key.vni) {
         packet.flow.judged |= judged::OWN;
@@ -183,92 +247,55 @@ fn restore_flow(packet: &mut PacketContext, direction: u8, opener: u8, backend: 
     }
 }
 
-/// Fills in the flow of a new connection, without a verdict. `direction` is the packet's, and `opener` the connection's. The other end
-/// counts as an endpoint only if the frame has that endpoint's MAC address. So no client of a published port does, and no packet that
-/// a router forwards.
+/// Fills in the flow of a new connection, without a verdict. `way` is the packet's, and `opener` the connection's direction.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn draft_connection(packet: *mut PacketContext, direction: u8, opener: u8, backend: u32) -> bool {
+extern "C" fn draft_connection(packet: *mut PacketContext, way: u32, opener: u8, backend: u32) -> bool {
     // SAFETY: the caller lends the spare context.
     let Some((packet, guard)) = (unsafe { with_guard(packet) }) else { return false };
-    let ethernet = &packet.headers.ethernet;
-    let mac = if direction == direction::OUT { &ethernet.destination } else { &ethernet.source };
-    let is_endpoint = backend != 0
-        || *mac != gateway_mac(guard.vni)
-            && (maps::neighbour(guard.vni, packet.key.destination) == Some(mac)
-                || groups::may_use(guard.vni, &packet.key.destination, mac));
-    // Gossip may not have told of a new endpoint yet. Nobody must learn that it is the outside.
-    let is_unknown = || {
-        guard.vni != 0
-            && *mac != gateway_mac(guard.vni)
-            && !ethernet::is_multicast_or_broadcast(mac)
-            && maps::destination(guard.vni, *mac).is_none()
-    };
-    let kind = if is_endpoint {
-        judged::ENDPOINT
-    } else if is_unknown() {
-        judged::GUESSED
-    } else {
-        0
-    };
-    set_flow(packet, guard, opener | kind, backend);
+    let way = if opener == direction::IN { way } else { way & !FORWARDED };
+    let peer = if backend == 0 { peer::identify_peer(packet, way, origin::PLAIN) } else { peer::ENDPOINT };
+    set_flow(packet, guard, opener, peer, backend);
     true
 }
 
-/// The spare context that a caller has passed, and the guard of its key's device.
-///
-/// # Safety
-/// As for [`context::spare_of_caller`].
-#[inline(always)]
-unsafe fn with_guard<'a>(packet: *mut PacketContext) -> Option<(&'a mut PacketContext, &'static Guard)> {
-    // SAFETY: the caller vouches for the pointer.
-    let packet = unsafe { context::spare_of_caller(packet) }?;
-    let guard = super::guard(packet.key.vni)?;
-    Some((packet, guard))
-}
-
 #[inline(never)]
-fn set_flow(packet: &mut PacketContext, guard: &Guard, judged: u8, backend: u32) {
-    let peer = match maps::backend(backend).filter(|_| backend != 0) {
+fn set_flow(packet: &mut PacketContext, guard: &Guard, opener: u8, peer: u32, backend: u32) {
+    let address = match maps::backend(backend).filter(|_| backend != 0) {
         Some(backend) if packet.key.destination.is_v4() => &backend.ip4,
         Some(backend) => &backend.ip6,
         None => &packet.key.destination,
     };
-    packet.flow = flow::new(&packet.transport, (0, 0), (peer.copy_by_words(), 0));
-    packet.flow.judged = judged;
+    packet.flow = flow::new(&packet.transport, (0, 0), (address.copy_by_words(), 0));
+    packet.flow.judged = opener;
+    peer::note(&mut packet.flow, peer);
     // Clients outside take nothing from the container's own share of the table.
-    packet.flow.endpoint = if judged == direction::IN { 0 } else { guard.endpoint };
+    packet.flow.endpoint = if packet.flow.judged == direction::IN { 0 } else { guard.endpoint };
 }
 
 /// Judges a connection that was open before its device was guarded. The spare context has its key. The flow is stored also if it is
-/// denied, so that no later packet gets it judged in the other direction.
+/// denied, so that no later packet gets it judged in the other direction. The next packet tells whether an address that the node
+/// does not know now belongs to an endpoint after all.
 #[inline(always)]
 pub fn adopt(packet: &mut PacketContext, direction: u8) -> bool {
     let device = packet.key.vni;
     let Some(guard) = super::guard(device) else { return false };
     packet.transport = Transport::unread(crate::clock::now());
     packet.transport.protocol = packet.key.protocol;
-    let backend = backend_of_connection(packet);
-    let mac = maps::neighbour(guard.vni, packet.key.destination);
+    let backend = peer::backend(packet);
+    let is_client_of_port = peer::is_client_of_port(packet);
+    let mac = maps::neighbour(guard.vni, packet.key.destination).filter(|_| !is_client_of_port);
     // The gateway needs no rule, and neither does a container that is its own backend.
     if backend == 0 && mac == Some(&gateway_mac(guard.vni)) {
         return false;
     }
-    set_flow(packet, guard, direction | if mac.is_some() { judged::ENDPOINT } else { 0 }, backend);
+    set_flow(
+        packet,
+        guard,
+        direction,
+        if mac.is_some() { peer::ENDPOINT } else { origin::PLAIN.into() },
+        backend,
+    );
     rules::judge_connection(packet, device);
     flow_table::put(&packet.key, &packet.flow)
-}
-
-/// The slot of the connection's backend, if it leads to a virtual address; else 0.
-#[unsafe(no_mangle)]
-#[inline(never)]
-extern "C" fn backend_of_connection(packet: *mut PacketContext) -> u32 {
-    // SAFETY: the caller lends the spare context.
-    let Some((packet, guard)) = (unsafe { with_guard(packet) }) else { return 0 };
-    // The stack has no room for a second key.
-    let device = core::mem::replace(&mut packet.key.vni, guard.vni);
-    packet.key.scope = scope::VIP;
-    let slot = flow_table::find(&packet.key, packet.transport.now).map_or(0, |flow| flow.backend);
-    (packet.key.scope, packet.key.vni) = (scope::GUARDED, device);
-    slot
 }

@@ -6,6 +6,8 @@
 //! | `connection` | finds a packet's connection, and remembers its verdict |
 //! | `rules` | judges a connection |
 //! | `openings` | counts connections and their answers for the agent |
+//! | `peer` | tells from a frame who the other end is |
+//! | `stream` | tells who has opened a UDP stream that is older than its policies |
 //! | `socket` | asks the container's kernel about a connection without a flow |
 //! | `ends` | reads the ends of a connection from any packet |
 //! | `bandwidth` | drops what exceeds a container's limit |
@@ -14,8 +16,10 @@ mod bandwidth;
 pub mod connection;
 mod ends;
 mod openings;
+mod peer;
 mod rules;
 mod socket;
+pub mod stream;
 
 use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
@@ -27,6 +31,7 @@ use overlay_abi::{Address, DropReason, endpoint_flag};
 
 pub use self::ends::MAX_NEIGHBOUR_LENGTH;
 use crate::maps;
+use crate::packet::context::{self, PacketContext};
 use crate::packet::{global, skb};
 use crate::state::flow_table;
 
@@ -37,6 +42,10 @@ static GUARDS: HashMap<u32, Guard> = HashMap::pinned(GUARDS_SIZE, BPF_F_NO_PREAL
 
 /// A bit beside the direction: the container has sent the packet itself, and gets it back.
 const OWN: u32 = 2;
+/// Another bit: the container answers a client of a published port.
+const ANSWERS: u32 = 4;
+/// Another bit: the packet enters the container, and no program of this host has sent it.
+const FORWARDED: u32 = 8;
 
 /// Checks a packet that a container sends. The frame starts with its Ethernet header.
 #[inline(always)]
@@ -48,6 +57,12 @@ pub fn leaves(ctx: &TcContext) -> Result<(), DropReason> {
 #[inline(always)]
 pub fn leaves_for_backend(ctx: &TcContext, slot: u32) -> Result<(), DropReason> {
     check(ctx, skb::metadata(ctx).ifindex, direction::OUT.into(), slot)
+}
+
+/// Checks a packet that a backend sends to a client of a published port.
+#[inline(always)]
+pub fn leaves_for_client(ctx: &TcContext) -> Result<(), DropReason> {
+    check(ctx, skb::metadata(ctx).ifindex, u32::from(direction::OUT) | ANSWERS, 0)
 }
 
 /// Checks a packet that enters the container behind a device.
@@ -84,8 +99,11 @@ fn check(ctx: &TcContext, device: u32, way: u32, backend: u32) -> Result<(), Dro
 extern "C" fn guard_packet(skb: *mut __sk_buff, device: u32, way: u32, backend: u32) -> u32 {
     let Some(guard) = guard(device) else { return 0 };
     let ctx = &TcContext::new(skb);
+    // The host's own packets have arrived on no device, or on loopback.
+    let is_forwarded = way as u8 & 1 == direction::IN && skb::metadata(ctx).ingress_ifindex > skb::LOOPBACK;
     if guard.is_watched != 0
-        && let Err(reason) = connection::check(ctx, guard, device, way, backend)
+        && let Err(reason) =
+            connection::check(ctx, guard, device, way | (FORWARDED * u32::from(is_forwarded)), backend)
     {
         return reason as u32;
     }
@@ -108,6 +126,18 @@ pub fn redirect_if_of_host(device: u32) {
         skb::redirect_to(device);
         flow_table::abandon_trail();
     }
+}
+
+/// The spare context that a caller has passed, and the guard of its key's device.
+///
+/// # Safety
+/// As for [`context::spare_of_caller`].
+#[inline(always)]
+unsafe fn with_guard<'a>(packet: *mut PacketContext) -> Option<(&'a mut PacketContext, &'static Guard)> {
+    // SAFETY: the caller vouches for the pointer.
+    let packet = unsafe { context::spare_of_caller(packet) }?;
+    let guard = guard(packet.key.vni)?;
+    Some((packet, guard))
 }
 
 #[inline(always)]

@@ -5,7 +5,7 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap};
 use overlay_abi::Address;
 use overlay_abi::policies::map::{CLIENT_OPENINGS, OPENINGS_SIZE};
-use overlay_abi::policies::{Opening, direction, judged, outcome};
+use overlay_abi::policies::{Opening, direction, judged, origin, outcome};
 use overlay_abi::services::{Flow, state};
 use overlay_packet::ip;
 use overlay_packet::transport::tcp;
@@ -56,6 +56,7 @@ pub(super) extern "C" fn count_answer(packet: *mut PacketContext, found: *mut Fo
     };
     if !is_telling
         || found.judged & judged::GUESSED != 0
+        || found.origin == origin::UNKNOWN
         || super::guard(packet.key.vni).is_none_or(|guard| guard.is_recorded == 0)
     {
         return false;

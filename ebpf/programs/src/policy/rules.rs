@@ -7,8 +7,8 @@ use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use overlay_abi::Address;
 use overlay_abi::policies::map::{NAMED_SIZE, TRIE_SIZE};
 use overlay_abi::policies::{
-    ANYBODY, Guard, Id, NAME_LIFETIME, Named, NamedKey, RuleKey, SecurityIdentity, SecurityIdentityKey,
-    direction, id_of_name, judged, mode,
+    ANYBODY, FORWARDED_VNI, Guard, Id, NAME_LIFETIME, Named, NamedKey, RuleKey, SecurityIdentity,
+    SecurityIdentityKey, direction, id_of_name, judged, mode, origin,
 };
 
 use super::{ends, openings};
@@ -55,7 +55,7 @@ pub extern "C" fn judge_connection(packet: *mut PacketContext, device: u32) -> u
         _ => judged::DENIED,
     };
     (packet.flow.judged, packet.flow.generation) = (packet.flow.judged | verdict, generation);
-    if before & judged::GUESSED == 0 && guard.is_recorded != 0 {
+    if before & judged::GUESSED == 0 && packet.flow.origin != origin::UNKNOWN && guard.is_recorded != 0 {
         openings::count_judged(packet, verdict != before & judged::VERDICT);
     }
     1
@@ -63,12 +63,20 @@ pub extern "C" fn judge_connection(packet: *mut PacketContext, device: u32) -> u
 
 #[inline(never)]
 fn security_identity(guard: &Guard, packet: &PacketContext) -> Option<&'static SecurityIdentity> {
-    let vni = if packet.flow.judged & judged::ENDPOINT != 0 { guard.vni } else { 0 };
-    CLASSES.get(&whole(SecurityIdentityKey {
-        epoch: guard.epoch,
-        vni,
-        address: packet.flow.address.copy_by_words(),
-    }))
+    let flow = &packet.flow;
+    // An endpoint that is not known yet may be anybody but the outside.
+    if flow.origin == origin::UNKNOWN {
+        return None;
+    }
+    let vni = if flow.judged & judged::ENDPOINT != 0 { guard.vni } else { 0 };
+    let mut key =
+        whole(SecurityIdentityKey { epoch: guard.epoch, vni, address: flow.address.copy_by_words() });
+    let found = CLASSES.get(&key)?;
+    if found.is_host == 0 || flow.origin != origin::FORWARDED {
+        return Some(found);
+    }
+    key.data.vni = FORWARDED_VNI;
+    CLASSES.get(&key)
 }
 
 /// Whether packets for the address stay on this host.

@@ -8,13 +8,10 @@ use aya_ebpf::bindings::{
     __sk_buff, BPF_TCP_CLOSE_WAIT, BPF_TCP_CLOSING, BPF_TCP_FIN_WAIT1, BPF_TCP_FIN_WAIT2, BPF_TCP_LAST_ACK,
     BPF_TCP_LISTEN, BPF_TCP_SYN_SENT, BPF_TCP_TIME_WAIT,
 };
-use overlay_abi::policies::direction;
+use overlay_abi::policies::{FIRST_CLIENT_PORT, direction};
 use overlay_abi::services::{FlowKey, state};
 
 use crate::state::sockets;
-
-/// The first port that Linux gives to clients by default (`ip_local_port_range`).
-const FIRST_CLIENT_PORT: u16 = 32_768;
 
 /// What a socket tells of its connection: the flow's state, and above it the direction. It is 0 if there is no socket.
 #[derive(Clone, Copy)]

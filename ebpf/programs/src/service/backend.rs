@@ -302,7 +302,7 @@ pub fn send_reply(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalE
     if !reverse(ctx, packet, endpoint)? {
         return Ok(Verdict::Pass);
     }
-    policy::leaves(ctx)?;
+    policy::leaves_for_client(ctx)?;
     if !packet.flow.via.is_none() {
         floating::follow_holder(packet);
     }

@@ -271,6 +271,8 @@ pub fn new(
         endpoint: 0,
         client_port: 0,
         judged: 0,
+        origin: 0,
+        #[cfg(feature = "next-abi")]
         reserved: [0; _],
         name: 0,
     }

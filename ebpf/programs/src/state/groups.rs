@@ -20,22 +20,28 @@ pub fn find(vni: u32, address: Address) -> Option<&'static Group> {
 
 #[inline(never)]
 pub fn has_multicast(vni: u32) -> bool {
+    is_multicast_network(vni)
+}
+
+#[inline(always)]
+fn is_multicast_network(vni: u32) -> bool {
     find(vni, EVERYBODY).is_some()
 }
 
 /// Whether this is the endpoint's link-local address in a network with multicast, or an address that is shared with it.
-#[inline(always)]
+#[inline(never)]
 pub fn may_use(vni: u32, address: &Address, mac: &Mac) -> bool {
-    if address.is_link_local6() {
-        is_link_local_of(address, mac) && has_multicast(vni)
-    } else {
-        is_shared_with(vni, address, mac)
-    }
+    may_use_without_call(vni, address, mac)
 }
 
-#[inline(never)]
-fn is_link_local_of(address: &Address, mac: &Mac) -> bool {
-    address.link_local_mac() == Some(*mac)
+/// [`may_use`] for a caller at the end of the longest chain of calls that the kernel allows.
+#[inline(always)]
+pub fn may_use_without_call(vni: u32, address: &Address, mac: &Mac) -> bool {
+    if address.is_link_local6() {
+        address.link_local_mac() == Some(*mac) && is_multicast_network(vni)
+    } else {
+        has_share(vni, address, mac)
+    }
 }
 
 #[inline(always)]
@@ -45,5 +51,10 @@ pub fn is_shared(vni: u32, address: &Address) -> bool {
 
 #[inline(never)]
 pub fn is_shared_with(vni: u32, address: &Address, mac: &Mac) -> bool {
+    has_share(vni, address, mac)
+}
+
+#[inline(always)]
+fn has_share(vni: u32, address: &Address, mac: &Mac) -> bool {
     SHARED.get_ptr(SharedKey { vni, address: address.copy_by_words(), mac: *mac, padding: [0; 2] }).is_some()
 }

@@ -10,7 +10,7 @@ use overlay_api::model::{Attachment, Endpoint, EndpointId, Multicast, NetworkId,
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::datapath::reconcile::desired::claims::{Claimant, Claims};
-use crate::policies::{Identity, Rulebook, SecurityIdentity, container_key};
+use crate::policies::{FORWARDED_VNI, Identity, Rulebook, SecurityIdentity, container_key};
 
 /// The epoch, the network, and the addresses.
 type Key = (u32, Option<Vni>, IpNet);
@@ -68,6 +68,10 @@ impl SecurityIdentities {
             .into_iter()
             .map(|(prefix, security_identity)| ((book.epoch(), None, prefix), security_identity))
             .collect();
+        for address in &scope.host_addresses {
+            let key = (book.epoch(), Vni::new(FORWARDED_VNI).ok(), (*address).into());
+            table.insert(key, book.identify_forwarded(*address));
+        }
         Self { scope: Some(scope), ..Self::default() }
     }
 
