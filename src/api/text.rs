@@ -60,6 +60,11 @@ pub fn split_chain(
     (causes.join(": "), first_hint)
 }
 
+/// Returns the items of a list with commas or white space between them.
+pub fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|letter: char| letter == ',' || letter.is_whitespace()).filter(|item| !item.is_empty())
+}
+
 /// Joins names as "a, b and c", or as "a, b and 7 more" if there are more than `limit`.
 pub fn list(names: &[impl ToString], limit: usize) -> String {
     let mut shown: Vec<String> = names.iter().take(limit).map(ToString::to_string).collect();

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use super::{Direction, Invalid, Labels};
 
-/// A limit in bits per second. Users write it as for `tc`: `500kbit`, `10mbit` or `1.5gbit`.
+/// A limit in bits per second. Users write it as in `500kbit`, `1.5gbit` or `10Mbps`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Bandwidth(u64);
 
@@ -36,6 +36,18 @@ impl Bandwidth {
         self.0
     }
 
+    /// Reads the value of a stored label. All nodes must agree on its meaning, so only the spellings of 0.5.0 count.
+    ///
+    /// # Errors
+    /// It is no limit, or has a later spelling such as `10Mbps`.
+    pub fn from_stored(text: &str) -> Result<Self, Invalid> {
+        let limit = text.parse()?;
+        if text.to_ascii_lowercase().contains("bit") {
+            return Ok(limit);
+        }
+        Err(Invalid::new(format!("{text:?} must be stored as {limit}")))
+    }
+
     /// The label of a container, an endpoint or a service that limits the packets of one direction.
     pub const fn label(direction: Direction) -> &'static str {
         match direction {
@@ -44,13 +56,13 @@ impl Bandwidth {
         }
     }
 
-    /// The limit that labels set.
+    /// The limit that stored labels set.
     ///
     /// # Errors
     /// The label is invalid.
     pub fn of_labels(labels: &Labels, direction: Direction) -> Result<Option<Self>, Invalid> {
         let label = Self::label(direction);
-        let read = labels.get(label).map(|text| text.parse()).transpose();
+        let read = labels.get(label).map(|text| Self::from_stored(text)).transpose();
         read.map_err(|error| Invalid::new(format!("the label {label}: {error}")))
     }
 
@@ -74,9 +86,11 @@ impl fmt::Display for Bandwidth {
 impl FromStr for Bandwidth {
     type Err = Invalid;
 
-    /// `mbps` and `M` are refused, because they mean bytes to some programs and bits to others.
+    /// `Mbps` and `Mb/s` are bits. `MBps`, `M` and the `mbps` of `tc` are refused, because their authors may mean bytes.
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        let lower = text.trim().to_ascii_lowercase();
+        let count = ["bps", "b/s"].into_iter().find_map(|unit| text.trim().strip_suffix(unit));
+        let count = count.filter(|count| !count.ends_with(['m', 'g']));
+        let lower = count.map_or(text.trim().to_owned(), |count| format!("{count}bit")).to_ascii_lowercase();
         let lower = lower.strip_suffix("/s").unwrap_or(&lower);
         let bits = UNITS.into_iter().find_map(|(unit, size)| {
             let count = lower.strip_suffix(unit)?.trim().parse::<f64>().ok()?;
@@ -84,7 +98,7 @@ impl FromStr for Bandwidth {
         });
         Self::new(bits.ok_or_else(|| {
             Invalid::new(format!(
-                "{text:?} is not a bandwidth: write bits per second, as in 500kbit, 10mbit or 1gbit"
+                "{text:?} is not a bandwidth: write bits per second, as in 500kbit, 10mbit or 10Mbps"
             ))
         })?)
     }
@@ -101,6 +115,17 @@ mod tests {
         }
         for bad in ["", "10", "10M", "10mbps", "0mbit", "-1mbit", "infbit", "9kbit", "1001gbit"] {
             assert!(bad.parse::<Bandwidth>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn people_may_write_more_than_a_stored_label_may_have() {
+        for (text, stored) in [("10Mbps", "10mbit"), ("500 kbps", "500kbit"), ("2.5Gb/s ", "2500mbit")] {
+            assert_eq!(text.parse::<Bandwidth>().unwrap(), Bandwidth::from_stored(stored).unwrap());
+            assert!(Bandwidth::from_stored(text).is_err(), "{text}");
+        }
+        for bytes in ["10MBps", "10MB/s", "10MBPS", "1gbps", "10Mb", "10mbitbps"] {
+            assert!(bytes.parse::<Bandwidth>().is_err(), "{bytes}");
         }
     }
 }

@@ -26,6 +26,7 @@ mod tunnel;
 pub use address::host_address::{HostAddress, ManagerAddress, ManagerHost};
 pub use address::ifname::{check_ifname, check_ifname_prefix};
 pub use address::mac::MacAddr;
+pub use address::prefix::Prefix;
 pub use address::reserved_address::ReservedAddress;
 pub use address::subnet::Subnet;
 pub use address::vni::Vni;

@@ -8,6 +8,16 @@ use schemars::JsonSchema;
 
 use super::{Invalid, serde_as_text};
 
+/// The length of each unit in milliseconds, and its names.
+const UNITS: [(u64, &[&str]); 6] = [
+    (604_800_000, &["w", "week", "weeks"]),
+    (86_400_000, &["d", "day", "days"]),
+    (3_600_000, &["h", "hr", "hrs", "hour", "hours"]),
+    (60_000, &["m", "min", "mins", "minute", "minutes"]),
+    (1000, &["s", "sec", "secs", "second", "seconds"]),
+    (1, &["ms"]),
+];
+
 /// A whole number of seconds. Users write the number, or one of Docker's durations: `90`, `90s`, `1m30s` or `2h`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
 #[schemars(with = "String")]
@@ -17,6 +27,19 @@ impl Seconds {
     /// Converts to a `Duration`.
     pub const fn duration(self) -> Duration {
         Duration::from_secs(self.0 as u64)
+    }
+
+    /// Reads the value of a stored label. All nodes must agree on its meaning, so only the spellings of 0.5.0 count.
+    ///
+    /// # Errors
+    /// It is no time, or has a later spelling such as `2min`.
+    pub fn from_stored(text: &str) -> Result<Self, Invalid> {
+        let time = text.parse()?;
+        let mut units = text.split(|letter: char| letter.is_ascii_digit() || letter == '.');
+        if units.all(|unit| ["", "d", "h", "m", "s", "ms"].contains(&unit)) {
+            return Ok(time);
+        }
+        Err(Invalid::new(format!("{text:?} must be stored as {time}")))
     }
 }
 
@@ -43,19 +66,25 @@ impl FromStr for Seconds {
     }
 }
 
-/// Parses a time: a number of seconds, or numbers with units from the largest to the smallest, as in `1m30s` or `1.5h`.
+/// Parses a time: a number of seconds, or numbers with units from the largest to the smallest, as in `1m30s`, `1.5h`, `2min`
+/// or `1 day 12 hours`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    if let Some(millis) = in_millis(text, 1000) {
+    let text = text.trim();
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    } else if let Some(millis) = in_millis(text, 1000) {
         return Some(Duration::from_millis(millis));
     }
-    let mut units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)].into_iter();
+    let mut units = UNITS.into_iter();
     let (mut rest, mut total) = (text, 0_u64);
     loop {
         let (count, after) = rest.split_at(rest.find(|letter: char| letter.is_ascii_alphabetic())?);
         let (unit, after) =
             after.split_at(after.find(|letter: char| !letter.is_ascii_alphabetic()).unwrap_or(after.len()));
-        let (_, length) = units.find(|(known, _)| *known == unit)?;
-        total = total.checked_add(in_millis(count, length)?)?;
+        // `M` means months to systemd.
+        let is_unit = |name: &&str| name.eq_ignore_ascii_case(unit) && unit != "M";
+        let (length, _) = units.find(|(_, names)| names.iter().any(is_unit))?;
+        total = total.checked_add(in_millis(count.trim(), length)?)?;
         if after.is_empty() {
             return Some(Duration::from_millis(total));
         }
@@ -100,7 +129,7 @@ mod tests {
             "",
             ".",
             "1m30",
-            "1 s",
+            "1 0s",
             "1s1s",
             "s",
             "-1s",
@@ -110,9 +139,32 @@ mod tests {
             "500ms",
             "4294967296s",
             "1193047h",
-            "1w",
+            "1M",
+            "1min1m",
+            "1 month",
         ] {
             assert!(bad.parse::<Seconds>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn people_may_write_more_than_a_stored_label_may_have() {
+        for (text, seconds) in [
+            ("2min", 120),
+            ("1 s", 1),
+            (" 30", 30),
+            ("+30", 30),
+            ("1w", 604_800),
+            ("1H", 3600),
+            ("1h 30m", 5400),
+            ("1 day 12 Hours", 129_600),
+        ] {
+            assert_eq!(text.parse(), Ok(Seconds(seconds)), "{text}");
+            assert!(Seconds::from_stored(text).is_err(), "{text}");
+            assert_eq!(Seconds::from_stored(&Seconds(seconds).to_string()), Ok(Seconds(seconds)));
+        }
+        for text in ["90", "90.0", "1.5m", "1d2h3m4s5000ms"] {
+            assert_eq!(Seconds::from_stored(text).unwrap(), text.parse().unwrap());
         }
     }
 }
