@@ -258,7 +258,8 @@ impl Rulebook {
     }
 }
 
-fn prefixes(rule: &Rule) -> Vec<PortPrefix> {
+/// Returns the aligned blocks that cover the ports of a rule.
+pub(super) fn prefixes(rule: &Rule) -> Vec<PortPrefix> {
     match &rule.ports {
         None => vec![PortPrefix { protocol: 0, port: 0, bits: 0 }],
         Some(all) => all.iter().copied().flat_map(prefixes_of).collect(),

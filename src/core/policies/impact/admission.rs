@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::Admission;
 use overlay_api::model::{Direction, Name, Peer, PolicyMode, Rule, Selector};
 
+use super::inclusion::includes;
 use super::parties::{Parties, Party};
-use super::ruling::includes;
 use crate::policies::selection::{DIRECTIONS, Selection};
 
 /// How many containers stand as examples for a rule.

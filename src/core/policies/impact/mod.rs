@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `difference` | finds the policies that change, and the request that restores them |
 //! | `parties` | finds the containers behind the ends of a connection, and their policies |
+//! | `inclusion` | tells whether some rules allow all that others do |
 //! | `ruling` | judges one end, of whose other end the record may lack a detail |
 //! | `pairs` | finds the clients and servers between which a connection may have been made |
 //! | `connections` | lists the connections that get another verdict |
@@ -13,6 +14,7 @@
 mod admission;
 mod connections;
 mod difference;
+mod inclusion;
 mod pairs;
 mod parties;
 mod ruling;

@@ -3,15 +3,14 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
 use overlay_api::Verdict;
 use overlay_api::model::{Direction, Peer, Ports, Rule, Selector, SelectorKey, Term};
 
+use super::inclusion::{has_ports, includes_all, includes_peer, intersect};
 use super::parties::Party;
 use crate::cluster::intent::Intent;
 use crate::policies::identity::Identity;
 use crate::policies::names::{ResolvedNames, exact_name, is_opened_by_name};
-use crate::policies::records::overlap;
 use crate::policies::selection::{OtherEnd, Selection};
 
 /// The other end, as far as it is known.
@@ -83,17 +82,15 @@ impl Question<'_> {
 
     fn of_connection(&self, party: &Party<'_>, ports: Ports) -> Shift {
         let former = self.ruling(party.before(), ports);
-        let mut new = self.ruling(party.after(), ports);
+        let new = self.ruling(party.after(), ports);
         let has_candidate_allowed = !former.candidates.is_empty() && self.recorded == Verdict::Allowed;
         let before = if has_candidate_allowed { Verdict::Allowed } else { former.verdict };
-        let stays = |rule: &&Rule| new.candidates.iter().any(|other| includes(other, rule));
-        if has_candidate_allowed && former.candidates.iter().all(stays) {
+        if has_candidate_allowed && includes_all(&new.candidates, &former.candidates) {
             return Shift::default();
         }
-        if before != Verdict::Allowed {
-            new.candidates.retain(|rule| !former.candidates.iter().any(|other| includes(other, rule)));
-        }
-        let best = if new.candidates.is_empty() { new.verdict } else { Verdict::Allowed };
+        // A candidate that has not allowed the connection so far will not allow it after the change.
+        let ruled_out = if before == Verdict::Allowed { &[][..] } else { &former.candidates };
+        let best = if includes_all(ruled_out, &new.candidates) { new.verdict } else { Verdict::Allowed };
         Shift { before, best, worst: new.verdict }
     }
 
@@ -162,43 +159,4 @@ fn may_match(identity: &Identity, selector: &Selector) -> Option<bool> {
     let known = Selector::from_iter(selector.terms().filter(is_known).cloned());
     let matches = identity.matches(&known) == Some(true);
     (!matches || known == *selector).then_some(matches)
-}
-
-/// Whether a rule is for all of these ports, or for none.
-fn has_ports(rule: &Rule, ports: Ports) -> Option<bool> {
-    let Some(listed) = &rule.ports else { return Some(true) };
-    let mut shared = listed.iter().filter_map(|it| overlap(*it, ports));
-    if shared.clone().any(|it| it == ports) {
-        return Some(true);
-    }
-    shared.next().is_none().then_some(false)
-}
-
-/// Whether a rule is sure to allow all that another one does.
-pub(super) fn includes(rule: &Rule, other: &Rule) -> bool {
-    let has_all_ports = || match &other.ports {
-        None => rule.ports.is_none(),
-        Some(all) => all.iter().all(|ports| has_ports(rule, *ports) == Some(true)),
-    };
-    includes_peer(&rule.peer, &other.peer) && has_all_ports()
-}
-
-fn includes_peer(peer: &Peer, other: &Peer) -> bool {
-    match (peer, other) {
-        (Peer::Any, _) | (Peer::Outside, Peer::Dns(_)) => true,
-        (Peer::Containers(wide), Peer::Containers(narrow)) => {
-            wide.terms().all(|term| narrow.terms().any(|it| it == term))
-        }
-        (Peer::Dns(wide), Peer::Dns(narrow)) => wide.matches(narrow.as_str()),
-        (Peer::Subnet(wide, gaps), Peer::Subnet(narrow, its_gaps)) => {
-            let is_harmless =
-                |gap: &IpNet| !intersect(gap, narrow) || its_gaps.iter().any(|it| it.contains(gap));
-            wide.contains(narrow) && gaps.iter().all(is_harmless)
-        }
-        _ => peer == other,
-    }
-}
-
-fn intersect(one: &IpNet, other: &IpNet) -> bool {
-    one.contains(other) || other.contains(one)
 }
