@@ -61,7 +61,7 @@ use overlay_api::model::{
 use overlay_core::config::Config;
 use overlay_core::containers::own_data::PER_HOST;
 use overlay_core::services::declared::{
-    EMPTY_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL,
+    EMPTY_LABEL, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL,
 };
 use overlay_core::spares::SPARE_LABEL;
 use overlayd_kernel::process::tasks;
@@ -95,6 +95,7 @@ pub const LABELS: &[&str] = &[
     INHERITED_LABEL,
     MISSPELLED_LABEL,
     EMPTY_LABEL,
+    HOST_BITS_LABEL,
     IDENTITY_LABEL,
     TAG_LABEL,
     Bandwidth::label(Direction::In),

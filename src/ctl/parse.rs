@@ -1,16 +1,21 @@
 //! Parsers for the values of arguments. Their errors show an example of a correct value.
 
-use std::net::IpAddr;
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use ipnet::IpNet;
-use overlay_api::model::{IFNAME_PREFIX_OPTION, Invalid, Name, check_ifname_prefix, parse_duration};
+use overlay_api::model::{
+    AllowFrom, IFNAME_PREFIX_OPTION, Invalid, Name, Prefix, check_ifname_prefix, parse_duration,
+};
 use overlay_api::text::Hinted;
 use overlay_core::config::Destination;
+use overlay_core::services::declared::stored_value;
 
+use crate::error::Error;
 use crate::files;
+use crate::output::warn;
 
 /// One `--opt` of `network create`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +26,18 @@ pub(crate) enum NetworkOption {
     Encrypted(bool),
     /// The start of the interfaces' names in Docker's containers.
     IfnamePrefix(String),
+}
+
+/// An argument, and the warnings about its spelling.
+#[derive(Debug, Clone)]
+pub(crate) struct Given<T> {
+    pub(crate) value: T,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Prints the warnings of arguments, and returns their values.
+pub(crate) fn accept<T: Clone>(given: &[Given<T>], progress: &mut dyn Write) -> Result<Vec<T>, Error> {
+    given.iter().map(|it| warn(&it.warnings, progress).map(|()| it.value.clone())).collect()
 }
 
 /// The error of a parser, with a hint on a line of its own.
@@ -38,9 +55,9 @@ pub(crate) fn subnet(text: &str) -> Result<IpNet, String> {
     text.parse().map_err(|_| "expected a subnet such as 10.1.0.0/16 or fd00:1::/64".to_owned())
 }
 
-/// Parses a subnet, or a single address.
-pub(crate) fn address_or_subnet(text: &str) -> Result<IpNet, String> {
-    text.trim().parse::<IpAddr>().map(IpNet::from).or_else(|_| subnet(text.trim())).map(|net| net.trunc())
+/// Parses the clients of a service.
+pub(crate) fn allow_from(text: &str) -> Result<Given<AllowFrom>, Invalid> {
+    Ok(Given { value: text.parse()?, warnings: Prefix::warnings(text) })
 }
 
 /// Parses a name, or a wildcard such as `*.app.test`.
@@ -55,7 +72,7 @@ pub(crate) fn alias(text: &str) -> Result<String, String> {
 /// Parses a label, `KEY=VALUE`. As in Docker, a key alone has an empty value.
 pub(crate) fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=').unwrap_or((text, "")) {
-        (key, value) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        (key, value) if !key.is_empty() => Ok((key.to_owned(), stored_value(key, value))),
         _ => Err("expected a label such as team=web".to_owned()),
     }
 }
@@ -113,8 +130,7 @@ pub(crate) fn settings_file() -> impl TypedValueParser<Value = PathBuf> {
 
 /// Parses a time to wait, with units or in seconds.
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
-    let time = text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text));
-    time.ok_or_else(|| "expected a time such as 30, 30s or 1m30s".to_owned())
+    parse_duration(text).ok_or_else(|| "expected a time such as 30, 30s or 1m30s".to_owned())
 }
 
 /// Parses one of a fixed set of words. The help text and the shell completion show these words.

@@ -10,7 +10,7 @@ mod samples;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use overlay_api::model::{ImageLabels, Labels, Level, NodeId, Policy};
+use overlay_api::model::{Bandwidth, ImageLabels, Labels, Level, NodeId, Policy, Prefix, Seconds};
 use overlay_api::{ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, ServiceCreate, ServiceUpdate};
 use overlay_core::cluster::codec;
 use overlay_core::cluster::facts::{Delta, FactStore, Pull};
@@ -21,7 +21,9 @@ use overlay_core::containers::catalog::{Catalog, Request};
 use overlay_core::containers::cni_chain;
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::datapath::firewall::{Route, iptables, nftables, node_ports};
-use overlay_core::services::declared::{ContainerLabels, Declared, MISSPELLED_LABEL, Members, SERVICE_LABEL};
+use overlay_core::services::declared::{
+    ContainerLabels, Declared, HOST_BITS_LABEL, MISSPELLED_LABEL, Members, SERVICE_LABEL,
+};
 use overlay_core::services::health::PortFaults;
 use overlay_core::services::manifest;
 use overlay_deploy::stack::{Deployment, Files};
@@ -77,6 +79,16 @@ pub fn api(bytes: &[u8]) {
     body::<overlay_api::EventQuery>(bytes);
     body::<Policy>(bytes);
     drop(String::from_utf8_lossy(bytes).parse::<overlay_core::diagnosis::trace::Target>());
+    let text = String::from_utf8_lossy(bytes);
+    for prefix in Prefix::list(&text).unwrap_or_default() {
+        assert_eq!(prefix.canonical().to_string().parse().map(Prefix::net), Ok(prefix.canonical()));
+    }
+    if let Ok(time) = text.parse::<Seconds>() {
+        assert_eq!(Seconds::from_stored(&time.to_string()), Ok(time));
+    }
+    if let Ok(limit) = text.parse::<Bandwidth>() {
+        assert_eq!(Bandwidth::from_stored(&limit.to_string()), Ok(limit));
+    }
     if let Ok(constraint) = String::from_utf8_lossy(bytes).parse::<overlay_api::model::Constraint>() {
         assert_eq!(constraint.to_string().parse(), Ok(constraint));
     }
@@ -233,7 +245,8 @@ pub fn labels(bytes: &[u8]) {
         ContainerLabels::new(all, &Labels::new()).read("web", ["blue"].into_iter(), ImageLabels::Ignore)
     };
     if let Ok(Declared { declaration: Some(_), mut labels }) = read(&all) {
-        // This one tells of a label that was not read.
+        // These tell how a label was written.
+        labels.remove(HOST_BITS_LABEL);
         labels.remove(MISSPELLED_LABEL);
         labels.remove(RELEASE_LABEL);
         let again = labels.clone().into_iter().chain([(SERVICE_LABEL.to_owned(), "web".to_owned())]);

@@ -11,7 +11,7 @@ const INTRODUCTION: &str = "\
 The agent reads `/etc/overlay/overlayd.toml`, or the file in `--config`. Every setting is optional. Changes take effect when the
 agent restarts. A [flag of `overlayd`](overlayd.md), or its environment variable, overrides the file.
 
-In settings and in all flags, a time is a number of seconds or has units: `30`, `\"30s\"`, `\"1m30s\"`, `\"5d\"`.
+In settings, flags, labels and manifests, a time is a number of seconds or has units: `30`, `\"30s\"`, `\"1m30s\"`, `\"2min\"`, `\"5d\"`, `\"1w\"`.
 
 | setting | default | meaning | flag |
 |---|---|---|---|

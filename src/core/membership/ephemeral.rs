@@ -18,7 +18,7 @@ use crate::projects::data_on;
 /// The reason why not.
 pub fn check_ephemeral(intent: &Intent, is_manager: bool, timeout: &str) -> Result<(), Hinted> {
     let least = Config::MIN_EPHEMERAL_TIMEOUT;
-    if !timeout.parse().is_ok_and(|timeout: Seconds| timeout >= least) {
+    if !Seconds::from_stored(timeout).is_ok_and(|timeout| timeout >= least) {
         let cause =
             format!("the timeout of an ephemeral worker is a time of {least} or more, and not {timeout:?}");
         return Err(Hinted::new(cause, "give a time that is longer than a reboot, such as 5m"));

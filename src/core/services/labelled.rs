@@ -1,9 +1,10 @@
 //! The options of a service that are stored as its labels, as flags and manifests give them.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Name, VIP_LABEL};
+
+use crate::cluster::typed::vips;
 
 /// One such option.
 #[derive(Clone, Copy)]
@@ -67,7 +68,5 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 fn ips(text: &str) -> Result<String, String> {
-    let read = |ip: &str| ip.trim().parse::<IpAddr>().map_err(|_| format!("{ip:?} is not an IP address"));
-    let all = text.split(',').map(read).collect::<Result<BTreeSet<_>, _>>()?;
-    Ok(Vec::from_iter(all.iter().map(ToString::to_string)).join(","))
+    Ok(Vec::from_iter(vips(text)?.iter().map(ToString::to_string)).join(","))
 }

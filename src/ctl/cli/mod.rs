@@ -10,7 +10,9 @@ mod tests;
 use std::ffi::OsString;
 use std::io::Write;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
+use overlay_api::text::shorten;
 
 use self::target::Target;
 use crate::VERSION;
@@ -38,7 +40,13 @@ pub(crate) struct Cli {
 impl Cli {
     /// Parses a command line, which starts with the program's name.
     pub(crate) fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {
-        Self::try_parse_from(words).map_err(|error| from_docker::explain(Self::command(), words, error))
+        Self::try_parse_from(words).map_err(|mut error| {
+            // The error repeats the value, which may be a list of thousands of subnets.
+            if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue) {
+                error.insert(ContextKind::InvalidValue, ContextValue::String(shorten(value, 200)));
+            }
+            from_docker::explain(Self::command(), words, error)
+        })
     }
 
     /// The text of an error for stderr. The commands in its hints must not go to another cluster.

@@ -2,12 +2,11 @@
 
 use std::ffi::OsStr;
 use std::marker::PhantomData;
-use std::net::IpAddr;
 
 use clap::builder::{PossibleValue, TypedValueParser};
 use clap::{Arg, Args, Command};
 use ipnet::IpNet;
-use overlay_api::model::{Invalid, Labels, Peer, Selector};
+use overlay_api::model::{Invalid, Labels, Peer, Prefix, Selector};
 use overlay_api::text::list;
 
 use crate::parse::with_hint;
@@ -139,7 +138,7 @@ fn covers(wanted: &Peer, peer: &Peer) -> bool {
 }
 
 fn subnet(text: &str) -> Option<IpNet> {
-    text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok()
+    text.parse().ok().map(Prefix::net)
 }
 
 #[derive(Debug, Clone)]

@@ -1,6 +1,7 @@
 //! The settings of a network, as options of `overlayctl network create`.
 
 use ipnet::IpNet;
+use overlay_api::model::Prefix;
 
 use super::conversion::Conversion;
 use super::error::StackError;
@@ -100,6 +101,7 @@ fn ipam(path: &str, ipam: &Value, conversion: &mut Conversion<'_>) -> Options {
                 .remark(&path, &format!("{subnet} is left out: a network has one subnet of each family"));
             continue;
         }
+        Prefix::warnings(&text).iter().for_each(|warning| conversion.remark(&path, warning));
         subnets.push(subnet);
         options.extend(["--subnet".to_owned(), subnet.trunc().to_string()]);
         let gateway = conversion.resolve(&path, pool.get("gateway"))?;

@@ -62,7 +62,7 @@ fn empty_restrictions_are_refused_in_manifests_and_flags_and_named_by_the_api() 
     });
 }
 
-fn post(node: &Node, path: &str, body: &str, expected: &str) -> Result<()> {
+pub(super) fn post(node: &Node, path: &str, body: &str, expected: &str) -> Result<()> {
     let mut stream = UnixStream::connect(node.socket())?;
     write!(stream, "POST /v1/{path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
     let mut response = String::new();

@@ -10,4 +10,5 @@ mod lists;
 mod proxy;
 mod running;
 mod sizes;
+mod spellings;
 mod ssh;

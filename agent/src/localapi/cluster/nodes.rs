@@ -12,6 +12,7 @@ use overlay_api::{
 use overlay_core::cluster::intent::{Command, Intent, NodeChange};
 use overlay_core::membership::{EPHEMERAL_LABEL, Transition, check_ephemeral};
 use overlay_core::projects::data_on;
+use overlay_core::services::declared::respell;
 use overlayd_cluster::gossip::Snapshot;
 use overlayd_cluster::peers::RaftGroupStatus;
 use overlayd_kernel::clock;
@@ -73,12 +74,13 @@ fn detail(rows: &Rows<'_>, node: &Node) -> NodeDetail {
 pub(crate) async fn update(
     context: Context,
     reference: String,
-    NodeUpdate { availability, labels_rm, labels_add }: NodeUpdate,
+    NodeUpdate { availability, labels_rm, mut labels_add }: NodeUpdate,
 ) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let found = consistency::find_node(&member.intent(), &member, &reference)?.clone();
     let node = found.id;
+    respell(&mut labels_add);
     if let Some(timeout) = labels_add.get(EPHEMERAL_LABEL) {
         check_ephemeral(&member.intent(), found.manager, timeout)
             .map_err(|refusal| ApiError::new(ErrorCode::Invalid, refusal.cause).hint(refusal.hint))?;

@@ -6,7 +6,7 @@ use overlay_api::{
 };
 use overlay_core::cluster::intent::IntentError;
 use overlay_core::containers::attach::{self, Random};
-use overlay_core::services::declared::{check_identity, wanted_options};
+use overlay_core::services::declared::{check_identity, respell, wanted_options};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{host_access, netns};
 
@@ -36,6 +36,7 @@ pub(crate) async fn list_local(context: Context) -> Result<Vec<EndpointRow>, Api
 pub(crate) async fn attach(context: Context, mut request: EndpointAttach) -> Result<EndpointRow, ApiError> {
     let member = context.member()?;
     attached::complete(&mut request).await?;
+    respell(&mut request.labels);
     check_identity(&request.labels)
         .map_err(|it| ApiError::new(ErrorCode::Invalid, it.cause).hint(it.hint))?;
     if request.labels.contains_key(WILDCARDS_LABEL) {

@@ -3,7 +3,7 @@
 
 use axum::Extension;
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
-use overlay_api::model::{Labels, NetworkId, Node, Publish, Service, ServiceId};
+use overlay_api::model::{Labels, NetworkId, Node, Prefix, Publish, Service, ServiceId};
 use overlay_api::{
     ApiError, BackendUpdate, ConfirmRequest, ConfirmResponse, EndpointRow, ErrorCode, IntentVersion,
     ListedService, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate, UnconfirmedNode,
@@ -13,8 +13,7 @@ use overlay_core::cluster::intent::{self, Command, CreateService, Intent, Reply,
 use overlay_core::cluster::typed::TypedService;
 use overlay_core::containers::attach;
 use overlay_core::projects::wanted_backends;
-use overlay_core::services::declared::Members;
-use overlay_core::services::declared::overruled;
+use overlay_core::services::declared::{Members, overruled, respell};
 use overlayd_cluster::follower::OTHER_HISTORY;
 use overlayd_cluster::peers::table::APPLIED;
 use overlayd_cluster::peers::wait_until_applied;
@@ -58,8 +57,8 @@ pub(crate) async fn create(
     (context, Extension(RawBody(body))): (Context, Extension<RawBody>),
     request: ServiceCreateBody,
 ) -> Result<ServiceChanged, ApiError> {
-    let request = ServiceCreate::try_from(request)?;
-    check_labels(&request.labels)?;
+    let mut request = ServiceCreate::try_from(request)?;
+    accept_labels(&mut request.labels)?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let service = CreateService {
@@ -80,16 +79,17 @@ pub(crate) async fn create(
             created.warnings.push(format!("`{key}` is null, which allows all"));
         }
     }
+    created.warnings.extend(host_bits(&body));
     Ok(created)
 }
 
 pub(crate) async fn update(
-    context: Context,
+    (context, Extension(RawBody(body))): (Context, Extension<RawBody>),
     reference: String,
     request: ServiceUpdateBody,
 ) -> Result<ServiceChanged, ApiError> {
-    let request = ServiceUpdate::try_from(request)?;
-    check_labels(&request.labels_add)?;
+    let mut request = ServiceUpdate::try_from(request)?;
+    accept_labels(&mut request.labels_add)?;
     let member = context.member()?;
     let service = consistency::find_latest(&member, |intent| intent.service(&reference).cloned()).await?;
     let id = service.id;
@@ -113,6 +113,7 @@ pub(crate) async fn update(
     declared::release(&context, &member, &publish, id).await?;
     declared::drop_closed_ports(&context, &member, &service, &mut change);
     let mut changed = propose_service(&member, Command::UpdateService { id, change }, &publish).await?;
+    changed.warnings.extend(host_bits(&body));
     let absent = request.constraints_rm.iter().filter(|it| !service.options.constraints.contains(it));
     changed.warnings.extend(absent.map(|constraint| format!("the service had no constraint {constraint}")));
     if service.follows_labels() && !changed.service.follows_labels() {
@@ -230,7 +231,15 @@ pub(crate) fn other_nodes(member: &MemberHandle) -> OtherNodes {
     OtherNodes { alive, down }
 }
 
-fn check_labels(labels: &Labels) -> Result<(), ApiError> {
+/// Returns the warnings for host bits in `allow_from`. Only the raw body still has them.
+fn host_bits(body: &[u8]) -> Vec<String> {
+    let written: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    Prefix::warnings(written["options"]["allow_from"].as_str().unwrap_or_default())
+}
+
+/// Respells the labels for older nodes, and checks them.
+fn accept_labels(labels: &mut Labels) -> Result<(), ApiError> {
+    respell(labels);
     match TypedService::of(labels).invalid.into_iter().next() {
         Some(invalid) => Err(ApiError::new(ErrorCode::Invalid, invalid.cause).hint(invalid.hint)),
         None => Ok(()),

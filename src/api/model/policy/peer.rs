@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use schemars::JsonSchema;
 
 use super::Selector;
-use crate::model::{Invalid, serde_as_text};
+use crate::model::{Invalid, Prefix, serde_as_text};
 
 /// The other end of a connection: `any`, `host`, `outside`, a selector, `dns:NAME`, or a subnet such as
 /// `10.0.0.0/8 except 10.1.0.0/16,10.2.0.0/16`.
@@ -147,7 +147,7 @@ fn subnet_with_exceptions(text: &str) -> Result<Peer, Invalid> {
 
 fn subnet(text: &str) -> Result<IpNet, Invalid> {
     let text = text.trim();
-    match text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).map(|net| net.trunc()) {
+    match text.parse().map(Prefix::net) {
         Ok(net) if net.addr() == net.addr().to_canonical() => Ok(net),
         Ok(net) => {
             Err(Invalid::new(format!("{text} stands for IPv4: write it as in {}", net.addr().to_canonical())))

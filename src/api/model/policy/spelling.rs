@@ -4,10 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use ipnet::IpNet;
-
 use super::{Peer, Ports, Rule, Selector};
-use crate::model::Invalid;
+use crate::model::{Invalid, Prefix};
 use crate::text::Hinted;
 
 /// No other spellings are tried for a longer text, because each one is parsed.
@@ -33,13 +31,7 @@ impl Rule {
                 "dns:*. is read as dns:*, which allows all names; write that, or add a domain".to_owned(),
             ];
         }
-        let words = text.split(|it: char| it == ',' || it.is_whitespace());
-        let nets = words.filter_map(|word| word.parse::<IpNet>().ok()).filter(|net| *net != net.trunc());
-        let warning = |net: IpNet| {
-            let (subnet, address) = (net.trunc(), net.addr());
-            format!("{net} is read as the subnet {subnet}; write that, or {address} for the address alone")
-        };
-        nets.map(warning).collect()
+        Prefix::warnings(text)
     }
 
     /// Refuses a rule that hardly means what its author meant.

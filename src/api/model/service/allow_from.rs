@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::IpAddr;
 use std::str::FromStr;
 
 use ipnet::IpNet;
 
 use schemars::JsonSchema;
 
-use crate::model::{Invalid, serde_as_text};
+use crate::model::{Invalid, Prefix, serde_as_text};
+use crate::text::{items, shorten};
 
 /// The clients that may use the published ports of a service. Users write `any`, or addresses and subnets such as
 /// `10.0.0.0/8,2001:db8::1`.
@@ -46,10 +46,14 @@ impl FromStr for AllowFrom {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        if text == "any" {
+        if items(text).eq(["any"]) {
             return Ok(Self::default());
         }
-        let subnets = text.split(',').map(subnet).collect::<Result<BTreeSet<IpNet>, _>>()?;
+        let subnets = items(text).map(subnet).collect::<Result<BTreeSet<IpNet>, _>>()?;
+        if subnets.is_empty() {
+            // A variable that is not set must not admit everybody.
+            return Err(invalid(text));
+        }
         if subnets.len() > Self::MAX {
             let count = subnets.len();
             return Err(Invalid::new(format!("{count} subnets are too many: use at most {}", Self::MAX)));
@@ -59,12 +63,14 @@ impl FromStr for AllowFrom {
 }
 
 fn subnet(text: &str) -> Result<IpNet, Invalid> {
-    let address = || text.parse::<IpAddr>().map(|address| IpNet::from(address.to_canonical()));
-    text.parse().or_else(|_| address()).map(|net: IpNet| net.trunc()).map_err(|_| {
-        Invalid::new(format!(
-            "{text:?} is neither an address nor a subnet: use any, or a list such as 10.0.0.0/8,2001:db8::1"
-        ))
-    })
+    let prefix: Prefix = text.parse().map_err(|_| invalid(text))?;
+    // Stored lists may have IPv4-mapped subnets, which all releases must read alike.
+    Ok(if text.contains('/') { prefix.net() } else { prefix.canonical() })
+}
+
+fn invalid(text: &str) -> Invalid {
+    let usual = "use any, or a list such as 10.0.0.0/8,2001:db8::1";
+    Invalid::new(format!("{:?} is neither an address nor a subnet: {usual}", shorten(text, 60)))
 }
 
 serde_as_text!(AllowFrom);
@@ -80,11 +86,12 @@ mod tests {
             ("10.1.2.3/8", "10.0.0.0/8"),
             ("2001:db8::1,192.0.2.1,192.0.2.1/32", "192.0.2.1/32,2001:db8::1/128"),
             ("0.0.0.0/0", "0.0.0.0/0"),
+            ("10.0.0.0/8, 192.0.2.1\n192.0.2.2,", "10.0.0.0/8,192.0.2.1/32,192.0.2.2/32"),
+            ("::ffff:192.0.2.1,::ffff:192.0.2.0/120", "192.0.2.1/32,::ffff:192.0.2.0/120"),
         ] {
             assert_eq!(text.parse::<AllowFrom>().unwrap().to_string(), shown);
         }
-        for bad in ["", "any,10.0.0.0/8", "10.0.0.0/33", "10.0.0.0/8, 10.0.0.1", "example.com", "10.0.0.0/8,"]
-        {
+        for bad in ["", "any,10.0.0.0/8", "10.0.0.0/33", "example.com", " ", ", ,"] {
             assert!(bad.parse::<AllowFrom>().is_err(), "{bad}");
         }
         let many: Vec<String> = (0..=256).map(|n| format!("10.0.{}.{}", n / 256, n % 256)).collect();

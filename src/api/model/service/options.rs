@@ -193,7 +193,7 @@ impl FromStr for Affinity {
             None if text == "none" => Ok(Self::None),
             None if text == "client-ip" => Ok(Self::ClientIp(Self::DEFAULT_SECONDS)),
             Some(("client-ip", time)) => {
-                let seconds = time.parse().ok().or_else(|| NonZeroU32::new(time.parse::<Seconds>().ok()?.0));
+                let seconds = time.parse().ok().and_then(|Seconds(seconds)| NonZeroU32::new(seconds));
                 seconds.map(Self::ClientIp).ok_or_else(invalid)
             }
             _ => Err(invalid()),

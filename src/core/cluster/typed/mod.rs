@@ -26,4 +26,5 @@ mod tests;
 pub use awaited::{AWAIT_LABEL, Awaited};
 pub use egress::Egress;
 pub use map::{Labelled, TypedMap};
+pub(crate) use options::vips;
 pub use options::{ALIASES_LABEL, InvalidLabel, TrafficOptions, TypedEndpoint, TypedNetwork, TypedService};

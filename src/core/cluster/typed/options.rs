@@ -210,7 +210,7 @@ impl Parser<'_> {
     fn traffic(&mut self) -> TrafficOptions {
         let bandwidth_in = self.bandwidth(Direction::In);
         let bandwidth_out = self.bandwidth(Direction::Out);
-        let time = self.parse(reset_after::LABEL, "give a time such as 30s or 5m", reset_after::parse);
+        let time = self.parse(reset_after::LABEL, "give a time such as 30s or 5m", reset_after::from_stored);
         TrafficOptions {
             bandwidth_in,
             bandwidth_out,
@@ -220,11 +220,12 @@ impl Parser<'_> {
     }
 
     fn bandwidth(&mut self, direction: Direction) -> Option<Bandwidth> {
-        self.parse(Bandwidth::label(direction), "correct or remove it", str::parse::<Bandwidth>)?.ok()
+        self.parse(Bandwidth::label(direction), "correct or remove it", Bandwidth::from_stored)?.ok()
     }
 }
 
-fn vips(list: &str) -> Result<BTreeSet<IpAddr>, String> {
+/// Reads a list of virtual addresses.
+pub(crate) fn vips(list: &str) -> Result<BTreeSet<IpAddr>, String> {
     let mut addresses = BTreeSet::new();
     for text in list.split(',') {
         addresses.insert(text.trim().parse().map_err(|_| format!("{text:?} is no IP address"))?);

@@ -11,14 +11,19 @@ pub const LABEL: &str = "overlay.reset-after";
 /// How long they wait if no other backend could. Linux gives a connection up after about as long (`tcp_retries2`).
 pub const LONGEST: Duration = Duration::from_mins(15);
 
-/// Reads the label's value.
+/// Reads a value that a user has given.
 ///
 /// # Errors
 /// It is no time, or a longer one than [`LONGEST`].
 pub fn parse(text: &str) -> Result<Seconds, String> {
-    let time = text.trim().parse::<Seconds>().map_err(|error| error.to_string())?;
+    let time = text.parse::<Seconds>().map_err(|error| error.to_string())?;
     if time.duration() > LONGEST {
         return Err(format!("{text:?} is too long for connections to wait: use at most 15m"));
     }
     Ok(time)
+}
+
+/// Reads the value of the stored label.
+pub(super) fn from_stored(text: &str) -> Result<Seconds, String> {
+    Seconds::from_stored(text.trim()).map_err(|error| error.to_string()).and_then(|_| parse(text))
 }

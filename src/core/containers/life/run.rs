@@ -11,7 +11,7 @@ use overlay_api::{EndpointRow, EndpointUpdate};
 use super::stage::{self, Stage};
 use super::{Halt, Machine};
 use crate::containers::attach;
-use crate::services::declared::is_declared;
+use crate::services::declared::{HOST_BITS_LABEL, is_declared};
 
 /// Whether the driver shall send `Forget` for an endpoint: it is reserved for a container that was removed or has left the
 /// network, or for a start that has failed. `containers` has the names of the networks of each of Docker's containers, by id.
@@ -50,7 +50,10 @@ impl Machine<'_> {
         let labels = &mut attachment.endpoint.labels;
         let before: Labels = labels.extract_if(.., |key, _| is_declared(key)).collect();
         labels.extend(declared.clone());
-        let with_new_options = change.container_info.as_ref().filter(|_| before != *declared);
+        // An upgrade adds the warning. That must not let this container's options overrule those of a newer one.
+        let is_option = |(key, _): &(&String, &String)| *key != HOST_BITS_LABEL;
+        let has_changed = before.iter().filter(is_option).ne(declared.iter().filter(is_option));
+        let with_new_options = change.container_info.as_ref().filter(|_| has_changed);
         let declaration = attach::new_declaration(&attachment.endpoint, &change)
             .or_else(|| with_new_options?.declaration.as_ref());
         // The container runs already, so the rest of the change applies without its service, too.

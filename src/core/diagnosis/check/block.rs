@@ -1,9 +1,7 @@
 //! Reads the ends that stand for many addresses or receivers: prefixes and multicast groups.
 
-use std::net::IpAddr;
-
 use ipnet::IpNet;
-use overlay_api::model::Ports;
+use overlay_api::model::{Ports, Prefix};
 use overlay_api::{ApiError, ErrorCode};
 
 use crate::policies::is_group;
@@ -13,9 +11,7 @@ type Service = (u8, u16);
 
 /// An address or a prefix, with or without brackets around the address or around all of it.
 pub(super) fn addresses(text: &str) -> Option<IpNet> {
-    let bare = text.replace(['[', ']'], "");
-    let address = || bare.parse::<IpAddr>().ok().map(IpNet::from);
-    bare.parse::<IpNet>().ok().or_else(address).map(|net| net.trunc())
+    text.replace(['[', ']'], "").parse().ok().map(Prefix::net)
 }
 
 /// A prefix or a group, with its port. `None` if the text is another kind of destination.

@@ -2,16 +2,12 @@
 //! must not pass for one that is left out.
 
 use overlay_api::model::TAG_LABEL;
-use overlay_api::text::Hinted;
+use overlay_api::text::{Hinted, items};
 
-use super::identity::LIMITS;
-use super::options::items;
-use super::spelling::usual_spelling;
+use super::spelling::{ALLOW_FROM, LIMITS, usual_spelling};
 
 /// The label of an endpoint with the key of a restricting label that is empty on its container.
 pub const EMPTY_LABEL: &str = "docker.empty-label";
-
-const ALLOW_FROM: &str = "overlay.allow-from";
 
 /// Whether a label restricts, and has nothing but commas and white space. A tag restricts, because policies select by it.
 pub fn is_empty_restriction(key: &str, value: &str) -> bool {

@@ -1,18 +1,15 @@
 //! The labels that hold for a container whether it declares a service or not: its identity for policies, its limits on bandwidth,
 //! and its egress IP.
 
-use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, IDENTITY_LABEL, Labels, Selector, TAG_LABEL};
+use overlay_api::model::{EGRESS_LABEL, IDENTITY_LABEL, Labels, Selector, TAG_LABEL};
 use overlay_api::text::Hinted;
 
+use super::spelling::{LIMITS, stored_value};
 use crate::cluster::typed::TypedEndpoint;
 use crate::services::labelled::LabelledOption;
 
 /// The size of a container's tags in bytes. They travel in the record of each of its endpoints.
 const MAX_TAG_BYTES: usize = 400;
-
-/// The labels that restrict what a container sends and gets.
-pub(super) const LIMITS: [&str; 3] =
-    [Bandwidth::label(Direction::In), Bandwidth::label(Direction::Out), EGRESS_LABEL];
 
 /// Compose gives a container these, and none to the images that it builds.
 pub(super) const OF_COMPOSE: [&str; 2] = ["com.docker.compose.oneoff", "com.docker.compose.config-hash"];
@@ -35,8 +32,9 @@ pub(super) fn labels<'a>(
         Some((project, service)) => format!("{}/{}", project.trim(), service.trim()),
         None => container.trim_start_matches('/').to_owned(),
     };
-    let own =
-        given.filter(|(key, _)| is_own(key)).map(|(key, value)| (key.to_owned(), value.trim().to_owned()));
+    let own = given
+        .filter(|(key, _)| is_own(key))
+        .map(|(key, value)| (key.to_owned(), stored_value(key, value.trim())));
     own.chain([(IDENTITY_LABEL.to_owned(), identity)]).collect()
 }
 

@@ -7,7 +7,7 @@ use super::empty::{EMPTY_LABEL, empty_restriction};
 use super::identity;
 use super::members::ports_of;
 use super::options::{OPTION_LABELS, wanted_options};
-use super::spelling::{self, IMAGE_LABELS_LABEL, MISSPELLED_LABEL};
+use super::spelling::{self, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL};
 use crate::cluster::intent::Intent;
 
 /// Returns what is not as the labels of an endpoint's container declare it, and what to do. The labels of one that a
@@ -17,6 +17,7 @@ pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinte
         .or_else(|| of_service(intent, me, endpoint))
         .or_else(|| of_image(intent, endpoint))
         .or_else(|| of_spelling(endpoint))
+        .or_else(|| of_host_bits(endpoint))
 }
 
 /// The keys of the labels that an endpoint's container has from its image, if these count and nobody has chosen that.
@@ -38,6 +39,11 @@ fn of_spelling(endpoint: &Endpoint) -> Option<Hinted> {
         format!("Overlay has no label {key:?}; did you mean {:?}?", spelling::meant(key)?),
         "correct the label and create the container again; if it is meant for another program, give it a name that differs more",
     ))
+}
+
+fn of_host_bits(endpoint: &Endpoint) -> Option<Hinted> {
+    let cause = format!("in the label overlay.allow-from, {}", endpoint.labels.get(HOST_BITS_LABEL)?);
+    Some(Hinted::new(cause, "correct the label and create the container again"))
 }
 
 fn of_image(intent: &Intent, endpoint: &Endpoint) -> Option<Hinted> {

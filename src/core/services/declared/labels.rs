@@ -6,16 +6,17 @@
 use std::collections::BTreeSet;
 
 use overlay_api::model::{
-    Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, ServiceDeclaration, ServiceOptions,
+    Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, Prefix, ServiceDeclaration, ServiceOptions,
     ServiceOptionsChange,
 };
-use overlay_api::text::{Hinted, shorten};
+use overlay_api::text::{Hinted, items, shorten};
 
 use super::empty::{EMPTY_LABEL, empty_restriction, is_empty_restriction};
 use super::identity;
 use super::options::{self, OPTION_LABELS};
 use super::spelling::{
-    self, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL, usual_spelling,
+    self, ALLOW_FROM, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL,
+    usual_spelling,
 };
 use crate::cluster::typed::release::{IMAGE_LABEL, RELEASE_LABEL, REVISION_LABEL, Release};
 use crate::services::reset_after;
@@ -60,7 +61,7 @@ impl<'a> ContainerLabels<'a> {
     /// The labels of a container whose image is not at hand. Its endpoint remembers which labels come from there.
     pub fn remembered(all: &'a Labels, endpoint: &Endpoint) -> Self {
         let known = endpoint.labels.get(INHERITED_LABEL).map_or("", String::as_str);
-        let inherited = ours(all).filter(|key| options::items(known).any(|it| it == *key)).collect();
+        let inherited = ours(all).filter(|key| items(known).any(|it| it == *key)).collect();
         let architecture = Release::of_endpoint(&endpoint.labels).map_or("", |it| it.architecture);
         Self { all, inherited, architecture: architecture.to_owned() }
     }
@@ -119,7 +120,7 @@ impl<'a> ContainerLabels<'a> {
             };
         let counting = self.counting(own_choice.unwrap_or(of_cluster));
         labels.extend(self.first_empty(counting.filter(|key| !identity::is_own(key))));
-        let ports = options::items(label(PUBLISH_LABEL).unwrap_or_default()).map(str::parse);
+        let ports = items(label(PUBLISH_LABEL).unwrap_or_default()).map(str::parse);
         let publish = ports.collect::<Result<_, _>>().map_err(|error| {
             Hinted::new(invalid(PUBLISH_LABEL, &error).cause, "write it as in 8080:80,53:53/udp")
         })?;
@@ -127,6 +128,8 @@ impl<'a> ContainerLabels<'a> {
         for (option, text) in OPTION_LABELS.iter().filter_map(|option| Some((option, label(option.key)?))) {
             (option.read)(text, &mut change).map_err(|error| invalid(option.key, &error))?;
         }
+        let host_bits = label(ALLOW_FROM).and_then(|list| Prefix::warnings(list).into_iter().next());
+        labels.extend(host_bits.map(|warning| (HOST_BITS_LABEL.to_owned(), warning)));
         // The declaration has the preference, where nodes of 0.1.0 look for it.
         let prefer = change.prefer.take().unwrap_or_default();
         labels.extend(options::labels_of(&ServiceOptions::default().with(change)));
@@ -179,6 +182,7 @@ impl<'a> ContainerLabels<'a> {
 pub fn is_declared(key: &str) -> bool {
     [INHERITED_LABEL, EMPTY_LABEL, MISSPELLED_LABEL, IMAGE_LABELS_LABEL, RELEASE_LABEL, reset_after::LABEL]
         .contains(&key)
+        || key == HOST_BITS_LABEL
         || identity::is_own(key)
         || OPTION_LABELS.iter().any(|label| label.key == key)
 }
@@ -340,6 +344,25 @@ mod tests {
         assert_eq!(read(&[&given], &[], ImageLabels::Ignore).unwrap().labels, labels(&[&expected]));
         let error = declared(&[&given, &[("overlay.health-retries", "0")]]).unwrap_err();
         assert!(error.cause.starts_with("the label overlay.health-retries: "), "{error}");
+    }
+
+    #[test]
+    fn an_endpoint_gets_values_that_older_nodes_read_and_a_warning_for_host_bits() {
+        let given = [
+            (SERVICE_LABEL, "site"),
+            ("overlay.allow-from", "10.0.0.5/8"),
+            ("overlay.bandwidth.in", "10Mbps"),
+            ("overlay.health-interval", "2min"),
+            ("overlay.reset-after", "1 minute"),
+        ];
+        let world = World::new();
+        let mut endpoint = attachment(1, &world.network("mynet"), [10, 1, 0, 2]).endpoint;
+        endpoint.labels = read(&[&given], &[], ImageLabels::Ignore).unwrap().labels;
+        let stored = given[1..].iter().map(|(key, _)| endpoint.labels[*key].as_str());
+        assert_eq!(stored.collect::<Vec<_>>(), ["10.0.0.0/8", "10mbit", "2m", "1m"]);
+        let report =
+            crate::services::declared::ignored(&world.intent, crate::fixtures::node(1).id, &endpoint);
+        assert!(report.unwrap().cause.contains("10.0.0.5/8 is read as the subnet 10.0.0.0/8"));
     }
 
     #[test]

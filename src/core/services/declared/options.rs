@@ -7,8 +7,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use overlay_api::model::{
-    AllowFrom, Constraint, Labels, PREFER_LABEL, Service, ServiceDeclaration, ServiceOptions,
-    ServiceOptionsChange,
+    Constraint, Labels, PREFER_LABEL, Service, ServiceDeclaration, ServiceOptions, ServiceOptionsChange,
 };
 
 use crate::cluster::intent::ServiceChange;
@@ -49,7 +48,7 @@ option_labels! {
     endpoint_mode: "overlay.endpoint-mode", "endpoint-mode", word, ToString::to_string;
     source_ip: "overlay.source-ip", "source-ip", word, ToString::to_string;
     return_path: "overlay.return-path", "return", word, ToString::to_string;
-    allow_from: "overlay.allow-from", "allow-from", list, ToString::to_string;
+    allow_from: "overlay.allow-from", "allow-from", word, ToString::to_string;
     affinity: "overlay.affinity", "affinity", word, ToString::to_string;
     stop_grace_period: "overlay.stop-grace-period", "stop-grace-period", word, ToString::to_string;
     unavailable: "overlay.unavailable", "unavailable", word, ToString::to_string;
@@ -64,16 +63,6 @@ option_labels! {
 
 fn word<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     text.parse().map_err(|error: T::Err| error.to_string())
-}
-
-/// The items may also stand on several lines.
-fn list(text: &str) -> Result<AllowFrom, String> {
-    word(&Vec::from_iter(items(text)).join(","))
-}
-
-/// The items of a list with commas or white space between them.
-pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|letter: char| letter == ',' || letter.is_whitespace()).filter(|item| !item.is_empty())
 }
 
 /// A constraint may contain spaces.

@@ -1,8 +1,7 @@
-//! The keys of the labels that Overlay reads on a container, their other spellings, and mistakes in them.
+//! The keys of the labels that Overlay reads on a container, other spellings of keys and values, and mistakes in them.
 
-use overlay_api::model::{Labels, TAG_LABEL};
+use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, Prefix, Seconds, TAG_LABEL};
 
-use super::identity::LIMITS;
 use super::options::OPTION_LABELS;
 use crate::services::reset_after;
 
@@ -14,6 +13,12 @@ pub const PUBLISH_LABEL: &str = "overlay.publish";
 pub const IMAGE_LABELS_LABEL: &str = "overlay.image-labels";
 /// The label of an endpoint with the key of a label that its container seems to have misspelled.
 pub const MISSPELLED_LABEL: &str = "docker.misspelled-label";
+/// The label of an endpoint with the warning for a subnet with host bits in its container's `overlay.allow-from`.
+pub const HOST_BITS_LABEL: &str = "docker.host-bits";
+/// The labels that restrict what a container sends and gets.
+pub(super) const LIMITS: [&str; 3] =
+    [Bandwidth::label(Direction::In), Bandwidth::label(Direction::Out), EGRESS_LABEL];
+pub(super) const ALLOW_FROM: &str = "overlay.allow-from";
 
 /// Other spellings of labels: those of the flags.
 const ALIASES: [(&str, &str); 2] =
@@ -35,6 +40,30 @@ fn keys_of_service() -> impl Iterator<Item = &'static str> {
 
 pub(super) fn usual_spelling(key: &str) -> String {
     ALIASES.iter().find(|(alias, _)| *alias == key).map_or(key, |(_, key)| key).replace('_', "-")
+}
+
+/// Returns the value of a label in a spelling that nodes of 0.5.0 read, such as `2m` for `2min`. Other values stay as they are.
+pub fn stored_value(key: &str, value: &str) -> String {
+    let time = |text: &str| Seconds::from_stored(text.trim()).err().and(text.parse::<Seconds>().ok());
+    let rate = |text: &str| Bandwidth::from_stored(text).err().and(text.parse::<Bandwidth>().ok());
+    let respelled = match usual_spelling(key).strip_prefix("overlay.").unwrap_or_default() {
+        "bandwidth.in" | "bandwidth.out" => rate(value).map(|it| it.to_string()),
+        "affinity" => value.strip_prefix("client-ip:").and_then(time).map(|it| format!("client-ip:{it}")),
+        "health-interval" | "health-start-period" | "health-timeout" => time(value).map(|it| it.to_string()),
+        "ephemeral" | "reset-after" | "stop-grace-period" => time(value).map(|it| it.to_string()),
+        _ => None,
+    };
+    respelled.unwrap_or_else(|| value.to_owned())
+}
+
+/// Gives each label that a user has written its [stored value](stored_value).
+pub fn respell(labels: &mut Labels) {
+    labels.iter_mut().for_each(|(key, value)| *value = stored_value(key, value));
+}
+
+/// Returns the warnings for the subnets with host bits in a container's label.
+pub fn label_warnings(key: &str, value: &str) -> Vec<String> {
+    if usual_spelling(key) == ALLOW_FROM { Prefix::warnings(value) } else { Vec::new() }
 }
 
 /// Whether Overlay reads the label with this key.
@@ -67,6 +96,33 @@ pub(super) fn meant(key: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_spellings_that_an_older_node_would_refuse_are_rewritten() {
+        for (key, value, stored) in [
+            ("overlay.bandwidth.in", "10Mbps", "10mbit"),
+            ("overlay.bandwidth.out", "1.5 Gbit/s", "1.5 Gbit/s"),
+            ("overlay.bandwidth.out", "10MB", "10MB"),
+            ("overlay.ephemeral", "1 day", "24h"),
+            ("overlay.ephemeral", "1d", "1d"),
+            ("overlay.reset-after", " 90s", " 90s"),
+            ("overlay.health_interval", "2min", "2m"),
+            ("overlay.affinity", "client-ip:1w", "client-ip:168h"),
+            ("overlay.tag.time", "2min", "2min"),
+            ("reset-after", "2min", "2min"),
+        ] {
+            assert_eq!(stored_value(key, value), stored);
+        }
+    }
+
+    #[test]
+    fn each_option_that_takes_a_time_is_rewritten() {
+        let takes_time =
+            |label: &&super::super::OptionLabel| (label.read)("2min", &mut Default::default()).is_ok();
+        for label in OPTION_LABELS.iter().filter(takes_time) {
+            assert_eq!(stored_value(label.key, "2min"), "2m", "{}", label.key);
+        }
+    }
 
     #[test]
     fn a_key_is_misspelled_only_if_it_is_nearly_a_known_one() {

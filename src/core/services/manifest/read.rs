@@ -1,7 +1,7 @@
 //! Reads a manifest. Its keys are the fields of the API's requests, and its values are written as for the flags.
 
 use overlay_api::model::{
-    IFNAME_PREFIX_OPTION, Labels, Multicast, Name, NetworkOptions, Publish, ServiceOptions,
+    IFNAME_PREFIX_OPTION, Labels, Multicast, Name, NetworkOptions, Prefix, Publish, ServiceOptions,
     check_ifname_prefix,
 };
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
@@ -15,6 +15,7 @@ use super::policy_reader::{PolicyReader, Strictness};
 use super::settings::fields;
 use super::{floating, kubernetes, misplaced};
 use crate::cluster::typed::TypedService;
+use crate::services::declared::respell;
 use crate::services::labelled::LabelledOption;
 use crate::services::reset_after;
 use crate::services::yaml::{self, Value};
@@ -37,6 +38,7 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
     let mut services = Vec::new();
     let mut policies = Vec::new();
     let mut floating = Vec::new();
+    let mut warnings = Vec::new();
     let mut reader = PolicyReader::new(Strictness::Strict);
     let top = Entry::top(file, &value, &source.lines);
     misplaced::check_manifest(&top)?;
@@ -48,12 +50,16 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
                 floating = entry.entries()?.iter().map(floating::read).collect::<Result<_, _>>()?;
             }
             "policies" => policies = reader.read_all(&entry)?,
-            _ => services = entry.entries()?.iter().map(service).collect::<Result<_, _>>()?,
+            _ => {
+                services =
+                    entry.entries()?.iter().map(|it| service(it, &mut warnings)).collect::<Result<_, _>>()?;
+            }
         }
     }
     // Later errors know only the usual spelling of a setting.
     source.lines.respell(2, &usual_spelling);
-    Ok(Manifest { name, networks, services, policies, floating, warnings: reader.take_warnings(), source })
+    warnings.extend(reader.take_warnings());
+    Ok(Manifest { name, networks, services, policies, floating, warnings, source })
 }
 
 fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {
@@ -113,7 +119,7 @@ fn driver_options(network: &mut NetworkCreate, entry: &Entry<'_>) -> Result<(), 
     Ok(())
 }
 
-fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
+fn service(entry: &Entry<'_>, warnings: &mut Vec<String>) -> Result<ServiceCreate, ApiError> {
     let mut service = ServiceCreate {
         name: entry.name()?,
         networks: Vec::new(),
@@ -144,12 +150,16 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
             "constraints" => service.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
             "prefer" => service.options.prefer = entry.parse()?,
             "allow_from" => {
-                service.options.allow_from =
-                    entry.parse_text(&entry.each(Entry::text)?.join(",").replace(' ', ""))?;
+                let list = entry.each(Entry::text)?.join(",");
+                // A manifest may also have spaces inside of a subnet, as in `10.0.0.0 / 8`.
+                let list = Some(list.replace(' ', "")).filter(|it| Prefix::list(it).is_ok()).unwrap_or(list);
+                service.options.allow_from = entry.parse_text(&list)?;
+                warnings.extend(Prefix::warnings(&list).iter().map(|it| entry.error(it, "").error));
             }
             _ => set_option(&mut service.options, key, &entry)?,
         }
     }
+    respell(&mut service.labels);
     if let Some(invalid) = TypedService::of(&service.labels).invalid.first() {
         return Err(entry.error(&invalid.cause, invalid.hint));
     }

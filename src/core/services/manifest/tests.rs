@@ -160,6 +160,23 @@ fn a_manifest_takes_constraints_away_but_not_the_preference_that_labels_have_cho
 }
 
 #[test]
+fn values_are_read_as_people_type_them_and_stored_as_older_nodes_read_them() {
+    let file = |keys| format!("networks: {{front: }}\nservices: {{web: {{networks: front, {keys}}}}}");
+    let typed = "allow_from: ['10.0.0.5 / 8, 192.0.2.7'], health_interval: 2min, reset_after: 2min, \
+                 bandwidth_in: 10Mbps, labels: [overlay.bandwidth.out=1Gbps]";
+    let stored = "allow_from: '10.0.0.0/8 192.0.2.7', health_interval: 2m, reset_after: 2m, \
+                  bandwidth_in: 10mbit, bandwidth_out: 1gbit";
+    let [typed, stored] = [typed, stored].map(|keys| read("app.yaml", &file(keys)).unwrap());
+    assert_eq!(typed.services, stored.services);
+    assert!(stored.warnings.is_empty());
+    let warning = typed.warnings.concat();
+    assert!(
+        warning.starts_with("app.yaml: line 2: services.web.allow_from: 10.0.0.5/8 is read as"),
+        "{warning}"
+    );
+}
+
+#[test]
 fn limits_on_bandwidth_are_keys_that_labels_store() {
     let file = |keys| format!("networks: {{front: }}\nservices: {{web: {{networks: front, {keys}}}}}");
     let mut cluster = Cluster::with(&file("bandwidth_in: 1.5gbit, labels: [overlay.bandwidth.out=2 Mbit]"));
@@ -612,7 +629,7 @@ fn a_chosen_virtual_address_is_checked_and_two_services_can_swap_theirs() {
         ("vip: 10.2.0.9", "is in no subnet"),
         ("vip: [10.1.0.8, 10.1.0.9]", "the second in one"),
         ("vip: 10.1.0.9, endpoint_mode: dnsrr", "has no virtual address"),
-        ("vip: ten", "not an IP address"),
+        ("vip: ten", "is no IP address"),
         ("egress: front", "no floating IP is called"),
     ] {
         let error = cluster.apply(&file(web, "vip: 10.1.0.127")).unwrap_err();

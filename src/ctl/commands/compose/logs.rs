@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use overlay_api::model::Seconds;
 use parking_lot::Mutex;
 
 use super::hosts::{DOCKER, Logins, Placed, containers};
@@ -126,10 +127,10 @@ fn print(
 impl LogsArgs {
     /// The options for the containers that are there when the command begins.
     fn for_first_look(&self) -> Vec<String> {
-        vec![
-            format!("--tail={}", self.tail),
-            format!("--since={}", self.since.as_deref().unwrap_or_default()),
-        ]
+        let since = self.since.clone().unwrap_or_default();
+        // Docker knows neither `2min` nor `1d`, and takes a number alone for a date.
+        let ago = since.parse::<Seconds>().ok().filter(|_| since.ends_with(char::is_alphabetic));
+        vec![format!("--tail={}", self.tail), format!("--since={}", ago.map_or(since, |ago| ago.to_string()))]
     }
 }
 

@@ -18,7 +18,7 @@ use crate::commands::for_each;
 use crate::error::Error;
 use crate::files;
 use crate::output::warn;
-use crate::parse::{self, words};
+use crate::parse::{self, Given, accept, words};
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
@@ -41,18 +41,6 @@ pub(crate) struct CreateArgs {
     labels: Vec<(String, String)>,
     #[command(flatten)]
     edit: EditArgs,
-}
-
-/// An argument, and the warnings about its spelling.
-#[derive(Debug, Clone)]
-struct Given<T> {
-    value: T,
-    warnings: Vec<String>,
-}
-
-/// Prints the warnings of arguments, and returns their values.
-fn accept<T: Clone>(given: &[Given<T>], progress: &mut dyn Write) -> Result<Vec<T>, Error> {
-    given.iter().map(|it| warn(&it.warnings, progress).map(|()| it.value.clone())).collect()
 }
 
 fn rule_or_none(text: &str) -> Result<Given<Option<Rule>>, String> {

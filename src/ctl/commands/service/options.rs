@@ -1,5 +1,6 @@
 //! The flags for the options of a service.
 
+use std::io::Write;
 use std::num::NonZeroU32;
 
 use clap::Args;
@@ -10,7 +11,8 @@ use overlay_api::model::{
 use overlay_core::services::labelled::{Choice, LabelledOption};
 use overlay_core::services::reset_after;
 
-use crate::parse::words;
+use crate::error::Error;
+use crate::parse::{self, Given, accept, words};
 
 /// The options of a service, for both "create" and "update".
 #[derive(Debug, Args)]
@@ -30,8 +32,8 @@ pub(crate) struct OptionArgs {
     return_path: Option<ReturnPath>,
     /// Clients that may use the published ports: addresses and subnets, separated by commas, or "any" (the default). A node
     /// counts with its own address, for its processes and containers
-    #[arg(long, value_name = "SUBNETS")]
-    allow_from: Option<AllowFrom>,
+    #[arg(long, value_name = "SUBNETS", value_parser = parse::allow_from)]
+    allow_from: Option<Given<AllowFrom>>,
     /// Session affinity: none (the default), or client-ip[:TIME], which sends a client to the same backend for this
     /// time after its latest connection; without TIME, for 3 hours
     #[arg(long, value_name = "AFFINITY")]
@@ -102,12 +104,13 @@ impl OptionArgs {
         [&self.bandwidth_in, &self.bandwidth_out, &self.egress, &self.vip].into_iter().flatten()
     }
 
-    pub(super) fn change(&self) -> ServiceOptionsChange {
-        ServiceOptionsChange {
+    /// Returns the other options, and prints the warnings about their spelling.
+    pub(super) fn change(&self, progress: &mut dyn Write) -> Result<ServiceOptionsChange, Error> {
+        Ok(ServiceOptionsChange {
             endpoint_mode: self.endpoint_mode,
             source_ip: self.source_ip,
             return_path: self.return_path,
-            allow_from: self.allow_from.clone(),
+            allow_from: accept(self.allow_from.as_slice(), progress)?.pop(),
             affinity: self.affinity,
             stop_grace_period: self.stop_grace_period,
             unavailable: self.unavailable,
@@ -118,6 +121,6 @@ impl OptionArgs {
             health_start_period: self.health_start_period,
             prefer: self.prefer,
             constraints: None,
-        }
+        })
     }
 }

@@ -44,12 +44,8 @@ impl PullPolicy {
 
 /// Adds up numbers with units, as in `1w12h`.
 fn period(text: &str) -> Option<Duration> {
-    text.split_inclusive(char::is_alphabetic).try_fold(Duration::ZERO, |sum, part| {
-        sum.checked_add(match part.strip_suffix('w') {
-            Some(weeks) => DAY.checked_mul(weeks.parse::<u32>().ok()?.checked_mul(7)?)?,
-            None => parse_duration(part)?,
-        })
-    })
+    text.split_inclusive(char::is_alphabetic)
+        .try_fold(Duration::ZERO, |sum, part| sum.checked_add(parse_duration(part)?))
 }
 
 /// An image that a service needs on its hosts: for its containers, for a hook, or as a mount.

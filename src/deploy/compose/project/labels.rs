@@ -1,6 +1,8 @@
 //! The labels of a service that are meant for `compose up`. Compose does not get them, so a change of one replaces no container.
 
-use overlay_core::services::declared::{empty_restriction, is_empty_restriction};
+use overlay_core::services::declared::{
+    empty_restriction, is_empty_restriction, label_warnings, stored_value,
+};
 use serde_json::Value;
 
 use crate::compose::ComposeError;
@@ -38,6 +40,20 @@ pub(super) fn check_restrictions(service: &str, settings: &Value) -> Result<(), 
     let empty = entries(&settings["labels"]).find(|(key, value)| is_empty_restriction(key, text(value)));
     let Some(error) = empty.map(|(key, _)| empty_restriction(key)) else { return Ok(()) };
     Err(refusal(service, error.cause, &error.hint))
+}
+
+/// Respells the labels of all services, so that older hosts start the containers too. Returns the warnings about their values.
+pub(super) fn respell(services: &mut Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (service, settings) in services.as_object_mut().into_iter().flatten() {
+        for (key, value) in settings.get_mut("labels").and_then(Value::as_object_mut).into_iter().flatten() {
+            let Value::String(value) = value else { continue };
+            *value = stored_value(key, value);
+            let place = format!("services.{service}.labels.{key}");
+            warnings.extend(label_warnings(key, value).iter().map(|warning| format!("{place}: {warning}")));
+        }
+    }
+    warnings
 }
 
 /// The value of a label. One that is misspelt or misplaced is refused, because nothing else would show that it has no effect.

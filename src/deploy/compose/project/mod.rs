@@ -31,7 +31,7 @@ mod settled;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use overlay_api::model::Policy;
+use overlay_api::model::{Policy, Prefix};
 use overlay_core::services::manifest::Strictness;
 use serde_json::Value;
 
@@ -47,7 +47,7 @@ pub(super) use self::policies::is_confined;
 pub(super) use self::service::NAMESPACE_KEYS;
 pub use self::service::{ComposeService, Condition};
 use super::ComposeError;
-use super::json::{entries, text};
+use super::json::{entries, items, text};
 
 /// A project of Compose.
 #[derive(Debug, Clone)]
@@ -126,9 +126,13 @@ impl Project {
         service::mend_output(&mut document["services"]);
         let remarks = Remarks::read(&document)?;
         service::links_to_aliases(&mut document["services"]);
+        let mut warnings = labels::respell(&mut document["services"]);
         let mut networks = BTreeMap::new();
         for (key, definition) in entries(&document["networks"]) {
             networks.insert(key.clone(), ProjectNetwork::read(&name, key, definition)?);
+            let subnets = items(&definition["ipam"]["config"]).iter().map(|pool| text(&pool["subnet"]));
+            warnings
+                .extend(subnets.flat_map(Prefix::warnings).map(|it| format!("networks.{key}.ipam: {it}")));
         }
         let mut project = Self {
             name,
@@ -158,7 +162,6 @@ impl Project {
         mounts::find_data(&mut services, project.tool_data.clone(), folder);
         ports::check_unique(&services)?;
         project.services = services;
-        let mut warnings = Vec::new();
         let policies = policies::read(&project, &unresolved, strictness, &mut warnings)?;
         Ok(Self { warnings, policies, ..project })
     }

@@ -107,6 +107,21 @@ fn an_address_with_a_prefix_is_its_subnet_with_a_warning() {
 }
 
 #[test]
+fn labels_are_respelled_for_older_hosts_and_host_bits_get_a_warning_there_too() {
+    let labels = json!({"overlay.allow_from": "10.0.0.5/8", "overlay.bandwidth.in": "10Mbps"});
+    let mut stage = Stage::new(json!({"web": {"labels": labels}}));
+    stage.document["networks"]["default"]["ipam"] = json!({"config": [{"subnet": "10.1.0.1/24"}]});
+    let project = stage.project().unwrap();
+    assert_eq!(project.services["web"].setting("labels")["overlay.bandwidth.in"], "10mbit");
+    let places: Vec<_> =
+        project.warnings.iter().filter_map(|it| Some(it.split_once(" is read as")?.0)).collect();
+    assert_eq!(
+        places,
+        ["services.web.labels.overlay.allow_from: 10.0.0.5/8", "networks.default.ipam: 10.1.0.1/24"]
+    );
+}
+
+#[test]
 fn a_slip_is_refused_but_not_in_an_earlier_release() {
     let stage = stage(json!({"db": {"for": "service=db", "in": ["service=web:5432"]}}));
     assert!(stage.project().unwrap_err().hint().contains("'service=web port 5432'"));

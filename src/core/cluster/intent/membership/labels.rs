@@ -13,7 +13,7 @@ pub const WITNESSES_LABEL: &str = "overlay.witnesses";
 
 /// The time of silence after which a node is removed, if it is an ephemeral worker.
 pub fn ephemeral_timeout(node: &Node) -> Option<Seconds> {
-    let timeout: Seconds = node.labels.get(EPHEMERAL_LABEL)?.parse().ok()?;
+    let timeout = Seconds::from_stored(node.labels.get(EPHEMERAL_LABEL)?).ok()?;
     (!node.manager && timeout >= Config::MIN_EPHEMERAL_TIMEOUT).then_some(timeout)
 }
 

@@ -322,6 +322,23 @@ fn a_container_that_starts_with_docker_has_the_options_of_its_last_run() {
 }
 
 #[test]
+fn a_new_warning_does_not_make_a_running_container_choose_the_options_again() {
+    for (key, expected) in [(declared::HOST_BITS_LABEL, "s1"), ("overlay.allow-from", "s2")] {
+        let mut agent = Agent::new();
+        service(&mut agent.world.intent, create_service(1, "s1", &[2], &[])).unwrap();
+        service(&mut agent.world.intent, create_service(2, "s2", &[2], &[])).unwrap();
+        agent.service = Ok(Some("s1".to_owned()));
+        let info = Start::named("web", 1).declaring("s1").run(&mut agent).endpoint.container_info;
+        // Another answer shows whether the service is asked for again.
+        agent.service = Ok(Some("s2".to_owned()));
+        let change = overlay_api::EndpointUpdate { container_info: info, ..Default::default() };
+        let labels = Labels::from([(key.to_owned(), "10.0.0.0/8".to_owned())]);
+        let step = ContainerStep::Describe { connection: "1".to_owned(), change: change.into(), labels };
+        assert_eq!(agent.step(&step).unwrap().unwrap().endpoint.service.unwrap().service.as_str(), expected);
+    }
+}
+
+#[test]
 fn only_a_successor_gets_the_addresses_and_the_id_of_a_held_endpoint() {
     for start in [Start::named, Start::unnamed] {
         for (name, is_removed) in
