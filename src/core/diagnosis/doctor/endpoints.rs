@@ -140,8 +140,9 @@ fn evicted(network: &Network, endpoint: &Endpoint) -> Symptom {
 /// Returns the symptom of an endpoint with an ungranted claim. Only the endpoint's own node looks: another one may hear of an
 /// endpoint before it hears of the grant.
 fn rejected(intent: &Intent, me: NodeId, network: &Network, endpoint: &Endpoint) -> Option<Symptom> {
-    // A host that is no member has a symptom of its own.
-    let claim = intent.ungranted_claims(me, endpoint).next().filter(|_| intent.nodes.contains_key(&me))?;
+    // A host that is no member has a symptom of its own. So has one that gets no grant because of a constraint.
+    let may_have_grants = intent.nodes.contains_key(&me) && intent.admits(me, network.id);
+    let claim = intent.ungranted_claims(me, endpoint).next().filter(|_| may_have_grants)?;
     let texts = [
         "an endpoint has an address that is reserved, or that the managers have not granted",
         &format!("the other nodes ignore that container in {}", network.name),
