@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
 
 use crate::answers;
+use crate::bans::Bans;
 use crate::containers::deployments::ProjectLocks;
 use crate::containers::gateway::{Gateway, Journal, Live, Renewal, standby};
 use crate::containers::{attached, catalog, health_check, neighbours};
@@ -130,7 +131,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     );
     let mut next_hops = data_path.next_hops()?;
     let kernel_events = Netlink::monitor(move || next_hops.expire())?;
-    let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark);
+    let bans = Bans::load(store.clone(), &member.as_ref().map(Member::intent).unwrap_or_default())?;
+    bans.start(&state);
+    let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark, bans.clone());
 
     let standby_port = standby::Port::open(&config);
     let api =
@@ -209,7 +212,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             store,
             state,
             requests,
-            (connections, Arc::clone(&packet_events), meter),
+            (connections, Arc::clone(&packet_events), meter, bans),
             stop_requested(),
         ),
     );

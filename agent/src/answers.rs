@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use overlayd_cluster::peers::{Answers, table};
-use overlayd_cluster::store::Store;
+use overlayd_cluster::store::{Store, ban_lists};
 use overlayd_kernel::bpf::NamedAddresses;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
@@ -13,7 +13,6 @@ use tokio::task::spawn_blocking;
 use crate::addresses::{inspection, moving};
 use crate::containers::deployments::{self, ProjectLocks};
 use crate::containers::network_users;
-use crate::cover;
 use crate::datapath::connections::Connections;
 use crate::datapath::encryption::Readiness;
 use crate::datapath::events::Events;
@@ -24,6 +23,7 @@ use crate::eventloop::Request;
 use crate::node::state::{AgentState, STARTING};
 use crate::policies::recorder::Ledger;
 use crate::policies::{delivery, open, quarantine};
+use crate::{bans, cover};
 
 /// What the handlers answer from. It outlives each membership.
 pub(crate) struct Context {
@@ -54,6 +54,7 @@ pub(crate) fn all(context: Context) -> Answers {
     let context = &Arc::new(context);
     let mut answers = Answers::default();
     add_cluster(&mut answers, context);
+    add_bans(&mut answers, context);
     add_diagnosis(&mut answers, context);
     add_trace(&mut answers, context);
     answers
@@ -98,6 +99,17 @@ fn add_cluster(answers: &mut Answers, context: &Arc<Context>) {
     answers.add(table::OPEN_CONNECTIONS, context, |context, request, _| async move {
         let state = context.started()?;
         Ok(open::report(&state, &context.named, &request.selectors).await?)
+    });
+}
+
+fn add_bans(answers: &mut Answers, context: &Arc<Context>) {
+    answers.add(table::BAN_LIST, context, |context, (name, digest), _| async move {
+        Ok(spawn_blocking(move || ban_lists::read(context.store.dir(), &name, &digest))
+            .await
+            .map_err(anyhow::Error::new)?)
+    });
+    answers.add(table::ENFORCES_BAN_LIST, context, |context, digest, _| async move {
+        Ok(bans::wait_until_enforced(context.state.clone(), &digest).await)
     });
 }
 

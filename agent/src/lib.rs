@@ -8,6 +8,7 @@
 //! | [`error`] | how the agent prints errors, and the errors that several requests share |
 //! | `files` | reads the files of other programs, up to a limit |
 //! | [`node`] | what this node is and has: its membership, its endpoints, and the state that all modules read |
+//! | [`bans`] | keeps the bans of workers and the lists of bans |
 //! | [`datapath`] | keeps the kernel as the core plans it, and listens to the BPF programs |
 //! | `addresses` | decides with the other nodes who announces the floating addresses |
 //! | `multicast` | finds the groups that containers have joined |
@@ -27,6 +28,7 @@
 mod addresses;
 pub mod agent;
 mod answers;
+pub mod bans;
 pub mod cleanup;
 pub mod cni_installer;
 pub mod containers;

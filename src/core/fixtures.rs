@@ -64,6 +64,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         groups: Default::default(),
         spares: Default::default(),
         report: Default::default(),
+        bans: Vec::new(),
     }
 }
 

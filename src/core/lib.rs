@@ -15,12 +15,14 @@
 //! | [`membership`] | what becomes of members that are gone: their votes, and their removal |
 //! | [`multicast`] | which groups a node's containers have joined |
 //! | [`policies`] | who may talk to whom, and who does |
+//! | [`bans`] | which clients the published ports drop |
 //! | [`containers`] | endpoints, their names, and what runtimes see of them |
 //! | [`datapath`] | what the kernel should hold, and the steps that lead there |
 //! | [`diagnosis`] | what is wrong, and where |
 #![forbid(unsafe_code)]
 
 pub mod addresses;
+pub mod bans;
 pub mod cluster;
 pub mod config;
 pub mod containers;

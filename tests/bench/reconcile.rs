@@ -418,6 +418,7 @@ fn fact(number: u32) -> NodeFact {
         groups: Default::default(),
         spares: Default::default(),
         report: Default::default(),
+        bans: Vec::new(),
     }
 }
 

@@ -100,6 +100,7 @@ impl ServiceCluster {
             groups: Default::default(),
             spares: Default::default(),
             report: Default::default(),
+            bans: Vec::new(),
         });
         for number in 0..services {
             let service = service(number, network.id)?;

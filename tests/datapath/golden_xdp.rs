@@ -4,6 +4,7 @@
 use overlay_abi::services::{Counter, state};
 use overlay_abi::{DropReason, gateway_mac};
 use overlay_api::model::TunnelStage;
+use overlay_core::bans::{BanEntry, BanKey, Step};
 use overlay_core::datapath::reconcile::tables::{NodeEntry, Program, ServiceAction, TableAction, VtepEntry};
 
 use crate::frames::{self, IpPacket, Mac, frame, vxlan};
@@ -294,6 +295,34 @@ fn nothing_is_sent_to_a_known_next_hop_past_the_tunnel() {
     teach_next_hop(&mut services.node, false, NEXT_HOP_MAC, MARK);
     let output = services.node.run(Program::XdpUnderlay, &case, &case.packet);
     assert_eq!((output.verdict, output.packet), (PASS, case.packet));
+}
+
+#[test]
+fn banned_clients_are_dropped_and_counted_as_in_tc_until_the_ban_ends() {
+    let mut services = services(false);
+    let ban = |node: &mut TestNode, is_list, until| {
+        let steps = [false, true].map(|v6| {
+            Step::Put(BanKey { service: [0; 8], prefix: client(v6).0.into() }, BanEntry { id: 7, until })
+        });
+        node.data_path.write_bans(steps.iter().map(|step| (is_list, step))).unwrap();
+        node.data_path.enforce_bans(true, |_| true).unwrap();
+    };
+    for is_list in [false, true] {
+        ban(&mut services.node, is_list, u32::MAX);
+        for (protocol, v6) in PROTOCOLS {
+            let [own, routed] = [1, 3].map(|node| {
+                let packet = protocol.packet(client(v6), (node_ip(node, v6), REMOTE_PORT));
+                case("banned client", from_router(&packet), Expect::Pass)
+            });
+            for program in [Program::TcUnderlay, Program::XdpUnderlay] {
+                let output = services.node.run(program, &own, &own.packet);
+                assert_eq!((output.verdict, output.dropped), (DROP, [(DropReason::Banned, 1)].into()));
+                services.node.check_case(program, &routed);
+            }
+        }
+        ban(&mut services.node, is_list, 1);
+        run_until_redirected(&mut services.node, &request(), false);
+    }
 }
 
 #[test]

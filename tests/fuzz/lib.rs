@@ -43,8 +43,9 @@ pub use crate::samples::{folder, seeds};
 pub type Target = fn(&[u8]);
 
 /// The targets by name. Each one has a file in `targets/fuzz_targets` and a folder in `corpus`.
-pub const TARGETS: [(&str, Target); 17] = [
+pub const TARGETS: [(&str, Target); 18] = [
     ("api", api),
+    ("ban_list", ban_list),
     ("command", command),
     ("compose", compose),
     ("config", config),
@@ -62,6 +63,15 @@ pub const TARGETS: [(&str, Target); 17] = [
     ("survey", survey),
     ("wireguard", wireguard),
 ];
+
+/// Reads a list of bans, and stores it as a node does.
+pub fn ban_list(bytes: &[u8]) {
+    use overlay_core::bans::{BanList, decode_list, read_list, write_list};
+    if let Ok((prefixes, _)) = read_list(&decode_list(bytes)) {
+        let stored = BanList::from_stored(String::new(), &write_list(&prefixes));
+        assert_eq!(stored.map(|list| list.prefixes), Some(prefixes));
+    }
+}
 
 /// Decodes the JSON body of a request to the local API, and encodes it again.
 pub fn api(bytes: &[u8]) {

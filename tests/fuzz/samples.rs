@@ -6,15 +6,16 @@ use std::path::PathBuf;
 
 use overlay_api::NetworkUpdate;
 use overlay_api::model::{
-    Announcement, Availability, ClusterOptions, Endpoint, EndpointId, FloatingAddress, Labels, Level,
-    MacAddr, Name, NetworkId, NetworkOptions, Node, NodeId, Policy, PolicyMode, PortRange, Protocol, Publish,
-    PublishMode, Selector, ServiceId, ServiceOptions, ServiceOptionsChange, SourceIp, TunnelKey,
+    Announcement, Availability, Ban, BanTarget, ClusterOptions, Endpoint, EndpointId, FloatingAddress,
+    Labels, Level, MacAddr, Name, NetworkId, NetworkOptions, Node, NodeId, Policy, PolicyMode, PortRange,
+    Protocol, Publish, PublishMode, Selector, ServiceId, ServiceOptions, ServiceOptionsChange, SourceIp,
+    TunnelKey,
 };
 use overlay_core::cluster::codec;
 use overlay_core::cluster::facts::{Delta, FactStore, NodeFact, Pull};
 use overlay_core::cluster::intent::{
-    AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, FloatingCommand, GossipKeys,
-    GrantBlock, GrantMac, PolicyCommand, ReleaseBlock, ServiceChange, SetTunnel, Transition,
+    AdmitNode, BanCommand, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, FloatingCommand,
+    GossipKeys, GrantBlock, GrantMac, PolicyCommand, ReleaseBlock, ServiceChange, SetTunnel, Transition,
 };
 use overlay_packet::{Address, arp, ip};
 use overlayd::containers::gateway;
@@ -102,6 +103,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             "host".to_owned(),
             b"nameserver 0x7f.1\nnameserver fe80::1%2\nsearch .lan\noptions ndots:2\n".to_vec(),
         ),
+        ("ban_list", "mixed".to_owned(), b"ip,why\r\n192.0.2.0/24 ; a\n1,Ip:2001:db8::1\n192.0.2.1-192.0.2.9 # b\n".to_vec()),
         ("wireguard", "get".to_owned(), wireguard_response.into_bytes()),
         ("config", "cni".to_owned(), br#"{"cniVersion":"1.0.0","name":"pods","plugins":[{"type":"ptp"}]}"#.to_vec()),
         ("firewall", "iptables".to_owned(), IPTABLES.to_vec()),
@@ -248,6 +250,12 @@ pub(crate) fn commands() -> Vec<Command> {
     ]
     .into_iter()
     .chain(of_level_5(network))
+    .chain([Command::Ban(BanCommand {
+        add: Vec::from_iter(
+            "203.0.113.0/24".parse().map(|prefix| Ban::new(BanTarget::Prefix(prefix), "root@n1", 1)),
+        ),
+        ..BanCommand::default()
+    })])
     .collect()
 }
 
@@ -328,6 +336,7 @@ pub(crate) fn delta() -> Delta {
         groups: Default::default(),
         spares: Default::default(),
         report: Default::default(),
+        bans: Vec::new(),
     };
     owner().announce(&fact, &[endpoint]).expect("the first announcement is a change")
 }

@@ -2,6 +2,7 @@
 #![cfg(test)]
 
 mod addresses;
+mod bans;
 mod cluster;
 mod containers;
 mod datapath;

@@ -72,6 +72,8 @@ impl Shape {
             }
             config.members.insert(host, member);
         }
-        Ok(Model::new(config, self.older_node))
+        let mut model = Model::new(config, self.older_node);
+        model.is_over_ipv6 = self.over_ipv6;
+        Ok(model)
     }
 }

@@ -58,6 +58,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         advertisements: [].into(),
         groups: Default::default(),
         spares: Default::default(),
+        bans: Vec::new(),
         report: Default::default(),
     }
 }

@@ -9,7 +9,7 @@ use super::error::ClusterError;
 use super::raft::{create_log, remove_log};
 use crate::follower::replica;
 use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
-use crate::store::{FILE, Key, Store, StoreError, migration};
+use crate::store::{FILE, Key, Store, StoreError, ban_lists, migration};
 
 /// A new cluster, whose first state is on disk. [`super::ManagerRole::start`] finds its Raft log there, and
 /// [`crate::follower::Follower::start`] its intent.
@@ -101,6 +101,9 @@ pub(super) fn store_cluster(store: &Store, identity: &Identity, state: State) ->
 pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
     remove_log(store.dir())?;
     migration::remove_leftovers(&store.dir().join(FILE))?;
+    for (name, digest, _) in ban_lists::all(store.dir()) {
+        ban_lists::remove(store.dir(), &name, &digest);
+    }
     store.write(|batch| {
         // A clone that joins as a new node must not sign with its original's key.
         let keys = [
@@ -115,6 +118,7 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
             Key::Claims,
             Key::Ticket,
             Key::LockedOut,
+            Key::Bans,
             Key::Recall,
             Key::RemovedFor,
         ];

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use hyper::StatusCode;
-use overlay_api::model::Publish;
+use overlay_api::model::{Name, Publish};
 use overlay_api::{EndpointsConfirm, Event, LockRequest};
 use overlay_core::cluster::intent::{Command, Descent, Encryption, IntentError, Leftovers};
 use overlay_core::cluster::leadership::ProbeAnswer;
@@ -147,6 +147,10 @@ requests! {
     /// The connections that some of the node's containers have open.
     pub OPEN_CONNECTIONS: "/v1/open-connections", OpenConnectionsRequest => OpenReport,
         ManagerTo("read the connections of other nodes"), 4 s, with_errors_in_body();
+    /// The text of the list of bans with this name and digest, if the node has it.
+    pub BAN_LIST: "/v1/ban-list", (Name, String) => Option<String>, Member, 30 s;
+    /// Whether the node's kernel has the list with this digest. The node waits some seconds for that.
+    pub ENFORCES_BAN_LIST: "/v1/ban-list/enforced", String => bool, Member, 25 s;
 
     /// The counters of the node's data path.
     pub TRAFFIC: "/v1/traffic", () => Traffic, Member, 3 s,

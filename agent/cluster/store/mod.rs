@@ -4,6 +4,7 @@
 //! Every write is on the disk when its call returns. The calls block, so asynchronous code makes them in
 //! `spawn_blocking`, except while the agent starts. This module does not know what the values mean.
 
+pub mod ban_lists;
 mod copy_on_write;
 mod edits;
 mod error;
@@ -94,6 +95,8 @@ pub enum Key {
     Ticket,
     /// Present while the managers reject this node, and it serves no clients.
     LockedOut,
+    /// The bans that this node and others have made without the managers.
+    Bans,
 }
 
 impl Key {
@@ -106,6 +109,7 @@ impl Key {
             Self::Claims => "claims",
             Self::Ticket => "ticket",
             Self::LockedOut => "locked-out",
+            Self::Bans => "bans",
             Self::Quarantine => "quarantine",
             Self::RemovedFor => "removed-for",
             Self::Identity => "identity",

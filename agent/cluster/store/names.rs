@@ -18,11 +18,11 @@ pub(super) fn partial(database: &Path) -> PathBuf {
     with_suffix(database, PARTIAL)
 }
 
-/// Whether this is a database, or one of the files of its migration.
+/// Whether this is a database, one of the files of its migration, or a list of bans.
 pub fn is_own(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let Some(suffix) = [FILE, LOG_FILE].iter().find_map(|database| name.strip_prefix(database)) else {
-        return false;
+        return !path.is_dir() && super::ban_lists::split(&name).is_some();
     };
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     !path.is_dir() && (matches!(suffix, "" | PARTIAL) || suffix.strip_prefix(COPY).is_some_and(is_number))

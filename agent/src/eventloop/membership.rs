@@ -61,6 +61,7 @@ impl EventLoop {
         self.containers.proposals.abandon();
         self.addresses.clear();
         self.policies.enforced = None;
+        self.reconciler.bans.keeper.clear();
         self.connectivity.clear();
         self.next_pass = None;
         managers::delete_membership(&self.store)?;

@@ -165,6 +165,7 @@ impl EventLoop {
                     }
                 }
                 () = self.reconciler.host_stack.changed() => {}
+                () = self.reconciler.bans.changed() => {}
                 () = sleep_until(self.next_pass) => {}
                 () = sleep_until(self.announcer.deadline) => {
                     self.announce_again();

@@ -205,6 +205,7 @@ impl EventLoop {
             advertisements: self.addresses.advertisements(),
             groups: self.groups.memberships.announced(),
             spares: self.spares.announced(),
+            bans: self.reconciler.bans.keeper.current().local.of(member.node()).to_vec(),
             ..node_fact(underlay)
         };
         self.connectivity.monitor.add_observations(&mut fact);
@@ -327,6 +328,7 @@ impl EventLoop {
                 in_too_many_groups: self.groups.memberships.with_too_many(),
                 enforced: self.policies.enforced.clone(),
                 guarded: Arc::clone(&self.reconciler.policies.guarded),
+                bans: Arc::clone(&self.reconciler.bans.written),
                 address_moves: self.addresses.moves(),
             },
         };

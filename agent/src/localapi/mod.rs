@@ -4,6 +4,7 @@
 mod addresses;
 mod audit;
 mod audited_log;
+mod bans;
 mod cluster;
 mod compat;
 mod consistency;
@@ -35,6 +36,7 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 pub use self::router::served_routes;
+use crate::bans::Bans;
 use crate::datapath::connections::Connections;
 use crate::datapath::events::Events;
 use crate::diagnosis::dashboard::Meter;
@@ -55,6 +57,7 @@ pub(crate) struct Context {
     doctor_progress: Arc<parking_lot::Mutex<overlay_api::DoctorProgress>>,
     events: Arc<Events>,
     meter: Arc<Meter>,
+    bans: Bans,
     /// Locked by the one request that may ask for grants at a time. It also holds when the managers last failed to
     /// answer such a request, and the error.
     grant_lock: Arc<Mutex<Option<(Instant, ApiError)>>>,
@@ -167,7 +170,7 @@ impl LocalApi {
         store: Store,
         state: watch::Receiver<Arc<AgentState>>,
         requests: mpsc::Sender<Request>,
-        (connections, events, meter): (Arc<Connections>, Arc<Events>, Arc<Meter>),
+        (connections, events, meter, bans): (Arc<Connections>, Arc<Events>, Arc<Meter>, Bans),
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
         let context = Context {
@@ -180,6 +183,7 @@ impl LocalApi {
             doctor_progress: Arc::default(),
             events,
             meter,
+            bans,
             grant_lock: Arc::default(),
             visitors: Arc::default(),
             entering: Arc::default(),

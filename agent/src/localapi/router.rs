@@ -21,7 +21,7 @@ use super::containers::{deployments, endpoints, exposure, holds, networks, proxy
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
 use super::handler::{ErrorResponse, Routes};
 use super::services::{manage, manifests};
-use super::{Context, addresses as floating, compat, consistency, level, policies};
+use super::{Context, addresses as floating, bans, compat, consistency, level, policies};
 
 pub(super) fn router(context: Context) -> Router {
     let Routes { router, served } = routes(
@@ -80,6 +80,10 @@ fn routes(
         .route(UPDATE_FLOATING, floating::update)
         .route(MOVE_FLOATING, floating::move_to)
         .route(REMOVE_FLOATING, floating::remove)
+        .route(LIST_BANS, bans::list)
+        .route(ADD_BANS, bans::add)
+        .route(REMOVE_BANS, bans::remove)
+        .route(IMPORT_BANS, bans::import)
         .route(LIST_POLICIES, policies::list)
         .route(CREATE_POLICY, policies::edits::create)
         .route(INSPECT_POLICY, policies::inspect)

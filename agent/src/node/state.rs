@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use overlay_abi::DropReason;
 use overlay_api::model::{Attachment, EndpointId, NetnsId, NodeId, TunnelKey};
 use overlay_api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
+use overlay_core::bans::BanTables;
 use overlay_core::cluster::address::{Addresses, Standing};
 use overlay_core::cluster::intent::{Encryption, Intent, Revision};
 use overlay_core::cluster::reachability::ReachabilityReport;
@@ -121,6 +122,8 @@ pub struct LocalState {
     pub address_moves: AddressMoves,
     /// The containers that policies select, or that have limits.
     pub guarded: Arc<Guarded>,
+    /// The bans that the kernel has.
+    pub bans: Arc<BanTables>,
     /// The endpoints that have joined more multicast groups than count.
     pub in_too_many_groups: BTreeSet<EndpointId>,
 }

@@ -154,6 +154,8 @@ reasons! {
         "A broadcast or multicast was for more than 256 containers on this node, or for more than 256 other nodes, and the rest did not get it; split the network.";
     Held = 63, "held",
         "A client opened a connection while `overlayctl compose` replaced the container; this is normal, and the client repeats its SYN until the new container serves.";
+    Banned = 64, "banned",
+        "A client of a published port is banned; `overlayctl ban ls` lists the bans, and `overlayctl ban rm` ends one.";
 }
 
 #[cfg(test)]

@@ -37,6 +37,7 @@ macro_rules! shared {
 }
 
 pub mod attempts;
+pub mod bans;
 pub mod cache;
 mod drop_reason;
 pub mod events;
@@ -148,13 +149,14 @@ pub mod map {
     /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.
     pub const STAMP: &str = "STAMP";
 
-    const LISTS: [&[Pinned]; 6] = [
+    const LISTS: [&[Pinned]; 7] = [
         PINNED,
         services::map::PINNED,
         policies::map::PINNED,
         floating::map::PINNED,
         multicast::map::PINNED,
         cache::map::PINNED,
+        crate::bans::map::PINNED,
     ];
 
     /// The names of all pinned maps.

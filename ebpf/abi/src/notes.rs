@@ -31,6 +31,8 @@ pub enum Count {
     XdpVlan,
     /// The latest generation of the cache whose [`Subject`]s are in these notes. An agent of another build writes to other notes.
     NotedGeneration,
+    /// A secret that the agent replaces after each change of the bans, or 0 while there is none.
+    BanSalt,
 }
 
 /// The rows that are kept for them.

@@ -283,7 +283,8 @@ pub fn count_packets(backend: u32, packets: u64, bytes: u64) {
 #[inline(never)]
 pub fn count_service_drop(service: u32, reason: DropReason) {
     // These are not the service's doing. Agents of earlier releases also refuse a map with a reason that they do not know.
-    if matches!(reason, DropReason::NoRoute | DropReason::Policy | DropReason::Bandwidth) {
+    if matches!(reason, DropReason::NoRoute | DropReason::Policy | DropReason::Bandwidth | DropReason::Banned)
+    {
         return;
     }
     let key = ServiceDropKey { service, reason: reason as u32 };

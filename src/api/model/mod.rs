@@ -3,6 +3,7 @@
 
 mod address;
 mod attachment;
+mod ban;
 mod bandwidth;
 mod cluster_options;
 mod constraint;
@@ -34,6 +35,7 @@ pub use attachment::{
     Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, IDENTITY_LABEL,
     IFNAME_PREFIX_LABEL, INHERITED_LABEL, LEASE_LABEL, NetnsId, NetnsRef, STATIC_LABEL,
 };
+pub use ban::{Ban, BanTarget};
 pub use bandwidth::Bandwidth;
 pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions, ImageLabels};
 pub use constraint::Constraint;

@@ -1,5 +1,6 @@
 //! The types and the routes of the local API, in one file for each noun.
 
+mod ban;
 mod capture;
 mod cluster;
 mod connection;
@@ -46,6 +47,6 @@ macro_rules! export {
 }
 
 export!(
-    capture, cluster, connection, dashboard, deployment, docker, doctor, encryption, endpoint, event,
+    ban, capture, cluster, connection, dashboard, deployment, docker, doctor, encryption, endpoint, event,
     exposure, flow, floating, hold, impact, manifest, network, node, policy, service, stats, status, trace
 );

@@ -19,10 +19,12 @@ impl SizeLimit {
     pub const CONTEXTS: Self = Self { what: "the file of contexts", bytes: 16 << 20 };
     /// A backup. No client takes a longer response from an agent, so none is larger.
     pub const BACKUP: Self = Self { what: "a backup", bytes: 64 << 20 };
+    /// A list of banned prefixes, with its comments.
+    pub const BAN_LIST: Self = Self { what: "a list of bans", bytes: 32 << 20 };
     /// A token has about 100 bytes.
     pub const TOKEN: Self = Self { what: "a file with a join token", bytes: 4 << 10 };
     /// A request that carries a file. It has room for its other fields.
-    pub const FILE_REQUEST: Self = Self { what: "a request with a backup or a manifest", bytes: 65 << 20 };
+    pub const FILE_REQUEST: Self = Self { what: "a request with a backup, a manifest or a list of bans", bytes: 65 << 20 };
     /// Any other request to the local API.
     pub const REQUEST: Self = Self { what: "a request to the agent", bytes: 1 << 20 };
     /// What a runtime writes to the standard input of the plugin for CNI or Podman.
@@ -104,6 +106,7 @@ mod tests {
             It::SETTINGS,
             It::CONTEXTS,
             It::BACKUP,
+            It::BAN_LIST,
             It::TOKEN,
             It::FILE_REQUEST,
             It::REQUEST,

@@ -5,9 +5,10 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use overlay_api::model::ServiceId;
+use overlay_api::model::{Ban, ServiceId};
 use overlay_api::{BackendRow, Counts, NodeConnections, Outcomes};
 
+use crate::bans::BanTables;
 use crate::datapath::flows::Backend;
 
 /// The counters of one node, or the sum of several. Counters that are 0 may be missing.
@@ -18,6 +19,9 @@ pub struct Traffic {
     /// The dropped packets of each service and drop reason. The reason is text because a node with another version may
     /// have other reasons.
     pub drops: BTreeMap<(ServiceId, String), u64>,
+    /// The dropped packets of each service and [ban](crate::bans::BanEntry::id).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub banned: BTreeMap<(ServiceId, u32), u64>,
     /// The attempts to connect that have arrived at each backend.
     #[serde(default)]
     pub served: BTreeMap<Backend, Outcomes>,
@@ -38,6 +42,18 @@ impl Traffic {
         for (of, packets) in other.drops {
             *self.drops.entry(of).or_default() += packets;
         }
+        for (of, packets) in other.banned {
+            *self.banned.entry(of).or_default() += packets;
+        }
+    }
+
+    /// The bans that have dropped packets of a service, each with their number. The largest comes first.
+    pub fn bans_of<'a>(&self, service: ServiceId, tables: &'a BanTables) -> Vec<(&'a Ban, u64)> {
+        let counted = self.banned.range((service, 0)..=(service, u32::MAX));
+        let mut bans: Vec<_> =
+            counted.filter_map(|((_, id), packets)| Some((tables.bans.get(id)?, *packets))).collect();
+        bans.sort_by_key(|(_, packets)| std::cmp::Reverse(*packets));
+        bans
     }
 
     /// The dropped packets of a service, by reason.

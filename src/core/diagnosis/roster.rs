@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
 use overlay_api::model::{
-    Attachment, Endpoint, EndpointId, Network, NetworkId, NodeId, Protocol, Publish, Service,
+    Attachment, Ban, Endpoint, EndpointId, Network, NetworkId, NodeId, Protocol, Publish, Service,
 };
 
+use crate::bans::BanTables;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;
@@ -22,6 +23,7 @@ pub struct Roster<'a> {
     pub view: &'a View,
     /// The endpoints on this node.
     pub attachments: &'a SharedMap<EndpointId, Attachment>,
+    bans: Option<&'a BanTables>,
     networks: HashMap<u32, &'a Network>,
     nodes: HashMap<IpAddr, NodeId>,
     vips: HashMap<(NetworkId, IpAddr), &'a Service>,
@@ -51,12 +53,25 @@ impl<'a> Roster<'a> {
             intent,
             view,
             attachments,
+            bans: None,
             networks: intent.networks.values().map(|network| (network.vni.get(), network)).collect(),
             nodes: intent.nodes.values().map(|node| (node.addr, node.id)).collect(),
             vips: intent.services.values().flat_map(vips).collect(),
             by_mac,
             by_address,
         }
+    }
+
+    /// Lets it name the bans of dropped packets.
+    #[must_use]
+    pub const fn with_bans(mut self, bans: &'a BanTables) -> Self {
+        self.bans = Some(bans);
+        self
+    }
+
+    /// The ban that keeps a client from a service.
+    pub fn ban(&self, client: IpAddr, service: Option<&Service>) -> Option<&'a Ban> {
+        self.bans?.find(client, service.map(|service| service.id))
     }
 
     /// All endpoints.

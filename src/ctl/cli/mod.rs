@@ -18,8 +18,8 @@ use self::target::Target;
 use crate::VERSION;
 use crate::client::{Client, dial_stdio};
 use crate::commands::{
-    address, capture, cluster, compose, context, convert_stack, dashboard, doctor, endpoint, flow, manifest,
-    monitor, network, node, policy, proxy, service, status, support, trace, version,
+    address, ban, capture, cluster, compose, context, convert_stack, dashboard, doctor, endpoint, flow,
+    manifest, monitor, network, node, policy, proxy, service, status, support, trace, version,
 };
 use crate::error::{Error, failure};
 use crate::output::warn;
@@ -99,6 +99,9 @@ enum Command {
     /// Learn, set and check who may talk to whom
     #[command(subcommand, disable_help_subcommand = true)]
     Policy(policy::PolicyCommand),
+    /// Keep clients from the published ports
+    #[command(subcommand, disable_help_subcommand = true)]
+    Ban(ban::BanCommand),
     /// Show who talks to whom, and what policies deny
     ///
     /// It shows the containers that policies select; "policy learn" makes one that only watches. Replicas count as one. On
@@ -225,6 +228,7 @@ fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn 
         Command::Compose(args) => compose::run(client, args, out, progress),
         Command::Address(args) => address::run(client, args, out, progress),
         Command::Policy(args) => policy::run(client, args, out, progress),
+        Command::Ban(args) => ban::run(client, args, out, progress),
         Command::Connections(args) => policy::connections::run(client, args, out, progress),
         Command::Proxy(args) => proxy::run(client, args, out, progress),
         Command::Flow(args) => flow::run(client, args, out, progress),

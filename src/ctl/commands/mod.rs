@@ -4,6 +4,7 @@
 //! Each has a function `run`, which writes the result to `out`, and warnings and progress messages to `progress`.
 
 pub(crate) mod address;
+pub(crate) mod ban;
 pub(crate) mod capture;
 pub(crate) mod cluster;
 pub(crate) mod compose;

@@ -26,6 +26,12 @@ struct Row {
     goal: Option<f64>,
 }
 
+/// The rows that follow a ban of the clients of [`Service::CLOSED`], and a list of other clients for all services.
+const WITH_BANS: [Row; 2] = [
+    Row { name: "known flows, 200,000 bans", traffic: UDP, goal: None },
+    Row { name: "banned clients", traffic: Traffic { service: Service::CLOSED, ..SYNS }, goal: None },
+];
+
 const UDP: Traffic = Traffic { service: Service::OPEN, packet: Packet::Udp, is_ipv6: false };
 const SYNS: Traffic = Traffic { packet: Packet::Syn, ..UDP };
 
@@ -91,8 +97,9 @@ fn print_table(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<
 }
 
 fn print_rows(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<Vec<Comparison>> {
-    compare::check_filter(filter, &ROWS.map(|row| row.name))?;
-    let rows = Vec::from_iter(rows.iter().filter(|row| row.name.contains(filter)));
+    let rows = Vec::from_iter(rows.iter().chain(&WITH_BANS));
+    compare::check_filter(filter, &Vec::from_iter(rows.iter().map(|row| row.name)))?;
+    let rows = Vec::from_iter(rows.into_iter().filter(|row| row.name.contains(filter)));
     progress("making the lab of the ingress nodes");
     let labs = nodes::labs()?;
     let nodes = nodes::set_up(&labs, &Vec::from_iter(rows.iter().map(|row| row.traffic.service)))?;
@@ -102,6 +109,9 @@ fn print_rows(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<V
     print_line("", heads.chain(rows.iter().find_map(|row| row.goal).map(|_| "goal for XDP".to_owned())));
     let mut results = Vec::new();
     for row in &rows {
+        if WITH_BANS.iter().any(|it| it.name == row.name) {
+            nodes::ban(labs.own(), row.traffic)?;
+        }
         let result = measure_row(row, &nodes, rounds).context(row.name)?;
         print_row(row, &columns, &result);
         results.push(result);

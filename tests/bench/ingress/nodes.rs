@@ -1,5 +1,6 @@
 //! The ingress nodes that take turns, and the proof that each did the work that its time stands for.
 
+use std::net::Ipv4Addr;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -107,6 +108,20 @@ fn publish(lab: &Lab, services: &[Service]) -> Result<()> {
     Ok(())
 }
 
+/// Bans 200,000 other clients, and those of this traffic in place of excluding them.
+pub(super) fn ban(lab: &Lab, traffic: Traffic) -> Result<()> {
+    let (manager, file) = (&lab.all_nodes()[0], lab.folder().join("bans.txt"));
+    let mut others: Vec<_> =
+        (0..200_000u32).map(|n| Ipv4Addr::from_bits(n.wrapping_mul(0x9e37_79b9)).to_string()).collect();
+    others.retain(|address| !address.starts_with("198.1"));
+    if traffic.is_excluded() {
+        manager.ctl(&["service", "update", traffic.service.name, "--allow-from", "any"])?;
+        manager.ctl(&["ban", "add", "198.18.0.0/15", "--service", traffic.service.name])?;
+    }
+    std::fs::write(&file, others.join("\n"))?;
+    manager.ctl(&["ban", "import", "others", &file.to_string_lossy()]).map(drop)
+}
+
 pub(super) struct IngressNode<'a> {
     pub(super) label: Label,
     pub(super) feeder: Feeder,
@@ -176,7 +191,12 @@ impl<'a> IngressNode<'a> {
         let excluded = match self.forwarder {
             Forwarder::Nftables | Forwarder::Ipvs => netfilter::excluded(host)?,
             Forwarder::Tc | Forwarder::Xdp => {
-                self.node.status()?.drops.get("not_allowed").map_or(0, |count| count.packets)
+                let drops = self.node.status()?.drops;
+                ["not_allowed", "banned"]
+                    .iter()
+                    .filter_map(|reason| drops.get(*reason))
+                    .map(|count| count.packets)
+                    .sum()
             }
             Forwarder::Floor | Forwarder::Baseline => paths::xdp_count(host, &["drops"])?,
         };

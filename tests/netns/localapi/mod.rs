@@ -8,7 +8,7 @@ pub(crate) mod former_api;
 pub(crate) mod invalid_input;
 mod lists;
 mod proxy;
-mod running;
+pub(crate) mod running;
 mod sizes;
 mod spellings;
 mod ssh;

@@ -8,14 +8,14 @@ use anyhow::{Context as _, Result, ensure};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Netns, eventually};
 
-pub(super) struct Running {
+pub(crate) struct Running {
     pub(super) child: Child,
     output: PathBuf,
 }
 
 impl Running {
     /// Starts a program whose two outputs go to the lab's file `name`.
-    pub(super) fn start(lab: &Lab, netns: &Netns, name: &str, command: &mut Command) -> Result<Self> {
+    pub(crate) fn start(lab: &Lab, netns: &Netns, name: &str, command: &mut Command) -> Result<Self> {
         let output = lab.folder().join(name);
         let file = File::create(&output)?;
         Ok(Self {

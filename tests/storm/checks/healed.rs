@@ -10,7 +10,7 @@ use overlay_harness::dns::DnsClient;
 use super::watch::judge_arrivals;
 use super::{Broken, Watch, doctor, leftovers, members, report};
 use crate::dice::Dice;
-use crate::model::{Answer, Family, Floating, Host, Model, PORT, Protocol};
+use crate::model::{Answer, Client, Family, Floating, Host, Model, Target};
 use crate::site::{Site, router};
 use crate::steps::Cluster;
 
@@ -20,8 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The number of connections about which `policy check` is asked.
-const POLICY_CHECKS: usize = 6;
+/// The number of connections about which `policy check` is asked: to published ports, and inside the networks.
+const POLICY_CHECKS: usize = 4;
 
 /// Waits until the cluster equals the model. What must hold at all times ends the wait at once.
 pub(crate) fn wait_until_whole(
@@ -150,23 +150,32 @@ fn check_names(site: &Site<'_>, model: &Model) -> Result<()> {
     Ok(())
 }
 
-/// Asks `policy check` about some pairs of containers. The packets have agreed with the model already.
+/// Asks `policy check` about some connections on each way into a container. The packets have agreed with the model already.
 fn check_verdicts(site: &Site<'_>, model: &Model, dice: &mut Dice) -> Result<()> {
-    let config = model.config();
-    let admitted =
-        || model.present().filter(|it| !config.policies.is_empty() && config.admits(it.host, it.network));
-    let pairs = admitted().flat_map(|client| admitted().map(move |server| (client, server)));
-    let pairs =
-        pairs.filter(|(client, server)| client.id != server.id && client.network == server.network).collect();
-    for (client, server) in dice.sample(pairs, POLICY_CHECKS) {
-        let (host, protocol) = (dice.choose(model.members()).context("no member")?, dice.pick(Protocol::ALL));
-        let ends = [client.id.to_string(), format!("{}:{PORT}/{protocol}", server.id)];
-        let output =
-            site.node(host).ctl_output(&["policy", "check", &ends[0], &ends[1], "--format", "json"])?;
+    let probes = if model.config().policies.is_empty() { Vec::new() } else { model.probes() };
+    let questions = probes.into_iter().filter_map(|probe| Some((probe, model.verdict(probe)?)));
+    let (to_ports, inside): (Vec<_>, Vec<_>) =
+        questions.partition(|(probe, _)| matches!(probe.target, Target::Port(..)));
+    for (probe, is_allowed) in
+        [to_ports, inside].into_iter().flat_map(|all| dice.sample(all, POLICY_CHECKS)).collect::<Vec<_>>()
+    {
+        // An older agent knows nothing of SNAT.
+        let host = dice
+            .choose(model.members().filter(|host| model.older_node != Some(*host)))
+            .context("no member")?;
+        let from = match probe.client {
+            Client::Container(id) => id.to_string(),
+            Client::Host(_) => "host".to_owned(),
+            Client::Visitor(visitor) => visitor.addresses().get(probe.family).to_string(),
+        };
+        let to = format!("{}/{}", model.destination(probe), probe.protocol);
+        let output = site.node(host).ctl_output(&["policy", "check", &from, &to, "--format", "json"])?;
         let said = || String::from_utf8_lossy(&[&*output.stdout, &*output.stderr].concat()).into_owned();
-        let is_wrong =
-            model.policies_allow(client, server, protocol) == Answer::from(!output.status.success());
-        ensure!(!output.stdout.is_empty() && !is_wrong, "{host} says about {ends:?}: {}", said());
+        ensure!(
+            !output.stdout.is_empty() && output.status.success() == is_allowed,
+            "{host} says about {probe}: {}",
+            said()
+        );
     }
     Ok(())
 }

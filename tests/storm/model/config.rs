@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::bans::Ban;
 use super::names::{
     Availability, Constraint, ContainerId, Floating, Host, NetworkName, PolicyName, Protocol, ReturnPath,
     ServiceName, Tier, Zone,
@@ -17,6 +18,7 @@ pub(crate) struct Config {
     pub(crate) networks: BTreeMap<NetworkName, Option<Constraint>>,
     pub(crate) services: BTreeMap<ServiceName, Service>,
     pub(crate) policies: BTreeMap<PolicyName, Policy>,
+    pub(crate) bans: BTreeSet<Ban>,
     /// The floating IPs, each with its constraint.
     pub(crate) addresses: BTreeMap<Floating, Option<Constraint>>,
     pub(crate) drained: BTreeSet<ContainerId>,

@@ -8,10 +8,11 @@
 //! | [`names`], [`config`] | the things that a storm has, and what the operator asks for |
 //! | [`state`] | [`Model`]: the versions that each node may have, the containers, and the faults |
 //! | [`probe`] | the connections that are tried |
-//! | [`reach`], [`policies`], [`sources`], [`dns`] | who reaches whom, from which address, and by which name |
+//! | [`reach`], [`policies`], [`bans`], [`sources`], [`dns`] | who reaches whom, from which address, and by which name |
 //! | [`sessions`] | what becomes of open connections |
 
 mod answer;
+mod bans;
 mod config;
 mod dns;
 mod names;
@@ -23,6 +24,7 @@ mod sources;
 mod state;
 
 pub(crate) use answer::Answer;
+pub(crate) use bans::Ban;
 pub(crate) use config::{Config, Member, Peer, Policy, PortMode, Rule, Selector, Service};
 pub(crate) use names::{
     Addresses, Availability, Constraint, ContainerId, Family, Floating, Host, NetworkName, PORT, PolicyName,

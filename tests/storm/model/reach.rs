@@ -5,7 +5,7 @@
 
 use super::answer::Answer;
 use super::config::{Config, PortMode};
-use super::names::{Availability, Floating, Host, NetworkName, Protocol, ServiceName, Visitor};
+use super::names::{Availability, Family, Floating, Host, NetworkName, Protocol, ServiceName, Visitor};
 use super::policies::Other;
 use super::probe::{Client, Probe, Server, Target};
 use super::state::{Container, Model};
@@ -28,7 +28,50 @@ impl Model {
             && candidates.all(|server| self.is_permitted(probe, *server) == Answer::Yes)
     }
 
-    /// Whether the policies alone allow a connection between two containers, as `policy check` tells.
+    /// Whether the policies allow a connection to all backends that it may be led to, if nothing else decides about it.
+    pub(crate) fn verdict(&self, probe: Probe) -> Option<bool> {
+        let config = self.config();
+        let has_one_way = match (probe.client, probe.target) {
+            (Client::Container(id), Target::Container(_) | Target::Vip(..)) => self.present().all(|it| {
+                it.network == self.containers[&id].network
+                    || self.leads_to(probe, Server::Container(it.id)) == Answer::No
+            }),
+            (Client::Host(host), Target::Container(id)) => {
+                config.exposed.contains_key(&(host, self.containers[&id].network))
+            }
+            // `policy check` knows the address by which a node is a member.
+            (client, Target::Port(name, host)) => {
+                let is_internal =
+                    matches!(client, Client::Container(id) if self.containers[&id].network.is_internal());
+                config.bans.is_empty()
+                    && !is_internal
+                    && self.is_member(host)
+                    && (probe.family == Family::V6) == self.is_over_ipv6
+                    && config.services.get(&name).is_some_and(|it| it.publish == Some(PortMode::Ingress))
+            }
+            _ => false,
+        };
+        // It also asks the backends that get no new clients.
+        let is_regular = |it: &Container| {
+            self.is_member(it.host)
+                && config.admits(it.host, it.network)
+                && !config.drained.contains(&it.id)
+                && !config.is(it.host, Availability::Drain)
+                && (it.service.is_none() || config.is_backend(it) == Answer::Yes)
+        };
+        let servers = self
+            .present()
+            .map(|it| Server::Container(it.id))
+            .filter(|it| self.leads_to(probe, *it) != Answer::No);
+        let answers: Vec<_> = servers.map(|server| self.passes(probe, server)).collect();
+        (has_one_way
+            && self.present().all(is_regular)
+            && !answers.is_empty()
+            && !answers.contains(&Answer::Maybe))
+        .then(|| !answers.contains(&Answer::No))
+    }
+
+    /// Whether the policies alone allow a connection between two containers.
     pub(crate) fn policies_allow(
         &self,
         client: &Container,
@@ -143,6 +186,7 @@ impl Model {
         self.at(ingress, is_open)
             & self.selects_backend(ingress, name, backend)
             & !self.knows_of_lockout(ingress)
+            & !self.bans(ingress, client, name)
     }
 
     /// Whether the networks and the policies let the connection pass.
@@ -227,7 +271,8 @@ impl Model {
                     & self.is_attached(client)
             }
         };
-        is_allowed & self.is_attached(server)
+        // The backend's node drops the replies to a client whose ban the ingress node lacks.
+        is_allowed & self.is_attached(server) & (!self.bans(server.host, client, service) | Answer::Maybe)
     }
 
     /// Whether the nodes replace the addresses of a service's clients.

@@ -3,6 +3,7 @@
 //! Each feature has one file, with an enum of its steps that implements [`Action`], and one row in the table below.
 
 mod addresses;
+mod bans;
 mod cluster;
 mod containers;
 mod faults;
@@ -62,6 +63,7 @@ features! {
     Container(containers::ContainerStep) * 7,
     Service(services::ServiceStep) * 4,
     Policy(policies::PolicyStep) * 3,
+    Ban(bans::BanStep) * 3,
     Address(addresses::AddressStep) * 3,
     Manifest(manifest::Apply) * 1,
     Node(nodes::NodeStep) * 5,

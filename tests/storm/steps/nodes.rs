@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
+use super::bans::forget_author;
 use super::{Action, Cluster};
 use crate::dice::Dice;
 use crate::model::{Availability, Host, Member, Model, Zone};
@@ -121,7 +122,10 @@ impl Action for NodeStep {
             }
             Self::Remove(host) => {
                 cluster.model.burst.disturbed.insert(host);
-                cluster.change(&format!("node rm --force {host}"), |config| _ = config.members.remove(&host))
+                cluster.change(&format!("node rm --force {host}"), |config| {
+                    config.members.remove(&host);
+                    forget_author(config, host, true);
+                })
             }
             Self::Join { host, is_ephemeral } => join_anew(cluster, host, Member::new(false, is_ephemeral)),
             Self::GiveToken(host) => {
@@ -146,6 +150,7 @@ fn join_anew(cluster: &mut Cluster<'_>, host: Host, member: Member) -> Result<()
     cluster.model.locked_out.remove(&host);
     cluster.model.change(|config| {
         config.members.insert(host, member);
+        forget_author(config, host, false);
         config.exposed.retain(|(exposing, _), _| *exposing != host);
     });
     cluster.site.ctl(host, "cluster leave --force")?;

@@ -1,6 +1,9 @@
 //! Writes and reads backups.
 
-use overlay_api::model::Level;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use overlay_api::model::{Ban, Level, Name};
 use overlay_api::{Backup, hex};
 use overlay_core::cluster::intent::State;
 use overlayd_kernel::clock::unix_seconds;
@@ -8,22 +11,37 @@ use ring::digest::{SHA256, digest};
 
 use crate::managers::error::BackupError;
 use crate::managers::raft::{ManagerRole, RaftRequestError};
-use crate::store::NewerFormat;
 use crate::store::migration::compat::format1;
+use crate::store::{NewerFormat, ban_lists};
 use crate::version;
 
-/// Makes a backup of the managers' whole state, as this manager knows it.
+/// The text of each list of bans.
+pub(super) type BanLists = BTreeMap<Name, String>;
+
+/// Makes a backup of the managers' whole state, as this manager knows it. It also has the lists of bans from the state directory.
 ///
 /// # Errors
-/// This node is not a manager, or its manager role does not run.
-pub async fn backup(role: &ManagerRole) -> Result<Backup, RaftRequestError> {
+/// This node is not a manager, its manager role does not run, or it lacks a list.
+pub async fn backup(role: &ManagerRole, state_dir: &Path) -> Result<Backup, RaftRequestError> {
     let mut state = role.state().await?;
     // Managers that were upgraded apart mark one version differently, and a restore begins a new history.
     state.intent.mark = None;
     // The nodes may return and get other labels before the backup is restored.
     state.absent = Default::default();
-    let text =
-        serde_json::to_string(&state).map_err(|error| RaftRequestError::NotExecuted(error.to_string()))?;
+    let unwritable = |error: serde_json::Error| RaftRequestError::NotExecuted(error.to_string());
+    let mut text = serde_json::to_string(&state).map_err(unwritable)?;
+    let read = |(name, digest): (&Name, &str)| {
+        let missing =
+            || RaftRequestError::NotExecuted(format!("this manager has yet to get the ban list {name}"));
+        Ok((name.clone(), ban_lists::read(state_dir, name, digest).ok_or_else(missing)?))
+    };
+    let lists: BanLists =
+        state.intent.bans.values().filter_map(Ban::list).map(read).collect::<Result<_, _>>()?;
+    if !lists.is_empty() {
+        // They are a further field of the same object.
+        text.pop();
+        text = format!("{text},\"ban_lists\":{}}}", serde_json::to_string(&lists).map_err(unwritable)?);
+    }
     let level = state.intent.level();
     let cluster = state.intent.cluster.map(|cluster| cluster.id).unwrap_or_default();
     Ok(Backup {
@@ -51,4 +69,16 @@ pub(in crate::managers) fn state_of(backup: &Backup) -> Result<State, BackupErro
     let mut state = serde_json::from_str(&backup.state).map_err(damaged)?;
     format1::json::convert_backup(&mut state);
     serde_json::from_value(state).map_err(damaged)
+}
+
+/// Reads the lists of bans from a backup.
+pub(super) fn ban_lists_of(backup: &Backup) -> Result<BanLists, BackupError> {
+    #[derive(serde::Deserialize)]
+    struct Further {
+        #[serde(default)]
+        ban_lists: BanLists,
+    }
+    let further: Further =
+        serde_json::from_str(&backup.state).map_err(|error| BackupError::Damaged(error.to_string()))?;
+    Ok(further.ban_lists)
 }

@@ -40,6 +40,7 @@ use crate::store::{Key, Store};
 /// A backup that this node is about to restore, as the only manager.
 pub struct Restoration {
     backup: State,
+    ban_lists: backup::BanLists,
     /// When the backup was made, in seconds since the Unix epoch.
     taken_at: u64,
     node: Node,
@@ -52,7 +53,8 @@ impl Restoration {
     /// # Errors
     /// The backup cannot be used.
     pub fn new(backup: &Backup, node: Node) -> Result<Self, ClusterError> {
-        let (taken_at, backup) = (backup.taken_at, state_of(backup)?);
+        let (taken_at, backup, ban_lists) =
+            (backup.taken_at, state_of(backup)?, backup::ban_lists_of(backup)?);
         let no_ca = || BackupError::Damaged("it contains no certificate authority".to_owned());
         let authority = Authority::from(backup.secrets.ca.clone().ok_or_else(no_ca)?);
         let secret = backup.secrets.worker_secret.0.parse();
@@ -60,7 +62,7 @@ impl Restoration {
         let token = Token { ca: authority.digest()?, secret };
         let (identity, key) = sign_own(&authority, node.id, &backup.intent)?;
         let node = Node { key, ..node };
-        Ok(Self { backup, taken_at, node, cluster: NewCluster { authority, identity, token } })
+        Ok(Self { backup, ban_lists, taken_at, node, cluster: NewCluster { authority, identity, token } })
     }
 
     /// The backup's intent.
@@ -86,10 +88,16 @@ impl Restoration {
     pub fn store(self, store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
         let Self {
             backup: State { intent, secrets, .. },
+            ban_lists,
             taken_at,
             node,
             cluster: NewCluster { identity, .. },
         } = self;
+        for (name, text) in &ban_lists {
+            crate::store::ban_lists::write(store.dir(), name, text).map_err(|error| {
+                crate::store::StoreError::Io { path: store.dir().to_owned(), cause: error.to_string() }
+            })?;
+        }
         let (me, now) = (node.id, unix_seconds());
         let witnesses = inquiry.witnesses_of_backup(&intent, now.abs_diff(taken_at));
         let Recovered { intent, epoch, newest, vouched, absent, mut report } =

@@ -272,6 +272,6 @@ async fn a_node_that_has_missed_a_rotation_of_the_ca_learns_that_it_is_excluded(
             let error = get(manager.addr(), &tls, WATCH.row.path).await.err();
             error.and_then(|error| error.exclusion(manager.addr())) == Some(Exclusion::OtherCa)
         };
-        tokio::time::timeout(Duration::from_secs(20), async { while !is_told().await {} }).await.unwrap();
+        timeout(Duration::from_secs(20), async { while !is_told().await {} }).await.unwrap();
     }
 }

@@ -178,7 +178,7 @@ async fn a_recovery_hears_only_members_whose_certificates_have_expired() {
     let manager = Manager::start().await;
     let me = manager.cluster.identity.node;
     let early = Member::join(&manager).await;
-    let saved = backup(&manager.role).await.unwrap();
+    let saved = backup(&manager.role, manager.dir.path()).await.unwrap();
     let late = Member::join(&manager).await;
     manager.log.propose(network("since")).await.unwrap();
     for member in [&early, &late] {
@@ -205,7 +205,7 @@ async fn an_old_backup_does_not_bring_back_a_node_whose_removal_is_forgotten() {
     let manager = Manager::start().await;
     let id = manager.worker().await.membership.identity.node;
     let witnesses = [Member::join(&manager).await, Member::join(&manager).await];
-    let mut saved = backup(&manager.role).await.unwrap();
+    let mut saved = backup(&manager.role, manager.dir.path()).await.unwrap();
     saved.taken_at -= u64::from(Cluster::CERT_LIFETIME.0) * 2;
     manager.log.propose(Command::RemoveNode { id, force: false }).await.unwrap();
     forget(&manager, id).await;

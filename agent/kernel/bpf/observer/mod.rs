@@ -15,6 +15,7 @@ use aya::Ebpf;
 use aya::maps::{Array, Map, MapData};
 use overlay_abi::DropReason;
 use overlay_abi::attempts::map::{ANSWERS, ATTEMPTS, ENDPOINT_DROPS};
+use overlay_abi::bans::map::BAN_DROPS;
 use overlay_abi::flow_table::FlowTable;
 use overlay_abi::map::{
     BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, SERVICE_DROPS, SERVICES,
@@ -60,6 +61,7 @@ struct Maps {
     backends: Map,
     counters: Map,
     service_drops: Map,
+    ban_drops: Map,
     attempts: Elements<overlay_abi::attempts::Attempt>,
     answers: MapData,
     endpoint_drops: MapData,
@@ -82,6 +84,7 @@ impl Maps {
             backends: Map::Array(data(BACKENDS)?),
             counters: Map::PerCpuArray(data(COUNTERS)?),
             service_drops: Map::PerCpuHashMap(data(SERVICE_DROPS)?),
+            ban_drops: Map::PerCpuHashMap(data(BAN_DROPS)?),
             attempts: Elements::open(&data(ATTEMPTS)?)?,
             answers: data(ANSWERS)?,
             endpoint_drops: data(ENDPOINT_DROPS)?,
@@ -141,6 +144,11 @@ impl Observer {
         for ((slot, reason), packets) in self.service_drops()? {
             if let Some(service) = services.get(&slot) {
                 traffic.drops.insert((*service, reason.name().to_owned()), packets);
+            }
+        }
+        for (key, packets) in tables::ban_drops(&self.maps().ban_drops)? {
+            if let Some(service) = services.get(&decode_slot(key.service)?) {
+                traffic.banned.insert((*service, key.ban), packets);
             }
         }
         Ok(traffic)

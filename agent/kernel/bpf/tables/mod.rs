@@ -4,6 +4,7 @@
 //! hash map needs only [`InHashMap`].
 
 mod backends;
+mod bans;
 mod counters;
 mod detours;
 mod devices;
@@ -20,6 +21,7 @@ mod tests;
 mod translations;
 
 pub(super) use backends::is_backend;
+pub(super) use bans::ban_drops;
 pub(super) use counters::{counters, counters_for_cpus, service_drops};
 pub(super) use node::{lookups, node_entry};
 pub(super) use policies::guards_are_on;

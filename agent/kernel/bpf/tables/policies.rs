@@ -27,7 +27,7 @@ const _: () = assert!(Id::ANYBODY.0[1] == abi::ANYBODY[1] && Id::of_name(1).0[0]
 const _: () = assert!(FORWARDED_VNI == abi::FORWARDED_VNI);
 
 /// The bits of an IPv6 address before the IPv4 address that it stands for.
-const MAPPED_BITS: u32 = 96;
+pub(super) const MAPPED_BITS: u32 = 96;
 
 pub(in crate::bpf) fn guards_are_on(ebpf: &Ebpf) -> Result<bool> {
     Ok(get::<u32>(ebpf, GENERATION, 0)? != 0)

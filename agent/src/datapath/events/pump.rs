@@ -51,7 +51,8 @@ fn name_once(events: &Events, state: &watch::Receiver<Arc<AgentState>>) -> Resul
     if let Some(member) = state.member.as_ref().filter(|_| !observed.is_empty()) {
         let intent = member.intent();
         let snapshot = member.snapshot();
-        let roster = Roster::new(member.node, &intent, &snapshot.view, &state.attachments);
+        let roster = Roster::new(member.node, &intent, &snapshot.view, &state.attachments)
+            .with_bans(&state.local.bans);
         observed.sort_by_key(|(time_ms, _)| *time_ms);
         let name = |(time_ms, observed): &(u64, Observed)| match observed {
             Observed::Packet(packet) => roster.packet_event(*time_ms, packet),

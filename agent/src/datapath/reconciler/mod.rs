@@ -1,7 +1,7 @@
 //! Applies the core's plans to the kernel: the agent's devices and routes, the tables in the BPF maps, and the programs' hooks.
 //! A thread of its own keeps the firewall's rules as the reconciler asks.
 //!
-//! One pass handles devices, then policies, tables, services and hooks, in this order. The tables name devices by their index, an
+//! One pass handles devices, then policies, tables, bans, services and hooks, in this order. The tables name devices by their index, an
 //! endpoint gets its entries only after its guard, and a program is attached to a device only after the tables are complete. The
 //! program of a new endpoint is attached before the services are written, because services send clients to the endpoint. A step
 //! that fails is stored, and the next pass tries it again.
@@ -9,6 +9,7 @@
 //! Each step has a struct for what it remembers. It gets the [`Kernel`], the input, and what it needs of other steps as arguments.
 
 mod audit;
+mod bans;
 mod egress;
 mod floating;
 mod groups;
@@ -50,6 +51,7 @@ use tracing::warn;
 
 pub use self::audit::Audit;
 use self::audit::Auditor;
+pub use self::bans::BanMaps;
 use self::egress::Egress;
 use self::floating::FloatingIps;
 pub use self::floating::Surroundings;
@@ -62,6 +64,7 @@ pub use self::policies::Policies;
 use self::tables::{EndpointTables, Services};
 use self::tunnel::Tunnel;
 use self::visits::Visits;
+use crate::bans::Bans;
 use crate::node::state::TunnelState;
 
 /// The input of one pass.
@@ -120,6 +123,7 @@ pub struct Reconciler {
     pub(crate) policies: Policies,
     tables: EndpointTables,
     groups: GroupMaps,
+    pub(crate) bans: BanMaps,
     services: Services,
     floating: FloatingIps,
     pub(crate) host_stack: HostStack,
@@ -130,7 +134,7 @@ pub struct Reconciler {
 
 impl Reconciler {
     /// Continues with what an earlier run left in the kernel. `mark` is the mark of the data path's own packets.
-    pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32) -> Self {
+    pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32, bans: Bans) -> Self {
         Self {
             kernel: Kernel::new(config, netlink, data_path, mark),
             visits: Visits::default(),
@@ -140,6 +144,7 @@ impl Reconciler {
             policies: Policies::start(),
             tables: EndpointTables::default(),
             groups: GroupMaps::default(),
+            bans: BanMaps::new(bans),
             services: Services::default(),
             floating: FloatingIps::default(),
             host_stack: HostStack::start(),
@@ -155,6 +160,7 @@ impl Reconciler {
         self.visits.interfaces = None;
         self.policies.forget();
         self.tables.forget();
+        self.bans.forget();
         self.services.forget();
         self.forget_small_state();
     }
@@ -331,6 +337,7 @@ impl Reconciler {
         self.groups.apply(kernel, input, tables, pass);
         hooks.attach_new_endpoints(kernel, input, &observed.links, &devices.veths, pass);
         devices.note_veths(only, &observed.links);
+        complete &= self.bans.apply(kernel, input, pass);
         let written = services.apply(kernel, input, changed, &policies.usable, auditor, pass).await;
         complete &= written.unwrap_or_else(|error| {
             pass.record_failure("read the service tables", &error);

@@ -1,17 +1,16 @@
 //! The reconciler's step that resets the containers' connections to backends that are gone. A client that only listens would wait for good.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::Result;
-use overlay_api::model::{Attachment, Unavailable, Vni};
+use overlay_api::model::{Attachment, Unavailable};
 use overlay_api::{FlowScope, FlowState};
 use overlay_core::datapath::egress::Probing;
-use overlay_core::datapath::flows::removed_backends::{BackendRef, RemovedBackends};
+use overlay_core::datapath::flows::FlowEntry;
+use overlay_core::datapath::flows::removed_backends::RemovedBackends;
 use overlay_core::datapath::reconcile::tables::{ServiceAction, ServiceTables};
 use overlay_core::diagnosis::doctor::Phase;
-use overlayd_kernel::bpf::Observer;
 use overlayd_kernel::keepalive::Connections;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::warn;
@@ -26,9 +25,6 @@ pub(super) struct Stranded {
     /// The latest search of the flow table. Further backends wait for its end.
     search: Option<JoinHandle<()>>,
 }
-
-/// The ends of connections, by the network and the address of their client.
-type ByClient = BTreeMap<(Vni, IpAddr), BTreeSet<(SocketAddr, SocketAddr)>>;
 
 impl Stranded {
     /// Notes a step that has changed the service tables, which were `before`.
@@ -73,49 +69,57 @@ impl Stranded {
         if gone.is_empty() {
             return;
         }
-        let with_vni = |client: &Attachment| {
-            Some((client.clone(), input.intent.networks.get(&client.endpoint.network)?.vni))
-        };
-        let clients: Vec<_> = input.attachments.values().filter_map(with_vni).collect();
-        let (observer, veth_prefix) = (kernel.data_path.observer(), kernel.config.veth_prefix.clone());
-        self.search = Some(spawn_blocking(move || {
-            let mut found = connections_to(&gone, &observer).unwrap_or_else(|error| {
-                warn!(%error, "cannot read the flows of removed backends; idle clients may hang");
-                ByClient::new()
-            });
-            for (client, vni) in clients {
-                let of_client =
-                    client.endpoint.addresses().filter_map(|address| found.remove(&(vni, address)));
-                let ends: BTreeSet<_> = of_client.flatten().collect();
-                if !ends.is_empty() {
-                    let filter = Arc::new(move |_, own, other| ends.contains(&(own, other)));
-                    tokio::spawn(logged(reset(Connections::new(
-                        &client,
-                        client.host_ifname(&veth_prefix),
-                        vni,
-                        filter,
-                    ))));
-                }
-            }
+        let clients = input.attachments.values().map(|client| (client, ())).collect();
+        self.search = Some(reset_connections(kernel, input, clients, move |flow, ()| {
+            (flow.scope, flow.state) == (FlowScope::Vip, FlowState::Established)
+                && flow.backend.is_some_and(|backend| gone.contains(&backend))
         }));
     }
 }
 
-/// The open TCP connections of containers to these backends.
-fn connections_to(backends: &BTreeSet<BackendRef>, observer: &Observer) -> Result<ByClient> {
-    let mut found = ByClient::new();
-    observer.for_each_flow(|flow| {
-        if (flow.scope, flow.state) == (FlowScope::Vip, FlowState::Established)
-            && flow.backend.is_some_and(|backend| backends.contains(&backend))
-            && let Some(vni) = flow.vni
-        {
-            found.entry((vni, flow.from.ip())).or_default().insert((flow.from, flow.to));
+/// Searches the flow table for what these endpoints send, and resets the TCP connections whose flows are selected. `is_selected` also
+/// gets the value beside the flow's endpoint.
+pub(super) fn reset_connections<T: Send + 'static>(
+    kernel: &Kernel,
+    input: &ReconcileInput<'_>,
+    endpoints: Vec<(&Attachment, T)>,
+    is_selected: impl Fn(&FlowEntry, &T) -> bool + Send + 'static,
+) -> JoinHandle<()> {
+    let with_vni = |(attachment, value): (&Attachment, T)| {
+        Some((attachment.clone(), input.intent.networks.get(&attachment.endpoint.network)?.vni, value))
+    };
+    let endpoints: Vec<_> = endpoints.into_iter().filter_map(with_vni).collect();
+    let (observer, veth_prefix) = (kernel.data_path.observer(), kernel.config.veth_prefix.clone());
+    spawn_blocking(move || {
+        let mut indexes = BTreeMap::new();
+        for (index, (attachment, vni, _)) in endpoints.iter().enumerate() {
+            indexes.extend(attachment.endpoint.addresses().map(|address| ((Some(*vni), address), index)));
         }
-    })?;
-    Ok(found)
+        let mut found = BTreeMap::<usize, BTreeSet<_>>::new();
+        let searched = observer.for_each_flow(|flow| {
+            if let Some(index) = indexes.get(&(flow.vni, flow.from.ip()))
+                && is_selected(&flow, &endpoints[*index].2)
+            {
+                found.entry(*index).or_default().insert((flow.from, flow.to));
+            }
+        });
+        if let Err(error) = searched {
+            warn!(%error, "cannot read the flows; idle connections that cannot go on may hang");
+        }
+        for (index, ends) in found {
+            let (attachment, vni, _) = &endpoints[index];
+            let filter = Arc::new(move |_, own, other| ends.contains(&(own, other)));
+            tokio::spawn(logged(reset(Connections::new(
+                attachment,
+                attachment.host_ifname(&veth_prefix),
+                *vni,
+                filter,
+            ))));
+        }
+    })
 }
 
-/// A socket that has the backend's FIN already knows, and keeps its orderly end.
+/// A socket that has the other end's FIN already knows, and keeps its orderly end.
 async fn reset(connections: Connections) -> Result<()> {
     let sockets = connections.tcp().await?;
     let waiting = sockets.iter().filter(|socket| matches!(socket.phase, Phase::Open | Phase::OwnClosed));

@@ -55,6 +55,13 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
     let traffic = connections.traffic()?;
     reading.outside = traffic.of_node.outside;
     reading.endpoint_drops = traffic.of_node.drops.clone();
+    for service in intent.services.values() {
+        for (ban, packets) in traffic.bans_of(service.id, &state.local.bans) {
+            reading
+                .ban_drops
+                .push(([service.name.to_string(), ban.target.to_string(), ban.author.clone()], packets));
+        }
+    }
     let view = Arc::clone(&member.snapshot().view);
     reading.floating = intent.floating.values().map(|it| overview(it, &intent, &view)).collect();
     let wanted = wanted_backends(&intent, clock::unix_seconds());

@@ -30,6 +30,13 @@ pub(super) fn add(out: &mut Families, reading: &Reading) {
     {
         drops.add([endpoint, reason], *packets);
     }
+
+    let drops = out.counter(&declared::BAN_DROPPED);
+    for ([service, ban, author], packets) in
+        out.limit(&declared::MAX_BAN_DROPS, reading.ban_drops.iter(), |(_, it)| Reverse(*it))
+    {
+        drops.add([service, ban, author], *packets);
+    }
 }
 
 fn backends(out: &mut Families, reading: &Reading) {

@@ -97,6 +97,8 @@ metrics! {
         "`reason` is a [drop reason](drop-reasons.md).";
     SERVICE_DROPPED: Counter "service_dropped_packets" ["service", "reason"] of node,
         "Packets for a service that this node has dropped", "`overlay_dropped_packets_total` counts them, too.";
+    BAN_DROPPED: Counter "ban_dropped_packets" ["service", "ban", "author"] of node,
+        "Packets of banned clients that this node has dropped", "`ban` is an address, a subnet or a list. The series ends with its ban.";
     ENDPOINT_DROPPED: Counter "endpoint_dropped_packets" ["endpoint", "reason"] of node,
         "Packets of an endpoint that this node has dropped", "`overlay_dropped_packets_total` counts them, too.";
     REPAIRS: Counter "repairs" [] of node, "How often the agent has put back what another program had changed",
@@ -159,5 +161,6 @@ bounds! {
     MAX_BACKEND_ATTEMPTS: 100 "backend_attempts", "the node's own backends with the most failed attempts, then the busiest";
     MAX_INGRESS_ATTEMPTS: 50 "ingress_attempts", "the services with the most failed attempts, then the busiest";
     MAX_ENDPOINT_DROPS: 100 "endpoint_drops", "the most packets; each pair of an endpoint and a reason counts";
+    MAX_BAN_DROPS: 50 "ban_drops", "the most packets; each pair of a service and a ban counts";
     MAX_SUBNETS: 250 "subnets", "the fullest";
 }

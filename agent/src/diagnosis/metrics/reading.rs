@@ -28,6 +28,8 @@ pub(crate) struct Reading {
     pub(crate) drops: BTreeMap<String, u64>,
     /// Those of endpoints, by their names.
     pub(crate) endpoint_drops: BTreeMap<String, BTreeMap<String, u64>>,
+    /// Those of bans, each after its service, its target and its author.
+    pub(crate) ban_drops: Vec<([String; 3], u64)>,
     /// The attempts of endpoints to reach the host and the outside.
     pub(crate) outside: Outcomes,
     pub(crate) repairs: u64,

@@ -66,6 +66,7 @@ fn reading(size: usize) -> Reading {
         subnets: names("network").map(subnet).collect(),
         drops: (0..=DropReason::ALL.len()).map(|reason| (reason.to_string(), 0)).collect(),
         endpoint_drops: names("endpoint").map(|name| (name, [("spoofed".to_owned(), 1)].into())).collect(),
+        ban_drops: names("ban").map(|ban| (["web".to_owned(), ban, "root@n1".to_owned()], 1)).collect(),
         dns: counters::read().collect(),
         maps: overlay_abi::map::ALL.map(|name| MapUsage { name, entries: 1, capacity: 2 }).into(),
         managers: Some(Managers {

@@ -55,7 +55,8 @@ pub(crate) async fn run(
     let target: Target = query.to.parse()?;
     let intent = member.intent();
     let snapshot = member.snapshot();
-    let roster = Roster::new(member.node, &intent, &snapshot.view, &state.attachments);
+    let roster =
+        Roster::new(member.node, &intent, &snapshot.view, &state.attachments).with_bans(&state.local.bans);
     let mut sender = Sender::find(&roster, &query.from)?;
     let container = match &sender {
         Sender::Container { node, endpoint, .. } => Some((*node, endpoint.id)),

@@ -59,7 +59,7 @@ pub(crate) async fn backup(context: Context) -> Result<Backup, ApiError> {
     if let Err(error) = member.log.read().await {
         tracing::warn!(%error, "the managers' majority does not answer; the backup may lack the latest changes");
     }
-    managers::backup(&member.role).await.map_err(|error| not_a_manager(&member, &error))
+    managers::backup(&member.role, context.store.dir()).await.map_err(|error| not_a_manager(&member, &error))
 }
 
 /// Returns what only managers know. A node that has just started or become a manager opens its log first.

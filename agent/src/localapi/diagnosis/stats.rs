@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use overlay_abi::DropReason;
-use overlay_api::model::{Node, Service};
+use overlay_api::model::{Ban, Node, Service};
+use overlay_api::text::list;
 use overlay_api::{
     ApiError, BackendRow, BackendStats, ConnectionStats, DropCount, ServiceStats, Stats, UnconfirmedNode,
 };
+use overlay_core::bans::{BANNED, BanTables};
 use overlay_core::datapath::traffic::{self, Traffic};
 use overlayd_cluster::peers::PeerError;
 use overlayd_cluster::peers::table::TRAFFIC;
@@ -17,6 +19,8 @@ use crate::localapi::containers::endpoints;
 use crate::localapi::services::{backends, manage};
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
+
+const MAX_NAMED_BANS: usize = 3;
 
 pub(crate) async fn all(context: Context) -> Result<Stats, ApiError> {
     let member = context.member()?;
@@ -82,11 +86,12 @@ async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> 
     let rows = endpoints::rows(context, member);
     let snapshot = member.snapshot();
     let backends = |service| backends::rows(&intent, &snapshot.view, &rows, service);
-    let services = services.iter().map(|service| stats(service, backends(service), &sum)).collect();
+    let bans = Arc::clone(&context.state().local.bans);
+    let services = services.iter().map(|service| stats(service, backends(service), &sum, &bans)).collect();
     Ok(Stats { services, missing, down })
 }
 
-fn stats(service: &Service, backends: Vec<BackendRow>, sum: &Traffic) -> ServiceStats {
+fn stats(service: &Service, backends: Vec<BackendRow>, sum: &Traffic, bans: &BanTables) -> ServiceStats {
     let backends = backends.into_iter().map(|row| {
         let counts = traffic::sum(&sum.backends, service.id, &row);
         BackendStats { id: row.id, name: row.name, hostname: row.hostname, counts }
@@ -95,7 +100,7 @@ fn stats(service: &Service, backends: Vec<BackendRow>, sum: &Traffic) -> Service
         id: service.id,
         name: service.name.clone(),
         backends: backends.collect(),
-        drops: drops(service, sum),
+        drops: drops(service, sum).into_iter().chain(banned(&sum.bans_of(service.id, bans))).collect(),
     }
 }
 
@@ -107,4 +112,12 @@ fn drops(service: &Service, sum: &Traffic) -> BTreeMap<String, DropCount> {
         (name, DropCount { packets, meaning: meaning.to_owned() })
     };
     sum.drops_of(service.id).into_iter().map(count).collect()
+}
+
+/// The drops of these bans as one reason. Its meaning names the bans with the most packets.
+fn banned(bans: &[(&Ban, u64)]) -> Option<(String, DropCount)> {
+    let named: Vec<_> = bans.iter().map(|(ban, packets)| format!("{ban} ({packets})")).collect();
+    let meaning = format!("Dropped by {}; `overlayctl ban rm` ends a ban.", list(&named, MAX_NAMED_BANS));
+    let packets = bans.iter().map(|(_, packets)| *packets).reduce(u64::saturating_add)?;
+    Some((BANNED.to_owned(), DropCount { packets, meaning }))
 }

@@ -15,7 +15,7 @@ use super::{report, xdp_snat_reply, xdp_vlan};
 use crate::packet::outer::{self, Fields, Template};
 use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
-use crate::service::select;
+use crate::service::{bans, select};
 use crate::state::next_hop::{self, XDP_RENEWAL_INTERVAL};
 use crate::state::{attempts, events, flow, follow_up};
 use crate::{atomic, clock, maps};
@@ -83,7 +83,13 @@ fn send_to_backend6(ctx: &XdpContext) -> xdp_action::Type {
 #[inline(always)]
 fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action::Type> {
     if !select::is_allowed(packet.port, &packet.key.source) {
-        return Some(exclude(ctx, packet));
+        return Some(exclude(ctx, packet, 0));
+    }
+    if bans::exist()
+        && let ban @ 1.. =
+            bans::find_ban(&raw const packet.key.source, packet.port.service, packet.transport.now)
+    {
+        return Some(exclude(ctx, packet, ban));
     }
     let Selected { slot, backend, snat_port } = select_backend(packet)?;
     let length = usize::from(packet.length);
@@ -116,16 +122,20 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     Some(next_hop::transmit_from_xdp(node, next_hop.device()))
 }
 
-/// Drops the packet of a client that may not use the port, unless the host only forwards it.
+/// Drops the packet of a client that may not use the port, unless the host only forwards it. `ban` is the id of its ban, or 0.
 #[inline(never)]
-fn exclude(ctx: &XdpContext, packet: &ClientPacket) -> xdp_action::Type {
+fn exclude(ctx: &XdpContext, packet: &ClientPacket, ban: u32) -> xdp_action::Type {
     if !maps::is_host_address(packet.key.destination)
         || !xdp::has_length(ctx, IP_AT + usize::from(packet.length))
     {
         return xdp_action::XDP_PASS;
     }
-    maps::count_service_drop(packet.port.service, DropReason::NotAllowed);
-    events::count_drop(DropReason::NotAllowed);
+    if ban == 0 {
+        maps::count_service_drop(packet.port.service, DropReason::NotAllowed);
+    } else {
+        bans::count_drop(packet.port.service, ban);
+    }
+    events::count_drop(if ban == 0 { DropReason::NotAllowed } else { DropReason::Banned });
     xdp_action::XDP_DROP
 }
 

@@ -5,7 +5,7 @@ use overlay_abi::services::{Backend, Flow, FlowKey, Port, scope, state};
 use overlay_abi::{Address, DropReason, LocalEndpoint, gateway_mac};
 use overlay_packet::transport::tcp;
 
-use super::{floating, select, snat};
+use super::{bans, floating, select, snat};
 use crate::clock::{MILLISECOND, since};
 use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::skb::{Outcome, Verdict};
@@ -302,6 +302,9 @@ pub fn send_reply(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalE
     if !reverse(ctx, packet, endpoint)? {
         return Ok(Verdict::Pass);
     }
+    if bans::exist() && is_for_banned_client(packet) {
+        return Err(DropReason::Banned);
+    }
     policy::leaves_for_client(ctx)?;
     if !packet.flow.via.is_none() {
         floating::follow_holder(packet);
@@ -311,6 +314,19 @@ pub fn send_reply(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalE
     }
     send_directly(ctx, packet, endpoint.vni)?;
     Ok(Verdict::Redirect)
+}
+
+/// Whether the reply that [`reverse`] has found is for a banned client. After SNAT, this node cannot tell.
+///
+/// A [`global`] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn is_for_banned_client(packet: *mut PacketContext) -> bool {
+    // SAFETY: the caller lends its context.
+    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
+    let (client, asked) = (&packet.key.destination, &packet.change);
+    let port = maps::port(packet.is_udp(), asked.port, &asked.address).filter(|_| *client != asked.address);
+    port.is_some_and(|port| bans::find_ban(client, port.service, packet.transport.now) != 0)
 }
 
 /// Fills in the change of the source, if a client waits for the packet.

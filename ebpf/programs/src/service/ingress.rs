@@ -11,7 +11,7 @@ use overlay_packet::ethernet;
 use overlay_packet::transport::tcp;
 
 use super::select::{self, BACKEND_GONE};
-use super::{backend, loopback, snat};
+use super::{backend, bans, loopback, snat};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
@@ -59,6 +59,9 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Result<(),
     let is_from_this_host = is_from_this_host(ctx);
     if !is_allowed(packet, port, is_from_this_host) {
         return Err(DropReason::NotAllowed);
+    }
+    if bans::exist() && is_client_banned(packet, port.service, is_from_this_host) {
+        return Err(DropReason::Banned);
     }
     fragment::store_ports(packet, 0);
     let slot = find_backend(packet, port, is_from_this_host);
@@ -167,6 +170,25 @@ fn is_allowed(packet: &PacketContext, port: &Port, from_this_host: bool) -> bool
         Some(node) if from_this_host => select::is_allowed(port, &node.vtep),
         _ => select::is_allowed(port, &packet.source().0),
     }
+}
+
+/// Whether a ban drops the packet. As in [`is_allowed`], processes and endpoints of a node count as the node.
+///
+/// A [`global`] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn is_client_banned(packet: *mut PacketContext, service: u32, from_this_host: bool) -> bool {
+    // SAFETY: the caller lends its context.
+    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
+    let client = match maps::node() {
+        Some(node) if from_this_host => node.vtep.copy_by_words(),
+        _ => packet.source().0,
+    };
+    let ban = bans::find_ban(&raw const client, service, packet.transport.now);
+    if ban != 0 {
+        bans::count_drop(service, ban);
+    }
+    ban != 0
 }
 
 /// The slot of the packet's backend; 0 if there is none, or [`BACKEND_GONE`]. A flow has SNAT, or not, for as long as it lives. A

@@ -12,6 +12,7 @@
 //! |---|---|---|
 //! | `select` | finds or selects the backend of a flow, for tc and XDP | ingress node |
 //! | `ingress` | sends a client's packet to its backend | ingress node |
+//! | `bans` | finds the ban of a client | ingress node, backend's node |
 //! | `snat` | puts the node's address in the client's place, and back | ingress node |
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
 //! | `backend` | delivers a client's packet to a backend, and sends the reply | backend's node |
@@ -23,6 +24,7 @@
 //! | `collision` | keeps an endpoint's connections to one backend apart | endpoint's node |
 
 pub mod backend;
+pub mod bans;
 pub mod collision;
 pub mod egress_ip;
 pub mod floating;

@@ -28,7 +28,8 @@ pub const CLIENT_HOPS: Area<64> = PEER_HOPS.next(32_768);
 pub const HANDSHAKES: Area<8> = CLIENT_HOPS.next(16_384);
 pub const DATAGRAMS: Area<8> = HANDSHAKES.next(4096);
 pub const SEEN_FLOWS: Area<8> = DATAGRAMS.next(32_768);
-pub const CACHE_BUCKETS: Area<16> = SEEN_FLOWS.next(cache::BUCKETS);
+pub const BAN_VERDICTS: Area<16> = SEEN_FLOWS.next(32_768);
+pub const CACHE_BUCKETS: Area<16> = BAN_VERDICTS.next(cache::BUCKETS);
 
 // An array that can be mapped begins at a page, and so its rows at cache lines.
 #[map]

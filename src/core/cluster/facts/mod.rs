@@ -58,6 +58,7 @@
 
 mod advertisement;
 mod annex;
+mod ban;
 mod compat;
 mod contact;
 mod digest;
@@ -84,6 +85,7 @@ mod view;
 mod vteps;
 
 pub use advertisement::{Advertisement, Claim, Ineligibility, Obstacle};
+pub use ban::MAX_LOCAL_BANS;
 pub use contact::{AgentContact, Contact};
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};
 pub use granted::{GrantedView, UngrantedEndpoints};

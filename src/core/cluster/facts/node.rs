@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{EndpointId, NetworkId, NodeId};
+use overlay_api::model::{Ban, EndpointId, NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{Advertisement, RecordKey, Report, SpareFacts, self_test};
@@ -45,6 +45,8 @@ pub struct NodeFact {
     pub groups: BTreeSet<(NetworkId, IpAddr)>,
     /// What it says about spares, also in records of their own.
     pub spares: SpareFacts,
+    /// The bans that it has made without the managers, also in records of their own.
+    pub bans: Vec<Ban>,
 }
 
 /// What is wrong with backends, by their primary endpoints and their TCP ports.
@@ -108,6 +110,7 @@ impl NodeFact {
             report: Report::default(),
             groups: BTreeSet::new(),
             spares: SpareFacts::default(),
+            bans: Vec::new(),
         }
     }
 
@@ -158,6 +161,7 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         report: _,
         groups: _,
         spares: _,
+        bans: _,
     } = fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
     let of_kind = |kind| troubles.iter().filter(move |(_, trouble)| **trouble == kind);
@@ -209,6 +213,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         advertisements: advertisements.into_iter().take(MAX_FLOATING).collect(),
         groups: Default::default(),
         spares: Default::default(),
+        bans: Vec::new(),
         report: Report::default(),
     })
 }
@@ -240,6 +245,7 @@ mod tests {
             .into(),
             groups: Default::default(),
             spares: Default::default(),
+            bans: Vec::new(),
             report: Report::default(),
         };
         let bytes = encode(&fact);
@@ -271,6 +277,7 @@ mod tests {
             advertisements: [].into(),
             groups: Default::default(),
             spares: Default::default(),
+            bans: Vec::new(),
             report: Report::default(),
         };
         assert_eq!(decode(&bytes), Some(fact));

@@ -39,6 +39,7 @@ fn fact() -> NodeFact {
         groups: Default::default(),
         spares: Default::default(),
         report: Default::default(),
+        bans: Vec::new(),
     }
 }
 

@@ -51,6 +51,7 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
         Command::SetWorkerPorts(ports) => limits::set_worker_ports(intent, ports.as_deref()),
         Command::SetOptions(change) => options::set(intent, change),
         Command::Floating(command) => floating::execute(intent, command),
+        Command::Ban(command) => super::bans::execute(intent, command),
         Command::Policy(command) => policies::execute(intent, command),
         Command::SetRole { node, manager } => members::set_role(intent, *node, *manager),
         Command::UpdateNode { node, change, at } => members::update(intent, *node, change, *at),

@@ -13,8 +13,8 @@ use overlay_api::{NetworkUpdate, NodeUpdate};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Batch, Block, CaKeys, Cluster, FloatingCommand, PolicyCommand, SecretString, Secrets, SetTunnel, State,
-    Transition,
+    BanCommand, Batch, Block, CaKeys, Cluster, FloatingCommand, PolicyCommand, SecretString, Secrets,
+    SetTunnel, State, Transition,
 };
 
 /// A requested change of the managers' state. The proposer draws all random values in it, such as ids, because `apply`
@@ -201,6 +201,8 @@ pub enum Command {
     },
     /// Executes all steps of a change of membership, or none. [`Transition::commands`] makes this command.
     Membership(Box<Transition>),
+    /// Makes and ends bans.
+    Ban(BanCommand),
 }
 
 /// The arguments of [`Command::AdmitNode`].

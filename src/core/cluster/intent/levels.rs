@@ -19,7 +19,7 @@ impl Command {
             Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
             Self::SetOptions(change) => change.level().max(Level::FIFTH),
             Self::Policy(_) | Self::Floating(_) | Self::UpdateNetwork { .. } => Level::FIFTH,
-            Self::Membership(_) => Level::SEVENTH,
+            Self::Membership(_) | Self::Ban(_) => Level::SEVENTH,
             Self::Batch(batch) => batch.level(),
             Self::CreateNetwork(request) => of_network(&request.options, &request.labels),
             Self::CreateService(request) => request.level(),

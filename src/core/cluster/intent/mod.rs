@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `state`, `cluster` | the managers' state: the intent, the cluster's keys and certificates, the secrets |
 //! | `command` | the commands and their arguments |
-//! | `apply`, `members`, `networks`, `services`, `policies`, `floating`, `trust` | the execution of the commands |
+//! | `apply`, `members`, `networks`, `services`, `policies`, `floating`, `bans`, `trust` | the execution of the commands |
 //! | `membership` | the states of a node, their transitions, and the records of absent nodes |
 //! | `batch` | several changes in one command |
 //! | `maps` | the maps that versions of the intent share, and their indexes |
@@ -27,6 +27,7 @@
 //! | `delta` | the difference between two intents |
 
 mod apply;
+mod bans;
 mod batch;
 mod blocks;
 mod claims;
@@ -59,11 +60,12 @@ mod trust;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::FloatingAddress;
+use overlay_api::model::{Ban, FloatingAddress};
 use overlay_api::model::{Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, Subnet};
 use serde::{Deserialize, Serialize};
 
 pub use apply::apply;
+pub use bans::{BanCommand, MAX_BANS, MAX_LISTED, ban_key};
 pub use batch::{Batch, BatchPart, UpdateNetwork};
 pub use blocks::{Block, Grants};
 pub use claims::Claim;
@@ -128,6 +130,12 @@ pub struct Intent {
     /// The floating addresses.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub floating: SharedMap<Name, FloatingAddress>,
+    /// The managers' bans, by their [keys](ban_key).
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub bans: SharedMap<String, Ban>,
+    /// The bans of workers that a manager has ended. [`Intent::has_lifted`] reads them.
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub lifted_bans: SharedMap<String, Ban>,
     /// The Compose projects, from level 6 on. [`Intent::projects`] reads them at any level.
     #[serde(default, skip_serializing_if = "ProjectTable::is_empty")]
     pub project_table: ProjectTable,

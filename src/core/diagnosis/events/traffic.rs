@@ -6,6 +6,7 @@ use overlay_api::model::{Endpoint, Network, Service};
 use overlay_api::{EndVerdict, Event, EventKind};
 
 use super::packet::{Fate, Headers, Origin, PacketEvent, protocol, tcp};
+use crate::bans::BANNED;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::diagnosis::denial::{DENIED, Party};
 use crate::diagnosis::roster::Roster;
@@ -51,6 +52,15 @@ impl Roster<'_> {
                 message += &format!(": {reason}");
                 let denial = (reason == DENIED).then(|| self.denial_of(network, arrived, sender)).flatten();
                 message.extend(denial.iter().map(|end| format!(": {}", end.message)));
+                if reason == BANNED {
+                    // A backend's reply is dropped, too.
+                    let served = sender
+                        .and_then(|it| self.intent.service_named(&it.endpoint.service.as_ref()?.service));
+                    let ban = self
+                        .ban(arrived.source.ip(), service)
+                        .or_else(|| self.ban(arrived.destination.ip(), served));
+                    message.extend(ban.map(|ban| format!(": {ban}")));
+                }
                 (EventKind::Drop, Some(reason.clone()), Some(meaning.clone()))
             }
             _ if network.is_some_and(|network| is_of_gateway(network, arrived)) => return None,

@@ -13,6 +13,7 @@ use super::path::{End, Leg, Path};
 use super::plan::{Goal, Plan};
 use super::report::{Fault, Report, list};
 use super::sender::Sender;
+use crate::bans::BANNED;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::diagnosis::denial::DENIED;
 use crate::services::status::Pool;
@@ -72,7 +73,7 @@ impl Report<'_> {
         match &path.request.end {
             End::Dropped { reason, meaning } => {
                 let explained = match reason.as_str() {
-                    NOT_ALLOWED => {
+                    NOT_ALLOWED | BANNED => {
                         self.refusal(plan).map(|fault| self.fail(TraceStage::Service, node, fault))
                     }
                     DENIED => self.denial(plan).map(|fault| self.fail(TraceStage::Node, node, fault)),
@@ -337,6 +338,10 @@ impl Report<'_> {
             }
         };
         let name = &service.name;
+        if let Some(ban) = self.roster.ban(client, Some(service)) {
+            let hint = format!("if it may use the service, run `overlayctl ban rm {}`", ban.target);
+            return Some(Fault::new(format!("{ban} keeps {who} from the service {name}"), hint));
+        }
         let allowed = &service.options.allow_from;
         (!allowed.is_any() && !allowed.subnets().any(|subnet| subnet.contains(&client))).then(|| {
             Fault::new(

@@ -15,7 +15,7 @@ use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL};
 use serde_json::Value;
 
 use self::Sign::{EndpointLabel, Field, Key, NetworkLabel, Route, ServiceLabel, WildcardName};
-use crate::client::release::{BUILD_0B44F1C, Release, V0_2_0, V0_3_0, V0_5_0};
+use crate::client::release::{BUILD_0B44F1C, Release, V0_2_0, V0_3_0, V0_5_0, V0_6_0};
 
 /// A command or an option that came with a later release than the first.
 #[derive(Debug)]
@@ -133,6 +133,10 @@ static FEATURES: &[Feature] = &[
     row(V0_5_0, "the progress of `doctor`", &[Route(DOCTOR_PROGRESS.info)]),
     row(V0_5_0, "--level", &[Route(RAISE_LEVEL.info)]),
     row(V0_5_0, "--ephemeral", &[Route(JOIN_EPHEMERAL.info)]),
+
+    row(V0_6_0, "`ban`", &[
+        Route(LIST_BANS.info), Route(ADD_BANS.info), Route(REMOVE_BANS.info), Route(IMPORT_BANS.info),
+    ]),
 ];
 
 impl Feature {

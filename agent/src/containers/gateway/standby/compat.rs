@@ -92,6 +92,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
                 groups: Default::default(),
                 spares: Default::default(),
                 report,
+                bans: Vec::new(),
             });
             facts.endpoints.insert(endpoint.id, endpoint);
             continue;

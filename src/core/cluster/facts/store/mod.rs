@@ -126,6 +126,7 @@ impl FactStore {
         wanted.extend(fact.encode_self_tests());
         wanted.extend(fact.encode_lossy());
         wanted.extend(fact.spares.encode());
+        wanted.extend(super::ban::encode(&fact.bans));
         let mut former = std::mem::replace(&mut self.own_keys, wanted.keys().copied().collect());
         former.insert(restart::KEY);
         for (_, old, new) in endpoints.changes_since(&self.own_endpoints) {

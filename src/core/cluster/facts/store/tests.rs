@@ -22,6 +22,7 @@ fn first_delta(generation: u64) -> Delta {
         groups: Default::default(),
         spares: Default::default(),
         report: Default::default(),
+        bans: Vec::new(),
     };
     FactStore::new(OWNER, generation).announce(&fact, &[]).expect("the first announcement is a change")
 }

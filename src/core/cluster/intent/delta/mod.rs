@@ -16,7 +16,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use overlay_api::model::{
-    FloatingAddress, Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, serde_as_text,
+    Ban, FloatingAddress, Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, serde_as_text,
 };
 use serde::{Deserialize, Serialize};
 
@@ -105,6 +105,10 @@ pub struct IntentDelta {
     #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
     floating: MapDelta<Name, FloatingAddress>,
     #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
+    bans: MapDelta<String, Ban>,
+    #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
+    lifted_bans: MapDelta<String, Ban>,
+    #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
     project_records: MapDelta<String, ProjectRecord>,
     #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
     project_hosts: MapDelta<NodeId, HostProjects>,
@@ -130,6 +134,8 @@ impl IntentDelta {
             services: MapDelta::between(&old.services, &new.services),
             policies: MapDelta::between(&old.policies, &new.policies),
             floating: MapDelta::between(&old.floating, &new.floating),
+            bans: MapDelta::between(&old.bans, &new.bans),
+            lifted_bans: MapDelta::between(&old.lifted_bans, &new.lifted_bans),
             project_records: MapDelta::between(&old.project_table.records, &new.project_table.records),
             project_hosts: MapDelta::between(&old.project_table.hosts, &new.project_table.hosts),
         }
@@ -166,6 +172,8 @@ impl IntentDelta {
         self.services.apply_to_indexed(&mut intent.services);
         self.policies.apply_to(&mut intent.policies);
         self.floating.apply_to(&mut intent.floating);
+        self.bans.apply_to(&mut intent.bans);
+        self.lifted_bans.apply_to(&mut intent.lifted_bans);
         self.project_records.apply_to(&mut intent.project_table.records);
         self.project_hosts.apply_to(&mut intent.project_table.hosts);
         Ok(())

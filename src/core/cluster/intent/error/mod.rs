@@ -71,6 +71,11 @@ pub enum IntentError {
     /// An error about a floating address.
     #[error(transparent)]
     Floating(#[from] FloatingError),
+    /// The cluster would have too many bans.
+    #[error(
+        "a cluster has at most {bans} bans, and {listed} prefixes in lists, each counted once for each service of its list"
+    )]
+    TooManyBans { bans: usize, listed: usize },
     /// See [`MulticastError`].
     #[error(transparent)]
     Multicast(#[from] MulticastError),
@@ -186,6 +191,7 @@ impl IntentError {
             Self::Floating(error) => error.code(),
             Self::Multicast(error) => error.code(),
             Self::Limit { .. } => ErrorCode::Forbidden,
+            Self::TooManyBans { .. } => ErrorCode::Invalid,
             Self::NoSuchNetwork { .. } | Self::NoSuchNode { .. } | Self::NodeNotFound { .. } => {
                 ErrorCode::NotFound
             }
@@ -235,6 +241,9 @@ impl IntentError {
             Self::Floating(error) => error.hint(),
             Self::Multicast(error) => return Some(error.hint()),
             Self::Limit { hint, .. } => hint,
+            Self::TooManyBans { .. } => {
+                "end some with `overlayctl ban rm`, or put many addresses into a list for all services"
+            }
             Self::AlreadyInitialized => "join it from another node with `overlayctl cluster join`",
             Self::NotInitialized => {
                 "start one with `overlayctl cluster init`, or join one with `overlayctl cluster join`"

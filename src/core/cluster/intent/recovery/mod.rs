@@ -72,6 +72,8 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     recover_services(&mut intent, &sources, &services, &mut report);
     recover_whole(&mut intent.policies, |it| &it.policies, "policies", &sources, &mut report);
     recover_whole(&mut intent.floating, |it| &it.floating, "floating IPs", &sources, &mut report);
+    recover_whole(&mut intent.bans, |it| &it.bans, "bans", &sources, &mut report);
+    recover_whole(&mut intent.lifted_bans, |it| &it.lifted_bans, "bans", &sources, &mut report);
     constraints::raise_level(&mut intent, &sources);
     labels::recover(&mut intent, me, &sources, &mut report);
     nodes::recover_availability(&mut intent, &sources);
@@ -181,8 +183,9 @@ fn recover_whole<T: Clone + PartialEq>(
         part.clone_from(of(confirmed));
     }
     if newest_first.first().is_some_and(|newest| of(newest) != part) {
+        let command = if what == "bans" { "ban ls" } else { "export" };
         report.unrecovered.push(format!(
-            "a change of {what} that only one node knows of; check them with `overlayctl export`"
+            "a change of {what} that only one node knows of; check them with `overlayctl {command}`"
         ));
     }
 }

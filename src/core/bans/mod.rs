@@ -1,0 +1,26 @@
+//! Bans keep clients from published ports. Those of managers are intent. Those of workers are facts, so that they need no manager.
+//!
+//! | module | does |
+//! |---|---|
+//! | `list` | reads the files of lists |
+//! | `protected` | knows the addresses whose ban would shut out more than one client |
+//! | `local` | remembers the bans of workers, and knows which they may make |
+//! | `request` | decides what a user's request changes |
+//! | `table` | compiles all bans for the data path |
+
+mod list;
+mod local;
+mod protected;
+mod request;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use self::list::{BanList, decode_list, read_list, write_list};
+pub use self::local::LocalBans;
+pub use self::protected::Protected;
+pub use self::request::{Asker, Decision};
+pub use self::table::{BanEntry, BanKey, BanSources, BanTable, BanTables, Step};
+
+/// The name of the drop reason.
+pub const BANNED: &str = "banned";

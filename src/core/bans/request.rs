@@ -1,0 +1,245 @@
+//! Decides what a user's request changes: the managers' bans, this node's own, or both.
+
+use std::collections::BTreeSet;
+
+use ipnet::IpNet;
+use overlay_api::model::{Ban, BanTarget, Name, NodeId, Prefix};
+use overlay_api::text::list;
+use overlay_api::{ApiError, BanAdd, BanChange, BanRemove, ErrorCode};
+
+use super::local::{self, LocalBans};
+use super::protected::Protected;
+use crate::cluster::facts::MAX_LOCAL_BANS;
+use crate::cluster::intent::{BanCommand, Intent, ban_key};
+
+/// How many prefixes or services a message names.
+const MAX_NAMED: usize = 5;
+
+/// The node that takes a request.
+pub struct Asker<'a> {
+    /// Its id.
+    pub me: NodeId,
+    /// The intent.
+    pub intent: &'a Intent,
+    /// The bans that nodes have made without the managers.
+    pub local: &'a LocalBans,
+    /// The services that have a backend on it.
+    pub served: BTreeSet<Name>,
+    /// Its host's addresses, and the subnets of its bridges.
+    pub of_host: Vec<IpNet>,
+    /// The user who asks.
+    pub user: &'a str,
+    /// The time in seconds since the Unix epoch.
+    pub now: u64,
+}
+
+/// What a request changes.
+#[derive(Debug, Default)]
+pub struct Decision {
+    /// The command for the managers, if they are needed.
+    pub command: Option<BanCommand>,
+    /// This node's own bans from now on, if they change.
+    pub own: Option<Vec<Ban>>,
+    /// The response.
+    pub change: BanChange,
+}
+
+impl Asker<'_> {
+    /// Decides on bans that the managers keep.
+    ///
+    /// # Errors
+    /// A client or a service is invalid, or a ban needs `--force`.
+    pub fn add(&self, request: &BanAdd) -> Result<Decision, ApiError> {
+        let change = self.draft(request, &self.services(&request.services)?)?;
+        let command = BanCommand { add: change.bans.clone(), now: self.now, ..BanCommand::default() };
+        Ok(Decision { command: Some(command), own: None, change })
+    }
+
+    /// Decides on bans that this node makes without the managers.
+    ///
+    /// # Errors
+    /// As [`Asker::add`], or a worker may not make these bans.
+    pub fn add_locally(&self, request: &BanAdd) -> Result<Decision, ApiError> {
+        let forbidden = |cause: String| {
+            ApiError::new(ErrorCode::Forbidden, cause)
+                .hint(format!("run it on a manager: {}", self.intent.describe_managers()))
+        };
+        let mut services = self.services(&request.services)?;
+        if let Some(name) = services.difference(&self.served).next() {
+            return Err(forbidden(format!(
+                "a worker bans only for the services that it serves, and {name} has no backend here"
+            )));
+        }
+        if services.is_empty() {
+            let is_published =
+                |name: &&Name| self.intent.service_named(name).is_some_and(|it| !it.publish.is_empty());
+            services = self.served.iter().filter(is_published).cloned().collect();
+        }
+        if services.is_empty() {
+            return Err(forbidden(
+                "a worker bans only for the services that it serves, and none of these is published"
+                    .to_owned(),
+            ));
+        }
+        if services.len() > local::MAX_SERVICES {
+            let cause = format!("a worker bans for at most {} services at once", local::MAX_SERVICES);
+            return Err(ApiError::new(ErrorCode::Forbidden, cause).hint("name some with --service"));
+        }
+        let mut unforced = request.clone();
+        unforced.force = false;
+        let mut change = self.draft(&unforced, &services).map_err(|error| match error.code {
+            ErrorCode::Conflict if request.force => {
+                forbidden(format!("{}, and a worker cannot force that", error.error))
+            }
+            _ => error,
+        })?;
+        let mut prefixes = change.bans.iter().filter_map(Ban::prefix);
+        if let Some(prefix) = prefixes.find(|prefix| prefix.prefix_len() < local::shortest(*prefix)) {
+            return Err(forbidden(format!(
+                "{prefix} is wider than the /{} that a worker may ban",
+                local::shortest(prefix)
+            )));
+        }
+        let latest = self.now + local::MAX_DURATION;
+        if change.bans.iter().any(|ban| ban.until.is_none_or(|until| until > latest)) {
+            change.bans.iter_mut().for_each(|ban| ban.until = Some(latest));
+            change
+                .warnings
+                .push("the ban ends after 30 days; only a manager can make a longer one".to_owned());
+        }
+        let keys: BTreeSet<_> = change.bans.iter().map(ban_key).collect();
+        let kept = self.own().filter(|ban| !keys.contains(&ban_key(ban)));
+        let own: Vec<_> = kept.chain(&change.bans).cloned().collect();
+        if own.len() > MAX_LOCAL_BANS {
+            let error = ApiError::new(
+                ErrorCode::Forbidden,
+                format!("a worker has at most {MAX_LOCAL_BANS} bans at a time"),
+            );
+            return Err(error.hint("ban for a shorter time, or import a list on a manager"));
+        }
+        Ok(Decision { command: None, own: Some(own), change })
+    }
+
+    /// Decides which bans end.
+    ///
+    /// # Errors
+    /// There is no such ban, or this node is a worker that has not made any of them.
+    pub fn remove(&self, BanRemove { target, author, .. }: &BanRemove) -> Result<Decision, ApiError> {
+        let prefix = target.parse::<Prefix>().ok().map(Prefix::canonical);
+        let author = author.as_ref().map(|name| self.author(name.as_str()));
+        let is_meant = |ban: &Ban| {
+            (if prefix.is_some() { ban.prefix() == prefix } else { ban.target.to_string() == *target })
+                && author.as_ref().is_none_or(|author| ban.author == *author)
+                && !ban.has_ended(self.now)
+        };
+        let mut command = BanCommand { now: self.now, ..BanCommand::default() };
+        let mut decision = Decision::default();
+        let is_manager = self.intent.is_manager(self.me);
+        let of_managers = self.intent.bans.values().map(|ban| (None, ban));
+        let all = of_managers
+            .chain(self.local.in_force(self.intent, self.now).map(|(node, ban)| (Some(node), ban)));
+        let mut left = Vec::new();
+        for (node, ban) in all.filter(|(_, ban)| is_meant(ban)) {
+            match node {
+                Some(node) if node == self.me => {
+                    decision.own = Some(self.own().filter(|it| !is_meant(it)).cloned().collect());
+                }
+                _ if !is_manager => {
+                    left.push(ban);
+                    continue;
+                }
+                Some(node) => command.lift.push((node, ban.clone())),
+                None => command.remove.push(ban_key(ban)),
+            }
+            decision.change.bans.push(ban.clone());
+        }
+        decision.command = (!command.lift.is_empty() || !command.remove.is_empty()).then_some(command);
+        match left.first() {
+            _ if !decision.change.bans.is_empty() => Ok(decision),
+            Some(ban) => Err(ApiError::new(ErrorCode::Forbidden, format!("a worker cannot end {ban}"))
+                .hint(format!("run it on a manager: {}", self.intent.describe_managers()))),
+            None if author.is_some() => Ok(decision),
+            None => Err(ApiError::new(
+                ErrorCode::NotFound,
+                format!("there is no ban of {target:?}, and no list of that name"),
+            )
+            .hint("`overlayctl ban ls` lists them")),
+        }
+    }
+
+    /// Takes the protected prefixes out of a list, and returns the warning.
+    pub fn skip_protected(&self, prefixes: &mut Vec<IpNet>, services: &BTreeSet<Name>) -> Option<String> {
+        let protected = self.protected(services);
+        let skipped = prefixes.extract_if(.., |prefix| protected.covered_by(*prefix).is_some());
+        let skipped: Vec<_> = skipped
+            .map(|prefix| {
+                format!(
+                    "{} ({})",
+                    BanTarget::Prefix(prefix),
+                    protected.covered_by(prefix).unwrap_or_default()
+                )
+            })
+            .collect();
+        (!skipped.is_empty()).then(|| {
+            format!("skipped, because it would shut out more than it seems to: {}", list(&skipped, MAX_NAMED))
+        })
+    }
+
+    /// The names of the services that a request refers to.
+    ///
+    /// # Errors
+    /// One does not exist.
+    pub fn services(&self, references: &[String]) -> Result<BTreeSet<Name>, ApiError> {
+        references.iter().map(|reference| Ok(self.intent.service(reference)?.name.clone())).collect()
+    }
+
+    /// The author of the bans that this user makes here.
+    pub fn author(&self, user: &str) -> String {
+        format!("{user}@{}", self.intent.hostname(self.me))
+    }
+
+    fn own(&self) -> impl Iterator<Item = &Ban> {
+        self.local.in_force(self.intent, self.now).filter(|(node, _)| *node == self.me).map(|(_, ban)| ban)
+    }
+
+    fn protected(&self, services: &BTreeSet<Name>) -> Protected {
+        let affected =
+            self.intent.services.values().filter(|it| services.is_empty() || services.contains(&it.name));
+        Protected::new(self.intent, affected, &self.of_host)
+    }
+
+    fn draft(&self, request: &BanAdd, services: &BTreeSet<Name>) -> Result<BanChange, ApiError> {
+        let invalid = |cause: String| {
+            ApiError::new(ErrorCode::Invalid, cause)
+                .hint("write it as in `overlayctl ban add 203.0.113.7 2001:db8::/48 --for 10m`")
+        };
+        let clients = Prefix::list(&request.clients.join(" ")).map_err(|error| invalid(error.to_string()))?;
+        if clients.is_empty() || request.duration.is_some_and(|duration| duration.0 == 0) {
+            return Err(invalid("a ban needs a client, and a time above 0".to_owned()));
+        }
+        let (protected, mut change) = (self.protected(services), BanChange::default());
+        change.warnings.extend(clients.iter().filter_map(|client| client.warning()).take(MAX_NAMED));
+        let author = self.author(request.author.as_ref().map_or(self.user, Name::as_str));
+        for prefix in clients.into_iter().map(Prefix::canonical).collect::<BTreeSet<_>>() {
+            let mut ban = Ban::new(BanTarget::Prefix(prefix), &author, self.now);
+            if let Some(what) = protected.covered_by(prefix).filter(|_| !request.force) {
+                let cause =
+                    format!("{} covers {what}, so its ban would shut out more than one client", ban.target);
+                return Err(ApiError::new(ErrorCode::Conflict, cause).hint(
+                    "if a log has this address, SNAT or a proxy hides the real client; to ban it all the same, add --force on a manager",
+                ));
+            }
+            ban.services.clone_from(services);
+            // The present second has begun already.
+            ban.until = request.duration.map(|duration| self.now + u64::from(duration.0) + 1);
+            change.bans.push(ban);
+        }
+        let is_unpublished =
+            |name: &&Name| self.intent.service_named(name).is_some_and(|it| it.publish.is_empty());
+        let unpublished = services.iter().filter(is_unpublished);
+        change.warnings.extend(
+            unpublished.map(|name| format!("{name} has no published port, so nothing is dropped yet")),
+        );
+        Ok(change)
+    }
+}

@@ -1,0 +1,84 @@
+//! The real fail2ban, with the packaged action and the log of a real web server.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use anyhow::ensure;
+use overlay_harness::{Lab, Topology, binaries, eventually};
+
+use super::{API, Site, WEB, bans};
+use crate::localapi::running::Running;
+use crate::steps::TIMEOUT;
+
+#[test]
+fn fail2ban_on_a_worker_keeps_a_client_from_all_nodes() {
+    Lab::run(Topology::of(2), |lab| {
+        let (site, nodes @ [n1, n2]) = (Site::start(lab)?, lab.nodes());
+        let folder = lab.folder().join("fail2ban");
+        let at = folder.display();
+        fs::create_dir_all(folder.join("action.d"))?;
+        fs::copy(
+            binaries::workspace().join("packaging/fail2ban/overlay.conf"),
+            folder.join("action.d/overlay.conf"),
+        )?;
+        let settings = format!(
+            "[Definition]\nloglevel = INFO\nlogtarget = {at}/log\nsyslogsocket = auto\nsocket = {at}/socket\npidfile = {at}/pid\n\
+             dbfile = None\ndbpurgeage = 1d\n"
+        );
+        fs::write(folder.join("fail2ban.conf"), settings)?;
+        let jail = |name, bantime, action| {
+            format!(
+                "[{name}]\nenabled = true\nfilter =\nfailregex = ^<HOST> .*\"GET /{name} [^\"]*\" 404\nlogpath = {at}/access.log\n\
+                 backend = polling\nusedns = no\nmaxretry = 3\nfindtime = 10m\nbantime = {bantime}\naction = {action}\n"
+            )
+        };
+        let jails = jail("login", "10m", "overlay[service=web]") + &jail("admin", "-1", "overlay");
+        fs::write(folder.join("jail.conf"), jails)?;
+        // The action finds this node's agent.
+        let wrapper = folder.join("overlayctl");
+        fs::write(
+            &wrapper,
+            format!(
+                "#!/bin/sh\nexec '{}' --socket '{}' \"$@\"\n",
+                binaries::overlayctl()?.display(),
+                n2.socket().display()
+            ),
+        )?;
+        fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
+
+        let mut server = Command::new("python3");
+        server.args(["-u", "-m", "http.server", "82", "--bind", "0.0.0.0"]).current_dir(&folder);
+        let _server = Running::start(lab, &site.web.netns, "fail2ban/access.log", &mut server)?;
+        let mut fail2ban = Command::new("fail2ban-server");
+        fail2ban
+            .arg("-c")
+            .arg(&folder)
+            .args(["-f", "start"])
+            .env("PATH", format!("{at}:{}", std::env::var("PATH")?));
+        let _fail2ban = Running::start(lab, n2.netns(), "fail2ban.out", &mut fail2ban)?;
+
+        let [v4, _] = site.client();
+        for (jail, seconds) in [("login", 600), ("admin", 30 * 24 * 3600)] {
+            let ban = eventually("fail2ban bans the client", 6 * TIMEOUT, || {
+                let url = format!("http://{}:{}/{jail}", n1.addr(), WEB + 10);
+                drop(site.external.client().output(Command::new("curl").args(["-s", "-m", "2", &url])));
+                bans(n1)?.pop().ok_or_else(|| anyhow::anyhow!("{:?}", fs::read_to_string(folder.join("log"))))
+            })?;
+            let lasts = ban.until.unwrap_or_default() - ban.since;
+            ensure!(
+                ban.target.to_string() == v4
+                    && ban.author == format!("fail2ban-{jail}@n2")
+                    && lasts.abs_diff(seconds) <= 1,
+                "{ban:?}"
+            );
+            let addresses = nodes.map(|node| node.addr());
+            site.expect_at(&addresses, &[WEB], false).and(site.expect_at(&addresses, &[API], true))?;
+            n2.netns().output(
+                Command::new("fail2ban-client").arg("-c").arg(&folder).args(["set", jail, "unbanip", &v4]),
+            )?;
+            site.wait_for(&nodes, &[WEB], true)?;
+        }
+        Ok(())
+    });
+}
