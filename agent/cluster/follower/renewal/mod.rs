@@ -64,6 +64,8 @@ pub struct Renewal {
     pub store: Store,
     /// Why the certificate could not be renewed at the last attempt.
     pub last_error: watch::Sender<Option<String>>,
+    /// Whether a manager has said at the last attempt that this node is no member. Without a valid certificate, only a renewal hears that.
+    pub is_unlisted: watch::Sender<bool>,
 }
 
 impl Renewal {
@@ -168,7 +170,10 @@ impl Renewal {
         let (mut last_error, mut is_excluded) = ("no manager is known".to_owned(), false);
         for addr in managers {
             let cause = match self.ask(addr, csr).await {
-                Ok(chain) if is_valid_now(&chain) => return Ok(chain),
+                Ok(chain) if is_valid_now(&chain) => {
+                    self.is_unlisted.send_replace(false);
+                    return Ok(chain);
+                }
                 Ok(_) => CLOCKS_DIFFER.to_owned(),
                 Err(ClientError::Excluded(Exclusion::Removed | Exclusion::Unknown)) => {
                     (last_error, is_excluded) =
@@ -181,6 +186,7 @@ impl Renewal {
                 last_error = format!("the manager at {addr}: {cause}");
             }
         }
+        self.is_unlisted.send_replace(is_excluded);
         // Without valid certificates, the managers can neither form a majority nor ask themselves.
         let is_locked_out = !is_excluded && !current.certificate.is_valid_at(SystemTime::now());
         let authority = self.raft.authority().filter(|_| is_locked_out).ok_or(last_error)?;

@@ -128,12 +128,14 @@ async fn a_manager_that_was_removed_meanwhile_does_not_sign_its_own_certificate(
         raft: Box::new(removed.role.clone()),
         store: Store::open(scratch.path()).unwrap(),
         last_error,
+        is_unlisted: watch::Sender::default(),
     };
+    let is_unlisted = renewal.is_unlisted.subscribe();
     let error = tokio::select! {
         () = renewal.run() => unreachable!(),
         error = wait_until(errors, Option::is_some) => error.unwrap(),
     };
-    assert!(error.contains("does not list this node"), "{error}");
+    assert!(error.contains("does not list this node") && *is_unlisted.borrow(), "{error}");
     assert!(!removed.credentials.current().certificate.is_valid_at(SystemTime::now()));
 }
 

@@ -192,6 +192,7 @@ async fn start_node(dir: &TempDir) -> RunningNode {
         raft: Box::new(role.clone()),
         store,
         last_error: watch::Sender::new(None),
+        is_unlisted: watch::Sender::default(),
     };
     let rotation = CaRotation {
         me: credentials.current().identity.node,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::membership::{Rejection, without_clients};
-use overlayd_cluster::follower::{IntentLog, ManagerLink};
+use overlayd_cluster::follower::{ManagerLink, Renewal};
 use overlayd_cluster::gossip::Snapshot;
 use overlayd_cluster::peers::Exclusion;
 use overlayd_cluster::store::{Key, Store, StoreError};
@@ -17,6 +17,7 @@ pub(super) struct LockoutWatch {
     me: NodeId,
     replica: watch::Receiver<Arc<Intent>>,
     manager: watch::Receiver<ManagerLink>,
+    is_unlisted: watch::Receiver<bool>,
     facts: watch::Receiver<Arc<Snapshot>>,
     store: Store,
     closed: watch::Sender<Option<Arc<Intent>>>,
@@ -26,13 +27,20 @@ impl LockoutWatch {
     /// Continues with what an earlier run has stored. So a restart of the agent opens nothing.
     pub(super) fn new(
         me: NodeId,
-        log: &dyn IntentLog,
+        Renewal { log, store, is_unlisted, .. }: &Renewal,
         facts: watch::Receiver<Arc<Snapshot>>,
-        store: Store,
     ) -> Result<Self, StoreError> {
-        let replica = log.watch();
+        let (replica, is_unlisted, store) = (log.watch(), is_unlisted.subscribe(), store.clone());
         let closed = store.get::<bool>(Key::LockedOut)?.map(|_| Arc::new(without_clients(&replica.borrow())));
-        Ok(Self { me, replica, manager: log.status(), facts, store, closed: watch::Sender::new(closed) })
+        Ok(Self {
+            me,
+            replica,
+            manager: log.status(),
+            is_unlisted,
+            facts,
+            store,
+            closed: watch::Sender::new(closed),
+        })
     }
 
     /// The intent by which the node works while it is locked out, and `None` otherwise.
@@ -44,6 +52,9 @@ impl LockoutWatch {
     pub(super) async fn run(mut self) {
         loop {
             let ManagerLink { reachable, excluded, .. } = self.manager.borrow_and_update().clone();
+            let is_unlisted = *self.is_unlisted.borrow_and_update();
+            let excluded = excluded
+                .map(|it| if is_unlisted && it != Exclusion::Removed { Exclusion::Unknown } else { it });
             let replica = Arc::clone(&self.replica.borrow());
             let view = Arc::clone(&self.facts.borrow_and_update().view);
             let was_locked_out = self.closed.borrow().is_some();
@@ -60,6 +71,7 @@ impl LockoutWatch {
             }
             tokio::select! {
                 Ok(()) = self.manager.changed() => {}
+                Ok(()) = self.is_unlisted.changed() => {}
                 Ok(()) = self.facts.changed(), if excluded.is_some() => {}
                 else => std::future::pending().await,
             }

@@ -151,6 +151,7 @@ impl Member {
             raft: Box::new(role.clone()),
             store: store.clone(),
             last_error,
+            is_unlisted: watch::Sender::default(),
         };
         let ca = CaRotation {
             me: node,
@@ -181,7 +182,7 @@ impl Member {
             lag: watch::Sender::new(None),
         };
         let lag = lag_watch.lag.subscribe();
-        let lockout_watch = LockoutWatch::new(node, &*log, gossip.watch(), store.clone())?;
+        let lockout_watch = LockoutWatch::new(node, &renewal, gossip.watch())?;
         let lockout = lockout_watch.intent();
         let tasks = vec![
             tasks::spawn("lockout", lockout_watch.run()),
