@@ -28,8 +28,12 @@ impl Exclusion {
     /// What the user can do about it.
     pub const fn hint(self) -> &'static str {
         match self {
-            Self::Removed | Self::Unknown => {
-                "run `overlayctl cluster leave --force` on this node; it may then join again, as a new node"
+            Self::Removed => {
+                "run `overlayctl cluster leave --force` on this node; it may then join again, as a new node without its labels"
+            }
+            Self::Unknown => {
+                "an ephemeral worker returns with its labels once its join_token_file has the present token; otherwise run \
+                 `overlayctl cluster leave --force` on this node; it may then join again, as a new node without its labels"
             }
             Self::CertificateExpired => {
                 "check the clocks of this node and of the managers; a member gets a new certificate by itself once most \

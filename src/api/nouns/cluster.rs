@@ -319,7 +319,7 @@ impl RecoveryReport {
     pub fn add_stranger(&mut self, node: &Node) {
         self.unrecovered.push(format!(
             "node {}, which has joined since: it takes two other nodes to confirm that; its endpoints keep running, but \
-             reach no other node until it has left and joined again",
+             reach no other node until it has left and joined again, which loses its labels",
             node.display_name()
         ));
     }

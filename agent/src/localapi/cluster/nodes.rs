@@ -78,7 +78,7 @@ pub(crate) async fn update(
 ) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
-    let found = consistency::find_node(&member.intent(), &member, &reference)?.clone();
+    let found = node_to_change(&member.intent(), &member, &reference)?.clone();
     let node = found.id;
     respell(&mut labels_add);
     if let Some(timeout) = labels_add.get(EPHEMERAL_LABEL) {
@@ -155,7 +155,7 @@ pub(crate) async fn remove(
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let rows = Rows::of(&context, &member, None);
-    let row = rows.row(consistency::find_node(&rows.intent, &member, &reference)?);
+    let row = rows.row(node_to_change(&rows.intent, &member, &reference)?);
     if row.this {
         return Err(conflict("this node cannot remove itself")
             .hint("run `overlayctl cluster leave` to take it out of the cluster"));
@@ -183,6 +183,21 @@ pub(crate) async fn remove(
         }
     }
     Ok(row)
+}
+
+/// Who removes or restricts a node that is gone must not think that nothing is left to do.
+fn node_to_change<'a>(
+    intent: &'a Intent,
+    member: &MemberHandle,
+    reference: &str,
+) -> Result<&'a Node, ApiError> {
+    consistency::find_node(intent, member, reference).map_err(|error| match ApiError::from(error) {
+        error if error.code == ErrorCode::NotFound => error.hint(
+            "`overlayctl node ls` lists the nodes; an ephemeral worker that has expired can return as it was, until you run \
+             `overlayctl cluster join-token --rotate worker`",
+        ),
+        error => error,
+    })
 }
 
 fn conflict(text: impl Into<String>) -> ApiError {

@@ -80,7 +80,8 @@ pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) 
     let (advertise_addr, listen_addr) = addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
     let request = ClusterRestore { backup, advertise_addr, listen_addr };
     let cluster = client.call(routes::RESTORE_CLUSTER.request(&request))?;
-    Ok(out.write_all(cluster_initialized(&cluster).as_bytes())?)
+    let tokens = "The join tokens are those of the backup. If you have rotated one since, the former one works again: rotate it again.";
+    Ok(writeln!(out, "{}\n{tokens}", cluster_initialized(&cluster))?)
 }
 
 /// Another kind of file is refused at its first wrong byte.
