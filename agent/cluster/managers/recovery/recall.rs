@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use overlay_api::model::{Node, NodeId};
-use overlay_core::cluster::intent::{Intent, Leftovers, Revision};
+use overlay_core::cluster::intent::{Intent, Leftovers, LostRestrictions, Restrictions, Revision};
 use overlay_core::membership;
 use overlayd_kernel::clock::unix_seconds;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,8 @@ pub struct Recall {
     newest: Revision,
     /// When the calls began, in seconds since the Unix epoch.
     since: u64,
+    #[serde(default, skip_serializing_if = "LostRestrictions::is_empty")]
+    lost: LostRestrictions,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +52,7 @@ struct Called {
 
 impl Recall {
     pub(super) fn of_members(me: NodeId, intent: &Intent, newest: Revision) -> Self {
-        let mut recall = Self { nodes: BTreeMap::new(), newest, since: unix_seconds() };
+        let mut recall = Self { newest, since: unix_seconds(), ..Self::default() };
         recall.add_members(me, intent);
         recall
     }
@@ -77,10 +79,12 @@ impl Recall {
         text
     }
 
-    /// The nodes from which nothing was recovered yet, as texts for users.
+    /// The nodes from which nothing was recovered yet, and the restrictions that were lost, as texts for users.
     pub fn describe(&self, intent: &Intent) -> Vec<String> {
         let open = self.nodes.values().filter(|called| self.is_open(called, intent));
-        open.filter_map(|called| called.missing.clone()).collect()
+        open.filter_map(|called| called.missing.clone())
+            .chain(self.lost.describe(intent, unix_seconds()))
+            .collect()
     }
 
     fn is_open(&self, Called { node, .. }: &Called, intent: &Intent) -> bool {
@@ -101,7 +105,11 @@ impl Recall {
     /// # Errors
     /// The store cannot be written.
     pub fn save(&self, store: &Store) -> Result<(), StoreError> {
-        if self.nodes.is_empty() { store.remove(Key::Recall) } else { store.put(Key::Recall, self) }
+        if self.nodes.is_empty() && self.lost.is_empty() {
+            store.remove(Key::Recall)
+        } else {
+            store.put(Key::Recall, self)
+        }
     }
 }
 
@@ -133,8 +141,15 @@ impl RecallTask {
                 recall.nodes.values().filter(|it| intent.is_manager(me) && recall.is_open(it, &intent));
             let calls: Vec<_> =
                 open.map(|called| self.call(called.clone(), &intent, recall.newest)).collect();
-            let again: Vec<_> = stream::iter(calls).buffer_unordered(MAX_CONCURRENT).collect().await;
-            recall.nodes = again.into_iter().flatten().map(|called| (called.node.id, called)).collect();
+            let outcomes: Vec<_> = stream::iter(calls).buffer_unordered(MAX_CONCURRENT).collect().await;
+            recall.nodes.clear();
+            let intent = Arc::clone(&self.log.watch().borrow());
+            for (called, lost) in outcomes {
+                match lost {
+                    Some(lost) => recall.lost.add(&called.node.hostname, &lost, &intent, unix_seconds()),
+                    None => drop(recall.nodes.insert(called.node.id, called)),
+                }
+            }
             if recall.nodes.len() != before
                 && let Err(error) = recall.save(&self.store)
             {
@@ -145,22 +160,29 @@ impl RecallTask {
         }
     }
 
-    /// Returns the node if it must be called again.
-    async fn call(&self, called: Called, intent: &Intent, newest: Revision) -> Option<Called> {
+    /// Returns the newer restrictions that the node has given up, unless it must be called again.
+    async fn call(
+        &self,
+        called: Called,
+        intent: &Intent,
+        newest: Revision,
+    ) -> (Called, Option<Restrictions>) {
         let outcome = async {
             let node = match intent.nodes.get(&called.node.id) {
                 Some(node) => node.clone(),
                 None => self.admit(&called.node).await?,
             };
             let leftovers = self.tell(&node, Revision::of(intent).epoch).await?;
-            if called.missing.is_some() && leftovers.revision > newest {
-                self.recover(&node, &leftovers).await?;
+            if called.missing.is_none() || leftovers.revision <= newest {
+                return Ok(Restrictions::default());
             }
-            anyhow::Ok(())
+            self.recover(&node, &leftovers).await?;
+            anyhow::Ok(leftovers.restrictions)
         };
-        let error = outcome.await.err()?;
-        debug!(node = called.node.hostname, error = format!("{error:#}"), "the node does not follow yet");
-        Some(called)
+        let lost = outcome.await.inspect_err(|error| {
+            debug!(node = called.node.hostname, error = format!("{error:#}"), "the node does not follow yet");
+        });
+        (called, lost.ok())
     }
 
     /// Makes a node a worker again, once it has proved by its certificate that it had joined.

@@ -94,7 +94,7 @@ pub use membership::{
     user_labels,
 };
 pub use policies::{MAX_POLICIES, MAX_RULES, PolicyCommand};
-pub use recovery::{Leftovers, Recovered, Witness, recover};
+pub use recovery::{Leftovers, LostRestrictions, Recovered, Restrictions, Witness, recover};
 pub(crate) use recovery::{report_if_unknown, report_projects_of};
 pub use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::model::{Endpoint, Labels, Name, Network, NetworkId, Node, NodeId, Service, Vni};
 use serde::{Deserialize, Serialize};
 
+use super::Restrictions;
 use crate::cluster::intent::{
     Command, CreateNetwork, CreateService, Grants, Intent, NodeChange, Revision, mark_unknown, services,
     user_labels,
@@ -26,6 +27,9 @@ pub struct Leftovers {
     /// The users' labels of this node, if the new epoch has other ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     labels: BTreeMap<NodeId, Labels>,
+    /// The restrictions that the new epoch lacks. They no longer hold, and are only named.
+    #[serde(default, skip_serializing_if = "Restrictions::is_empty")]
+    pub restrictions: Restrictions,
     /// When the node changed the epoch, in seconds since the Unix epoch.
     since: u64,
 }
@@ -39,6 +43,7 @@ impl Leftovers {
             services: intent.services.values().cloned().collect(),
             grants: intent.grants.iter().map(|(id, grants)| (*id, grants.clone())).collect(),
             labels: intent.nodes.values().map(|node| (node.id, user_labels(node))).collect(),
+            restrictions: Restrictions::of(intent),
             since: now,
         }
     }
@@ -49,6 +54,7 @@ impl Leftovers {
             && self.services.is_empty()
             && self.grants.is_empty()
             && self.labels.is_empty()
+            && self.restrictions.is_empty()
     }
 
     /// Drops for good what the managers' `intent` has, and what the `endpoints` of the node `me` do not need.
@@ -65,6 +71,10 @@ impl Leftovers {
                 && (has_backend || service.networks.iter().any(|network| kept.contains(network)))
         });
         let is_recent = now.abs_diff(self.since) < GRANTS_GRACE_PERIOD;
+        match is_recent {
+            true => self.restrictions.keep_missing_in(intent),
+            false => self.restrictions = Restrictions::default(),
+        }
         let own = intent.nodes.get(&me).filter(|own| is_recent && !own.is_unknown()).map(user_labels);
         self.labels.retain(|node, labels| *node == me && own.as_ref().is_some_and(|own| own != labels));
         self.grants.retain(|network, grants| {

@@ -10,6 +10,7 @@
 //! | `constraints` | the level that constraints depend on |
 //! | `labels` | the nodes' labels, and with them the projects |
 //! | `grants` | which node has which addresses |
+//! | `restrictions` | what one witness cannot widen, and what late nodes had of it |
 //! | `losses` | what users are told that the recovery takes back |
 //! | `leftovers` | what a node keeps for its endpoints although the new epoch lacks it |
 
@@ -19,6 +20,7 @@ mod labels;
 mod leftovers;
 mod losses;
 mod nodes;
+mod restrictions;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -28,11 +30,12 @@ use std::collections::BTreeSet;
 pub(crate) use self::labels::report_projects_of;
 pub use self::leftovers::Leftovers;
 pub(crate) use self::losses::report_if_unknown;
+pub use self::restrictions::{LostRestrictions, Restrictions};
 pub use self::sources::Witness;
 use overlay_api::model::{Level, Name, Network, NodeId, Service, Subnet};
 use overlay_api::{RecoveryReport, hex};
 
-use self::sources::{Candidate, Sources};
+use self::sources::{CONFIRMED, Candidate, Sources};
 use super::{AbsentNodes, Encryption, Intent, Revision, SharedMap, services, subnets};
 
 /// The result of [`recover`].
@@ -113,9 +116,18 @@ fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut Rec
             continue;
         }
         let has_level = constraints::check_level(intent, &candidate, sources.level_of(network));
-        match has_level.and_then(|()| check_network(intent, sources.old().networks.get(&network.id), network))
-        {
-            Ok(()) => drop(intent.networks.insert(network.id, network.clone())),
+        let old = sources.old().networks.get(&network.id);
+        match has_level.and_then(|()| check_network(intent, old, network)) {
+            Ok(()) => {
+                let mut network = network.clone();
+                if let Some(old) = old.filter(|_| candidate.weight < CONFIRMED) {
+                    restrictions::keep_constraints(
+                        &mut network.options.constraints,
+                        &old.options.constraints,
+                    );
+                }
+                intent.networks.insert(network.id, network);
+            }
             Err(cause) => add_conflict(report, intent, "network", &network.name, &candidate, &cause),
         }
     }
@@ -157,9 +169,12 @@ fn recover_services(
     report: &mut RecoveryReport,
 ) {
     for candidate in candidates {
-        let service = candidate.item;
+        let mut service = candidate.item.clone();
+        if let Some(old) = sources.old().services.get(&service.id).filter(|_| candidate.weight < CONFIRMED) {
+            restrictions::keep_narrower(&mut service, old);
+        }
         if !intent.services.contains_key(&service.id)
-            && let Err(cause) = constraints::check_level(intent, candidate, sources.level_of(service))
+            && let Err(cause) = constraints::check_level(intent, candidate, sources.level_of(candidate.item))
                 .and_then(|()| services::put_back(intent, service.clone()).map_err(|error| error.to_string()))
         {
             add_conflict(report, intent, "service", &service.name, candidate, &cause);

@@ -436,3 +436,43 @@ fn what_is_taken_back_and_affects_traffic_is_named() {
     let text = named(&by_role, &[(2, &by_role), (3, &by_role)]);
     assert!(text.contains("constraints of network old; `overlayctl node promote host-1`"), "{text}");
 }
+
+fn open_to(clients: &str, constraints: &[&str]) -> Intent {
+    let mut intent = backup();
+    let constraints: BTreeSet<_> = constraints.iter().map(|it| it.parse().unwrap()).collect();
+    intent.networks.values_mut().for_each(|it| it.options.constraints.clone_from(&constraints));
+    intent.services.values_mut().for_each(|it| it.options.allow_from = clients.parse().unwrap());
+    intent.cluster.as_mut().unwrap().level = Level::FOURTH;
+    intent
+}
+
+#[test]
+fn one_word_narrows_a_restriction_but_does_not_widen_it() {
+    let old = open_to("10.0.0.0/8", &["node.labels.zone!=dmz"]);
+    let newer = |intent| Intent { version: old.version + 1, ..intent };
+    for wider in ["any", "10.0.0.0/7", "10.0.0.0/8,192.0.2.1"].map(|it| newer(open_to(it, &[]))) {
+        let Recovered { intent, report, .. } = recover_from(&old, &[(2, &wider)]);
+        assert_eq!((&intent.services, &intent.networks), (&old.services, &old.networks));
+        assert!(report.unrecovered.join("\n").contains("the last change of the service old"), "{report:?}");
+        let Recovered { intent, .. } = recover_from(&old, &[(2, &wider), (3, &wider)]);
+        assert_eq!((&intent.services, &intent.networks), (&wider.services, &wider.networks));
+    }
+    let narrower = newer(open_to("10.1.0.0/16", &["node.labels.zone==db"]));
+    let Recovered { intent, .. } = recover_from(&old, &[(2, &narrower)]);
+    assert_eq!((&intent.services, &intent.networks), (&narrower.services, &narrower.networks));
+}
+
+#[test]
+fn a_restriction_that_only_a_late_node_had_is_named_until_a_user_changes_it() {
+    let constraints = ["node.labels.zone!=dmz"];
+    let (restored, mut lost) = (open_to("any", &constraints), LostRestrictions::default());
+    let late = leftovers(&open_to("10.0.0.0/8", &constraints), &restored, &[]);
+    lost.add("host-2", &late.restrictions, &restored, NOW);
+    let texts = lost.describe(&restored, NOW + 3600);
+    assert!(
+        matches!(&texts[..], [it] if it.starts_with("--allow-from of the service old: host-2")),
+        "{texts:?}"
+    );
+    assert!(lost.describe(&open_to("10.1.0.0/16", &constraints), NOW).is_empty());
+    assert!(lost.describe(&restored, NOW + 25 * 3600).is_empty());
+}

@@ -1,0 +1,103 @@
+//! What keeps clients and nodes out. A recovery does not widen that on one node's word, and names what it has lost of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::time::Duration;
+
+use overlay_api::model::{Constraint, Service};
+use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
+
+use crate::cluster::intent::Intent;
+
+/// For this long, a loss is named unless a user changes the thing.
+const REPORT_TIME: Duration = Duration::from_hours(24);
+
+/// A hash of each restriction of an intent, by its name for users.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restrictions(BTreeMap<String, u64>);
+
+/// The restrictions that only nodes had which were away during a recovery.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostRestrictions(BTreeMap<String, Loss>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Loss {
+    /// The host name of a node that had it.
+    node: String,
+    /// The hash of what the managers had in its place, and when, in seconds since the Unix epoch.
+    instead: Option<u64>,
+    since: u64,
+}
+
+impl Restrictions {
+    pub(super) fn of(intent: &Intent) -> Self {
+        let hash = |it: &dyn Debug| SipHasher13::new().hash(format!("{it:?}").as_bytes());
+        let limited = intent.services.values().filter(|it| !it.options.allow_from.is_any());
+        let clients = limited
+            .map(|it| (format!("--allow-from of the service {}", it.name), hash(&it.options.allow_from)));
+        let constraints =
+            intent.all_constraints().map(|(of, it)| (format!("the constraints of the {of}"), hash(it)));
+        let policies = intent.policies.values().map(|it| (format!("the policy {}", it.name), hash(it)));
+        let bans = Vec::from_iter(intent.bans.values());
+        let bans = (!bans.is_empty()).then(|| ("the bans".to_owned(), hash(&bans)));
+        Self(clients.chain(constraints).chain(policies).chain(bans).collect())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Keeps those that `intent` lacks, or has in another version.
+    pub(super) fn keep_missing_in(&mut self, intent: &Intent) {
+        if !self.is_empty() {
+            let present = Self::of(intent);
+            self.0.retain(|name, hash| present.0.get(name) != Some(hash));
+        }
+    }
+}
+
+impl LostRestrictions {
+    /// Notes that the node with this host name had `newer` restrictions than the recovery has seen.
+    pub fn add(&mut self, node: &str, newer: &Restrictions, intent: &Intent, now: u64) {
+        let present = std::cell::LazyCell::new(|| Restrictions::of(intent));
+        for (name, _) in newer.0.iter().filter(|(name, hash)| present.0.get(*name) != Some(hash)) {
+            let loss = Loss { node: node.to_owned(), instead: present.0.get(name).copied(), since: now };
+            self.0.insert(name.clone(), loss);
+        }
+    }
+
+    /// Whether none was noted.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Those that no user has changed since, as texts for users.
+    pub fn describe(&self, intent: &Intent, now: u64) -> Vec<String> {
+        let present = std::cell::LazyCell::new(|| Restrictions::of(intent));
+        let open = self.0.iter().filter(|(name, loss)| {
+            now.abs_diff(loss.since) < REPORT_TIME.as_secs() && present.0.get(*name).copied() == loss.instead
+        });
+        open.map(|(name, Loss { node, .. })| {
+            format!("{name}: {node} was away, and had a newer version, which no longer holds; make that change again")
+        })
+        .collect()
+    }
+}
+
+/// Takes back a change of a service that does nothing to a restriction but widen it.
+pub(super) fn keep_narrower(service: &mut Service, old: &Service) {
+    let (new, former) = (&service.options.allow_from, &old.options.allow_from);
+    let covers = |subnet| new.is_any() || new.subnets().any(|it| it.contains(&subnet));
+    if !former.is_any() && former.subnets().all(covers) {
+        service.options.allow_from = former.clone();
+    }
+    keep_constraints(&mut service.options.constraints, &old.options.constraints);
+}
+
+/// Takes back a change that has only removed constraints.
+pub(super) fn keep_constraints(new: &mut BTreeSet<Constraint>, old: &BTreeSet<Constraint>) {
+    if new.is_subset(old) {
+        new.clone_from(old);
+    }
+}
