@@ -1,5 +1,5 @@
 //! `make rehearsal`: applications serve clients on three machines while steps happen, such as an upgrade. It fails if a
-//! step loses more than its budget. See `docs/internals/rehearsal.md`.
+//! step loses more than its budget. See `tests/rehearsal/README.md`.
 //!
 //! | module | contents |
 //! |---|---|
