@@ -9,7 +9,6 @@ use overlay_api::hex;
 use overlay_api::model::{
     Availability, Endpoint, EndpointId, Labels, Node, NodeId, ServiceMembership, Weight,
 };
-use overlay_core::cluster::facts::Report;
 use overlay_core::cluster::intent::{Command, GrantBlock, Intent, Reply};
 use overlay_core::config::Config;
 
@@ -171,7 +170,7 @@ fn answers() -> Answers {
     answers.add(REPORT, &(), |(), (), _| async { Ok(Default::default()) });
     answers.add(EXAMINE, &(), |(), _, _| async {
         tokio::time::sleep(EXAMINATION).await;
-        Ok(Examined { report: Report::default(), repaired: Vec::new() })
+        Ok(Examined::default())
     });
     answers
 }

@@ -29,18 +29,15 @@ pub(super) struct LateRenewal {
 impl LateRenewal {
     /// Returns the new certificate and its CA's. The node's role comes from the intent, and not from the old certificate.
     pub(super) async fn answer(self, request: ProvenRequest, asker: Asker) -> Result<String, AnswerError> {
-        let mut running = self.role.running()?;
+        let running = self.role.running()?;
         let reject = |reason, cause: String| asker.reject(&self.limits, reason, cause);
         let id = self.credentials.current().identity.verify(&request);
         let id = id.map_err(|error| reject(RejectReason::UntrustedCertificate, error.to_string()))?;
         // A manager that has been away for as long as the node may not know of the node's removal.
-        let version = self.role.read().await?.version;
-        let caught_up = running.intent.wait_for(|intent| intent.version >= version).await.map(drop);
-        caught_up.map_err(|_| RaftRequestError::NotManager)?;
+        let state = self.role.latest_state().await?;
         if self.role.behind().is_some() {
             return Err(anyhow::anyhow!("this manager lacks changes that other nodes have").into());
         }
-        let state = self.role.state().await?;
         let Some(node) = state.intent.nodes.get(&id) else {
             let cause = format!("node {id} is not a member of this cluster");
             return Err(reject(RejectReason::NotMember, cause).into());

@@ -258,6 +258,8 @@ pub struct Examined {
     pub report: Report,
     /// What it has repaired, as texts for users.
     pub repaired: Vec<String>,
+    /// Whether the clients of published services get in there. A node of 0.5.0 does not say.
+    pub admissions: Option<overlay_core::datapath::attempts::Admissions>,
 }
 
 /// What keeps a node from a state of the encryption. It travels as one text: `CAUSE`, or `CAUSE; CURE`.
