@@ -64,7 +64,7 @@ pub(crate) fn snat_port(services: &mut TestServices, request: &IpPacket, endpoin
     };
     let at = if request.source.is_ipv4() { 34 } else { 54 };
     let port = u16::from_be_bytes([inner[at], inner[at + 1]]);
-    assert!(port >= 1024, "{port}; dropped: {:?}", output.dropped);
+    assert!(output.dropped.is_empty(), "{:?}", output.dropped);
     port
 }
 
@@ -294,13 +294,16 @@ fn clients_with_the_same_source_port_get_different_snat_ports() {
 
 /// Ports below 1024 are privileged, so SNAT does not use them either.
 #[test]
-fn snat_uses_no_port_below_1024() {
+fn snat_keeps_a_low_port_low() {
     let mut services = services(false);
     let frontend = (node_ip(1, false), FIRST_PORT + 2);
     for low_port in [1, 1023] {
         let request = L4Protocol::Udp.packet((client(false).0, low_port), frontend);
         let port = snat_port(&mut services, &request, 2);
-        assert_eq!(port, snat_port(&mut services, &request, 2));
+        assert_eq!([port, snat_port(&mut services, &request, 2)], [low_port; 2]);
+        let other = L4Protocol::Udp.packet((ip("203.0.113.77"), low_port), frontend);
+        let port = snat_port(&mut services, &other, 2);
+        assert!(port != low_port && (600..1024).contains(&port), "{port}");
     }
 }
 

@@ -57,6 +57,7 @@ fn puts() -> Vec<ServiceAction> {
         local: TablesByFamily { v4: None, v6: maglev_table(254) },
         affinity: Affinity::None,
         source_ip: SourceIp::Snat,
+        replies_directly: false,
         unavailable: Unavailable::Reject,
         accepting: 2,
     };

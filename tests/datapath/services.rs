@@ -200,6 +200,7 @@ fn service_entry(service: u8) -> ServiceEntry {
         local: TablesByFamily::default(),
         affinity: Affinity::None,
         source_ip: SourceIp::Preserve,
+        replies_directly: false,
         unavailable: Unavailable::Reject,
         accepting: 0,
     }

@@ -18,6 +18,9 @@ pub(super) const CONNECTION_COUNT: Feature =
 /// Limits its new connections.
 pub(super) const RATE: Feature =
     Feature { option: "CONFIG_NFT_LIMIT", rule: "limit rate over 1/second drop" };
+/// Keeps the connections that leave from a published port apart from the others.
+pub(super) const ZONES: Feature =
+    Feature { option: "CONFIG_NF_CONNTRACK_ZONES", rule: "ct original zone set 1" };
 
 const NEEDED: [Feature; 3] = [
     Feature { option: "CONFIG_NFT_NAT", rule: "accept" },
@@ -44,7 +47,7 @@ pub(super) fn missing(accepts: impl Fn(&str) -> bool) -> Result<Vec<Feature>, Hi
             format!("the kernel lacks {option}, without which containers cannot reach the outside"),
             "install the kernel's modules for nftables, or reboot if the kernel was upgraded",
         )),
-        None => Ok([CONNECTION_COUNT, RATE].into_iter().filter(lacks).collect()),
+        None => Ok([CONNECTION_COUNT, RATE, ZONES].into_iter().filter(lacks).collect()),
     }
 }
 

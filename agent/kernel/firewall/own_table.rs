@@ -9,12 +9,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use overlay_abi::floating::egress_mac;
-use overlay_abi::node_local;
+use overlay_abi::{KEEPS_PORT, node_local};
+use overlay_api::model::PortRange;
 use overlay_core::containers::exposure::IFNAME_PREFIX;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tracing::warn;
 
-use super::features::{self, CONNECTION_COUNT, Feature, RATE};
+use super::features::{self, CONNECTION_COUNT, Feature, RATE, ZONES};
 use super::{nfnetlink, nft};
 use crate::repairs;
 
@@ -43,6 +44,8 @@ const CLOSED: [&str; 2] = ["closed4", "closed6"];
 const RAISED: &str = "accept_ra";
 /// The part of the host's connection table that the open connections of one endpoint can fill.
 const SHARE: u32 = 4;
+/// The zone of conntrack for egress clients' connections from a published port. Any number that the host does not use would do.
+const ZONE: u16 = 0x6f76;
 /// The part that its closed TCP connections can fill.
 const CLOSED_SHARE: u32 = 2;
 /// The size of the connection table if the kernel does not tell.
@@ -120,11 +123,12 @@ impl OwnTable {
         if missing == self.missing {
             return Err(error);
         }
-        for Feature { option, .. } in &missing {
-            warn!(
-                option,
-                "the kernel lacks a feature, so one container can fill the host's table of connections"
-            );
+        for feature in &missing {
+            let effect = match *feature {
+                ZONES => "a server that sends first may leave from another port than its published one",
+                _ => "one container can fill the host's table of connections",
+            };
+            warn!(option = feature.option, "the kernel lacks a feature, so {effect}");
         }
         self.missing = missing;
         nft::apply(&self.rules(access))
@@ -160,7 +164,7 @@ impl OwnTable {
     /// first packet of a connection. `leaving` drops the packets that it would not translate. `exposed` accepts ICMP errors from
     /// any router, if they are about a connection that it has accepted.
     fn rules(&self, access: &HostAccess) -> String {
-        let HostAccess { device, tcp_ports, udp_ports, .. } = access;
+        let device = &access.device;
         let [inside4, inside6] = INSIDE.map(|net| net.to_string());
         let connections = conntrack_setting("max").unwrap_or(DEFAULT_CONNECTIONS);
         let limit = connections / SHARE;
@@ -172,11 +176,11 @@ impl OwnTable {
             if names.is_empty() { String::new() } else { format!("elements = {{ {} }}", names.join(", ")) }
         });
         let masquerade = |family: &str, inside: &str| {
-            format!(
-                "{family} saddr {inside} oifname != \"{device}\" meta l4proto tcp masquerade to :{tcp_ports}
-                {family} saddr {inside} oifname != \"{device}\" meta l4proto udp masquerade to :{udp_ports}
-                {family} saddr {inside} oifname != \"{device}\" masquerade"
-            )
+            let leaving = format!("{family} saddr {inside} oifname != \"{device}\"");
+            let by_port = source_ports(access)
+                .map(|(test, ports)| format!("{leaving} {test} masquerade to :{ports}\n"));
+            let kept = format!("{leaving} meta l4proto udp @ll,48,8 {KEEPS_PORT} masquerade");
+            format!("{kept}\n{}{leaving} masquerade", String::from_iter(by_port))
         };
         let refuse = |feature, change: &str, set: &str, test: String| {
             let rule = |version, family| {
@@ -192,6 +196,7 @@ impl OwnTable {
         let from_egress_ips = from_egress_ips(access);
         let routed = routed(access);
         let bridged = self.bridged();
+        let own_zone = self.own_zone(access);
         format!(
             "table inet {TABLE}
             delete table inet {TABLE}
@@ -212,6 +217,7 @@ impl OwnTable {
                     meta l4proto != tcp accept
                     {too_fast}
                 }}
+                {own_zone}
                 chain leaving {{
                     ct state invalid,untracked drop
                     ct direction original ct status snat return
@@ -265,6 +271,30 @@ impl OwnTable {
         )
     }
 
+    /// Returns the chain that gives the connections from a published port a zone of their own. The kernel's NAT prefers the port that an
+    /// earlier connection from the same source has got (`find_appropriate_src`), but looks for that only in the same zone.
+    ///
+    /// Only the answers to egress clients pass the NAT. So each local endpoint has a zone for both directions, numbered like its address,
+    /// and the connections of its predecessor do not hold the port.
+    fn own_zone(&self, HostAccess { device, publishes_udp, .. }: &HostAccess) -> String {
+        if !publishes_udp || self.missing.contains(&ZONES) {
+            return String::new();
+        }
+        let [clients4, clients6] = EGRESS_CLIENTS;
+        format!(
+            "chain zones {{
+                ip saddr {clients4} ct original zone set {ZONE} accept
+                ip6 saddr {clients6} ct original zone set {ZONE} accept
+                meta nfproto ipv4 ct zone set @nh,112,16
+                meta nfproto ipv6 ct zone set @nh,176,16
+            }}
+            chain from_published_ports {{
+                type filter hook prerouting priority raw
+                iifname \"{device}\" meta l4proto udp @ll,48,8 {KEEPS_PORT} goto zones
+            }}"
+        )
+    }
+
     /// Returns the rules that accept frames within a closed bridge. With `bridge-nf-call-iptables`, the frames between a bridge's ports
     /// pass the chain `forward`, such as those of virtual machines. The host has always carried these, so they pass although the bridge
     /// is closed.
@@ -303,22 +333,31 @@ fn to_egress_ips(HostAccess { device, egress_ips, .. }: &HostAccess) -> String {
 
 /// The rules that give egress clients their egress IP, which the data path names by the source MAC address. They read its bits:
 /// `ether saddr` matches no packet that leaves by a device without Ethernet headers, such as a VPN.
-fn from_egress_ips(HostAccess { device, tcp_ports, udp_ports, egress_ips, .. }: &HostAccess) -> String {
+fn from_egress_ips(access: &HostAccess) -> String {
     let mut rules = String::new();
-    for (&ip, egress_ip) in egress_ips {
-        let mac = egress_mac(egress_ip.0.get()).map(|byte| format!("{byte:02x}")).concat();
-        let family = family(ip);
-        let clients = format!(
-            "{family} saddr {} oifname != \"{device}\" @ll,48,48 0x{mac}",
-            EGRESS_CLIENTS[usize::from(ip.is_ipv6())]
-        );
-        let host = if ip.is_ipv4() { ip.to_string() } else { format!("[{ip}]") };
-        for (protocol, ports) in [("tcp", tcp_ports), ("udp", udp_ports)] {
-            rules += &format!("{clients} meta l4proto {protocol} snat {family} to {host}:{ports}\n");
+    for (&ip, egress_ip) in &access.egress_ips {
+        let (family, mut mac) = (family(ip), egress_mac(egress_ip.0.get()));
+        let from = |mac: [u8; 6]| {
+            let (clients, device) = (EGRESS_CLIENTS[usize::from(ip.is_ipv6())], &access.device);
+            let mac = mac.map(|byte| format!("{byte:02x}")).concat();
+            format!("{family} saddr {clients} oifname != \"{device}\" @ll,48,48 0x{mac}")
+        };
+        let (clients, host) = (from(mac), if ip.is_ipv4() { ip.to_string() } else { format!("[{ip}]") });
+        for (test, ports) in source_ports(access) {
+            rules += &format!("{clients} {test} snat {family} to {host}:{ports}\n");
         }
-        rules += &format!("{clients} snat {family} to {ip}\n");
+        mac[0] = KEEPS_PORT;
+        rules += &format!("{clients} snat {family} to {ip}\n{} snat {family} to {ip}\n", from(mac));
     }
     rules
+}
+
+/// The tests for TCP and UDP, in their order, each with the source ports that its connections may get.
+fn source_ports(access: &HostAccess) -> impl Iterator<Item = (String, PortRange)> {
+    let by_port =
+        access.port_rules.iter().map(|rule| (format!("{} sport {}", rule.protocol, rule.from), rule.to));
+    let others = [("tcp", access.tcp_ports), ("udp", access.udp_ports)];
+    by_port.chain(others.map(|(protocol, ports)| (format!("meta l4proto {protocol}"), ports)))
 }
 
 /// The rules for the other machines that may enter exposed networks.
@@ -408,7 +447,9 @@ mod tests {
     use std::num::NonZeroU32;
     use std::process::Command;
 
+    use overlay_api::model::Protocol;
     use overlay_core::addresses::EgressIpId;
+    use overlay_core::datapath::reconcile::host_access::PortRule;
 
     use super::*;
 
@@ -423,6 +464,8 @@ mod tests {
             mtu: 1450,
             tcp_ports: ports,
             udp_ports: ports,
+            publishes_udp: true,
+            port_rules: vec![PortRule { protocol: Protocol::Udp, from: ports, to: ports }],
             egress_ips: addresses.map(|address| (address, EgressIpId(NonZeroU32::MIN))).into(),
             routed: addresses.map(|address| ("exposed0".to_owned(), address.into())).into(),
         };

@@ -46,7 +46,8 @@ impl Netlink {
         let addresses = inside.addresses().await?.into_iter().filter(|address| address.index == far.index);
         let routes = inside.dump_routes(AddressFamily::Unspec, None).context("listing the routes")?;
         let routes = || routes.iter().filter(|route| route.header.table == RouteHeader::RT_TABLE_MAIN);
-        let through_it = routes().filter(|route| route.attributes.contains(&RouteAttribute::Oif(far.index)));
+        let (through_it, other): (Vec<_>, Vec<_>) =
+            routes().partition(|route| route.attributes.contains(&RouteAttribute::Oif(far.index)));
         let others = inside.devices().await?.into_iter();
         let unguardable = others
             .filter(|it| matches!(it.kind().as_deref(), Some("macvlan" | "ipvlan")))
@@ -56,7 +57,11 @@ impl Netlink {
             is_up: far.up,
             mac: far.mac.as_slice().try_into().ok().and_then(|bytes| MacAddr::new(bytes).ok()),
             addresses: addresses.map(|address| address.net.addr()).collect(),
-            routes: through_it.filter_map(destination).collect(),
+            routes_by_default: through_it.iter().any(|route| route.header.destination_prefix_length == 0),
+            routes: through_it.into_iter().filter_map(destination).collect(),
+            other_routes: other.into_iter().filter_map(destination).collect(),
+            mtu: far.mtu,
+            network_mtu: host.mtu,
             has_default_route: routes().any(|route| route.header.destination_prefix_length == 0),
             unguardable,
         }))

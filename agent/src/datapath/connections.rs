@@ -10,7 +10,8 @@ use overlay_api::model::{EndpointId, NetworkId, Protocol};
 use overlay_core::cluster::facts::Trouble;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::attempts::{
-    AttemptOutcome, Detector, DetectorInput, FailingTarget, HeldServers, Ledger, Subject, Target, Verdicts,
+    AdmissionLog, Admissions, AttemptOutcome, Detector, DetectorInput, FailingTarget, HeldServers, Ledger,
+    Subject, Target, Verdicts,
 };
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::events::Roster;
@@ -45,6 +46,7 @@ struct LedgerState {
     ledger: Ledger,
     detector: Detector,
     held: HeldServers,
+    admissions: AdmissionLog,
     intent: Arc<Intent>,
     attachments: Arc<Endpoints>,
 }
@@ -69,6 +71,12 @@ impl Connections {
         let LedgerState { ledger, intent, attachments, .. } = &*self.ledger_state.lock();
         ledger.add_figures(&mut traffic, intent, attachments);
         Ok(traffic)
+    }
+
+    /// Whether the clients of published services get in at this node. The counters may be some seconds old.
+    pub(crate) fn admissions(&self) -> Admissions {
+        let LedgerState { admissions, intent, .. } = &*self.ledger_state.lock();
+        admissions.admissions(intent, clock::since_boot())
     }
 
     /// Returns the targets whose handshakes keep failing.
@@ -162,12 +170,19 @@ impl Connections {
         let count = reading.attempts.len();
         let has_failures =
             reading.attempts.iter().any(|attempt| attempt.outcome == AttemptOutcome::Unanswered);
+        let mut denied = Vec::new();
         if let Some(member) = state.member.as_ref().filter(|_| has_failures && !intent.policies.is_empty()) {
             let snapshot = member.snapshot();
             let roster = Roster::new(member.node, &intent, &snapshot.view, &state.attachments);
-            reading.attempts.retain(|attempt| !roster.is_denied(attempt));
+            denied.extend(reading.attempts.extract_if(.., |attempt| roster.is_denied(attempt)));
         }
+        let is_due = self.ledger_state.lock().admissions.is_due(&intent, ended.end);
+        let traffic = is_due.then(|| self.observer.traffic()).and_then(Result::ok);
         let mut ledger_state = self.ledger_state.lock();
+        ledger_state.admissions.read_attempts(&reading.attempts, &denied, &intent, ended.end);
+        if let Some(traffic) = traffic {
+            ledger_state.admissions.read_counters(&traffic, &intent, ended.end);
+        }
         if let Some(member) = &state.member {
             ledger_state.held.follow(&member.snapshot().view, ended.end);
             reading.attempts.retain(|attempt| !ledger_state.held.explain(attempt, &intent));

@@ -247,6 +247,9 @@ pub const OWN_REPLY_PRIORITY: u32 = 0x6f76_6f76;
 /// In place of a device's index: the endpoint is held, and has no container at the moment. The kernel drops what is sent there.
 pub const NO_DEVICE: u32 = i32::MAX as u32;
 
+/// The first byte of the source MAC address, if the host's NAT is to keep the packet's source port although that is published.
+pub const KEEPS_PORT: u8 = 0x06;
+
 /// The MAC address of the VXLAN device.
 pub const HOST_MAC: Mac = [0x02, 0x6f, 0x77, 0, 0, 1];
 

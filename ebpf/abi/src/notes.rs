@@ -33,6 +33,12 @@ pub enum Count {
     NotedGeneration,
     /// A secret that the agent replaces after each change of the bans, or 0 while there is none.
     BanSalt,
+    /// Not 0 once a backend has been the first to send from its published UDP port.
+    Outbound,
+    /// When a client behind a router last completed a handshake whose reply took the direct way, in nanoseconds since the boot.
+    DirectWorked,
+    /// When such a client last needed the way through the ingress node.
+    DirectFailed,
 }
 
 /// The rows that are kept for them.

@@ -145,6 +145,8 @@ pub mod service_flag {
     pub const DROP: u32 = 4;
     /// The service has not had SNAT since it got its slot. So no client outside has a flow with SNAT, and none is looked up.
     pub const NEVER_SNAT: u32 = 8;
+    /// Replies take the direct way without a proof that they arrive.
+    pub const DIRECT: u32 = 16;
     /// The bits from this one on are the number of containers that accept new flows, up to 2.
     pub const ACCEPTING_SHIFT: u32 = 30;
 }

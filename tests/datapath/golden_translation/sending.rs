@@ -92,13 +92,15 @@ fn an_ipv4_client_of_a_published_port_is_translated() {
         let expect = expect_translated(gateway_mac(VNI), &request, false);
         services.node.check_once(program, &Case::new("client", "under0", from_router(&request), expect));
 
-        // SNAT gives a client with a low port another one, which must survive the longer header.
+        // SNAT gives a client whose port is taken another one, which must survive the longer header.
         services.source_ip = SourceIp::Snat;
         services.publish(1, &[2], FIRST_PORT, TARGET_PORT);
+        let case = Case::new("SNAT", "under0", Vec::new(), Expect::Pass);
+        services.node.run(program, &case, &from_router(&segment(([203, 0, 113, 77].into(), 700), asked)));
         let low = from_router(&segment((client(false).0, 700), asked));
-        let output = services.node.run(program, &Case::new("SNAT", "under0", Vec::new(), Expect::Pass), &low);
+        let output = services.node.run(program, &case, &low);
         let port = u16::from_be_bytes([output.packet[54], output.packet[55]]);
-        assert!(port >= 1024, "{port}");
+        assert_ne!(port, 700);
         let expect = expect_translated(gateway_mac(VNI), &segment((asked.0, port), asked), false);
         services.node.check_once(program, &Case::new("SNAT", "under0", low, expect));
     }

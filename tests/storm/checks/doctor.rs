@@ -12,7 +12,8 @@ use crate::site::Site;
 
 /// The findings that tell of the last minutes. The faults of a burst cause them, and so do the probes that are denied. They must
 /// end when the storm does.
-const OF_THE_PAST: [&str; 9] = [
+const OF_THE_PAST: [&str; 10] = [
+    "clients_shut_out",
     "clients_unanswered",
     "connections_fail",
     "published_port_fails",

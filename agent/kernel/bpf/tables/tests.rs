@@ -120,6 +120,7 @@ fn decoding_returns_the_encoded_entry_of_a_service() {
                 local: TablesByFamily { v4: table(3, 502), v6: None },
                 affinity: affinity.parse().unwrap(),
                 source_ip,
+                replies_directly: false,
                 unavailable,
                 accepting: 2,
             });

@@ -35,7 +35,7 @@ impl Answers {
     }
 
     /// Notes that a host has examined itself and what it has repaired. Returns its report.
-    pub(crate) fn count(&mut self, hostname: &str, Examined { report, repaired }: Examined) -> Report {
+    pub(crate) fn count(&mut self, hostname: &str, Examined { report, repaired, .. }: Examined) -> Report {
         let on_host = |what: String| format!("{what} on {hostname}").replace(char::is_control, " ");
         self.diagnosis.repaired.extend(repaired.into_iter().map(on_host));
         self.diagnosis.examined += 1;

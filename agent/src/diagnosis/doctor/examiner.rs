@@ -126,10 +126,9 @@ impl Examiner {
             let repaired = if repair { self.repair().await } else { Vec::new() };
             self.examine(Depth::Thorough).await;
             for (_, reply) in questions.drain(..) {
-                drop(
-                    reply
-                        .send(Examined { report: self.history.latest().clone(), repaired: repaired.clone() }),
-                );
+                let (report, admissions) =
+                    (self.history.latest().clone(), Some(self.connections.admissions()));
+                drop(reply.send(Examined { report, repaired: repaired.clone(), admissions }));
             }
         }
     }

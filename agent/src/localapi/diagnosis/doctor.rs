@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use overlay_api::model::Node;
 use overlay_api::{ApiError, Diagnosis, DoctorProgress, DoctorRequest, ErrorCode};
-use overlay_core::diagnosis::doctor::of_lone_host;
+use overlay_core::diagnosis::doctor::{of_lone_host, shut_out_symptoms};
 use overlayd_cluster::peers::table::EXAMINE;
 use overlayd_cluster::peers::wire::{ExamineRequest, Examined};
 use overlayd_cluster::peers::{MAX_CONCURRENT, PeerError};
@@ -37,12 +37,18 @@ pub(crate) async fn examine(
     let (own, others) = tokio::join!((context.examine)(ExamineRequest { repair }), ask_others);
     let own = own.ok_or_else(|| ApiError::new(ErrorCode::Unavailable, "the agent is stopping"))?;
 
+    let answered = others.iter().filter_map(|(node, answer)| Some((node.id, answer.as_ref().ok()?)));
+    let answered = answered.chain(member.as_ref().map(|member| (member.node, &own)));
+    let admissions = answered.map(|(node, examined)| (node, examined.admissions.clone())).collect();
     let mut answers = Answers::of(others);
     let own_name = hostname(&context.config);
     let own = answers.count(&own_name, own);
     let findings = match member {
         Some(member) => {
             answers.reports.insert(member.node, own);
+            for (node, symptom) in shut_out_symptoms(&member.intent(), &admissions) {
+                answers.reports.entry(node).or_default().symptoms.push(symptom);
+            }
             doctor::diagnose(&context.state(), &member, &answers.reports).1
         }
         None => of_lone_host(&own_name, &own, clock::unix_seconds()),

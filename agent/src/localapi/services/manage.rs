@@ -275,6 +275,7 @@ async fn propose_service(
     if intent.nodes.keys().all(|node| intent.check_in_service(*node, &service).is_err()) {
         warnings.push("no node meets the service's constraints, so it has no backends".to_owned());
     }
+    warnings.extend(intent.unanswerable(&service).map(|it| format!("{}; {}", it.cause, it.hint)));
     Ok(ServiceChanged { service, warnings })
 }
 

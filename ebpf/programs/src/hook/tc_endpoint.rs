@@ -13,7 +13,7 @@ use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{extension, global, mss};
 use crate::reply::{gateway, neighbour};
-use crate::service::{backend, collision, egress_ip, vip};
+use crate::service::{backend, collision, egress_ip, outbound, vip};
 use crate::state::{attempts, groups};
 use crate::tunnel::{encap, host};
 use crate::{cache, maps, multicast, policy};
@@ -153,7 +153,9 @@ fn send_to_gateway(ctx: &TcContext, packet: &mut PacketContext, endpoint: &Local
     }
     policy::leaves(ctx)?;
     match egress_ip::of(ctx, packet) {
-        0 => host::send(ctx, packet, endpoint),
+        0 => host::send(ctx, packet, endpoint, |packet| {
+            endpoint.serves != 0 && outbound::leaves_from_own_port(ctx.skb.skb, packet)
+        }),
         number => egress_ip::send(ctx, packet, endpoint, number),
     }
 }

@@ -11,7 +11,7 @@ use crate::maps;
 use crate::packet::context;
 use crate::packet::extension::{self, UpperLayer};
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::service::egress_ip;
+use crate::service::{egress_ip, outbound};
 use crate::state::next_hop;
 use crate::tunnel::wireguard;
 
@@ -41,6 +41,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
     }
     if skb::origin(ctx) == skb::FOR_EGRESS_IP {
         egress_ip::check_leaving(ctx, packet)?;
+        outbound::note_for_host(ctx, packet);
         if egress_ip::is_udp_keepalive(packet.ip()) {
             return Ok(Verdict::Consumed);
         }

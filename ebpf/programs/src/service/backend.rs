@@ -5,7 +5,7 @@ use overlay_abi::services::{Backend, Flow, FlowKey, Port, scope, state};
 use overlay_abi::{Address, DropReason, LocalEndpoint, gateway_mac};
 use overlay_packet::transport::tcp;
 
-use super::{bans, floating, select, snat};
+use super::{bans, floating, select, snat, way_back};
 use crate::clock::{MILLISECOND, since};
 use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::skb::{Outcome, Verdict};
@@ -49,7 +49,8 @@ pub fn receive_from_peer(
     packet.ingress = peer.copy_by_words();
     let returns = packet.headers.ethernet.source != gateway_mac(vni);
     packet.headers.ethernet.source = gateway_mac(vni);
-    let via = if returns || snat::is_translated(packet) { peer } else { &Address::NONE };
+    let returns = returns || snat::is_translated(packet) || way_back::is_doubted(packet, port.service);
+    let via = if returns { peer } else { &Address::NONE };
     translate(ctx, packet, backend, port, via)
         .inspect_err(|reason| maps::count_service_drop(port.service, *reason))
 }
@@ -279,7 +280,13 @@ fn claim_port(packet: &mut PacketContext) -> Result<(), DropReason> {
 fn continue_flow(packet: &PacketContext, found: &mut Found, via: &Address) {
     // Such a client has got no reply on the direct way. From now on, its replies take the other one.
     let is_repeated = is_repeated_syn(found, &packet.transport);
+    let (was_opening, was_direct) = (found.state == state::SYN, found.via.is_none());
     flow::track(found, &packet.transport);
+    if is_repeated && was_direct {
+        way_back::note_repeated_syn(packet);
+    } else if was_opening && found.state == state::ESTABLISHED {
+        way_back::note_handshake(packet, was_direct);
+    }
     // That way leads through the node that has the client now, also if that is this one. The former one may be dead.
     let via = if is_repeated || !found.via.is_none() { &packet.ingress } else { via };
     if found.via != *via {

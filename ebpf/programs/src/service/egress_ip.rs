@@ -12,10 +12,10 @@ pub use overlay_abi::floating::VNI;
 use overlay_abi::floating::map::{FLOATING_SIZE, GUESTS_SIZE};
 use overlay_abi::floating::{EgressClient, EgressIp, UDP_KEEPALIVE_HOPS, egress_ip_of, egress_mac};
 use overlay_abi::node_local::{self, FIRST_EGRESS_CLIENT};
-use overlay_abi::{Address, DropReason, HOST_MAC, LocalEndpoint, Node};
+use overlay_abi::{Address, DropReason, HOST_MAC, KEEPS_PORT, LocalEndpoint, Node};
 use overlay_packet::{ip, vxlan};
 
-use super::floating;
+use super::{floating, outbound};
 use crate::packet::context::{Change, End, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{address, mss};
@@ -65,6 +65,7 @@ pub fn send(
         number_client(packet, holder, skb::metadata(ctx).ifindex, egress_ip)?;
         address::replace(ctx, packet)?;
         packet.headers.ethernet.source = egress_mac(egress_ip);
+        keep_published_port(ctx, packet);
         return host::hand_over(ctx, packet, skb::FOR_EGRESS_IP);
     }
     let mtu = maps::vtep(*holder).ok_or(DropReason::NoExit)?.mtu;
@@ -91,9 +92,17 @@ pub fn receive(ctx: &TcContext, node: &Node, packet: &mut PacketContext, peer: &
     address::find_upper_layer(ctx, packet)?;
     number_client(packet, peer, ifindex, egress_ip)?;
     address::replace(ctx, packet)?;
+    keep_published_port(ctx, packet);
     packet.headers.write(ctx)?;
     skb::set_origin(ctx, skb::FOR_EGRESS_IP);
     Ok(Verdict::Pass)
+}
+
+#[inline(always)]
+fn keep_published_port(ctx: &TcContext, packet: &mut PacketContext) {
+    if outbound::leaves_from_published_port(ctx.skb.skb, packet) {
+        packet.headers.ethernet.source[0] = KEEPS_PORT;
+    }
 }
 
 /// Checks that a reply from the outside comes through the holder of the endpoint's own egress IP.

@@ -11,7 +11,7 @@ use overlay_packet::ethernet;
 use overlay_packet::transport::tcp;
 
 use super::select::{self, BACKEND_GONE};
-use super::{backend, bans, loopback, snat};
+use super::{backend, bans, loopback, outbound, snat};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
@@ -35,8 +35,7 @@ pub fn receive(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
     else {
         return Ok(Verdict::Pass);
     };
-    serve(ctx, packet, port).inspect_err(|reason| maps::count_service_drop(port.service, *reason))?;
-    Ok(Verdict::Redirect)
+    serve(ctx, packet, port).inspect_err(|reason| maps::count_service_drop(port.service, *reason))
 }
 
 /// Whether a process or an endpoint of this host has sent the packet.
@@ -55,7 +54,7 @@ fn is_from_underlay(ctx: &TcContext) -> bool {
 /// Sends the packet to its backend. The steps are functions of their own, because the stack has no room for all of their data at
 /// once.
 #[inline(always)]
-fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Result<(), DropReason> {
+fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Outcome {
     let is_from_this_host = is_from_this_host(ctx);
     if !is_allowed(packet, port, is_from_this_host) {
         return Err(DropReason::NotAllowed);
@@ -65,6 +64,14 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Result<(),
     }
     fragment::store_ports(packet, 0);
     let slot = find_backend(packet, port, is_from_this_host);
+    if slot == outbound::FOR_HOST {
+        return Ok(Verdict::Pass);
+    }
+    send(ctx, packet, port, slot).map(|()| Verdict::Redirect)
+}
+
+#[inline(always)]
+fn send(ctx: &TcContext, packet: &mut PacketContext, port: &Port, slot: u32) -> Result<(), DropReason> {
     if packet.transport.opens() {
         note_attempt(ctx, packet, slot);
     }
@@ -191,8 +198,8 @@ extern "C" fn is_client_banned(packet: *mut PacketContext, service: u32, from_th
     ban != 0
 }
 
-/// The slot of the packet's backend; 0 if there is none, or [`BACKEND_GONE`]. A flow has SNAT, or not, for as long as it lives. A
-/// process of this host always gets it, because nothing else would bring the reply back here.
+/// The slot of the packet's backend; 0 if there is none, [`BACKEND_GONE`] or [`outbound::FOR_HOST`]. A flow has SNAT, or not, for as long
+/// as it lives. A process of this host always gets it, because nothing else would bring the reply back here.
 ///
 /// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]

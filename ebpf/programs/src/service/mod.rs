@@ -16,6 +16,8 @@
 //! | `snat` | puts the node's address in the client's place, and back | ingress node |
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
 //! | `backend` | delivers a client's packet to a backend, and sends the reply | backend's node |
+//! | `way_back` | learns whether direct replies reach clients behind a router | backend's node |
+//! | `outbound` | lets a backend send from its published UDP port, and get the answer | backend's node, holder |
 //! | `floating` | answers for the addresses that belong to the cluster | ingress node |
 //! | `egress_ip` | lets containers leave from such an address | endpoint's node, holder |
 //! | `relay` | sends the replies to those containers on to the holder | former holder, holder |
@@ -30,11 +32,13 @@ pub mod egress_ip;
 pub mod floating;
 pub mod ingress;
 mod loopback;
+pub mod outbound;
 mod relay;
 pub mod select;
 pub mod snat;
 mod takeover;
 pub mod vip;
+mod way_back;
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::floating::RELAY_MAC;

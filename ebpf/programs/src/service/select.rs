@@ -9,7 +9,7 @@ use overlay_abi::{Address, Mac, gateway_mac, ingress_mac};
 use overlay_packet::ip;
 use overlay_packet::transport::tcp;
 
-use super::floating;
+use super::{floating, outbound};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
@@ -154,14 +154,14 @@ fn may_be_over(flow: &Flow) -> bool {
     flow::has_ended(flow) || flow.state == state::DOUBTED
 }
 
-/// Selects the backend of a new flow to a published port; 0 if there is none. The flow is stored, unless SNAT does that once it has
+/// Selects the backend of a new flow to a published port; 0 if there is none, or [`outbound::FOR_HOST`]. The flow is stored, unless SNAT does that once it has
 /// found a port.
 #[inline(always)]
 pub fn new_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bool) -> u32 {
     // A SYN stores no flow, so that a SYN flood evicts none. The next packet does.
     let is_syn = transport.protocol == ip::protocol::TCP && transport.flags & tcp::SYN != 0;
     let slot = choose_backend(key, port, is_syn && transport.part != Part::Quoted);
-    if slot != 0 && transport.part != Part::Quoted && (snat || !is_syn) {
+    if !matches!(slot, 0 | outbound::FOR_HOST) && transport.part != Part::Quoted && (snat || !is_syn) {
         store(key, transport, port, slot, snat);
     }
     note_answer(key, transport);
@@ -184,6 +184,9 @@ fn note_answer(key: &FlowKey, transport: &Transport) {
 extern "C" fn choose_backend(key: *const FlowKey, port: *const Port, is_syn: bool) -> u32 {
     // SAFETY: the caller passes references. The verifier demands the checks for null.
     let (Some(key), Some(port)) = (unsafe { (key.as_ref(), port.as_ref()) }) else { return 0 };
+    if let slot @ 1.. = outbound::waiting_backend(key, port) {
+        return slot;
+    }
     let Some(service) = maps::service(port.tables()) else { return 0 };
     let hash = choice::hash_faster(key, service);
     // With session affinity, a client has one hash for all ports.

@@ -47,7 +47,7 @@ pub fn translate(
         backend: (slot, backend.generation),
         address,
         ports: PORTS,
-        preferred_port: if own < PORTS.first { 0 } else { own },
+        preferred_port: own,
     };
     match nat::translate(packet, &translation, packet.snat_port) {
         Translated::No => return Err(packet.drop_reason_without_nat()),

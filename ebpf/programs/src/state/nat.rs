@@ -28,6 +28,10 @@ const FIRST_EVICTING: u32 = 16;
 /// How long a half-open connection keeps its port against that.
 const HALF_OPEN_GRACE: u64 = SECOND;
 
+/// A flow from a port that needs privileges first tries so many others of that kind, as NFS demands. netfilter has the same range.
+const LOW_TRIES: u32 = 12;
+const LOW_PORTS: Ports = Ports { first: 600, last: port_shortage::FIRST_PORT - 1 };
+
 /// The results of [`claim_port`].
 const CLAIMED: u32 = 0;
 const CONNECTED: u32 = 1;
@@ -171,6 +175,7 @@ fn search(packet: &mut PacketContext, hash: u32, ports: Ports) -> u16 {
 unsafe extern "C" fn try_port(n: u32, search: *mut Search<'_>) -> i64 {
     // SAFETY: `search` passes a valid pointer that nobody else uses.
     let Search { packet, hash, ports, found } = unsafe { &mut *search };
+    let ports = if n < LOW_TRIES && packet.flow.port <= LOW_PORTS.last { LOW_PORTS } else { *ports };
     // Small steps would not leave the range that clients' own ports have filled. So a long search starts anew now and then.
     let port = ports.nth(*hash ^ (n / MAX_CONTESTED).wrapping_mul(0x9e37_79b9), n);
     match claim_port(*packet, port, n) {

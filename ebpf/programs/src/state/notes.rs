@@ -29,7 +29,9 @@ pub const HANDSHAKES: Area<8> = CLIENT_HOPS.next(16_384);
 pub const DATAGRAMS: Area<8> = HANDSHAKES.next(4096);
 pub const SEEN_FLOWS: Area<8> = DATAGRAMS.next(32_768);
 pub const BAN_VERDICTS: Area<16> = SEEN_FLOWS.next(32_768);
-pub const CACHE_BUCKETS: Area<16> = BAN_VERDICTS.next(cache::BUCKETS);
+pub const OUTBOUND: Area<8> = BAN_VERDICTS.next(32_768);
+pub const REPEATED_SYNS: Area<8> = OUTBOUND.next(256);
+pub const CACHE_BUCKETS: Area<16> = REPEATED_SYNS.next(cache::BUCKETS);
 
 // An array that can be mapped begins at a page, and so its rows at cache lines.
 #[map]
@@ -71,6 +73,13 @@ impl<const BYTES: usize> Area<BYTES> {
 #[inline(always)]
 pub fn read(count: Count) -> u64 {
     shared::element(&NOTES, count as u32).map_or(0, |row| row.at(0).get())
+}
+
+#[inline(always)]
+pub fn write(count: Count, value: u64) {
+    if let Some(row) = shared::element(&NOTES, count as u32) {
+        row.at(0).set(value);
+    }
 }
 
 #[inline(always)]

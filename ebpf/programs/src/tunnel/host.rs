@@ -5,7 +5,7 @@
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::Way;
-use overlay_abi::{Address, DropReason, HOST_MAC, LocalEndpoint, gateway_mac, node_local};
+use overlay_abi::{Address, DropReason, HOST_MAC, KEEPS_PORT, LocalEndpoint, gateway_mac, node_local};
 use overlay_packet::ip;
 
 use crate::maps;
@@ -21,12 +21,20 @@ const METADATA6: Address = Address([0xfd, 0, 0x0e, 0xc2, 0, 0, 0, 0, 0, 0, 0, 0,
 /// The port of DNS. On some clouds, the address of the metadata is also that of the resolver.
 const DNS: u16 = 53;
 
-/// Hands an endpoint's packet to the host.
+/// Hands an endpoint's packet to the host. `keeps_port` says whether the host's NAT is to keep a source port that is published.
 #[inline(always)]
-pub fn send(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint) -> Outcome {
+pub fn send(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    endpoint: &LocalEndpoint,
+    keeps_port: impl FnOnce(&mut PacketContext) -> bool,
+) -> Outcome {
     admit(ctx, packet, endpoint)?;
     address::replace(ctx, packet)?;
     packet.headers.ethernet.source = gateway_mac(endpoint.vni);
+    if keeps_port(packet) {
+        packet.headers.ethernet.source[0] = KEEPS_PORT;
+    }
     hand_over(ctx, packet, skb::FROM_ENDPOINT)
 }
 

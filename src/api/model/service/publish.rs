@@ -62,6 +62,8 @@ pub struct PortRange {
 impl PortRange {
     /// All ports.
     pub const ALL: Self = Self { first: 1, last: u16::MAX };
+    /// The ports that need privileges.
+    pub const PRIVILEGED: Self = Self { first: 1, last: 1023 };
     /// The ports that programs may open without privileges.
     pub const UNPRIVILEGED: Self = Self { first: 1024, last: u16::MAX };
     /// The ports from which Linux chooses those of clients, and the few above them.

@@ -62,6 +62,7 @@ use std::net::IpAddr;
 
 use overlay_api::model::{Ban, FloatingAddress};
 use overlay_api::model::{Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, Subnet};
+use overlay_api::text::Hinted;
 use serde::{Deserialize, Serialize};
 
 pub use apply::apply;
@@ -190,6 +191,18 @@ impl Intent {
             } else {
                 IntentError::NodeNotFound { reference }
             }
+        })
+    }
+
+    /// Why the backends of a service cannot answer the clients of its published ports, if all its networks are internal.
+    pub fn unanswerable(&self, service: &Service) -> Option<Hinted> {
+        let is_internal = |id| self.networks.get(id).is_some_and(|network| network.options.internal);
+        let name = &service.name;
+        (!service.publish.is_empty() && service.networks.iter().all(is_internal)).then(|| {
+            Hinted::new(
+                format!("{name} publishes ports in an internal network, whose containers have no route to answer clients"),
+                "put the service into a network without --internal; a policy with `out: none` keeps its containers from the outside",
+            )
         })
     }
 

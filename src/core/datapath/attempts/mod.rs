@@ -8,10 +8,12 @@
 //! | `held` | finds the attempts that a hold has left unanswered |
 //! | `ejection` | finds the backends that fail while their siblings serve, and ejects them for a while |
 //! | `streaks` | finds the endpoints whose packets keep being dropped |
+//! | `admissions` | remembers whether the clients of a published service get in |
 //! | `outsiders` | finds the clients outside that have an address of a network |
 //!
 //! All times count from the host's boot.
 
+mod admissions;
 mod clients;
 mod ejection;
 mod failures;
@@ -27,6 +29,7 @@ use std::time::Duration;
 
 use overlay_api::model::{EndpointId, ServiceId};
 
+pub use self::admissions::{Admission, AdmissionLog, Admissions};
 pub use self::clients::publisher;
 pub use self::ejection::{Detector, DetectorInput, Verdicts};
 pub use self::failures::FailureWindow;

@@ -1,6 +1,7 @@
 //! What the host's own network stack does for endpoints: it routes, filters and masquerades their packets to the host
 //! and to the outside. It also keeps the host's own connections off the published ports.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -26,10 +27,47 @@ pub struct HostAccess {
     pub tcp_ports: PortRange,
     /// The source ports of masqueraded UDP flows. None of them is published.
     pub udp_ports: PortRange,
+    /// The connections that get their source port from another range, so that a free port stays as it is, and a low one stays low.
+    /// The first rule that matches applies.
+    pub port_rules: Vec<PortRule>,
+    /// Whether a UDP port is published, from which its backends may send.
+    pub publishes_udp: bool,
     /// The source addresses that egress clients get, each with the number of its egress IP.
     pub egress_ips: BTreeMap<IpAddr, EgressIpId>,
     /// The host's interfaces in exposed networks, each with the machines that may use it too.
     pub routed: BTreeSet<(String, IpNet)>,
+}
+
+/// Connections that come from certain source ports, and the ports that they may get. None of those is published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PortRule {
+    /// The protocol.
+    pub protocol: Protocol,
+    /// The containers' ports.
+    pub from: PortRange,
+    /// The host's ports. A connection keeps its port if that is among these, and free.
+    pub to: PortRange,
+}
+
+impl PortRule {
+    /// The most gaps between published ports that get a rule, of the low ports and of the others.
+    const MAX_GAPS: usize = 8;
+    /// A gap with fewer ports could run out of them.
+    const MIN_PORTS: u16 = 8;
+
+    /// The rules for a protocol whose `published` ports are these, in ascending order.
+    fn all(protocol: Protocol, published: &[u16]) -> Vec<Self> {
+        let own = |gap: &PortRange| Self { protocol, from: *gap, to: *gap };
+        let [low, high] = [PortRange::PRIVILEGED, PortRange::UNPRIVILEGED].map(|ports| {
+            let mut gaps = gaps(published.iter().copied(), ports);
+            gaps.retain(|gap| gap.last() - gap.first() >= Self::MIN_PORTS - 1);
+            gaps.truncate(Self::MAX_GAPS);
+            gaps
+        });
+        let rest_of_low =
+            low.first().map(|largest| Self { protocol, from: PortRange::PRIVILEGED, to: *largest });
+        low.iter().skip(1).map(own).chain(rest_of_low).chain(high.iter().skip(1).map(own)).collect()
+    }
 }
 
 impl HostAccess {
@@ -55,7 +93,10 @@ impl HostAccess {
         let ports = |protocol| largest_gap(published(services, protocol, PortRange::UNPRIVILEGED.first()));
         let tcp_ports = ports(Protocol::Tcp);
         let udp_ports = ports(Protocol::Udp);
+        let rules = |protocol| PortRule::all(protocol, &Vec::from_iter(published(services, protocol, 1)));
         Some(Self {
+            port_rules: [Protocol::Tcp, Protocol::Udp].into_iter().flat_map(rules).collect(),
+            publishes_udp: published(services, Protocol::Udp, 1).next().is_some(),
             device: device.to_owned(),
             mtu,
             tcp_ports,
@@ -105,17 +146,20 @@ fn published(services: &ServiceTables, protocol: Protocol, first: u16) -> impl I
 /// Returns the largest range of unprivileged ports that contains none of `published`, which are sorted. If there is no
 /// such range, all ports must do. A port may occur several times.
 fn largest_gap(published: impl Iterator<Item = u16>) -> PortRange {
-    let ends = published.map(u32::from).chain([u32::from(u16::MAX) + 1]);
-    let gaps = ends.scan(u32::from(PortRange::UNPRIVILEGED.first()), |first, end| {
-        let gap = (*first, end);
-        *first = end + 1;
-        Some(gap)
-    });
-    let largest = gaps.max_by_key(|(first, end)| end.saturating_sub(*first));
-    let range = largest.and_then(|(first, end)| {
-        PortRange::new(first.try_into().ok()?, end.checked_sub(1)?.try_into().ok()?).ok()
-    });
-    range.unwrap_or(PortRange::UNPRIVILEGED)
+    gaps(published, PortRange::UNPRIVILEGED).first().copied().unwrap_or(PortRange::UNPRIVILEGED)
+}
+
+/// Returns the ranges of `ports` that lie between the `published` ones, the largest first.
+fn gaps(published: impl Iterator<Item = u16>, ports: PortRange) -> Vec<PortRange> {
+    let ends = published.filter(|port| (ports.first()..=ports.last()).contains(port));
+    let ends = ends.map(u32::from).chain([u32::from(ports.last()) + 1]);
+    let gaps =
+        ends.scan(u32::from(ports.first()), |first, end| Some((std::mem::replace(first, end + 1), end)));
+    let range =
+        |(first, end): (u32, u32)| PortRange::new(first.try_into().ok()?, (end - 1).try_into().ok()?).ok();
+    let mut gaps = Vec::from_iter(gaps.filter_map(range));
+    gaps.sort_by_key(|gap| Reverse((gap.last() - gap.first(), gap.first())));
+    gaps
 }
 
 #[cfg(test)]
@@ -130,5 +174,22 @@ mod tests {
         assert_eq!(gap(&[1024, 1025, 60_000]), "1026-59999");
         assert_eq!(gap(&[30_000, 30_000, 65_535]), "30001-65534");
         assert_eq!(gap(&(1024..=65_535).collect::<Vec<_>>()), "1024-65535");
+    }
+
+    #[test]
+    fn a_free_port_stays_as_it_is_and_a_low_one_stays_low() {
+        let rules = PortRule::all(Protocol::Udp, &[53, 500, 5060, 5062, 40_000]);
+        let range = |port| {
+            let rule = rules.iter().find(|rule| (rule.from.first()..=rule.from.last()).contains(&port));
+            rule.map(|rule| rule.to.to_string())
+        };
+        assert_eq!(
+            [123, 500, 800].map(range),
+            ["54-499", "501-1023", "501-1023"].map(|it| Some(it.to_owned()))
+        );
+        assert_eq!([4500, 50_000].map(range), ["1024-5059", "40001-65535"].map(|it| Some(it.to_owned())));
+        // These get the largest range.
+        assert_eq!([5060, 5061, 6000].map(range), [None, None, None]);
+        assert_eq!(PortRule::all(Protocol::Tcp, &Vec::from_iter(1..=1023)), []);
     }
 }

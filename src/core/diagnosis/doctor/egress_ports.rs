@@ -80,6 +80,8 @@ mod tests {
             mtu: 1500,
             tcp_ports: PortRange::new(1024, 2023).unwrap(),
             udp_ports: PortRange::UNPRIVILEGED,
+            publishes_udp: false,
+            port_rules: Vec::new(),
             egress_ips: BTreeMap::new(),
             routed: Default::default(),
         };

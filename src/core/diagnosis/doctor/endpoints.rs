@@ -10,10 +10,11 @@ use overlay_api::model::{
     Protocol, Service,
 };
 use overlay_api::model::{Direction, MacAddr, PolicyMode};
+use overlay_api::text::Hinted;
 
 use super::drops::changed_mac;
 use super::kinds::FindingKind;
-use super::symptoms::symptom;
+use super::symptoms::{shown_by, symptom};
 use super::text::list;
 use crate::addresses::wanted_egress_ip;
 use crate::cluster::facts::Symptom;
@@ -61,6 +62,14 @@ pub struct Interface {
     pub routes: Vec<IpNet>,
     /// Whether the namespace has a default route, through any interface.
     pub has_default_route: bool,
+    /// Whether one leads through this interface.
+    pub routes_by_default: bool,
+    /// The destinations of the namespace's other routes, but for default routes.
+    pub other_routes: Vec<IpNet>,
+    /// Its MTU.
+    pub mtu: u32,
+    /// The MTU of its end on the host, which is the network's.
+    pub network_mtu: u32,
     /// The namespace's interfaces that have no end on the host, where a policy could be enforced.
     pub unguardable: Vec<String>,
 }
@@ -94,6 +103,8 @@ impl EndpointObservation {
             Self::Present { interface, listeners } => rejected(intent, me, network, endpoint)
                 .into_iter()
                 .chain(interface.symptom(network, endpoint))
+                .chain(interface.own_settings(network, endpoint))
+                .chain(interface.published_internally(intent, endpoint))
                 .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
                 .chain(interface.closed_by_policy(intent, endpoint))
                 .chain(without_egress_ip(intent, attachments, endpoint))
@@ -191,6 +202,45 @@ impl Interface {
             evidence: vec![format!("{} has {}", endpoint.name, self.unguardable.join(", ").escape_debug())],
             ..symptom(FindingKind::InterfaceUnguarded, texts)
         })
+    }
+
+    /// The symptom of a route or an MTU that a program in the container has set. A repair leaves both alone.
+    fn own_settings(&self, network: &Network, endpoint: &Endpoint) -> Option<Symptom> {
+        let Self { mtu, network_mtu, .. } = self;
+        let name = &endpoint.name;
+        let is_within = |route: &&IpNet| {
+            network
+                .subnets
+                .iter()
+                .any(|it| it.net.contains(*route) && it.net.prefix_len() < route.prefix_len())
+        };
+        let routes = self.other_routes.iter().filter(is_within).filter(|_| !endpoint.is_of_host());
+        let texts = [
+            &format!("a route in a container leads a part of the subnet of {} elsewhere", network.name),
+            "that container and the containers with those addresses do not reach each other",
+            "remove the route in the container, or give its VPN other addresses",
+        ];
+        let of_routes = routes.map(|route| format!("{name} has a route of its own to {route}"));
+        let of_mtu =
+            (mtu > network_mtu).then(|| format!("{name} has the MTU {mtu}, and its network {network_mtu}"));
+        shown_by(of_routes, symptom(FindingKind::ContainerRoute, texts)).or_else(|| {
+            let texts = [
+                "a container has raised its MTU above that of its network",
+                "its large packets are lost",
+                &format!("set the MTU of its interface to {network_mtu} again"),
+            ];
+            shown_by(of_mtu, symptom(FindingKind::ContainerMtu, texts))
+        })
+    }
+
+    fn published_internally(&self, intent: &Intent, endpoint: &Endpoint) -> Option<Symptom> {
+        let service = intent.service_named(&endpoint.service.as_ref()?.service)?;
+        let Hinted { cause, hint, .. } = intent.unanswerable(service).filter(|_| !self.routes_by_default)?;
+        let found = symptom(
+            FindingKind::PublishedInternally,
+            [&cause, &format!("the clients of {}", service.name), &hint],
+        );
+        Some(Symptom { service: Some(service.name.to_string()), ..found })
     }
 
     fn symptom(&self, network: &Network, endpoint: &Endpoint) -> Option<Symptom> {

@@ -207,6 +207,10 @@ kinds! {
         BackendWrongPort = "backend_wrong_port", Error, "A backend's program listens on another port than the target.";
         BackendUnhealthy = "backend_unhealthy", Error,
             "A backend that is not drained fails its checks for another reason, or nothing listens on its port.";
+        ClientsShutOut = "clients_shut_out", Warning,
+            "`--allow-from`, or for TCP a policy, keeps dropping the clients of a published port. No node has served one within an hour, or since the rule changed. Only `doctor` looks for this.";
+        PublishedInternally = "published_internally", Error,
+            "A service publishes a port, and its backend has no route to the clients, because its network is internal.";
         AddressUnannounced = "address_unannounced", Error, "No node announces a floating IP.";
         AddressImpaired = "address_impaired", Error,
             "A floating IP is on a node that is drained, or that lacks its link, its way out, a backend for a port with `mode=host`, or a working hook.",
@@ -225,6 +229,8 @@ kinds! {
         InterfaceDown = "interface_down", Error, "The container's interface is down.";
         InterfaceChanged = "interface_changed", Error, "The container's interface has lost an address or a route, or has another MAC address.",
             mild if "only the default route is missing";
+        ContainerRoute = "container_route", Warning, "A route in the container leads a part of its network's subnet elsewhere.";
+        ContainerMtu = "container_mtu", Warning, "The container's interface has a higher MTU than its network.";
         InterfaceUnguarded = "interface_unguarded", Warning,
             "A container that a policy selects has an interface of macvlan or ipvlan. An enforced policy closes that.";
         AddressReused = "address_reused", Warning,
@@ -394,6 +400,9 @@ pub(super) fn costs_connections(code: &str) -> bool {
                 | BackendWrongAddress
                 | BackendWrongPort
                 | BackendUnhealthy
+                | PublishedInternally
+                | ContainerRoute
+                | ContainerMtu
                 | InterfaceDown
                 | InterfaceChanged
                 | EndpointRejected

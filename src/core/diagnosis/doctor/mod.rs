@@ -9,6 +9,7 @@
 //! | `agent`, `host`, `surroundings`, `endpoints` | make symptoms of what one node observes |
 //! | `harm`, `unsent` | make symptoms of the connections that fail |
 //! | `drops`, `multicast` | make symptoms of the packets that keep being dropped |
+//! | `shut_out` | makes symptoms of the rules that keep all clients from a published port |
 //! | `bandwidth` | makes symptoms of the bandwidth limits that harm connections |
 //! | `flaps` | finds the paths that keep failing for seconds |
 //! | `counters` | makes symptoms of the kernel's counters that keep growing |
@@ -69,6 +70,7 @@ mod projects;
 mod readiness;
 mod routes;
 mod settings;
+mod shut_out;
 mod spares;
 mod split_data;
 mod stale;
@@ -107,6 +109,7 @@ pub use self::neighbours::PermanentNeighbour;
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
 pub use self::readiness::{FactsProgress, Progress};
 pub use self::routes::{HostRoute, SubnetUse};
+pub use self::shut_out::shut_out_symptoms;
 pub use self::stale::reuse_symptoms;
 pub use self::stalls::{AcceptQueue, Container, PINGS, Phase, Reach, TcpSocket, Watch, next_turns};
 pub use self::surroundings::{DeadEnd, Surroundings};

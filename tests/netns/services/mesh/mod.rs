@@ -18,8 +18,12 @@ mod mtu;
 mod new_backends;
 mod port_ranges;
 mod published_addresses;
+#[cfg(feature = "long")]
+mod real_ports;
 mod recreated_device;
 mod return_path;
+mod shut_out;
+mod source_ports;
 mod transfers;
 mod unpublished_devices;
 mod vpn_clients;

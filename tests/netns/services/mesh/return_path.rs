@@ -2,6 +2,7 @@
 //! machine, so a backend's node cannot reply in the name of the node that the client asked.
 
 use std::net::SocketAddr;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -70,6 +71,68 @@ fn a_connection_whose_first_reply_is_lost_returns_through_the_ingress_node() {
         drop_foreign_sources(lab, nodes[2])?;
         ensure!(external.client().run(ask)? == b"web1");
         Ok(())
+    });
+}
+
+/// The nodes' own probes pass the switch, so they show nothing of this.
+#[test]
+fn replies_return_through_the_ingress_node_where_only_the_router_drops_foreign_addresses() {
+    Lab::run(Hook::Tc.three_nodes(), |lab| {
+        let (external, [n1, _, n3]) = (cluster_with_client(lab)?, lab.nodes());
+        create_service(n1, "web", PORT)?;
+        let _backend = attach_backend(lab, n3, "web", "web1", "1")?;
+        let nft = |rules: &str| external.router().output(Command::new("nft").arg(rules));
+        let mac =
+            n3.netns().ip("-brief link show eth0")?.split_whitespace().nth(2).unwrap_or_default().to_owned();
+        let of_n1 = [("ip", false), ("ip6", true)]
+            .map(|(family, ipv6)| format!("{family} saddr {}", n1.address(ipv6)));
+        let filter = |verdict: &str| {
+            let rules = of_n1
+                .clone()
+                .map(|source| format!("ether saddr {mac} {source} counter name direct {verdict};"))
+                .concat();
+            nft(&format!(
+                "flush ruleset; table inet lan {{ counter direct {{ }}; chain forward {{ type filter hook forward priority 0; {rules} }}; }}"
+            ))
+        };
+        let ask = |protocol, timeout| {
+            [false, true].into_iter().try_for_each(|ipv6| {
+                let target = SocketAddr::new(n1.address(ipv6), PORT);
+                external
+                    .client()
+                    .run(|| Conversation::open(protocol, target, timeout)?.ask(b"who?").map(drop))
+            })
+        };
+        let goes_directly = |protocol| {
+            nft("reset counters")?;
+            (0..16).try_for_each(|_| ask(protocol, TIMEOUT))?;
+            anyhow::Ok(!nft("list counters")?.contains("packets 0 "))
+        };
+        filter("drop")?;
+        eventually("the nodes take the direct way for open", TIMEOUT, || {
+            let status = n1.status()?.data_port;
+            ensure!((status.reached, status.not_direct) == (2, 0), "{status:?}");
+            ask(Protocol::Udp, TIMEOUT / 10)
+        })?;
+        ensure!(!goes_directly(Protocol::Udp)?, "UDP takes a way that nothing has proved");
+        eventually("TCP tries the direct way", 2 * TIMEOUT, || {
+            ask(Protocol::Tcp, CONNECT_TIMEOUT)?;
+            ensure!(!nft("list counters")?.contains("packets 0 "));
+            Ok(())
+        })?;
+        ensure!(!goes_directly(Protocol::Tcp)?, "TCP has not learnt");
+
+        filter("accept")?;
+        n1.ctl(&["service", "update", "web", "--return", "direct"])?;
+        let expect_direct = |what, protocol| {
+            eventually(what, TIMEOUT, || {
+                ensure!(goes_directly(protocol)?);
+                Ok(())
+            })
+        };
+        expect_direct("--return direct is obeyed", Protocol::Tcp)?;
+        n1.ctl(&["service", "update", "web", "--return", "auto"])?;
+        expect_direct("UDP takes the way that TCP has proved", Protocol::Udp)
     });
 }
 

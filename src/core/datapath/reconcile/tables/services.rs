@@ -186,6 +186,8 @@ pub struct ServiceEntry {
     pub affinity: Affinity,
     /// The source address that backends see on published ports.
     pub source_ip: SourceIp,
+    /// Whether replies take the direct way without a proof that they reach clients behind a router.
+    pub replies_directly: bool,
     /// How the data path answers clients if there is no table.
     pub unavailable: Unavailable,
     /// The number of containers that take new flows, up to 2. If one refuses a client, the data path lets it try another.

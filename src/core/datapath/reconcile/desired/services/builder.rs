@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{
-    NetworkId, NodeId, Publish, PublishMode, Service, ServiceId, ServiceOptions, Unavailable,
+    NetworkId, NodeId, Publish, PublishMode, ReturnPath, Service, ServiceId, ServiceOptions, Unavailable,
 };
 
 use super::backends::Candidate;
@@ -54,6 +54,7 @@ impl ServiceBuilder<'_, '_> {
             local,
             affinity,
             source_ip,
+            replies_directly: self.service.options.return_path == ReturnPath::Direct,
             unavailable,
             accepting: accepting as u8,
         };

@@ -43,6 +43,7 @@ pub(super) fn garbage() -> impl Strategy<Value = ServiceTables> {
         local: TablesByFamily::default(),
         affinity: Affinity::None,
         source_ip: SourceIp::Preserve,
+        replies_directly: false,
         unavailable: Unavailable::Drop,
         accepting: 0,
     });
