@@ -18,9 +18,20 @@ impl FromStr for Publish {
 fn parse_short(text: &str) -> Result<Publish, String> {
     let (ports, protocol) = split_protocol(text)?;
     let Some((published, target)) = ports.rsplit_once(':') else {
-        return Err(format!(
-            "expected ports such as 8080:80, 53:5353/udp or 8000-8010:80-90\nhint: to publish port {ports} under the same number, use {ports}:{ports}"
-        ));
+        // `docker ps` prints an arrow in place of the colon.
+        let numbers = Vec::from_iter(
+            ports.split(['>', ' ']).map(|it| it.trim_matches('-')).filter(|it| !it.is_empty()),
+        );
+        let protocol = &text[ports.len()..];
+        let hint = match numbers[..] {
+            _ if numbers.iter().any(|it| parse_ports(it).is_err()) => String::new(),
+            [port] => {
+                format!("\nhint: to publish port {port} under the same number, use {port}:{port}{protocol}")
+            }
+            [published, target] => format!("\nhint: use {published}:{target}{protocol}"),
+            _ => String::new(),
+        };
+        return Err(format!("expected ports such as 8080:80, 53:5353/udp or 8000-8010:80-90{hint}"));
     };
     let (address, published) = match published.rsplit_once(':') {
         Some((address, published)) => (Some(parse_address(address)?), published),
@@ -100,6 +111,14 @@ pub fn split_protocol(text: &str) -> Result<(&str, Protocol), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hint_for_ports_without_a_colon_names_only_ports_that_work() {
+        let hint = |text: &str| parse_short(text).unwrap_err().split_once("use ").map(|it| it.1.to_owned());
+        assert_eq!(hint("9480->80").unwrap(), "9480:80");
+        assert_eq!(hint("53/udp").unwrap(), "53:53/udp");
+        assert_eq!(hint("http"), None);
+    }
 
     fn parsed(text: &str) -> String {
         let publish: Publish = text.parse().unwrap();
