@@ -238,3 +238,20 @@ impl Followed {
 fn title((host, container): &Placed) -> String {
     format!("{} on {}", container.name(), crate::output::printable(&host.name))
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches as _;
+
+    use super::*;
+
+    #[test]
+    fn docker_gets_days_as_hours_and_a_date_as_it_is() {
+        for (typed, passed) in [("1d", "24h"), ("2026-01-02T13:23:37Z", "2026-01-02T13:23:37Z")] {
+            let matches =
+                LogsArgs::augment_args(clap::Command::default()).get_matches_from(["logs", "--since", typed]);
+            let args = LogsArgs::from_arg_matches(&matches).unwrap();
+            assert_eq!(args.for_first_look()[1], format!("--since={passed}"));
+        }
+    }
+}
