@@ -37,8 +37,13 @@ pub(super) fn check(
 ) -> Result<(), Conflict> {
     let intent = members.intent;
     let shares_network = networks_of(intent, new).iter().any(|network| service.networks.contains(network));
+    // A deployment that moves a project to other networks adds these to the service first.
+    let is_moving =
+        |old: &ServiceDeclaration| shares_network && old.project.is_some() && old.project == new.project;
     let is_own = |(_, member): (NodeId, &Endpoint)| {
-        member.declaration().map_or(shares_network, |old| is_same_application(intent, old, new))
+        member
+            .declaration()
+            .map_or(shares_network, |old| is_moving(old) || is_same_application(intent, old, new))
     };
     let first = members.in_service(service).next();
     let is_taken = first.is_some() && !members.in_service(service).any(is_own);

@@ -163,6 +163,26 @@ fn another_application_is_refused_and_told_of_the_first() {
 }
 
 #[test]
+fn a_project_follows_its_service_into_another_network() {
+    let mut cluster = Cluster::new();
+    cluster.start(1, declare("web", "shop", "mynet", "8080:80")).unwrap();
+    let (key, value) = overlay_api::model::Service::FOLLOWS_LABELS;
+    let change = ServiceChange {
+        networks_add: vec![cluster.0.intent.network("other").unwrap().id],
+        labels_add: [(key.to_owned(), value.to_owned())].into(),
+        ..ServiceChange::default()
+    };
+    apply(&mut cluster.0.intent, &Command::UpdateService { id: ServiceId::from_bytes([1; 16]), change })
+        .unwrap();
+    cluster.start(2, declare("web", "blog", "other", "8080:80")).unwrap_err();
+    cluster.start(2, declare("web", "shop", "other", "8080:80")).unwrap();
+    assert_eq!(
+        (cluster.networks("web"), cluster.ports("web")),
+        (vec!["mynet", "other"], "8080:80".to_owned())
+    );
+}
+
+#[test]
 fn a_service_without_containers_gives_up_its_name_and_its_ports() {
     let mut cluster = Cluster::new();
     cluster.start(1, declare("web", "shop", "mynet", "8080:80 8443:443")).unwrap();
