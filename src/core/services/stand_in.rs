@@ -23,7 +23,7 @@ impl Awaited {
     pub const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// The kernel chooses ports from here on for sockets that name none (`ip_local_port_range`).
-    pub(super) const FIRST_EPHEMERAL: u16 = 32768;
+    pub const FIRST_EPHEMERAL: u16 = 32768;
 
     /// What a backend of the service waits for. Its own health check knows better.
     pub fn of_backend(intent: &Intent, service: &Service, container: Option<&ContainerInfo>) -> Option<Self> {

@@ -26,7 +26,7 @@ pub use self::tracker::Tracker;
 pub use self::udp::{Knock, UdpChecks, UdpSockets, UdpWatch};
 use self::udp::{served, watched_port};
 use crate::cluster::intent::Intent;
-use crate::services::stand_in::Awaited;
+use crate::services::stand_in::{AWAIT_LABEL, Awaited};
 
 /// The longest time between two checks of a backend that has just started. So it gets traffic soon after it is ready.
 const START_INTERVAL: Duration = Duration::from_millis(250);
@@ -136,6 +136,17 @@ pub fn checked_port(port: &Publish) -> Option<u16> {
     (port.protocol() == Protocol::Tcp && targets.first() == targets.last()).then_some(targets.first())
 }
 
+/// Returns a port on which a deployment has seen the backends listen, if it has seen none of the `published` ones open. Those
+/// may belong to a feature that is off, and must not close the virtual address for the other ports.
+fn unpublished_port(service: &Service, published: &BTreeSet<u16>) -> Option<u16> {
+    match service.labels.get(AWAIT_LABEL)?.parse().ok()? {
+        Awaited::Ports(ports) if !published.is_empty() && ports.is_disjoint(published) => {
+            ports.first().copied()
+        }
+        _ => None,
+    }
+}
+
 impl Checks {
     /// Returns how a backend of this service is checked, or `None` if it is not.
     pub fn of(service: &Service, container: Option<&ContainerInfo>) -> Option<Self> {
@@ -144,7 +155,8 @@ impl Checks {
             HealthCheck::None => Vec::new(),
             HealthCheck::Ports => {
                 let ports: BTreeSet<u16> = served(service, container).filter_map(checked_port).collect();
-                ports.into_iter().map(Probe::Published).collect()
+                let main = unpublished_port(service, &ports).map(Probe::Connect);
+                ports.into_iter().map(Probe::Published).chain(main).collect()
             }
             HealthCheck::Tcp(port) => vec![Probe::Connect(*port)],
             HealthCheck::Http { port, path } => vec![Probe::Http { port: *port, path: path.clone() }],

@@ -56,6 +56,22 @@ fn the_published_tcp_ports_are_checked_but_not_ranges() {
 }
 
 #[test]
+fn a_backend_whose_only_published_port_is_idle_is_judged_by_the_port_that_a_deployment_has_seen() {
+    let checks = |awaited: &str| {
+        let labels = [(AWAIT_LABEL.to_owned(), awaited.to_owned())].into();
+        let service = Service { publish: vec![publish("1935", 1935)], labels, ..bare_service(1, &[]) };
+        Checks::of(&service, None).unwrap()
+    };
+    for awaited in ["any", "1935,9000"] {
+        assert_eq!(checks(awaited).probes, [Probe::Published(1935)]);
+    }
+    let mut tracker = Tracker::new(checks("9000"), Some(Health::starting(0)));
+    tracker.record([Err(Failure::Refused("refused".to_owned())), Ok(())], Duration::ZERO);
+    let health = tracker.health().unwrap();
+    assert_eq!((health.state, &health.closed_ports), (HealthState::Healthy, &[1935].into()));
+}
+
+#[test]
 fn a_new_backend_is_healthy_after_its_first_success() {
     let mut backend = Backend::new();
     assert_eq!([backend.refuse(), backend.time_out()], [HealthState::Starting; 2]);
