@@ -45,6 +45,9 @@ pub struct WantedService {
     pub homes: BTreeMap<NodeId, u16>,
     /// How many more the file asks for, which no longer fit on the hosts.
     pub unplaced: u16,
+    /// Whether it runs on each host, so that a removed node leaves no gap. It is recorded from level 7 on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_global: bool,
     /// The nodes that did not answer, and in whose place a deployment has started it elsewhere.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub replaced: BTreeSet<NodeId>,

@@ -202,6 +202,7 @@ kinds! {
         ReplicasMissing = "replicas_missing", Warning, "A service of a project runs fewer containers than were deployed, spares included.";
         ReplicasSurplus = "replicas_surplus", Warning,
             "A service of a project runs more containers than were deployed, as after the return of a host that was left out.";
+        ReleasesMixed = "releases_mixed", Warning, "A service of a project runs several releases, because a deployment has stopped half way.";
         BackendWrongAddress = "backend_wrong_address", Error,
             "A backend's program listens only at an address that clients do not reach, such as loopback.";
         BackendWrongPort = "backend_wrong_port", Error, "A backend's program listens on another port than the target.";

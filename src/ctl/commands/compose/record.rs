@@ -1,5 +1,6 @@
 //! Keeps the project's record, by which the nodes know what should run.
 
+use overlay_api::model::Level;
 use overlay_api::routes;
 use overlay_core::projects::{ProjectRecord, Projects};
 use overlay_deploy::compose::node_of;
@@ -18,6 +19,10 @@ pub(super) fn update(
     projects.damage(project).map_or(Ok(()), |damage| Err(Error::Step(damage)))?;
     let mut record = projects.record(project);
     change(&mut record);
+    let has_global = record.services.values().any(|service| service.is_global);
+    if has_global && manager.call(routes::STATUS.request())?.level < Some(Level::SEVENTH) {
+        record.services.values_mut().for_each(|service| service.is_global = false);
+    }
     for (node, update) in projects.store(project, record, None) {
         manager.call(routes::UPDATE_NODE.request(&node.to_string(), &update))?;
     }

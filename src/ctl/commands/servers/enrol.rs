@@ -191,7 +191,12 @@ fn examine(
 
 /// A server that replaces a lost one has joined well, although the projects lack containers until they are deployed again.
 fn without_projects(mut diagnosis: Diagnosis) -> Diagnosis {
-    let kinds = [FindingKind::ServiceDown, FindingKind::ReplicasMissing, FindingKind::ReplicasSurplus];
+    let kinds = [
+        FindingKind::ServiceDown,
+        FindingKind::ReplicasMissing,
+        FindingKind::ReplicasSurplus,
+        FindingKind::ReleasesMixed,
+    ];
     diagnosis
         .findings
         .retain(|finding| FindingKind::of(&finding.kind).is_none_or(|kind| !kinds.contains(&kind)));

@@ -121,6 +121,7 @@ impl ServicePlan<'_> {
         let mut wanted = WantedService {
             needs: required.chain(&service.joins).cloned().collect(),
             lifetime: self.lifetime(),
+            is_global: service.deploy.scale == Scale::Global,
             network: self.networks.first().cloned(),
             front: self.cluster_service.as_ref().map(|it| it.name.clone()),
             ..WantedService::default()

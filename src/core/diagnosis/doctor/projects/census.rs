@@ -6,6 +6,7 @@ use overlay_api::model::{Availability, CONTAINER_LABEL, ContainerState, Endpoint
 
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::typed::release::{Mark, Release};
 use crate::diagnosis::doctor::Examination;
 use crate::diagnosis::doctor::absent::{Absence, Absent};
 use crate::projects::{WantedService, busy};
@@ -31,6 +32,8 @@ pub(super) struct Tally {
     pub(super) lacking: Vec<(NodeId, &'static str)>,
     /// The nodes that run more regular containers than they should.
     pub(super) surplus: Vec<NodeId>,
+    /// The nodes of each release, if a deployment has left more than one.
+    pub(super) releases: Vec<BTreeSet<NodeId>>,
 }
 
 impl<'a> Census<'a> {
@@ -54,6 +57,14 @@ impl<'a> Census<'a> {
         let key = format!("{project}/{name}");
         let has_spare = |node: &&NodeId| intent.projects_on(**node).assignment(&key).is_some();
         let mut tally = Tally::default();
+        if !is_busy {
+            // A node with a mark has missed a deployment that has succeeded, which is another finding.
+            let is_reached = |node: &NodeId| {
+                service.homes.contains_key(node)
+                    && Mark::of(intent.projects_on(*node), project, name).is_none()
+            };
+            tally.releases = mixed_releases(seen.iter().filter(|(node, _)| is_reached(node)));
+        }
         for node in BTreeSet::from_iter(service.homes.keys().chain(seen.keys().filter(has_spare))) {
             let wanted = service.homes.get(node).copied().map_or(0, usize::from);
             let endpoints = seen.get(node).map_or(&[][..], Vec::as_slice);
@@ -90,6 +101,25 @@ impl<'a> Census<'a> {
         }
         tally
     }
+}
+
+/// Returns the nodes of each release among the endpoints of a service, or nothing if they have only one. Each architecture has its
+/// own image.
+fn mixed_releases<'a>(
+    seen: impl Iterator<Item = (&'a NodeId, &'a Vec<&'a Endpoint>)>,
+) -> Vec<BTreeSet<NodeId>> {
+    let mut nodes = BTreeMap::<Release<'_>, BTreeSet<NodeId>>::new();
+    for (node, endpoints) in seen {
+        for release in endpoints.iter().filter_map(|it| Release::of_endpoint(&it.labels)) {
+            let is_alike = |known: &&Release<'_>| {
+                known.is_same(release)
+                    || known.revision == release.revision && known.architecture != release.architecture
+            };
+            let known = nodes.keys().find(is_alike).copied();
+            nodes.entry(known.unwrap_or(release)).or_default().insert(*node);
+        }
+    }
+    if nodes.len() > 1 { nodes.into_values().collect() } else { Vec::new() }
 }
 
 /// Whether a node is lost or has departed. Containers outlive their agent, but not a reboot after which it does not start.

@@ -30,25 +30,29 @@ pub(super) fn findings(examination: &Examination<'_>, absent: &Absent, causes: &
     let census = Census::new(examination, absent);
     let (mut down, mut warnings) = (Vec::new(), Vec::new());
     for (project, record) in &records {
-        let (mut missing, mut surplus) = (Vec::new(), Vec::new());
+        let (mut mixed, mut missing, mut surplus) = (Vec::new(), Vec::new(), Vec::new());
         for (name, service) in &record.services {
             // `compose down` of 0.3.0 leaves no other trace for a service whose nodes have been removed.
             let is_gone = service.network.as_ref().is_some_and(|it| intent.network_named(it).is_none());
             if service.stopped || service.lifetime == Lifetime::Job || is_gone {
                 continue;
             }
+            let service = &service.among(|node| intent.nodes.contains_key(node));
             let tally = &census.tally(project, name, service);
             let case = Comparison { examination, causes, project, record, name, service, tally };
             let is_counted = service.lifetime != Lifetime::Unknown;
             if tally.serving == 0 && service.count() > 0 {
                 let has_data = record.data.iter().any(|it| it.service == *name);
                 down.push(((record.dependents(name).len(), has_data), case.down()));
+            } else if !tally.releases.is_empty() {
+                mixed.push(case.mixed());
             } else if is_counted && tally.running < service.count() {
                 missing.push(case.missing());
             } else if is_counted && tally.running > service.count() && !tally.surplus.is_empty() {
                 surplus.push(case.surplus());
             }
         }
+        warnings.extend(merged(project, mixed, "services", "run several releases"));
         warnings.extend(merged(project, missing, "services", "run too few containers"));
         warnings.extend(merged(project, surplus, "services", "run too many containers"));
     }
@@ -118,6 +122,30 @@ impl Comparison<'_> {
             ),
             affected: "the other containers have all the load".to_owned(),
             ..self.lack(FindingKind::ReplicasMissing)
+        }
+    }
+
+    fn mixed(&self) -> Finding {
+        let Self { project, name, tally, .. } = self;
+        let hosts = |nodes: &BTreeSet<NodeId>| list(&self.place(nodes.iter().copied()).nodes);
+        Finding {
+            summary: format!(
+                "The service {name} of the project {project} runs {} releases",
+                tally.releases.len()
+            ),
+            evidence: tally
+                .releases
+                .iter()
+                .map(|nodes| format!("one release runs on {}", hosts(nodes)))
+                .collect(),
+            affected: "a deployment has stopped half way, so clients get either release".to_owned(),
+            hint: format!(
+                "`overlayctl compose -p {project} rollback` goes back, and `overlayctl compose up -p {project}` in the \
+                 project's directory goes on"
+            ),
+            ..FindingKind::ReleasesMixed.finding(
+                self.place(tally.releases.iter().flatten().copied().collect::<BTreeSet<_>>().into_iter()),
+            )
         }
     }
 

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::{AgentObservation, Cluster, NOW, of_agent};
 use crate::cluster::facts::{Knock, NodeView, Presence, SpareState};
+use crate::cluster::typed::release::RELEASE_LABEL;
 use crate::fixtures::{attachment, create, network, node_id};
 use crate::projects::tests::{lock, remove, set_footprint, update, wanted};
 use crate::projects::{Lifetime, WantedService, wanted_backends};
@@ -162,6 +163,41 @@ fn a_host_that_was_left_out_returns_with_a_second_worker() {
     run(&mut cluster, 1, &["web", "worker"]);
     assert_eq!(cluster.named(), ["replicas_surplus 2"]);
     assert!(cluster.findings()[0].summary.ends_with("2 instead of 1"));
+}
+
+#[test]
+fn a_global_service_lacks_no_container_after_the_removal_of_a_node() {
+    for (is_global, findings, backends) in [(false, &["replicas_missing"][..], 3), (true, &[], 2)] {
+        let mut cluster = without_host(shop(), 3);
+        change(&mut cluster, "web", |web| web.is_global = is_global);
+        remove(&mut cluster.intent, 3);
+        assert_eq!(Vec::from_iter(cluster.findings().into_iter().map(|it| it.kind)), findings);
+        assert_eq!(Vec::from_iter(wanted_backends(&cluster.intent, NOW).into_values()), [backends]);
+    }
+}
+
+#[test]
+fn a_deployment_that_has_stopped_half_way_is_a_finding() {
+    let with = |releases: [&str; 3]| {
+        let mut cluster = shop();
+        for (n, release) in (1..).zip(releases) {
+            let node = cluster.view.node_view_mut(node_id(n));
+            for mut endpoint in Vec::from_iter(node.endpoints.values().cloned()) {
+                endpoint.labels.insert(RELEASE_LABEL.to_owned(), release.to_owned());
+                node.endpoints.insert(endpoint.id, endpoint);
+            }
+        }
+        cluster
+    };
+    assert_eq!(with(["r1/amd64/a", "r1/arm64/b", ""]).findings(), []);
+    for new in ["r2/amd64/a", "r1/amd64/b"] {
+        let mut cluster = with(["r1/amd64/a", "r1/amd64/a", new]);
+        let [finding] = cluster.findings().try_into().unwrap();
+        assert_eq!(finding.summary, "The service web of the project shop runs 2 releases");
+        assert!(finding.evidence[1].ends_with("on host-3") && finding.hint.contains("rollback"));
+        lock(&mut cluster.intent, LockAction::Take, NOW);
+        assert_eq!(cluster.findings(), []);
+    }
 }
 
 #[test]
