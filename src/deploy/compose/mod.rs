@@ -13,6 +13,8 @@
 //! | `render` | the file that Compose gets for one service on one host |
 //! | `spare` | what makes a container a spare |
 //! | `serving` | whether a container serves |
+//! | `wait` | what follows from the looks at a container, while it starts and after it has served |
+//! | `cluster_service` | the requests that keep the cluster's service for a service of the file |
 //! | `rollout` | the operations that carry out a plan, and what follows each answer |
 //! | `outdated` | the marks by which nodes know the outdated containers of a host that was away |
 //! | `history` | the releases that the hosts remember, and where `rollback` goes |
@@ -22,6 +24,7 @@
 //! | `teardown` | what `down` removes, and what it keeps |
 
 mod absence;
+mod cluster_service;
 mod error;
 mod history;
 mod image;
@@ -42,6 +45,7 @@ mod switch;
 mod teardown;
 #[cfg(test)]
 mod tests;
+mod wait;
 
 use std::hash::Hasher as _;
 use std::path::Path;
@@ -54,6 +58,7 @@ use sha2::{Digest as _, Sha256};
 use siphasher::sip128::{Hasher128 as _, SipHasher};
 
 pub use self::absence::Absence;
+pub use self::cluster_service::{ServiceRequest, retarget};
 pub use self::error::ComposeError;
 pub use self::history::{
     Attempt, EditedFiles, History, KeptImage, Release, ReleasePart, RollbackTarget, StoredHistory,
@@ -84,15 +89,16 @@ pub use self::project::{
 pub use self::render::{RenderInput, render, with_image};
 pub use self::rollout::{
     Answer, ClusterAction, ContainerAction, Creation, Event, FailureState, HostAction, Operation, Rollout,
-    ServiceAction,
+    ServiceAction, Watched,
 };
-pub use self::serving::{Observation, Progress, ReadinessCriteria, retry_time};
+pub use self::serving::{Excuse, Goal, Observation, Progress, ReadinessCriteria, closed_ports, retry_time};
 pub use self::spare::{Failover, InjectedFile, RequiredServices, as_spare, spare_name, without_failover};
 pub use self::survey::{
     Access, ComposeContainer, Engine, FOLDER_LABEL, HostSurvey, SurveyedHost, node_of, record_of,
 };
 pub use self::switch::{Located, ServiceSwitch, Switch, SwitchPlan, Verb};
 pub use self::teardown::{Disposition, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};
+pub use self::wait::Wait;
 
 /// The labels by which Compose knows its containers, networks and volumes.
 pub const PROJECT_LABEL: &str = overlay_core::projects::PROJECT_LABEL;

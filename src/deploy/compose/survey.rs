@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use overlay_api::NodeDetail;
-use overlay_api::model::{Availability, Labels, Node, Protocol};
+use overlay_api::model::{Availability, Labels, Node, Protocol, Publish};
 use overlay_core::projects::{HostProjects, ProjectOnHost, ProjectRecord, Projects};
+use overlay_core::services::declared::PUBLISH_LABEL;
 use overlay_core::spares::SPARE_LABEL;
 use serde::Deserialize;
 use serde_json::Value;
@@ -442,6 +443,11 @@ impl ComposeContainer {
     /// Whether its labels make it a backend of a service of the cluster.
     pub fn is_backend(&self) -> bool {
         !self.label("overlay.service").is_empty()
+    }
+
+    /// The ports that it publishes on all hosts.
+    pub fn published(&self) -> impl Iterator<Item = Publish> {
+        self.label(PUBLISH_LABEL).split([',', ' ', '\n']).filter_map(|word| word.parse().ok())
     }
 
     /// The TCP ports that it exposes.

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use overlay_api::model::{Endpoint, Service};
 use overlay_api::text::list;
 use overlay_api::{BackendUpdate, EndpointsConfirm, IntentVersion, routes};
+use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
-    ComposeContainer, DRAIN_TIME, HOOK_LABEL, Observation, Progress, ReadinessCriteria,
+    ComposeContainer, DRAIN_TIME, HOOK_LABEL, Observation, Progress, ReadinessCriteria, Wait, closed_ports,
 };
 
 use super::count;
@@ -18,7 +19,7 @@ use crate::error::{Error, failure};
 use crate::list::unless_gone;
 use crate::steps::Reporter;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(400);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// How long all nodes may take to know a change.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,9 +42,20 @@ const OUTPUT_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Clients<'a> {
     pub(super) manager: &'a Host,
     pub(super) reporter: &'a Reporter,
+    /// How long a container may take to exit, in place of its `stop_grace_period`.
+    pub(super) stop_timeout: Option<Duration>,
 }
 
-impl Clients<'_> {
+impl<'a> Clients<'a> {
+    pub(super) const fn new(manager: &'a Host, reporter: &'a Reporter) -> Self {
+        Self { manager, reporter, stop_timeout: None }
+    }
+
+    /// Docker's option for the time in which a container must exit. Its long form has changed its name in Docker 28.
+    pub(super) fn stop_option(timeout: Option<Duration>) -> Option<String> {
+        timeout.map(|time| format!("-t={}", time.as_millis().div_ceil(1000)))
+    }
+
     /// Waits until a container serves, has ended with success, or has failed. If that takes long, it shows the container's output.
     pub(super) fn await_start(
         self,
@@ -51,24 +63,35 @@ impl Clients<'_> {
         id: &str,
         criteria: &ReadinessCriteria,
     ) -> Result<Progress, Error> {
-        let start = Instant::now();
-        let mut first_count = None;
-        let mut told = BTreeSet::new();
+        self.follow(host, id, &mut Wait::new(criteria.clone()), Instant::now(), |_| Ok(()))
+    }
+
+    /// As [`Self::await_start`], for a wait that begins at `start`. `correct` gets what the container listens on, if it serves on
+    /// other ports than were expected.
+    pub(super) fn follow(
+        self,
+        host: &Host,
+        id: &str,
+        wait: &mut Wait,
+        start: Instant,
+        correct: impl Fn(&Awaited) -> Result<(), Error>,
+    ) -> Result<Progress, Error> {
+        let mut waiting = self.reporter.waiting(&host.name);
         let mut output = Output { due: start + QUIET_TIME, latest: String::new() };
         loop {
             let (container, age) = host.inspect(id)?;
             let endpoints = host.endpoints(id)?;
-            let sockets = host.sockets(if container.health().is_some() { &[] } else { &endpoints })?;
-            let restarts =
-                container.restart_count.saturating_sub(*first_count.get_or_insert(container.restart_count));
+            let sockets = host.sockets(&endpoints)?;
             let seen = Observation { container: &container, age, endpoints: &endpoints, sockets: &sockets };
-            match criteria.judge(&seen, start.elapsed(), restarts) {
-                Progress::Waiting(why) if told.contains(&why) || start.elapsed() < Duration::from_secs(1) => {
-                }
-                Progress::Waiting(why) => {
-                    self.reporter.say(&host.name, format!("waiting for {}: {why}", container.name()));
-                    told.insert(why);
-                }
+            if let Some(awaited) = wait.correct(&seen, start.elapsed()) {
+                let name = container.name();
+                self.reporter
+                    .warn(format!("{name} counts as serving, although an expected port stays closed"));
+                correct(&awaited)?;
+            }
+            match wait.judge(&seen, start.elapsed()) {
+                Progress::Waiting(_) if start.elapsed() < Duration::from_secs(1) => {}
+                Progress::Waiting(why) => waiting.tell(format!("{}: {why}", container.name())),
                 progress => return Ok(progress),
             }
             output.show(host, &container, self.reporter);
@@ -109,8 +132,11 @@ impl Clients<'_> {
         }
         loop {
             // A container that starts again has new endpoints.
-            let ids =
-                host.endpoints(&container.id)?.iter().map(|it| it.id).take(EndpointsConfirm::MAX).collect();
+            let endpoints = host.endpoints(&container.id)?;
+            let ids = endpoints.iter().map(|it| it.id).take(EndpointsConfirm::MAX).collect();
+            // A backend whose published ports are all idle may never become healthy.
+            let is_idle = !endpoints.iter().all(Endpoint::is_healthy) && !closed_ports(&endpoints).is_empty();
+            let serving = serving && !is_idle;
             let answer =
                 self.manager.call(routes::CONFIRM_ENDPOINTS.request(&EndpointsConfirm::new(ids, serving)))?;
             if answer.missing.is_empty() {
@@ -199,8 +225,8 @@ impl Clients<'_> {
     }
 
     /// The TCP ports on which the first of these containers listens that listens at all.
-    pub(super) fn listened<'a>(
-        containers: impl Iterator<Item = (&'a Host, &'a ComposeContainer)>,
+    pub(super) fn listened<'c>(
+        containers: impl Iterator<Item = (&'c Host, &'c ComposeContainer)>,
     ) -> Result<BTreeSet<u16>, Error> {
         for (host, container) in containers.filter(|(_, container)| container.runs()).take(3) {
             let ports = host.sockets(&host.endpoints(&container.id)?)?.tcp;

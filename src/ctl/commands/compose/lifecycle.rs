@@ -101,9 +101,13 @@ impl Clients<'_> {
         let names = list(&Vec::from_iter(containers.iter().map(|it| it.name())), 5);
         let ids = Vec::from_iter(containers.iter().map(|container| container.id.as_str()));
         self.reporter.say(&host.name, format!("removing {names}"));
+        let mut waiting = self.reporter.waiting(&host.name);
+        waiting.remind(&format!("{names} to exit"));
         pre_stop(self, host, containers);
         // Whether the containers are gone is for the second command to say.
-        let said = host.script("stop containers", r#"docker stop "$@" 2>&1 >/dev/null || true"#, &ids)?;
+        let timeout = Self::stop_option(self.stop_timeout);
+        let words = Vec::from_iter(timeout.as_deref().into_iter().chain(ids.iter().copied()));
+        let said = host.script("stop containers", r#"docker stop "$@" 2>&1 >/dev/null || true"#, &words)?;
         for line in said.lines().filter(|line| !line.contains("No such container")) {
             self.reporter.warn(format!("{}: {line}", host.name));
         }

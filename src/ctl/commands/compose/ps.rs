@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use overlay_api::model::Publish;
 use overlay_api::{BackendState, ServiceDetail, routes};
 use overlay_deploy::compose::{ComposeContainer, Failover, RequiredServices};
 use serde::Serialize;
@@ -115,10 +114,9 @@ fn row(
     let endpoints = if service.is_some() { host.endpoints(&container.id)? } else { Vec::new() };
     let backend =
         service.and_then(|it| it.backends.iter().find(|row| endpoints.iter().any(|it| it.id == row.id)));
-    let published =
-        container.label("overlay.publish").split(',').filter_map(|word| word.parse::<Publish>().ok());
-    let everywhere =
-        published.map(|port| format!("*:{}->{}/{}", port.published(), port.targets(), port.protocol()));
+    let everywhere = container
+        .published()
+        .map(|port| format!("*:{}->{}/{}", port.published(), port.targets(), port.protocol()));
     let own = container.host_ports().map(|(address, port, target)| {
         format!(
             "{}:{}->{target}",

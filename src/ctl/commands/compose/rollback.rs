@@ -195,7 +195,7 @@ impl Replay<'_> {
         check_data(project, &cluster, &plan).map_err(|error| refusal(&error))?;
         self.archive.restore_files(&cluster, &plan, reporter)?;
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
-        let clients = Clients { manager: &deployer.manager, reporter };
+        let clients = Clients::new(&deployer.manager, reporter);
         Deployment::new(&self.source, project, &cluster, &deployer.logins, clients, lock, timeout)
             .run(&plan, &options.removed)?;
         Ok(cluster.hosts.clone())

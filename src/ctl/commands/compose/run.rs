@@ -238,7 +238,9 @@ fn start_missing(
     let cluster = &deployer.distribute(project, cluster, options, &first_plan, reporter)?;
     let mut plan = deployer.plan(source, project, cluster, options)?;
     plan.spare_what_runs(cluster);
-    let clients = Clients { manager: &deployer.manager, reporter };
+    // The user waits for the command, and no release is at stake.
+    plan.services.iter_mut().for_each(|service| service.monitor = Some(Duration::ZERO));
+    let clients = Clients::new(&deployer.manager, reporter);
     Deployment::new(source, project, cluster, &deployer.logins, clients, lock_of(deployer), None)
         .run(&plan, &BTreeSet::new())
 }
@@ -306,7 +308,7 @@ fn prepare(
         manager.call(routes::CREATE_NETWORK.request(network))?;
     }
     policies::apply(manager, &plan.policies.before, reporter)?;
-    let clients = Clients { manager: &deployer.manager, reporter };
+    let clients = Clients::new(&deployer.manager, reporter);
     let deployment =
         Deployment::new(source, project, cluster, &deployer.logins, clients, lock_of(deployer), None);
     deployment.prepare(index, &plan)?;

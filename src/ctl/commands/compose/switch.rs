@@ -8,7 +8,7 @@ use std::time::Duration;
 use overlay_core::services::stand_in::Awaited;
 use overlay_core::spares::Assignment;
 use overlay_deploy::compose::{
-    ComposeContainer, Progress, ReadinessCriteria, ServiceSwitch, SurveyedHost, Switch, Verb,
+    ComposeContainer, Excuse, Progress, ReadinessCriteria, ServiceSwitch, SurveyedHost, Switch, Verb,
 };
 
 use super::clients::Clients;
@@ -99,7 +99,7 @@ pub(super) fn run(
         set_stopped(true)?;
     }
     let mut errors = Reporter::show(progress, |reporter| {
-        let clients = Clients { manager: &manager, reporter };
+        let clients = Clients::new(&manager, reporter);
         work(&Switching { logins: &logins, clients, lock: &lock, levels: &plan.levels })
     });
     if verb != Verb::Stop {
@@ -126,8 +126,7 @@ pub(super) fn docker(
     grace: Option<Duration>,
     container: &ComposeContainer,
 ) -> Result<(), Error> {
-    // The long form of the option has changed its name in Docker 28.
-    let grace = grace.map(|grace| format!("-t={}", grace.as_millis().div_ceil(1000)));
+    let grace = Clients::stop_option(grace);
     let words = ["docker", verb].into_iter().chain(grace.as_deref()).chain([container.id.as_str()]);
     host.run(&format!("{verb} {}", container.name()), &Vec::from_iter(words)).map(drop)
 }
@@ -143,12 +142,16 @@ impl Switching<'_> {
     ) -> ReadinessCriteria {
         ReadinessCriteria {
             awaited: Awaited::after(listened, &[].into(), &container.exposed()),
-            udp_ports: [].into(),
+            excuse: if listened.is_empty() {
+                Excuse::OtherPort(BTreeSet::new())
+            } else {
+                Excuse::HealthCheck
+            },
             must_complete: turn.is_job,
-            replaces: false,
             is_backend: container.is_backend(),
             may_write: container.writes_to_mount(),
             timeout,
+            ..ReadinessCriteria::default()
         }
     }
 

@@ -2,7 +2,7 @@
 
 use overlay_api::NetworkCreate;
 use overlay_api::model::Multicast;
-use overlay_api::model::{Name, Network, Publish, Service};
+use overlay_api::model::{Endpoint, Level, Name, Network, Publish, Service};
 
 use super::{Planner, ServicePlan};
 use crate::compose::project::ProjectNetwork;
@@ -91,6 +91,23 @@ impl<'a> Planner<'a> {
                     }
                 }
                 (ProjectNetwork::Own(wanted, ignored), None, None) => {
+                    let overlaps = |other: &&Network| {
+                        other
+                            .subnets
+                            .iter()
+                            .any(|theirs| wanted.subnets.iter().any(|own| theirs.overlaps(own)))
+                    };
+                    if let Some(Network { name: other, .. }) = self.cluster.networks.iter().find(overlaps) {
+                        let hint = format!(
+                            "choose another subnet; or take that network's containers down, as with `overlayctl compose down`, \
+                             and run `overlayctl network rm {other}`"
+                        );
+                        return refuse(
+                            "ipam",
+                            format!("its subnet overlaps that of the network {other}"),
+                            hint,
+                        );
+                    }
                     notes.extend(
                         ignored.iter().map(|setting| format!("the network {name} goes without {setting}")),
                     );
@@ -147,16 +164,46 @@ impl<'a> Planner<'a> {
                     plan.takes_ports_of.insert(other);
                     continue;
                 }
-                Some(other) if self.project.services.contains_key(other) => {
-                    format!("run `overlayctl compose down {other}` first, or choose another port")
-                }
-                Some(other) => format!("the file no longer has {other}, so add --remove-orphans"),
+                Some(other) => self.way_past(other),
                 None => "choose another port, or take it from that service first".to_owned(),
             };
             let cause = format!("the service {} publishes port {port}", holder.name);
             return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
         }
         Ok(())
+    }
+
+    /// Notes that a service leaves all of its networks, as when its only one gets another name.
+    ///
+    /// # Errors
+    /// An agent before 0.6.0 would take a new container for another application's, because an old one still runs.
+    pub(super) fn change_networks(self, plan: &mut ServicePlan<'a>) -> Result<(), ComposeError> {
+        let name = &plan.service.name;
+        let is_left = |container: &ComposeContainer| {
+            let mut declarations = self.cluster.endpoints_of(container).filter_map(Endpoint::declaration);
+            declarations.any(|it| {
+                it.service == plan.service.cluster_service
+                    && !it.networks.iter().any(|it| plan.networks.contains(it))
+            })
+        };
+        let hosts = self.hosts().filter(|(_, host)| host.containers_of(name).any(is_left)).count();
+        let Some(cluster_service) = plan.cluster_service.as_mut().filter(|_| hosts > 0) else {
+            return Ok(());
+        };
+        cluster_service.changes_networks = true;
+        let older = plan.hosts.iter().filter(|(host, it)| {
+            it.starts() && Level::of_version(&self.cluster.hosts[**host].node.version) < Level::SEVENTH
+        });
+        let older = Vec::from_iter(older.map(|(host, _)| *host));
+        if older.is_empty() || hosts == 1 && plan.stops_first.is_some() {
+            return Ok(());
+        }
+        let cause = format!(
+            "the agent of {} is older than 0.6.0, and cannot move it while it runs",
+            self.names(older)
+        );
+        let hint = format!("run `overlayctl compose down {name}` first, or `overlayctl node upgrade`");
+        Err(ComposeError::of_service(name, "networks", cause, hint))
     }
 
     /// Whether a service wants a port that another one of the project has.

@@ -66,16 +66,20 @@ impl<'a> Planner<'a> {
 
     /// A path at which the service has a volume without a name, by its file, its image or its containers.
     pub(super) fn anonymous_volume(self, service: &'a ComposeService) -> Option<&'a str> {
-        let covered = service.mount_targets();
+        let containers = self.hosts().flat_map(|(_, host)| host.containers_of(&service.name));
+        let mut paths = containers.filter_map(|it| it.anonymous_volume());
+        self.new_anonymous_volume(service).or_else(|| paths.find(|path| is_uncovered(service, path)))
+    }
+
+    /// A path at which new containers of the service have a volume without a name, by its file or its image.
+    pub(super) fn new_anonymous_volume(self, service: &'a ComposeService) -> Option<&'a str> {
         let of_hosts = self.hosts().filter_map(|(_, host)| host.survey()?.images.get(&service.image));
         let images = of_hosts.chain(self.cluster.images.get(&service.image));
-        let containers = self.hosts().flat_map(|(_, host)| host.containers_of(&service.name));
-        let mut paths = images
-            .flat_map(|it| it.volumes().map(String::as_str))
-            .chain(containers.filter_map(|it| it.anonymous_volume()));
-        service
-            .anonymous_volume
-            .as_deref()
-            .or_else(|| paths.find(|path| !covered.contains(&path.trim_end_matches('/'))))
+        let mut paths = images.flat_map(|it| it.volumes().map(String::as_str));
+        service.anonymous_volume.as_deref().or_else(|| paths.find(|path| is_uncovered(service, path)))
     }
+}
+
+fn is_uncovered(service: &ComposeService, path: &str) -> bool {
+    !service.mount_targets().contains(&path.trim_end_matches('/'))
 }

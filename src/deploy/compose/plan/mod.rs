@@ -4,6 +4,7 @@
 //! | module | decides |
 //! |---|---|
 //! | `cluster` | the networks to create, and whether the ports are free |
+//! | `claims` | which services must give up a port of a host, a container's name or an address, and which names others have too |
 //! | `policies` | which policies change before the containers, and which after them |
 //! | `groups` | which services must stay together |
 //! | `placement` | how many containers of a service each host has |
@@ -24,6 +25,7 @@
 mod anonymous;
 mod blockers;
 mod changes;
+mod claims;
 mod cluster;
 mod edits;
 mod groups;
@@ -44,7 +46,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use overlay_api::NetworkCreate;
-use overlay_api::model::{Name, Network, Policy, Publish, Service};
+use overlay_api::model::{Endpoint, Name, Network, Policy, Publish, Service};
 use overlay_core::cluster::awaited::by_cause;
 use overlay_core::projects::ImageDigests;
 
@@ -67,6 +69,8 @@ pub struct ClusterSurvey {
     pub networks: Vec<Network>,
     /// All services, with the ports that are open.
     pub services: Vec<Service>,
+    /// All endpoints.
+    pub endpoints: Vec<Endpoint>,
     /// All policies.
     pub policies: Vec<Policy>,
     /// The project's images on the user's machine, by their names.
@@ -117,6 +121,8 @@ pub struct ProjectPlan<'a> {
     pub notes: Vec<String>,
     /// Whether the notes name edits that do not arrive.
     pub withholds_edits: bool,
+    /// As [`UpOptions::is_rollback`].
+    pub(super) is_rollback: bool,
     pub(super) folders: Vec<edits::FolderState>,
     volumes: Declarations,
 }
@@ -140,7 +146,7 @@ pub struct ServicePlan<'a> {
     pub cluster_service: Option<ClusterService>,
     /// The ports that no node has open for it so far.
     pub new_ports: Vec<Publish>,
-    /// The services whose old containers must be gone before it can have their ports.
+    /// The services whose old containers must be gone before it can have their ports, their name or their address.
     pub takes_ports_of: BTreeSet<&'a str>,
     /// The services whose old containers must be gone before it can write to their data.
     pub takes_data_of: BTreeSet<&'a str>,
@@ -152,6 +158,8 @@ pub struct ServicePlan<'a> {
     pub parallelism: usize,
     /// The pause between two batches of replacements.
     pub delay: Duration,
+    /// How long a new container must serve before the update goes on, if the file says so.
+    pub monitor: Option<Duration>,
     /// The names of the cluster's networks that it is in.
     pub networks: Vec<Name>,
     /// What the user should know about it.
@@ -176,6 +184,8 @@ pub struct ClusterService {
     pub publish: Vec<Publish>,
     /// Whether it [stands in](overlay_core::services::stand_in) for the containers.
     pub has_aliases: bool,
+    /// Whether it has containers of the service in none of the networks that the new ones are in.
+    pub changes_networks: bool,
 }
 
 /// The inputs of a plan.
@@ -251,6 +261,7 @@ impl<'a> Planner<'a> {
         }
         self.check_writers(&mut services)?;
         notes.extend(self.detached_data());
+        notes.extend(self.ambiguous_names(&services));
         let withheld = self.withheld_edits(&services);
         let withholds_edits = !withheld.is_empty();
         notes.extend(withheld);
@@ -261,7 +272,18 @@ impl<'a> Planner<'a> {
         });
         notes.extend(by_cause(absent).iter().map(|(hosts, cause)| format!("{hosts} is left out: {cause}")));
         let volumes = Declarations::read(&project.document["volumes"]);
-        Ok(ProjectPlan { networks, policies, services, unasked, notes, withholds_edits, folders, volumes })
+        let is_rollback = options.is_rollback;
+        Ok(ProjectPlan {
+            networks,
+            policies,
+            services,
+            unasked,
+            notes,
+            withholds_edits,
+            is_rollback,
+            folders,
+            volumes,
+        })
     }
 
     fn hosts(self) -> impl Iterator<Item = (usize, &'a SurveyedHost)> + Clone {
@@ -314,9 +336,17 @@ impl<'a> Planner<'a> {
                 )
             };
             let takes_over = |it: &&ComposeService| {
-                open.iter().any(|other| self.wants_port_of(it, other) || self.wants_data_of(it, other))
+                let is_in_the_way = |other| {
+                    self.wants_port_of(it, other)
+                        || self.wants_claim_of(it, other)
+                        || self.wants_data_of(it, other)
+                };
+                open.iter().copied().any(is_in_the_way)
             };
-            let best = open.iter().position(|it| is_free(it) && !takes_over(it));
+            // A service takes those in its network namespace down with it, so what they depend on comes before it.
+            let is_joined = |it: &&ComposeService| open.iter().any(|other| other.is_in_network_of(&it.name));
+            let candidates = open.iter().enumerate().filter(|(_, it)| is_free(it) && !takes_over(it));
+            let best = candidates.min_by_key(|(_, it)| is_joined(it)).map(|(place, _)| place);
             let next = best.or_else(|| open.iter().position(is_free)).ok_or_else(circle)?;
             ordered.push(open.remove(next));
         }
@@ -331,9 +361,10 @@ impl<'a> Planner<'a> {
     ) -> Result<ServicePlan<'a>, ComposeError> {
         let (networks, local_networks) = self.networks_of(service);
         let anonymous = self.anonymous_volume(service);
-        let identity = self.identity(service, anonymous);
-        let stops_first = identity.clone().or_else(|| self.forbids_two(service));
-        let has_aliases = identity.is_none() && !service.deploy.is_dnsrr;
+        let stops_first = self.identity(service, anonymous).or_else(|| self.forbids_two(service));
+        // A volume that only the old containers have says nothing about the new ones.
+        let has_aliases =
+            self.identity(service, self.new_anonymous_volume(service)).is_none() && !service.deploy.is_dnsrr;
         let publish = service.ports.everywhere.clone();
         let is_backend =
             has_aliases || !publish.is_empty() || service.setting("labels").get("overlay.service").is_some();
@@ -350,8 +381,14 @@ impl<'a> Planner<'a> {
             spares: BTreeMap::new(),
             spare_note: None,
             stops_first: stops_first.or(is_job.then(|| "it is a job".to_owned())),
-            cluster_service: (is_backend && !networks.is_empty() && (!is_job || !publish.is_empty()))
-                .then(|| ClusterService { name: service.cluster_service.clone(), publish, has_aliases }),
+            cluster_service: (is_backend && !networks.is_empty() && (!is_job || !publish.is_empty())).then(
+                || ClusterService {
+                    name: service.cluster_service.clone(),
+                    publish,
+                    has_aliases,
+                    changes_networks: false,
+                },
+            ),
             new_ports: Vec::new(),
             takes_ports_of: BTreeSet::new(),
             takes_data_of: BTreeSet::new(),
@@ -359,6 +396,7 @@ impl<'a> Planner<'a> {
             renews_volumes: anonymous.is_some() && self.options.renew_volumes.contains(&service.name),
             parallelism: service.deploy.parallelism,
             delay: service.deploy.delay,
+            monitor: service.deploy.monitor,
             networks,
             notes: [service.notes.clone(), placement.notes].concat(),
             unused_data: None,
@@ -379,6 +417,8 @@ impl<'a> Planner<'a> {
         self.respread(&mut plan, placement.open, earlier)?;
         self.check_volumes(&mut plan)?;
         self.add_ports(&mut plan, earlier)?;
+        self.take_claims(&mut plan, earlier)?;
+        self.change_networks(&mut plan)?;
         self.add_spares(&mut plan);
         Ok(plan)
     }
@@ -413,6 +453,20 @@ impl ProjectPlan<'_> {
             || self.policies.has_changes()
             || self.services.iter().any(ServicePlan::has_changes)
             || self.services.iter().flat_map(|it| it.spares.values()).any(SparePlan::has_changes)
+    }
+
+    /// The services that one cannot do without, directly or through others.
+    pub(super) fn needed_by<'s>(&'s self, service: &'s ComposeService) -> BTreeSet<&'s str> {
+        let required = |it: &'s ComposeService| {
+            it.dependencies.iter().filter(|(_, on)| on.is_required).map(|(name, _)| name.as_str())
+        };
+        let mut needed = BTreeSet::from_iter(required(service));
+        for plan in self.services.iter().rev() {
+            if needed.contains(plan.service.name.as_str()) {
+                needed.extend(required(plan.service));
+            }
+        }
+        needed
     }
 
     /// Adds what the project is about to have on a host. A volume that the file no longer owns is no longer recorded as its own.

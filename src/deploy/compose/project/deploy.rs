@@ -37,6 +37,8 @@ pub(crate) struct Deploy {
     /// How many containers are replaced at once, and the pause after them.
     pub(crate) parallelism: usize,
     pub(crate) delay: Duration,
+    /// How long a new container must serve before the update goes on, if the file says so.
+    pub(crate) monitor: Option<Duration>,
     /// Whether the service's name must lead to its containers, and not to a virtual address.
     pub(crate) is_dnsrr: bool,
 }
@@ -74,6 +76,7 @@ impl Deploy {
             parallelism: number(&update["parallelism"])
                 .map_or(1, |count| if count == 0 { usize::MAX } else { count }),
             delay: parse_duration(text(&update["delay"])).unwrap_or_default(),
+            monitor: parse_duration(text(&update["monitor"])),
             is_dnsrr: deploy["endpoint_mode"] == "dnsrr",
         })
     }

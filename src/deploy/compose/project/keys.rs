@@ -95,10 +95,9 @@ const TABLE: &[Section] = &[
         ("delay window", Differs(is_set, "is ignored, as by Compose")),
     ]),
     (&["services.*.deploy.update_config"], &[
-        ("delay order parallelism", Own),
+        ("delay monitor order parallelism", Own),
         ("failure_action", Differs(|it| *it != "pause", "is ignored: an update ends at its first failure, and replaced containers stay new")),
         ("max_failure_ratio", Differs(|it| *it != 0, "is ignored: an update ends at its first failure")),
-        ("monitor", Differs(is_set, "is ignored: a container counts as good once it serves")),
     ]),
     (&["services.*.devices"], &[("source", Own), ("permissions target", OnHost)]),
     (&["services.*.healthcheck"], &[("disable interval retries start_interval start_period test timeout", OnHost)]),

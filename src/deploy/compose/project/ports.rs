@@ -83,6 +83,22 @@ impl Ports {
         self.own_host.iter().find_map(fixed_port)
     }
 
+    /// Whether one of these ports collides with a port that Docker has opened on a host, at an address or at all of them.
+    pub(crate) fn collides_with(&self, at: &str, port: &str, protocol: &str) -> bool {
+        let at = at.parse().ok().filter(|address: &IpAddr| !address.is_unspecified());
+        let Some(port) = port.parse().ok().filter(|port| *port != 0) else { return false };
+        let meets = |own: Option<IpAddr>| own.zip(at).is_none_or(|(own, at)| own == at);
+        let is_on_host = |entry: &Value| {
+            fixed_port(entry) == Some(port)
+                && entry["protocol"].as_str().unwrap_or("tcp") == protocol
+                && meets(address(entry))
+        };
+        let is_everywhere = |it: &Publish| {
+            it.published().contains(port) && it.protocol().to_string() == protocol && meets(it.address())
+        };
+        self.own_host.iter().any(is_on_host) || self.everywhere.iter().any(is_everywhere)
+    }
+
     /// The addresses of a host at which ports shall be open.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.own_host.iter().filter_map(address)

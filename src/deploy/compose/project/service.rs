@@ -303,6 +303,11 @@ impl ComposeService {
         }
     }
 
+    /// Whether it runs in the network namespace of this service, whose ports it may then serve.
+    pub fn is_in_network_of(&self, other: &str) -> bool {
+        text(self.setting("network_mode")).strip_prefix("service:") == Some(other)
+    }
+
     pub(crate) fn fixed_address(&self) -> Option<&str> {
         let of_networks = entries(self.setting("networks"))
             .flat_map(|(_, it)| ["ipv4_address", "ipv6_address", "mac_address"].map(|key| &it[key]));

@@ -1,5 +1,6 @@
 //! Carries out a plan, as a pure function from a state and an event to operations. Any operation can fail, hang, or be the last one,
 //! and the next plan goes on from what the hosts have then. An operation without an answer never makes it stop a container.
+//! It watches the containers that it has started until it ends, and looks at them before it removes an old one.
 //!
 //! | module | content |
 //! |---|---|
@@ -20,9 +21,10 @@ use overlay_core::projects::ProjectRecord;
 
 use self::expectation::Expectation;
 pub use self::operation::{
-    Answer, ClusterAction, ContainerAction, Creation, Event, HostAction, Operation, ServiceAction,
+    Answer, ClusterAction, ContainerAction, Creation, Event, HostAction, Operation, ServiceAction, Watched,
 };
-use self::service::ServiceRollout;
+use self::service::{MONITOR, ServiceRollout};
+use self::site::HostRollout;
 use super::{ClusterSurvey, ComposeContainer, Footprint, Project, ProjectPlan, ServicePlan, SparePlan};
 
 /// How many hosts the project, or one of its services, works on at once.
@@ -51,6 +53,8 @@ pub struct Rollout<'a> {
     /// The orphans whose containers are gone.
     removed: BTreeSet<String>,
     services: Vec<ServiceRollout<'a>>,
+    /// The services that have been recreated a second time, for a restored container that they join.
+    rejoined: BTreeSet<usize>,
     turns: ComposeSlots,
     has_failed: bool,
 }
@@ -65,6 +69,8 @@ enum Phase {
     MakeWay,
     /// Runs all services at once, each as soon as its dependencies allow.
     Services,
+    /// Looks at the new containers of all services that have succeeded so far.
+    Watch,
     /// Replaces the spares. Until then, those of the release before can stand in. They stay for a service that has failed.
     Spares,
     RemoveOrphans,
@@ -123,9 +129,11 @@ impl<'a> Rollout<'a> {
             Phase::Prepare,
             Phase::MakeWay,
             Phase::Services,
+            Phase::Watch,
             Phase::Spares,
             Phase::RemoveOrphans,
             Phase::Tidy,
+            Phase::Watch,
             Phase::RecordEnd,
             Phase::Cluster(ClusterAction::FinishPolicies),
         ];
@@ -144,6 +152,7 @@ impl<'a> Rollout<'a> {
             footprints: answered.map(|(index, host)| (index, host.footprint.clone())).collect(),
             removed: BTreeSet::new(),
             services: Vec::new(),
+            rejoined: BTreeSet::new(),
             turns: ComposeSlots::default(),
             has_failed: false,
         }
@@ -166,8 +175,22 @@ impl<'a> Rollout<'a> {
                 self.busy -= 1;
                 self.has_failed |= matches!(answer, Answer::Unknown);
             }
+            (Operation::Watch(Some(asker), _), answer) => {
+                if let Answer::Relapsed(relapsed) = &answer {
+                    for (index, service) in self.services.iter_mut().enumerate() {
+                        service.relapse(relapsed, index == asker);
+                    }
+                }
+                self.services[asker].hear(&answer);
+            }
+            (Operation::Watch(None, _), Answer::Relapsed(relapsed)) => {
+                self.busy -= 1;
+                self.services.iter_mut().for_each(|service| service.relapse(&relapsed, false));
+                self.phases.push_front(Phase::Watch);
+            }
             (
-                Operation::Cluster(_)
+                Operation::Watch(None, _)
+                | Operation::Cluster(_)
                 | Operation::Host(..)
                 | Operation::Service(_, ServiceAction::AskPorts(_)),
                 answer,
@@ -215,6 +238,26 @@ impl<'a> Rollout<'a> {
         self.services.get(service)?.failure_state(host)
     }
 
+    /// Returns the hosts of each service that run the plan's release, and those that run the one before it. Both are empty unless the
+    /// rollout has stopped between the two.
+    pub fn releases(&self) -> [Vec<(usize, Vec<usize>)>; 2] {
+        let hosts_where = |runs: fn(&HostRollout<'a>) -> bool| {
+            let replacing = self
+                .services
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| it.sites.values().any(|it| it.plan.has_outdated));
+            let hosts = |it: &ServiceRollout<'a>| {
+                Vec::from_iter(it.sites.iter().filter(|it| runs(it.1)).map(|it| *it.0))
+            };
+            Vec::from_iter(
+                replacing.map(|(index, it)| (index, hosts(it))).filter(|(_, hosts)| !hosts.is_empty()),
+            )
+        };
+        let both = [hosts_where(HostRollout::runs_new), hosts_where(HostRollout::runs_former)];
+        if both.iter().any(Vec::is_empty) { Default::default() } else { both }
+    }
+
     fn advance(&mut self) -> Vec<Operation> {
         let mut operations = Vec::new();
         loop {
@@ -235,35 +278,77 @@ impl<'a> Rollout<'a> {
     fn advance_services(&mut self, operations: &mut Vec<Operation>) -> bool {
         for index in 0..self.services.len() {
             if self.services[index].stage == Stage::Waiting {
-                match self.blocker(&self.plan.services[index]) {
+                match self.blocker(index) {
                     Some((name, Stage::Failed)) => self.services[index].skip(name),
                     Some(_) => continue,
                     None => {}
                 }
                 self.services[index].stage = Stage::Begun;
             }
-            operations.extend(self.services[index].advance(&mut self.turns));
+            let closed = self.follow_joined(index);
+            let (earlier, rest) = self.services.split_at_mut(index);
+            let needed = || {
+                let names = self.plan.needed_by(self.plan.services[index].service);
+                let needed = self
+                    .plan
+                    .services
+                    .iter()
+                    .zip(&*earlier)
+                    .filter(|(it, _)| names.contains(it.service.name.as_str()));
+                needed.flat_map(|(_, it)| it.watched(Duration::ZERO)).collect()
+            };
+            operations.extend(rest[0].advance(&mut self.turns, &closed, &needed));
         }
         self.has_failed |= self.services.iter().any(|service| service.stage == Stage::Failed);
         self.services.iter().all(|service| service.stage.is_final())
     }
 
-    /// The first service that is not far enough for this one to change, with its stage.
-    fn blocker(&self, plan: &'a ServicePlan<'a>) -> Option<(&'a str, Stage)> {
-        let stage_of = |name: &str| {
-            let place = self.plan.services.iter().position(|it| it.service.name == name)?;
-            Some(self.services[place].stage)
+    /// Lets a service follow the one whose network namespace it shares, host by host. Returns the hosts on which it must still wait.
+    fn follow_joined(&mut self, index: usize) -> BTreeSet<usize> {
+        let service = self.plan.services[index].service;
+        let Some(place) = self.plan.services.iter().position(|it| service.is_in_network_of(&it.service.name))
+        else {
+            return BTreeSet::new();
         };
-        let mut dependencies = plan.service.dependencies.iter().filter_map(|(name, condition)| {
-            let stage = stage_of(name)?;
-            let is_enough = match stage {
+        let joined = &self.services[place];
+        if !joined.stage.is_final() {
+            let is_closed = |site: &HostRollout<'_>| !site.is_joinable || site.failure_state.is_some();
+            return joined.sites.iter().filter(|(_, site)| is_closed(site)).map(|(host, _)| *host).collect();
+        }
+        let restored = joined
+            .sites
+            .iter()
+            .filter(|(_, it)| it.is_joinable && it.failure_state == Some(FailureState::Restored));
+        let restored = Vec::from_iter(restored.map(|(host, _)| *host));
+        if !restored.is_empty() && self.services[index].stage.has_succeeded() && self.rejoined.insert(index) {
+            self.services[index].rejoin(restored);
+        }
+        BTreeSet::new()
+    }
+
+    /// The first service that is not far enough for this one to change, with its stage.
+    fn blocker(&self, index: usize) -> Option<(&'a str, Stage)> {
+        let plan = &self.plan.services[index];
+        let rollout_of = |name: &str| {
+            let place = self.plan.services[..index].iter().position(|it| it.service.name == name)?;
+            Some(&self.services[place])
+        };
+        let stage_of = |name: &str| rollout_of(name).map(|it| it.stage);
+        // The services in its network namespace are down until they follow, so it also waits for what they need.
+        let all = [plan].into_iter().chain(self.expectation(plan).joiners());
+        let all =
+            all.flat_map(|it| it.service.dependencies.iter().map(|dependency| (it.service, dependency)));
+        let mut dependencies = all.filter_map(|(service, (name, condition))| {
+            let rollout = rollout_of(name)?;
+            let is_enough = match rollout.stage {
+                Stage::Begun | Stage::Started if rollout.is_joined && service.is_in_network_of(name) => true,
                 Stage::Waiting | Stage::Begun => false,
                 Stage::Started => !condition.is_healthy && !condition.is_completed,
                 Stage::Serves | Stage::Completed => true,
                 // A container that it has joined is a new one even if that service was taken back.
-                Stage::Failed => !condition.is_required || plan.service.joins.contains(name),
+                Stage::Failed => !condition.is_required || service.joins.contains(name),
             };
-            (!is_enough).then_some((name.as_str(), stage))
+            (!is_enough).then_some((name.as_str(), rollout.stage))
         });
         let mut holders = plan.predecessors().filter_map(|name| Some((name, stage_of(name)?)));
         let holder = holders.find(|(_, stage)| !stage.has_succeeded());
@@ -295,8 +380,19 @@ impl<'a> Rollout<'a> {
                 })
             }
             Phase::Services => {
-                self.services = services.map(|(index, plan)| self.service(index, plan)).collect();
+                let rollout = |(index, plan)| {
+                    ServiceRollout::new(index, self.expectation(plan), &self.listened[index], self.timeout)
+                };
+                self.services = services.map(rollout).collect();
                 Vec::new()
+            }
+            Phase::Watch => {
+                let succeeded =
+                    self.plan.services.iter().zip(&self.services).filter(|(_, it)| it.stage.has_succeeded());
+                let watched = Vec::from_iter(
+                    succeeded.flat_map(|(plan, it)| it.watched(plan.monitor.unwrap_or(MONITOR))),
+                );
+                if watched.is_empty() { Vec::new() } else { vec![Operation::Watch(None, watched)] }
             }
             Phase::Spares => {
                 let due = (0..self.cluster.hosts.len()).map(|host| (host, self.spare_changes(host)));
@@ -316,19 +412,7 @@ impl<'a> Rollout<'a> {
     }
 
     const fn expectation(&self, plan: &'a ServicePlan<'a>) -> Expectation<'a> {
-        Expectation { project: self.project, cluster: self.cluster, plan }
-    }
-
-    fn service(&self, index: usize, plan: &'a ServicePlan<'a>) -> ServiceRollout<'a> {
-        let expectation = self.expectation(plan);
-        let listened = &self.listened[index];
-        ServiceRollout::new(
-            index,
-            plan,
-            expectation.criteria(listened, self.timeout),
-            listened,
-            expectation.is_resumed(),
-        )
+        Expectation { project: self.project, cluster: self.cluster, whole: self.plan, plan }
     }
 
     /// Returns a host's spare plans. They include kept spares, whose addresses an interrupted run may not have awaited.
@@ -417,7 +501,10 @@ impl<'a> Rollout<'a> {
                 }
                 plan.record_end(host, &mut footprint);
             }
-            if rollout.stage.has_succeeded() || rollout.failure_state(host) == Some(FailureState::Restored) {
+            let is_over = |site: &HostRollout<'_>| {
+                site.has_served() || site.failure_state == Some(FailureState::Restored)
+            };
+            if rollout.stage.has_succeeded() || rollout.sites.get(&host).is_some_and(is_over) {
                 footprint.starting.remove(name);
             }
         }

@@ -1,6 +1,7 @@
 //! What a rollout asks for, and what it is told in return. A host and a service are named by their places in the plan.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use overlay_core::services::stand_in::Awaited;
 
@@ -24,6 +25,24 @@ pub enum Operation {
         /// The work.
         action: ContainerAction,
     },
+    /// Looks at containers that have served, until each has done so for its period or some have [relapsed](Answer::Relapsed). It has
+    /// the service that waits for the answer, unless the whole rollout does.
+    Watch(Option<usize>, Vec<Watched>),
+}
+
+/// A container that the rollout has seen to serve.
+#[derive(Debug, Clone)]
+pub struct Watched {
+    /// Its service.
+    pub service: usize,
+    /// Its host.
+    pub host: usize,
+    /// The container.
+    pub container: ComposeContainer,
+    /// How long it must have served.
+    pub period: Duration,
+    /// Whether its first exit is a failure.
+    pub is_strict: bool,
 }
 
 /// Work in the cluster.
@@ -108,7 +127,7 @@ pub enum ContainerAction {
     AskConnections(Box<ComposeContainer>),
     /// Waits until all nodes know the names of a container.
     Introduce(Box<ComposeContainer>),
-    /// Waits until all nodes send clients to a container.
+    /// Waits until all nodes send clients to a container, and gives the published ports its targets.
     Admit(Box<ComposeContainer>),
     /// Takes the clients off containers.
     Drain(Vec<ComposeContainer>),
@@ -155,6 +174,8 @@ pub enum Answer {
     Progress(Progress),
     /// Whether a container has a connection.
     Connected(bool),
+    /// These containers have stopped serving, each as [`Progress::Failed`] or [`Progress::TimedOut`] says.
+    Relapsed(Vec<(Watched, Progress)>),
 }
 
 impl Operation {
@@ -164,7 +185,8 @@ impl Operation {
         use ServiceAction::{AskPorts, AwaitFreePorts, Delay, Skip};
         !matches!(
             self,
-            Self::Service(_, AskPorts(_) | Skip(_) | AwaitFreePorts | Delay)
+            Self::Watch(..)
+                | Self::Service(_, AskPorts(_) | Skip(_) | AwaitFreePorts | Delay)
                 | Self::Containers {
                     action: List | Await(..) | AskConnections(_) | Introduce(_) | Release,
                     ..

@@ -5,13 +5,15 @@ use std::collections::{BTreeSet, VecDeque};
 use overlay_core::services::stand_in::Awaited;
 
 use super::{Answer, ContainerAction as Action, Creation, FailureState};
-use crate::compose::{Change, ComposeContainer, HostPlan, Progress, ReadinessCriteria};
+use crate::compose::{Change, ComposeContainer, Excuse, Goal, HostPlan, Progress, ReadinessCriteria};
 
 /// The rollout settings that all hosts of a service share.
 #[derive(Debug, Clone)]
 pub(super) struct RolloutSettings {
     /// What is expected of its containers.
     pub(super) criteria: ReadinessCriteria,
+    /// How far a new container must get before the containers go ahead that it may need.
+    pub(super) first_goal: Option<Goal>,
     /// What the containers before have listened on.
     pub(super) listened: BTreeSet<u16>,
     /// Whether outdated containers serve beside the new ones, so that a new one that fails can go.
@@ -43,6 +45,13 @@ pub(super) struct HostRollout<'a> {
     failed: Vec<ComposeContainer>,
     slow: Vec<ComposeContainer>,
     is_restoring: bool,
+    /// The old containers that have lost their clients and are still there, and the ids of those that are gone.
+    displaced: Vec<ComposeContainer>,
+    gone: BTreeSet<String>,
+    /// The containers that it has given clients, and that the rollout watches.
+    pub(super) admitted: Vec<ComposeContainer>,
+    /// Whether other containers may join the network namespace of a new one here.
+    pub(super) is_joinable: bool,
     /// The results of the containers that have started successfully.
     pub(super) passed: Vec<Progress>,
     /// What is left here, once the change has failed.
@@ -53,7 +62,9 @@ pub(super) struct HostRollout<'a> {
 enum Step {
     Do(Action),
     /// Awaits the containers that the step before has made.
-    AwaitNew,
+    AwaitNew(Goal),
+    /// Lets the containers go ahead that the new ones may need, or takes the new ones back as [`Step::Judge`] does.
+    Open,
     /// Goes on if all that were awaited serve, and otherwise takes back what it safely can.
     Judge,
 }
@@ -75,6 +86,10 @@ impl<'a> HostRollout<'a> {
             failed: Vec::new(),
             slow: Vec::new(),
             is_restoring: false,
+            displaced: Vec::new(),
+            gone: BTreeSet::new(),
+            admitted: Vec::new(),
+            is_joinable: false,
             passed: Vec::new(),
             failure_state: None,
         }
@@ -100,18 +115,13 @@ impl<'a> HostRollout<'a> {
 
     /// Awaits the containers that were added, and those that stay.
     pub(super) fn await_all(&mut self) {
-        self.steps.push_back(Step::AwaitNew);
-        for container in &self.plan.kept {
-            self.then(self.awaiting(container));
-        }
-        self.steps.push_back(Step::Judge);
+        self.await_new(&self.plan.kept);
     }
 
-    /// Starts new containers beside these, which go when the new ones serve.
-    pub(super) fn replace(&mut self, old: Vec<ComposeContainer>) {
-        self.create(Creation::Add(old.len()));
-        self.steps.extend([Step::AwaitNew, Step::Judge]);
-        self.retire(old);
+    /// Starts this number of new containers beside those that are there, and awaits them.
+    pub(super) fn add_serving(&mut self, count: usize) {
+        self.create(Creation::Add(count));
+        self.await_new(&[]);
     }
 
     /// Stops these containers, and starts new ones. With `drains`, other hosts take the service's clients meanwhile.
@@ -125,18 +135,69 @@ impl<'a> HostRollout<'a> {
         }
         self.stopped = old;
         self.create(Creation::Recreate(self.plan.count));
-        self.steps.extend([Step::AwaitNew, Step::Judge]);
+        self.await_new(&[]);
     }
 
     /// Removes containers, when their clients have gone to others.
     pub(super) fn retire(&mut self, old: Vec<ComposeContainer>) {
-        let running = running(&old);
+        self.drain(&old);
+        self.remove(old);
+    }
+
+    pub(super) fn drain(&mut self, old: &[ComposeContainer]) {
+        let running = running(old);
         if !running.is_empty() {
+            self.displaced.clone_from(&running);
             self.then(Action::Drain(running));
         }
+    }
+
+    pub(super) fn remove(&mut self, old: Vec<ComposeContainer>) {
+        self.displaced.clear();
         if !old.is_empty() {
             self.then(Action::Remove(old));
         }
+    }
+
+    /// Gives the old containers their clients back, because they stay after all.
+    pub(super) fn readmit(&mut self) {
+        let displaced = std::mem::take(&mut self.displaced);
+        self.first(displaced.into_iter().map(|container| Action::Admit(container.into())).collect());
+    }
+
+    /// Notes the old containers whose published ports a new one has taken for other targets.
+    pub(super) fn note_retargeted(&mut self, new: &ComposeContainer) {
+        let old = old_containers(self.plan).filter(|it| it.runs() && !self.gone.contains(&it.id));
+        if self.displaced.is_empty() {
+            self.displaced.extend(old.filter(|it| it.published().ne(new.published())).cloned());
+        }
+    }
+
+    /// Takes back containers that have stopped serving. `has_fallback` says that old ones still run somewhere.
+    pub(super) fn relapse(&mut self, failed: Vec<ComposeContainer>, has_fallback: bool) {
+        self.terms.has_fallback &= has_fallback;
+        let displaced = std::mem::take(&mut self.displaced);
+        self.failed = failed;
+        self.take_back();
+        self.displaced = displaced;
+    }
+
+    /// Whether old containers run here that the plan replaces.
+    pub(super) fn runs_former(&self) -> bool {
+        self.failure_state == Some(FailureState::Restored)
+            || self.plan.has_outdated
+                && old_containers(self.plan).any(|it| it.runs() && !self.gone.contains(&it.id))
+    }
+
+    /// Whether containers of the plan's release run here.
+    pub(super) fn runs_new(&self) -> bool {
+        !self.admitted.is_empty() || self.plan.kept.iter().any(|it| it.runs() && !self.gone.contains(&it.id))
+    }
+
+    /// Whether containers have been started here, and none is left that has not been seen to serve.
+    pub(super) fn has_served(&self) -> bool {
+        let is_judged = self.failure_state.map_or(self.new.is_empty(), |it| it == FailureState::OldServes);
+        is_judged && !self.admitted.is_empty()
     }
 
     /// Removes containers, whose clients wait for the containers that another host is about to start.
@@ -151,7 +212,10 @@ impl<'a> HostRollout<'a> {
     pub(super) fn next(&mut self, take_turn: impl FnOnce() -> bool) -> Option<Action> {
         while !self.is_busy {
             match self.steps.pop_front()? {
-                Step::AwaitNew => self.first(self.new.iter().map(|it| self.awaiting(it)).collect()),
+                Step::AwaitNew(goal) => {
+                    self.first(self.new.iter().map(|it| self.awaiting(it, goal)).collect());
+                }
+                Step::Open => self.open(),
                 Step::Judge => self.judge(),
                 Step::Do(action) => {
                     let needs_turn =
@@ -170,6 +234,12 @@ impl<'a> HostRollout<'a> {
 
     pub(super) fn hear(&mut self, action: Action, answer: Answer) {
         self.is_busy = false;
+        match &action {
+            Action::Remove(gone) => self.forget(gone),
+            Action::Create { creation: Creation::Recreate(_), .. } => self.forget(&self.stopped.clone()),
+            Action::Restore { .. } => self.admitted.clear(),
+            _ => {}
+        }
         match (action, answer) {
             (Action::Create { starts, .. }, Answer::Containers(all)) => self.created(all, starts),
             (Action::Create { .. }, _) => {
@@ -178,7 +248,15 @@ impl<'a> HostRollout<'a> {
             }
             (Action::List, Answer::Containers(all)) => self.recover(all),
             (Action::Restore { awaited, .. }, Answer::Containers(all)) => {
-                let criteria = ReadinessCriteria { awaited, replaces: false, ..self.terms.criteria.clone() };
+                let goal = self.terms.first_goal.unwrap_or(Goal::Serving);
+                let excuse = Excuse::OtherPort(BTreeSet::new());
+                let criteria = ReadinessCriteria {
+                    awaited,
+                    excuse,
+                    goal,
+                    replaces: false,
+                    ..self.terms.criteria.clone()
+                };
                 self.first(all.into_iter().map(|it| Action::Await(it.into(), criteria.clone())).collect());
             }
             (Action::StartHook { .. }, Answer::Containers(hook)) => {
@@ -210,6 +288,22 @@ impl<'a> HostRollout<'a> {
             }
             (_, Answer::Done) => {}
             _ => self.give_up(FailureState::Unknown),
+        }
+    }
+
+    fn forget(&mut self, gone: &[ComposeContainer]) {
+        self.gone.extend(gone.iter().map(|container| container.id.clone()));
+        self.admitted.retain(|container| !self.gone.contains(&container.id));
+    }
+
+    fn await_new(&mut self, kept: &[&ComposeContainer]) {
+        let first = self.terms.first_goal.map(|goal| (goal, Step::Open));
+        for (goal, verdict) in first.into_iter().chain([(Goal::Serving, Step::Judge)]) {
+            self.steps.push_back(Step::AwaitNew(goal));
+            for container in kept {
+                self.then(self.awaiting(container, goal));
+            }
+            self.steps.push_back(verdict);
         }
     }
 
@@ -257,8 +351,11 @@ impl<'a> HostRollout<'a> {
         }
     }
 
-    fn awaiting(&self, container: &ComposeContainer) -> Action {
-        let mut criteria = self.terms.criteria.clone();
+    fn awaiting(&self, container: &ComposeContainer, goal: Goal) -> Action {
+        let mut criteria = ReadinessCriteria { goal, ..self.terms.criteria.clone() };
+        if goal != Goal::Serving {
+            criteria.excuse = Excuse::Never;
+        }
         criteria.is_backend &= container.is_backend();
         criteria.may_write |= container.anonymous_volume().is_some();
         Action::Await(container.clone().into(), criteria)
@@ -266,6 +363,7 @@ impl<'a> HostRollout<'a> {
 
     fn awaited(&mut self, container: ComposeContainer, criteria: &ReadinessCriteria, progress: &Progress) {
         match progress {
+            Progress::Serves | Progress::Completed if criteria.goal != Goal::Serving => {}
             Progress::Serves => {
                 self.passed.push(Progress::Serves);
                 // Otherwise a drain is the user's own.
@@ -297,15 +395,25 @@ impl<'a> HostRollout<'a> {
         }
     }
 
+    fn open(&mut self) {
+        if !self.failed.is_empty() || !self.slow.is_empty() {
+            self.take_back();
+        } else if self.terms.first_goal != Some(Goal::Listening) {
+            self.is_joinable |= !self.new.is_empty() || !self.plan.kept.is_empty();
+        } else if !self.new.is_empty() {
+            self.first(vec![Action::Release]);
+        }
+    }
+
     fn judge(&mut self) {
         if self.failed.is_empty() && self.slow.is_empty() {
             let serving = std::mem::take(&mut self.serving);
+            self.admitted.extend(serving.iter().cloned());
             self.first(serving.into_iter().map(|container| Action::Admit(container.into())).collect());
             if !self.new.is_empty() {
                 self.first(vec![Action::Release]);
             }
             self.known.extend(self.new.drain(..).map(|container| container.id));
-            self.stopped.clear();
         } else {
             self.take_back();
         }
@@ -326,6 +434,7 @@ impl<'a> HostRollout<'a> {
             self.take_back();
         } else {
             self.give_up(FailureState::OldServes);
+            self.gone.retain(|id| survivors.iter().all(|it| it.id != *id));
             survivors.into_iter().for_each(|container| self.then(Action::Admit(container.into())));
         }
     }
@@ -341,7 +450,11 @@ impl<'a> HostRollout<'a> {
             self.retire(failed);
         } else if let Some(former) = self.stopped.iter().find(|it| it.runs()).filter(|_| self.slow.is_empty())
         {
-            let awaited = Awaited::after(&self.terms.listened, &[].into(), &former.exposed());
+            let awaited = match self.terms.first_goal {
+                // The containers that may have served its ports join it later.
+                Some(Goal::Running | Goal::Healthy) => Awaited::AnyPort,
+                _ => Awaited::after(&self.terms.listened, &[].into(), &former.exposed()),
+            };
             let restore =
                 Action::Restore { former: former.clone().into(), count: self.stopped.len(), awaited };
             self.is_restoring = true;

@@ -18,6 +18,7 @@ mod settings;
 mod spares;
 mod teardown;
 mod trust;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -6,15 +6,7 @@ use super::*;
 use overlay_core::services::stand_in::Awaited;
 
 fn replacing() -> ReadinessCriteria {
-    ReadinessCriteria {
-        awaited: Awaited::Ports([80].into()),
-        udp_ports: [].into(),
-        must_complete: false,
-        replaces: true,
-        is_backend: false,
-        may_write: false,
-        timeout: None,
-    }
+    ReadinessCriteria { awaited: Awaited::Ports([80].into()), replaces: true, ..ReadinessCriteria::default() }
 }
 
 fn judge(criteria: &ReadinessCriteria, state: &Value, ports: &[u16], seconds: u64) -> String {

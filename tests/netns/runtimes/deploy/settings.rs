@@ -27,7 +27,7 @@ services:
     <<: *server
     environment: {RELEASE: "${RELEASE:-one}"}
     depends_on: {db: {condition: service_healthy, restart: true}}
-    deploy: {replicas: 2, update_config: {monitor: 5s}}
+    deploy: {replicas: 2, update_config: {max_failure_ratio: 0.5}}
     pre_start:
       - image: only-here
         command: sh -c 'wget -qO- db/hook-$$RELEASE; [ $$RELEASE != bad ] || exit 9; until wget -qO- db/$$RELEASE; do sleep 1; done'
@@ -50,7 +50,7 @@ fn hooks_profiles_and_dependencies_work_as_with_compose() {
         stage.sh("docker import --change 'ENV ONLY=here' /tmp/image.tar only-here")?;
         stage.expect(
             "compose up",
-            &["web: deploy.update_config.monitor is ignored", "3 containers on 2 hosts"],
+            &["web: deploy.update_config.max_failure_ratio is ignored", "3 containers on 2 hosts"],
         )?;
         ensure!(hooks(stage, "one")? == 1);
         ensure!(stage.containers("")?.len() == 3, "a hook is left");

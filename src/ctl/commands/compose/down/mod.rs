@@ -10,6 +10,7 @@ mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
+use std::time::Duration;
 
 use clap::Args;
 use overlay_api::text::list;
@@ -28,6 +29,7 @@ use super::up::{Folder, hooks};
 use super::{history, policies, spares};
 use crate::client::Client;
 use crate::error::{Error, failure};
+use crate::parse;
 use crate::steps::{self, Reporter};
 
 #[derive(Debug, Args)]
@@ -44,6 +46,9 @@ pub(super) struct DownArgs {
     /// Also remove the containers of "run"; remove the project also if the file has none of its services
     #[arg(long)]
     remove_orphans: bool,
+    /// How long a container may take to exit before it is killed [default: its stop_grace_period]
+    #[arg(short, long, value_name = "TIME", value_parser = parse::seconds)]
+    timeout: Option<Duration>,
 }
 
 /// A host that answers, and its part of the plan.
@@ -115,7 +120,7 @@ pub(super) fn run(
     let footprints =
         teardown.footprints_after(&hosts, &BTreeMap::from_iter(sites.iter().map(|it| (it.index, &it.plan))));
     Reporter::show(progress, |reporter| {
-        let clients = Clients { manager: &manager, reporter };
+        let clients = Clients { manager: &manager, reporter, stop_timeout: args.timeout };
         spares::reassign(&manager, &project, &hosts, |service, kept| {
             (!teardown.includes(service)).then_some(kept)
         })?;

@@ -110,7 +110,7 @@ pub(super) fn run(
     moving.check_images().map_err(blame)?;
     Reporter::show(progress, |reporter| {
         let logins = &deployer.logins;
-        let clients = Clients { manager: &deployer.manager, reporter };
+        let clients = Clients::new(&deployer.manager, reporter);
         let Some(first) = moving.first else {
             let deployment = Deployment::new(
                 source,

@@ -126,12 +126,10 @@ impl OldContainers {
             let listened = self.listened.get(container.service()).cloned().unwrap_or_default();
             let criteria = ReadinessCriteria {
                 awaited: Awaited::after(&listened, &BTreeSet::new(), &container.exposed()),
-                udp_ports: BTreeSet::new(),
-                must_complete: false,
-                replaces: false,
                 is_backend: container.is_backend(),
                 may_write: true,
                 timeout: Some(HOLD_TIME.duration()),
+                ..ReadinessCriteria::default()
             };
             if let Progress::Failed(why) | Progress::TimedOut(why) =
                 clients.await_start(host, &container.id, &criteria)?

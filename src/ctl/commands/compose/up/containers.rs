@@ -6,8 +6,8 @@ use std::{panic, thread};
 
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
-    Answer, ComposeContainer, ContainerAction, Creation, Progress, ReadinessCriteria, ServicePlan,
-    retry_time, with_image, with_volumes,
+    Answer, ComposeContainer, ContainerAction, Creation, Goal, Progress, ReadinessCriteria, ServicePlan,
+    Wait, retry_time, with_image, with_volumes,
 };
 
 use super::copies::Folder;
@@ -126,6 +126,8 @@ impl<'a> ServiceOnHost<'a> {
             Creation::Recreate(number) => {
                 let _pause = Pause::begin(self.name, OnSignal::Warn);
                 self.say(format!("stopping and replacing {name}"));
+                let mut waiting = self.clients.reporter.waiting(&self.host.name);
+                waiting.remind(&format!("Docker to stop and replace {name}"));
                 let old = Vec::from_iter(self.deployment.cluster.hosts[self.index].containers_of(name));
                 lifecycle::pre_stop(self.clients, &self.host, &old);
                 let renew = format!("--renew-anon-volumes={}", self.plan.renews_volumes);
@@ -135,9 +137,16 @@ impl<'a> ServiceOnHost<'a> {
     }
 
     fn restore(&self, former: &ComposeContainer, count: usize, awaited: &Awaited) -> Result<(), Error> {
-        let file = with_image(&self.folder()?.revision(former.revision())?, former);
+        let mut file = with_image(&self.folder()?.revision(former.revision())?, former);
         // Compose passes on only the volumes that the failed container has had.
         let volumes = if count == 1 { former.anonymous_volumes() } else { Vec::new() };
+        // A container that it has joined may have been replaced since.
+        let surveyed = self.deployment.cluster.hosts[self.index].containers();
+        for old in surveyed.iter().filter(|other| former.joined().any(|id| id == other.id)) {
+            if let [new] = &self.host.containers(&self.deployment.project.name, Some(old.service()))?[..] {
+                file = file.map(|file| file.replace(&old.id, &new.id));
+            }
+        }
         let file = file.and_then(|file| with_volumes(&file, &volumes)).ok_or_else(|| {
             self.host
                 .error(&format!("go back to the former {}", self.name), "the host does not have its settings")
@@ -162,10 +171,18 @@ impl<'a> ServiceOnHost<'a> {
         container: &ComposeContainer,
         criteria: &ReadinessCriteria,
     ) -> Result<Answer, Error> {
-        let progress = self.clients.await_start(&self.host, &container.id, criteria)?;
+        let Self { deployment, clients, plan, .. } = self;
+        let mut wait = Wait::new(criteria.clone());
+        let start = Instant::now();
+        let correct = |awaited: &Awaited| match plan.has_changes() {
+            true => cluster_service::ensure(clients.manager, &deployment.project.name, plan, Some(awaited)),
+            false => Ok(()),
+        };
+        let progress = clients.follow(&self.host, &container.id, &mut wait, start, correct)?;
+        deployment.waits.lock().insert(container.id.clone(), (wait, start));
         let is_kept =
             self.plan.hosts[&self.index].kept.iter().any(|kept| kept.id == container.id && !kept.runs());
-        if progress == Progress::Completed && !is_kept {
+        if progress == Progress::Completed && !is_kept && criteria.goal == Goal::Serving {
             self.say(format!("{} has done its work", container.name()));
         }
         Ok(Answer::Progress(progress))
@@ -173,11 +190,8 @@ impl<'a> ServiceOnHost<'a> {
 
     fn admit(&self, container: &ComposeContainer) -> Result<(), Error> {
         self.clients.await_known(&self.host, container, true)?;
-        // A container that was restored keeps the ports that it had.
-        if container.revision() == self.plan.revision {
-            let _turn = self.deployment.retargeting.lock();
-            cluster_service::retarget(self.clients.manager, self.plan)?;
-        }
+        let _turn = self.deployment.retargeting.lock();
+        cluster_service::retarget(self.clients.manager, container)?;
         self.say(format!("{} serves", container.name()));
         Ok(())
     }
@@ -219,7 +233,10 @@ pub(super) fn compose_up(
 ) -> Result<(), Error> {
     let mut command = deployment.source.for_rendered(&deployment.project.name)?;
     host.lend_docker(&mut command)?.args(["--progress=quiet", "up", "--no-build", "--pull=never"]);
-    command.args(options).arg(format!("--scale={name}={scale}"));
+    command
+        .args(Clients::stop_option(deployment.clients.stop_timeout))
+        .args(options)
+        .arg(format!("--scale={name}={scale}"));
     let output = capture_both(&mut command, &mut |input| input.write_all(file.as_bytes()));
     let output = output.map_err(|cause| host.error(&format!("start {name}"), &cause))?;
     for line in output.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty()) {

@@ -100,6 +100,8 @@ impl<'a> Deployer<'a> {
         cluster.networks = manager.call(routes::LIST_NETWORKS.request())?;
         cluster.services =
             manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service).collect();
+        cluster.endpoints =
+            manager.call(routes::LIST_ENDPOINTS.request())?.into_iter().map(|row| row.endpoint).collect();
         cluster.policies = policies::all(manager)?.into_iter().map(|row| row.policy).collect();
         cluster.hosts = self.logins.survey(&project.name, Some(project))?;
         cluster.digests = record_of(&project.name, &cluster.hosts).images;

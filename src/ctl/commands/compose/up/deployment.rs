@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use overlay_api::routes;
 use overlay_deploy::compose::{
     ClusterSurvey, ComposeContainer, HostPlan, HostSurvey, Project, ProjectPlan, RenderInput, ServicePlan,
-    render,
+    Wait, render,
 };
 use parking_lot::Mutex;
 
@@ -31,6 +31,8 @@ pub(in crate::commands::compose) struct Deployment<'a> {
     pub(super) holds: Mutex<BTreeMap<(String, Option<usize>), Hold>>,
     /// When the clients of the holds that have ended are all through.
     pub(super) retried: Mutex<Option<Instant>>,
+    /// The waits that have ended with a container that serves, each with its beginning, by the containers' ids.
+    pub(super) waits: Mutex<BTreeMap<String, (Wait, Instant)>>,
     /// The hosts that have their files and networks.
     prepared: Mutex<BTreeSet<usize>>,
     /// Held while a service of the cluster gets its ports, since containers on several hosts may begin to serve at once.
@@ -57,6 +59,7 @@ impl<'a> Deployment<'a> {
             timeout,
             holds: Mutex::default(),
             retried: Mutex::default(),
+            waits: Mutex::default(),
             prepared: Mutex::default(),
             retargeting: Mutex::default(),
         }

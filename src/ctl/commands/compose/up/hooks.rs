@@ -1,7 +1,6 @@
 //! Runs the hooks of `pre_start`. A hook may be a migration, so it runs detached and is never stopped. Its container stays until
 //! the service's has started, and so tells a later run what is done.
 
-use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
     ComposeContainer, HOOK_LABEL, PreStart, Progress, ReadinessCriteria, ServicePlan,
 };
@@ -66,13 +65,10 @@ pub(super) fn await_others(deployment: &Deployment<'_>, plan: &ServicePlan<'_>) 
         hosts[*index].survey().is_some() && hosts[*index].footprint.services.contains(service)
     };
     let criteria = ReadinessCriteria {
-        awaited: Awaited::AnyPort,
-        udp_ports: [].into(),
         must_complete: true,
-        replaces: false,
-        is_backend: false,
         may_write: true,
         timeout: deployment.timeout,
+        ..ReadinessCriteria::default()
     };
     let waits = steps::try_map(&Vec::from_iter((0..hosts.len()).filter(is_used)), |index| {
         let host = deployment.logins.host(*index)?;

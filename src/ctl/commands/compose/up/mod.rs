@@ -14,6 +14,7 @@
 //! | `rollout` | runs the operations of the rollout, many at once |
 //! | `project` | carries out those for the cluster, a host or a service |
 //! | `containers` | carries out those for containers |
+//! | `watch` | looks again at the containers that have served |
 //! | `spares` | creates and removes spares |
 //! | `hooks` | runs the hooks that come before a container's start |
 //! | `cluster_service` | keeps the cluster's service for a service of the file |
@@ -33,6 +34,7 @@ mod rollout;
 mod saved;
 mod spares;
 pub(super) mod text;
+mod watch;
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -88,6 +90,9 @@ pub(super) struct UpArgs {
     /// Start this service, or without a name all, also if its data may be elsewhere; data that its host has is used, and none is deleted; may be repeated
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "*", value_parser = NonEmptyStringValueParser::new())]
     start_empty: Vec<String>,
+    /// How long a container may take to exit before it is killed [default: its stop_grace_period]
+    #[arg(short, long, value_name = "TIME", value_parser = parse::seconds)]
+    timeout: Option<Duration>,
     /// How long a container may take until it serves [default: 60, or until its health check fails]
     #[arg(long, value_name = "TIME", value_parser = parse::seconds)]
     wait_timeout: Option<Duration>,
@@ -111,7 +116,8 @@ impl UpArgs {
         let switches = switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
         let scales = self.scale.iter().map(|(name, count)| format!(" --scale {}={count}", quoted(name)));
         let timeout = self.wait_timeout.map(|time| format!(" --wait-timeout {}", time.as_secs()));
-        switches.chain(scales).chain(timeout).collect()
+        let stop_timeout = self.timeout.map(|time| format!(" --timeout {}", time.as_secs()));
+        switches.chain(scales).chain(stop_timeout).chain(timeout).collect()
     }
 }
 
@@ -228,7 +234,7 @@ fn deploy(
 
         let plan = plan(project, &cluster, &options).map_err(blame)?;
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
-        let clients = Clients { manager: &deployer.manager, reporter };
+        let clients = Clients { manager: &deployer.manager, reporter, stop_timeout: args.timeout };
         let deployment = Deployment::new(source, project, &cluster, logins, clients, lock, args.wait_timeout);
         deployment.run(&plan, &options.removed)?;
         entry.finish(&deployer.manager, lock, &cluster.hosts, reporter)?;

@@ -22,7 +22,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Deployment<'_> {
     pub(super) fn in_cluster(&self, plan: &ProjectPlan<'_>, action: ClusterAction) -> Result<(), Error> {
-        let Clients { manager, reporter } = self.clients;
+        let Clients { manager, reporter, .. } = self.clients;
         match action {
             ClusterAction::CreateNetworks => plan.networks.iter().try_for_each(|network| {
                 reporter.say("cluster", format!("creating the network {}", network.name));
@@ -43,7 +43,7 @@ impl Deployment<'_> {
     ) -> Result<(), Error> {
         match action {
             HostAction::Record(footprint) => {
-                let Clients { manager, reporter } = self.clients;
+                let Clients { manager, reporter, .. } = self.clients;
                 self.logins.record(
                     manager,
                     &self.project.name,
@@ -74,7 +74,7 @@ impl Deployment<'_> {
         plan: &ServicePlan<'_>,
         action: &ServiceAction,
     ) -> Result<Answer, Error> {
-        let Clients { manager, reporter } = self.clients;
+        let Clients { manager, reporter, .. } = self.clients;
         match action {
             ServiceAction::AskPorts(models) => {
                 let hosts =
@@ -93,7 +93,11 @@ impl Deployment<'_> {
                 outdated::admit(manager, self.project, self.cluster, plan)?;
                 cluster_service::ensure(manager, &self.project.name, plan, awaited.as_ref())?;
             }
-            ServiceAction::Delay => thread::sleep(plan.delay),
+            ServiceAction::Delay => {
+                let mut waiting = reporter.waiting(&plan.service.name);
+                waiting.tell(format!("the delay of {} s between its containers", plan.delay.as_secs()));
+                thread::sleep(plan.delay);
+            }
             ServiceAction::SettleClusterService(host) => self.settle_cluster_service(plan, *host)?,
             ServiceAction::Outdate => outdated::record(manager, self.project, self.cluster, plan)?,
         }

@@ -6,8 +6,10 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use overlay_api::text::list;
 use overlay_deploy::compose::{
-    Answer, ContainerAction, Event, FailureState, HOOK_LABEL, Operation, Progress, ProjectPlan, Rollout,
+    Answer, ComposeContainer, ContainerAction, Event, FailureState, HOOK_LABEL, Operation, Progress,
+    ProjectPlan, Rollout,
 };
 
 use super::containers::ServiceOnHost;
@@ -19,7 +21,11 @@ const SLOW_HINT: &str = "it goes on running, because it may be writing data, and
                          `overlayctl compose up` waits for it again, and for longer with --wait-timeout. If it will never \
                          serve, deploy a corrected file or run `overlayctl compose rollback`";
 
-const LATE_HINT: &str = "if the program only needs more time, raise --wait-timeout, or give it a health check with a start_period";
+const LATE_HINT: &str = "if the program only needs more time, raise --wait-timeout; if it is not meant to listen there, \
+                         let `ports` and `expose` name only the ports on which it does";
+
+const ROLLBACK_HINT: &str = "`overlayctl compose rollback` goes back to the last release that has succeeded, and \
+                             `overlayctl compose up` goes on, as with a corrected file";
 
 /// A failure during a rollout.
 enum Fault {
@@ -74,18 +80,45 @@ impl Deployment<'_> {
                 .reporter
                 .warn("the policies and rules that the file no longer has stay until a run succeeds");
         }
-        Err(Error::Several(errors(&rollout, faults)))
+        let mut errors = errors(&rollout, plan, faults);
+        errors.extend(self.half_way(&rollout, plan));
+        Err(Error::Several(errors))
     }
 
-    fn attempt(&self, plan: &ProjectPlan<'_>, operation: Operation) -> (Event, Option<Fault>) {
-        let (answer, fault) = match self.perform(plan, &operation) {
-            Ok(answer) => {
-                let fault = self.fault_of_container(&operation, &answer);
-                (answer, fault)
-            }
-            Err(error) => (Answer::Unknown, Some(Fault::Operation(error))),
+    /// The error that says where each release serves, if the rollout has left two.
+    fn half_way(&self, rollout: &Rollout<'_>, plan: &ProjectPlan<'_>) -> Option<Error> {
+        let place = |(service, hosts): &(usize, Vec<usize>)| {
+            let hosts = Vec::from_iter(hosts.iter().map(|host| self.cluster.hosts[*host].name()));
+            format!("\n  {} on {}", plan.services[*service].service.name, list(&hosts, 10))
         };
-        (Event { operation, answer }, fault)
+        let [new, former] = rollout.releases().map(|services| String::from_iter(services.iter().map(place)));
+        let cause = format!(
+            "the deployment has stopped half way, so two releases serve\nThe new one:{new}\nThe one before it:{former}"
+        );
+        (!new.is_empty()).then(|| failure(cause, ROLLBACK_HINT))
+    }
+
+    fn attempt(&self, plan: &ProjectPlan<'_>, operation: Operation) -> (Event, Vec<Fault>) {
+        let (answer, faults) = match self.perform(plan, &operation) {
+            Ok(answer) => {
+                let faults = match (&operation, &answer) {
+                    (
+                        Operation::Containers { service, host, action: ContainerAction::Await(container, _) },
+                        Answer::Progress(progress),
+                    ) => Vec::from_iter(self.fault_of_container(*service, *host, container, progress)),
+                    (_, Answer::Relapsed(all)) => all
+                        .iter()
+                        .filter_map(|(it, progress)| {
+                            self.fault_of_container(it.service, it.host, &it.container, progress)
+                        })
+                        .collect(),
+                    _ => Vec::new(),
+                };
+                (answer, faults)
+            }
+            Err(error) => (Answer::Unknown, vec![Fault::Operation(error)]),
+        };
+        (Event { operation, answer }, faults)
     }
 
     fn perform(&self, plan: &ProjectPlan<'_>, operation: &Operation) -> Result<Answer, Error> {
@@ -109,41 +142,46 @@ impl Deployment<'_> {
             Operation::Containers { service, host, action } => {
                 ServiceOnHost::new(self, &plan.services[*service], *host)?.perform(action)
             }
+            Operation::Watch(_, watched) => self.watch(watched),
         }
     }
 
     /// Reads the last lines of a container that does not serve, while it is still there.
-    fn fault_of_container(&self, operation: &Operation, answer: &Answer) -> Option<Fault> {
-        let Operation::Containers { service, host, action: ContainerAction::Await(container, _) } = operation
-        else {
-            return None;
-        };
-        let (why, is_late) = match answer {
-            Answer::Progress(Progress::Failed(why)) => (why, false),
-            Answer::Progress(Progress::TimedOut(why)) => (why, true),
+    fn fault_of_container(
+        &self,
+        service: usize,
+        host: usize,
+        container: &ComposeContainer,
+        progress: &Progress,
+    ) -> Option<Fault> {
+        let (why, is_late) = match progress {
+            Progress::Failed(why) => (why, false),
+            Progress::TimedOut(why) => (why, true),
             _ => return None,
         };
-        let cause = Clients::cause_of_failure(&*self.logins.host(*host).ok()?, container, why);
+        let cause = Clients::cause_of_failure(&*self.logins.host(host).ok()?, container, why);
         if is_late && !container.label(HOOK_LABEL).is_empty() {
             let hint = format!(
                 "it goes on running, because it may be writing data, and `overlayctl compose up` waits for it again. If it hangs, \
                  run `docker stop {}` on {}",
                 container.name(),
-                self.cluster.hosts[*host].name()
+                self.cluster.hosts[host].name()
             );
             return Some(Fault::Operation(failure(cause, hint)));
         }
-        Some(Fault::Container { service: *service, host: *host, cause, is_late })
+        Some(Fault::Container { service, host, cause, is_late })
     }
 }
 
 /// The errors for the user. One cause, such as a lost lock, fails many operations.
-fn errors(rollout: &Rollout<'_>, faults: Vec<Fault>) -> Vec<Error> {
+fn errors(rollout: &Rollout<'_>, plan: &ProjectPlan<'_>, faults: Vec<Fault>) -> Vec<Error> {
     let mut told = BTreeSet::new();
     let errors = faults.into_iter().map(|fault| match fault {
         Fault::Operation(error) => error,
         Fault::Container { service, host, cause, is_late } => {
-            failure(cause, hint(rollout.failure_state(service, host), is_late))
+            let is_update = plan.services[service].hosts.values().any(|it| it.reason.is_some());
+            let is_half_way = rollout.releases()[0].iter().any(|(other, _)| *other == service);
+            failure(cause, hint(rollout.failure_state(service, host), is_late, is_update, is_half_way))
         }
     });
     let mut errors = Vec::from_iter(errors.filter(|error| told.insert(error.to_string())));
@@ -153,14 +191,18 @@ fn errors(rollout: &Rollout<'_>, faults: Vec<Fault>) -> Vec<Error> {
     errors
 }
 
-fn hint(failure_state: Option<FailureState>, is_late: bool) -> String {
+fn hint(failure_state: Option<FailureState>, is_late: bool, is_update: bool, is_half_way: bool) -> String {
     let state = match failure_state {
         Some(FailureState::Slow) if is_late => return SLOW_HINT.to_owned(),
         Some(FailureState::Slow) => {
             "nothing was taken back, because another new container may be writing data"
         }
+        Some(FailureState::OldServes) if is_half_way => "it was removed",
         Some(FailureState::OldServes) => "the containers before it go on serving",
         Some(FailureState::Restored) => "the container before it runs again",
+        _ if is_update => {
+            "it was left as it is; correct the file and run this again, or run `overlayctl compose rollback`"
+        }
         Some(FailureState::Down | FailureState::Unknown) | None => {
             "it was left as it is; correct the file, and run this again"
         }

@@ -121,7 +121,12 @@ fn interruptions(cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<Stri
         let going = host
             .containers_of(&service.service.name)
             .filter(|it| on_host.kept.iter().all(|kept| kept.id != it.id));
-        let early = going.filter(|container| is_starting(host, container));
+        // A run that was killed has not recorded what it has seen.
+        let has_served = |container: &ComposeContainer| {
+            container.restart_count > 0
+                || cluster.endpoints_of(container).any(|it| it.service.is_some() && it.is_healthy())
+        };
+        let early = going.filter(|container| is_starting(host, container) && !has_served(container));
         notes.extend(
             early.map(|it| format!("{} has not served yet, and may still be writing data", it.name())),
         );
@@ -236,7 +241,10 @@ fn outage(service: &ServicePlan<'_>) -> Option<[String; 2]> {
 /// Describes what clients notice during a pause. Only connections through a network of the cluster can be held.
 fn pause(service: &ServicePlan<'_>, is_moved: bool) -> String {
     if service.networks.is_empty() {
-        return "it has no network of the cluster, so its clients are refused meanwhile".to_owned();
+        return match service.service.joins.iter().find(|other| service.service.is_in_network_of(other)) {
+            Some(other) => format!("its clients are refused meanwhile, unless they wait for a new {other}"),
+            None => "it has no network of the cluster, so its clients are refused meanwhile".to_owned(),
+        };
     }
     let own = service.own_host_ports();
     let refused = match own.is_empty() {

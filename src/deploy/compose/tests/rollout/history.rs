@@ -110,8 +110,10 @@ impl<'a> History<'a> {
             let proxy = plan.services.iter_mut().find(|it| it.service.name == "proxy").unwrap();
             proxy.hosts = std::mem::take(&mut proxy.hosts).into_values().map(|it| (0, it)).collect();
         }
+        let doomed = self.world.doomed();
         let has_succeeded =
             self.roll(project, Run { cluster: &cluster, plan: &plan, has_lock: true }, may_sleep)?;
+        ensure(!has_succeeded || self.world.doomed().is_subset(&doomed), Promise::NoCrashWins)?;
         // A hold ends with its command.
         self.world.hosts.iter_mut().for_each(|host| host.held.clear());
         for service in &plan.services {
@@ -199,12 +201,14 @@ impl<'a> History<'a> {
             0 | 1 => Temper::Slow(self.rng.random_range(1..3)),
             2 => Temper::Stuck,
             3 => Temper::Crashes,
+            4 => Temper::Relapses,
             _ => Temper::Quick,
         };
         let context =
             Context { cluster: run.cluster, plan: run.plan, temper, is_cut: fails && self.rng.random() };
         let answer = match (self.mutation, operation) {
             (Some(Mutation::NoSpares), Operation::Host(_, HostAction::Spares(_)))
+            | (Some(Mutation::NothingWatches), Operation::Watch(..))
             | (Some(Mutation::NothingOutdates), Operation::Service(_, ServiceAction::Outdate))
             | (
                 Some(Mutation::NothingHolds),

@@ -18,6 +18,8 @@ enum Promise {
     NoKill,
     /// After success, clients get this release, and nothing else outdates a container.
     ThisRelease,
+    /// A run that has started a container which serves and then exits does not succeed.
+    NoCrashWins,
     /// What ran together stays together.
     Together,
     /// A setting works as with Compose: no container starts before the hook of its release has succeeded.
@@ -38,6 +40,7 @@ enum Mutation {
     /// A container that is late passes for one that has failed.
     SlowIsDead,
     NothingOutdates,
+    NothingWatches,
     /// A service without data starts on the first host.
     FirstHostForAll,
     NoHooks,
@@ -121,6 +124,7 @@ fn each_mutation_breaks_its_promise() {
         (Mutation::SilenceIsEmptiness, Promise::NoEmptyData),
         (Mutation::SlowIsDead, Promise::NoKill),
         (Mutation::NothingOutdates, Promise::ThisRelease),
+        (Mutation::NothingWatches, Promise::NoCrashWins),
         (Mutation::FirstHostForAll, Promise::Together),
         (Mutation::NoHooks, Promise::Settings),
         (Mutation::NothingHolds, Promise::NoRefusal),

@@ -62,6 +62,8 @@ pub(super) enum Temper {
     /// It does nothing, and never listens.
     Stuck,
     Crashes,
+    /// It serves, and exits within the time for which it is watched.
+    Relapses,
 }
 
 /// What the model knows of the run that an operation is of.
@@ -160,9 +162,34 @@ impl World {
             Operation::Containers { service, host, action } => {
                 return self.on_containers(&services[*service], *host, action, context);
             }
+            Operation::Watch(_, all) => {
+                let relapsed = all.iter().filter(|it| self.has_relapsed(it));
+                let relapsed = Vec::from_iter(
+                    relapsed.map(|it| (it.clone(), Progress::Failed("it has exited".to_owned()))),
+                );
+                if !relapsed.is_empty() {
+                    return Ok(Answer::Relapsed(relapsed));
+                }
+            }
             _ => {}
         }
         Ok(Answer::Done)
+    }
+
+    fn has_relapsed(&mut self, watched: &Watched) -> bool {
+        let Some(process) = self.find(watched.host, &watched.container) else { return true };
+        if process.temper == Temper::Relapses && !watched.period.is_zero() {
+            process.set("exited");
+        }
+        !process.container.runs()
+    }
+
+    /// The ids of the containers that exit soon after they have begun to serve.
+    pub(super) fn doomed(&self) -> BTreeSet<String> {
+        let all = self.hosts.iter().flat_map(|host| &host.processes);
+        all.filter(|it| it.temper == Temper::Relapses && !it.is_hook)
+            .map(|it| it.container.id.clone())
+            .collect()
     }
 
     /// A spare whose creation `is_cut` does not get its name.
@@ -337,6 +364,10 @@ impl World {
             _ if process.is_hook => {
                 process.set("exited");
                 Progress::Completed
+            }
+            Temper::Relapses => {
+                process.is_ready = true;
+                Progress::Serves
             }
             _ => {
                 (process.temper, process.is_ready) = (Temper::Quick, true);
