@@ -31,6 +31,7 @@ mod interrupt;
 mod lifecycle;
 mod lock;
 mod logs;
+mod ls;
 mod moving;
 mod outdated;
 mod policies;
@@ -103,6 +104,8 @@ enum ComposeCommand {
     /// host. New connections wait meanwhile. Services that share data with it move too. The old copy stays, and is never
     /// used again by itself. If the command is interrupted, run it again.
     Move(moving::MoveArgs),
+    /// List the cluster's projects
+    Ls(ls::ProjectLsArgs),
     /// List the project's containers on all hosts
     Ps(ps::PsArgs),
     /// Show the output of the project's containers on all hosts
@@ -208,6 +211,7 @@ pub(crate) fn run(
             interrupt::guard(|| rollback::run(client, source, args, out, progress))
         }
         ComposeCommand::Move(args) => interrupt::guard(|| moving::run(client, source, args, out, progress)),
+        ComposeCommand::Ls(args) => ls::run(client, args, out, progress),
         ComposeCommand::Ps(args) => ps::run(client, &source.project_name()?, args, out, progress),
         ComposeCommand::Logs(args) => logs::run(client, &source.project_name()?, args, out, progress),
         ComposeCommand::Exec(args) => exec::run(client, &source.project_name()?, args, progress),

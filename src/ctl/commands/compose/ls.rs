@@ -1,0 +1,102 @@
+//! `compose ls`. It reads only the projects' records, so it logs in nowhere.
+
+use std::io::Write;
+
+use clap::Args;
+use overlay_api::model::NodeId;
+use overlay_api::routes;
+use overlay_api::text::list;
+use overlay_core::projects::{ProjectRecord, Projects};
+use overlay_deploy::compose::{Attempt, SurveyedHost, node_of};
+use serde::Serialize;
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::list::Comparison::{Part, Whole};
+use crate::list::{self, Filtered, Key, texts};
+use crate::output::{Columns, listing};
+
+#[derive(Debug, Args)]
+pub(super) struct ProjectLsArgs {
+    /// Has no effect, since stopped projects are always listed
+    #[arg(short, long, hide = true)]
+    all: bool,
+    #[command(flatten)]
+    ls: list::LsArgs<ProjectRow>,
+}
+
+#[derive(Debug, Serialize)]
+struct ProjectRow {
+    name: String,
+    /// What the last command has left: `deployed`, `unfinished`, `stopped`, or `down` with only data.
+    status: &'static str,
+    services: Vec<String>,
+    /// How many containers should run.
+    containers: usize,
+    /// The nodes with its containers or its data.
+    nodes: Vec<String>,
+}
+
+impl Filtered for ProjectRow {
+    const KEYS: &[Key<Self>] = &[
+        Key("name", Part, |row| texts([&row.name])),
+        Key("status", Whole, |row| texts([row.status])),
+        Key("node", Whole, |row| texts(&row.nodes)),
+    ];
+}
+
+pub(super) fn run(
+    client: &Client,
+    args: &ProjectLsArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    args.ls.show(client, out, progress, || {
+        let details = client.call(routes::LIST_NODE_DETAILS.request())?;
+        let nodes = Vec::from_iter(details.iter().cloned().map(node_of));
+        let row = |(name, record): (String, ProjectRecord)| {
+            let hosts = Vec::from_iter(details.iter().map(|node| SurveyedHost::new(&name, node.clone())));
+            let mut services = record.services;
+            services.retain(|_, it| it.homes.values().any(|count| *count > 0));
+            // A first deployment records no attempt, because it has no release to go back to.
+            let is_unfinished = Attempt { project: &name }.is_open(&hosts)
+                || hosts.iter().any(|host| !host.footprint.starting.is_empty());
+            let status = match services.values().all(|it| it.stopped) {
+                _ if services.is_empty() => "down",
+                true => "stopped",
+                false if is_unfinished => "unfinished",
+                false => "deployed",
+            };
+            let is_member = |id: &NodeId| nodes.iter().any(|node| node.id == *id);
+            ProjectRow {
+                status,
+                containers: services.values().map(|it| it.among(is_member).count()).sum(),
+                services: services.into_keys().collect(),
+                nodes: hosts
+                    .iter()
+                    .filter(|it| !it.footprint.is_empty())
+                    .map(|it| it.name().to_owned())
+                    .collect(),
+                name,
+            }
+        };
+        let rows = Vec::from_iter(Projects::from_labels(&nodes).records().into_iter().map(row));
+        let columns = Columns {
+            titles: ["NAME", "STATUS", "CONTAINERS", "SERVICES", "NODES"],
+            optional: &["SERVICES"],
+        };
+        let cells = |row: &ProjectRow, _| {
+            [
+                row.name.clone(),
+                row.status.to_owned(),
+                row.containers.to_string(),
+                list(&row.services, 5),
+                list(&row.nodes, 5),
+            ]
+        };
+        // A name is no id, and is never shortened.
+        let mut options = args.ls.list;
+        options.no_trunc |= options.quiet;
+        Ok(listing(&args.ls.filters.select(rows), options, columns, |row| row.name.clone(), cells)?)
+    })
+}
