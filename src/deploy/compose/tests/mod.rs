@@ -6,6 +6,7 @@ mod files;
 mod moving;
 mod one_off;
 mod outdated;
+mod pairs;
 mod placement;
 mod places;
 mod policies;

@@ -3,8 +3,8 @@
 
 mod cases;
 mod history;
-mod shapes;
-mod world;
+pub(super) mod shapes;
+pub(super) mod world;
 
 use self::history::History;
 

@@ -78,7 +78,7 @@ fn play(world: &mut World, file: &str, step: &str) -> Result<String, ComposeErro
     Ok(read_and_write(world, name))
 }
 
-fn survey(world: &World, project: &Project) -> ClusterSurvey {
+pub(crate) fn survey(world: &World, project: &Project) -> ClusterSurvey {
     let mut cluster = world.survey(&project.name);
     for host in &mut cluster.hosts {
         host.node.hostname = host.name().replace("host-", "n");
@@ -143,7 +143,7 @@ fn deploy(world: &mut World, project: &Project, options: &UpOptions) -> Result<(
 }
 
 /// Describes the running containers, which then write to their mounts.
-fn read_and_write(world: &mut World, project: &str) -> String {
+pub(crate) fn read_and_write(world: &mut World, project: &str) -> String {
     let (row, mut described) = (world.tick(), Vec::new());
     for (number, host) in (1..).zip(&mut world.hosts) {
         for container in host.containers.iter().filter(|it| it.runs() && it.label(PROJECT_LABEL) == project) {
@@ -187,7 +187,7 @@ fn read(file: &str, variables: &BTreeMap<&str, &str>, has_tools: bool) -> Result
     )
 }
 
-fn long_form(file: &Value, name: &str, resolve: &dyn Fn(&str) -> String) -> Value {
+pub(crate) fn long_form(file: &Value, name: &str, resolve: &dyn Fn(&str) -> String) -> Value {
     let mount = |short: &Value| match Vec::from_iter(text(short).split(':'))[..] {
         [source, target, ref options @ ..] => {
             let kind = if source.starts_with(['.', '/', '~']) { "bind" } else { "volume" };

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use overlay_api::model::Labels;
 
 use super::super::*;
-use crate::compose::json::{items, text};
+use crate::compose::json::{entries, items, text};
 
 /// Each write has a number.
-pub(super) type Rows = BTreeSet<usize>;
+pub(crate) type Rows = BTreeSet<usize>;
 
 /// The images, each with its `VOLUME`.
-pub(super) const IMAGES: [(&str, Option<&str>); 7] = [
+pub(crate) const IMAGES: [(&str, Option<&str>); 7] = [
     ("db:17", Some("/old")),
     ("db:18", Some("/new")),
     ("db:broken", None),
@@ -22,31 +22,31 @@ pub(super) const IMAGES: [(&str, Option<&str>); 7] = [
 ];
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Machine {
-    pub(super) is_off: bool,
+pub(crate) struct Machine {
+    pub(crate) is_off: bool,
     /// The volumes by their names, and the directories by their paths.
-    pub(super) places: BTreeMap<String, Rows>,
-    pub(super) containers: Vec<ComposeContainer>,
+    pub(crate) places: BTreeMap<String, Rows>,
+    pub(crate) containers: Vec<ComposeContainer>,
     /// Its copy of the footprint of each project.
-    pub(super) records: BTreeMap<String, String>,
+    pub(crate) records: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct World {
-    pub(super) hosts: [Machine; 3],
+pub(crate) struct World {
+    pub(crate) hosts: [Machine; 3],
     /// What the managers keep of each node.
-    pub(super) labels: [Labels; 3],
+    pub(crate) labels: [Labels; 3],
     clock: usize,
 }
 
 impl World {
     /// A number above all earlier ones.
-    pub(super) fn tick(&mut self) -> usize {
+    pub(crate) fn tick(&mut self) -> usize {
         self.clock += 1;
         self.clock
     }
 
-    pub(super) fn survey(&self, project: &str) -> ClusterSurvey {
+    pub(crate) fn survey(&self, project: &str) -> ClusterSurvey {
         let mut cluster = Stage::new(json!({})).cluster;
         for ((host, machine), labels) in cluster.hosts.iter_mut().zip(&self.hosts).zip(&self.labels) {
             host.node.labels = labels.clone();
@@ -70,7 +70,7 @@ impl World {
         cluster
     }
 
-    pub(super) fn record(&mut self, project: &str, host: usize, footprint: &Footprint) {
+    pub(crate) fn record(&mut self, project: &str, host: usize, footprint: &Footprint) {
         let serial = self.tick() as u64;
         self.labels[host].insert(format!("overlay.compose.{project}"), json!(footprint).to_string());
         self.labels[host].insert(format!("overlay.record.{project}"), serial.to_string());
@@ -81,7 +81,7 @@ impl World {
     }
 
     /// Creates the container of a file. As with Compose, it gets those volumes of the `former` ones that its image has, too.
-    pub(super) fn create(
+    pub(crate) fn create(
         &mut self,
         project: &str,
         host: usize,
@@ -110,11 +110,22 @@ impl World {
         }));
         let mut labels = settings["labels"].clone();
         (labels[PROJECT_LABEL], labels[SERVICE_LABEL]) = (json!(project), json!(service));
+        let binding = |port: &Value| {
+            (
+                format!("{}/tcp", port["target"]),
+                json!([{"HostIp": text(&port["host_ip"]), "HostPort": port["published"]}]),
+            )
+        };
+        let bindings: Value = items(&settings["ports"]).iter().map(binding).collect();
+        let exposed = items(&settings["expose"]).iter().map(|port| text(port).to_owned());
+        let exposed: Value =
+            exposed.chain(entries(&bindings).map(|it| it.0.clone())).map(|port| (port, json!({}))).collect();
         let container = json!({
             "Id": self.tick().to_string(),
-            "Name": format!("/{project}-{service}-1"),
+            "Name": settings["container_name"].as_str().map_or(format!("/{project}-{service}-1"), str::to_owned),
             "State": {"Status": "created"},
-            "Config": {"Labels": labels, "Image": settings["image"], "Volumes": volume_of(text(&settings["image"])).map(|path| json!({path: {}}))},
+            "HostConfig": {"NetworkMode": text(&settings["network_mode"]), "PortBindings": bindings},
+            "Config": {"Labels": labels, "ExposedPorts": exposed, "Image": settings["image"], "Volumes": volume_of(text(&settings["image"])).map(|path| json!({path: {}}))},
             "Mounts": mounts,
         });
         serde_json::from_value(container).unwrap()
@@ -141,18 +152,18 @@ impl Machine {
         }
     }
 
-    pub(super) fn containers_of(&self, project: &str, service: &str) -> Vec<ComposeContainer> {
+    pub(crate) fn containers_of(&self, project: &str, service: &str) -> Vec<ComposeContainer> {
         let own =
             self.containers.iter().filter(|it| it.label(PROJECT_LABEL) == project && it.service() == service);
         own.cloned().collect()
     }
 
-    pub(super) fn remove(&mut self, gone: &[ComposeContainer]) {
+    pub(crate) fn remove(&mut self, gone: &[ComposeContainer]) {
         self.containers.retain(|it| gone.iter().all(|gone| gone.id != it.id));
     }
 
     /// A broken image exits at once.
-    pub(super) fn set_running(&mut self, chosen: &[ComposeContainer], runs: bool) {
+    pub(crate) fn set_running(&mut self, chosen: &[ComposeContainer], runs: bool) {
         for container in
             self.containers.iter_mut().filter(|it| chosen.iter().any(|chosen| chosen.id == it.id))
         {
@@ -162,11 +173,11 @@ impl Machine {
     }
 }
 
-pub(super) fn volume_of(image: &str) -> Option<&'static str> {
+pub(crate) fn volume_of(image: &str) -> Option<&'static str> {
     IMAGES.iter().find(|(name, _)| *name == image)?.1
 }
 
-pub(super) fn place_at(container: &ComposeContainer, path: &str) -> Option<String> {
+pub(crate) fn place_at(container: &ComposeContainer, path: &str) -> Option<String> {
     let mount = container.mounts.iter().find(|mount| mount.destination == path)?;
     Some(format!("{}{}", mount.name, mount.source.display()))
 }

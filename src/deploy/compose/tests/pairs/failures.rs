@@ -1,0 +1,172 @@
+//! A release that serves and then crashes does not win, and what a plan says about other projects and older agents.
+
+use std::time::Duration;
+
+use super::super::*;
+use super::docker::{Model, Report};
+
+fn web(environment: &Value, update: &Value) -> Value {
+    let deploy = json!({"replicas": 3, "update_config": update});
+    json!({"services": {"web": {"image": "app", "environment": environment, "ports": [port(8080, 80)], "deploy": deploy}}})
+}
+
+fn up(model: &mut Model, file: &Value) -> Report {
+    model.up(file, UpOptions::default()).unwrap()
+}
+
+fn deployed(file: &Value) -> Model {
+    let mut model = Model::new();
+    assert!(up(&mut model, file).has_succeeded);
+    model
+}
+
+fn roll_back(model: &mut Model, file: &Value) {
+    let report = model.up(file, UpOptions { is_rollback: true, ..UpOptions::default() }).unwrap();
+    assert!(report.has_succeeded, "{report:?}");
+    assert_eq!(model.outcome(), deployed(file).outcome());
+}
+
+#[test]
+fn a_release_that_crashes_within_its_monitor_replaces_no_container() {
+    for (crash, update) in
+        [("3", json!({})), ("3", json!({"parallelism": 0})), ("20", json!({"monitor": "30s"}))]
+    {
+        let good = web(&json!({"RELEASE": "one"}), &update);
+        let mut model = deployed(&good);
+        let mut bad = web(&json!({"RELEASE": "two", "CRASH": crash, "LISTEN": "81"}), &update);
+        bad["services"]["web"]["ports"] = json!([port(8080, 81)]);
+        let report = up(&mut model, &bad);
+        assert!(!report.has_succeeded && report.releases.iter().all(Vec::is_empty), "{report:?}");
+        assert_eq!(model.outcome(), deployed(&good).outcome());
+    }
+}
+
+#[test]
+fn a_later_crash_stops_the_rollout_half_way_and_also_fails_the_next_run() {
+    let good = web(&json!({"RELEASE": "one"}), &json!({}));
+    let bad = web(&json!({"RELEASE": "two", "CRASH": "8"}), &json!({}));
+    let mut model = deployed(&good);
+    let report = up(&mut model, &bad);
+    assert_eq!(report.releases, [vec![(0, vec![1])], vec![(0, vec![1, 2])]], "{report:?}");
+    assert_eq!(model.releases("web"), "one two one");
+    let cluster = model.survey(&super::read(&good).unwrap());
+    assert!(cluster.hosts[1].footprint.starting.is_empty(), "its new container has served");
+    assert!(!up(&mut model, &bad).has_succeeded);
+    roll_back(&mut model, &good);
+}
+
+#[test]
+fn the_default_watch_costs_a_sound_update_a_few_seconds_in_all() {
+    let time = |update: Value| {
+        let mut model = deployed(&web(&json!({"RELEASE": "one"}), &update));
+        up(&mut model, &web(&json!({"RELEASE": "two"}), &update)).time
+    };
+    let unwatched = time(json!({"monitor": "0s"}));
+    assert_eq!(time(json!({})), unwatched + Duration::from_secs(6));
+    assert_eq!(time(json!({"monitor": "10s"})), unwatched + Duration::from_secs(30));
+}
+
+#[test]
+fn a_first_release_that_crashes_fails_and_does_not_block_the_one_that_mends_it() {
+    let mut model = Model::new();
+    let bad = web(&json!({"RELEASE": "one", "CRASH": "3"}), &json!({}));
+    assert!(!up(&mut model, &bad).has_succeeded && !up(&mut model, &bad).has_succeeded);
+    assert!(up(&mut model, &web(&json!({"RELEASE": "two"}), &json!({}))).has_succeeded);
+    assert_eq!(model.releases("web"), "two two two");
+}
+
+#[test]
+fn a_service_with_data_is_restored_unless_others_have_gone_ahead() {
+    let file = |db: Value, web: &str| {
+        json!({"services": {
+            "db": {"image": "app", "environment": db, "volumes": ["/srv/db:/data"]},
+            "web": {"image": "app", "environment": {"RELEASE": web}, "depends_on": {"db": {}}},
+        }})
+    };
+    let good = file(json!({"RELEASE": "one"}), "one");
+    for (web, expected) in [("one", ["one", "one"]), ("two", ["two", "one two"])] {
+        let mut model = deployed(&good);
+        assert!(!up(&mut model, &file(json!({"RELEASE": "two", "CRASH": "3"}), web)).has_succeeded);
+        assert_eq!([model.releases("db"), model.releases("web")], expected);
+        roll_back(&mut model, &good);
+    }
+}
+
+#[test]
+fn a_sidecar_follows_the_container_that_is_restored() {
+    let file = |listen: &str| {
+        json!({"services": {
+            "app": {"image": "app", "environment": {"LISTEN": listen}, "container_name": "app", "ports": [port(8080, 80)]},
+            "side": {"image": "tool", "environment": {"LISTEN": "81"}, "network_mode": "service:app"},
+        }})
+    };
+    let mut model = deployed(&file("80"));
+    assert!(!up(&mut model, &file("none")).has_succeeded);
+    assert_eq!(model.outcome(), deployed(&file("80")).outcome());
+}
+
+#[test]
+fn a_port_that_has_served_must_open_again_whatever_else_listens() {
+    for (listen, target, check) in [("81", 80, Value::Null), ("80", 81, json!({"test": ["CMD", "true"]}))] {
+        let mut model = deployed(&web(&json!({"RELEASE": "one"}), &json!({})));
+        let mut bad = web(&json!({"RELEASE": "two", "LISTEN": listen}), &json!({}));
+        (bad["services"]["web"]["ports"], bad["services"]["web"]["healthcheck"]) =
+            (json!([port(8080, target)]), check);
+        assert!(!up(&mut model, &bad).has_succeeded);
+        assert_eq!(model.releases("web"), "one one one");
+    }
+}
+
+#[test]
+fn a_renamed_service_gets_its_fixed_address_only_from_an_orphan_that_goes() {
+    let file = |name: &str| {
+        json!({
+            "services": {name: {"image": "app", "networks": {"default": {"ipv4_address": "10.77.0.9"}}}},
+            "networks": {"default": {"ipam": {"config": [{"subnet": "10.77.0.0/24"}]}}},
+        })
+    };
+    let project = super::read(&file("new")).unwrap();
+    let mut cluster = deployed(&file("old")).survey(&project);
+    cluster.endpoints[0].ip4 = "10.77.0.9".parse().ok();
+    let mut options = UpOptions { services: ["new".to_owned()].into(), ..UpOptions::default() };
+    assert!(plan(&project, &cluster, &options).unwrap_err().hint().contains("--remove-orphans"));
+    options.removed.insert("old".to_owned());
+    assert_eq!(plan(&project, &cluster, &options).unwrap().services[0].takes_ports_of, ["old"].into());
+}
+
+#[test]
+fn an_older_agent_makes_the_plan_refuse_another_network() {
+    let mut file = web(&json!({}), &json!({}));
+    let model = deployed(&file);
+    file["networks"] = json!({"default": {"name": "other"}});
+    let project = super::read(&file).unwrap();
+    let mut cluster = model.survey(&project);
+    cluster.hosts[1].node.version = "0.5.0+0.level6".to_owned();
+    let options = UpOptions { services: ["web".to_owned()].into(), ..UpOptions::default() };
+    let error = plan(&project, &cluster, &options).unwrap_err();
+    assert!(
+        error.to_string().contains("n2 is older than 0.6.0") && error.hint().contains("compose down web")
+    );
+}
+
+#[test]
+fn the_plan_names_a_service_of_another_project_that_has_the_name_of_an_own_one() {
+    let file = web(&json!({}), &json!({}));
+    let project = super::read(&file).unwrap();
+    let mut cluster = deployed(&file).survey(&project);
+    let options = UpOptions { services: ["web".to_owned()].into(), ..UpOptions::default() };
+    for (identity, alias, warns) in
+        [("shop/web", "web", false), ("blog/db", "db", false), ("blog/app", "web", true)]
+    {
+        cluster.endpoints[0]
+            .labels
+            .insert(overlay_api::model::IDENTITY_LABEL.to_owned(), identity.to_owned());
+        cluster.endpoints[0].aliases = vec![alias.parse().unwrap()];
+        let notes = plan(&project, &cluster, &options).unwrap().notes.concat();
+        assert_eq!(
+            notes.contains("the name web leads to the service app of the project blog"),
+            warns,
+            "{notes}"
+        );
+    }
+}
