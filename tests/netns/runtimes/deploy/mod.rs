@@ -4,6 +4,8 @@
 mod autoscaling;
 mod core;
 #[cfg(feature = "runtimes")]
+mod crashes;
+#[cfg(feature = "runtimes")]
 mod data;
 #[cfg(feature = "runtimes")]
 mod down;
@@ -23,6 +25,8 @@ mod moving;
 mod multicast;
 #[cfg(feature = "runtimes")]
 mod outdated;
+#[cfg(feature = "runtimes")]
+mod pairs;
 #[cfg(feature = "runtimes")]
 mod places;
 #[cfg(feature = "runtimes")]
