@@ -48,14 +48,19 @@ pub(super) fn access(survey: &Survey) -> Result<Vec<Step>, Hinted> {
 
 fn check_system(survey: &Survey) -> Result<(), Hinted> {
     let kernel = survey.text("kernel");
-    // RHEL 9 calls its kernel 5.14, and has the BPF of much later ones.
-    let is_recent = numbers(&kernel)[..] >= OLDEST_KERNEL[..] || kernel.contains(".el9");
+    // RHEL 9 calls its kernel 5.14, and has the BPF of much later ones. Oracle's own 5.15, with ".el9uek", has not.
+    let is_rhel_9 = kernel.starts_with("5.14.") && kernel.contains(".el9");
+    let is_recent = numbers(&kernel)[..] >= OLDEST_KERNEL[..] || is_rhel_9;
     if survey.has_agent() {
         Ok(())
     } else if !survey.has("systemd") {
         Err(Hinted::new("it does not run systemd", "run the agent in a container there, and join by hand"))
     } else if !is_recent {
-        let hint = "install Linux 6.1 or newer, and reboot; Ubuntu 22.04 has it as linux-generic-hwe-22.04";
+        let hint = if kernel.contains("uek") {
+            "boot Oracle Linux 9 with its Red Hat compatible kernel, or with UEK 8"
+        } else {
+            "install Linux 6.1 or newer, and reboot; Ubuntu 22.04 has it as linux-generic-hwe-22.04"
+        };
         Err(Hinted::new(format!("its kernel {kernel} is too old"), hint))
     } else if !survey.has("btf") {
         Err(Hinted::new("its kernel has no BTF", "install a kernel with CONFIG_DEBUG_INFO_BTF, and reboot"))

@@ -53,6 +53,14 @@ fn a_question_without_an_answer_is_not_answered_with_no() {
 }
 
 #[test]
+fn only_red_hats_own_kernel_is_newer_than_its_version() {
+    assert_refused(&second(&["kernel 5.15.0-306.177.4.el9uek.x86_64"]), "is too old");
+    for kernel in ["kernel 5.14.0-427.13.1.el9_4.x86_64", "kernel 6.12.0-1.23.3.el9uek.x86_64"] {
+        assert_eq!(second(&[kernel]), second(&[]));
+    }
+}
+
+#[test]
 fn a_server_gets_what_its_distribution_and_its_processor_need() {
     let debian = ["distribution debian", "codename trixie", "offered_docker 26.1.5+dfsg1-9+b9"];
     let alma =
