@@ -110,7 +110,12 @@ fn slow_card(
 ) -> Option<String> {
     let cure = match (tcp_segmentation, tunnel_segmentation) {
         (Offload::On, Offload::Off) => {
-            format!("; `ethtool -K {device} tx-udp_tnl-segmentation on` changes that")
+            format!(
+                "; `ethtool -K {device} tx-udp_tnl-segmentation on` changes that\n{:11}Some hypervisors then lose these streams: \
+                 send a large file from a container here to one on another node, and if it stalls, run `ethtool -K {device} \
+                 tx-udp_tnl-segmentation off`",
+                ""
+            )
         }
         (Offload::On, Offload::Unavailable) => String::new(),
         _ => return None,
