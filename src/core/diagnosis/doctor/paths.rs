@@ -13,6 +13,12 @@ use super::text::list;
 use crate::cluster::facts::{Knock, Path, Reporters};
 use crate::cluster::intent::Intent;
 
+/// The fix for a WireGuard with threaded NAPI that has stopped decrypting for one peer. The stalled queue belongs to the receiver's
+/// entry for that peer, which the receiver's own new key leaves as it is.
+const STALLED_PEER: &str = "if /sys/class/net/overlay-wg/threaded is 1 on one of the two nodes, its kernel may have stopped \
+    decrypting for the other (CVE-2026-52945): run `ip link delete overlay-wg` there, so that the agent makes a new device, and \
+    upgrade the kernel";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
     Cut,
@@ -180,7 +186,11 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             ),
         ),
         Fault::DataPort if kind == FindingKind::TunnelBlocked => {
-            let hint = format!("{}; {AFTER_CLOCK_STEP}", allow(format!("UDP {data_port}")));
+            let mut hint = format!("{}; {AFTER_CLOCK_STEP}", allow(format!("UDP {data_port}")));
+            let ends: BTreeSet<_> = blamed.pairs.iter().flat_map(|(from, to)| [from, to]).collect();
+            if ends.len() == 2 {
+                hint = format!("{hint}; {STALLED_PEER}");
+            }
             (format!("The tunnel carries no packets {at}"), traffic, hint)
         }
         Fault::DataPort => (

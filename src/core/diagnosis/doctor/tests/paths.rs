@@ -162,6 +162,19 @@ fn an_encrypted_cluster_is_told_the_port_of_the_tunnel() {
 }
 
 #[test]
+fn only_a_tunnel_that_is_silent_between_two_nodes_names_the_kernels_stall() {
+    let names_stall = |cluster: Cluster| {
+        let [finding] = &cluster.findings()[..] else { panic!("{:?}", cluster.named()) };
+        finding.hint.contains("CVE-2026-52945") && finding.hint.contains("`ip link delete overlay-wg`")
+    };
+    let of = |size| Cluster { intent: encrypted(size), ..Cluster::healthy(size) };
+    assert!(names_stall(of(4).with_paths(between(2, 3), silent)));
+    assert!(names_stall(of(2).with_paths(at(2), silent)));
+    assert!(!names_stall(of(4).with_paths(at(3), silent)));
+    assert!(!names_stall(Cluster::healthy(4).with_paths(between(2, 3), silent)));
+}
+
+#[test]
 fn without_the_tunnel_no_port_of_a_node_behind_nat_is_blamed() {
     let sites = || {
         let mut intent = encrypted(2);
