@@ -13,14 +13,17 @@ nix::ioctl_readwrite_bad!(
     libc::ifreq
 );
 
-/// The numbers of the commands: to describe the driver, to count and to list a set of names, and to read the features and queues.
+/// The numbers of the commands: to describe the driver, to count and to list a set of names, and to read the features, the queues
+/// and the private flags.
 const GET_DRIVER: u32 = 0x03;
 const COUNT_NAMES: u32 = 0x37;
 const GET_NAMES: u32 = 0x1b;
 const GET_FEATURES: u32 = 0x3a;
 const GET_CHANNELS: u32 = 0x3c;
+const GET_PRIVATE_FLAGS: u32 = 0x27;
 
-/// The set with the names of the features. Their bits differ between kernels.
+/// The sets with the names of the private flags and of the features. Their bits differ between kernels.
+const PRIVATE_FLAG_NAMES: u32 = 2;
 const FEATURE_NAMES: u32 = 4;
 /// The room for a name.
 const NAME: usize = 32;
@@ -62,18 +65,38 @@ pub(super) fn offloads<const N: usize>(device: &str, features: [&str; N]) -> [Of
     features.map(|feature| state(feature).unwrap_or(Offload::Unknown))
 }
 
+/// Returns the state of a flag of `ethtool --show-priv-flags`. `None` if the driver has no such flag.
+pub(super) fn private_flag(device: &str, flag: &str) -> Option<bool> {
+    let bit =
+        read_names(device, PRIVATE_FLAG_NAMES)?.chunks(NAME).position(|bytes| name(bytes) == Some(flag))?;
+    // SAFETY: the kernel writes one `struct ethtool_value`.
+    let flags = u32::from_ne_bytes(*unsafe { ask(device, &[GET_PRIVATE_FLAGS], 4) }?.first_chunk()?);
+    Some(flags.checked_shr(bit.try_into().ok()?)? & 1 == 1)
+}
+
 /// The names of all features, and the blocks with their states.
 fn read_features(device: &str) -> Option<(Vec<u8>, Vec<u8>)> {
-    let mask = (1_u64 << FEATURE_NAMES).to_ne_bytes();
-    let request =
-        [COUNT_NAMES, 0, u32::from_ne_bytes(*mask.first_chunk()?), u32::from_ne_bytes(*mask.last_chunk()?)];
-    // SAFETY: the kernel writes one number for each set in the mask.
-    let count = u32::from_ne_bytes(*unsafe { ask(device, &request, 4) }?.first_chunk()?);
-    // SAFETY: the kernel writes as many names as it has counted. That number is a constant of the kernel.
-    let names = unsafe { ask(device, &[GET_NAMES, FEATURE_NAMES, count], count as usize * NAME) }?;
-    let blocks = count.div_ceil(32);
+    let names = read_names(device, FEATURE_NAMES)?;
+    let blocks = u32::try_from(names.len() / NAME).ok()?.div_ceil(32);
     // SAFETY: the kernel writes at most as many blocks as the request says.
     Some((names, unsafe { ask(device, &[GET_FEATURES, blocks], blocks as usize * BLOCK) }?))
+}
+
+/// Returns the names of a set. `None` if the set is empty.
+fn read_names(device: &str, set: u32) -> Option<Vec<u8>> {
+    let mask = (1_u64 << set).to_ne_bytes();
+    let request =
+        [COUNT_NAMES, 0, u32::from_ne_bytes(*mask.first_chunk()?), u32::from_ne_bytes(*mask.last_chunk()?)];
+    // SAFETY: the kernel writes at most one number for each set in the mask.
+    let count = u32::from_ne_bytes(*unsafe { ask(device, &request, 4) }?.first_chunk()?);
+    if count == 0 {
+        return None;
+    }
+    // SAFETY: the number of features is a constant of the kernel. The private flags fit into 32 bits, also if another device has
+    // taken the name since they were counted.
+    let mut names = unsafe { ask(device, &[GET_NAMES, set, count], count.max(32) as usize * NAME) }?;
+    names.truncate(count as usize * NAME);
+    Some(names)
 }
 
 fn name(bytes: &[u8]) -> Option<&str> {
@@ -116,6 +139,7 @@ mod tests {
             assert_eq!(driver("v1").as_deref(), Some("veth"));
             assert_eq!(driver("v3"), None);
             assert_eq!(["v1", "v3"].map(has_queue_per_cpu), [Some(false), None]);
+            assert_eq!(["v1", "v3"].map(|device| private_flag(device, "rx_striding_rq")), [None; 2]);
             let features = ["tx-tcp-segmentation", "rx-gro", "rx-lro", "no-such-feature"];
             let expected = [Offload::On, Offload::Off, Offload::Unavailable, Offload::Unknown];
             assert_eq!(offloads("v1", features), expected);

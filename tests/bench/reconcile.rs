@@ -200,6 +200,7 @@ impl Agent {
             has_vlans: false,
             vlan: None,
             has_multi_buffer_xdp: false,
+            has_striding_rq: None,
             gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
             tunnel: overlay_api::model::TunnelStage::Off,

@@ -167,6 +167,7 @@ impl ServiceCluster {
             has_vlans: false,
             vlan: None,
             has_multi_buffer_xdp: false,
+            has_striding_rq: None,
             gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
             tunnel: overlay_api::model::TunnelStage::Off,

@@ -262,6 +262,7 @@ impl Interfaces {
             has_vlans: members.clone().chain([device]).any(has_vlans),
             vlan: self.vlan_on_nic(device),
             has_multi_buffer_xdp: kind.is_none() && generic::has_multi_buffer_xdp(device.index) == Some(true),
+            has_striding_rq: driver::private_flag(&device.name, "rx_striding_rq"),
             bond: device
                 .bond
                 .clone()

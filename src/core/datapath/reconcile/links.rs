@@ -260,6 +260,8 @@ pub struct Underlay {
     pub vlan: Option<Vlan>,
     /// Whether the kernel says that the device is a NIC whose XDP takes frames of several pages.
     pub has_multi_buffer_xdp: bool,
+    /// The NIC's private flag `rx_striding_rq`, if its driver has one and tells.
+    pub has_striding_rq: Option<bool>,
     /// The VTEP's address, which this host has.
     pub vtep: IpAddr,
     /// The VTEP's address for the other nodes. It differs if a router or a cloud translates it.

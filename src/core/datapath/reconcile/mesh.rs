@@ -142,6 +142,9 @@ impl Mesh {
             (_, XdpState { error: Some(error), .. }) => {
                 in_tc(format!("{device} {error}{}", hint_for_driver(underlay)))
             }
+            (MeshHook::Xdp, _) if let Some(why) = empty_linear_part(underlay) => {
+                in_xdp(format!("mesh_hook is set to xdp, but tc does all the work: {why}"))
+            }
             (MeshHook::Xdp, _) => in_xdp("mesh_hook is set to xdp".to_owned()),
             (_, XdpState { attached: false, busy: Some(busy), .. }) => in_tc(busy.explain(device)),
             _ if underlay.bond.is_some() => in_xdp(format!("{device} is a bond of physical devices")),
@@ -192,8 +195,22 @@ fn obstacle_to_auto(config: &Config, underlay: &Underlay) -> Option<String> {
             hint_for_driver(underlay)
         ));
     }
+    if let Some(why) = empty_linear_part(underlay) {
+        return Some(why);
+    }
     (underlay.bond.is_some() && !config.xdp_on_bonds).then(|| {
         format!("{device} gets XDP with the setting xdp_on_bonds = true, but Linux then refuses some changes of the bond")
+    })
+}
+
+/// Why the XDP program would see no headers. With jumbo frames and its default queues, `mlx5` puts each whole frame into fragments
+/// (`mlx5e_skb_from_cqe_mpwrq_nonlinear`, `en_rx.c`), and the program reads only the linear part.
+fn empty_linear_part(Underlay { device, driver, mtu, has_striding_rq, .. }: &Underlay) -> Option<String> {
+    (driver.as_deref() == Some("mlx5_core") && *mtu > MAX_MTU && *has_striding_rq != Some(false)).then(|| {
+        format!(
+            "with jumbo frames, {device} shows XDP no headers until you run `ethtool --set-priv-flags {device} rx_striding_rq off`, \
+             which restarts it"
+        )
     })
 }
 
@@ -234,6 +251,7 @@ mod tests {
             has_vlans: false,
             vlan: None,
             has_multi_buffer_xdp: false,
+            has_striding_rq: None,
             vtep: [192, 0, 2, 1].into(),
             advertised: [192, 0, 2, 1].into(),
             mtu: 1500,
@@ -342,6 +360,28 @@ mod tests {
     fn jumbo_frames_get_xdp_where_the_kernel_reports_multi_buffer() {
         let ice = Underlay { mtu: 9000, has_multi_buffer_xdp: true, ..underlay(None, "ice") };
         assert!(describe(false, &ice, READY).starts_with("xdp"));
+    }
+
+    #[test]
+    fn mlx5_gets_xdp_with_jumbo_frames_only_if_it_shows_the_headers() {
+        for (mtu, has_striding_rq, shows_headers) in [
+            (9000, Some(true), false),
+            (9000, None, false),
+            (9000, Some(false), true),
+            (1500, Some(true), true),
+        ] {
+            let nic =
+                Underlay { mtu, has_striding_rq, has_multi_buffer_xdp: true, ..underlay(None, "mlx5_core") };
+            for mesh_hook in [MeshHook::Auto, MeshHook::Xdp] {
+                let mesh = Mesh::decide(&Config { mesh_hook, ..Config::default() }, true, Some(&nic), READY);
+                assert_eq!(mesh.is_xdp(), shows_headers || mesh_hook == MeshHook::Xdp, "{mesh:?}");
+                assert_eq!(
+                    format!("{mesh:?}").contains("eth0 rx_striding_rq off"),
+                    !shows_headers,
+                    "{mesh:?}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -273,6 +273,7 @@ fn two_networks() -> (World, Underlay) {
         has_vlans: false,
         vlan: None,
         has_multi_buffer_xdp: false,
+        has_striding_rq: None,
         vtep: IpAddr::from([192, 0, 2, 1]),
         advertised: IpAddr::from([192, 0, 2, 1]),
         mtu: 1500,

@@ -31,6 +31,7 @@ fn underlay(mtu: u16) -> Underlay {
         has_vlans: false,
         vlan: None,
         has_multi_buffer_xdp: false,
+        has_striding_rq: None,
         vtep,
         advertised: vtep,
         mtu,
