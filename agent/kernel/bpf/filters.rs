@@ -1,4 +1,4 @@
-//! Attaches tc programs as filters, for kernels without tcx (before Linux 6.6).
+//! Attaches tc programs as filters, for kernels without [`tcx`].
 //!
 //! The filters belong to the device's clsact qdisc. The kernel keeps them without the agent, as it keeps pinned links. Each has
 //! the name of its program.
@@ -17,7 +17,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::net::if_::if_nametoindex;
 use overlay_core::datapath::reconcile::tables::Program;
 
-use super::{ALL_PROGRAMS, program_name};
+use super::{ALL_PROGRAMS, program_name, tcx};
 use crate::netlink::exchange::{self, Exchange};
 
 /// The priorities of the filters. A filter with a lower one runs first.
@@ -32,9 +32,17 @@ pub(super) struct Filter {
     pub(super) program: u32,
 }
 
-/// Returns whether the kernel has no tcx.
-pub(super) fn are_needed() -> bool {
-    KernelVersion::current().is_ok_and(|version| version < KernelVersion::new(6, 6, 0))
+/// Returns whether Overlay may have filters on this kernel.
+///
+/// Up to 0.5.0, agents go by the version alone, and would leave links running beside their filters after a downgrade. So a kernel
+/// before 6.6 that has tcx gets links only [where they are needed](suffice).
+pub(super) fn are_used() -> bool {
+    tcx::is_missing() || KernelVersion::current().is_ok_and(|version| version < KernelVersion::new(6, 6, 0))
+}
+
+/// Returns whether a filter would get all packets of a device. A program in tcx, such as Cilium's, may keep them from it.
+pub(super) fn suffice(ifname: &str, direction: TcAttachType) -> Result<bool> {
+    Ok(are_used() && tcx::programs(ifname, direction)?.is_empty())
 }
 
 /// Lists the filters for a program at a device.
@@ -79,6 +87,9 @@ pub(super) fn attached(
     direction: impl Fn(Program) -> Option<TcAttachType>,
 ) -> Result<Vec<(Program, String)>> {
     let mut attached = Vec::new();
+    if !are_used() {
+        return Ok(attached);
+    }
     for ifname in &exchange::device_names().context("listing the devices")? {
         for program in ALL_PROGRAMS {
             if let Some(direction) = direction(program)
@@ -100,11 +111,14 @@ fn place(program: Program) -> (u16, TcHandle) {
     (priority, TcHandle::new(0, number))
 }
 
-/// Lists all filters with a program, in the order in which they run.
+/// Lists all filters with a program, in the order in which they run. Where Overlay has none, the others do not matter.
 pub(super) fn list(ifname: &str, direction: TcAttachType) -> Result<Vec<Filter>> {
     /// The parents of the filters for incoming and for outgoing packets, see `tc-bpf(8)`.
     const INGRESS: u32 = 0xffff_fff2;
     const EGRESS: u32 = 0xffff_fff3;
+    if !are_used() {
+        return Ok(Vec::new());
+    }
     let mut request = TcMessage::default();
     request.header.index = if_nametoindex(ifname)?.try_into()?;
     request.header.parent = if direction == TcAttachType::Ingress { INGRESS } else { EGRESS }.into();

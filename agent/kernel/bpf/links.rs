@@ -6,12 +6,12 @@ use std::fs;
 use anyhow::{Context as _, Result};
 use aya::programs::links::FdLink;
 use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
-use aya::programs::{LinkOrder, ProgramId, ProgramInfo, SchedClassifier, TcAttachType};
+use aya::programs::{LinkOrder, ProgramId, ProgramInfo, TcAttachType};
 use nix::net::if_::if_nametoindex;
 use overlay_core::datapath::reconcile::tables::Program;
 
 use super::pins::{self, is_without_device, unpin};
-use super::{DataPath, filters, program_name};
+use super::{DataPath, filters, program_name, tcx};
 
 impl DataPath {
     /// Returns whether this agent's program is attached to the device. A device that does not exist has no programs.
@@ -49,10 +49,12 @@ impl DataPath {
         let attached = match direction(program) {
             None if program == Program::XdpEntry => self.attach_xdp_entry(ifname),
             None => self.fill_xdp_slot(ifname),
-            Some(direction) if filters::are_needed() => {
+            Some(direction) if filters::suffice(ifname, direction)? => {
                 filters::attach(self.classifier(program)?, program, ifname, direction)
             }
-            Some(direction) => self.attach_link(program, ifname, direction),
+            Some(direction) => self
+                .attach_link(program, ifname, direction)
+                .and_then(|()| filters::detach(program, ifname, direction)),
         };
         attached.with_context(|| format!("attaching {} to {ifname}", program_name(program)))
     }
@@ -63,8 +65,8 @@ impl DataPath {
     /// # Errors
     /// The pin cannot be removed.
     pub fn detach(&mut self, program: Program, ifname: &str) -> Result<()> {
-        if let Some(direction) = filter_direction(program) {
-            return filters::detach(program, ifname, direction);
+        if let Some(direction) = direction(program) {
+            filters::detach(program, ifname, direction)?;
         }
         if program == Program::XdpUnderlay {
             self.empty_xdp_slot(ifname)?;
@@ -87,20 +89,24 @@ impl DataPath {
     pub fn links(&self) -> Result<Vec<(Program, String)>> {
         let entries =
             fs::read_dir(&self.link_pins).with_context(|| format!("reading {}", self.link_pins.display()))?;
-        let mut links = if filters::are_needed() { filters::attached(direction)? } else { Vec::new() };
+        let mut links = filters::attached(direction)?;
         for entry in entries {
             let file = entry.with_context(|| format!("reading {}", self.link_pins.display()))?.file_name();
             links.extend(file.to_str().and_then(pins::parse));
         }
         links.sort();
+        links.dedup();
         Ok(links)
     }
 
     fn attach_link(&mut self, program: Program, ifname: &str, direction: TcAttachType) -> Result<()> {
-        if self.replace(program, ifname)? && self.attached(program, ifname)? {
+        let id = self.loaded_id(program)?;
+        if self.replace(program, ifname)?
+            && tcx::programs(ifname, direction)?.iter().any(|info| Some(info.id()) == id)
+        {
             return Ok(());
         }
-        self.detach(program, ifname)?;
+        unpin(&self.pin(program, ifname))?;
         self.attach_first(program, ifname, direction)
     }
 
@@ -113,6 +119,9 @@ impl DataPath {
     ) -> Result<()> {
         // These must see the headers that tc_ethernet adds.
         let is_second = matches!(program, Program::TcClient | Program::TcUnderlay);
+        if is_second && !filters::running(Program::TcEthernet, ifname, direction)?.is_empty() {
+            self.attach(Program::TcEthernet, ifname)?;
+        }
         let order = match self.running_ids(Program::TcEthernet, ifname)?.first().filter(|_| is_second) {
             // SAFETY: the id only goes to the kernel, which checks it.
             Some(id) => LinkOrder::after_program_id(unsafe { ProgramId::new(*id) }),
@@ -145,14 +154,10 @@ impl DataPath {
         let Some(direction) = direction(program) else {
             return Ok(Vec::from_iter(self.running_in_xdp(program, ifname)?));
         };
-        if filters::are_needed() {
-            let running = filters::running(program, ifname, direction)?;
-            return Ok(running.into_iter().map(|filter| filter.program).collect());
-        }
-        let (_, running) = SchedClassifier::query_tcx(ifname, direction)
-            .with_context(|| format!("listing the programs on {ifname}"))?;
-        let ours = running.iter().filter(|info| info.name_as_str() == Some(program_name(program)));
-        Ok(ours.map(ProgramInfo::id).collect())
+        let links = tcx::programs(ifname, direction)?;
+        let ours = links.iter().filter(|info| info.name_as_str() == Some(program_name(program)));
+        let filters = filters::running(program, ifname, direction)?.into_iter().map(|filter| filter.program);
+        Ok(ours.map(ProgramInfo::id).chain(filters).collect())
     }
 }
 
@@ -173,19 +178,11 @@ pub(super) const fn direction(program: Program) -> Option<TcAttachType> {
     }
 }
 
-/// The direction at which a tc program is attached as a filter; `None` if the kernel has links for it.
-fn filter_direction(program: Program) -> Option<TcAttachType> {
-    direction(program).filter(|_| filters::are_needed())
-}
-
 /// Detaches all programs that are attached as filters. Pinned links end with their pins instead.
 ///
 /// # Errors
 /// The kernel refuses.
 pub(super) fn remove_filters() -> Result<()> {
-    if !filters::are_needed() {
-        return Ok(());
-    }
     for (program, ifname) in filters::attached(direction)? {
         if let Some(direction) = direction(program) {
             filters::detach(program, &ifname, direction)?;

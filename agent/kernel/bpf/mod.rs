@@ -29,6 +29,7 @@ mod pod;
 mod sizes;
 mod syscall;
 mod tables;
+mod tcx;
 mod xdp;
 mod xdp_sent;
 

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use aya::programs::{SchedClassifier, TcAttachType, loaded_programs};
+use aya::programs::{TcAttachType, loaded_programs};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::net::if_::if_nametoindex;
 use overlay_core::datapath::reconcile::tables::Program;
@@ -17,7 +17,7 @@ use overlay_core::datapath::reconcile::tables::Program;
 use super::links::direction;
 use super::pins::unpin;
 use super::syscall::bpf;
-use super::{ALL_PROGRAMS, DataPath, filters, program_name};
+use super::{ALL_PROGRAMS, DataPath, filters, program_name, tcx};
 use crate::netlink::exchange::{Exchange, attributes};
 
 /// The commands `BPF_OBJ_GET` and `BPF_LINK_DETACH` of bpf(2).
@@ -29,15 +29,20 @@ const IFLA_XDP_PROG_ID: u16 = 4;
 
 impl DataPath {
     /// Moves an attached program ahead of the foreign ones that run before it, and returns their names. The kernel takes a program
-    /// only once, so the hook is without it for a moment.
+    /// only once, so the hook is without it for a moment. A filter becomes a link as soon as tcx has a program.
     ///
     /// # Errors
     /// The kernel refuses.
     pub fn overtake(&mut self, program: Program, ifname: &str) -> Result<Vec<String>> {
         let pin = self.pin(program, ifname);
-        let Some(direction) = direction(program).filter(|_| pin.exists()) else { return Ok(Vec::new()) };
+        let Some(direction) = direction(program) else { return Ok(Vec::new()) };
+        if filters::suffice(ifname, direction)? {
+            return Ok(Vec::new());
+        }
         let ahead = ahead_of(program, ifname, direction)?;
-        if !ahead.is_empty() {
+        if !filters::running(program, ifname, direction)?.is_empty() {
+            self.attach(program, ifname)?;
+        } else if !ahead.is_empty() && pin.exists() {
             detach_now(&pin).with_context(|| format!("detaching {}", pin.display()))?;
             unpin(&pin)?;
             self.attach_first(program, ifname, direction)?;
@@ -55,12 +60,10 @@ pub fn foreign_programs(ifname: &str) -> Vec<String> {
 }
 
 fn ahead_of(program: Program, ifname: &str, direction: TcAttachType) -> Result<Vec<String>> {
-    let mut names: Vec<String> = if filters::are_needed() {
-        filters::list(ifname, direction)?.into_iter().map(|filter| filter.name).collect()
-    } else {
-        let (_, running) = SchedClassifier::query_tcx(ifname, direction)?;
-        running.iter().map(|info| String::from_utf8_lossy(info.name()).into_owned()).collect()
-    };
+    let links = tcx::programs(ifname, direction)?;
+    let mut names: Vec<String> =
+        links.iter().map(|info| String::from_utf8_lossy(info.name()).into()).collect();
+    names.extend(filters::list(ifname, direction)?.into_iter().map(|filter| filter.name));
     names.truncate(names.iter().position(|name| name == program_name(program)).unwrap_or(0));
     names.retain(|name| !is_own(name));
     Ok(names)

@@ -1,5 +1,6 @@
 //! Packets between endpoints, on the underlays and behind the firewalls that hosts have.
 
+mod backported_tcx;
 pub(crate) mod big_tcp;
 mod cards;
 pub(crate) mod connectivity;
