@@ -189,11 +189,13 @@ impl Outcome {
         self.routes.iter().any(|route| route["gw"].as_str().is_some_and(|text| text.parse() == Ok(gateway)))
     }
 
-    /// Whether the container has an interface of this name.
-    pub(super) fn has_interface(&self, name: &str) -> bool {
+    /// Whether the container may have an interface of this name. Calico before 3.31 and Azure's CNI give it addresses, and list no
+    /// interface with a `sandbox`.
+    pub(super) fn may_have_interface(&self, name: &str) -> bool {
         let is_inside =
-            |interface: &Value| interface["sandbox"].as_str().is_some_and(|path| !path.is_empty());
-        self.interfaces.iter().any(|interface| interface["name"] == name && is_inside(interface))
+            |interface: &&Value| interface["sandbox"].as_str().is_some_and(|path| !path.is_empty());
+        let inside: Vec<_> = self.interfaces.iter().filter(is_inside).collect();
+        inside.iter().any(|interface| interface["name"] == name) || inside.is_empty() && !self.ips.is_empty()
     }
 }
 

@@ -93,7 +93,8 @@ pub(super) fn attach(
     let (ip, ip6) = one_of_each_family(&ips.collect::<Result<Vec<_>, _>>()?)
         .map_err(|cause| Failure::new(Code::Config, cause))?;
     let publish = wanted.port_mappings.iter().flat_map(PortMapping::to_publish).collect::<Result<_, _>>();
-    let is_taken = config.prev_result.as_ref().is_some_and(|result| result.has_interface(&container.ifname));
+    let is_taken =
+        config.prev_result.as_ref().is_some_and(|result| result.may_have_interface(&container.ifname));
     Ok(EndpointAttach {
         ip,
         ip6,
