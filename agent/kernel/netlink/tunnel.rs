@@ -48,7 +48,7 @@ impl Netlink {
     /// # Errors
     /// The kernel refuses.
     pub async fn set_tunnel_address(&self, index: u32, wanted: Option<IpAddr>) -> Result<()> {
-        let mut missing = wanted;
+        let (mut missing, mut former) = (wanted, Vec::new());
         for held in self.dump_addresses()?.into_iter().filter(|held| held.header.index == index) {
             let address = held.attributes.iter().find_map(|attribute| match attribute {
                 AddressAttribute::Address(address) => Some(*address),
@@ -56,11 +56,21 @@ impl Netlink {
             });
             if address == wanted {
                 missing = None;
-            } else if address.is_some_and(Nat::is_granted) {
-                self.handle.address().del(held).execute().await.map_err(to_io_error)?;
+            } else if address.is_some_and(|address| address == UNUSED_ADDRESS || Nat::is_granted(address)) {
+                former.push(held);
             }
         }
-        let Some(address) = missing else { return Ok(()) };
+        // The new address comes first, because a device loses its routes with its last address. Up to 0.5.0, that is 241.0.0.0.
+        if let Some(address) = missing {
+            self.add_tunnel_address(index, address).await?;
+        }
+        for held in former {
+            self.handle.address().del(held).execute().await.map_err(to_io_error)?;
+        }
+        Ok(())
+    }
+
+    async fn add_tunnel_address(&self, index: u32, address: IpAddr) -> Result<()> {
         let mut request = self.handle.address().add(index, address, IpNet::from(address).prefix_len());
         request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
         if address == UNUSED_ADDRESS {

@@ -7,6 +7,7 @@ pub mod heap;
 pub mod host_names;
 pub(crate) mod host_program;
 pub mod host_shutdown;
+pub mod others;
 pub mod tasks;
 pub mod user_names;
 pub mod watchdog;

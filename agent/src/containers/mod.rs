@@ -6,12 +6,14 @@
 //! | [`catalog`] | serves the read-only part of Docker's API for the whole cluster, to proxies |
 //! | `local` | this node's endpoints with their holds, addresses and resolvers, as the event loop keeps them |
 //! | `attached` | attaches containers that are not on the cluster's networks in Docker |
+//! | `calico` | asks how the host's Calico chooses the node's address |
 //! | `deployments` | answers for clients that replace containers: which endpoints this node knows, and who has a lock |
 //! | `neighbours` | tells the gateway what only this host's Docker knows about names |
 //! | `network_users` | finds out whether this node needs a network that is to be removed |
 //! | `health_check` | answers the health checks of load balancers |
 
 pub(crate) mod attached;
+pub(crate) mod calico;
 pub mod catalog;
 pub(crate) mod deployments;
 pub mod gateway;

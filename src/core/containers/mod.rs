@@ -12,9 +12,11 @@
 //! | [`removal`] | whether a network may be removed |
 //! | [`catalog`] | the containers of all nodes, as Docker's API shows them to proxies |
 //! | [`cni_chain`] | the CNI configuration that runs Overlay's plugin after a pod network |
+//! | [`calico`] | whether Calico would take one of Overlay's addresses for the node's own |
 //! | [`locks`] | the locks that keep two clients from deploying one project at once |
 
 pub mod attach;
+pub mod calico;
 pub mod catalog;
 pub mod cni_chain;
 pub mod exposure;

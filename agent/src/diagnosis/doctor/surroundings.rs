@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use futures_util::future::join_all;
-use overlay_api::model::{MacAddr, NetworkId, NodeId};
+use overlay_api::model::{MacAddr, NetworkId, Node, NodeId};
 use overlay_core::cluster::facts::{Path, Report};
 use overlay_core::cluster::reachability::Liveness;
 use overlay_core::datapath::attempts::{FailingTarget, Way};
@@ -13,6 +13,7 @@ use overlayd_kernel::{bpf, repairs};
 
 use super::neighbours::Neighbours;
 use super::routes::Routes;
+use crate::containers::calico;
 use crate::node::state::AgentState;
 
 /// The number of peers whose addresses are checked in one examination.
@@ -98,8 +99,21 @@ impl SurroundingsObserver {
         if !silent.is_empty() {
             found.foreign_programs = bpf::foreign_programs(&underlay.device);
         }
+        found.offered_to_calico = offered_to_calico(state, intent.nodes.get(&member.node)).await;
         found
     }
+}
+
+/// Returns the host's addresses in exposed networks, and its address behind NAT, as far as Calico would take them.
+async fn offered_to_calico(state: &AgentState, own: Option<&Node>) -> Vec<IpAddr> {
+    let exposed = state.attachments.values().filter(|attachment| attachment.netns.is_host());
+    let behind_nat = own.filter(|own| own.nat().is_some()).map(|own| own.addr);
+    let mut addresses: Vec<_> = exposed.flat_map(|it| it.endpoint.addresses()).chain(behind_nat).collect();
+    if !addresses.is_empty() {
+        let first_found = calico::first_found().await;
+        addresses.retain(|address| first_found.takes(*address));
+    }
+    addresses
 }
 
 /// The machine outside the cluster with which connections fail.

@@ -11,6 +11,7 @@ use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::resolved;
 
 use super::endpoints;
+use crate::containers::calico;
 use crate::error::internal;
 use crate::eventloop::Request;
 use crate::localapi::{Context, consistency};
@@ -27,6 +28,7 @@ pub(crate) async fn expose(
     let request = exposure::request(&network, &intent.hostname(member.node), &wanted.allow_from)?;
     if endpoint(&context, &network).is_none() {
         exposure::check_routes(&network, &intent, &netlink.routed_subnets().await.map_err(internal)?)?;
+        calico::first_found().await.check_exposure(&network)?;
     }
     let row = endpoints::attach_to(&context, &member, &request, NetnsRef::host()).await?;
 

@@ -36,8 +36,9 @@ use overlay_api::model::{Node, NodeId, TunnelKey, UnderlayFamily};
 
 use crate::cluster::intent::Intent;
 
-/// The address of a device that needs none. It is never granted.
-pub const UNUSED_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(241, 0, 0, 0));
+/// The address of a device that needs none. It is link-local, because Calico would take any other for the node's own. No host
+/// gives itself an address in 169.254.255.0/24 (RFC 3927, section 2.1).
+pub const UNUSED_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 255, 241));
 
 /// WireGuard uses the keys of a handshake for this long.
 const SESSION_LIFETIME: Duration = Duration::from_secs(180);

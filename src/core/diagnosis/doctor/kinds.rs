@@ -170,6 +170,8 @@ kinds! {
         ForeignProgram = "foreign_program", Error,
             "Packets do not pass, and a BPF program of other software gets them before Overlay's.",
             hides [DataPortBlocked, TunnelBlocked];
+        CalicoTakesAddress = "calico_takes_address", Warning,
+            "Calico takes the newest interface's address for the node's, and the node is behind NAT or has an exposed network.";
         NoWayOut = "no_way_out", Error, "The host has lost its default route, or its router does not answer.",
             mild if "only IPv6 is affected";
         RepairRepeats = "repair_repeats", Error,

@@ -14,6 +14,7 @@ use super::neighbours::PermanentNeighbour;
 use super::symptoms::{shown_by, symptom};
 use super::text::list;
 use crate::cluster::facts::Symptom;
+use crate::containers::calico;
 
 /// The number of repairs, and the window, from which a repair counts as recurring. That is over once it has not been needed for a
 /// while.
@@ -43,6 +44,8 @@ pub struct Surroundings {
     pub routes: Vec<(IpNet, Symptom)>,
     /// The programs of others that get packets first, if a path is silent. Each is described with its device.
     pub foreign_programs: Vec<String>,
+    /// The addresses on Overlay's devices that Calico may take for the node's own.
+    pub offered_to_calico: Vec<IpAddr>,
     /// What the agent has put back, each with the ages of the latest repairs, the oldest first.
     pub repairs: Vec<(String, Vec<Duration>)>,
 }
@@ -70,6 +73,7 @@ impl Surroundings {
             .chain(self.neighbours.iter().filter_map(PermanentNeighbour::symptom))
             .chain(self.routes.iter().map(|(_, symptom)| symptom.clone()))
             .chain(self.foreign_programs())
+            .chain(self.calico())
             .chain(self.repairs())
     }
 
@@ -101,6 +105,17 @@ let kind = FindingKind::NoWayOut;
             "let that program pass packets on, or remove it; `bpftool net` lists it. If it is harmless, a firewall blocks the data port",
         ];
         shown_by(self.foreign_programs.iter().cloned(), symptom(FindingKind::ForeignProgram, texts))
+    }
+
+    fn calico(&self) -> Option<Symptom> {
+        let texts = [
+            "Calico may take an address of Overlay for the node's own",
+            "the pods there then reach no other node",
+            calico::HINT,
+        ];
+        let evidence =
+            self.offered_to_calico.iter().map(|it| format!("Calico's method first-found accepts {it}"));
+        shown_by(evidence, symptom(FindingKind::CalicoTakesAddress, texts))
     }
 
     /// Returns the symptom of recurring repairs. One program often changes several things, so the most frequent one names it.
