@@ -27,6 +27,8 @@ spec:
           image: overlayd
           imagePullPolicy: IfNotPresent
           args: [cleanup]
+          env:
+            - { name: OVERLAY_NODE_CONFIG, value: /proc/1/root/etc/overlay/overlayd.toml }
           securityContext:
             privileged: true
           volumeMounts:
@@ -54,6 +56,6 @@ spec:
         - { name: bpf, hostPath: { path: /sys/fs/bpf, type: Directory } }
         - { name: var-lib, hostPath: { path: /var/lib, type: Directory } }
         - { name: run, hostPath: { path: /run, type: Directory } }
-        - { name: config, hostPath: { path: /etc/overlay, type: DirectoryOrCreate } }
+        - { name: config, configMap: { name: overlayd, optional: true } }
         - { name: cni-conf, hostPath: { path: /etc/cni/net.d, type: DirectoryOrCreate } }
         - { name: cni-bin, hostPath: { path: /opt/cni/bin, type: DirectoryOrCreate } }

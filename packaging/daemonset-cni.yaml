@@ -34,13 +34,18 @@ spec:
             - cni-installer
             # The namespaces whose pods may opt in, separated by commas. NetworkPolicy does not apply to the second interface.
             - --namespaces=overlay
+          readinessProbe:
+            exec: { command: [overlayd, cni-installer, --check] }
+            periodSeconds: 10
+            timeoutSeconds: 10
           securityContext:
-            # It asks the node's systemd whether the node shuts down.
+            # It asks the node's systemd whether the node shuts down, and reads the node's files.
             privileged: true
           volumeMounts:
             - { name: cni-conf, mountPath: /etc/cni/net.d }
             - { name: cni-bin, mountPath: /opt/cni/bin }
       volumes:
-        # These paths must be containerd's conf_dir, and that of its bin_dirs which has the pod network's plugins.
-        - { name: cni-conf, hostPath: { path: /etc/cni/net.d, type: Directory } }
-        - { name: cni-bin, hostPath: { path: /opt/cni/bin, type: Directory } }
+        # These paths must be containerd's conf_dir, and that of its bin_dirs which has the pod network's plugins. A new node
+        # may lack them, and the installer must run before the pod network is ready.
+        - { name: cni-conf, hostPath: { path: /etc/cni/net.d, type: DirectoryOrCreate } }
+        - { name: cni-bin, hostPath: { path: /opt/cni/bin, type: DirectoryOrCreate } }

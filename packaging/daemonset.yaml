@@ -33,6 +33,8 @@ spec:
           env:
             - name: OVERLAY_JOIN_MANAGERS
               valueFrom: { secretKeyRef: { name: overlay-join, key: managers, optional: true } }
+            # If a node has this file, it takes the place of the ConfigMap.
+            - { name: OVERLAY_NODE_CONFIG, value: /proc/1/root/etc/overlay/overlayd.toml }
             # For the hints of overlayctl.
             - name: OVERLAY_POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -67,8 +69,8 @@ spec:
         - { name: socket, hostPath: { path: /run/overlay, type: DirectoryOrCreate } }
         # The socket on which proxies find the containers of all hosts.
         - { name: docker-api, hostPath: { path: /run/overlay-docker, type: DirectoryOrCreate } }
-        # The configuration file, if there is one.
-        - { name: config, hostPath: { path: /etc/overlay, type: DirectoryOrCreate } }
+        # The settings of all nodes, under the key overlayd.toml.
+        - { name: config, configMap: { name: overlayd, optional: true } }
         - { name: join, secret: { secretName: overlay-join, optional: true, defaultMode: 0400 } }
 ---
 # Answers the containers' DNS queries while the agent is away. Update it only after the agent's rollout has ended.
@@ -100,6 +102,8 @@ spec:
           image: overlayd
           imagePullPolicy: IfNotPresent
           args: [dns-standby]
+          env:
+            - { name: OVERLAY_NODE_CONFIG, value: /proc/1/root/etc/overlay/overlayd.toml }
           securityContext:
             privileged: true
           volumeMounts:
@@ -107,4 +111,4 @@ spec:
             - { name: config, mountPath: /etc/overlay, readOnly: true }
       volumes:
         - { name: socket, hostPath: { path: /run/overlay, type: DirectoryOrCreate } }
-        - { name: config, hostPath: { path: /etc/overlay, type: DirectoryOrCreate } }
+        - { name: config, configMap: { name: overlayd, optional: true } }

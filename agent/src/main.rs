@@ -16,6 +16,10 @@ use tracing_subscriber::EnvFilter;
 /// The configuration file that is read if `--config` names none and this one exists.
 const DEFAULT_CONFIG: &str = "/etc/overlay/overlayd.toml";
 
+/// The variable by which the DaemonSets name the node's own file. If that exists, it takes the place of their ConfigMap. They cannot
+/// mount it, because a node with a read-only /etc has no directory for it.
+const NODE_CONFIG: &str = "OVERLAY_NODE_CONFIG";
+
 /// The agent of an Overlay node: run one on every host.
 ///
 /// It runs in the foreground and logs to standard error. SIGTERM ends it. Its BPF programs stay in the kernel, so that
@@ -45,7 +49,7 @@ enum Command {
     },
     /// Keep Overlay's CNI plugin chained after the pod network of a Kubernetes node.
     ///
-    /// SIGTERM removes the plugin, unless the host shuts down or another installer runs.
+    /// SIGTERM removes the plugin, unless the host shuts down or another installer runs. Files that others still need stay.
     CniInstaller(overlayd::cni_installer::CniInstaller),
     /// Remove all devices, BPF programs, maps and state of the agent from this host. Stop the agent first.
     ///
@@ -109,7 +113,11 @@ mod flags {
 impl Settings {
     /// Reads the configuration file, and applies the flags on top.
     fn config(self) -> anyhow::Result<Config> {
-        let config = match self.config.as_deref() {
+        // A path that cannot be examined is read, so that the error says why.
+        let is_missing =
+            |file: &PathBuf| file.symlink_metadata().is_err_and(|it| it.kind() == ErrorKind::NotFound);
+        let of_node = std::env::var_os(NODE_CONFIG).map(PathBuf::from).filter(|file| !is_missing(file));
+        let config = match self.config.or(of_node).as_deref() {
             Some(file) => read(file)?,
             None if Path::new(DEFAULT_CONFIG).exists() => read(Path::new(DEFAULT_CONFIG))?,
             None => Config::default(),

@@ -147,8 +147,9 @@ pub fn manifest(bytes: &[u8]) {
 /// Parses a configuration file, and the URL of an agent.
 pub fn config(bytes: &[u8]) {
     JoinFile::parse(&format!("overlayctl cluster join --token {}", String::from_utf8_lossy(bytes)));
+    let installed = cni_chain::Installed { chain: bytes, programs: &[].into() };
     for name in ["10-pods.conf", "10-pods.conflist"] {
-        drop(cni_chain::build(name, bytes, &[], Path::new("/socket")));
+        drop(cni_chain::build(name, bytes, installed, &[], Path::new("/socket")));
     }
     for start in ["", "ssh://"] {
         let url = format!("{start}{}", String::from_utf8_lossy(bytes)).parse::<AgentUrl>();

@@ -1,5 +1,7 @@
 //! The plugin for CNI, called as container runtimes do.
 
+mod calico;
+mod installer;
 mod pods;
 pub(crate) mod runtime;
 
