@@ -73,6 +73,10 @@ pub(crate) async fn remove(context: Context, request: BanRemove) -> Result<BanCh
         )?;
     wait_for_kernel(&context, |state| !change.bans.iter().any(|ban| state.local.bans.has(ban))).await;
     change.warnings.extend(other_ban().map(|ban| format!("{ban} still covers {}", request.target)));
+    let away = without_agent(&member);
+    if !away.is_empty() && !change.bans.is_empty() {
+        change.warnings.push(format!("the ban goes on at {} until the agent there is back", names(&away, MAX_NAMED)));
+    }
     Ok(change)
 }
 
@@ -179,8 +183,15 @@ fn absences(member: &MemberHandle) -> impl Iterator<Item = String> {
     let intent = member.intent();
     let older = intent.nodes.values().filter(|node| Level::of_version(&node.version) < Level::SEVENTH);
     let older: Vec<_> = older.map(|node| node.hostname.clone()).collect();
-    [(other_nodes(member).down, "until the agent there is back"), (older, "before its upgrade to 0.6.0")]
+    [(without_agent(member), "until the agent there is back"), (older, "before its upgrade to 0.6.0")]
         .into_iter()
         .filter(|(nodes, _)| !nodes.is_empty())
         .map(|(nodes, when)| format!("the ban does not hold on {} {when}", names(&nodes, MAX_NAMED)))
+}
+
+/// The other nodes whose agents are down, or have stopped for a restart.
+fn without_agent(member: &MemberHandle) -> Vec<String> {
+    let (others, snapshot) = (other_nodes(member), member.snapshot());
+    let stopped = others.alive.into_iter().filter(|node| snapshot.view.is_restarting(node.id));
+    others.down.into_iter().chain(stopped.map(|node| node.hostname)).collect()
 }

@@ -13,6 +13,9 @@ use crate::cluster::intent::MAX_LISTED;
 const HINT: &str =
     "write one address, subnet or range such as 192.0.2.1-192.0.2.9 on each line; # and ; begin a comment";
 
+/// Spamhaus publishes a JSON object on each line, and the last one has no address.
+const SPAMHAUS_TRAILER: &str = r#"{"type":"metadata""#;
+
 /// The content of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BanList {
@@ -62,13 +65,16 @@ pub fn read_list(text: &str) -> Result<(Vec<IpNet>, Option<String>), Hinted> {
     let (mut prefixes, mut warning, mut may_be_header) = (Vec::new(), None, true);
     for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
         let content = line.split(['#', ';']).next().unwrap_or_default().trim();
-        if content.is_empty() {
+        if content.is_empty() || content.starts_with(SPAMHAUS_TRAILER) {
             continue;
         }
         let flaw = |what| Hinted::new(format!("line {number} has {what}: {:?}", shorten(content, 60)), HINT);
-        let mut found = items(content).filter_map(|column| without_scope(column).parse::<Prefix>().ok());
+        let mut found = items(content).filter_map(prefix);
+        let begins_a_column = || content.split([',', '\t']).any(|it| items(it).next().and_then(prefix).is_some());
         match (range(content), found.next(), found.next()) {
             (Some(range), ..) => prefixes.extend(range),
+            // As in "allow 192.0.2.7", or in the text of an error.
+            (None, Some(_), None) if !begins_a_column() => return Err(flaw("words before its address")),
             (None, Some(prefix), None) => {
                 prefixes.push(prefix.canonical());
                 warning = warning.or_else(|| Some(format!("line {number}: {}", prefix.warning()?)));
@@ -97,9 +103,13 @@ pub fn read_list(text: &str) -> Result<(Vec<IpNet>, Option<String>), Hinted> {
     Ok((prefixes, warning))
 }
 
-/// A column of CSV may have quotes, and CrowdSec writes its scope before the value.
+fn prefix(column: &str) -> Option<Prefix> {
+    without_scope(column).parse().ok()
+}
+
+/// A column may have quotes. Spamhaus writes a key before the value, and CrowdSec its scope.
 fn without_scope(column: &str) -> &str {
-    let value = column.trim_matches('"');
+    let value = column.strip_prefix(r#"{"cidr":"#).unwrap_or(column).trim_matches('"');
     value.strip_prefix("Ip:").or_else(|| value.strip_prefix("Range:")).unwrap_or(value)
 }
 

@@ -25,6 +25,9 @@ impl Protected {
     pub fn new<'a>(intent: &Intent, services: impl Iterator<Item = &'a Service>, of_host: &[IpNet]) -> Self {
         let mut all: Vec<(IpNet, String)> = Vec::new();
         for node in intent.nodes.values() {
+            // The intent has only the subnets of a node's further addresses. One with the advertised address is a LAN with clients.
+            let further = node.underlay.iter().filter(|it| !it.contains(&node.addr) && is_small(it));
+            all.extend(further.map(|it| (it.trunc(), format!("a subnet of the node {}", node.hostname))));
             let public = node.tunnel.as_ref().and_then(|tunnel| Some(tunnel.nat.as_ref()?.public?.ip()));
             all.extend(
                 [node.addr]
@@ -77,4 +80,9 @@ impl Protected {
             || self.clients.range(first..=last).flat_map(|(_, it)| it).find(|(end, _)| *end <= last);
         subnet.map(|(_, (_, what))| what.as_str()).or_else(|| Some(&clients()?.1))
     }
+}
+
+/// A wider subnet is a provider's, and mostly has strangers.
+fn is_small(subnet: &IpNet) -> bool {
+    subnet.prefix_len() >= if subnet.addr().is_ipv4() { 20 } else { 48 }
 }

@@ -107,6 +107,12 @@ impl Asker<'_> {
                 .warnings
                 .push("the ban ends after 30 days; only a manager can make a longer one".to_owned());
         }
+        for ban in &mut change.bans {
+            // A manager may have lifted the same ban within this second.
+            while self.intent.has_lifted(self.me, ban) {
+                ban.since += 1;
+            }
+        }
         let keys: BTreeSet<_> = change.bans.iter().map(ban_key).collect();
         let kept = self.own().filter(|ban| !keys.contains(&ban_key(ban)));
         let own: Vec<_> = kept.chain(&change.bans).cloned().collect();
@@ -211,7 +217,7 @@ impl Asker<'_> {
     fn draft(&self, request: &BanAdd, services: &BTreeSet<Name>) -> Result<BanChange, ApiError> {
         let invalid = |cause: String| {
             ApiError::new(ErrorCode::Invalid, cause)
-                .hint("write it as in `overlayctl ban add 203.0.113.7 2001:db8::/48 --for 10m`")
+                .hint("write it as in `overlayctl ban add 203.0.113.7 2001:db8::/48 --for 10m --service web`")
         };
         let clients = Prefix::list(&request.clients.join(" ")).map_err(|error| invalid(error.to_string()))?;
         if clients.is_empty() || request.duration.is_some_and(|duration| duration.0 == 0) {

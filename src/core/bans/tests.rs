@@ -89,6 +89,10 @@ fn lists_are_read_as_they_are_published() {
         "192.0.2.7\n198.51.100.0/24\n2001:db8::/32",
         "\u{feff}; Spamhaus\r\n198.51.100.0/24 ; SBL1\r\n\r\n2001:DB8::/32 ; SBL2\r\n192.0.2.7/32\r\n192.0.2.7\r\n",
         "# ipsum\n#\n::ffff:192.0.2.7\t9\n  198.51.100.0 - 198.51.100.255\n2001:db8::/32\t# v6\n",
+        r#"{"cidr":"192.0.2.7/32","sblid":"SBL1"}
+           {"cidr":"198.51.100.0/24","rir":"arin"}
+           {"cidr":"2001:db8::/32","rir":"arin"}
+           {"type":"metadata","timestamp":1700000000,"records":3}"#,
         "id,source,ip,reason\n1,CAPI,Ip:192.0.2.7,a/ssh-bf\n2,lists,Range:198.51.100.0/24,b\n3,c,\"2001:db8::/32\",d\n",
     ] {
         assert_eq!(read_list(text).unwrap(), (expected.to_vec(), None), "{text:?}");
@@ -110,6 +114,7 @@ fn a_file_that_is_no_list_replaces_none() {
         ("192.0.2.777\n192.0.2.7", "line 1 has no address"),
         ("fe80::zz\n192.0.2.7", "line 1 has no address"),
         ("192.0.2.7\n192.0.2.0/33", "line 2 has no address"),
+        ("allow 192.0.2.7;", "line 1 has words before its address"),
         ("192.0.2.0,192.0.2.255,NL", "line 1 has several addresses"),
     ] {
         let error = read_list(text).unwrap_err();
@@ -124,8 +129,12 @@ fn a_ban_that_would_shut_out_everybody_needs_force_and_is_skipped_in_a_list() {
     let mut change = crate::cluster::intent::ServiceChange::default();
     change.options.allow_from = Some("198.51.100.8,198.51.100.9".parse().unwrap());
     apply(&mut intent, &Command::UpdateService { id: api, change }).unwrap();
+    let mut node = intent.nodes[&node_id(2)].clone();
+    node.underlay = ["192.0.2.0/24", "2001:db8:2::/64", "10.2.0.0/16"].map(net).into();
+    apply(&mut intent, &Command::PutNode(node)).unwrap();
     let manager = asker(1, &intent, &local);
     let protected = [
+        ("2001:db8:2::9", "a subnet of the node host-2"),
         ("192.0.2.2", "the node host-2"),
         ("192.0.0.0/8", "the node host-3"),
         ("::/0", "of a node"),
@@ -238,9 +247,8 @@ fn a_workers_ban_outlasts_its_absence_and_ends_when_a_manager_says_so() {
     assert_eq!(error.error, "a worker cannot end the ban of 203.0.113.7 by root@host-2");
     execute(&mut intent, |intent| asker(1, intent, &local).remove(&removal("203.0.113.7", None)));
     assert_eq!(count(&mut local, &intent, &view, NOW), 0);
-    let mut again = made;
-    again.since += 5;
-    assert_eq!(count(&mut local, &intent, &announced(vec![again]), NOW), 1);
+    let again = asker(2, &intent, &local).add_locally(&request("203.0.113.7", &["web"])).unwrap();
+    assert_eq!(count(&mut local, &intent, &announced(again.own.unwrap()), NOW), 1);
 }
 
 #[test]

@@ -63,7 +63,7 @@ pub(crate) struct AddArgs {
     #[arg(long = "for", value_name = "TIME")]
     duration: Option<Seconds>,
     /// Ban only for this service; may be repeated
-    #[arg(long = "service", value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long = "service", value_name = "SERVICE", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     services: Vec<String>,
     /// Who bans, in place of your user's name; each author has bans of its own
     #[arg(long, value_name = "NAME")]
@@ -97,7 +97,7 @@ pub(crate) struct ImportArgs {
     /// The file, or "-" for the standard input
     file: PathBuf,
     /// Ban only for this service; may be repeated
-    #[arg(long = "service", value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long = "service", value_name = "SERVICE", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     services: Vec<String>,
     /// Output format; the text is the name
     #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
@@ -182,7 +182,11 @@ fn ls(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     args.show(client, out, progress, || {
-        let bans = args.filters.select(client.call(routes::LIST_BANS.request())?);
+        let mut bans = args.filters.select(client.call(routes::LIST_BANS.request())?);
+        if args.list.quiet {
+            // `ban rm` ends the bans of all authors at once.
+            bans.dedup_by(|next, former| next.target == former.target);
+        }
         // An address is not shortened as an id is.
         let list = ListArgs { no_trunc: args.list.no_trunc || args.list.quiet, ..args.list };
         let titles = ["BAN", "SERVICES", "AUTHOR", "MADE", "ENDS"];
