@@ -19,23 +19,33 @@ pub const THIRD_SEARCH: Part<2688, 3008> = Part;
 pub const ATTEMPT: Part<3008, 3328> = Part;
 pub const EVENT: Part<3328, 3648> = Part;
 pub const TASKS: Part<3648, 3904> = Part;
-pub const REPLY: Part<3904, SIZE> = Part;
-const SIZE: usize = 4608;
+pub const REPLY: Part<3904, 4608> = Part;
+pub const ROUTE_PROBE: Part<4608, 4864> = Part;
+pub const ROUTE: Part<4864, SIZE> = Part;
+const SIZE: usize = 4928;
 
 #[map]
 static SCRATCH: PerCpuArray<[u64; SIZE / 8]> = PerCpuArray::with_max_entries(1, 0);
 
 impl<const START: usize, const END: usize> Part<START, END> {
+    /// The part's memory, which has room for a `T`.
+    #[inline(always)]
+    pub fn pointer<T>(self) -> Option<*mut T> {
+        const { assert!(START + size_of::<T>() <= END && START.is_multiple_of(8) && align_of::<T>() <= 8) };
+        let memory = atomic::checked(SCRATCH.get_ptr_mut(0)?);
+        // SAFETY: the part lies in the map's value.
+        Some(unsafe { memory.byte_add(START) }.cast())
+    }
+
     /// What the part's user has left there, or zeros.
     ///
     /// # Safety
-    /// Zeros must be a valid `T`, and all calls for this part must have the same `T`.
+    /// Zeros must be a valid `T`, and all calls for this part must have the same `T`. Every call returns the same memory, so no earlier
+    /// result may be used afterwards.
     #[inline(always)]
-    pub unsafe fn get<T>(self) -> Option<&'static mut T> {
-        const { assert!(START + size_of::<T>() <= END && START.is_multiple_of(8) && align_of::<T>() <= 8) };
-        let memory = atomic::checked(SCRATCH.get_ptr_mut(0)?);
-        // SAFETY: the part has room for a `T`, and no other program runs on this CPU until this one ends.
-        Some(unsafe { &mut *memory.byte_add(START).cast() })
+    pub unsafe fn get<'a, T>(self) -> Option<&'a mut T> {
+        // SAFETY: the caller vouches for its own references, and no other program runs on this CPU until this one ends.
+        self.pointer().map(|part| unsafe { &mut *part })
     }
 
     /// Returns the part that a global function has got as an argument, such that the verifier knows it as a map's value.

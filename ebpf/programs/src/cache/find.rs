@@ -38,7 +38,9 @@ fn search(ctx: &TcContext, packet: &mut PacketContext, offset: usize) -> Option<
     let hash = packet.draft.key.hash();
     let bucket = table::bucket(hash)?;
     let way = bucket.find(hash);
+    // The first packets of a connection begin no draft, so that short connections write no entries.
     if way.is_none() && !bucket.admits(hash) {
+        packet.cache_misses += 1;
         return None;
     }
     let (protocol, (source_port, destination_port)) = (packet.draft.key.protocol(), packet.draft.key.ports());
@@ -54,7 +56,8 @@ fn search(ctx: &TcContext, packet: &mut PacketContext, offset: usize) -> Option<
         packet.cache_hits += 1;
         return Some(());
     }
-    flow_table::trail()?.start();
+    packet.cache_misses += 1;
+    flow_table::start_trail();
     let draft = &mut packet.draft;
     (draft.is_open, draft.backend, draft.header) = (true, 0, packet.headers.ip);
     None
@@ -63,19 +66,25 @@ fn search(ctx: &TcContext, packet: &mut PacketContext, offset: usize) -> Option<
 /// Copies an entry's decision, and returns whether the slow path would make the same one.
 #[inline(always)]
 fn holds(ctx: &TcContext, packet: &mut PacketContext, entry: &Shared<CacheEntry>, offset: usize) -> bool {
+    // A sequence lock: without its lowest bit, the version of an entry that is being written fails the comparison below.
     let version = field!(entry.version).get() & !1;
     atomic::fence();
     field!(entry.decision).copy_to(&mut packet.draft.decision);
     let generation = field!(entry.generation).get();
+    // The bucket has only a part of the hash, so the entry may be another connection's.
     if !field!(entry.key).equals(&packet.draft.key) {
         return false;
     }
     atomic::fence();
-    if field!(entry.version).get() != version
-        || !flow_table::are_unchanged(&packet.draft.decision.dependencies)
-    {
+    // Another CPU may have written the entry during the copy, which then mixes two decisions.
+    if field!(entry.version).get() != version {
         return false;
     }
+    // A flow on which the decision rests may have ended, or one that was missing may have been stored.
+    if !flow_table::are_unchanged(&packet.draft.decision.dependencies) {
+        return false;
+    }
+    // The agent has written to the maps since. That invalidates the entry, unless it was only about other addresses.
     if generation != packet.draft.generation {
         if !renew::is_unaffected(packet, generation) {
             return false;
@@ -83,6 +92,7 @@ fn holds(ctx: &TcContext, packet: &mut PacketContext, entry: &Shared<CacheEntry>
         entry.change(version, || field!(entry.generation).set(packet.draft.generation));
     }
     let now = packet.transport.now;
+    // Hits do not touch the flows, which would otherwise expire under a busy connection.
     if now >= field!(entry.renewal).get() {
         if !renew::renew_flows(ctx.skb.skb, packet, offset) {
             return false;
@@ -93,7 +103,8 @@ fn holds(ctx: &TcContext, packet: &mut PacketContext, entry: &Shared<CacheEntry>
     has_fitting_size(ctx, packet, &packet.draft.decision, offset)
 }
 
-/// Whether the packet's size suits the cached decision. Only frames without outer headers go to peers.
+/// Whether the packet's size suits the cached decision. The slow path treats merged packets differently from single ones, and answers
+/// one that is too big for the path to a peer. Only frames without outer headers go to peers.
 #[inline(always)]
 fn has_fitting_size(ctx: &TcContext, packet: &PacketContext, decision: &Decision, offset: usize) -> bool {
     (decision.was_merged != 0 || !skb::is_gso(ctx))

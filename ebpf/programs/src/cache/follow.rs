@@ -15,7 +15,8 @@ use crate::tunnel::route_out;
 /// the search has used.
 #[inline(never)]
 pub(super) fn send(ctx: &TcContext) -> Outcome {
-    let packet = context::get().ok_or(DropReason::NoNode)?;
+    // SAFETY: this is the start of a step of the program.
+    let packet = unsafe { context::get() }.ok_or(DropReason::NoNode)?;
     let decision = &packet.draft.decision;
     if decision.backend != 0 {
         maps::count_packets(decision.backend.into(), skb::packets(ctx), skb::bytes(ctx));

@@ -1,5 +1,6 @@
-//! Makes an entry of the draft. The slow path calls one of these functions when it has checked a packet, and the context has the
-//! finished headers. A way that calls none is never cached.
+//! Makes an entry of the draft. The slow path calls one of these functions when the context has a packet's finished
+//! headers. Only the encapsulation, the route or a check of SYNs and resets may follow, because a hit repeats the first two and is
+//! never a SYN or a reset. A way that calls none is never cached.
 
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
@@ -52,7 +53,7 @@ extern "C" fn keep_in_cache(skb: *mut __sk_buff, packet: *mut PacketContext, way
     let decision = &mut packet.draft.decision;
     (decision.exit, decision.mtu, decision.target) = (way as u8, (way >> u16::BITS) as u16, target);
     decision.was_merged = skb::is_gso(&TcContext::new(skb)).into();
-    if !flow_table::trail().is_some_and(|trail| trail.complete(decision)) {
+    if !flow_table::complete_trail(decision) {
         return false;
     }
     write_headers(packet);

@@ -4,7 +4,7 @@
 //! The cache knows nothing of services and policies, and must never change what becomes of a packet. An entry holds while
 //!
 //! - the agent writes nothing to the maps that may concern its addresses;
-//! - the flows on its [trail](crate::state::flow_table::trail()) stay;
+//! - the flows on its [trail](crate::state::flow_table::start_trail) stay;
 //! - no busier connection needs its place.
 //!
 //! It has the packet's own headers. The functions of the slow path add outer headers and next hops to each packet.
@@ -57,7 +57,8 @@ pub fn receive_restored(ctx: &TcContext, packet: &mut PacketContext, vni: u32, p
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn find_in_cache(skb: *mut __sk_buff) -> bool {
-    let (ctx, Some(packet)) = (&TcContext::new(skb), context::get()) else { return false };
+    // SAFETY: this is the start of a step of the program.
+    let (ctx, Some(packet)) = (&TcContext::new(skb), unsafe { context::get() }) else { return false };
     read::frame(ctx, packet, 0, &Address::NONE).and_then(|()| find::decision(ctx, packet, 0)).is_some()
 }
 
@@ -66,7 +67,8 @@ extern "C" fn find_in_cache(skb: *mut __sk_buff) -> bool {
 extern "C" fn receive_from_cache(skb: *mut __sk_buff) -> u32 {
     let ctx = &TcContext::new(skb);
     let served = || {
-        let (packet, offset) = read::vxlan(ctx)?;
+        // SAFETY: this is the start of a step of the program.
+        let (packet, offset) = unsafe { read::vxlan(ctx) }?;
         find::decision(ctx, packet, offset)?;
         let removed = decap::remove_outer_headers(ctx, offset, packet.ip());
         Some(removed.and_then(|()| follow::deliver(ctx, packet, true)))

@@ -12,7 +12,8 @@ use crate::policy::{connection, stream};
 /// Returns whether a flow was stored.
 #[inline(never)]
 pub fn run(ctx: &TcContext) -> bool {
-    let Some(packet) = context::spare() else { return false };
+    // SAFETY: nothing that holds an earlier result calls this function.
+    let Some(packet) = (unsafe { context::spare() }) else { return false };
     let Ok(direction) = ctx.load::<u32>(offset_of!(OpenConnection, direction)) else { return false };
     let Ok(key) = ctx.load(offset_of!(OpenConnection, key)) else { return false };
     packet.key = key;

@@ -16,5 +16,6 @@ pub fn run(ctx: &TcContext) -> bool {
         return flow_table::carry(key, flow);
     }
     let at = offset_of!(CarriedFlow, flow);
-    flow_table::find(key, clock::now()).is_some_and(|found| ctx.store(at, &found.flow, 0).is_ok())
+    // SAFETY: the copy is not used after the next call of the flow table.
+    unsafe { flow_table::find(key, clock::now()) }.is_some_and(|found| ctx.store(at, &found.flow, 0).is_ok())
 }

@@ -11,7 +11,8 @@ use crate::{cache, policy};
 /// Takes the outcome of a program that sets [`PacketContext::receiver`], or asks the [`cache`].
 #[inline(always)]
 pub fn finish(ctx: &TcContext, outcome: Outcome) -> Outcome {
-    let Some(packet) = context::get() else { return outcome };
+    // SAFETY: this is the start of a step of the program.
+    let Some(packet) = (unsafe { context::get() }) else { return outcome };
     let outcome = enter(ctx, packet, outcome);
     packet.draft.is_open = false;
     outcome

@@ -51,7 +51,8 @@ pub fn after_xdp(ctx: &XdpContext, is_sent: bool) {
 #[inline(never)]
 extern "C" fn tc_packet_arrives(skb: *mut __sk_buff, from: u32) -> u32 {
     let ctx = TcContext::new(skb);
-    let Some(Draft { event, .. }) = open(&ctx, from as u8) else { return 0 };
+    // SAFETY: nothing that holds an earlier result calls this function.
+    let Some(Draft { event, .. }) = (unsafe { open(&ctx, from as u8) }) else { return 0 };
     if event.origin == origin::ENDPOINT
         && let Some(endpoint) = maps::endpoint(skb::metadata(&ctx).ifindex)
     {
@@ -77,7 +78,8 @@ extern "C" fn tc_packet_leaves(skb: *mut __sk_buff, verdict: i32) -> i32 {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn xdp_packet_arrives(packet: *mut xdp_md) -> u32 {
-    open(&XdpContext::new(packet), origin::DEVICE);
+    // SAFETY: nothing that holds an earlier result calls this function.
+    unsafe { open(&XdpContext::new(packet), origin::DEVICE) };
     0
 }
 
@@ -88,9 +90,12 @@ extern "C" fn xdp_packet_leaves(packet: *mut xdp_md, is_sent: u32) -> u32 {
     0
 }
 
+/// # Safety
+/// As for [`events::draft`].
 #[inline(always)]
-fn open(frame: &impl Frame, from: u8) -> Option<&'static mut Draft> {
-    let draft = events::draft()?;
+unsafe fn open<'a>(frame: &impl Frame, from: u8) -> Option<&'a mut Draft> {
+    // SAFETY: the caller has promised the same.
+    let draft = unsafe { events::draft() }?;
     draft.is_open = events::is_current();
     let Draft { event, buffer, .. } = &mut *draft;
     // SAFETY: the helper only reads the clock.
@@ -106,7 +111,8 @@ fn open(frame: &impl Frame, from: u8) -> Option<&'static mut Draft> {
 
 #[inline(always)]
 fn close(frame: &impl Frame, is_sent: bool) {
-    let Some(Draft { event, buffer, is_open: is_open @ true }) = events::draft() else { return };
+    // SAFETY: nothing that holds an earlier result calls this function.
+    let Some(Draft { event, buffer, is_open: is_open @ true }) = (unsafe { events::draft() }) else { return };
     *is_open = false;
     let is_sent = is_sent && event.reason == 0;
     let mut kinds = if is_probe(&event.arrived) { kind::PROBE } else { 0 };

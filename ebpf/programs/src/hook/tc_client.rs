@@ -14,7 +14,8 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if skb::is_in_vlan(ctx) || skb::metadata(ctx).priority == OWN_REPLY_PRIORITY {
         return Ok(Verdict::Pass);
     }
-    let Some(packet) = context::get() else { return Ok(Verdict::Pass) };
+    // SAFETY: this is the start of a step of the program.
+    let Some(packet) = (unsafe { context::get() }) else { return Ok(Verdict::Pass) };
     if packet.read(ctx, 0).is_err() {
         return Ok(Verdict::Pass);
     }

@@ -22,7 +22,8 @@ use crate::{cache, maps, multicast, policy};
 pub fn run(ctx: &TcContext) -> Outcome {
     let ifindex = skb::metadata(ctx).ifindex;
     let endpoint = maps::endpoint(ifindex).ok_or(DropReason::UnknownSource)?;
-    let packet = context::get().ok_or(DropReason::NoNode)?;
+    // SAFETY: this is the start of a step of the program.
+    let packet = unsafe { context::get() }.ok_or(DropReason::NoNode)?;
     packet.set_arrival();
     packet.headers.read(ctx, 0)?;
     if packet.headers.ethernet.source != endpoint.mac {

@@ -20,7 +20,9 @@ const ETHERTYPE_AT: usize = ethernet::LEN - 2;
 #[inline(never)]
 pub fn run(ctx: &TcContext) -> Outcome {
     if let Some(tunnel) = route::this_tunnel(ctx) {
-        wireguard::receive(ctx, tunnel)?;
+        // SAFETY: this is the start of a step of the program.
+        let packet = unsafe { context::get() }.ok_or(DropReason::NoNode)?;
+        wireguard::receive(ctx, tunnel, &mut packet.headers.ip)?;
     }
     // The kernel removes the header again, so a packet that passes looks the same to the host.
     add_header(ctx);
@@ -37,7 +39,8 @@ pub fn add_header(ctx: &TcContext) -> bool {
 /// Handles a translated packet, after [`add_header`].
 #[inline(always)]
 pub fn run_translated(ctx: &TcContext) -> Outcome {
-    let (packet, mut peer) = (context::get().ok_or(DropReason::NoNode)?, Address::NONE);
+    // SAFETY: this is the start of a step of the program.
+    let (packet, mut peer) = (unsafe { context::get() }.ok_or(DropReason::NoNode)?, Address::NONE);
     translate::restore(ctx, packet, &mut peer)?;
     let vni = packet.vni;
     match cache::receive_restored(ctx, packet, vni, &peer)? {

@@ -30,7 +30,8 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if node.sends_into_tunnel() && mark == mark_for_tunnel(node.mark) {
         return Err(DropReason::NoTunnel);
     }
-    let Some(packet) = context::get() else { return Ok(Verdict::Pass) };
+    // SAFETY: this is the start of a step of the program.
+    let Some(packet) = (unsafe { context::get() }) else { return Ok(Verdict::Pass) };
     if mark == mark_to_route(node.mark) {
         packet.read(ctx, 0)?;
         next_hop::transmit_to_peer(ctx, node, &packet.ip().destination())?;

@@ -17,7 +17,8 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if mark == node.mark || mark == mark_for_tunnel(node.mark) && node.sends_into_tunnel() {
         return Ok(Verdict::Pass);
     }
-    let packet = context::get().ok_or(DropReason::NoNode)?;
+    // SAFETY: this is the start of a step of the program.
+    let packet = unsafe { context::get() }.ok_or(DropReason::NoNode)?;
     packet.read(ctx, 0)?;
     if egress_ip::is_for_client(packet)
         && let redirected @ Verdict::Redirect = egress_ip::return_to_client(ctx, node, packet)?

@@ -15,7 +15,8 @@ use crate::{maps, service};
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
     let node = maps::node().ok_or(DropReason::NoNode)?;
-    let packet = context::get().ok_or(DropReason::NoNode)?;
+    // SAFETY: this is the start of a step of the program.
+    let packet = unsafe { context::get() }.ok_or(DropReason::NoNode)?;
     if skb::take_from_endpoint(ctx) {
         packet.read(ctx, 0)?;
         return service::receive_from_outside(ctx, node, packet);

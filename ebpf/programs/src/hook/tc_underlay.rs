@@ -37,7 +37,8 @@ pub fn run(ctx: &TcContext) -> Outcome {
         // Below IPsec's headers may be VXLAN, which the kernel will hand to the VXLAN device.
         skb::set_origin(ctx, skb::FROM_UNDERLAY);
     }
-    let Some(packet) = context::get() else { return Ok(Verdict::Pass) };
+    // SAFETY: this is the start of a step of the program.
+    let Some(packet) = (unsafe { context::get() }) else { return Ok(Verdict::Pass) };
     if packet.read(ctx, 0).is_err() {
         return Ok(Verdict::Pass);
     }

@@ -14,7 +14,10 @@ use crate::tunnel::{translate, wireguard};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
-    let (Some(node), Some(packet)) = (maps::node(), context::get()) else { return Ok(Verdict::Pass) };
+    // SAFETY: this is the start of a step of the program.
+    let (Some(node), Some(packet)) = (maps::node(), unsafe { context::get() }) else {
+        return Ok(Verdict::Pass);
+    };
     let (mark, tunnel) = (skb::metadata(ctx).mark, route::this_tunnel(ctx));
     let is_for_tunnel = mark == mark_for_tunnel(node.mark);
     if is_for_tunnel && tunnel.is_none() && node.sends_into_tunnel() {
@@ -26,11 +29,11 @@ pub fn run(ctx: &TcContext) -> Outcome {
     }
     if let Some(tunnel) = tunnel {
         if mark == node.mark {
-            wireguard::offer(ctx, node)?;
+            wireguard::offer(ctx, node, &mut packet.headers.ip)?;
         } else if translate::is_translated(ctx) {
             return Err(DropReason::ForeignSender);
         }
-        wireguard::send(ctx, node, tunnel)?;
+        wireguard::send(ctx, node, tunnel, &mut packet.headers.ip)?;
     }
     if mark == node.mark || is_for_tunnel && tunnel.is_some() {
         ctx.set_mark(0);

@@ -58,7 +58,8 @@ fn forward<const V4: bool>(ctx: &XdpContext) -> Option<xdp_action::Type> {
     let reply = read::<V4>(ctx, node, room)?;
     let reply = atomic::opaque(&reply);
     let now = reply.transport.now;
-    let flow = flow_table::find(&reply.key, now)?;
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let flow = unsafe { flow_table::find(&reply.key, now) }?;
     let port = flow.port;
     let udp = reply.key.protocol == ip::protocol::UDP;
     // tc drops what would look like VXLAN.

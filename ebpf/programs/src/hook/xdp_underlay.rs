@@ -226,7 +226,10 @@ fn owns_port(packet: &ClientPacket, port: u16) -> bool {
     if port == key.source_port {
         return true;
     }
-    let Some(flow) = select::find_snat_reply(key, port, packet.transport.now) else { return false };
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(flow) = (unsafe { select::find_snat_reply(key, port, packet.transport.now) }) else {
+        return false;
+    };
     flow::track(flow, &packet.transport);
     true
 }

@@ -160,7 +160,8 @@ impl Walk {
     /// Finds the group. Not inlined, so that policies have the stack afterwards.
     #[inline(never)]
     fn prepare(&mut self) -> Result<(), DropReason> {
-        let (ctx, packet) = (&self.ctx, context::get().ok_or(DropReason::NoNode)?);
+        // SAFETY: this is the start of a step of the program.
+        let (ctx, packet) = (&self.ctx, unsafe { context::get() }.ok_or(DropReason::NoNode)?);
         if let Some(endpoint) = maps::endpoint(self.sender) {
             packet.vni = endpoint.vni;
         }

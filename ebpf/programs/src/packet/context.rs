@@ -1,6 +1,6 @@
 //! What a tc program knows of the packet that it handles.
 
-use aya_ebpf::bindings::{__sk_buff, bpf_fib_lookup};
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::cache::{CacheKey, Decision};
 use overlay_abi::services::{Flow, FlowKey};
@@ -15,8 +15,10 @@ use crate::{clock, scratch};
 /// Everything that a tc program has read of its packet, and the change that it will make.
 #[repr(C)]
 pub struct PacketContext {
-    /// The packets that the cache has served on this CPU. The agent reads it, so it comes first.
+    /// The packets that the cache has served on this CPU. The agent reads it and the next number, so they come first.
     pub cache_hits: u64,
+    /// The packets that the cache was asked for in vain.
+    pub cache_misses: u64,
     /// The packet's own headers. Changes take effect once they are written.
     pub headers: Headers,
     /// The transport header, of the packet or of the one that an ICMP error quotes.
@@ -49,10 +51,8 @@ pub struct PacketContext {
     pub is_congested: bool,
     /// How many of the ports that SNAT has tried were taken, but not by a TCP connection.
     pub contested_ports: u32,
-    /// The network of a packet from a peer that was translated, or whose verdict is [`super::skb::Verdict::Copy`].
+    /// The network of a packet from a peer that had no VXLAN, or whose verdict is [`super::skb::Verdict::Copy`].
     pub vni: u32,
-    /// The parameters of a route lookup, in the [`spare`] context. A program may use only 64 maps, so they have none of their own.
-    pub route: bpf_fib_lookup,
 }
 
 /// The packet as it has arrived, and what the cache does with it.
@@ -86,17 +86,24 @@ pub struct Change {
     pub port: u16,
 }
 
-/// This CPU's context. It still holds the data of an earlier packet. Call this once in a program.
+/// This CPU's context. It still holds what an earlier step or an earlier packet has left there.
+///
+/// # Safety
+/// Every call returns the same memory, so no earlier result may be used afterwards. A program runs in steps: the cache, the hook, the
+/// delivery and the copies. Each step may call this at its start, and passes the result down.
 #[inline(always)]
-pub fn get() -> Option<&'static mut PacketContext> {
-    // SAFETY: no other program runs on this CPU until this one ends, and each calls this once.
+pub unsafe fn get<'a>() -> Option<&'a mut PacketContext> {
+    // SAFETY: zeros are a valid context, and the caller vouches for the earlier results.
     unsafe { scratch::CONTEXT.get() }
 }
 
 /// A second context, in which policies read the packet while the program's own stays as it is.
+///
+/// # Safety
+/// Every call returns the same memory, so no earlier result may be used afterwards.
 #[inline(always)]
-pub fn spare() -> Option<&'static mut PacketContext> {
-    // SAFETY: no other program runs on this CPU until this one ends.
+pub unsafe fn spare<'a>() -> Option<&'a mut PacketContext> {
+    // SAFETY: as in `get`.
     unsafe { scratch::SPARE_CONTEXT.get() }
 }
 

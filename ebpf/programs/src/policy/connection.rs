@@ -26,7 +26,8 @@ pub(super) fn check(
     way: u32,
     backend: u32,
 ) -> Result<(), DropReason> {
-    let packet = context::spare().ok_or(DropReason::NoNode)?;
+    // SAFETY: nothing that holds an earlier result calls this function.
+    let packet = unsafe { context::spare() }.ok_or(DropReason::NoNode)?;
     let read = ends::read(ctx, packet, device);
     if ends::is_of_link(ctx, packet) {
         return Ok(());
@@ -110,7 +111,10 @@ extern "C" fn follow_connection(packet: *mut PacketContext, device: u32, way: u3
     // SAFETY: the caller lends the spare context.
     let Some(packet) = (unsafe { context::spare_of_caller(packet) }) else { return 0 };
     let transport = &packet.transport;
-    let Some(mut found) = flow_table::find_expecting(&packet.key, transport.now, !transport.opens()) else {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(mut found) =
+        (unsafe { flow_table::find_expecting(&packet.key, transport.now, !transport.opens()) })
+    else {
         return 0;
     };
     if starts_anew(found, transport, way) {
@@ -126,7 +130,8 @@ extern "C" fn follow_connection(packet: *mut PacketContext, device: u32, way: u3
         rules::judge_connection(packet, device);
         flow_table::put(&packet.key, &packet.flow);
         // The entry has another version now, and the former copy could not record this packet's FIN.
-        let Some(stored) = flow_table::find(&packet.key, packet.transport.now) else {
+        // SAFETY: the copy is not used after the next call of the flow table.
+        let Some(stored) = (unsafe { flow_table::find(&packet.key, packet.transport.now) }) else {
             return packet.flow.judged.into();
         };
         found = stored;

@@ -29,7 +29,9 @@ pub extern "C" fn identify_peer(packet: *mut PacketContext, way: u32, known: u8)
     let Some((packet, guard)) = (unsafe { with_guard(packet) }) else { return known.into() };
     let (mac, address) = (mac(packet, way), &packet.key.destination);
     if is_in_network(guard, mac) {
-        if maps::neighbour(guard.vni, *address) == Some(mac) || groups::may_use_without_call(guard.vni, address, mac) {
+        if maps::neighbour(guard.vni, *address) == Some(mac)
+            || groups::may_use_without_call(guard.vni, address, mac)
+        {
             return ENDPOINT;
         }
         if maps::destination(guard.vni, *mac).is_none() {
@@ -93,7 +95,9 @@ extern "C" fn find_service_flow(packet: *mut PacketContext, scope: u8) -> u32 {
     // The stack has no room for a second key.
     let device = core::mem::replace(&mut packet.key.vni, guard.vni);
     packet.key.scope = scope;
-    let slot = flow_table::find(&packet.key, packet.transport.now).map_or(NO_FLOW, |flow| flow.backend);
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let slot =
+        unsafe { flow_table::find(&packet.key, packet.transport.now) }.map_or(NO_FLOW, |flow| flow.backend);
     (packet.key.scope, packet.key.vni) = (scope::GUARDED, device);
     slot
 }

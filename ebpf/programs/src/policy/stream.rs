@@ -70,5 +70,6 @@ fn has_older_socket(packet: &PacketContext) -> bool {
     let own = (Address::NONE, packet.key.source_port);
     let key = FlowKey::new(scope::GUARDED, packet.key.vni, ip::protocol::UDP, own, (Address::NONE, 0));
     flow_table::keep(key)
-        .is_some_and(|key| flow_table::find_expecting(key, packet.transport.now, false).is_some())
+        // SAFETY: the copy is not used after the next call of the flow table.
+        .is_some_and(|key| unsafe { flow_table::find_expecting(key, packet.transport.now, false) }.is_some())
 }

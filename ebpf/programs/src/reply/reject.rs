@@ -40,9 +40,12 @@ struct Scratch {
 }
 
 /// This CPU's scratch memory.
+///
+/// # Safety
+/// Every call returns the same memory, so no earlier result may be used afterwards.
 #[inline(always)]
-fn scratch() -> Option<&'static mut Scratch> {
-    // SAFETY: no other program runs on this CPU until this one ends, and each sends one reply.
+unsafe fn scratch<'a>() -> Option<&'a mut Scratch> {
+    // SAFETY: zeros are valid, and the caller vouches for the earlier results.
     unsafe { crate::scratch::REPLY.get() }
 }
 
@@ -59,7 +62,8 @@ pub fn service_packet(
     if service.flags & service_flag::DROP != 0 || packet.transport.part == Part::LaterFragment {
         return Err(reason);
     }
-    let scratch = scratch().ok_or(reason)?;
+    // SAFETY: a caller that has an earlier result does not use it again.
+    let scratch = unsafe { scratch() }.ok_or(reason)?;
     scratch.addresses = reversed(packet);
     if packet.transport.protocol == ip::protocol::TCP {
         reset(ctx, packet).map_err(|_| reason)?;
@@ -85,7 +89,8 @@ fn reversed(packet: &PacketContext) -> ReplyAddresses {
 /// Tells the sender of a service's packet which size fits, in bytes.
 #[inline(never)]
 pub fn too_big_for_service(ctx: &TcContext, packet: &PacketContext, mtu: u16) -> Result<(), DropReason> {
-    let scratch = scratch().filter(|_| !packet.is_icmp_error()).ok_or(DropReason::TooBig)?;
+    // SAFETY: a caller that has an earlier result does not use it again.
+    let scratch = unsafe { scratch() }.filter(|_| !packet.is_icmp_error()).ok_or(DropReason::TooBig)?;
     scratch.addresses = reversed(packet);
     error(ctx, packet.ip(), mtu).map_err(|_| DropReason::TooBig)
 }
@@ -101,7 +106,8 @@ pub fn too_big(
     if !header.dont_fragment() {
         return Err(DropReason::TooBig);
     }
-    let scratch = scratch().ok_or(DropReason::TooBig)?;
+    // SAFETY: a caller that has an earlier result does not use it again.
+    let scratch = unsafe { scratch() }.ok_or(DropReason::TooBig)?;
     scratch.addresses = *addresses;
     error(ctx, header, mtu).map_err(|_| DropReason::TooBig)
 }
@@ -138,7 +144,8 @@ extern "C" fn reply_with_reset(skb: *mut __sk_buff, packet: *const PacketContext
 
 #[inline(always)]
 fn try_reset(ctx: &TcContext, header: &ip::Header, transport: &Transport) -> Result<(), NoReply> {
-    let scratch = scratch().ok_or(NoReply)?;
+    // SAFETY: a caller that has an earlier result does not use it again.
+    let scratch = unsafe { scratch() }.ok_or(NoReply)?;
     if transport.flags & tcp::RST != 0 || !may_reply(&scratch.addresses) {
         return Err(NoReply);
     }
@@ -206,7 +213,8 @@ extern "C" fn reply_with_error(skb: *mut __sk_buff, header: *const ip::Header, m
 
 #[inline(always)]
 fn try_error(ctx: &TcContext, header: &ip::Header, error: IcmpError) -> Result<(), NoReply> {
-    let scratch = scratch().ok_or(NoReply)?;
+    // SAFETY: a caller that has an earlier result does not use it again.
+    let scratch = unsafe { scratch() }.ok_or(NoReply)?;
     if header.is_later_fragment() || !may_reply(&scratch.addresses) || !is_within_rate(scratch) {
         return Err(NoReply);
     }

@@ -119,9 +119,12 @@ fn find_flow(packet: &mut PacketContext, backend: &Backend, port: u16) -> Result
     packet.key =
         FlowKey::new(scope::REPLY, backend.vni, packet.transport.protocol, (own, port), packet.source());
     let asked = packet.destination();
-    match flow_table::find(&packet.key, packet.transport.now) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    match unsafe { flow_table::find(&packet.key, packet.transport.now) } {
         Some(flow) if is_of_connection(flow, &asked, 0) && !flow::is_reopened(flow, &packet.transport) => {
-            continue_flow(packet, flow, &packet.via);
+            if continue_flow(packet, flow, &packet.via) {
+                flow_table::put_found(&packet.key);
+            }
         }
         other if other.as_ref().is_some_and(|flow| is_of_another(flow, &asked)) || has_other_port(packet) => {
             packet.shares_port = true;
@@ -143,7 +146,8 @@ fn store_unless_taken(packet: &PacketContext) -> bool {
     if flow_table::claim(&packet.key, &packet.flow) {
         return true;
     }
-    let Some(taken) = flow_table::find(&packet.key, packet.transport.now) else { return true };
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(taken) = (unsafe { flow_table::find(&packet.key, packet.transport.now) }) else { return true };
     if is_of_another(taken, &(packet.flow.address, packet.flow.port)) {
         return false;
     }
@@ -183,17 +187,21 @@ fn is_of_another(flow: &Flow, asked: &(Address, u16)) -> bool {
 /// Whether the packet continues a connection that got another port, because the client had used its own for two.
 #[inline(always)]
 fn has_other_port(packet: &PacketContext) -> bool {
-    packet.transport.flags & tcp::SYN == 0 && find_same_port(packet).is_some()
+    // SAFETY: the copy is not used after the next call of the flow table.
+    packet.transport.flags & tcp::SYN == 0 && unsafe { find_same_port(packet) }.is_some()
 }
 
+/// # Safety
+/// As for [`flow_table::find`].
 #[inline(always)]
-fn find_same_port(packet: &PacketContext) -> Option<&'static mut Found> {
+unsafe fn find_same_port<'a>(packet: &PacketContext) -> Option<&'a mut Found> {
     /// Not inlined, so that its copies of the addresses do not stay on the stack.
     #[inline(never)]
     fn key(packet: &PacketContext) -> Option<&'static FlowKey> {
         flow_table::keep(same_port_key(packet))
     }
-    flow_table::find(key(packet)?, packet.transport.now)
+    // SAFETY: the caller has promised the same.
+    unsafe { flow_table::find(key(packet)?, packet.transport.now) }
 }
 
 /// The key of the port that a client got because it had used its own for two connections.
@@ -233,7 +241,8 @@ fn find_other_port(packet: &mut PacketContext) -> Result<(), DropReason> {
 /// The port that the client has got for this connection, or 0.
 #[inline(always)]
 pub fn known_port(packet: &PacketContext) -> u16 {
-    match find_same_port(packet) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    match unsafe { find_same_port(packet) } {
         Some(flow) if flow::is_reopened(flow, &packet.transport) => {
             flow.delete();
             0
@@ -251,9 +260,12 @@ pub fn known_port(packet: &PacketContext) -> u16 {
 #[inline(always)]
 fn store_with_port(packet: &mut PacketContext, port: u16) -> bool {
     (packet.snat_port, packet.key.destination_port) = (port, port);
-    match flow_table::find(&packet.key, packet.transport.now) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    match unsafe { flow_table::find(&packet.key, packet.transport.now) } {
         Some(flow) if is_of_connection(flow, &packet.destination(), packet.flow.client_port) => {
-            continue_flow(packet, flow, &packet.flow.via);
+            if continue_flow(packet, flow, &packet.flow.via) {
+                flow_table::put_found(&packet.key);
+            }
             true
         }
         Some(_) => false,
@@ -275,9 +287,9 @@ fn claim_port(packet: &mut PacketContext) -> Result<(), DropReason> {
 }
 
 /// Updates the flow of the replies for another packet of the client. `via` is the VTEP through which the ingress node wants them, if
-/// any.
+/// any. Returns whether the flow has another way now, and so must be stored again.
 #[inline(always)]
-fn continue_flow(packet: &PacketContext, found: &mut Found, via: &Address) {
+fn continue_flow(packet: &PacketContext, found: &mut Found, via: &Address) -> bool {
     // Such a client has got no reply on the direct way. From now on, its replies take the other one.
     let is_repeated = is_repeated_syn(found, &packet.transport);
     let (was_opening, was_direct) = (found.state == state::SYN, found.via.is_none());
@@ -289,10 +301,11 @@ fn continue_flow(packet: &PacketContext, found: &mut Found, via: &Address) {
     }
     // That way leads through the node that has the client now, also if that is this one. The former one may be dead.
     let via = if is_repeated || !found.via.is_none() { &packet.ingress } else { via };
-    if found.via != *via {
+    let has_changed = found.via != *via;
+    if has_changed {
         found.flow.via = via.copy_by_words();
-        flow_table::put(&packet.key, found);
     }
+    has_changed
 }
 
 /// Whether the client opens its connection again, although the backend has had time to reply.
@@ -353,7 +366,10 @@ fn reverse(
         packet.source(),
         packet.destination(),
     );
-    let Some(flow) = flow_table::find(&packet.key, packet.transport.now) else { return Ok(false) };
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(flow) = (unsafe { flow_table::find(&packet.key, packet.transport.now) }) else {
+        return Ok(false);
+    };
     if flow::hold_reset(flow, &packet.transport) {
         return Err(DropReason::ResetHeld);
     }

@@ -93,7 +93,8 @@ extern "C" fn prepare_vip_change(
     packet.change = Change { end: End::Destination, address: address.copy_by_words(), port };
     packet.shares_port = false;
     set_key(packet, backend.vni, address);
-    if let Some(replies) = flow_table::find(&packet.key, packet.transport.now)
+    // SAFETY: the copy is not used after the next call of the flow table.
+    if let Some(replies) = unsafe { flow_table::find(&packet.key, packet.transport.now) }
         && backend::is_of_connection(replies, &packet.destination(), 0)
     {
         if !flow::is_reopened(replies, &packet.transport) {
@@ -145,7 +146,8 @@ fn opens_on_taken_port(packet: &PacketContext) -> bool {
     if !may_open {
         return false;
     }
-    match flow_table::find_expecting(&packet.key, transport.now, false) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    match unsafe { flow_table::find_expecting(&packet.key, transport.now, false) } {
         Some(other) if keeps_port(other, transport) => return true,
         Some(other) => other.delete(),
         None => {}
@@ -210,7 +212,8 @@ extern "C" fn take_port_for_endpoint(skb: *mut __sk_buff, packet: *mut PacketCon
     let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
     let ctx = &TcContext::new(skb);
     packet.key.destination_port = port;
-    if let Some(found) = flow_table::find(&packet.key, packet.transport.now) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    if let Some(found) = unsafe { flow_table::find(&packet.key, packet.transport.now) } {
         let is_own = is_own(found, &packet.flow);
         if is_own && !flow::is_reopened(found, &packet.transport) {
             flow::track(found, &packet.transport);
@@ -225,7 +228,9 @@ extern "C" fn take_port_for_endpoint(skb: *mut __sk_buff, packet: *mut PacketCon
     }
     if !flow_table::claim(&packet.key, &packet.flow) {
         // Another CPU was faster, or the table has no room. In the second case, no other port is better.
-        return flow_table::find(&packet.key, packet.transport.now).is_none_or(|it| is_own(it, &packet.flow));
+        // SAFETY: the copy is not used after the next call of the flow table.
+        return unsafe { flow_table::find(&packet.key, packet.transport.now) }
+            .is_none_or(|it| is_own(it, &packet.flow));
     }
     // A direct connection may have begun on another CPU meanwhile, and have missed the flow.
     let is_lost = is_used_directly(ctx, packet);
@@ -264,5 +269,6 @@ fn is_used_directly(ctx: &TcContext, packet: &PacketContext) -> bool {
     let transport = &packet.transport;
     !(packet.is_udp() && events::is_probe(transport.source_port))
         && direct::exists(ctx, &packet.key, transport.now)
-        && key_of_requests(&packet.key).and_then(|key| flow_table::find(key, transport.now)).is_none()
+        // SAFETY: the copy is not used after the next call of the flow table.
+        && key_of_requests(&packet.key).and_then(|key| unsafe { flow_table::find(key, transport.now) }).is_none()
 }

@@ -91,7 +91,10 @@ extern "C" fn serve_floating(skb: *mut __sk_buff) -> u32 {
 
 #[inline(always)]
 fn serve(ctx: &TcContext) -> Outcome {
-    let Some(packet) = context::spare().filter(|_| !skb::is_in_vlan(ctx)) else { return Ok(Verdict::Pass) };
+    // SAFETY: nothing that holds an earlier result calls this function.
+    let Some(packet) = unsafe { context::spare() }.filter(|_| !skb::is_in_vlan(ctx)) else {
+        return Ok(Verdict::Pass);
+    };
     if packet.read(ctx, 0).is_err() {
         let is_arp = skb::load(ctx, ethernet::LEN - 2).map(u16::from_be_bytes) == Ok(ethernet::ARP);
         return if is_arp { serve_arp(ctx) } else { Ok(Verdict::Pass) };

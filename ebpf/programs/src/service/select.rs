@@ -48,7 +48,8 @@ pub fn known_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bo
     if snat && let slot @ 1.. = known_by_snat_entry(key, transport, snat) {
         return (slot, key.source_port);
     }
-    if let Some(flow) = flow_table::find_expecting(key, transport.now, !transport.opens()) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    if let Some(flow) = unsafe { flow_table::find_expecting(key, transport.now, !transport.opens()) } {
         let snat_port = flow.port;
         if !flow::is_reopened(flow, transport)
             && let slot @ 1.. = backend_of(key, flow, transport, false)
@@ -81,19 +82,25 @@ fn never_had_snat(port: &Port) -> bool {
 }
 
 /// The flow of the replies to the port that SNAT has given to a client, unless another client has that port by now.
+///
+/// # Safety
+/// As for [`flow_table::find`].
 #[inline(always)]
-pub fn find_snat_reply(key: &FlowKey, port: u16, now: u64) -> Option<&'static mut Found> {
+pub unsafe fn find_snat_reply<'a>(key: &FlowKey, port: u16, now: u64) -> Option<&'a mut Found> {
     let asked = (key.destination, key.destination_port);
     let reply =
         flow_table::keep(FlowKey::new(scope::SNAT_REPLY, 0, key.protocol, asked, (key.destination, port)))?;
-    flow_table::find(reply, now).filter(|flow| flow.port == key.source_port && flow.address == key.source)
+    // SAFETY: the caller has promised the same.
+    unsafe { flow_table::find(reply, now) }
+        .filter(|flow| flow.port == key.source_port && flow.address == key.source)
 }
 
 /// The slot of the backend of a flow with SNAT that kept its client's port, as [`known_backend`] has it. If a new connection
 /// replaces that flow, its entry is deleted, unless the new one gets SNAT as well and will overwrite it.
 #[inline(never)]
 fn known_by_snat_entry(key: &FlowKey, transport: &Transport, snat: bool) -> u32 {
-    let Some(flow) = find_snat_reply(key, key.source_port, transport.now) else {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(flow) = (unsafe { find_snat_reply(key, key.source_port, transport.now) }) else {
         return 0;
     };
     if !flow::is_reopened(flow, transport)
@@ -110,7 +117,8 @@ fn known_by_snat_entry(key: &FlowKey, transport: &Transport, snat: bool) -> u32 
 /// Deletes the SNAT entry of a flow that kept its client's port.
 #[inline(never)]
 pub fn delete_snat_entry(key: &FlowKey, now: u64) {
-    if let Some(flow) = find_snat_reply(key, key.source_port, now) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    if let Some(flow) = unsafe { find_snat_reply(key, key.source_port, now) } {
         flow.delete();
     }
 }
@@ -216,7 +224,8 @@ extern "C" fn choose_backend(key: *const FlowKey, port: *const Port, is_syn: boo
 #[inline(always)]
 fn store(key: &FlowKey, transport: &Transport, port: &Port, slot: u32, snat: bool) {
     store_affinity(key, port, slot);
-    if !snat && let Some(flow) = new_flow(transport, slot) {
+    // SAFETY: storing it needs no lookup.
+    if !snat && let Some(flow) = unsafe { new_flow(transport, slot) } {
         flow.name = choice::hash_to_keep(key, port);
         flow_table::put(key, flow);
         maps::count_flow(slot);
@@ -233,9 +242,12 @@ extern "C" fn store_affinity(key: *const FlowKey, port: *const Port, slot: u32) 
     true
 }
 
+/// # Safety
+/// As for [`flow_table::draft`].
 #[inline(never)]
-fn new_flow(transport: &Transport, slot: u32) -> Option<&'static mut Flow> {
-    let (backend, flow) = (maps::backend(slot)?, flow_table::draft()?);
+unsafe fn new_flow<'a>(transport: &Transport, slot: u32) -> Option<&'a mut Flow> {
+    // SAFETY: the caller has promised the same.
+    let (backend, flow) = (maps::backend(slot)?, unsafe { flow_table::draft() }?);
     *flow = flow::new(transport, (slot, backend.generation), (Address::NONE, 0));
     Some(flow)
 }
@@ -280,7 +292,8 @@ pub extern "C" fn is_reply_of_backend(packet: *mut PacketContext, vni: u32, peer
     let protocol = packet.transport.protocol;
     packet.key = FlowKey::new(scope::INGRESS, 0, protocol, packet.destination(), packet.source());
     let mac = packet.headers.ethernet.source;
-    if let Some(flow) = flow_table::find(&packet.key, packet.transport.now) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    if let Some(flow) = unsafe { flow_table::find(&packet.key, packet.transport.now) } {
         if is_from_backend(flow, vni, peer, mac) {
             return true;
         }

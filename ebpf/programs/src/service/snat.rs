@@ -73,7 +73,8 @@ pub extern "C" fn reverse_for_peer(packet: *mut PacketContext, vni: u32, peer: *
     let (Some(packet), Some(peer)) = (unsafe { (context::of_caller(packet), peer.as_ref()) }) else {
         return false;
     };
-    let Some(flow) = find_flow(packet) else { return false };
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(flow) = (unsafe { find_flow(packet) }) else { return false };
     let is_from_backend = select::is_from_backend(flow, vni, peer, packet.headers.ethernet.source);
     if is_from_backend {
         reverse(packet, flow);
@@ -102,17 +103,22 @@ pub fn forward_local_reply(ctx: &TcContext, packet: &mut PacketContext) -> Resul
 /// Fills in the change back to the client, if a client waits for the packet.
 #[inline(never)]
 fn reverse_for_local_backend(packet: &mut PacketContext) -> bool {
-    let Some(flow) = find_flow(packet) else { return false };
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(flow) = (unsafe { find_flow(packet) }) else { return false };
     reverse(packet, flow);
     true
 }
 
 /// The flow that the packet is a reply of.
+///
+/// # Safety
+/// As for [`flow_table::find`].
 #[inline(always)]
-fn find_flow(packet: &mut PacketContext) -> Option<&'static mut Found> {
+unsafe fn find_flow<'a>(packet: &mut PacketContext) -> Option<&'a mut Found> {
     let protocol = packet.transport.protocol;
     packet.key = FlowKey::new(scope::SNAT_REPLY, 0, protocol, packet.source(), packet.destination());
-    flow_table::find(&packet.key, packet.transport.now)
+    // SAFETY: the caller has promised the same.
+    unsafe { flow_table::find(&packet.key, packet.transport.now) }
 }
 
 /// Fills in the change back to the client, and updates the flow.

@@ -4,6 +4,7 @@
 //! Ports stay as they are, but for a [`collision`]. If an endpoint asks a service whose selected backend is the endpoint itself, both
 //! of its sockets see the virtual address as the other end. Its network stack would drop packets from its own address.
 
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::Way;
 use overlay_abi::services::{AffinityKey, Backend, FlowKey, Vip, scope};
@@ -11,9 +12,9 @@ use overlay_abi::{DropReason, LocalEndpoint};
 use overlay_packet::ip;
 
 use super::{backend, collision, ingress, select};
-use crate::packet::context::{Change, End, PacketContext};
+use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::packet::{icmp_error, mss, rewrite};
+use crate::packet::{global, icmp_error, mss, rewrite};
 use crate::reply::gateway;
 use crate::state::{affinity, attempts, choice, detour, flow, flow_table, fragment};
 use crate::tunnel::encap::{self, Passage};
@@ -101,7 +102,8 @@ fn find_backend(packet: &mut PacketContext, vni: u32, vip: &Vip) -> u32 {
 /// The slot of the backend that the packet's flow already has.
 #[inline(always)]
 fn known_backend(packet: &mut PacketContext, vip: &Vip) -> u32 {
-    let Some(flow) = flow_table::find(&packet.key, packet.transport.now) else { return 0 };
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(flow) = (unsafe { flow_table::find(&packet.key, packet.transport.now) }) else { return 0 };
     if flow::is_reopened(flow, &packet.transport) {
         return 0;
     }
@@ -152,7 +154,8 @@ fn send_to_backend(
 fn store_reply_to_itself(packet: &mut PacketContext, vni: u32) {
     let ((own, from), (vip, to)) = (packet.source(), packet.destination());
     packet.key = FlowKey::new(scope::VIP, vni, packet.transport.protocol, (own, to), (vip, from));
-    match flow_table::find(&packet.key, packet.transport.now) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    match unsafe { flow_table::find(&packet.key, packet.transport.now) } {
         Some(flow) if flow.backend == packet.flow.backend && flow.generation == packet.flow.generation => {
             flow::track_reply(flow, &packet.transport);
         }
@@ -170,22 +173,32 @@ fn store_reply_to_itself(packet: &mut PacketContext, vni: u32) {
 /// Returns whether it has changed the packet; the headers must be written then.
 #[inline(always)]
 pub fn reverse(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Result<bool, DropReason> {
-    if !collision::has_translations()
-        || !fragment::read_transport(ctx, packet, vni)
-        || !prepare_reverse(packet, vni)?
-    {
+    if !collision::has_translations() {
         return Ok(false);
+    }
+    let outcome = global::outcome_from_number(reverse_translation(ctx.skb.skb, packet, vni));
+    outcome.map(|verdict| !matches!(verdict, Verdict::Pass))
+}
+
+/// A [`global`] function, so the kernel verifies it only once. An unchanged packet passes.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn reverse_translation(skb: *mut __sk_buff, packet: *mut PacketContext, vni: u32) -> u32 {
+    // SAFETY: the caller lends its context.
+    let packet = unsafe { context::of_caller(packet) }.ok_or(DropReason::NoNode);
+    global::outcome_to_number(packet.and_then(|packet| restore_ends(&TcContext::new(skb), packet, vni)))
+}
+
+#[inline(always)]
+fn restore_ends(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome {
+    if !fragment::read_transport(ctx, packet, vni) || !prepare_reverse(packet, vni)? {
+        return Ok(Verdict::Pass);
     }
     rewrite::apply(ctx, packet)?;
     if packet.flow.client_port != 0 {
-        restore_port(ctx, packet)?;
+        rewrite::change_port(ctx, packet, End::Destination, packet.flow.client_port)?;
     }
-    Ok(true)
-}
-
-#[inline(never)]
-fn restore_port(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
-    rewrite::change_port(ctx, packet, End::Destination, packet.flow.client_port)
+    Ok(Verdict::Redirect)
 }
 
 /// Fills in the change of the source, if the endpoint waits for the packet.
@@ -193,7 +206,10 @@ fn restore_port(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropR
 fn prepare_reverse(packet: &mut PacketContext, vni: u32) -> Result<bool, DropReason> {
     packet.key =
         FlowKey::new(scope::VIP_REPLY, vni, packet.transport.protocol, packet.source(), packet.destination());
-    let Some(flow) = flow_table::find(&packet.key, packet.transport.now) else { return Ok(false) };
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(flow) = (unsafe { flow_table::find(&packet.key, packet.transport.now) }) else {
+        return Ok(false);
+    };
     // The endpoint now talks to the backend directly, from the port of a connection that has ended.
     if flow::is_reopened(flow, &packet.transport) && flow::has_ended(flow) && flow.client_port == 0 {
         flow.delete();

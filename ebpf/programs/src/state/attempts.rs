@@ -100,7 +100,8 @@ fn read_segment(ctx: &TcContext, at: u32, how: u32, backend: u32) -> Result<(), 
     }
     let (client_port, server_port) =
         if is_syn { (source_port, destination_port) } else { (destination_port, source_port) };
-    let Some(ends) = present_ends() else { return Ok(()) };
+    // SAFETY: nothing that holds an earlier result calls this function.
+    let Some(ends) = (unsafe { present_ends() }) else { return Ok(()) };
     (ends.client_port, ends.server_port, ends.at) = (client_port, server_port, at);
     // Both addresses end the IP header, the source first.
     let length = if v4 { 4 } else { 16 };
@@ -175,7 +176,8 @@ pub extern "C" fn client_knows(key: *const FlowKey, state: u32) -> u32 {
 pub extern "C" fn reset_is_held(key: *const FlowKey, replies: *const Flow) -> u32 {
     // SAFETY: as in `client_asks`.
     let (Some(key), Some(replies)) = (unsafe { (key.as_ref(), replies.as_ref()) }) else { return 0 };
-    let Some(ends) = present_ends() else { return 0 };
+    // SAFETY: nothing that holds an earlier result calls this function.
+    let Some(ends) = (unsafe { present_ends() }) else { return 0 };
     (ends.client, ends.server) = (key.destination.copy_by_words(), replies.address.copy_by_words());
     ends.client_port = if replies.client_port == 0 { key.destination_port } else { replies.client_port };
     (ends.server_port, ends.at) = (replies.port, replies.endpoint);
@@ -199,15 +201,18 @@ fn slot_of_client(key: &FlowKey) -> Option<&'static Shared<Attempt>> {
 
 #[inline(always)]
 fn ends_of(key: &FlowKey) -> Option<&'static Ends> {
-    let ends = present_ends()?;
+    // SAFETY: nothing that holds an earlier result calls this function.
+    let ends = unsafe { present_ends() }?;
     (ends.client, ends.server) = (key.source.copy_by_words(), key.destination.copy_by_words());
     (ends.client_port, ends.server_port) = (key.source_port, key.destination_port);
     ends.at = key.destination_port.into();
     Some(ends)
 }
 
+/// # Safety
+/// Every call returns the same memory, so no earlier result may be used afterwards.
 #[inline(always)]
-fn present_ends() -> Option<&'static mut Ends> {
+unsafe fn present_ends<'a>() -> Option<&'a mut Ends> {
     // SAFETY: this slot of the scratch memory is used only here, and zeros are valid ends.
     unsafe { scratch::ATTEMPT.get() }
 }

@@ -33,9 +33,7 @@ pub fn exists(ctx: &TcContext, key: &FlowKey, now: u64) -> bool {
 /// element, so a key may displace another.
 #[inline(never)]
 pub fn note_datagram(key: &FlowKey, now: u64) -> bool {
-    if let Some(trail) = flow_table::trail() {
-        trail.is_brief = true;
-    }
+    flow_table::shorten_trail();
     let hash = hash(key);
     let Some(element) = DATAGRAMS.by_hash::<u64>(hash) else { return true };
     let note = u64::from(hash) << u32::BITS | u64::from(second(now));

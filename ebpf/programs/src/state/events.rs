@@ -81,8 +81,10 @@ pub fn is_current() -> bool {
     }
 }
 
+/// # Safety
+/// Every call returns the same memory, so no earlier result may be used afterwards.
 #[inline(always)]
-pub fn draft() -> Option<&'static mut Draft> {
+pub unsafe fn draft<'a>() -> Option<&'a mut Draft> {
     // SAFETY: the slot is used only here, and zeros are a valid draft.
     unsafe { scratch::EVENT.get() }
 }
@@ -98,7 +100,8 @@ pub fn count_drop(reason: DropReason) {
 
 #[inline(never)]
 fn set_reason(reason: DropReason) {
-    if let Some(draft) = draft() {
+    // SAFETY: nothing that holds an earlier result calls this function.
+    if let Some(draft) = unsafe { draft() } {
         draft.event.reason = reason as u32;
     }
 }

@@ -40,7 +40,8 @@ fn do_tasks(of_all: u32) {
 #[inline(never)]
 extern "C" fn do_task(n: u32, of_all: u32) -> bool {
     let Some(task) = tasks::get(n) else { return false };
-    let Some(own) = flow_table::reread(task.slot, task.version) else { return true };
+    // SAFETY: only this function rereads flows.
+    let Some(own) = (unsafe { flow_table::reread(task.slot, task.version) }) else { return true };
     let bits = task.bits | of_all;
     let mut is_proven = bits & tasks::PROVEN != 0;
     if choice::only_names_backend(&own.key, own.port) {

@@ -198,9 +198,12 @@ extern "C" fn claim_port(packet: *mut PacketContext, port: u16, n: u32) -> u32 {
     let Some(packet) = (unsafe { context::of_caller(packet) }) else { return CONTESTED };
     packet.key.destination_port = port;
     let now = packet.transport.now;
-    match flow_table::find(&packet.key, now) {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    match unsafe { flow_table::find(&packet.key, now) } {
         Some(taken) if has_same_end(taken, &packet.flow) => {
-            renew(packet, taken);
+            if renew(packet, taken) {
+                flow_table::put_found(&packet.key);
+            }
             return CLAIMED;
         }
         Some(taken) if n >= FIRST_EVICTING && may_be_evicted(taken, now) => taken.delete(),
@@ -238,12 +241,13 @@ fn has_same_end(taken: &Flow, wanted: &Flow) -> bool {
 }
 
 /// Updates the flow for another packet. By now, it may have another backend or device.
+///
+/// Returns whether the flow has another backend now, and so must be stored again.
 #[inline(always)]
-fn renew(packet: &PacketContext, taken: &mut Found) {
+fn renew(packet: &PacketContext, taken: &mut Found) -> bool {
     flow::track(taken, &packet.transport);
     let backend = (packet.flow.backend, packet.flow.generation);
-    if (taken.backend, taken.generation) != backend {
-        (taken.flow.backend, taken.flow.generation) = backend;
-        flow_table::put(&packet.key, taken);
-    }
+    let has_changed = (taken.backend, taken.generation) != backend;
+    (taken.flow.backend, taken.flow.generation) = backend;
+    has_changed
 }

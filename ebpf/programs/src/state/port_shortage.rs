@@ -52,7 +52,8 @@ extern "C" fn free_port(own: *const FlowKey, now: u64, round: u32) -> bool {
         }
         best = flow_table::larger(best, u64::from(weight) << u16::BITS | u64::from(port));
     }
-    let Some(victim) = holder(own, best as u16, now).filter(|it| is_expendable(it, now)) else {
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(victim) = unsafe { holder(own, best as u16, now) }.filter(|it| is_expendable(it, now)) else {
         return false;
     };
     victim.set_state(state::RST, now);
@@ -63,19 +64,26 @@ extern "C" fn free_port(own: *const FlowKey, now: u64, round: u32) -> bool {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn weigh_port(own: *const FlowKey, port: u16, now: u64) -> u32 {
-    // SAFETY: as in `free_port`.
-    let Some(found) = unsafe { own.as_ref() }.and_then(|own| holder(own, port, now)) else { return FREE };
+    // SAFETY: as in `free_port`. The copy is not used after the next call of the flow table.
+    let Some(found) = unsafe { own.as_ref() }.and_then(|own| unsafe { holder(own, port, now) }) else {
+        return FREE;
+    };
     let idle = since(found.seen, now);
     u32::from(flow_table::is_half_closed(found.state, idle)) << 31 | (IN_USE + (idle / SECOND) as u32)
 }
 
 /// The flow of the connection that has a port.
+///
+/// # Safety
+/// As for [`flow_table::find`].
 #[inline(always)]
-fn holder(own: &FlowKey, destination_port: u16, now: u64) -> Option<&'static mut Found> {
+unsafe fn holder<'a>(own: &FlowKey, destination_port: u16, now: u64) -> Option<&'a mut Found> {
     /// Not inlined, so that its copies of the addresses do not stay on the stack.
     #[inline(never)]
     fn key(own: &FlowKey, destination_port: u16) -> Option<&'static FlowKey> {
         flow_table::keep(FlowKey { destination_port, ..*own })
     }
-    flow_table::find(key(own, destination_port)?, now).filter(|found| state::is_living(found.state))
+    // SAFETY: the caller has promised the same.
+    unsafe { flow_table::find(key(own, destination_port)?, now) }
+        .filter(|found| state::is_living(found.state))
 }

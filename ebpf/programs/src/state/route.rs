@@ -14,8 +14,8 @@ use overlay_abi::services::node_flag;
 use overlay_abi::{Address, Node, Tunnel, VtepKey};
 use overlay_packet::ip;
 
-use crate::maps;
-use crate::packet::{context, skb};
+use crate::packet::skb;
+use crate::{maps, scratch};
 
 /// The kernel's numbers of the address families.
 const AF_INET: u8 = 2;
@@ -94,7 +94,7 @@ fn look_up<const IS_REMOTE: bool>(
     to: &Address,
     udp_port: u16,
 ) -> u32 {
-    let Some(route) = context::spare().map(|spare| &raw mut spare.route) else { return 0 };
+    let Some(route) = parameters() else { return 0 };
     // SAFETY: all zero is a valid value, and no other program runs on this CPU until this one ends.
     let route = unsafe {
         route.write_bytes(0, 1);
@@ -138,4 +138,10 @@ fn ask_kernel(ctx: &TcContext, route: &mut Route, incoming_device: u32, flags: u
     route.ifindex = incoming_device;
     // SAFETY: the context is valid, and the parameters have the size that is passed.
     unsafe { bpf_fib_lookup(ctx.skb.skb.cast(), route, size_of::<Route>() as i32, flags) as u32 }
+}
+
+/// This CPU's memory for a lookup, since the stack has no room for it.
+#[inline(always)]
+fn parameters() -> Option<*mut Route> {
+    scratch::ROUTE.pointer()
 }

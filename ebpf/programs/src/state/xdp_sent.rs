@@ -10,8 +10,10 @@ use overlay_abi::XdpSent;
 #[map]
 static XDP_SENT: PerCpuArray<XdpSent> = PerCpuArray::with_max_entries(1, 0);
 
+/// # Safety
+/// Every call returns the same memory, so no earlier result may be used afterwards.
 #[inline(always)]
-fn counts() -> Option<&'static mut XdpSent> {
+unsafe fn counts<'a>() -> Option<&'a mut XdpSent> {
     // SAFETY: only programs on this CPU use the element, one after the other.
     XDP_SENT.get_ptr_mut(0).map(|counts| unsafe { &mut *counts })
 }
@@ -19,7 +21,8 @@ fn counts() -> Option<&'static mut XdpSent> {
 /// Counts a packet that the program is about to send.
 #[inline(always)]
 pub fn count() {
-    if let Some(counts) = counts() {
+    // SAFETY: nothing that holds an earlier result calls this function.
+    if let Some(counts) = unsafe { counts() } {
         counts.packets += 1;
     }
 }
@@ -27,7 +30,8 @@ pub fn count() {
 /// `xdp_exception` and `xdp_redirect_err`: a device did not take one packet.
 #[inline(always)]
 pub fn one_was_lost() {
-    if let Some(counts) = counts().filter(|counts| counts.packets != counts.settled) {
+    // SAFETY: nothing that holds an earlier result calls this function.
+    if let Some(counts) = unsafe { counts() }.filter(|counts| counts.packets != counts.settled) {
         counts.settled += 1;
         counts.lost += 1;
     }
@@ -37,7 +41,8 @@ pub fn one_was_lost() {
 #[inline(always)]
 pub fn batch_was_sent(event: &RawTracePointContext) {
     const REFUSED: usize = 3;
-    if let Some(counts) = counts().filter(|counts| counts.packets != counts.settled) {
+    // SAFETY: nothing that holds an earlier result calls this function.
+    if let Some(counts) = unsafe { counts() }.filter(|counts| counts.packets != counts.settled) {
         counts.settled = counts.packets;
         counts.lost += u64::from(event.arg::<u32>(REFUSED));
     }

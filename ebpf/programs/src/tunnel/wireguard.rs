@@ -9,7 +9,7 @@ use overlay_packet::{ethernet, icmp, ip, vxlan};
 use super::agreement;
 use crate::maps;
 use crate::packet::extension::{self, UpperLayer};
-use crate::packet::{checksum, context, skb};
+use crate::packet::{checksum, skb};
 use crate::state::route;
 
 /// Offsets in an IPv4 header and in an IPv6 header.
@@ -29,9 +29,9 @@ const ICMP_LEN: usize = 8;
 
 /// Checks a packet from the tunnel. It has passed no firewall on its way, so it may reach only the data port and the agent.
 #[inline(never)]
-pub fn receive(ctx: &TcContext, tunnel: &Tunnel) -> Result<(), DropReason> {
+pub fn receive(ctx: &TcContext, tunnel: &Tunnel, room: &mut ip::Header) -> Result<(), DropReason> {
     let node = maps::node().ok_or(DropReason::NoNode)?;
-    let header = read(ctx)?;
+    let header = read(ctx, room)?;
     if header.destination() != tunnel.address {
         return Err(DropReason::NotForTunnel);
     }
@@ -60,18 +60,18 @@ pub fn receive(ctx: &TcContext, tunnel: &Tunnel) -> Result<(), DropReason> {
 
 /// Gives a packet for the tunnel the source address that a router on the underlay would give it.
 #[inline(never)]
-pub fn send(ctx: &TcContext, node: &Node, tunnel: &Tunnel) -> Result<(), DropReason> {
+pub fn send(ctx: &TcContext, node: &Node, tunnel: &Tunnel, room: &mut ip::Header) -> Result<(), DropReason> {
     if tunnel.address == node.vtep {
         return Ok(());
     }
-    let header = read(ctx)?;
+    let header = read(ctx, room)?;
     if header.source() == node.vtep { translate(ctx, header, SOURCE_AT, &tunnel.address) } else { Ok(()) }
 }
 
 /// Adds this node's offer to a packet of the data path, if that is an echo.
 #[inline(always)]
-pub fn offer(ctx: &TcContext, node: &Node) -> Result<(), DropReason> {
-    agreement::offer(ctx, node, read(ctx)?)
+pub fn offer(ctx: &TcContext, node: &Node, room: &mut ip::Header) -> Result<(), DropReason> {
+    agreement::offer(ctx, node, read(ctx, room)?)
 }
 
 /// Drops VXLAN for this node that arrives by another device than the tunnel's.
@@ -107,9 +107,9 @@ pub fn quotes_vxlan(ctx: &TcContext, node: &Node, v4: bool, at: usize) -> bool {
         && skb::load(ctx, quote + length).is_ok_and(|udp| vxlan::udp_destination(&udp) == node.data_port)
 }
 
+/// Reads the IP header into memory of the caller, since the stack has no room for it.
 #[inline(always)]
-fn read(ctx: &TcContext) -> Result<&'static ip::Header, DropReason> {
-    let header = &mut context::get().ok_or(DropReason::NoNode)?.headers.ip;
+fn read<'a>(ctx: &TcContext, header: &'a mut ip::Header) -> Result<&'a ip::Header, DropReason> {
     let v4 = skb::metadata(ctx).protocol == u32::from(ethernet::IPV4.to_be());
     if skb::load_ip_header(ctx, 0, v4, header) { Ok(header) } else { Err(DropReason::Truncated) }
 }

@@ -5,6 +5,7 @@ use core::mem::offset_of;
 use core::ops::Deref;
 
 use overlay_abi::Idle;
+use overlay_abi::cache::Decision;
 use overlay_abi::flow_table::{Expected, FlowSlot, FlowTable, PROBES, Stamp, WAYS, preferred_way, tag};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlay_packet::ip;
@@ -63,35 +64,59 @@ pub(super) struct Victim {
 
 /// The first search has the result of [`find`]. The second is that of a program that stores a flow, and the third that of [`reread`].
 #[inline(always)]
-fn of_this_cpu<const START: usize, const END: usize>(search: Part<START, END>) -> Option<&'static mut Found> {
-    // SAFETY: the parts for searches are used only here, and zeros are a valid search.
-    unsafe { search.get() }
+fn of_this_cpu<const START: usize, const END: usize>(search: Part<START, END>) -> Option<*mut Found> {
+    search.pointer()
 }
 
-/// The trail of the calls of [`find`].
+/// Lends out the trail of the calls of [`find`]. It is a part of that function's result, which so ends here.
 #[inline(always)]
-pub fn trail() -> Option<&'static mut Trail> {
-    of_this_cpu(FIRST_SEARCH).map(|found| &mut found.trail)
+fn with_trail<T>(use_it: impl FnOnce(&mut Trail) -> T) -> Option<T> {
+    // SAFETY: zeros are a valid trail, and the callers of `find` have promised not to use its result after this.
+    of_this_cpu(FIRST_SEARCH).map(|found| use_it(unsafe { &mut (*found).trail }))
+}
+
+/// Begins to note the lookups for the present packet.
+#[inline(always)]
+pub fn start_trail() {
+    with_trail(Trail::start);
 }
 
 /// Keeps the decision on the present packet out of the cache.
 #[inline(always)]
 pub fn abandon_trail() {
-    if let Some(trail) = trail() {
-        trail.abandon();
-    }
+    with_trail(Trail::abandon);
+}
+
+/// Makes the slow path see a packet of the present connection in each period, see [`Decision::is_brief`].
+#[inline(always)]
+pub fn shorten_trail() {
+    with_trail(|trail| trail.is_brief = true);
+}
+
+/// Copies the trail into a decision. False if that may not be kept.
+#[inline(always)]
+pub fn complete_trail(decision: &mut Decision) -> bool {
+    with_trail(|trail| trail.complete(decision)) == Some(true)
 }
 
 /// Room for a search that leaves the result of [`find`] as it is.
+///
+/// # Safety
+/// Every call returns the same memory. No earlier result of this function or of [`keep`] may be used afterwards.
 #[inline(always)]
-pub fn second_search() -> Option<&'static mut Found> {
-    of_this_cpu(SECOND_SEARCH)
+pub unsafe fn second_search<'a>() -> Option<&'a mut Found> {
+    // SAFETY: zeros are a valid search, and the caller vouches for the earlier results.
+    unsafe { SECOND_SEARCH.get() }
 }
 
 /// A copy of the flow in a slot and of its key, if the slot still has this version. No other search overwrites it.
+///
+/// # Safety
+/// Every call returns the same memory, so no earlier result may be used afterwards.
 #[inline(always)]
-pub fn reread(index: u32, version: u32) -> Option<&'static mut Found> {
-    let found = of_this_cpu(THIRD_SEARCH)?;
+pub unsafe fn reread<'a>(index: u32, version: u32) -> Option<&'a mut Found> {
+    // SAFETY: as in `second_search`.
+    let found = unsafe { THIRD_SEARCH.get::<Found>() }?;
     let slot = found.visit_any(index)?;
     field!(slot.key).copy_to(&mut found.key);
     (found.hash, found.expected) = (field!(slot.hash).get(), slot.expected().get());
@@ -99,16 +124,21 @@ pub fn reread(index: u32, version: u32) -> Option<&'static mut Found> {
         .then_some(found)
 }
 
-/// Room for a flow that is about to be stored. It is that of the result of [`find`].
+/// Room for a flow that is about to be stored. It has the flow of the latest result of [`find`], which so ends here.
+///
+/// # Safety
+/// The result must not be used after the next lookup, or the next call of this function.
 #[inline(always)]
-pub fn draft() -> Option<&'static mut Flow> {
-    of_this_cpu(FIRST_SEARCH).map(|found| &mut found.flow)
+pub unsafe fn draft<'a>() -> Option<&'a mut Flow> {
+    // SAFETY: zeros are a valid flow, and the callers vouch for the earlier results.
+    of_this_cpu(FIRST_SEARCH).map(|found| unsafe { &mut (*found).flow })
 }
 
 /// Keeps a key until the next call, for a caller whose stack has no room for it.
 #[inline(always)]
 pub fn keep(key: FlowKey) -> Option<&'static FlowKey> {
-    let room = &mut of_this_cpu(SECOND_SEARCH)?.key;
+    // SAFETY: zeros are a valid key. A second search lasts only while a flow is stored, and each key is used for one lookup.
+    let room = unsafe { &mut (*of_this_cpu(SECOND_SEARCH)?).key };
     // An assignment of the whole key would copy through the stack.
     (room.source, room.destination) = (key.source.copy_by_words(), key.destination.copy_by_words());
     (room.source_port, room.destination_port, room.vni) = (key.source_port, key.destination_port, key.vni);
@@ -116,22 +146,32 @@ pub fn keep(key: FlowKey) -> Option<&'static FlowKey> {
     Some(room)
 }
 
-/// The flow with this key, unless it has expired. The next call, or [`delete`], overwrites the copy.
+/// A copy of the flow with this key, unless it has expired.
+///
+/// # Safety
+/// Each CPU has room for one such copy, which also holds the trail. So the result must not be used after the next call that finds,
+/// drafts, stores or deletes a flow by its key, or that touches the trail.
 #[inline(always)]
-pub fn find(key: &FlowKey, now: u64) -> Option<&'static mut Found> {
-    find_expecting(key, now, true)
+pub unsafe fn find<'a>(key: &FlowKey, now: u64) -> Option<&'a mut Found> {
+    // SAFETY: the caller has promised the same.
+    unsafe { find_expecting(key, now, true) }
 }
 
-/// The flow with this key, unless it has expired, for a caller that knows whether it is likely to be there.
+/// As [`find`], for a caller that knows whether the flow is likely to be there.
+///
+/// # Safety
+/// As for [`find`].
 #[inline(always)]
-pub fn find_expecting(key: &FlowKey, now: u64, is_likely: bool) -> Option<&'static mut Found> {
-    let found = of_this_cpu(FIRST_SEARCH)?;
+pub unsafe fn find_expecting<'a>(key: &FlowKey, now: u64, is_likely: bool) -> Option<&'a mut Found> {
+    // SAFETY: zeros are a valid search, and the callers vouch for the earlier results.
+    let found = unsafe { FIRST_SEARCH.get::<Found>() }?;
     (look_up_flow(key, found, is_likely) == PRESENT && is_live(key, found.stamp, now)).then_some(found)
 }
 
 #[inline(always)]
 pub fn delete(key: &FlowKey) {
-    if let Some(found) = of_this_cpu(FIRST_SEARCH)
+    // SAFETY: as in `find_expecting`.
+    if let Some(found) = unsafe { FIRST_SEARCH.get() }
         && look_up_flow(key, found, true) == PRESENT
     {
         found.delete();

@@ -27,8 +27,11 @@ mod trail;
 mod waiting_room;
 
 pub use eviction::{LONG_IDLE, has_flows, is_half_closed, keep_young, larger};
-pub use lookup::{Found, abandon_trail, delete, draft, find, find_expecting, keep, reread, trail};
+pub use lookup::{
+    Found, abandon_trail, complete_trail, delete, draft, find, find_expecting, keep, reread, shorten_trail,
+    start_trail,
+};
 pub use partner::tell_partners;
 pub use renewal::renew_flow;
-pub use store::{admit_flow, carry, claim, has_moved_ports, put};
+pub use store::{admit_flow, carry, claim, has_moved_ports, put, put_found};
 pub use trail::are_unchanged;

@@ -24,7 +24,8 @@ pub fn tell_partners(replies: &Found, bits: u32) {
 extern "C" fn tell_partner(replies: *const Found, bits: u32, is_same_port: bool) -> bool {
     // SAFETY: the caller passes a reference. The verifier demands the check for null.
     let Some(replies) = (unsafe { replies.as_ref() }) else { return false };
-    let Some(partner) = find_partner(replies, is_same_port) else { return false };
+    // SAFETY: the copy is not used after the next call of the flow table.
+    let Some(partner) = (unsafe { find_partner(replies, is_same_port) }) else { return false };
     if bits & tasks::SHARE_STATE != 0 {
         partner.set_state(replies.state, replies.seen);
         eviction::keep_young(partner);
@@ -35,8 +36,10 @@ extern "C" fn tell_partner(replies: *const Found, bits: u32, is_same_port: bool)
     true
 }
 
+/// # Safety
+/// As for [`lookup::find`].
 #[inline(always)]
-fn find_partner(replies: &Found, is_same_port: bool) -> Option<&'static mut Found> {
+unsafe fn find_partner<'a>(replies: &Found, is_same_port: bool) -> Option<&'a mut Found> {
     let own = &replies.key;
     let (scope, vni, port) = match own.scope {
         scope::VIP_REPLY | scope::REPLY if is_same_port => (scope::SAME_PORT, own.vni, own.destination_port),
@@ -57,7 +60,8 @@ fn find_partner(replies: &Found, is_same_port: bool) -> Option<&'static mut Foun
             (replies.address, replies.port),
         )
     };
-    let partner = lookup::find(lookup::keep(key)?, replies.seen)?;
+    // SAFETY: the caller has promised the same.
+    let partner = unsafe { lookup::find(lookup::keep(key)?, replies.seen) }?;
     // A flow with another port or another backend is of a later connection.
     let has_same_backend = is_same_port
         || own.scope == scope::SNAT_REPLY

@@ -23,6 +23,13 @@ pub fn put(key: &FlowKey, flow: &Flow) -> bool {
     store_flow(key, flow, true, Expected::NOTHING)
 }
 
+/// Stores the flow that [`lookup::find`] has returned last, with the changes that its caller has made to the copy.
+#[inline(always)]
+pub fn put_found(key: &FlowKey) -> bool {
+    // SAFETY: storing needs no lookup of that kind.
+    unsafe { lookup::draft() }.is_some_and(|flow| put(key, flow))
+}
+
 /// Stores a flow of another table, as [`put`] does.
 #[inline(always)]
 pub fn carry(key: &FlowKey, flow: &Flow) -> bool {
@@ -49,7 +56,8 @@ extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow, overwrites: boo
     let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else { return false };
     // Also without a slot: then the next packet must try again.
     lookup::abandon_trail();
-    let Some(search) = lookup::second_search() else { return false };
+    // SAFETY: no flow is stored while another one is, and no kept key outlasts its lookup.
+    let Some(search) = (unsafe { lookup::second_search() }) else { return false };
     search.expected = Expected([expected; 2]);
     let Some(home) = arrays::table().and_then(|table| lock(table.bucket(table.hash(key), 0))) else {
         return false;
@@ -66,8 +74,9 @@ extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow, overwrites: boo
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn admit_flow(waiting: *mut Found, is_proven: bool) -> bool {
-    // SAFETY: as in `store_flow`.
-    let (Some(waiting), Some(search)) = (unsafe { waiting.as_mut() }, lookup::second_search()) else {
+    // SAFETY: as in `store_flow`. No flow is stored while another one is, and no kept key outlasts its lookup.
+    let (Some(waiting), Some(search)) = (unsafe { waiting.as_mut() }, unsafe { lookup::second_search() })
+    else {
         return false;
     };
     let Some(home) = arrays::table().and_then(|table| lock(table.bucket(waiting.hash, 0))) else {
