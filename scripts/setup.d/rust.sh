@@ -1,10 +1,9 @@
 # shellcheck shell=bash
 # Provides Rust's compilers and tools. Nothing here needs root.
 
-# The compilers whose BPF programs the kernel's verifier accepts. It refuses those of LLVM 23, which returns a pair in two
-# registers and may leave one of them unset. Any newer Rust builds the rest of Overlay.
-TESTED_RUST=(1.95.0 1.96.0)
-LLVM=22
+# The compilers whose BPF programs have passed the golden packets, and the versions of LLVM that bpf-linker and the programs suit.
+TESTED_RUST=(1.95.0 1.96.0 1.100.0)
+LLVMS=(22 23)
 BPF_LINKER_VERSION=0.13.0
 # ebpf/build/lib.rs looks here. `cargo install --git` has no target directory to look into.
 BPF_TOOLS=${CARGO_HOME:-$HOME/.cargo}/overlay-bpf
@@ -38,6 +37,12 @@ END
 
 # is_tested RUSTC…: a patch release has the same LLVM.
 is_tested() { [[ " ${TESTED_RUST[*]}" = *" $("$@" -V | cut -d' ' -f2 | cut -d. -f1,2)."* ]]; }
+
+llvm_of() { "$@" -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p'; }
+
+has_known_llvm() { [[ " ${LLVMS[*]} " = *" $(llvm_of "$@") "* ]]; }
+
+has_shared_llvm() { [[ $(ldd "$(rustc --print sysroot)/bin/rustc") = *libLLVM* ]]; }
 
 has_sources() { [ -e "$1/lib/rustlib/src/rust/library/core/Cargo.toml" ]; }
 
@@ -99,11 +104,11 @@ bpf_tools() (
     local hint="get https://rustup.rs, and run: rustup toolchain install ${TESTED_RUST[0]} --component rust-src"
     rm -rf "$BPF_TOOLS"
     mkdir -p "$BPF_TOOLS/lib"
-    sysroot=$({ is_tested rustc && own_rust; } || rustups_rust || condas_rust || debians_rust || own_rust) ||
+    sysroot=$({ has_known_llvm rustc && has_shared_llvm && own_rust; } || rustups_rust || condas_rust || debians_rust) ||
         die "the BPF programs need the sources of Rust's library, and neither rustup, micromamba nor apt can fetch them" "$hint"
     write_runner "$run" "$sysroot"
-    [[ $("$run" rustc -vV) = *"LLVM version: $LLVM."* ]] ||
-        die "the BPF programs need a compiler with LLVM $LLVM, which $("$run" rustc -V) is not" "$hint"
+    has_known_llvm "$run" rustc ||
+        die "the BPF programs need a compiler with one of LLVM ${LLVMS[*]}, which $("$run" rustc -V) is not" "$hint"
     is_tested "$run" rustc || say "warning: the BPF programs are tested only with Rust ${TESTED_RUST[*]}; make test tries them"
     library=$("$run" ldd "$sysroot/bin/rustc" | sed -n 's/.*libLLVM.* => \(.*\) (.*/\1/p')
     [ -n "$library" ] || die "the compiler in $sysroot has no shared LLVM, which bpf-linker needs" "$WITH_DOCKER"
@@ -111,7 +116,7 @@ bpf_tools() (
     ln -s "$library" "$BPF_TOOLS/lib/libLLVM.so"
     say "building bpf-linker $BPF_LINKER_VERSION in $BPF_TOOLS, for $("$run" rustc -V)"
     LLVM_PREFIX=$BPF_TOOLS "$run" cargo install --locked bpf-linker --version "$BPF_LINKER_VERSION" --root "$BPF_TOOLS" \
-        --no-default-features --features "llvm-$LLVM" "${UNOPTIMIZED[@]}" 9<&-
+        --no-default-features --features "llvm-$(llvm_of "$run" rustc)" "${UNOPTIMIZED[@]}" 9<&-
 )
 
 rust_linters() {

@@ -14,6 +14,10 @@
 //!
 //! A folder imports only from those below it, and from `maps`, `scratch`, `shared`, `clock` and `atomic`; `make check` verifies that.
 //!
+//! A function that is not inlined takes at most five numbers and returns one. LLVM 23 passes more on the stack, and returns a pair such as
+//! `Result<&T, DropReason>` in two registers. The verifier refuses both. An enum with a field, or a small struct behind a reference, may
+//! count as two.
+//!
 //! A function returns a `DropReason` for a packet that must be dropped. Only this file counts drops and knows the kernel's
 //! verdicts.
 #![no_std]

@@ -49,7 +49,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
     }
     let destination = match maps::destination(endpoint.vni, packet.headers.ethernet.destination) {
         Some(destination) => destination,
-        None => readdress(ctx, packet, endpoint.vni)?,
+        None => readdress(ctx, packet, endpoint.vni).ok_or(DropReason::UnknownDestination)?,
     };
     policy::leaves(ctx)?;
     match destination.ifindex {
@@ -164,16 +164,11 @@ fn send_to_gateway(ctx: &TcContext, packet: &mut PacketContext, endpoint: &Local
 /// Corrects the destination MAC address of a packet whose IP address has moved to another endpoint. The sender's neighbour table
 /// has the old MAC address until its entry expires after half a minute (`base_reachable_time_ms`).
 #[inline(never)]
-fn readdress(
-    ctx: &TcContext,
-    packet: &mut PacketContext,
-    vni: u32,
-) -> Result<&'static Destination, DropReason> {
-    let mac = maps::neighbour(vni, packet.ip().destination()).ok_or(DropReason::UnknownDestination)?;
-    let destination = maps::destination(vni, *mac).ok_or(DropReason::UnknownDestination)?;
+fn readdress(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Option<&'static Destination> {
+    let mac = maps::neighbour(vni, packet.ip().destination())?;
+    let destination = maps::destination(vni, *mac)?;
     packet.headers.ethernet.destination = *mac;
-    skb::store(ctx, 0, mac)?;
-    Ok(destination)
+    skb::store(ctx, 0, mac).ok().map(|()| destination)
 }
 
 /// Neighbour Discovery behind extension headers would reach the other endpoint's kernel unchecked (RFC 7113). Multicast listener

@@ -34,6 +34,7 @@ struct Scratch {
     /// When the next ICMP error would leave if all left at the average distance.
     next_error: u64,
     addresses: ReplyAddresses,
+    quote: Quote,
     tcp: [u8; tcp::LEN],
     frame: [u8; RESET6_LEN],
     quoted: [u8; MAX_QUOTE_LEN],
@@ -229,11 +230,11 @@ fn try_error(ctx: &TcContext, header: &ip::Header, error: IcmpError) -> Result<(
     skb::resize(ctx, ethernet::LEN + length)?;
     // The bytes under an offloaded checksum add up to nothing once the checksum is computed.
     let sum = sum(ctx, scratch, if offloaded { ip_length } else { length })?;
-    let quote = Quote { length: length as u16, sum };
+    scratch.quote = Quote { length: length as u16, sum };
     if header.is_v4() {
-        prepend_error4(ctx, scratch, error, &quote)?
+        prepend_error4(ctx, scratch, error)?
     } else {
-        prepend_error6(ctx, scratch, error, &quote)?
+        prepend_error6(ctx, scratch, error)?
     }
     skb::redirect_back(ctx);
     Ok(())
@@ -286,27 +287,17 @@ fn sum(ctx: &TcContext, scratch: &mut Scratch, length: usize) -> Result<u32, NoR
 }
 
 #[inline(never)]
-fn prepend_error4(
-    ctx: &TcContext,
-    scratch: &mut Scratch,
-    error: IcmpError,
-    quote: &Quote,
-) -> Result<(), NoReply> {
+fn prepend_error4(ctx: &TcContext, scratch: &mut Scratch, error: IcmpError) -> Result<(), NoReply> {
     let Some(frame) = scratch.frame.first_chunk_mut::<ERROR4_HEADERS_LEN>() else { return Err(NoReply) };
-    scratch.addresses.write_error4(frame, error, quote);
+    scratch.addresses.write_error4(frame, error, &scratch.quote);
     make_room(ctx, ERROR4_HEADERS_LEN)?;
     Ok(skb::store(ctx, 0, frame)?)
 }
 
 #[inline(never)]
-fn prepend_error6(
-    ctx: &TcContext,
-    scratch: &mut Scratch,
-    error: IcmpError,
-    quote: &Quote,
-) -> Result<(), NoReply> {
+fn prepend_error6(ctx: &TcContext, scratch: &mut Scratch, error: IcmpError) -> Result<(), NoReply> {
     let Some(frame) = scratch.frame.first_chunk_mut::<ERROR6_HEADERS_LEN>() else { return Err(NoReply) };
-    scratch.addresses.write_error6(frame, error, quote);
+    scratch.addresses.write_error6(frame, error, &scratch.quote);
     make_room(ctx, ERROR6_HEADERS_LEN)?;
     Ok(skb::store(ctx, 0, frame)?)
 }

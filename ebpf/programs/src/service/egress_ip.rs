@@ -146,7 +146,8 @@ pub fn is_for_client(packet: &PacketContext) -> bool {
 pub fn return_to_client(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -> Outcome {
     packet.set_arrival();
     address::find_upper_layer(ctx, packet)?;
-    let client = find_client(packet)?;
+    let client = find_client(packet).ok_or(DropReason::UnknownDestination)?;
+    address_client(packet, client)?;
     address::replace(ctx, packet)?;
     if client.vtep == node.vtep {
         return Ok(Verdict::Pass);
@@ -197,14 +198,17 @@ fn client(number: u32) -> Option<&'static EgressClient> {
     unsafe { GUESTS.get(number) }
 }
 
+#[inline(never)]
+fn find_client(packet: &PacketContext) -> Option<&'static EgressClient> {
+    node_local::ifindex(&packet.ip().destination()).and_then(client)
+}
+
 /// Fills in the change of the destination.
 #[inline(never)]
-fn find_client(packet: &mut PacketContext) -> Result<&'static EgressClient, DropReason> {
-    let found = node_local::ifindex(&packet.ip().destination()).and_then(client);
-    let client = found.ok_or(DropReason::UnknownDestination)?;
+fn address_client(packet: &mut PacketContext, client: &EgressClient) -> Result<(), DropReason> {
     let address = node_local::address(client.ifindex, packet.ip().is_v4()).ok_or(DropReason::NoExit)?;
     packet.change = Change { end: End::Destination, address, port: 0 };
-    Ok(client)
+    Ok(())
 }
 
 /// Fills in the change of the source to the egress client's address. A hash leads to its number, so an egress client that was
