@@ -76,6 +76,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let flow_table_sizes = bpf::flow_table_sizes(config.max_flows)?;
     let flows = bpf::set_aside_other_size(&config.bpf_dir, &flow_table_sizes)?;
     let mut data_path = DataPath::open(&config.bpf_dir, flows).context("cannot open the data path")?;
+    data_path.use_cache(config.packet_cache);
     let observer = data_path.observer();
     let connections = Connections::new(Arc::clone(&observer));
     let packet_events = Events::new(data_path.packet_events()?);

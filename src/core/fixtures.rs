@@ -57,6 +57,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         unreached: BTreeMap::new(),
         lossy: Default::default(),
         shuts_down: false,
+        direct_routing: false,
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),

@@ -37,6 +37,7 @@ mod report;
 mod restart;
 mod services;
 mod tunnel;
+mod virtual_nics;
 
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ type Part = fn(&Effort, &str) -> Result<()>;
 /// These run if no part is named.
 const PARTS: &[(&str, Part)] = &[
     ("endpoints", endpoints::print),
+    ("virtual", virtual_nics::print),
     ("guarded", guarded::print),
     ("connections", connections::print),
     ("tunnel", tunnel::print),

@@ -134,7 +134,27 @@ pub(crate) fn tcp_round_trip(ends: &ClientServer) -> Result<f64> {
     tcp_round_trips(ends, ROUND_TRIPS)
 }
 
-/// The same from a batch of this size.
+/// Returns the time of a small request and a response of so many bytes over one TCP connection, in microseconds.
+pub(crate) fn response_time(ends: &ClientServer, bytes: usize) -> Result<f64> {
+    let listener = listen_on_server(ends)?;
+    let target = ends.target(listener.local_addr()?);
+    let server = || {
+        let (mut stream, response) = (accept(&listener)?, vec![0; bytes]);
+        (0..ROUND_TRIPS).try_for_each(|_| {
+            stream.read_exact(&mut [0; SMALL]).context("no request")?;
+            Ok(stream.write_all(&response)?)
+        })
+    };
+    converse(ends, server, || {
+        let (mut stream, mut response) = (without_delay(connect(target)?)?, vec![0; bytes]);
+        median_time(ROUND_TRIPS, || {
+            stream.write_all(&[0; SMALL])?;
+            stream.read_exact(&mut response).context("no response")
+        })
+    })
+}
+
+/// Returns what [`tcp_round_trip`] does, from a batch of this size.
 pub(crate) fn tcp_round_trips(ends: &ClientServer, count: usize) -> Result<f64> {
     let listener = listen_on_server(ends)?;
     let target = ends.target(listener.local_addr()?);

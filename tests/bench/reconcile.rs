@@ -412,6 +412,7 @@ fn fact(number: u32) -> NodeFact {
         unreached: BTreeMap::new(),
         lossy: Default::default(),
         shuts_down: false,
+        direct_routing: false,
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),

@@ -93,6 +93,7 @@ impl ServiceCluster {
             unreached: BTreeMap::new(),
             lossy: Default::default(),
             shuts_down: false,
+            direct_routing: false,
             private: Vec::new(),
             ejected: Default::default(),
             troubles: Default::default(),

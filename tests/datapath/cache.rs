@@ -1,8 +1,10 @@
 //! The cache of finished headers must never change what becomes of a packet. So after each hit, the same packet takes the slow path,
 //! and both results are compared.
 
+mod direct_routing;
 mod lasting;
 mod mixed;
+mod race;
 pub(crate) mod traffic;
 mod validity;
 mod ways;

@@ -267,7 +267,12 @@ fn tc_guard_lets_only_the_data_path_send_to_the_data_port() {
     let to_other_host = IpPacket::udp(vtep(1, false), ip("203.0.113.1"), DATA_PORT, b"not VXLAN of ours");
     cases.push(case("to a host that is no peer", frame(OUR_MAC, PEER_MAC, &to_other_host), Expect::Pass));
     let mut node = TestNode::new(false);
-    node.data_path.apply(&TableAction::PutVtep(vtep(2, true), VtepEntry { mtu: 1450, vpn: None })).unwrap();
+    node.data_path
+        .apply(&TableAction::PutVtep(
+            vtep(2, true),
+            VtepEntry { mtu: 1450, vpn: None, may_route_directly: false },
+        ))
+        .unwrap();
     node.check(Program::TcGuard, &cases);
     for (mark, mark_after) in [(MARK, 0), (9, 9)] {
         let case = case(

@@ -194,7 +194,10 @@ fn ethernet_padding_is_not_counted_in_the_lengths() {
 fn packets_in_several_xdp_buffers_are_forwarded() {
     for underlay6 in [false, true] {
         let mut services = services(underlay6);
-        let action = TableAction::PutVtep(vtep(2, underlay6), VtepEntry { mtu: 8930, vpn: None });
+        let action = TableAction::PutVtep(
+            vtep(2, underlay6),
+            VtepEntry { mtu: 8930, vpn: None, may_route_directly: false },
+        );
         services.node.data_path.apply(&action).unwrap();
         services.set_backend(3, 2);
         for v6 in [false, true] {

@@ -81,7 +81,10 @@ impl TwoNodeLab {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let other = 1 - index;
             let vtep = vteps[other];
-            node.apply(TableAction::PutVtep(vtep, VtepEntry { mtu: self.mtu, vpn: None }));
+            node.apply(TableAction::PutVtep(
+                vtep,
+                VtepEntry { mtu: self.mtu, vpn: None, may_route_directly: false },
+            ));
             node.apply(TableAction::PutFdb(vni(), mac(other), Destination::Remote { vtep, forward: false }));
             await_operational(&node.host, "under0");
             node.host.enter(|| {
@@ -140,6 +143,7 @@ impl LabNode {
             xdp_tx: false,
             xdp_vlan: None,
             ipsec: false,
+            direct_routing: false,
             uplinks: [0; 4],
             idle: FlowTimeouts::default(),
             tunnel: None,

@@ -29,6 +29,7 @@ pub(crate) fn node_entry(v6: bool) -> NodeEntry {
         xdp_tx: false,
         xdp_vlan: None,
         ipsec: false,
+        direct_routing: false,
         uplinks: [0; 4],
         idle,
         tunnel: None,
@@ -86,7 +87,12 @@ fn the_next_agent_takes_over_the_same_programs_with_their_unpinned_maps() {
     netns.enter(|| {
         let programs = [Program::TcEndpoint, Program::XdpEntry, Program::XdpUnderlay];
         let mut first = bpffs.data_path();
-        first.apply(&TableAction::PutVtep(vtep(2, false), VtepEntry { mtu: 1280, vpn: Some(7) })).unwrap();
+        first
+            .apply(&TableAction::PutVtep(
+                vtep(2, false),
+                VtepEntry { mtu: 1280, vpn: Some(7), may_route_directly: false },
+            ))
+            .unwrap();
         for program in programs {
             first.attach(program, "dev0").unwrap();
         }

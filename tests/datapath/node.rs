@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aya::TestRun as _;
 use aya::maps::{HashMap, Map, MapData};
-use aya::programs::TestRunOptions;
+use aya::programs::{SchedClassifier, TestRunOptions};
 use nix::time::{ClockId, clock_gettime};
 use overlay_abi::DropReason;
 use overlay_abi::services::Flow;
@@ -163,6 +163,7 @@ impl TestNode {
                 xdp_tx: false,
                 xdp_vlan: None,
                 ipsec: false,
+                direct_routing: false,
                 uplinks: [0; 4],
                 idle: FlowTimeouts::default(),
                 tunnel: None,
@@ -183,8 +184,8 @@ impl TestNode {
             ),
             TableAction::PutNeighbour(vni, ip("10.1.0.1"), MacAddr::gateway(vni)),
             TableAction::PutNeighbour(vni, ip("fd00:1::1"), MacAddr::gateway(vni)),
-            TableAction::PutVtep(vtep(2, v6), VtepEntry { mtu: 1450, vpn: None }),
-            TableAction::PutVtep(vtep(3, v6), VtepEntry { mtu: 1280, vpn: None }),
+            TableAction::PutVtep(vtep(2, v6), VtepEntry { mtu: 1450, vpn: None, may_route_directly: false }),
+            TableAction::PutVtep(vtep(3, v6), VtepEntry { mtu: 1280, vpn: None, may_route_directly: false }),
         ];
         for index in 0..6 {
             let place = match index {
@@ -411,6 +412,28 @@ impl TestNode {
             packet: out,
             mark: skb_out.get(SkbContext::MARK),
             dropped: BTreeMap::new(),
+        }
+    }
+
+    /// Returns a function that runs a tc program on a packet from this device, for several threads in the node's namespace.
+    pub(crate) fn runner(
+        &mut self,
+        program: Program,
+        device: &str,
+    ) -> impl Fn(&[u8]) -> (i32, Vec<u8>) + Sync + use<> {
+        self.data_path.load_program(program).unwrap();
+        let info = self.data_path.classifier(program).unwrap().info().unwrap();
+        let classifier = SchedClassifier::from_program_info(info, "runner".into()).unwrap();
+        let mut skb = SkbContext::new();
+        skb.set(SkbContext::IFINDEX, self.netns.ifindex(device));
+        move |packet| {
+            let mut out = vec![0; 256];
+            let (data_in, data_out, ctx_in) = (Some(packet), Some(&mut out[..]), Some(&skb.0[..]));
+            let result = classifier
+                .test_run(TestRunOptions { data_in, data_out, ctx_in, ..TestRunOptions::default() })
+                .unwrap();
+            out.truncate(result.data_size_out as usize);
+            (verdict(program, result.return_value), out)
         }
     }
 

@@ -134,6 +134,7 @@ fn the_next_agent_can_read_and_remove_all_entries() {
         xdp_tx: false,
         xdp_vlan: None,
         ipsec: false,
+        direct_routing: false,
         uplinks: [0; 4],
         idle: FlowTimeouts::default(),
         tunnel: None,

@@ -79,7 +79,7 @@ fn copies_of_a_broadcast_reach_endpoints_on_both_nodes() {
     let (mut lab, nobody) = (TwoNodeLab::new(UnderlayFamily::V4), ip("192.0.2.200"));
     let (mtu, peer) = (lab.mtu, lab.nodes[1].vtep);
     let [near, last] = [0, 1].map(|node| lab.nodes[node].add_endpoint("ep1", 2 + node, mtu));
-    lab.nodes[0].apply(TableAction::PutVtep(nobody, VtepEntry { mtu, vpn: None }));
+    lab.nodes[0].apply(TableAction::PutVtep(nobody, VtepEntry { mtu, vpn: None, may_route_directly: false }));
     for node in &mut lab.nodes {
         let devices = ["ep0", "ep1"].map(|device| node.host.ifindex(device)).into();
         let receivers = Receivers { devices, peers: [peer, nobody].into(), ..Receivers::default() };
@@ -111,7 +111,13 @@ fn streams_adapt_to_a_smaller_path_mtu() {
     let [first, second] = &mut lab.nodes;
     for v6 in [false, true] {
         let mut set_path_mtu = |mtu| {
-            first.data_path.apply(&TableAction::PutVtep(second.vtep, VtepEntry { mtu, vpn: None })).unwrap();
+            first
+                .data_path
+                .apply(&TableAction::PutVtep(
+                    second.vtep,
+                    VtepEntry { mtu, vpn: None, may_route_directly: false },
+                ))
+                .unwrap();
         };
         set_path_mtu(mtu);
         // A connection that starts after the change would already have a smaller MSS.

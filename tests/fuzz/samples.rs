@@ -329,6 +329,7 @@ pub(crate) fn delta() -> Delta {
         unreached: BTreeMap::new(),
         lossy: Default::default(),
         shuts_down: false,
+        direct_routing: false,
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),

@@ -1,6 +1,7 @@
 //! The cluster with which a storm begins.
 
 use std::collections::BTreeSet;
+use std::fs;
 
 use anyhow::Result;
 use overlay_harness::{Topology, release};
@@ -27,6 +28,9 @@ pub(crate) struct Shape {
     is_upgraded: bool,
     /// A permanent worker with the agent of the last release.
     older_node: Option<Host>,
+    /// Whether the nodes have the setting `direct_routing`. The last release does not know it.
+    #[serde(default)]
+    routes_directly: bool,
 }
 
 impl Shape {
@@ -41,6 +45,7 @@ impl Shape {
             is_encrypted: dice.one_in(3),
             is_upgraded: older_node.is_some() || dice.one_in(2),
             older_node,
+            routes_directly: dice.one_in(2),
         }
     }
 
@@ -55,7 +60,16 @@ impl Shape {
         if let Some(host) = self.older_node {
             site.node(host).install(release(commit)?.join("overlayd"));
         }
-        Host::ALL.into_iter().try_for_each(|host| site.node(host).start())?;
+        for host in Host::ALL {
+            let node = site.node(host);
+            if self.routes_directly && !node.run_agent(&["--version"])?.1.contains(" 0.5.0") {
+                fs::write(
+                    node.config(),
+                    "direct_routing = true\n".to_owned() + &fs::read_to_string(node.config())?,
+                )?;
+            }
+            node.start()?;
+        }
         let encrypt = if self.is_encrypted { "--encrypt" } else { "" };
         // With `--image-labels warn`, a cluster begins at a low level.
         let options = if self.is_upgraded { "--image-labels warn" } else { "" };

@@ -52,6 +52,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         unreached: Default::default(),
         lossy: Default::default(),
         shuts_down: false,
+        direct_routing: false,
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::programs::Program;
-use overlay_abi::cache::map::{CACHE_STATE, SCRATCH};
+use overlay_abi::cache::map::CACHE_STATE;
 use overlay_abi::cache::{Subject, word};
 use overlay_abi::map::BACKENDS;
 use overlay_abi::notes::{COUNT_ROWS, Count, FIRST_WAITING_ROW, NOTES, ROW_WORDS};
@@ -23,7 +23,7 @@ use overlay_core::services::lb::{BackendSlot, Slot as _};
 
 use super::encode::Encode as _;
 use super::mmap::Words;
-use super::{DataPath, batch, object, pod, tables};
+use super::{DataPath, object, tables};
 
 /// The value of [`word::ENTRIES`] while the cache is used. It suits the programs of 0.4.0, which run until they are replaced.
 const IN_USE: u64 = 1024;
@@ -49,7 +49,7 @@ pub(super) struct Object {
 pub(super) struct Change<'a>(&'a mut Object);
 
 impl Object {
-    /// Takes over the opened object, and lets the programs use their cache.
+    /// Takes over the opened object.
     pub(super) fn new(ebpf: Ebpf) -> Result<Self> {
         let state = Words::open(tables::data(tables::map(&ebpf, CACHE_STATE)?)?)
             .with_context(|| format!("opening the BPF map {CACHE_STATE}"))?;
@@ -58,7 +58,6 @@ impl Object {
         let mut object = Self { ebpf, state, notes, reach: Reach::All, unjudged: Reach::All };
         // An agent of another build may have changed subjects since these notes were last written.
         drop(object.change());
-        object.use_cache(true);
         Ok(object)
     }
 
@@ -75,7 +74,7 @@ impl Object {
         self.ebpf.program_mut(name).with_context(|| format!("the BPF object has no program {name}"))
     }
 
-    fn use_cache(&self, is_used: bool) {
+    pub(super) fn use_cache(&self, is_used: bool) {
         self.word(word::ENTRIES).store(if is_used { IN_USE } else { 0 }, Ordering::SeqCst);
     }
 
@@ -198,23 +197,16 @@ impl DataPath {
         result.inspect_err(|_| self.ebpf.unjudged = Reach::All)
     }
 
-    /// Lets packets use the cache or pass it by, for tests that compare both. The entries stay.
+    /// Lets packets use the cache or pass it by. The entries stay.
     pub fn use_cache(&self, is_used: bool) {
         self.ebpf.use_cache(is_used);
     }
 
-    /// Returns how many packets the cache has served on all CPUs, for the same tests.
+    /// Returns how many packets the cache has served on all CPUs.
     ///
     /// # Errors
     /// The map cannot be read.
     pub fn cache_hits(&self) -> Result<u64> {
-        let contexts = self.map_data(SCRATCH)?;
-        let cpus = batch::possible_cpus()?;
-        let mut sum = 0;
-        let read = batch::for_each_raw_entry(contexts, |_, of_all| {
-            sum += of_all.chunks(of_all.len() / cpus).map(pod::read::<u64>).sum::<u64>();
-            Ok(())
-        });
-        read.map(|()| sum).with_context(|| format!("reading the BPF map {SCRATCH}"))
+        self.observer.cache_lookups().map(|lookups| lookups.hits)
     }
 }

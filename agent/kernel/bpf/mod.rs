@@ -57,7 +57,7 @@ pub use handover::{leave_flows_for_earlier_release, set_aside_other_size};
 pub use named::NamedAddresses;
 pub use next_hops::NextHops;
 use object::{RUN_BY_AGENT, load_apart};
-pub use observer::{MapUsage, Observer, Shortages};
+pub use observer::{CacheLookups, MapUsage, Observer, Shortages};
 pub use openings::{Opening, OpeningPeer, Openings};
 pub use order::foreign_programs;
 pub use sizes::{flow_table_sizes, next_flow_table_size};
@@ -135,6 +135,7 @@ impl DataPath {
         }
         let former_drops = growth::unpin_short_drops(&map_pins)?;
         let ebpf = Object::new(object::open(&bpffs::Staging::new(dir)?, &map_pins, &sizes::first(flows)?)?)?;
+        ebpf.use_cache(true);
         if let Some(former) = former_drops {
             batch::read_all(&former)?.write_to(tables::data(tables::map(&ebpf, map::DROPS)?)?)?;
         }

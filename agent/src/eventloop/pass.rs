@@ -12,6 +12,7 @@ use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::cluster::shared::SharedMap;
 use overlay_core::containers::attach;
 use overlay_core::containers::quarantine::{Address, Question};
+use overlay_core::datapath::direct_routing;
 use overlay_core::datapath::reconcile::scope;
 use overlay_core::services::preference;
 use overlayd_kernel::clock;
@@ -202,6 +203,7 @@ impl EventLoop {
         let private = self.reconciler.kernel.private_addresses(underlay).into_iter().map(|net| net.addr());
         let mut fact = NodeFact {
             private: private.filter(|address| *address != underlay.advertised).take(MAX_PRIVATE).collect(),
+            direct_routing: direct_routing::is_offered(&self.config, underlay),
             advertisements: self.addresses.advertisements(),
             groups: self.groups.memberships.announced(),
             spares: self.spares.announced(),

@@ -75,7 +75,9 @@ pub(crate) async fn remove(context: Context, request: BanRemove) -> Result<BanCh
     change.warnings.extend(other_ban().map(|ban| format!("{ban} still covers {}", request.target)));
     let away = without_agent(&member);
     if !away.is_empty() && !change.bans.is_empty() {
-        change.warnings.push(format!("the ban goes on at {} until the agent there is back", names(&away, MAX_NAMED)));
+        change
+            .warnings
+            .push(format!("the ban goes on at {} until the agent there is back", names(&away, MAX_NAMED)));
     }
     Ok(change)
 }

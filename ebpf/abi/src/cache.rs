@@ -18,7 +18,7 @@ pub mod map {
 
     /// Array of [`super::CacheEntry`]. It is not pinned.
     pub const CACHE: &str = "CACHE";
-    /// Per-CPU array with the programs' memory for the current packet. Its element begins with a number of hits (`u64`). It is not pinned.
+    /// Per-CPU array with the programs' memory for the current packet. Its element begins with the numbers of hits and of misses (`u64`). It is not pinned.
     pub const SCRATCH: &str = "SCRATCH";
 
     /// The number of entries.

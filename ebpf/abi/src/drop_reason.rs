@@ -97,7 +97,7 @@ reasons! {
     NotOurVtep = 34, "not_our_vtep",
         "A VXLAN packet was for another address than that of this node's VTEP; check the setting `advertise_addr`.";
     ForeignSender = 35, "foreign_sender",
-        "A program on this node sent a packet to the data port, which only Overlay may use; find the program with `ss -uap`.";
+        "A program on this node sent a packet to the data port, or with the addresses of two containers that route directly. Only Overlay may do that; find the program with `ss -uap`.";
     Unreadable = 36, "unreadable",
         "A packet had too many IPv6 extension headers to be checked; find the program that sends it.";
     NotFromUnderlay = 37, "not_from_underlay",

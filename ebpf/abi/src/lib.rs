@@ -39,6 +39,7 @@ macro_rules! shared {
 pub mod attempts;
 pub mod bans;
 pub mod cache;
+pub mod direct_routing;
 mod drop_reason;
 pub mod events;
 pub mod floating;
@@ -149,7 +150,7 @@ pub mod map {
     /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.
     pub const STAMP: &str = "STAMP";
 
-    const LISTS: [&[Pinned]; 7] = [
+    const LISTS: [&[Pinned]; 8] = [
         PINNED,
         services::map::PINNED,
         policies::map::PINNED,
@@ -157,6 +158,7 @@ pub mod map {
         multicast::map::PINNED,
         cache::map::PINNED,
         crate::bans::map::PINNED,
+        crate::direct_routing::map::PINNED,
     ];
 
     /// The names of all pinned maps.
@@ -197,6 +199,12 @@ pub const fn mark_to_route(mark: u32) -> u32 {
 #[inline(always)]
 pub const fn mark_for_tunnel(mark: u32) -> u32 {
     mark ^ 1 << 7
+}
+
+/// The mark of the copy of an endpoint's segment that `tc_guard` turns into a probe of direct routing. `mark` is [`Node::mark`].
+#[inline(always)]
+pub const fn mark_to_probe(mark: u32) -> u32 {
+    mark ^ 1 << 30
 }
 
 /// The MAC address of a network's gateway. Its lower 24 bits are the VNI.
@@ -387,8 +395,10 @@ shared! {
     Vtep: 4 {
         /// The largest inner IP packet that fits the path to this peer, in bytes.
         mtu: u16 = 0,
+        /// 1 if both nodes may probe for [direct routing](direct_routing).
+        may_route_directly: u8 = 2,
         /// Zero.
-        padding: [u8; 2] = 2,
+        padding: u8 = 3,
     }
 
     /// An endpoint on this node, and the addresses that it may send from.
@@ -540,6 +550,12 @@ impl Node {
     #[inline(always)]
     pub const fn refuses_clear(&self) -> bool {
         self.flags & services::node_flag::TUNNEL_ONLY != 0
+    }
+
+    /// Whether the node has the setting for [direct routing](direct_routing).
+    #[inline(always)]
+    pub const fn routes_directly(&self) -> bool {
+        self.flags & services::node_flag::DIRECT_ROUTING != 0
     }
 
     /// Whether the device with this index leads to peers.

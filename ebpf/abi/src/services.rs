@@ -119,8 +119,12 @@ pub mod node_flag {
     pub const TUNNEL_SENDS: u16 = 16;
     /// VXLAN is accepted only from the tunnel.
     pub const TUNNEL_ONLY: u16 = 32;
-    /// The bits about the tunnel. The others are about services.
+    /// The bits about the tunnel.
     pub const TUNNEL: u16 = TUNNEL_SENDS | TUNNEL_ONLY;
+    /// TCP between endpoints may cross the LAN without VXLAN.
+    pub const DIRECT_ROUTING: u16 = 512;
+    /// The bits about the way to peers. The others are about services.
+    pub const PEERS: u16 = TUNNEL | DIRECT_ROUTING;
 }
 
 /// Bits of [`Port::flags`].

@@ -8,13 +8,11 @@
 /// BPF program is too small to spill them.
 #[inline(never)]
 pub fn add(mut sum: u32, bytes: &[u8]) -> u32 {
-    let mut at = 0;
-    while at < bytes.len() {
-        let low = if at + 1 < bytes.len() { bytes[at + 1] } else { 0 };
-        sum += u32::from(u16::from_be_bytes([bytes[at], low]));
-        at += 2;
+    let (words, odd) = bytes.as_chunks();
+    for word in words {
+        sum += u32::from(u16::from_be_bytes(*word));
     }
-    sum
+    sum + odd.first().map_or(0, |high| u32::from(*high) << u8::BITS)
 }
 
 /// Folds a running sum to 16 bits. The sum over data with a valid checksum is then 0xffff.

@@ -26,6 +26,7 @@ pub mod icmp;
 pub mod ip;
 pub mod ndp;
 pub mod reply;
+pub mod route_probe;
 pub mod translation;
 pub mod transport;
 pub mod vxlan;

@@ -59,7 +59,7 @@ pub struct Quote {
 
 impl ReplyAddresses {
     #[inline(always)]
-    const fn ethernet(&self, ethertype: u16) -> [u8; ethernet::LEN] {
+    pub(crate) const fn ethernet(&self, ethertype: u16) -> [u8; ethernet::LEN] {
         ethernet::Header::new(self.to_mac, self.from_mac, ethertype).bytes()
     }
 
@@ -103,7 +103,7 @@ impl ReplyAddresses {
     }
 
     /// Writes a TCP reset over IPv4, as the reply to a segment with this TCP header and `payload` bytes of data. See
-    /// `write_reset` for `offloaded`.
+    /// `write_tcp_checksum` for `offloaded`.
     #[inline(always)]
     pub fn write_reset4(
         &self,
@@ -141,9 +141,6 @@ impl ReplyAddresses {
     }
 
     /// Writes the TCP header of a reset (RFC 9293, section 3.10.7.1). A slice that is too short stays as it is.
-    ///
-    /// If the checksum is `offloaded`, the kernel or a device computes it later. Until then the field holds the sum of
-    /// the pseudo-header.
     #[inline(always)]
     fn write_reset(&self, out: &mut [u8], header: &[u8; tcp::LEN], payload: u32, offloaded: bool) {
         let Some(out) = out.first_chunk_mut::<{ tcp::LEN }>() else { return };
@@ -161,6 +158,13 @@ impl ReplyAddresses {
         [out[4], out[5], out[6], out[7]] = sequence;
         [out[8], out[9], out[10], out[11]] = acknowledged;
         [out[12], out[13]] = [(tcp::LEN as u8 / 4) << 4, reply_flags];
+        self.write_tcp_checksum(out, offloaded);
+    }
+
+    /// Fills in the checksum of a segment without data. If it is `offloaded`, the kernel or a device computes it later. Until then
+    /// the field holds the sum of the pseudo-header.
+    #[inline(always)]
+    pub(crate) fn write_tcp_checksum(&self, out: &mut [u8; tcp::LEN], offloaded: bool) {
         // This is right for IPv4, too: the bytes in front of an IPv4 address, ::ffff, add nothing to a checksum.
         let pseudo = checksum::pseudo_header6(&self.from.0, &self.to.0, tcp::LEN as u16, ip::protocol::TCP);
         let sum =

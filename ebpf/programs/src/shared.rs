@@ -8,6 +8,7 @@ use core::cell::UnsafeCell;
 use aya_ebpf::maps::{Array, HashMap};
 use overlay_abi::attempts::Ends;
 use overlay_abi::cache::{CacheKey, Decision};
+use overlay_abi::direct_routing::Pair;
 use overlay_abi::flow_table::{Expected, Stamp};
 use overlay_abi::services::{Flow, FlowKey};
 use overlay_abi::{Address, Mac};
@@ -37,7 +38,7 @@ macro_rules! plain {
 plain! {
     u8: u8, Mac;
     u16: u16, [u16; 6];
-    u32: u32, Address, [Address; 2], Ends, FlowKey;
+    u32: u32, Address, [Address; 2], Ends, FlowKey, Pair;
     u64: u64, CacheKey, Decision, Expected, Flow, Stamp;
 }
 

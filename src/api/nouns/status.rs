@@ -27,11 +27,36 @@ pub struct StatusReport {
     /// the NICs are not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cards: Vec<CardStatus>,
+    /// The way of containers' TCP to each other node, if this node has the setting `direct_routing`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ways: Option<Vec<PeerWay>>,
+    /// The underlay's device, if a VPN in user space is behind it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user_space_vpn: Option<String>,
 }
 
 impl From<Status> for StatusReport {
     fn from(status: Status) -> Self {
-        Self { status, cards: Vec::new() }
+        Self { status, cards: Vec::new(), ways: None, user_space_vpn: None }
+    }
+}
+
+/// How containers' TCP reaches another node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PeerWay {
+    /// The node's host name.
+    pub node: String,
+    /// Whether it goes there without VXLAN.
+    pub is_direct: bool,
+    /// The reason, for people.
+    pub why: String,
+}
+
+impl PeerWay {
+    /// Describes a way.
+    pub const fn new(node: String, is_direct: bool, why: String) -> Self {
+        Self { node, is_direct, why }
     }
 }
 

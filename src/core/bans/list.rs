@@ -70,7 +70,8 @@ pub fn read_list(text: &str) -> Result<(Vec<IpNet>, Option<String>), Hinted> {
         }
         let flaw = |what| Hinted::new(format!("line {number} has {what}: {:?}", shorten(content, 60)), HINT);
         let mut found = items(content).filter_map(prefix);
-        let begins_a_column = || content.split([',', '\t']).any(|it| items(it).next().and_then(prefix).is_some());
+        let begins_a_column =
+            || content.split([',', '\t']).any(|it| items(it).next().and_then(prefix).is_some());
         match (range(content), found.next(), found.next()) {
             (Some(range), ..) => prefixes.extend(range),
             // As in "allow 192.0.2.7", or in the text of an error.

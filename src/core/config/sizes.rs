@@ -24,7 +24,8 @@ impl SizeLimit {
     /// A token has about 100 bytes.
     pub const TOKEN: Self = Self { what: "a file with a join token", bytes: 4 << 10 };
     /// A request that carries a file. It has room for its other fields.
-    pub const FILE_REQUEST: Self = Self { what: "a request with a backup, a manifest or a list of bans", bytes: 65 << 20 };
+    pub const FILE_REQUEST: Self =
+        Self { what: "a request with a backup, a manifest or a list of bans", bytes: 65 << 20 };
     /// Any other request to the local API.
     pub const REQUEST: Self = Self { what: "a request to the agent", bytes: 1 << 20 };
     /// What a runtime writes to the standard input of the plugin for CNI or Podman.

@@ -114,6 +114,10 @@ settings_with_flags! {
             flag("HOOK", "The hook that forwards clients' packets for published ports: auto, xdp or tc");
         /// Whether `mesh_hook = "auto"` uses [XDP on a bond](../how-to/tuning.md#xdp-on-a-bond). Linux then refuses some changes of the bond.
         xdp_on_bonds: bool = false;
+        /// Whether containers' TCP crosses a LAN [without VXLAN](../how-to/tuning.md#direct-routing), to nodes that have this setting too.
+        direct_routing: bool = false;
+        /// Whether established connections take the fast path. [Turn it off](../how-to/tuning.md#the-cache) only to rule it out as a cause.
+        packet_cache: bool = true;
         /// The devices behind which clients cannot use published ports: names, or starts of names such as `docker*`.
         unpublished_devices: Vec<String> = Vec::new();
         /// The log level: `error`, `warn`, `info`, `debug`, `trace` or `off`, also as syslog spells them. Or a filter such as

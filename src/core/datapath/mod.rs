@@ -9,9 +9,11 @@
 //! | [`flows`] | the entries of a node's flow table: their backends, and filters |
 //! | [`moves`] | what becomes of clients' connections when a floating address moves or is removed |
 //! | [`traffic`] | the traffic counters of services |
-
 //! | [`attempts`] | what becomes of attempts to connect: figures, lasting harm, and the backends to eject |
+//! | [`direct_routing`] | the peers to which TCP may go without VXLAN |
+
 pub mod attempts;
+pub mod direct_routing;
 pub mod egress;
 pub mod firewall;
 pub mod flows;

@@ -115,7 +115,7 @@ impl Mix {
             (TableAction::DeleteFdb(vni, mac), place),
             (TableAction::PutFdb(vni, mac, moved), place),
             (TableAction::DeleteVtep(peer), path),
-            (TableAction::PutVtep(peer, VtepEntry { mtu: 1280, vpn: None }), path),
+            (TableAction::PutVtep(peer, VtepEntry { mtu: 1280, vpn: None, may_route_directly: false }), path),
             (TableAction::DeleteNeighbour(vni, address), TableAction::PutNeighbour(vni, address, mac)),
             (TableAction::DeleteSource(device), TableAction::PutSource(device, source)),
             (

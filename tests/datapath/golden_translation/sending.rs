@@ -17,7 +17,7 @@ use crate::services::{TestServices, vip};
 pub(super) fn services(underlay6: bool) -> TestServices {
     let (mut services, vtep) = (TestServices::new(underlay6), peer(underlay6));
     for action in [
-        TableAction::PutVtep(vtep, VtepEntry { mtu: 1390, vpn: None }),
+        TableAction::PutVtep(vtep, VtepEntry { mtu: 1390, vpn: None, may_route_directly: false }),
         TableAction::PutFdb(lab::vni(), lab::mac(2), Destination::Remote { vtep, forward: false }),
     ] {
         services.node.data_path.apply(&action).unwrap();

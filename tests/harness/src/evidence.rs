@@ -100,11 +100,11 @@ fn netns_state(netns: &Netns) -> String {
 fn bpf_objects(node: &Node) -> String {
     let mut text = String::new();
     // The flow table's arrays take minutes to print.
-    for pin in node
-        .pins()
-        .iter()
-        .filter(|pin| !["FLOW_ENTRIES", "FLOW_BUCKETS", "FLOW_QUEUE"].iter().any(|name| pin.ends_with(name)))
-    {
+    for pin in node.pins().iter().filter(|pin| {
+        !["FLOW_ENTRIES", "FLOW_BUCKETS", "FLOW_QUEUE", "DIRECT_ROUTES"]
+            .iter()
+            .any(|name| pin.ends_with(name))
+    }) {
         for what in [["map", "dump"], ["link", "show"], ["prog", "show"]] {
             // bpftool succeeds only with the subcommand that matches the type of the pinned object.
             if let Ok(decoded) = command::output(Command::new("bpftool").args(what).arg("pinned").arg(pin)) {

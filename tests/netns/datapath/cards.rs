@@ -24,6 +24,7 @@ fn status_notes_a_card_that_segments_tcp_but_no_tunnels_and_stays_ready() {
             ensure!(status.ready && status.findings.is_empty(), "{change}: {status:?}");
             let text = node.ctl(&["status"])?;
             ensure!(text.contains(NOTE) == has_note, "{change}: {text}");
+            ensure!(text.contains("`direct_routing = true`") == has_note, "{change}: {text}");
             let way_back = ["send a large file", "`ethtool -K eth0 tx-udp_tnl-segmentation off`"]
                 .map(|it| text.contains(it));
             ensure!(way_back == [has_note; 2], "{change}: {text}");

@@ -2,9 +2,11 @@
 
 mod backported_tcx;
 pub(crate) mod big_tcp;
+mod cache;
 mod cards;
 pub(crate) mod connectivity;
 pub(crate) mod data_port_guard;
+mod direct_routing;
 pub(crate) mod egress;
 pub(crate) mod encryption;
 pub(crate) mod firewalls;

@@ -2,6 +2,7 @@
 //! because it takes too long for the event loop.
 
 mod attempts;
+mod direct_routes;
 mod policers;
 mod sweep;
 mod usage;
@@ -16,6 +17,8 @@ use aya::maps::{Array, Map, MapData};
 use overlay_abi::DropReason;
 use overlay_abi::attempts::map::{ANSWERS, ATTEMPTS, ENDPOINT_DROPS};
 use overlay_abi::bans::map::BAN_DROPS;
+use overlay_abi::cache::map::SCRATCH;
+use overlay_abi::direct_routing::map::DIRECT_ROUTES;
 use overlay_abi::flow_table::FlowTable;
 use overlay_abi::map::{
     BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, SERVICE_DROPS, SERVICES,
@@ -32,7 +35,7 @@ use overlay_core::datapath::traffic::Traffic;
 use overlay_core::services::lb::{BackendSlot, ServiceSlot};
 use parking_lot::Mutex;
 
-pub use self::usage::{MapUsage, Shortages};
+pub use self::usage::{CacheLookups, MapUsage, Shortages};
 use super::encode::{Encode, decode_flow, decode_slot, liveness};
 use super::mmap::Elements;
 use super::notes::Notes;
@@ -65,6 +68,8 @@ struct Maps {
     attempts: Elements<overlay_abi::attempts::Attempt>,
     answers: MapData,
     endpoint_drops: MapData,
+    direct_routes: MapData,
+    scratch: MapData,
     hash_maps: Vec<MapData>,
 }
 
@@ -88,6 +93,8 @@ impl Maps {
             attempts: Elements::open(&data(ATTEMPTS)?)?,
             answers: data(ANSWERS)?,
             endpoint_drops: data(ENDPOINT_DROPS)?,
+            direct_routes: data(DIRECT_ROUTES)?,
+            scratch: data(SCRATCH)?,
             hash_maps: usage::hash_maps(ebpf)?,
         })
     }

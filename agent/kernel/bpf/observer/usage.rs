@@ -5,12 +5,13 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::MapData;
+use overlay_abi::cache::map::SCRATCH;
 use overlay_abi::flow_table::FlowShare;
 use overlay_abi::map::{self, BACKENDS, BACKENDS_SIZE, FLOWS, SERVICES, SERVICES_SIZE};
 use overlay_abi::notes::Count;
 
 use super::Observer;
-use crate::bpf::{batch, flow_table_sizes, mmap, tables};
+use crate::bpf::{batch, flow_table_sizes, mmap, pod, tables};
 
 /// The use of one map.
 pub struct MapUsage {
@@ -33,6 +34,15 @@ pub struct Shortages {
     pub reclaimed: u64,
     /// Connections that lost their SNAT port.
     pub ports: u64,
+}
+
+/// The packets for which the programs have asked their cache.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct CacheLookups {
+    /// Those that it has served.
+    pub hits: u64,
+    /// Those that have taken the slow path.
+    pub misses: u64,
 }
 
 /// The hash maps whose entries are counted, with their full sizes.
@@ -85,6 +95,21 @@ impl Observer {
             reclaimed: notes.read(Count::FlowsReclaimed)?,
             ports: notes.read(Count::PortsReclaimed)?,
         })
+    }
+
+    /// Returns the lookups on all CPUs since the programs were loaded.
+    ///
+    /// # Errors
+    /// The map cannot be read.
+    pub fn cache_lookups(&self) -> Result<CacheLookups> {
+        let (cpus, mut sum) = (batch::possible_cpus()?, CacheLookups::default());
+        let read = batch::for_each_raw_entry(&self.maps().scratch, |_, of_all| {
+            for [hits, misses] in of_all.chunks(of_all.len() / cpus).map(pod::read::<[u64; 2]>) {
+                sum = CacheLookups { hits: sum.hits + hits, misses: sum.misses + misses };
+            }
+            Ok(())
+        });
+        read.map(|()| sum).with_context(|| format!("reading the BPF map {SCRATCH}"))
     }
 
     /// Returns the numbers of flows that were removed before their connection had ended, by reason.

@@ -119,11 +119,11 @@ impl Encode for VtepEntry {
     type Raw = abi::Vtep;
 
     fn encode(&self) -> abi::Vtep {
-        abi::Vtep { mtu: self.mtu, padding: [0; 2] }
+        abi::Vtep { mtu: self.mtu, may_route_directly: self.may_route_directly.into(), padding: 0 }
     }
 
     fn decode(raw: &abi::Vtep) -> Result<Self> {
-        Ok(Self { mtu: raw.mtu, vpn: None })
+        Ok(Self { mtu: raw.mtu, vpn: None, may_route_directly: raw.may_route_directly != 0 })
     }
 }
 

@@ -39,7 +39,7 @@ impl Set<NodeEntry> for DataPath {
         Notes::of(&self.ebpf)?.write(Count::XdpVlan, entry.xdp_vlan.map_or(0, |id| id.get().into()))?;
         let new = entry.encode();
         change_node(&mut self.ebpf.change(), |node| {
-            *node = abi::Node { flags: node.flags & !node_flag::TUNNEL | new.flags, ..new };
+            *node = abi::Node { flags: node.flags & !node_flag::PEERS | new.flags, ..new };
         })
     }
 }
@@ -49,7 +49,7 @@ impl Set<Lookups> for DataPath {
 
     fn set(&mut self, lookups: Lookups) -> Result<()> {
         change_node(&mut self.ebpf.change(), |node| {
-            node.flags = node.flags & node_flag::TUNNEL | lookups.encode();
+            node.flags = node.flags & node_flag::PEERS | lookups.encode();
         })
     }
 }
@@ -71,11 +71,12 @@ impl Encode for NodeEntry {
             mark: self.mark,
             vtep: self.vtep.encode(),
             data_port: self.data_port,
-            flags: match self.tunnel.map(|tunnel| tunnel.stage).unwrap_or_default() {
-                TunnelStage::Off | TunnelStage::Receiving => 0,
-                TunnelStage::Sending => node_flag::TUNNEL_SENDS,
-                TunnelStage::Exclusive => node_flag::TUNNEL,
-            },
+            flags: flag(self.direct_routing, node_flag::DIRECT_ROUTING)
+                | match self.tunnel.map(|tunnel| tunnel.stage).unwrap_or_default() {
+                    TunnelStage::Off | TunnelStage::Receiving => 0,
+                    TunnelStage::Sending => node_flag::TUNNEL_SENDS,
+                    TunnelStage::Exclusive => node_flag::TUNNEL,
+                },
             vxlan_ifindex: self.vxlan_ifindex.map_or(0, NonZeroU32::get),
             idle: self.idle.encode(),
             gateway_ifindex: self.gateway_ifindex.map_or(0, NonZeroU32::get),
@@ -95,6 +96,7 @@ impl Encode for NodeEntry {
             mark: raw.mark,
             xdp_tx: raw.xdp_tx != 0,
             ipsec: raw.ipsec != 0,
+            direct_routing: raw.routes_directly(),
             uplinks: raw.uplinks,
             idle: FlowTimeouts::decode(&raw.idle)?,
             tunnel: None,

@@ -47,6 +47,7 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
         evicted_flows: observer.evicted_total()?,
         removed_flows: observer.removed_flows()?,
         shortages: observer.shortages()?,
+        cache: observer.cache_lookups()?,
         ..Reading::default()
     };
     let Some(member) = &state.member else { return Ok(reading) };

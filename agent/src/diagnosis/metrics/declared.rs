@@ -101,6 +101,9 @@ metrics! {
         "Packets of banned clients that this node has dropped", "`ban` is an address, a subnet or a list. The series ends with its ban.";
     ENDPOINT_DROPPED: Counter "endpoint_dropped_packets" ["endpoint", "reason"] of node,
         "Packets of an endpoint that this node has dropped", "`overlay_dropped_packets_total` counts them, too.";
+    CACHE_LOOKUPS: Counter "cache_lookups" ["result"] of node,
+        "Packets for which this node has asked the cache of established connections",
+        "`result` is `hit` or `miss`. Neither rises while `monitor` or `trace` runs, or with `packet_cache = false`.";
     REPAIRS: Counter "repairs" [] of node, "How often the agent has put back what another program had changed",
         "Its log says what that was.";
     DNS_QUERIES: Counter "dns_queries" ["result"] of node, "DNS queries of this node's endpoints",

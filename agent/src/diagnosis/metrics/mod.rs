@@ -39,6 +39,9 @@ fn node(out: &mut Families, reading: &Reading) {
     out.single(&declared::ENDPOINTS, reading.endpoints as f64);
     let drops = out.counter(&declared::DROPPED);
     reading.drops.iter().for_each(|(reason, packets)| drops.add([reason], *packets));
+    let lookups = out.counter(&declared::CACHE_LOOKUPS);
+    lookups.add(["hit"], reading.cache.hits);
+    lookups.add(["miss"], reading.cache.misses);
     out.counter(&declared::REPAIRS).add([], reading.repairs);
     let dns = out.counter(&declared::DNS_QUERIES);
     reading.dns.iter().for_each(|(result, queries)| dns.add([result], *queries));

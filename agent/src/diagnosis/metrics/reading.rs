@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 use overlay_api::FloatingRow;
 use overlay_api::{BackendState, Counts, Finding, Majority, Outcomes, PathRow};
-use overlayd_kernel::bpf::{MapUsage, Shortages};
+use overlayd_kernel::bpf::{CacheLookups, MapUsage, Shortages};
 
 #[derive(Default)]
 pub(crate) struct Reading {
@@ -39,6 +39,7 @@ pub(crate) struct Reading {
     pub(crate) evicted_flows: u64,
     pub(crate) removed_flows: Vec<(&'static str, u64)>,
     pub(crate) shortages: Shortages,
+    pub(crate) cache: CacheLookups,
     /// Nothing if the node is in no cluster.
     pub(crate) managers: Option<Managers>,
     /// When each certificate ends, in seconds since the Unix epoch.

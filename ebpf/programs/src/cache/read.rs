@@ -53,8 +53,7 @@ pub(super) fn frame(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer:
 pub(super) unsafe fn vxlan<'a>(ctx: &TcContext) -> Option<(&'a mut PacketContext, usize)> {
     let is_v4 = skb::metadata(ctx).protocol == u32::from(ethernet::IPV4.to_be());
     // SAFETY: the caller has promised the same.
-    let (packet, offset) =
-        if is_v4 { unsafe { outer::<true>(ctx) }? } else { unsafe { outer::<false>(ctx) }? };
+    let (packet, offset) = unsafe { if is_v4 { outer::<true>(ctx) } else { outer::<false>(ctx) } }?;
     let frame = Frame::at(ctx, offset);
     if !frame.has(WITH_TCP6) && !(frame.has(WITH_TCP4) && frame.is_v4()) {
         skb::pull(ctx, offset + WITH_TCP6);

@@ -3,9 +3,9 @@
 //! | program | hook | handles |
 //! |---|---|---|
 //! | `tc_endpoint` | ingress of an endpoint's host device | everything that the endpoint sends |
-//! | `tc_underlay` | ingress of the underlay device | VXLAN from peers, clients of published ports |
+//! | `tc_underlay` | ingress of the underlay device | packets from peers, clients of published ports |
 //! | `tc_overlay` | ingress of the VXLAN device | VXLAN that `tc_underlay` leaves to the device, and what endpoints send to the host |
-//! | `tc_guard` | egress of the underlay device | drops VXLAN that others send, learns next hops |
+//! | `tc_guard` | egress of the underlay device | drops VXLAN that others send, learns next hops, begins probes |
 //! | `tc_vpn_guard` | egress of a VPN that leads to peers | drops VXLAN that others send |
 //! | `tc_host` | egress of the VXLAN device | what the host sends to its endpoints |
 //! | `tc_client` | ingress of the host's other devices with an address, loopback included | clients of published ports |

@@ -14,7 +14,7 @@ use crate::packet::skb;
 use crate::packet::summary::{self, Frame};
 use crate::state::events::{self, Draft};
 use crate::state::route;
-use crate::tunnel::translate;
+use crate::tunnel::{direct_routing, translate};
 
 /// Call this before a tc program runs.
 #[inline(always)]
@@ -63,6 +63,8 @@ extern "C" fn tc_packet_arrives(skb: *mut __sk_buff, from: u32) -> u32 {
         event.arrived.vni = tc_overlay::read_tunnel(&ctx, node, &mut event.arrived.peer).unwrap_or(0);
     } else if route::this_tunnel(&ctx).is_some() {
         translate::restore_summary(&raw mut event.arrived, 0);
+    } else if event.origin == origin::DEVICE {
+        direct_routing::restore_routed_summary(&raw mut event.arrived, 0);
     }
     0
 }
@@ -128,6 +130,7 @@ fn close(frame: &impl Frame, is_sent: bool) {
     if is_sent {
         summary::read(frame, maps::node(), buffer, &mut event.left);
         translate::restore_summary(&raw mut event.left, 1);
+        direct_routing::restore_routed_summary(&raw mut event.left, 1);
     }
     if event.kinds & kind::FLOW != 0 {
         if !events::remember_flow(&raw const event.arrived) {

@@ -1,10 +1,10 @@
-//! Guards the data port: only the data path itself may send VXLAN, and it marks its packets. From these, the program also learns
+//! Guards the data port: only the data path itself may send VXLAN or route directly, and it marks its packets. From these, the program also learns
 //! next hops. The agent's echo requests arrive here without a next hop, and leave by the same route as endpoints' packets.
 //!
 //! The program sees every packet that the host sends, so it passes each on at the first sign that it is of no interest.
 
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{DropReason, Node, mark_for_tunnel, mark_to_route};
+use overlay_abi::{DropReason, Node, mark_for_tunnel, mark_to_probe, mark_to_route};
 use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::maps;
@@ -13,7 +13,7 @@ use crate::packet::extension::{self, UpperLayer};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::service::{egress_ip, outbound};
 use crate::state::next_hop;
-use crate::tunnel::wireguard;
+use crate::tunnel::{direct_routing, route_probe, wireguard};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -30,6 +30,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if node.sends_into_tunnel() && mark == mark_for_tunnel(node.mark) {
         return Err(DropReason::NoTunnel);
     }
+    if mark == mark_to_probe(node.mark) {
+        return Ok(route_probe::begin(ctx));
+    }
     // SAFETY: this is the start of a step of the program.
     let Some(packet) = (unsafe { context::get() }) else { return Ok(Verdict::Pass) };
     if mark == mark_to_route(node.mark) {
@@ -39,6 +42,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     }
     if packet.read(ctx, 0).is_err() {
         return Ok(Verdict::Pass);
+    }
+    if node.routes_directly() && direct_routing::is_reserved(ctx, node, packet.ip()) {
+        return Err(DropReason::ForeignSender);
     }
     if skb::origin(ctx) == skb::FOR_EGRESS_IP {
         egress_ip::check_leaving(ctx, packet)?;

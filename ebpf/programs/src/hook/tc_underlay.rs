@@ -1,5 +1,5 @@
-//! Handles what arrives on the underlay device: decapsulates VXLAN for this node's VTEP and delivers it, and serves published
-//! ports. All other packets pass untouched.
+//! Handles what arrives on the underlay device: decapsulates VXLAN for this node's VTEP and delivers it, does the same for
+//! [directly routed](direct_routing) TCP, and serves published ports. All other packets pass untouched.
 //!
 //! The VXLAN device handles some VXLAN packets better, and [`super::tc_overlay`] receives them from there: fragments, IPv4 with
 //! options, and packets that the kernel has merged or will cut, unless the destination endpoint itself receives them. No program
@@ -11,17 +11,18 @@ use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::bpf_skb_ecn_set_ce;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::services::node_flag;
-use overlay_abi::{DropReason, Node};
+use overlay_abi::{Address, DropReason, Node};
 use overlay_packet::{ethernet, ip, vxlan};
 
+use super::tc_overlay;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
 use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::service::{backend, egress_ip, vip};
-use crate::tunnel::decap::{self, Kind};
-use crate::tunnel::{echo, wireguard};
-use crate::{maps, service};
+use crate::tunnel::decap::{self, Inner, Kind};
+use crate::tunnel::{direct_routing, echo, route_probe, wireguard};
+use crate::{cache, maps, service};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -60,11 +61,57 @@ pub fn run(ctx: &TcContext) -> Outcome {
         }
         return global::outcome_from_number(receive_vxlan(ctx.skb.skb, packet, vni));
     }
+    if node.routes_directly() && direct_routing::is_plain_tcp(packet.ip()) {
+        match global::outcome_from_number(receive_routed(ctx.skb.skb, packet))? {
+            Verdict::Pass => {}
+            decided => return Ok(decided),
+        }
+    }
     // On other uplinks, `tc_client` serves the clients.
     if node.flags & node_flag::UNDERLAY_CLIENTS != 0 && skb::metadata(ctx).ifindex == node.underlay_ifindex {
         return service::receive_from_outside(ctx, node, packet);
     }
     Ok(Verdict::Pass)
+}
+
+/// Handles a segment if it belongs to direct routing, and lets it pass otherwise. A [`global`] function, so that its stack is its own.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn receive_routed(skb: *mut __sk_buff, packet: *mut PacketContext) -> u32 {
+    // SAFETY: the caller lends its context.
+    let packet = unsafe { context::of_caller(packet) }.ok_or(DropReason::NoNode);
+    global::outcome_to_number(packet.and_then(|packet| restore(&TcContext::new(skb), packet)))
+}
+
+#[inline(always)]
+fn restore(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
+    let node = maps::node().ok_or(DropReason::NoNode)?;
+    if route_probe::read(ctx, node, packet.ip()).is_some() {
+        return Ok(route_probe::answer(ctx));
+    }
+    let mut peer = Address::NONE;
+    if !direct_routing::restore(ctx, node, packet, &mut peer)? {
+        return Ok(Verdict::Pass);
+    }
+    let vni = packet.vni;
+    match cache::receive_restored(ctx, packet, vni, &peer)? {
+        Verdict::Pass => deliver_routed(ctx, packet, &peer),
+        served => Ok(served),
+    }
+}
+
+/// Not inlined, so that the cache has the stack to itself.
+#[inline(never)]
+fn deliver_routed(ctx: &TcContext, packet: &mut PacketContext, peer: &Address) -> Outcome {
+    packet.set_arrival();
+    let vni = packet.vni;
+    match decap::check(ctx, packet, 0, vni, peer)? {
+        inner @ Inner { kind: Kind::EndpointToEndpoint, .. } => {
+            tc_overlay::deliver(ctx, packet, &inner, vni, peer)
+        }
+        // Only two endpoints make a pair.
+        _ => Err(DropReason::NotOwner),
+    }
 }
 
 /// A [`global`] function, so the kernel verifies it only once.

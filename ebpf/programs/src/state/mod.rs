@@ -15,6 +15,7 @@
 //! | `direct` | the ports of endpoints' direct connections |
 //! | `sockets` | the namespaces of endpoints, in which it finds their sockets |
 //! | `next_hop` | the MAC addresses of next hops |
+//! | `direct_routes` | the pairs of endpoints whose TCP needs no VXLAN |
 //! | `route` | the devices that the host's routes choose |
 //! | `groups` | the members of multicast groups, and shared addresses |
 //! | `pace` | how much work each sender has caused |
@@ -30,6 +31,7 @@ pub mod cache_state;
 pub mod choice;
 pub mod detour;
 pub mod direct;
+pub mod direct_routes;
 pub mod events;
 pub mod flow;
 pub mod flow_table;

@@ -12,7 +12,7 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::map::VTEPS_SIZE;
 use overlay_abi::services::node_flag;
 use overlay_abi::{Address, Node, Tunnel, VtepKey};
-use overlay_packet::ip;
+use overlay_packet::{ethernet, ip};
 
 use crate::packet::skb;
 use crate::{maps, scratch};
@@ -58,6 +58,24 @@ pub fn device_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> u32 {
         0 => look_up::<true>(ctx, node, &node.vtep, peer, node.data_port),
         vpn => vpn,
     }
+}
+
+/// The device that leads to a peer on the same link, and the MAC addresses of a frame for that peer. `None` if a router lies between
+/// both, or if the kernel does not know the neighbour.
+#[inline(always)]
+pub fn link_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> Option<(u32, [u16; 6])> {
+    let device = look_up::<true>(ctx, node, &node.vtep, peer, node.data_port);
+    // SAFETY: the lookup has returned, and nothing else uses its parameters. It has set all their bytes.
+    let (route, next) = unsafe {
+        let route = &*parameters()?;
+        (route, route.__bindgen_anon_4.ipv6_dst)
+    };
+    let has_no_gateway = match route.family {
+        AF_INET => next[0] == peer.words()[3],
+        _ => Address::from_words(next) == *peer,
+    };
+    let [macs @ .., _] = ethernet::Header::new(route.dmac, route.smac, 0).words();
+    (device != 0 && has_no_gateway && route.dmac != [0; 6]).then_some((device, macs))
 }
 
 /// Whether the kernel would send a packet for a peer past the VPN that has the node's address, as it does while that is down.

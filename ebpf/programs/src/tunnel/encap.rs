@@ -1,4 +1,4 @@
-//! Sends packets to a peer through VXLAN, unless they are [translated](translate).
+//! Sends packets to a peer through VXLAN, unless they are [translated](translate) or [routed directly](direct_routing).
 //!
 //! The program writes the outer headers itself. The VXLAN device sends only what the kernel lets no program encapsulate:
 //! packets that it already treats as tunnelled, such as those that an endpoint has received and forwards, and segments of
@@ -15,7 +15,7 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason, Node, mark_for_tunnel};
 use overlay_packet::{ethernet, ip, vxlan};
 
-use super::translate;
+use super::{direct_routing, translate};
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::outer::Fields;
@@ -85,7 +85,14 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
     if node.ipsec != 0 {
         return send_by_device(ctx, packet, vni, peer, u64::from(BPF_F_DONT_FRAGMENT));
     }
-    if node.sends_into_tunnel() && matches!(translate::send(ctx, packet, vni, peer)?, Verdict::Redirect) {
+    let without_vxlan = if node.sends_into_tunnel() {
+        translate::send(ctx, packet, vni, peer)?
+    } else if node.routes_directly() {
+        direct_routing::send(ctx, node, packet, vni, peer)?
+    } else {
+        Verdict::Pass
+    };
+    if matches!(without_vxlan, Verdict::Redirect) {
         return Ok(());
     }
     let source_port = vxlan::source_port(flow_hash(ctx));

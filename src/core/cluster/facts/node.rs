@@ -30,6 +30,8 @@ pub struct NodeFact {
     pub lossy: BTreeSet<NodeId>,
     /// Whether the node's host is about to shut down.
     pub shuts_down: bool,
+    /// Whether it [offers](crate::datapath::direct_routing::is_offered) direct routing.
+    pub direct_routing: bool,
     /// Its addresses in private networks, through which the tunnel may lead. Only the first [`MAX_PRIVATE`] count.
     pub private: Vec<IpAddr>,
     /// Its backends that are ejected on all ports on which they listen. Only the first 16 count. Nodes of 0.2.0 announce and
@@ -91,6 +93,8 @@ struct EncodedNode {
     /// Each with its backend, its port, and whether it is an ejection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     troubles: Vec<([u8; 16], u16, bool)>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    direct_routing: bool,
 }
 
 impl NodeFact {
@@ -103,6 +107,7 @@ impl NodeFact {
             unreached: BTreeMap::new(),
             lossy: BTreeSet::new(),
             shuts_down: false,
+            direct_routing: false,
             private: Vec::new(),
             ejected: BTreeSet::new(),
             troubles: Troubles::new(),
@@ -153,6 +158,7 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         version,
         unreached,
         shuts_down,
+        direct_routing,
         private,
         ejected,
         troubles,
@@ -172,6 +178,7 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         version: version.clone(),
         unreached: unreached.take(MAX_UNREACHED).collect(),
         shuts_down: *shuts_down,
+        direct_routing: *direct_routing,
         private: private.clone(),
         ejected: ejected.iter().take(MAX_EJECTED).map(|backend| *backend.as_bytes()).collect(),
         advertisements: advertisements.clone().into_iter().collect(),
@@ -186,6 +193,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         version,
         unreached,
         shuts_down,
+        direct_routing,
         mut private,
         ejected,
         advertisements,
@@ -206,6 +214,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         version,
         unreached,
         shuts_down,
+        direct_routing,
         private,
         ejected,
         troubles: troubles.collect(),
@@ -233,6 +242,7 @@ mod tests {
             unreached: BTreeMap::from([(NodeId::from_bytes([7; 16]), 300)]),
             lossy: Default::default(),
             shuts_down: true,
+            direct_routing: true,
             private: vec!["10.0.0.7".parse().unwrap()],
             ejected: [EndpointId::from_bytes([8; 16])].into(),
             troubles: [(80, Trouble::Ejected), (81, Trouble::Strained)]
@@ -271,6 +281,7 @@ mod tests {
             unreached: BTreeMap::new(),
             lossy: Default::default(),
             shuts_down: false,
+            direct_routing: false,
             private: Vec::new(),
             ejected: BTreeSet::new(),
             troubles: Troubles::new(),

@@ -32,6 +32,7 @@ fn fact() -> NodeFact {
         unreached: BTreeMap::new(),
         lossy: Default::default(),
         shuts_down: false,
+        direct_routing: false,
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),

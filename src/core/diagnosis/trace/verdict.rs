@@ -15,6 +15,7 @@ use super::report::{Fault, Report, list};
 use super::sender::Sender;
 use crate::bans::BANNED;
 use crate::containers::attach::ResolvedEndpoint;
+use crate::datapath::direct_routing::Obstacle;
 use crate::diagnosis::denial::DENIED;
 use crate::services::status::Pool;
 
@@ -476,11 +477,19 @@ impl Report<'_> {
     fn lost(&self, what: &str, from: NodeId, to: NodeId) -> Fault {
         let intent = &self.roster.intent;
         let port = intent.nodes.get(&to).map(|node| intent.traffic_port(node)).unwrap_or_default();
+        let if_direct = match Obstacle::between(intent, self.roster.view, from, to) {
+            None => {
+                "if it went by direct routing, the LAN filters its TCP port, so remove the setting direct_routing; otherwise "
+            }
+            Some(_) => "",
+        };
         let from = self.hostname(from);
         let to = self.hostname(to);
         Fault::new(
             format!("{what} leaves {from}, but does not arrive at {to}"),
-            format!("open UDP port {port} from {from} to {to}; `overlayctl doctor` examines the path"),
+            format!(
+                "{if_direct}open UDP port {port} from {from} to {to}; `overlayctl doctor` examines the path"
+            ),
         )
     }
 }

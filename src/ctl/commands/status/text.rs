@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use overlay_api::model::{ClusterOption, ClusterOptions, Seconds};
+use overlay_api::text::list;
 use overlay_api::{
     CardStatus, DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, Offload,
-    RoleStatus, Status, StatusReport, UnreachablePair,
+    PeerWay, RoleStatus, Status, StatusReport, UnreachablePair,
 };
 use overlay_core::diagnosis::doctor::findings_in;
 
@@ -17,8 +18,11 @@ use crate::output::table;
 const MAX_PAIRS: usize = 10;
 
 /// `status`.
-pub(crate) fn status(StatusReport { status, cards, .. }: &StatusReport, options: &ClusterOptions) -> String {
-    let mut text: String = facts(status, cards, options)
+pub(crate) fn status(
+    report @ StatusReport { status, .. }: &StatusReport,
+    options: &ClusterOptions,
+) -> String {
+    let mut text: String = facts(report, options)
         .into_iter()
         .map(|(what, value)| format!("{:<11}{value}\n", format!("{what}:")))
         .collect();
@@ -45,7 +49,9 @@ fn counts(title: &str, counts: &BTreeMap<String, DropCount>) -> String {
     format!("\n{title}:\n{}", table(["PACKETS", "REASON", "MEANING"], rows))
 }
 
-fn facts(status: &Status, cards: &[CardStatus], options: &ClusterOptions) -> Vec<(&'static str, String)> {
+fn facts(report: &StatusReport, options: &ClusterOptions) -> Vec<(&'static str, String)> {
+    let StatusReport { status, cards, ways, user_space_vpn, .. } = report;
+    let slow_cards = cards.iter().filter_map(|card| slow_card(card, ways.is_some()));
     let node = match status.node {
         Some(id) => format!("{} ({id})", status.hostname),
         None => format!(
@@ -87,11 +93,15 @@ fn facts(status: &Status, cards: &[CardStatus], options: &ClusterOptions) -> Vec
             "Endpoints",
             format!("{} on this node, {} in total", status.endpoints_local, status.endpoints_total),
         ),
-        ("Underlay", underlay + &String::from_iter(cards.iter().filter_map(slow_card))),
+        (
+            "Underlay",
+            underlay + &String::from_iter(slow_cards.chain(user_space_vpn.as_deref().map(slow_vpn))),
+        ),
         ("Data port", data_port(status) + &unreached(&status.data_port.unreached)),
         ("Traffic", encryption::traffic(status)),
         ("Mesh", mesh),
     ];
+    facts.extend(ways.as_deref().map(|ways| ("Routing", routing(ways))));
     facts.extend(options.given().map(|(ClusterOption { shown_as: (subject, words), .. }, value)| {
         (*subject, format!("{words}: {value}"))
     }));
@@ -107,6 +117,7 @@ fn facts(status: &Status, cards: &[CardStatus], options: &ClusterOptions) -> Vec
 /// The note on a card that makes containers' streams slower than the host's. A card that segments nothing is as slow for both.
 fn slow_card(
     CardStatus { device, tcp_segmentation, tunnel_segmentation, .. }: &CardStatus,
+    has_direct_routing: bool,
 ) -> Option<String> {
     let cure = match (tcp_segmentation, tunnel_segmentation) {
         (Offload::On, Offload::Off) => {
@@ -120,11 +131,41 @@ fn slow_card(
         (Offload::On, Offload::Unavailable) => String::new(),
         _ => return None,
     };
+    let setting = format!(
+        "\n{:11}Between nodes of one LAN, the setting `direct_routing = true` sends them without VXLAN",
+        ""
+    );
+    let cure = if has_direct_routing { cure } else { cure + &setting };
     Some(format!(
         "\n{:11}{device} segments TCP but not VXLAN, so containers' streams to other nodes cost more CPU than the \
          host's{cure}",
         ""
     ))
+}
+
+/// The note on a VPN whose program takes VXLAN one datagram at a time, but the hosts' own TCP in large frames.
+fn slow_vpn(device: &str) -> String {
+    format!(
+        "\n{:11}{device} is a VPN in user space, in which containers' streams are several times slower than the host's; \
+         `overlayctl cluster encryption on` between the hosts' own addresses is faster, and also passes NAT",
+        ""
+    )
+}
+
+/// One line for all peers that are reached in the same way, for the same reason.
+fn routing(ways: &[PeerWay]) -> String {
+    let mut groups: BTreeMap<(bool, &str), Vec<&str>> = BTreeMap::new();
+    for way in ways {
+        groups.entry((!way.is_direct, &way.why)).or_default().push(&way.node);
+    }
+    let lines = groups.into_iter().map(|((is_vxlan, why), nodes)| {
+        format!("{} to {}: {why}", if is_vxlan { "VXLAN" } else { "direct" }, list(&nodes, MAX_PAIRS))
+    });
+    if ways.is_empty() {
+        "no other nodes".to_owned()
+    } else {
+        Vec::from_iter(lines).join(&format!("\n{:11}", ""))
+    }
 }
 
 fn majority(manager: &ManagerStatus) -> String {

@@ -26,6 +26,9 @@ fn nodes_advertise_a_vpn_and_guard_the_data_port_there() {
         n1.netns().run(|| Ok(UdpSocket::bind((n1.addr(), 0))?.send_to(b"no VXLAN", (n2.addr(), 4789))?))?;
         let status = n1.ctl(&["status", "--format", "json"])?;
         ensure!(status.contains("foreign_sender"), "{status}");
+        let is_tun =
+            n1.netns().ip(&format!("-details link show {}", setup.device()))?.contains("tun type tun");
+        ensure!(n1.ctl(&["status"])?.contains("is a VPN in user space") == is_tun, "{status}");
         Ok(())
     });
 }

@@ -28,7 +28,10 @@ fn a_pbx_calls_a_trunk_that_admits_only_its_port() {
                 ["-sn", "uac", "-p", "5060", "-m", "5", "-timeout", "5", "-timeout_error", "-nostdin"];
             let own = pbx.ip4().to_string();
             pbx.netns.output(
-                Command::new("/usr/bin/sipp").args(options).args(["-i", &own, &trunk]).current_dir(lab.folder()),
+                Command::new("/usr/bin/sipp")
+                    .args(options)
+                    .args(["-i", &own, &trunk])
+                    .current_dir(lab.folder()),
             )
         })
         .map(drop)

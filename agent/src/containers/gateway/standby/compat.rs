@@ -85,6 +85,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
                 unreached: Default::default(),
                 lossy: Default::default(),
                 shuts_down: false,
+                direct_routing: false,
                 private: Vec::new(),
                 ejected: Default::default(),
                 troubles: Default::default(),

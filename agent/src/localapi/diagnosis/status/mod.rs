@@ -10,6 +10,7 @@ use overlay_api::{
     RoleStatus, Status, StatusReport, UnderlayStatus,
 };
 use overlay_core::cluster::intent::Intent;
+use overlay_core::datapath::direct_routing;
 use overlay_core::datapath::flows::FlowUser;
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::diagnosis::doctor::{AgentObservation, FactsProgress, Progress};
@@ -38,6 +39,13 @@ pub(crate) async fn report(context: Context) -> Result<StatusReport, ApiError> {
             Ok(cards) => report.cards = cards,
             Err(error) => debug!("cannot read the NICs: {error:#}"),
         }
+        let is_in_user_space = underlay.is_vpn() && underlay.kind.as_deref() == Some("tun");
+        report.user_space_vpn = is_in_user_space.then(|| underlay.device.clone());
+    }
+    if let Some(member) = context.state().member.as_ref().filter(|_| context.config.direct_routing) {
+        let results = flows::run_blocking(&context, |observer| observer.probe_results()).await?;
+        let view = &member.snapshot().view;
+        report.ways = Some(direct_routing::ways(&member.intent(), view, member.node, &results));
     }
     Ok(report)
 }

@@ -15,6 +15,7 @@ fn first_delta(generation: u64) -> Delta {
         unreached: Default::default(),
         lossy: Default::default(),
         shuts_down: false,
+        direct_routing: false,
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),

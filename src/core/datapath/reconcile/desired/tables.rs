@@ -19,6 +19,7 @@ use super::{Host, NO_DEVICE, effective_mtu};
 use crate::cluster::facts::{NodeFact, NodeView, View};
 use crate::cluster::intent::{IndexedMap, Intent};
 use crate::cluster::shared::SharedMap;
+use crate::datapath::direct_routing::{self, Obstacle};
 use crate::datapath::reconcile::scope::{self, Changed};
 use crate::datapath::reconcile::tables::{
     Destination, Keys, NetworkEntry, NodeEntry, Source, Tables, TunnelEntry, VtepEntry,
@@ -121,6 +122,11 @@ impl DesiredTables {
         self.changes.small_tables = true;
         self.tables.node = node(host, ifindexes);
         self.tables.vteps = vteps(host, view, &peers);
+        for (node, peer) in &peers {
+            if let Some(entry) = self.tables.vteps.get_mut(&peer.vtep).filter(|entry| entry.vpn.is_none()) {
+                entry.may_route_directly |= Obstacle::between(intent, view, host.me, *node).is_none();
+            }
+        }
         // A client's packets may come through any node.
         let narrowest = self.tables.vteps.values().map(|peer| peer.mtu).min().unwrap_or(u16::MAX);
         let entry = |network: &Network| {
@@ -307,6 +313,7 @@ fn node(host: &Host<'_>, ifindexes: &BTreeMap<String, u32>) -> Option<NodeEntry>
         xdp_tx: underlay.takes_xdp_tx(),
         xdp_vlan: underlay.vlan.as_ref().map(|vlan| vlan.id),
         ipsec: underlay.ipsec && underlay.tunnel < TunnelStage::Sending,
+        direct_routing: direct_routing::is_offered(host.config, underlay),
         idle: host.config.idle,
         tunnel: (underlay.tunnel != TunnelStage::Off).then(|| TunnelEntry {
             stage: underlay.tunnel,
@@ -373,5 +380,6 @@ fn vtep_entry(host: &Host<'_>, peer: &NodeFact) -> VtepEntry {
     let own = host.underlay.map_or(u16::MAX, |underlay| underlay.mtu);
     let path = host.path_mtus.get(&peer.vtep).copied().unwrap_or(u16::MAX);
     let mtu = own.min(peer.underlay_mtu).min(path).saturating_sub(UnderlayFamily::of(peer.vtep).overhead());
-    VtepEntry { mtu, vpn: host.underlay.and_then(|own| own.vpn_to(peer.vtep)).map(|vpn| vpn.ifindex) }
+    let vpn = host.underlay.and_then(|own| own.vpn_to(peer.vtep)).map(|vpn| vpn.ifindex);
+    VtepEntry { mtu, vpn, may_route_directly: false }
 }

@@ -142,6 +142,7 @@ fn tables() -> impl Strategy<Value = Tables> {
         xdp_tx: false,
         xdp_vlan: None,
         ipsec: false,
+        direct_routing: false,
         idle: FlowTimeouts::default(),
         tunnel: None,
     }));
@@ -157,7 +158,7 @@ fn tables() -> impl Strategy<Value = Tables> {
         (address(), any::<bool>()).prop_map(|(vtep, forward)| Destination::Remote { vtep, forward }),
     ];
     let macs = || (0u8..4).prop_map(mac);
-    let vtep = (1400u16..1402).prop_map(|mtu| VtepEntry { mtu, vpn: None });
+    let vtep = (1400u16..1402).prop_map(|mtu| VtepEntry { mtu, vpn: None, may_route_directly: false });
     let source = (vni(), macs(), any::<bool>(), any::<bool>()).prop_map(|(vni, mac, forward, serves)| {
         Source { vni, mac, ip4: None, ip6: None, forward, serves, is_host: false }
     });

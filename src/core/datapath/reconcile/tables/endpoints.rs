@@ -89,6 +89,8 @@ pub struct NodeEntry {
     pub xdp_vlan: Option<NonZeroU16>,
     /// Whether an IPsec policy applies to packets to peers. Then the kernel's VXLAN device sends and receives them all.
     pub ipsec: bool,
+    /// Whether the node offers direct routing.
+    pub direct_routing: bool,
     /// The idle timeouts of flows.
     pub idle: FlowTimeouts,
     /// The tunnel, in an encrypted cluster.
@@ -165,6 +167,8 @@ pub struct VtepEntry {
     pub mtu: u16,
     /// The interface index of the VPN that the host's routes choose for the peer, if they choose one.
     pub vpn: Option<u32>,
+    /// Whether the data path may probe for direct routing to the peer.
+    pub may_route_directly: bool,
 }
 
 /// The source addresses that a local endpoint may use.

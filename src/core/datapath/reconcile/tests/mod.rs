@@ -186,8 +186,8 @@ fn a_peers_mtu_is_the_smaller_of_both() {
     let peer = |n| IpAddr::from([192, 0, 2, n]);
     let wanted = |third| {
         BTreeMap::from([
-            (peer(2), VtepEntry { mtu: 1350, vpn: None }),
-            (peer(3), VtepEntry { mtu: third, vpn: None }),
+            (peer(2), VtepEntry { mtu: 1350, vpn: None, may_route_directly: false }),
+            (peer(3), VtepEntry { mtu: third, vpn: None, may_route_directly: false }),
         ])
     };
     assert_eq!(desired(&world, Some(&underlay(1500))).vteps, wanted(1450));
@@ -398,7 +398,7 @@ fn the_entry_of_an_endpoint_that_moves_is_replaced() {
     assert_eq!(
         plan_tables(&after, &before, true),
         [
-            TableAction::PutVtep(vtep, VtepEntry { mtu: 1450, vpn: None }),
+            TableAction::PutVtep(vtep, VtepEntry { mtu: 1450, vpn: None, may_route_directly: false }),
             TableAction::PutFdb(vni, endpoint.mac, Destination::Remote { vtep, forward: false }),
         ]
     );
