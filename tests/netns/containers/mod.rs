@@ -5,6 +5,7 @@ pub(crate) mod catalog;
 pub(crate) mod cni;
 pub(crate) mod exposure;
 pub(crate) mod forwarding_endpoints;
+mod laptop;
 pub(crate) mod names;
 pub(crate) mod names_after_restart;
 pub(crate) mod names_outside;
