@@ -39,6 +39,8 @@ pub enum Count {
     DirectWorked,
     /// When such a client last needed the way through the ingress node.
     DirectFailed,
+    /// Not 0 once the node has heard a probe of direct routing.
+    Probed,
 }
 
 /// The rows that are kept for them.

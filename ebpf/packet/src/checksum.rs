@@ -57,7 +57,13 @@ pub const fn apply_difference(checksum: u16, difference: u64) -> u16 {
 /// The running sum of IPv6's pseudo-header (RFC 8200, section 8.1).
 #[inline(always)]
 pub fn pseudo_header6(source: &[u8; 16], destination: &[u8; 16], length: u16, protocol: u8) -> u32 {
-    add(add(u32::from(length) + u32::from(protocol), source), destination)
+    u32::from(length) + u32::from(protocol) + sum_of_address(source) + sum_of_address(destination)
+}
+
+/// Without a loop, which costs a BPF program's verifier more. Not inlined, for the same reason as [`add`].
+#[inline(never)]
+fn sum_of_address(address: &[u8; 16]) -> u32 {
+    address.as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum()
 }
 
 #[cfg(test)]

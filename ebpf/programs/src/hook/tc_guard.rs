@@ -43,7 +43,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if packet.read(ctx, 0).is_err() {
         return Ok(Verdict::Pass);
     }
-    if node.routes_directly() && direct_routing::is_reserved(ctx, node, packet.ip()) {
+    if direct_routing::is_reserved(ctx, node, packet.ip()) {
         return Err(DropReason::ForeignSender);
     }
     if skb::origin(ctx) == skb::FOR_EGRESS_IP {

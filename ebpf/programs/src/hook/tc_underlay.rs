@@ -49,7 +49,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if is_for_vtep(ctx, node, &packet.headers) {
         let vni = vxlan::vni(&udp_or_vxlan(ctx, &packet.headers, 1)?).ok_or(DropReason::NoVni)?;
         if vni == overlay_packet::echo::VNI {
-            return echo::receive(ctx, inner_offset(packet.ip()), packet.ip());
+            return echo::receive(ctx, packet.ip());
         }
         if vni == egress_ip::VNI {
             skb::set_origin(ctx, skb::FROM_UNDERLAY);
@@ -61,7 +61,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
         }
         return global::outcome_from_number(receive_vxlan(ctx.skb.skb, packet, vni));
     }
-    if node.routes_directly() && direct_routing::is_plain_tcp(packet.ip()) {
+    if direct_routing::may_concern(node, packet.ip()) {
         match global::outcome_from_number(receive_routed(ctx.skb.skb, packet))? {
             Verdict::Pass => {}
             decided => return Ok(decided),

@@ -1,5 +1,6 @@
 //! Reads the headers that an event tells of. It changes nothing, and accepts any bytes.
 
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::bpf_xdp_load_bytes;
 use aya_ebpf::programs::{TcContext, XdpContext};
 use overlay_abi::events::PacketSummary;
@@ -16,6 +17,9 @@ const ARP_TARGET_AT: usize = 24;
 pub trait Frame {
     /// Reads bytes at an offset from the start of the frame. False if the frame ends before.
     fn read(&self, at: usize, bytes: &mut [u8]) -> bool;
+
+    /// Reads the frame that starts at `start`, and returns the offset of its transport header.
+    fn read_headers(&self, start: usize, buffer: &mut Buffer, summary: &mut PacketSummary) -> usize;
 }
 
 impl Frame for TcContext {
@@ -23,6 +27,25 @@ impl Frame for TcContext {
     fn read(&self, at: usize, bytes: &mut [u8]) -> bool {
         skb::load_into(self, at, bytes).is_ok()
     }
+
+    #[inline(always)]
+    fn read_headers(&self, start: usize, buffer: &mut Buffer, summary: &mut PacketSummary) -> usize {
+        summarize_skb(self.skb.skb, start, buffer, summary)
+    }
+}
+
+/// A [global](super::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn summarize_skb(
+    skb: *mut __sk_buff,
+    start: usize,
+    buffer: *mut Buffer,
+    summary: *mut PacketSummary,
+) -> usize {
+    // SAFETY: the caller passes mutable references. The verifier demands the checks for null.
+    let (Some(buffer), Some(summary)) = (unsafe { (buffer.as_mut(), summary.as_mut()) }) else { return 0 };
+    read_headers(&TcContext::new(skb), start, buffer, summary)
 }
 
 impl Frame for XdpContext {
@@ -30,6 +53,11 @@ impl Frame for XdpContext {
     fn read(&self, at: usize, bytes: &mut [u8]) -> bool {
         // SAFETY: the context is valid, and the slice has room for its length.
         unsafe { bpf_xdp_load_bytes(self.ctx, at as u32, bytes.as_mut_ptr().cast(), bytes.len() as u32) == 0 }
+    }
+
+    #[inline(never)]
+    fn read_headers(&self, start: usize, buffer: &mut Buffer, summary: &mut PacketSummary) -> usize {
+        read_headers(self, start, buffer, summary)
     }
 }
 
@@ -44,7 +72,7 @@ pub struct Buffer {
 /// Fills in the summary. With a node, it looks into VXLAN from and to that node's VTEP.
 #[inline(always)]
 pub fn read(frame: &impl Frame, node: Option<&Node>, buffer: &mut Buffer, summary: &mut PacketSummary) {
-    let transport_at = read_headers(frame, 0, buffer, summary);
+    let transport_at = frame.read_headers(0, buffer, summary);
     let Some(node) = node else { return };
     if summary.protocol != ip::protocol::UDP || summary.destination_port != node.data_port {
         return;
@@ -58,12 +86,11 @@ pub fn read(frame: &impl Frame, node: Option<&Node>, buffer: &mut Buffer, summar
     };
     let [_, _, _, _, _, _, _, _, header @ ..] = &buffer.transport;
     let Some(vni) = vxlan::vni(header) else { return };
-    read_headers(frame, transport_at + vxlan::UDP_LEN + vxlan::LEN, buffer, summary);
+    frame.read_headers(transport_at + vxlan::UDP_LEN + vxlan::LEN, buffer, summary);
     (summary.peer, summary.vni) = (peer, vni);
 }
 
-/// Reads the frame that starts at `start`, and returns the offset of its transport header.
-#[inline(never)]
+#[inline(always)]
 fn read_headers(frame: &impl Frame, start: usize, buffer: &mut Buffer, summary: &mut PacketSummary) -> usize {
     *summary = PacketSummary::default();
     if !frame.read(start, &mut buffer.ethernet) {

@@ -46,11 +46,15 @@ pub fn store_affinity(client: &AffinityKey, key: &FlowKey, slot: u32) {
 #[inline(always)]
 fn other_backend(slot: u32, key: &FlowKey, hash: u32) -> u32 {
     let any_exists = maps::node().is_some_and(|node| node.flags & node_flag::DETOURS != 0);
-    if any_exists { look_up(slot, key, hash) } else { 0 }
+    if any_exists { look_up_detour(slot, key, hash) } else { 0 }
 }
 
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn look_up(backend: u32, key: &FlowKey, hash: u32) -> u32 {
+extern "C" fn look_up_detour(backend: u32, key: *const FlowKey, hash: u32) -> u32 {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let Some(key) = (unsafe { key.as_ref() }) else { return 0 };
     let asked = DetourKey { backend, port: key.destination_port, protocol: key.protocol, scope: key.scope };
     // SAFETY: the map is not preallocated, so the entry stays whole until the program ends.
     let Some(detour) = (unsafe { DETOURS.get(&asked) }) else { return 0 };

@@ -2,8 +2,8 @@
 //! that is missing may be that of a VPN.
 
 use aya_ebpf::bindings::{
-    BPF_F_NO_PREALLOC, BPF_FIB_LKUP_RET_FWD_DISABLED, BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_NOT_FWDED,
-    BPF_FIB_LKUP_RET_SUCCESS, BPF_FIB_LOOKUP_DIRECT, bpf_fib_lookup as Route,
+    __sk_buff, BPF_F_NO_PREALLOC, BPF_FIB_LKUP_RET_FWD_DISABLED, BPF_FIB_LKUP_RET_NO_NEIGH,
+    BPF_FIB_LKUP_RET_NOT_FWDED, BPF_FIB_LKUP_RET_SUCCESS, BPF_FIB_LOOKUP_DIRECT, bpf_fib_lookup as Route,
 };
 use aya_ebpf::helpers::bpf_fib_lookup;
 use aya_ebpf::macros::map;
@@ -55,7 +55,7 @@ pub fn device_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> u32 {
     }
     match vpn_to_peer(peer) {
         0 if node.flags & node_flag::VPN_ONLY != 0 => node.underlay_ifindex,
-        0 => look_up::<true>(ctx, node, &node.vtep, peer, node.data_port),
+        0 => look_up::<true>(ctx, &node.vtep, peer, node.data_port),
         vpn => vpn,
     }
 }
@@ -64,7 +64,7 @@ pub fn device_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> u32 {
 /// both, or if the kernel does not know the neighbour.
 #[inline(always)]
 pub fn link_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> Option<(u32, [u16; 6])> {
-    let device = look_up::<true>(ctx, node, &node.vtep, peer, node.data_port);
+    let device = look_up::<true>(ctx, &node.vtep, peer, node.data_port);
     // SAFETY: the lookup has returned, and nothing else uses its parameters. It has set all their bytes.
     let (route, next) = unsafe {
         let route = &*parameters()?;
@@ -82,19 +82,19 @@ pub fn link_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> Option<(u32
 #[inline(always)]
 pub fn bypasses_vpn(ctx: &TcContext, node: &Node, peer: &Address) -> bool {
     node.flags & (node_flag::VPN_ONLY | node_flag::TUNNEL_SENDS) == node_flag::VPN_ONLY
-        && look_up::<true>(ctx, node, &node.vtep, peer, node.data_port) != device_to_peer(ctx, node, peer)
+        && look_up::<true>(ctx, &node.vtep, peer, node.data_port) != device_to_peer(ctx, node, peer)
 }
 
 /// The index of the device by which the host reaches the address `to` from the address `from`; 0 if there is none.
 #[inline(always)]
-pub fn device(ctx: &TcContext, node: &Node, from: &Address, to: &Address) -> u32 {
-    look_up::<true>(ctx, node, from, to, 0)
+pub fn device(ctx: &TcContext, from: &Address, to: &Address) -> u32 {
+    look_up::<true>(ctx, from, to, 0)
 }
 
 /// As [`device`], for an address `to` that may be the host's own. The main table alone would name a device for it.
 #[inline(always)]
-pub fn device_unless_local(ctx: &TcContext, node: &Node, from: &Address, to: &Address) -> u32 {
-    look_up::<false>(ctx, node, from, to, 0)
+pub fn device_unless_local(ctx: &TcContext, from: &Address, to: &Address) -> u32 {
+    look_up::<false>(ctx, from, to, 0)
 }
 
 #[inline(never)]
@@ -104,14 +104,24 @@ fn vpn_to_peer(peer: &Address) -> u32 {
 }
 
 /// `udp_port` is the destination port, for rules that select by it, or 0.
+#[inline(always)]
+fn look_up<const IS_REMOTE: bool>(ctx: &TcContext, from: &Address, to: &Address, udp_port: u16) -> u32 {
+    look_up_route(ctx.skb.skb, from, to, udp_port, IS_REMOTE)
+}
+
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn look_up<const IS_REMOTE: bool>(
-    ctx: &TcContext,
-    node: &Node,
-    from: &Address,
-    to: &Address,
+extern "C" fn look_up_route(
+    skb: *mut __sk_buff,
+    from: *const Address,
+    to: *const Address,
     udp_port: u16,
+    is_remote: bool,
 ) -> u32 {
+    // SAFETY: `look_up` passes references. The verifier demands the checks for null.
+    let (Some(from), Some(to)) = (unsafe { (from.as_ref(), to.as_ref()) }) else { return 0 };
+    let (ctx, Some(node)) = (&TcContext::new(skb), maps::node()) else { return 0 };
     let Some(route) = parameters() else { return 0 };
     // SAFETY: all zero is a valid value, and no other program runs on this CPU until this one ends.
     let route = unsafe {
@@ -138,7 +148,7 @@ fn look_up<const IS_REMOTE: bool>(
     }
     // For IPv6, the helper stops at a `throw` route, by which Tailscale leaves subnets to the main table. A rule that forbids the
     // packet has the same result, and still drops it when the kernel looks for the next hop.
-    if IS_REMOTE && result == BPF_FIB_LKUP_RET_NOT_FWDED && route.family == AF_INET6 {
+    if is_remote && result == BPF_FIB_LKUP_RET_NOT_FWDED && route.family == AF_INET6 {
         result = ask_kernel(ctx, route, node.vxlan_ifindex, BPF_FIB_LOOKUP_DIRECT);
     }
     if !matches!(result, BPF_FIB_LKUP_RET_SUCCESS | BPF_FIB_LKUP_RET_NO_NEIGH) {
@@ -148,7 +158,7 @@ fn look_up<const IS_REMOTE: bool>(
     let next = Address::from_words(unsafe { route.__bindgen_anon_4.ipv6_dst });
     let has_gateway = route.family == AF_INET6 && next != to.copy_by_words();
     // The route may be one that `wg-quick` hides, see `PEER_VPNS`.
-    if has_gateway && let Some(vpn) = maps::vpn(from) { vpn } else { route.ifindex }
+    if has_gateway && let Some(vpn) = maps::vpn(&from.copy_by_words()) { vpn } else { route.ifindex }
 }
 
 #[inline(always)]

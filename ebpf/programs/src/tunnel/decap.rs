@@ -12,7 +12,8 @@ use overlay_packet::{arp, ethernet, ip};
 
 use crate::maps;
 use crate::packet::context::PacketContext;
-use crate::packet::{extension, skb};
+use crate::packet::headers::Headers;
+use crate::packet::{extension, global, skb};
 use crate::state::groups;
 
 /// An inner packet that has passed the checks.
@@ -98,7 +99,7 @@ fn check_inner(
     };
     let (ifindex, slot) = match kind {
         Kind::EndpointToEndpoint => {
-            check_source(vni, peer, ethernet, header)?;
+            check_source(vni, peer, &packet.headers)?;
             (destination(vni, ethernet, header)?, 0)
         }
         Kind::ClientToBackend => {
@@ -106,7 +107,7 @@ fn check_inner(
             backend(vni, ethernet, header)?
         }
         Kind::BackendToClient => (0, 0),
-        Kind::EndpointToGroup => check_source(vni, peer, ethernet, header).map(|()| (0, 0))?,
+        Kind::EndpointToGroup => check_source(vni, peer, &packet.headers).map(|()| (0, 0))?,
     };
     // This matters for merged packets alone, so others are spared the lookup.
     let present = (ctx.len() as usize).saturating_sub(offset + ethernet::LEN);
@@ -118,12 +119,27 @@ fn check_inner(
 
 /// Checks that the endpoint with the source MAC address is on the peer, and that it has the source IP address or forwards
 /// packets for others.
+#[inline(always)]
+fn check_source(vni: u32, peer: &Address, headers: &Headers) -> Result<(), DropReason> {
+    global::from_number(check_inner_source(vni, peer, headers))
+}
+
+/// A [global] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn check_source(
+extern "C" fn check_inner_source(vni: u32, peer: *const Address, headers: *const Headers) -> u32 {
+    // SAFETY: `check_source` passes references. The verifier demands the checks for null.
+    global::to_number(match unsafe { (peer.as_ref(), headers.as_ref()) } {
+        (Some(peer), Some(headers)) => check_owner(vni, peer, headers),
+        _ => Err(DropReason::NotOwner),
+    })
+}
+
+#[inline(always)]
+fn check_owner(
     vni: u32,
     peer: &Address,
-    ethernet: &ethernet::Header,
-    header: &ip::Header,
+    Headers { ethernet, ip: header, .. }: &Headers,
 ) -> Result<(), DropReason> {
     match maps::destination(vni, ethernet.source) {
         Some(owner) if owner.ifindex == 0 && owner.vtep == *peer => {
@@ -152,7 +168,7 @@ pub fn follows_large_fragment(ctx: &TcContext, header: &ip::Header, offset: usiz
 
 /// The size in bytes that the earlier fragments of a packet have as one.
 ///
-/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+/// A [global] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn earlier_fragments(skb: *mut __sk_buff, header: *const ip::Header, offset: usize) -> usize {
@@ -227,9 +243,15 @@ fn backend(vni: u32, ethernet: &ethernet::Header, header: &ip::Header) -> Result
 
 /// Whether a merged packet consists of TCP segments that the endpoint itself receives. If the IP header does not account for all
 /// bytes that are `present`, the kernel has merged whole VXLAN packets, and not TCP segments.
+///
+/// A [global] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn ends_at(ifindex: u32, header: &ip::Header, present: usize, from_outside: bool) -> bool {
-    let Some(endpoint) = maps::endpoint(ifindex) else { return false };
+extern "C" fn ends_at(ifindex: u32, header: *const ip::Header, present: usize, from_outside: bool) -> bool {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let (Some(header), Some(endpoint)) = (unsafe { header.as_ref() }, maps::endpoint(ifindex)) else {
+        return false;
+    };
     let own = if header.is_v4() { &endpoint.ip4 } else { &endpoint.ip6 };
     let whole = header.total_length() == 0 || header.total_length() == present;
     let for_it = from_outside || header.destination() == *own;

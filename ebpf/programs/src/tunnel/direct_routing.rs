@@ -8,6 +8,7 @@
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::events::PacketSummary;
+use overlay_abi::notes::Count;
 use overlay_abi::{Address, DropReason, Node};
 use overlay_packet::route_probe::HOP_LIMIT;
 use overlay_packet::{ethernet, ip};
@@ -17,11 +18,18 @@ use crate::clock;
 use crate::packet::context::PacketContext;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::shared::field;
-use crate::state::{direct_routes, next_hop};
+use crate::state::{direct_routes, next_hop, notes};
+
+/// Whether the packet may belong to direct routing. A peer goes on for a moment after this node has lost the setting, and the host must
+/// not get its segments: it would forward them to its router.
+#[inline(never)]
+pub fn may_concern(node: &Node, header: &ip::Header) -> bool {
+    (node.routes_directly() || notes::read(Count::Probed) != 0) && is_plain_tcp(header)
+}
 
 /// Whether the packet is of the kind that may route directly: TCP without IP options or extension headers, and no fragment.
 #[inline(always)]
-pub fn is_plain_tcp(header: &ip::Header) -> bool {
+fn is_plain_tcp(header: &ip::Header) -> bool {
     header.protocol() == ip::protocol::TCP
         && (!header.is_v4() || header.length() == ip::V4_LEN && !header.is_fragment())
 }
@@ -82,7 +90,7 @@ pub fn restore(
 /// Whether a peer would take a packet that leaves this host for one of the data path. Only that may send such packets, as with VXLAN.
 #[inline(never)]
 pub fn is_reserved(ctx: &TcContext, node: &Node, header: &ip::Header) -> bool {
-    is_plain_tcp(header)
+    may_concern(node, header)
         && (direct_routes::find(&header.source(), &header.destination(), clock::now()).is_some()
             || route_probe::read(ctx, node, header).is_some())
 }

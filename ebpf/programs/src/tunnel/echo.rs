@@ -1,7 +1,7 @@
 //! Echoes on the data port, see [`overlay_packet::echo`]. The program replies to peers' requests, and records their replies for
 //! the agent.
 
-use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
+use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::HashMap;
@@ -12,6 +12,7 @@ use overlay_packet::echo::{Echo, EchoKind, FROM_AT, IN_CLEAR, KIND_AT, LEN, TIME
 use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::maps;
+use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::shared::{self, field};
 use crate::state::next_hop;
@@ -20,12 +21,27 @@ use crate::state::next_hop;
 #[map]
 static PROBES: HashMap<VtepKey, Probes> = HashMap::with_max_entries(VTEPS_SIZE, BPF_F_NO_PREALLOC);
 
-/// Handles the frame in VNI 0 that starts at `at`, behind the header `outer`.
+/// Handles the frame in VNI 0 behind the plain header `outer`.
 ///
 /// A node that is no peer yet gets no reply, so it learns that this node would not accept its packets. That is not counted as a
-/// drop: a node that joins is soon known, and asks again.
+/// drop: a node that joins is soon known, and asks again. Not inlined, which saves the caller some stack.
 #[inline(never)]
-pub fn receive(ctx: &TcContext, at: usize, outer: &ip::Header) -> Outcome {
+pub fn receive(ctx: &TcContext, outer: &ip::Header) -> Outcome {
+    global::outcome_from_number(receive_echo(ctx.skb.skb, outer))
+}
+
+/// A [`global`] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn receive_echo(skb: *mut __sk_buff, outer: *const ip::Header) -> u32 {
+    // SAFETY: `receive` passes a reference. The verifier demands the check for null.
+    let outer = unsafe { outer.as_ref() }.ok_or(DropReason::NoNode);
+    global::outcome_to_number(outer.and_then(|outer| answer(&TcContext::new(skb), outer)))
+}
+
+#[inline(always)]
+fn answer(ctx: &TcContext, outer: &ip::Header) -> Outcome {
+    let at = if outer.is_v4() { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN };
     let sender = &outer.source();
     let Some(echo) = Echo::read(&skb::load::<LEN>(ctx, at)?) else {
         return Err(DropReason::UnknownNetwork);

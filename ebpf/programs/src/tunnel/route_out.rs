@@ -37,7 +37,7 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
         packet.headers.ethernet.set_macs(&[0; 6]);
         packet.headers.write(ctx)?;
         // The reply must come in by the device that leads to its source: the host may check that (`rp_filter`).
-        let device = route::device_unless_local(ctx, node, to, from);
+        let device = route::device_unless_local(ctx, to, from);
         if device != 0 && node.is_uplink(device) {
             skb::set_origin(ctx, skb::FROM_ENDPOINT);
             skb::redirect_to_ingress(device);
@@ -62,7 +62,7 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
         return Ok(());
     }
     packet.headers.write(ctx)?;
-    match route::device(ctx, node, from, to) {
+    match route::device(ctx, from, to) {
         0 => return Err(DropReason::NoRoute),
         uplink if node.is_uplink(uplink) => next_hop::transmit_by_route(ctx, node, uplink),
         other => next_hop::transmit_through(ctx, other),

@@ -8,6 +8,7 @@
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::direct_routing::{Pair, Route};
+use overlay_abi::notes::Count;
 use overlay_abi::{Address, Node, mark_to_probe};
 use overlay_packet::reply::ReplyAddresses;
 use overlay_packet::route_probe::{HOP_LIMIT, LEN4, LEN6, Probe, Step};
@@ -19,7 +20,7 @@ use crate::packet::checksum;
 use crate::packet::context::PacketContext;
 use crate::packet::skb::{self, Verdict};
 use crate::shared::{Shared, field};
-use crate::state::{direct_routes, next_hop, pace, route};
+use crate::state::{direct_routes, next_hop, notes, pace, route};
 use crate::{maps, scratch};
 
 /// A node begins at most one exchange in this time, on average. Busy pairs ask more often than others, and so get most of them.
@@ -127,6 +128,9 @@ extern "C" fn answer_probe(skb: *mut __sk_buff) -> bool {
 #[inline(always)]
 fn note(route: &Shared<Route>, step: Step) {
     let now = field!(route.held).get();
+    if notes::read(Count::Probed) == 0 {
+        notes::write(Count::Probed, 1);
+    }
     field!(route.heard).release(now);
     if step.is_proof() {
         field!(route.proven).set(now);
