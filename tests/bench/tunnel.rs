@@ -5,13 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use overlay_harness::{Lab, Topology, Tunnel, command};
+use overlay_harness::{Lab, Netns, Topology, Tunnel, command};
 
 use crate::Effort;
 use crate::beside::Labs;
 use crate::compare::Goal::ToFirstPath;
 use crate::compare::{self, Measurement, ROUND_TRIP, STREAM};
-use crate::measure::pin_to_first_core;
+use crate::measure::{self, pin_to_first_core};
 use crate::paths::{self, GUARDED, GuardedNetwork, NetworkPath};
 use crate::report::progress;
 
@@ -49,11 +49,43 @@ fn print_with(effort: &Effort, mtu: u16) -> Result<()> {
 
     compare::heading(&format!("through {}, over an MTU of {mtu}", kind(&plain, &tunnels[0])?));
     ONE_STREAM.compare(&paths, effort)?;
+    paths.iter().try_for_each(|path| print_segments(path, effort))?;
     if mtu == MTUS[0] {
         // A round trip through the tunnel takes several times as long as one in clear.
         ROUND_TRIP.compare(&paths, &Effort { batches: effort.streams, ..*effort })?;
     }
     Ok(())
+}
+
+/// Prints how well the receiver's kernel has merged a stream. Each packet that is not merged takes the whole way, and causes more ACKs.
+fn print_segments(path: &NetworkPath, effort: &Effort) -> Result<()> {
+    let (client, server) = (&path.ends.client, &path.ends.server);
+    // The kernel counts what it sends by segments, and what it receives by packets.
+    let counts = || {
+        anyhow::Ok([
+            tcp_count(client, "OutSegs")?,
+            tcp_count(server, "InSegs")?,
+            tcp_count(client, "InSegs")?,
+        ])
+    };
+    let before = counts()?;
+    measure::stream(&path.ends, effort.stream_time)?;
+    let after = counts()?;
+    let [segments, packets, acks] = [0, 1, 2].map(|n| after[n] - before[n]);
+    println!(
+        "  {:38}{:5.1} segments in a packet, {:5.1} for an ACK",
+        path.name,
+        segments / packets,
+        segments / acks
+    );
+    Ok(())
+}
+
+fn tcp_count(netns: &Netns, name: &str) -> Result<f64> {
+    let text = netns.output(Command::new("cat").arg("/proc/net/snmp"))?;
+    let mut rows = text.lines().filter(|line| line.starts_with("Tcp:")).map(str::split_whitespace);
+    let (names, values) = rows.next().zip(rows.next()).context("the kernel has no counters of TCP")?;
+    Ok(names.zip(values).find(|(title, _)| *title == name).context("no such counter")?.1.parse()?)
 }
 
 /// `wireguard-go` inherits the core on which the clients and servers run, so its work counts in full.
