@@ -18,6 +18,8 @@ use super::{ALL_PROGRAMS, program_name};
 
 /// The programs that only earlier releases attach.
 const FORMER_PROGRAMS: [&str; 1] = ["tc_local"];
+/// The maps that only they pin.
+const FORMER_MAPS: [&str; 2] = [map::FLOWS, "OPENINGS_LOST"];
 
 /// The directory of the links' pins.
 pub(super) const LINKS: &str = "links";
@@ -163,7 +165,7 @@ pub(super) fn remove_version(dir: &Path, abi: u32) -> Result<Vec<PathBuf>> {
         abi != ABI_VERSION && [map::FDB, map::VTEPS].iter().all(|name| maps.join(name).exists());
     let is_capitals = |name: &str| name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
     let mut left = remove_pins(&maps, |name| {
-        map::ALL.contains(&name) || name == map::FLOWS || is_other_release && is_capitals(name)
+        map::ALL.contains(&name) || FORMER_MAPS.contains(&name) || is_other_release && is_capitals(name)
     })?;
     left.extend(entries(folder)?.into_values().filter(|path| *path != maps));
     remove_if_empty(folder)?;

@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use aya::maps::{Array, Map, MapData};
+use aya::maps::MapData;
 use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions};
-use overlay_abi::policies::map::{OPENINGS, OPENINGS_LOST, OPENINGS_SIZE};
+use overlay_abi::notes::Count;
+use overlay_abi::policies::map::{OPENINGS, OPENINGS_SIZE};
 use overlay_abi::policies::{self as abi, OpenConnection, direction, judged, outcome};
 use overlay_abi::program::ADOPT_FLOW;
 use overlay_abi::services::{FlowKey, scope};
@@ -19,6 +20,7 @@ use overlay_core::datapath::flows::is_live;
 use overlay_core::policies::Outcome;
 
 use super::encode::{Encode as _, liveness};
+use super::notes::Notes;
 use super::object::load_apart;
 use super::{DataPath, Observer, batch, pod, tables};
 use crate::clock;
@@ -57,7 +59,7 @@ pub enum OpeningPeer {
 /// Reads what the programs count. There may be only one.
 pub struct Openings {
     counts: MapData,
-    lost: Array<MapData, u64>,
+    notes: Notes,
 }
 
 impl Openings {
@@ -76,9 +78,9 @@ impl Openings {
             sum.outcome = sum.outcome.max(it.outcome);
             sum.count += counts.iter().sum::<u64>();
         }
-        let lost = self.lost.get(&0, 0)?;
+        let lost = self.notes.read(Count::OpeningsLost)?;
         if lost > 0 {
-            self.lost.set(0, 0, 0)?;
+            self.notes.write(Count::OpeningsLost, 0)?;
         }
         Ok((sums.into_values().collect(), lost))
     }
@@ -155,9 +157,7 @@ impl DataPath {
     /// # Errors
     /// A map cannot be opened.
     pub fn openings(&self) -> Result<Openings> {
-        let map = |name| tables::duplicate(&self.ebpf, name);
-        let lost = Map::Array(map(OPENINGS_LOST)?).try_into()?;
-        Ok(Openings { counts: map(OPENINGS)?, lost })
+        Ok(Openings { counts: tables::duplicate(&self.ebpf, OPENINGS)?, notes: Notes::of(&self.ebpf)? })
     }
 
     /// Has a connection judged that was open before its device was guarded.

@@ -41,6 +41,8 @@ pub enum Count {
     DirectFailed,
     /// Not 0 once the node has heard a probe of direct routing.
     Probed,
+    /// The connections for which the map of openings had no room. The agent resets it.
+    OpeningsLost,
 }
 
 /// The rows that are kept for them.

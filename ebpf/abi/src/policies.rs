@@ -26,8 +26,6 @@ pub mod map {
         /// [`super::Opening`] to a number of connections (`u64`). The agent removes what it has read. The entry for the device 0
         /// counts the [`CLIENT_OPENINGS`].
         OPENINGS;
-        /// Array of one `u64`: the connections for which that map had no room.
-        OPENINGS_LOST;
     }
 
     /// Guarded devices.

@@ -173,6 +173,12 @@ pub fn store<T: Copy, const N: usize>(
     ctx.store(offset, numbers, 0).map_err(|_| DropReason::RewriteFailed)
 }
 
+/// Writes one number. A reference to a constant would cost the program one of its maps.
+#[inline(always)]
+pub fn store_one<T: Copy>(ctx: &TcContext, offset: usize, number: T) -> Result<(), DropReason> {
+    store(ctx, offset, &[number])
+}
+
 /// Swaps source and destination of the IP header at `start`. No checksum changes, since a sum does not depend on the order.
 #[inline(always)]
 pub fn swap_addresses(ctx: &TcContext, start: usize, v4: bool) -> Result<(), DropReason> {

@@ -2,8 +2,9 @@
 
 use aya_ebpf::bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST};
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::{Array, HashMap};
+use aya_ebpf::maps::HashMap;
 use overlay_abi::Address;
+use overlay_abi::notes::Count;
 use overlay_abi::policies::map::{CLIENT_OPENINGS, OPENINGS_SIZE};
 use overlay_abi::policies::{Opening, direction, judged, origin, outcome};
 use overlay_abi::services::{Flow, state};
@@ -15,11 +16,10 @@ use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
 use crate::shared::{self, Shared};
 use crate::state::flow_table::Found;
+use crate::state::notes;
 
 #[map]
 static OPENINGS: HashMap<Opening, u64> = HashMap::pinned(OPENINGS_SIZE, BPF_F_NO_PREALLOC);
-#[map]
-static OPENINGS_LOST: Array<u64> = Array::pinned(1, 0);
 
 /// Counts the connection in the context, which has just got its verdict. One that is judged as before adds nothing. It still makes an
 /// entry, because the agent's record may have ended with a former policy.
@@ -81,7 +81,7 @@ fn count(packet: &PacketContext, outcome: u8, is_new: bool) {
     if is_client && OPENINGS.get_ptr(&opening).is_none() && !take_slot_for_client() {
         opening.peer = Address::NONE;
     }
-    if let Some(counter) = counter(&opening).or_else(|| shared::element(&OPENINGS_LOST, 0)) {
+    if let Some(counter) = counter(&opening).or_else(|| notes::number(Count::OpeningsLost)) {
         counter.add(is_new.into());
     }
 }

@@ -49,7 +49,7 @@ pub extern "C" fn leaves_from_own_port(skb: *mut __sk_buff, packet: *mut PacketC
         return false;
     }
     // The first sender keeps the port while it is a backend, and while either of both sends.
-    let hash = hash(&packet.key, &Address::NONE);
+    let hash = hash(&packet.key, 0);
     let owner = find(hash, LIFETIME).filter(|owner| is_backend_of(*owner, port)).unwrap_or(slot);
     note(hash, owner);
     owner == slot
@@ -66,7 +66,7 @@ pub extern "C" fn leaves_from_published_port(skb: *mut __sk_buff, packet: *mut P
     }
     // The source MAC address names the egress IP, and the end of the source address the egress client.
     let [_, _, exit @ ..] = packet.headers.ethernet.source;
-    let hash = hash(&packet.key, &Address::from_words([u32::from_ne_bytes(exit), 0, 0, 0]));
+    let hash = hash(&packet.key, u32::from_ne_bytes(exit));
     let client = u32::from_be(packet.ip().source().words()[3]) & 0xffff;
     let is_owner = find(hash, NAT_HOLD).is_none_or(|owner| owner == client);
     if is_owner {
@@ -79,7 +79,7 @@ pub extern "C" fn leaves_from_published_port(skb: *mut __sk_buff, packet: *mut P
 #[inline(never)]
 pub fn note_for_host(ctx: &TcContext, packet: &mut PacketContext) {
     if address::find_upper_layer(ctx, packet).is_ok() && answered_at(ctx, packet).is_some() {
-        note(hash(&packet.key, &packet.ip().source()), 0);
+        note(hash(&packet.key, fold(packet.ip().source())), 0);
     }
 }
 
@@ -95,10 +95,10 @@ pub fn waiting_backend(key: &FlowKey, port: &Port) -> u32 {
 
 #[inline(never)]
 fn find_waiting(key: &FlowKey, port: &Port) -> u32 {
-    if find(hash(key, &key.destination), NAT_LIFETIME).is_some() {
+    if find(hash(key, fold(key.destination)), NAT_LIFETIME).is_some() {
         return FOR_HOST;
     }
-    find(hash(key, &Address::NONE), LIFETIME).filter(|slot| is_backend_of(*slot, port)).unwrap_or(0)
+    find(hash(key, 0), LIFETIME).filter(|slot| is_backend_of(*slot, port)).unwrap_or(0)
 }
 
 /// The published port that would admit an answer to this datagram. Fills in the answer's key, all but its destination address.
@@ -109,7 +109,7 @@ fn answered_at(ctx: &TcContext, packet: &mut PacketContext) -> Option<&'static P
     }
     let [a, b, c, d] = skb::load::<4>(ctx, packet.transport.at).ok()?;
     let (own, other) = (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]));
-    let port = maps::port(true, own, &Address::NONE).filter(|port| port.target == own)?;
+    let port = maps::port(true, own, &any_address()).filter(|port| port.target == own)?;
     packet.key = FlowKey::new(
         scope::INGRESS,
         0,
@@ -157,14 +157,23 @@ fn find(hash: u32, lifetime: u16) -> Option<u32> {
     is_recent.then_some(note as u32 >> 16)
 }
 
+/// Of the partner, the published port, and a number that tells whose note it is: 0 for a backend's.
 #[inline(never)]
-fn hash(key: &FlowKey, asked: &Address) -> u32 {
-    flow_hash(
-        &key.source,
-        asked,
-        u32::from(key.source_port) << 16 | u32::from(key.destination_port),
-        key.protocol,
-    )
+fn hash(key: &FlowKey, whose: u32) -> u32 {
+    let ports = u32::from(key.source_port) << 16 | u32::from(key.destination_port);
+    flow_hash(&key.source, &key.source, ports, key.protocol) ^ whose.wrapping_mul(0x9e37_79b1)
+}
+
+#[inline(always)]
+const fn fold(address: Address) -> u32 {
+    let [a, b, c, d] = *address.as_words();
+    a ^ b ^ c ^ d
+}
+
+/// A reference to a constant would cost the program one of its maps.
+#[inline(always)]
+fn any_address() -> Address {
+    Address::from_words([core::hint::black_box(0), 0, 0, 0])
 }
 
 #[inline(always)]

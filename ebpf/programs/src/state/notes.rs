@@ -22,16 +22,17 @@ pub const WAITING_FLOWS: Area<{ size_of::<Row>() }> =
 pub const WAITING_TAGS: Area<8> = WAITING_FLOWS.next(WAITING_ROWS / 2);
 pub const LATEST_MISS: Area<128> = WAITING_TAGS.next(1);
 /// Many more than there are peers: two whose hashes share an element take turns.
-pub const PEER_HOPS: Area<128> = LATEST_MISS.next(24_576);
+pub const PEER_HOPS: Area<128> = LATEST_MISS.next(20_480);
 /// Clients that are served at the same time. The kernel routes packets to a client without an element.
 pub const CLIENT_HOPS: Area<64> = PEER_HOPS.next(32_768);
 pub const HANDSHAKES: Area<8> = CLIENT_HOPS.next(16_384);
 pub const DATAGRAMS: Area<8> = HANDSHAKES.next(4096);
-pub const SEEN_FLOWS: Area<8> = DATAGRAMS.next(32_768);
-pub const BAN_VERDICTS: Area<16> = SEEN_FLOWS.next(32_768);
-pub const OUTBOUND: Area<8> = BAN_VERDICTS.next(32_768);
+pub const SEEN_FLOWS: Area<8> = DATAGRAMS.next(16_384);
+pub const BAN_VERDICTS: Area<16> = SEEN_FLOWS.next(16_384);
+pub const OUTBOUND: Area<8> = BAN_VERDICTS.next(16_384);
 pub const REPEATED_SYNS: Area<8> = OUTBOUND.next(256);
-pub const CACHE_BUCKETS: Area<16> = REPEATED_SYNS.next(cache::BUCKETS);
+pub const PAID_UNTIL: Area<8> = REPEATED_SYNS.next(8192);
+pub const CACHE_BUCKETS: Area<16> = PAID_UNTIL.next(cache::BUCKETS);
 
 // An array that can be mapped begins at a page, and so its rows at cache lines.
 #[map]
@@ -71,20 +72,25 @@ impl<const BYTES: usize> Area<BYTES> {
 }
 
 #[inline(always)]
+pub fn number(count: Count) -> Option<&'static Shared<u64>> {
+    shared::element(&NOTES, count as u32).map(|row| row.at(0))
+}
+
+#[inline(always)]
 pub fn read(count: Count) -> u64 {
-    shared::element(&NOTES, count as u32).map_or(0, |row| row.at(0).get())
+    number(count).map_or(0, Shared::get)
 }
 
 #[inline(always)]
 pub fn write(count: Count, value: u64) {
-    if let Some(row) = shared::element(&NOTES, count as u32) {
-        row.at(0).set(value);
+    if let Some(number) = number(count) {
+        number.set(value);
     }
 }
 
 #[inline(always)]
 pub fn raise(count: Count) {
-    if let Some(row) = shared::element(&NOTES, count as u32) {
-        row.at(0).add(1);
+    if let Some(number) = number(count) {
+        number.add(1);
     }
 }

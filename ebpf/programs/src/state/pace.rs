@@ -1,30 +1,24 @@
 //! Limits how much work one sender causes. Each has one time: when all that it has been allowed is paid for.
 
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::LruHashMap;
-
+use super::notes::PAID_UNTIL;
 use crate::clock;
 
-/// How many senders are remembered. One that loses its slot has been silent for long, and would have its whole burst anyway.
-const SENDERS: u32 = 4096;
+/// 2^64 divided by the golden ratio.
+const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-#[map]
-static PAID_UNTIL: LruHashMap<u64, u64> = LruHashMap::with_max_entries(SENDERS, 0);
-
-/// Whether a sender may do something that takes the time `cost`. It saves at most `burst` while it is silent.
+/// Whether a sender may do something that takes the time `cost`. It saves at most `burst` while it is silent. Two senders whose hashes
+/// share an element also share their limit.
 #[inline(always)]
 pub fn admit(sender: u64, cost: u64, burst: u64) -> bool {
-    let now = clock::now();
-    let earliest = now.saturating_sub(burst);
-    let Some(paid_until) = PAID_UNTIL.get_ptr_mut(sender) else {
-        let _ = PAID_UNTIL.insert(sender, earliest, 0);
-        return true;
+    let Some(paid_until) = PAID_UNTIL.by_hash::<u64>((sender.wrapping_mul(SPREAD) >> 32) as u32) else {
+        return false;
     };
-    // SAFETY: a number of this size is read and written at once. Two CPUs may count one packet instead of two.
-    let start = unsafe { paid_until.read_volatile() }.max(earliest);
+    // Two CPUs may count one packet instead of two.
+    let (now, paid) = (clock::now(), paid_until.get());
+    let start = paid.max(now.saturating_sub(burst));
     if start <= now {
-        // SAFETY: as above.
-        unsafe { paid_until.write_volatile(start + cost) };
+        // The first one is free.
+        paid_until.set(start + if paid == 0 { 1 } else { cost });
     }
     start <= now
 }
