@@ -47,7 +47,9 @@ pub(super) fn check(
         0 => match find_stream(packet, way) {
             stream::NEW => {
                 let socket = find_socket(ctx, packet, guard, way);
-                open_connection(packet, device, way, backend, socket)
+                let judged = open_connection(packet, device, way, backend, socket);
+                stream::note_discovery(packet, judged);
+                judged
             }
             opener => resume_stream(packet, device, way, backend, opener as u8),
         },

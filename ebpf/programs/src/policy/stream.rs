@@ -10,9 +10,10 @@ use overlay_abi::services::{FlowKey, scope, state};
 use overlay_packet::ip;
 
 use super::{ANSWERS, peer, with_guard};
-use crate::packet::context::PacketContext;
+use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::Transport;
-use crate::state::{flow, flow_table};
+use crate::shared::Shared;
+use crate::state::{flow, flow_table, notes};
 
 /// A result of [`find_opener`] that is no direction: the datagram opens its stream.
 pub const NEW: u32 = 2;
@@ -40,11 +41,7 @@ pub extern "C" fn find_opener(packet: *mut PacketContext, way: u32) -> u32 {
     if way & ANSWERS != 0 {
         return direction::IN.into();
     }
-    let key = &packet.key;
-    if key.source.is_multicast_or_broadcast()
-        || key.destination.is_multicast_or_broadcast()
-        || !has_older_socket(packet)
-    {
+    if is_for_group(&packet.key) || !has_older_socket(packet) || answers_discovery(&packet.key) {
         return NEW;
     }
     if peer::is_client_of_port(packet) {
@@ -62,6 +59,34 @@ pub extern "C" fn find_opener(packet: *mut PacketContext, way: u32) -> u32 {
         _ if is_in_network => direction::IN.into(),
         _ => NEW,
     }
+}
+
+/// Notes the ports of a datagram for a group, unless it was denied. Its answers come from another address, and so they do open streams.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn note_discovery(packet: *mut PacketContext, judged: u32) -> bool {
+    // SAFETY: the caller lends the spare context.
+    let Some(packet) = (unsafe { context::spare_of_caller(packet) }) else { return false };
+    let is_discovery = judged as u8 & judged::VERDICT != judged::DENIED && is_for_group(&packet.key);
+    is_discovery && discovery(&packet.key).map(|(note, tag)| note.set(tag)).is_some()
+}
+
+#[inline(always)]
+fn answers_discovery(key: &FlowKey) -> bool {
+    discovery(key).is_some_and(|(note, tag)| note.get() == tag)
+}
+
+/// The note for a device and two ports, and what it has if they are those of a discovery.
+#[inline(always)]
+fn discovery(key: &FlowKey) -> Option<(&'static Shared<u64>, u64)> {
+    let ports = u32::from(key.source_port) << 16 | u32::from(key.destination_port);
+    let note = notes::DISCOVERIES.by_hash((key.vni ^ ports).wrapping_mul(0x9e37_79b1))?;
+    Some((note, u64::from(key.vni) << 32 | u64::from(ports)))
+}
+
+#[inline(always)]
+fn is_for_group(key: &FlowKey) -> bool {
+    key.source.is_multicast_or_broadcast() || key.destination.is_multicast_or_broadcast()
 }
 
 /// Not inlined, so that its key does not stay on the stack.

@@ -32,7 +32,8 @@ pub const BAN_VERDICTS: Area<16> = SEEN_FLOWS.next(16_384);
 pub const OUTBOUND: Area<8> = BAN_VERDICTS.next(16_384);
 pub const REPEATED_SYNS: Area<8> = OUTBOUND.next(256);
 pub const PAID_UNTIL: Area<8> = REPEATED_SYNS.next(8192);
-pub const CACHE_BUCKETS: Area<16> = PAID_UNTIL.next(cache::BUCKETS);
+pub const DISCOVERIES: Area<8> = PAID_UNTIL.next(2048);
+pub const CACHE_BUCKETS: Area<16> = DISCOVERIES.next(cache::BUCKETS);
 
 // An array that can be mapped begins at a page, and so its rows at cache lines.
 #[map]
