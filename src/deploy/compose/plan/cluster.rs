@@ -141,6 +141,16 @@ impl<'a> Planner<'a> {
                 plan.notes.push(format!("{}/{} is no longer public", port.published(), port.protocol()));
             }
         }
+        let gives_way = |other: &str| {
+            self.options.removed.contains(other) || earlier.iter().any(|it| it.service.name == other)
+        };
+        if !plan.networks.is_empty()
+            && plan.hosts.values().any(|host| host.starts())
+            && !self.options.is_one_off
+        {
+            self.check_port_modes(plan)?;
+            plan.takes_ports_of.extend(self.publishers_of_host_ports(service).filter(|it| gives_way(it)));
+        }
         if plan.cluster_service.is_none() || plan.hosts.values().all(|host| host.count == 0) {
             return Ok(());
         }
@@ -153,9 +163,6 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let port = format!("{number}/{}", port.protocol());
-            let gives_way = |other: &str| {
-                self.options.removed.contains(other) || earlier.iter().any(|it| it.service.name == other)
-            };
             let hint = match self.behind(holder) {
                 Some(other) if gives_way(other) => {
                     plan.notes.push(format!(
@@ -171,6 +178,37 @@ impl<'a> Planner<'a> {
             return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
         }
         Ok(())
+    }
+
+    /// Refuses to move a port between the cluster and Docker on several hosts. They change in turn, and no host can have it both ways.
+    fn check_port_modes(self, plan: &ServicePlan<'a>) -> Result<(), ComposeError> {
+        let ComposeService { name, ports, cluster_service, .. } = plan.service;
+        let own =
+            self.cluster.services.iter().filter(|it| it.name == *cluster_service && it.follows_labels());
+        let mut public = own.flat_map(|it| &it.publish);
+        let containers = self.hosts().flat_map(|(_, host)| host.containers_of(name));
+        let running = Vec::from_iter(containers.filter(|it| it.runs()));
+        // A port on a loopback address is in nobody's way.
+        let mut held = running.iter().flat_map(|it| it.host_ports()).filter(|(at, ..)| !is_loopback(at));
+        let leaves_docker = held.find_map(|(_, port, target)| {
+            let port = port.parse().ok()?;
+            let is_wanted =
+                |it: &Publish| it.published().contains(port) && target.ends_with(&it.protocol().to_string());
+            ports.everywhere.iter().any(is_wanted).then_some(port)
+        });
+        let moved = leaves_docker.or_else(|| public.find_map(|it| ports.first_on_host(it)));
+        let runs = !running.is_empty();
+        match moved.filter(|_| runs && plan.hosts.values().filter(|it| it.count > 0).count() > 1) {
+            Some(port) => Err(ComposeError::of_service(
+                name,
+                "ports",
+                format!(
+                    "port {port} cannot be open on all hosts and on single ones at once, as it would be during the update"
+                ),
+                format!("run `overlayctl compose down {name}` first, or choose another port"),
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Notes that a service leaves all of its networks, as when its only one gets another name.
@@ -210,11 +248,20 @@ impl<'a> Planner<'a> {
     pub(super) fn wants_port_of(self, service: &ComposeService, other: &ComposeService) -> bool {
         let mut holders = service.ports.everywhere.iter().filter_map(|port| self.holder(port));
         service.name != other.name && holders.any(|(holder, _)| self.behind(holder) == Some(&other.name))
+            || self.publishers_of_host_ports(service).any(|it| it == other.name)
     }
 
     /// The cluster's service that has one of these ports, and that port.
     fn holder(self, ports: &Publish) -> Option<(&'a Service, u16)> {
         self.cluster.services.iter().find_map(|it| Some((it, Publish::first_shared(&[*ports], &it.publish)?)))
+    }
+
+    /// The project's other services that publish on all hosts what this one wants on its own.
+    fn publishers_of_host_ports(self, service: &ComposeService) -> impl Iterator<Item = &'a str> {
+        let is_in_the_way =
+            |it: &&Service| it.publish.iter().any(|port| service.ports.first_on_host(port).is_some());
+        let holders = self.cluster.services.iter().filter(is_in_the_way);
+        holders.filter_map(move |it| self.behind(it)).filter(|other| *other != service.name)
     }
 
     /// The project's service whose containers decide the ports of a service of the cluster.
@@ -232,4 +279,18 @@ impl<'a> Planner<'a> {
         held.find(|(protocol, port)| *protocol == ports.protocol() && ports.published().contains(*port))
             .map(|it| it.1)
     }
+}
+
+impl ServicePlan<'_> {
+    /// Whether another service of the cluster publishes a port that this one is to have, on all hosts or on its own.
+    pub fn wants_port_of(&self, other: &Service) -> bool {
+        let ports = &self.service.ports;
+        other.name != self.service.cluster_service
+            && (Publish::first_shared(&ports.everywhere, &other.publish).is_some()
+                || other.publish.iter().any(|port| ports.first_on_host(port).is_some()))
+    }
+}
+
+fn is_loopback(address: &str) -> bool {
+    address.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
 }

@@ -99,6 +99,16 @@ impl Ports {
         self.own_host.iter().any(is_on_host) || self.everywhere.iter().any(is_everywhere)
     }
 
+    /// The first of these ports that shall be open on the container's own host, and at an address that they have too.
+    pub(crate) fn first_on_host(&self, ports: &Publish) -> Option<u16> {
+        let meets = |at: IpAddr| ports.address().map_or(!at.is_loopback(), |theirs| theirs == at);
+        let entries = self.own_host.iter().filter(|entry| {
+            entry["protocol"].as_str().unwrap_or("tcp") == ports.protocol().to_string()
+                && address(entry).is_none_or(meets)
+        });
+        entries.filter_map(fixed_port).find(|port| ports.published().contains(*port))
+    }
+
     /// The addresses of a host at which ports shall be open.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.own_host.iter().filter_map(address)

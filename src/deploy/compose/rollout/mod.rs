@@ -258,6 +258,12 @@ impl<'a> Rollout<'a> {
         if both.iter().any(Vec::is_empty) { Default::default() } else { both }
     }
 
+    /// Whether containers of the release before are gone, and were not made again.
+    pub fn has_removed_any(&self) -> bool {
+        !self.removed.is_empty()
+            || self.services.iter().flat_map(|it| it.sites.values()).any(HostRollout::has_lost_any)
+    }
+
     fn advance(&mut self) -> Vec<Operation> {
         let mut operations = Vec::new();
         loop {
@@ -320,7 +326,7 @@ impl<'a> Rollout<'a> {
             .iter()
             .filter(|(_, it)| it.is_joinable && it.failure_state == Some(FailureState::Restored));
         let restored = Vec::from_iter(restored.map(|(host, _)| *host));
-        if !restored.is_empty() && self.services[index].stage.has_succeeded() && self.rejoined.insert(index) {
+        if !restored.is_empty() && self.services[index].can_rejoin() && self.rejoined.insert(index) {
             self.services[index].rejoin(restored);
         }
         BTreeSet::new()

@@ -110,8 +110,16 @@ impl<'a> ServiceRollout<'a> {
         self.sites.get(&host)?.failure_state
     }
 
-    /// Lets a service that has succeeded join the containers that were restored on these hosts.
+    /// Whether it has succeeded, or has failed and could not go back, as when the container that it joins has gone meanwhile.
+    pub(super) fn can_rejoin(&self) -> bool {
+        self.stage.has_succeeded()
+            || self.stage == Stage::Failed && self.sites.values().any(HostRollout::is_stranded)
+    }
+
+    /// Lets it join the containers that were restored on these hosts.
     pub(super) fn rejoin(&mut self, hosts: Vec<usize>) {
+        let sites = self.sites.iter_mut().filter(|(host, site)| hosts.contains(host) && site.is_stranded());
+        sites.for_each(|(_, site)| site.begin_again());
         self.phases.push_back(Phase::Rejoin(hosts));
         self.stage = Stage::Begun;
     }

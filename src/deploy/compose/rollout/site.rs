@@ -189,6 +189,23 @@ impl<'a> HostRollout<'a> {
                 && old_containers(self.plan).any(|it| it.runs() && !self.gone.contains(&it.id))
     }
 
+    /// Whether old containers that ran here are gone, and were not made again.
+    pub(super) fn has_lost_any(&self) -> bool {
+        self.failure_state != Some(FailureState::Restored)
+            && old_containers(self.plan).any(|it| it.runs() && self.gone.contains(&it.id))
+    }
+
+    /// Whether the new containers have failed, and so has the attempt to make the old ones again.
+    pub(super) fn is_stranded(&self) -> bool {
+        self.is_restoring && self.failure_state != Some(FailureState::Restored)
+    }
+
+    /// Forgets a failure whose cause is gone.
+    pub(super) fn begin_again(&mut self) {
+        (self.is_restoring, self.failure_state) = (false, None);
+        self.failed.clear();
+    }
+
     /// Whether containers of the plan's release run here.
     pub(super) fn runs_new(&self) -> bool {
         !self.admitted.is_empty() || self.plan.kept.iter().any(|it| it.runs() && !self.gone.contains(&it.id))

@@ -60,6 +60,31 @@ fn a_release_that_crashes_does_not_win() {
     });
 }
 
+/// A `vpn` with a short `LIFE` goes before, while or after the next `web` joins it.
+const JOINED: &str = r#"
+services:
+  vpn: {image: busybox, init: true, command: "sleep ${LIFE:-9999}", ports: ["8080:80"]}
+  web:
+    image: busybox
+    command: sh -c 'mkdir -p /www; echo one >/www/index.html; exec httpd -f -h /www'
+    network_mode: service:vpn
+    stop_grace_period: 2s
+"#;
+
+#[test]
+fn a_container_follows_the_one_that_is_restored_while_it_is_replaced() {
+    Stage::run(|stage| {
+        stage.write("compose.yaml", JOINED)?;
+        stage.expect("compose up", &["shop is deployed"])?;
+        for life in [2, 4, 6] {
+            let told = ["going back to the former vpn", "code 1"];
+            stage.expect(&format!("LIFE={life} compose up || echo code $?"), &told)?;
+            ensure!(page(stage, PATIENCE)? == "one\n");
+        }
+        Ok(())
+    });
+}
+
 /// `web` and `db` ignore their signal, so only `-t` ends them within the hour.
 const SHARED: &str = r#"
 x-all: &all {image: busybox, command: httpd -f, environment: [RELEASE], stop_grace_period: 1h}

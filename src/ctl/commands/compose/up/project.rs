@@ -3,7 +3,6 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay_api::model::{Publish, Service};
 use overlay_api::routes;
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
@@ -116,14 +115,9 @@ impl Deployment<'_> {
 
     /// Waits until no other service has the plan's ports. After a timeout, the start of the service says who has them.
     fn await_free_ports(&self, plan: &ServicePlan<'_>) -> Result<(), Error> {
-        let Some(cluster_service) = &plan.cluster_service else { return Ok(()) };
         let deadline = Instant::now() + CLOSE_TIMEOUT;
-        let is_in_the_way = |other: &Service| {
-            other.name != cluster_service.name
-                && Publish::first_shared(&cluster_service.publish, &other.publish).is_some()
-        };
         let services = || self.clients.manager.call(routes::LIST_SERVICES.request());
-        while Instant::now() < deadline && services()?.iter().any(|row| is_in_the_way(&row.service)) {
+        while Instant::now() < deadline && services()?.iter().any(|row| plan.wants_port_of(&row.service)) {
             thread::sleep(Duration::from_millis(200));
         }
         Ok(())

@@ -85,7 +85,7 @@ impl Deployment<'_> {
         Err(Error::Several(errors))
     }
 
-    /// The error that says where each release serves, if the rollout has left two.
+    /// The error that says where each release serves, if the rollout has left two, or that it has left less than it found.
     fn half_way(&self, rollout: &Rollout<'_>, plan: &ProjectPlan<'_>) -> Option<Error> {
         let place = |(service, hosts): &(usize, Vec<usize>)| {
             let hosts = Vec::from_iter(hosts.iter().map(|host| self.cluster.hosts[*host].name()));
@@ -95,7 +95,12 @@ impl Deployment<'_> {
         let cause = format!(
             "the deployment has stopped half way, so two releases serve\nThe new one:{new}\nThe one before it:{former}"
         );
-        (!new.is_empty()).then(|| failure(cause, ROLLBACK_HINT))
+        if new.is_empty() {
+            let cause =
+                "the deployment has stopped half way, and containers of the release before it are gone";
+            return rollout.has_removed_any().then(|| failure(cause, ROLLBACK_HINT));
+        }
+        Some(failure(cause, ROLLBACK_HINT))
     }
 
     fn attempt(&self, plan: &ProjectPlan<'_>, operation: Operation) -> (Event, Vec<Fault>) {

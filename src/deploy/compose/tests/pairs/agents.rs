@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use overlay_api::model::{
     CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, Health, HealthState, ImageLabels, Labels, Level,
-    MacAddr, Name, NetworkId, Service, ServiceId, ServiceMembership, Weight,
+    MacAddr, Name, NetworkId, Publish, Service, ServiceId, ServiceMembership, Weight,
 };
 use overlay_api::{EndpointSockets, NetworkCreate, ServiceDetail, ServiceUpdate};
 use overlay_core::cluster::intent::{
@@ -106,6 +106,15 @@ impl Agents {
     ) -> Result<(), String> {
         if networks.is_empty() {
             return Ok(());
+        }
+        let reachable = container.host_ports().filter(|(at, ..)| !at.starts_with("127."));
+        let on_host =
+            Vec::from_iter(reachable.filter_map(|(_, port, target)| format!("{port}:{target}").parse().ok()));
+        let is_open = |service: &Service| {
+            Publish::first_shared(&on_host, &self.members().open_ports(service)).is_some()
+        };
+        if self.intent().services.values().any(is_open) {
+            return Err(format!("a service publishes a port of {}", container.name()));
         }
         let read = ContainerLabels::new(labels, &Labels::new()).read(
             container.name(),

@@ -51,6 +51,7 @@ pub(super) struct Report {
     pub(super) longest_hold: Duration,
     /// As [`Rollout::releases`].
     pub(super) releases: [Vec<(usize, Vec<usize>)>; 2],
+    pub(super) has_removed_any: bool,
 }
 
 /// One run of `up`.
@@ -119,7 +120,14 @@ impl Model {
             self.now += TICK;
         }
         let (has_succeeded, releases) = (rollout.has_succeeded(), rollout.releases());
-        Ok(Report { has_succeeded, releases, time: self.now.saturating_sub(start + TICK), ..run.report })
+        let has_removed_any = rollout.has_removed_any();
+        Ok(Report {
+            has_succeeded,
+            releases,
+            has_removed_any,
+            time: self.now.saturating_sub(start + TICK),
+            ..run.report
+        })
     }
 
     /// Runs `down` for these services, or for the project with its networks.

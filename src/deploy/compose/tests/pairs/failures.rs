@@ -37,7 +37,30 @@ fn a_release_that_crashes_within_its_monitor_replaces_no_container() {
         bad["services"]["web"]["ports"] = json!([port(8080, 81)]);
         let report = up(&mut model, &bad);
         assert!(!report.has_succeeded && report.releases.iter().all(Vec::is_empty), "{report:?}");
+        assert!(!report.has_removed_any);
         assert_eq!(model.outcome(), deployed(&good).outcome());
+    }
+}
+
+#[test]
+fn a_failure_after_an_orphan_has_made_way_is_half_way() {
+    let file = |name: &str, listen: &str| json!({"services": {name: {"image": "app", "environment": {"LISTEN": listen}, "ports": [port(8080, 80)]}}});
+    let mut model = deployed(&file("old", "80"));
+    let report = up(&mut model, &file("new", "none"));
+    assert!(!report.has_succeeded && report.has_removed_any, "{report:?}");
+    roll_back(&mut model, &file("old", "80"));
+}
+
+#[test]
+fn a_port_changes_its_mode_on_several_hosts_only_after_a_down() {
+    let public = web(&json!({}), &json!({}));
+    let mut on_hosts = public.clone();
+    on_hosts["services"]["web"]["ports"][0]["mode"] = json!("host");
+    for (before, after) in [(&public, &on_hosts), (&on_hosts, &public)] {
+        let mut model = deployed(before);
+        assert!(model.up(after, UpOptions::default()).unwrap_err().hint().contains("compose down web"));
+        model.down(&["web"]);
+        assert!(up(&mut model, after).has_succeeded);
     }
 }
 
