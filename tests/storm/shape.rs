@@ -62,7 +62,7 @@ impl Shape {
         }
         for host in Host::ALL {
             let node = site.node(host);
-            if self.routes_directly && !node.run_agent(&["--version"])?.1.contains(" 0.5.0") {
+            if self.routes_directly && !is_of_last_release(node)? {
                 fs::write(
                     node.config(),
                     "direct_routing = true\n".to_owned() + &fs::read_to_string(node.config())?,
@@ -88,6 +88,11 @@ impl Shape {
         }
         let mut model = Model::new(config, self.older_node);
         model.is_over_ipv6 = self.over_ipv6;
+        model.is_control = is_of_last_release(site.node(Host::N1))?;
         Ok(model)
     }
+}
+
+fn is_of_last_release(node: &overlay_harness::Node) -> Result<bool> {
+    Ok(node.run_agent(&["--version"])?.1.contains(" 0.5.0"))
 }

@@ -28,6 +28,8 @@ pub(crate) struct Model {
     pub(crate) has_new_token: bool,
     /// The host whose agent is of the last release.
     pub(crate) older_node: Option<Host>,
+    /// Whether all agents are of it, as in a control.
+    pub(crate) is_control: bool,
     /// Whether the nodes are members by their IPv6 addresses.
     pub(crate) is_over_ipv6: bool,
     /// The highest number that a container has had.
@@ -104,6 +106,7 @@ impl Model {
             backup: None,
             has_new_token: false,
             older_node,
+            is_control: false,
             is_over_ipv6: false,
             last_container: 0,
         }

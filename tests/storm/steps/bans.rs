@@ -29,6 +29,9 @@ impl Action for BanStep {
     }
 
     fn is_possible(&self, model: &Model) -> bool {
+        if model.is_control {
+            return false;
+        }
         let config = model.config();
         let managers_can = !model.working_managers().is_empty() && model.older_node.is_none();
         let is_settled = |host| {
