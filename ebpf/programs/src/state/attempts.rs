@@ -248,7 +248,8 @@ fn open(ends: &Ends, way: u8, (sequence, header_length): (u32, u8), backend: u32
     if has_same_ends && field!(attempt.sequence).get() == sequence {
         return repeat(attempt, age);
     }
-    if keeps_slot(attempt, now) {
+    // `doctor` traces what has failed, and would keep its own finding alive.
+    if keeps_slot(attempt, now) || super::events::is_probe(ends.client_port) {
         return;
     }
     field!(attempt.ends).copy_from(ends);

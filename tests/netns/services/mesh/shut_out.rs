@@ -73,3 +73,25 @@ fn a_port_in_an_internal_network_and_a_containers_own_route_and_mtu_are_named() 
         expect_finding(n1, "published_internally", &nodes, &["no route to answer"]).map(drop)
     });
 }
+
+#[test]
+fn traces_do_not_count_as_clients_that_find_no_backend() {
+    Lab::run(Topology::of(1), |lab| {
+        let (external, [n1]) = (cluster_with_client(lab)?, lab.nodes());
+        create_service(n1, "web", 8080)?;
+        let port = SocketAddr::new(n1.addr(), 8080);
+        let mut clients = 0;
+        let counted = eventually("doctor finds the port", 6 * TIMEOUT, || {
+            n1.ctl_output(&["trace", n1.name(), &port.to_string()])?;
+            is_closed(external.client(), Protocol::Tcp, port)?;
+            clients += 1;
+            let report = String::from_utf8(n1.ctl_output(&["doctor"])?.stdout)?;
+            let count =
+                report.split_once(" connections in ").and_then(|(before, _)| before.rsplit(' ').next());
+            let count = count.and_then(|count| count.parse::<u32>().ok());
+            count.ok_or_else(|| anyhow::anyhow!("{report}"))
+        })?;
+        ensure!(counted <= clients, "{counted} connections of {clients} clients");
+        Ok(())
+    });
+}
