@@ -308,11 +308,14 @@ impl OwnTable {
 /// It has not in `prerouting`: with `bridge-nf-call-iptables`, a packet passes that hook before it reaches a bridge's programs.
 ///
 /// The host delivers packets for such an IPv6 address, and forwards those for an IPv4 address to loopback, unless it translates them.
+/// It does not translate a segment that conntrack calls invalid, and would answer that with a reset.
 fn to_egress_ips(HostAccess { device, egress_ips, .. }: &HostAccess) -> String {
     if egress_ips.is_empty() {
         return String::new();
     }
-    let rule = |ip: &IpAddr| format!("ct direction original ct original {} daddr {ip} drop\n", family(*ip));
+    let rule = |ip: &IpAddr| {
+        format!("ct direction original ct original {0} daddr {ip} drop\n{0} daddr {ip} drop\n", family(*ip))
+    };
     let rules = String::from_iter(egress_ips.keys().map(rule));
     format!(
         "chain to_exits {{

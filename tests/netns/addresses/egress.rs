@@ -1,9 +1,11 @@
 //! Floating addresses as the source of what containers send to the outside.
 
+use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use etherparse::TcpHeader;
 use overlay_api::model::Protocol;
 use overlay_api::{ListedService, TraceReport};
 use overlay_harness::client::{Conversation, ExpectedSource, is_closed};
@@ -11,6 +13,7 @@ use overlay_harness::firewall::{enable_ufw, load_nftables};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::{Ping, tcp_transfer};
 use overlay_harness::{Capture, EchoServer, ExternalNetwork, Lab, Netns, Node, Topology, World, eventually};
+use socket2::{Domain, Socket, Type};
 
 use super::connections::{Connection, Fate, expect};
 use super::lan::{CREATE, IPS};
@@ -129,6 +132,39 @@ fn a_partner_sees_one_address_from_a_containers_first_packet_and_across_a_failov
         lab.reconnect(holder)?;
         partner.comes_to_serve(&near.netns)?;
         partner.has_seen_no_stranger()
+    });
+}
+
+/// During a move, the former holder gets acknowledgements of bytes that it has never seen. Its own address is the control.
+#[test]
+fn the_holder_answers_no_invalid_segment_with_a_reset() {
+    Lab::run(Topology::of(1), |lab| {
+        let ([n1], site) = (lab.nodes(), Site::start(lab)?);
+        let partner = Partner::start(lab, &site.external, IPS)?;
+        n1.ctl(&CREATE)?;
+        partner.comes_to_serve(&lab.attach(n1, "blue", "near", &LABEL)?.netns)?;
+        let (client, IpAddr::V6(from)) = (site.external.client(), site.external.address(true)) else {
+            unreachable!()
+        };
+        let socket =
+            client.run(|| Ok(Socket::new(Domain::IPV6, Type::RAW, Some(socket2::Protocol::TCP))?))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        for (port, to) in [(1, IPS[1].parse()?), (2, n1.address(true))] {
+            let IpAddr::V6(to) = to else { unreachable!() };
+            let mut stray = TcpHeader::new(PORT + 1, port, 12_345, 0);
+            stray.fin = true;
+            stray.checksum = stray.calc_checksum_ipv6_raw(from.octets(), to.octets(), &[])?;
+            socket.send_to(&stray.to_bytes(), &SocketAddr::from((to, 0)).into())?;
+        }
+        let mut segment = [0; 1500];
+        loop {
+            let length = (&socket).read(&mut segment)?;
+            let (answer, _) = TcpHeader::from_slice(&segment[..length])?;
+            ensure!(answer.source_port != 1, "the egress IP has answered: {answer:?}");
+            if answer.source_port == 2 {
+                return Ok(());
+            }
+        }
     });
 }
 
