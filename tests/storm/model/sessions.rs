@@ -5,7 +5,7 @@ use super::answer::Answer;
 use super::config::{Config, PortMode};
 use super::names::{Floating, Host, ServiceName};
 use super::probe::{Client, Probe, Server, Target};
-use super::state::Model;
+use super::state::{Container, Model};
 
 /// What the manual promises for a TCP connection, or for a UDP socket that keeps sending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,8 +21,7 @@ impl Model {
     /// Returns the fate of a session that was open when the burst began.
     pub(crate) fn fate(&self, probe: Probe, server: Server) -> Fate {
         let mut hosts = Vec::new();
-        let is_end = |id| probe.client == Client::Container(id) || server == Server::Container(id);
-        for container in self.containers.values().filter(|container| is_end(container.id)) {
+        for container in self.ends(probe, server) {
             if container.is_gone {
                 return Fate::MayEnd;
             }
@@ -60,6 +59,16 @@ impl Model {
             }
             _ => on_its_path,
         }
+    }
+
+    /// Whether the last release judges a session, which may then outlast the policy that denies it.
+    pub(crate) fn has_end_on_older_node(&self, probe: Probe, server: Server) -> bool {
+        self.ends(probe, server).any(|container| self.older_node == Some(container.host))
+    }
+
+    fn ends(&self, probe: Probe, server: Server) -> impl Iterator<Item = &Container> {
+        let is_end = move |id| probe.client == Client::Container(id) || server == Server::Container(id);
+        self.containers.values().filter(move |container| is_end(container.id))
     }
 
     /// Whether anything in this burst may have given the floating IP another holder.

@@ -55,10 +55,12 @@ impl<'a> Site<'a> {
              icmpv6 type nd-redirect drop; }; }",
         ))?;
         // After UDP and VXLAN, a container's frame begins with an endpoint's MAC address, and an echo does not. Direct
-        // routing has containers' addresses at both ends.
+        // routing has containers' addresses at both ends. So have the packets for the router of a host's socket that has
+        // outlived `network unexpose`.
         lab.switch()?.output(Command::new("nft").arg(
             "table bridge wire { counter clear { }; chain forward { type filter hook forward priority 0; \
              udp dport 4789 @th,128,16 0x066f counter name clear; \
+             iifname router accept; oifname router accept; \
              ip daddr 10.71.0.0-10.79.255.255 ip saddr 10.71.0.0-10.79.255.255 counter name clear; \
              ip6 daddr fd70::/12 ip6 saddr fd70::/12 counter name clear; }; }",
         ))?;
