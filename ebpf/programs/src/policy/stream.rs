@@ -80,8 +80,8 @@ fn answers_discovery(key: &FlowKey) -> bool {
 #[inline(always)]
 fn discovery(key: &FlowKey) -> Option<(&'static Shared<u64>, u64)> {
     let ports = u32::from(key.source_port) << 16 | u32::from(key.destination_port);
-    let note = notes::DISCOVERIES.by_hash((key.vni ^ ports).wrapping_mul(0x9e37_79b1))?;
-    Some((note, u64::from(key.vni) << 32 | u64::from(ports)))
+    let tag = u64::from(key.vni) << 32 | u64::from(ports);
+    Some((notes::DISCOVERIES.by_key(tag)?, tag))
 }
 
 #[inline(always)]

@@ -24,8 +24,6 @@ static BAN_DROPS: PerCpuHashMap<BanDropKey, u64> =
 
 /// A verdict has the end of a ban in its upper half, and the ban's id in its lower one. This one has no ban and no end.
 const NOT_BANNED: u64 = (u32::MAX as u64) << 32;
-/// 2^64 divided by the golden ratio.
-const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Whether there is any ban. Without one, a packet costs the reading of this number.
 #[inline(always)]
@@ -42,7 +40,7 @@ pub extern "C" fn find_ban(client: *const Address, service: u32, now: u64) -> u3
     // SAFETY: the caller passes a reference. The verifier demands the check for null.
     let Some(client) = (unsafe { client.as_ref() }) else { return 0 };
     let tag = tag(client, service, notes::read(Count::BanSalt));
-    let Some(note) = notes::BAN_VERDICTS.by_hash::<[u64; 2]>((tag.wrapping_mul(SPREAD) >> 32) as u32) else {
+    let Some(note) = notes::BAN_VERDICTS.by_key::<[u64; 2]>(tag) else {
         return 0;
     };
     // Two CPUs may write at once. A verdict beside another one's tag then fails this test.
@@ -66,7 +64,7 @@ fn tag(client: &Address, service: u32, salt: u64) -> u64 {
         u64::from(one.wrapping_add(key as u32)) * u64::from(other.wrapping_add((key >> 32) as u32))
     };
     let of_service = salt.wrapping_mul(u64::from(service) << 1 | 1);
-    pair(a, b, salt).wrapping_add(pair(c, d, salt.wrapping_mul(SPREAD))).wrapping_add(of_service)
+    pair(a, b, salt).wrapping_add(pair(c, d, salt.wrapping_mul(notes::SPREAD))).wrapping_add(of_service)
 }
 
 #[unsafe(no_mangle)]

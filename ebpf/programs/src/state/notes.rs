@@ -9,6 +9,9 @@ use overlay_abi::notes::{COUNT_ROWS, Count, FIRST_WAITING_ROW, Row, WAITING_ROWS
 use crate::atomic;
 use crate::shared::{self, Shared};
 
+/// 2^64 divided by the golden ratio. A product with it has all bits of the other factor in its highest ones.
+pub const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+
 /// A table whose elements have so many bytes. Each has one user, who always asks for the same type.
 #[derive(Clone, Copy)]
 pub struct Area<const BYTES: usize> {
@@ -41,6 +44,12 @@ static NOTES: Array<Row> = Array::with_max_entries(CACHE_BUCKETS.end(), BPF_F_MM
 
 impl<const BYTES: usize> Area<BYTES> {
     const PER_ROW: u32 = (size_of::<Row>() / BYTES) as u32;
+
+    /// The element that the hash of a key selects.
+    #[inline(always)]
+    pub fn by_key<T>(self, key: u64) -> Option<&'static Shared<T>> {
+        self.by_hash((key.wrapping_mul(SPREAD) >> u32::BITS) as u32)
+    }
 
     /// The element that the highest bits of a hash select.
     #[inline(always)]
