@@ -3,6 +3,7 @@
 //! Tests call this, so the programs are built without these generators. With `OVERLAY_WRITE_REFERENCE`,
 //! which `make reference` sets, the tests write the files and do not compare them.
 
+mod page;
 mod settings;
 
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ pub const HIDDEN_COMMANDS: &[&str] = &["complete", "dial-stdio", "swarm"];
 pub fn check_program(program: Command) {
     let (name, commands) = (program.get_name().to_owned(), documented(program));
     commands.iter().for_each(check_hidden_aliases);
-    check_files("docs/reference", &name, &[(format!("{name}.md"), markdown(&name, &commands))].into());
+    check_files("docs/reference", &name, &[(format!("{name}.md"), page::markdown(&name, &commands))].into());
 }
 
 /// Checks that the files of a folder whose names start with `prefix` are exactly these.
@@ -65,29 +66,4 @@ fn check_hidden_aliases(command: &Command) {
         "{} has the hidden aliases {unknown:?}\nhint: list them in tests/reference/lib.rs, so that they are recorded",
         full_name(command)
     );
-}
-
-fn markdown(program: &str, commands: &[Command]) -> String {
-    let mut index = format!(
-        "<!-- `make reference` writes this file from the help texts. -->\n# {program}\n\n\
-         `{program} COMMAND --help` and `man {program}` show the same texts. The options of `{program}` itself apply to \
-         all commands.\n\n| command | does |\n|---|---|\n"
-    );
-    let mut sections = String::new();
-    for (position, command) in commands.iter().enumerate() {
-        let (name, mut shown) = (full_name(command), command.clone());
-        if position > 0 {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            index += &format!("| [`{name}`](#{}) | {about} |\n", name.replace(' ', "-"));
-            sections += &format!("\n## {name}\n");
-            shown = shown.mut_args(|arg| {
-                let is_common = arg.is_global_set() || arg.get_id() == "help";
-                if is_common { arg.hide(true) } else { arg }
-            });
-        }
-        let help = shown.render_long_help().to_string();
-        let help: Vec<_> = help.trim_end().lines().map(str::trim_end).collect();
-        sections += &format!("\n```text\n{}\n```\n", help.join("\n"));
-    }
-    index + &sections
 }

@@ -14,6 +14,7 @@
 //! | `tc_bridge_out`, `tc_bridge_in` | both hooks of a guarded container's device on a bridge | its policies and limits |
 //! | `xdp_entry` | XDP on the underlay device | jumps to `xdp_underlay` |
 //! | `xdp_underlay` | the slot of `xdp_entry` | the common cases of published ports, before the kernel allocates a packet |
+//! | `xdp_packet_lost`, `xdp_batch_sent` | tracepoints | count the packets that a driver fails to send for XDP |
 //! | `carry_flow` | none; the agent runs it | flows from the maps of another version or size |
 //! | `adopt_flow` | none; the agent runs it | connections that were open before a policy came |
 //! | `send_probe` | none; the agent runs it | the packet with which `overlayctl trace` stands in for a client |
