@@ -60,9 +60,10 @@ impl Shape {
         if let Some(host) = self.older_node {
             site.node(host).install(release(commit)?.join("overlayd"));
         }
+        let is_control = site.ctl(Host::N1, "--version")?.contains(commit);
         for host in Host::ALL {
             let node = site.node(host);
-            if self.routes_directly && !is_of_last_release(node)? {
+            if self.routes_directly && !is_control && self.older_node != Some(host) {
                 fs::write(
                     node.config(),
                     "direct_routing = true\n".to_owned() + &fs::read_to_string(node.config())?,
@@ -88,11 +89,7 @@ impl Shape {
         }
         let mut model = Model::new(config, self.older_node);
         model.is_over_ipv6 = self.over_ipv6;
-        model.is_control = is_of_last_release(site.node(Host::N1))?;
+        model.is_control = is_control;
         Ok(model)
     }
-}
-
-fn is_of_last_release(node: &overlay_harness::Node) -> Result<bool> {
-    Ok(node.run_agent(&["--version"])?.1.contains(" 0.5.0"))
 }
