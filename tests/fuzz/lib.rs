@@ -112,6 +112,7 @@ pub fn api(bytes: &[u8]) {
 
 /// Decodes a command for the managers, and applies it to the state of a small cluster.
 pub fn command(bytes: &[u8]) {
+    let _ = codec::decode::<serde_json::Value>(bytes);
     let Ok(command) = codec::decode_exact::<Command>(bytes) else { return };
     let _ = apply(&mut small_cluster(), &command);
 }
