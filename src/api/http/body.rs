@@ -44,9 +44,10 @@ pub trait RequestBody: Sized {
 impl<T: DeserializeOwned> RequestBody for T {
     fn read(json: &[u8]) -> serde_json::Result<(Self, Vec<FieldPath>)> {
         let (mut json, mut unknown) = (serde_json::Deserializer::from_slice(json), Vec::new());
-        let value = serde_ignored::deserialize(&mut json, |path| {
-            unknown.extend((unknown.len() <= MAX_UNKNOWN).then(|| keys(&path)));
-        })?;
+        // A closure would have another type for each `T`, so the compiler would copy the readers of all fields for each.
+        let note: &mut dyn FnMut(Path<'_>) =
+            &mut |path| unknown.extend((unknown.len() <= MAX_UNKNOWN).then(|| keys(&path)));
+        let value = serde_ignored::deserialize(&mut json, note)?;
         if unknown.len() > MAX_UNKNOWN {
             return Err(serde::de::Error::custom(format!("more than {MAX_UNKNOWN} unknown fields")));
         }

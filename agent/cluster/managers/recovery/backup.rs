@@ -68,7 +68,8 @@ pub(in crate::managers) fn state_of(backup: &Backup) -> Result<State, BackupErro
     let damaged = |error: serde_json::Error| BackupError::Damaged(error.to_string());
     let mut state = serde_json::from_str(&backup.state).map_err(damaged)?;
     format1::json::convert_backup(&mut state);
-    serde_json::from_value(state).map_err(damaged)
+    // The store reads bytes too. Reading from a `Value` would copy the readers of all types.
+    serde_json::from_slice(state.to_string().as_bytes()).map_err(damaged)
 }
 
 /// Reads the lists of bans from a backup.
