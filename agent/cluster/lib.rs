@@ -9,7 +9,7 @@
 //! | [`peers`] | the API between nodes: the table of requests, the client and the server |
 //! | [`follower`] | follows a manager, and keeps the replica of the intent that the rest of the agent reads |
 //! | [`managers`] | the Raft log, the admission of nodes, recovery |
-//! | [`hollow`] | members without hosts, for tests and benchmarks of large clusters |
+//! | `hollow` | members without hosts, for tests and benchmarks of large clusters; only with the feature `scaffolding` |
 //! | [`limits`] | what unauthenticated peers may cost: connections, log lines, guesses of a join token |
 //! | [`listen`] | opens sockets at the advertised address, which may not exist yet, and removes unused Unix sockets |
 //! | [`version`] | the version of this build |
@@ -17,6 +17,7 @@
 pub mod follower;
 pub mod gossip;
 pub mod granted;
+#[cfg(any(test, feature = "scaffolding"))]
 pub mod hollow;
 pub mod identity;
 pub mod limits;

@@ -1,6 +1,6 @@
 //! Runs exchanges with a hostile peer, as functions of the bytes that the peer sends. `tests/fuzz` uses this module,
 //! because it cannot access the private parts of gossip, and so do unit tests. Outside of tests, only the feature
-//! `fuzzing` compiles it.
+//! `scaffolding` compiles it.
 
 use std::collections::BTreeSet;
 use std::io;

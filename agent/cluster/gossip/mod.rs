@@ -53,13 +53,15 @@
 //!
 //! For tests and fuzzing: `samples` makes nodes and facts, `fuzzing` runs an exchange with a hostile peer, `hostile`
 //! and `forgery` test what a malicious member can do, `simulation` runs many nodes in simulated time, and `tests` runs
-//! a few nodes with real sockets. `hollow` gossips for the [hollow members](crate::hollow) of a benchmark.
+//! a few nodes with real sockets. `hollow` gossips for the hollow members of a benchmark.
 
 mod config;
 mod driver;
 mod exchange;
+#[cfg(any(test, feature = "scaffolding"))]
 pub mod fuzzing;
 mod hearsay;
+#[cfg(any(test, feature = "scaffolding"))]
 pub(crate) mod hollow;
 mod keys;
 mod membership;
@@ -67,6 +69,7 @@ mod messages;
 mod node;
 mod ping;
 mod replay;
+#[cfg(any(test, feature = "scaffolding"))]
 mod samples;
 mod seal;
 mod server;

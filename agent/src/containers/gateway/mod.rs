@@ -10,6 +10,7 @@ mod clients;
 pub(crate) mod counters;
 mod dns;
 mod frame;
+#[cfg(any(test, feature = "scaffolding"))]
 pub mod fuzzing;
 mod health;
 mod knock;
