@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use overlayd_kernel::process::tasks;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::time::timeout;
 use tracing::debug;
@@ -77,7 +78,7 @@ impl Acceptor {
         connection: impl Future<Output = hyper::Result<()>> + Send + 'static,
     ) {
         let (listener, lifetime, mut permit) = (self.name, self.lifetime, self.limit.acquire(holder));
-        tokio::spawn(async move {
+        tasks::detach(async move {
             tokio::select! {
                 result = timeout(lifetime, connection) => debug!(listener, ?holder, ?result, "a connection has ended"),
                 () = permit.evicted() => debug!(listener, ?holder, "too many connections are open"),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Command, Intent};
+use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -34,7 +35,7 @@ impl WorkerQueues {
         let busy = |_| RaftRequestError::NotExecuted("earlier changes of this node still wait".to_owned());
         let turn = timeout(TIMEOUT, self.queue_of(worker).lock_owned()).await.map_err(busy)?;
         // A worker that hangs up must not get its next turn while the command is under way.
-        let task = tokio::spawn(async move {
+        let task = tasks::detach(async move {
             let result = check_and_propose(&role, worker, command.by_worker(worker)).await;
             drop(turn);
             result

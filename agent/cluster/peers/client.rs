@@ -14,6 +14,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use overlay_api::model::NodeId;
 use overlay_core::cluster::codec;
+use overlayd_kernel::process::tasks;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig};
 use serde::Serialize;
@@ -158,7 +159,7 @@ impl Connection {
             .await
             .map_err(ClientError::connection_lost)?;
         // This task ends when the sender and the response's body are dropped. Whoever reads the body gets its errors.
-        tokio::spawn(connection);
+        tasks::detach(connection);
         Ok(Self { sender, addr, node, tls: Arc::clone(tls), last_heard: Instant::now() })
     }
 

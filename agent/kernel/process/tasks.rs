@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
 
@@ -40,6 +41,11 @@ pub fn spawn_finite<F: Future<Output: Send> + Send + 'static>(
     tokio::spawn(finite(name, task))
 }
 
+/// Starts a task that is not supervised.
+pub fn detach<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    tokio::spawn(task.boxed())
+}
+
 /// As [`spawn_finite`], for a thread.
 pub(crate) fn spawn_thread(name: &'static str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let work = move || report_panic(name, catch_unwind(AssertUnwindSafe(work)));
@@ -47,22 +53,30 @@ pub(crate) fn spawn_thread(name: &'static str, work: impl FnOnce() + Send + 'sta
 }
 
 /// As [`spawn`], for a task that the caller starts, as in a `JoinSet`.
-pub fn endless<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
-    finite(name, task).inspect(move |_| drop(FAILURE.set(format!("the task {name:?} has ended"))))
+pub fn endless<'a, T: 'a>(name: &'static str, task: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+    watch(name, Box::pin(task), false)
 }
 
 /// As [`spawn_finite`], for a task that the caller starts.
-pub fn finite<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
-    let task = Box::pin(task);
+pub fn finite<'a, T: 'a>(name: &'static str, task: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+    watch(name, Box::pin(task), true)
+}
+
+/// With the boxes, the program has this and tokio's code for a task once for each `T`, and not for each task.
+fn watch<'a, T: 'a>(name: &'static str, task: BoxFuture<'a, T>, may_end: bool) -> BoxFuture<'a, T> {
     let task = async move {
         #[cfg(debug_assertions)]
         assert!(
             !std::env::var("OVERLAY_PANIC_IN").is_ok_and(|task| task == name),
             "a lab has asked for this"
         );
-        task.await
+        let output = task.await;
+        if !may_end {
+            drop(FAILURE.set(format!("the task {name:?} has ended")));
+        }
+        output
     };
-    AssertUnwindSafe(task).catch_unwind().map(move |outcome| report_panic(name, outcome))
+    Box::pin(AssertUnwindSafe(task).catch_unwind().map(move |outcome| report_panic(name, outcome)))
 }
 
 fn report_panic<T>(name: &str, outcome: thread::Result<T>) -> T {

@@ -124,7 +124,7 @@ impl Shared {
             }
             if pause >= Duration::from_secs(1) {
                 // A conflicting answer silences this node, and so ends this task. The check must still report it.
-                tokio::spawn(self.clone().detect_conflict(lans.to_vec())).await?;
+                tasks::detach(self.clone().detect_conflict(lans.to_vec())).await?;
             }
             sleep(pause).await;
         }

@@ -2,6 +2,7 @@
 
 use overlay_api::model::{Attachment, Endpoint, EndpointId, NetnsId};
 use overlay_api::{ApiError, EndpointUpdate, HoldRequest};
+use overlayd_kernel::process::tasks;
 
 use super::steps::PendingStep;
 use super::{AttachOutcome, AttachRequest, EventLoop, Reply};
@@ -150,7 +151,7 @@ impl EventLoop {
         let has_names = self.containers.resolvers.wait_for(netns);
         let has_egress = self.reconciler.host_stack.prepared();
         let is_closed = self.reconciler.policies.default_deny_applied(netns);
-        tokio::spawn(async move {
+        tasks::detach(async move {
             is_closed.await;
             has_names.await;
             has_egress.await;

@@ -8,6 +8,7 @@ use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::membership::{Expiry, Transition, WitnessChoice, ephemeral_timeout};
 use overlayd_kernel::clock::since_boot;
+use overlayd_kernel::process::tasks;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
@@ -87,7 +88,7 @@ impl AbsenceWatch {
                     expiry.heard(node.id);
                 } else if expiry.is_due(&intent, &facts.view, node.id) {
                     // Below level 7, the removal has several steps, which must not end with this node's lead.
-                    drop(tokio::spawn(remove(Arc::clone(&self.log), intent, node.id)).await);
+                    drop(tasks::detach(remove(Arc::clone(&self.log), intent, node.id)).await);
                 }
             }
             if is_finished && intent.nodes.values().all(|node| ephemeral_timeout(node).is_none()) {

@@ -10,6 +10,7 @@ use hyper::StatusCode;
 use overlay_api::model::{Node, NodeId};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::leadership::ProbeAnswer;
+use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use serde::Serialize;
@@ -147,7 +148,7 @@ impl ManagerConnections {
         let (send, mut opened) = oneshot::channel();
         let shared = Arc::clone(manager);
         let settings = Arc::clone(&tls);
-        tokio::spawn(async move {
+        tasks::detach(async move {
             if let Err(Ok(unused)) = send.send(open(to, addr, &settings).await) {
                 shared.put_back(unused);
             }

@@ -11,6 +11,7 @@ use overlay_api::model::{Node, NodeId};
 use overlay_core::diagnosis::events::Filter;
 use overlayd_cluster::peers::table::EVENTS;
 use overlayd_cluster::peers::wire::EventsRequest;
+use overlayd_kernel::process::tasks;
 use tokio::sync::watch;
 
 use super::hub::{Events, Wants};
@@ -35,7 +36,7 @@ pub(crate) fn follow(
         Wants { traffic: filter.wants_traffic_of(&member.intent().hostname(member.node)), changes: true };
     let forwarded = outlet.another();
     let changes = events.read(&filter, since, Some((wants, outlet)))?;
-    tokio::spawn(forward(state, filter, forwarded));
+    tasks::detach(forward(state, filter, forwarded));
     Ok(changes)
 }
 

@@ -103,7 +103,7 @@ impl Egress {
             return;
         }
         let rules_written = host_stack.prepared();
-        tokio::spawn(async move {
+        tasks::detach(async move {
             rules_written.await;
             if let Ok(Err(error)) = spawn_blocking(move || conntrack::forget(&lost)).await {
                 warn!(%error, "cannot remove the connections of a floating IP; they may hang if it comes back");
@@ -115,7 +115,7 @@ impl Egress {
 /// Lists the connections at once, so that none is hit which is opened after the pass, and resets them in the background.
 async fn end(connections: Connections) -> Result<()> {
     let probing = Probing::of_ended(connections.tcp().await?.iter().map(|socket| socket.id));
-    tokio::spawn(logged(probe(connections, probing)));
+    tasks::detach(logged(probe(connections, probing)));
     Ok(())
 }
 

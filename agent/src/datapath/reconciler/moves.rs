@@ -15,6 +15,7 @@ use overlay_core::datapath::reconcile::links::Underlay;
 use overlayd_kernel::bpf::{EchoClient, Injector};
 use overlayd_kernel::clock;
 use overlayd_kernel::keepalive::Connections;
+use overlayd_kernel::process::tasks;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tracing::{debug, warn};
@@ -82,7 +83,7 @@ pub(super) async fn follow_moves(
         })?;
         anyhow::Ok(affected)
     });
-    tokio::spawn(async move {
+    tasks::detach(async move {
         match read.await {
             Ok(Ok(affected)) => look_after(affected, &backends, &introducer, is_certain).await,
             Ok(Err(error)) => {

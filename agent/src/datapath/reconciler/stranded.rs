@@ -12,6 +12,7 @@ use overlay_core::datapath::flows::removed_backends::RemovedBackends;
 use overlay_core::datapath::reconcile::tables::{ServiceAction, ServiceTables};
 use overlay_core::diagnosis::doctor::Phase;
 use overlayd_kernel::keepalive::Connections;
+use overlayd_kernel::process::tasks;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::warn;
 
@@ -109,7 +110,7 @@ pub(super) fn reset_connections<T: Send + 'static>(
         for (index, ends) in found {
             let (attachment, vni, _) = &endpoints[index];
             let filter = Arc::new(move |_, own, other| ends.contains(&(own, other)));
-            tokio::spawn(logged(reset(Connections::new(
+            tasks::detach(logged(reset(Connections::new(
                 attachment,
                 attachment.host_ifname(&veth_prefix),
                 *vni,

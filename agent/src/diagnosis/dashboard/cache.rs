@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use overlay_api::ApiError;
+use overlayd_kernel::process::tasks;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -29,7 +30,7 @@ impl Cache {
             return made.clone();
         }
         // A task of its own finishes the document also if its client leaves.
-        let task = tokio::spawn(async move {
+        let task = tasks::detach(async move {
             let made = make.await.map(Bytes::from);
             *latest = Some((Instant::now(), made.clone()));
             made

@@ -8,6 +8,7 @@ use overlay_api::model::Selector;
 use overlay_api::{ApiError, Connections};
 use overlay_core::diagnosis::dashboard::{Map, MapQuery};
 use overlayd_kernel::clock;
+use overlayd_kernel::process::tasks;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -29,7 +30,7 @@ impl Maps {
     pub(super) async fn get(&self, sources: Arc<Sources>, query: MapQuery) -> Result<Bytes, ApiError> {
         let mut latest = Arc::clone(&self.0).lock_owned().await;
         // A task of its own keeps the lock also if its client leaves.
-        let task = tokio::spawn(async move {
+        let task = tasks::detach(async move {
             let connections = match latest.upgrade() {
                 Some(connections) => connections,
                 None => {
@@ -58,7 +59,7 @@ async fn ask_nodes(sources: &Sources) -> Connections {
 
 /// Drops a value after some time.
 fn keep(value: impl Send + 'static, time: Duration) {
-    tokio::spawn(async move {
+    tasks::detach(async move {
         sleep(time).await;
         drop(value);
     });

@@ -96,7 +96,7 @@ impl Sources {
             let sources = Arc::clone(self);
             let member = member.clone();
             let node = intent.nodes.get(node)?.clone();
-            Some(tokio::spawn(async move {
+            Some(tasks::detach(async move {
                 let answer = member.peers.ask(&node, REPORT, &()).await.map_err(|error| error.to_string());
                 sources.survey().record(clock::since_boot(), node.id, answer);
             }))

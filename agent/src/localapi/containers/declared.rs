@@ -10,6 +10,7 @@ use overlay_api::{ApiError, EndpointUpdate, ErrorCode};
 use overlay_core::cluster::intent::{Command, ServiceChange};
 use overlay_core::containers::attach;
 use overlay_core::services::declared::{self, Members, Plan};
+use overlayd_kernel::process::tasks;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
@@ -123,7 +124,7 @@ async fn carry_out(
     propose(member, commands).await?;
     if let Some(command) = cleanup.filter(|_| member.snapshot().settled) {
         let log = member.log.clone();
-        tokio::spawn(async move {
+        tasks::detach(async move {
             let outcome = log.propose(command).await;
             debug!(?outcome, "asked to remove what no container declares any more");
         });

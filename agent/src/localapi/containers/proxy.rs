@@ -18,6 +18,7 @@ use overlay_core::containers::exposure;
 use overlay_core::containers::names::Directory;
 use overlay_core::diagnosis::trace::{Host, Target};
 use overlayd_kernel::netns::{self, OwnNamespace};
+use overlayd_kernel::process::tasks;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Mutex, Semaphore};
@@ -49,7 +50,7 @@ pub(crate) struct Visitor {
 
 pub(crate) async fn prepare(context: Context, target: String) -> Result<ProxyTarget, ApiError> {
     let (network, addresses) = find(&context, &target)?;
-    tokio::spawn(linger(visit(&context, &network).await?));
+    tasks::detach(linger(visit(&context, &network).await?));
     Ok(ProxyTarget::new(network.name, addresses))
 }
 
@@ -72,8 +73,8 @@ pub(crate) async fn connect(
     })?;
     let visitor = visit(&context, &network).await?;
     let server = visitor.connect(&target, &addresses).await;
-    let mut server = server.inspect_err(|_| drop(tokio::spawn(linger(Arc::clone(&visitor)))))?;
-    tokio::spawn(async move {
+    let mut server = server.inspect_err(|_| drop(tasks::detach(linger(Arc::clone(&visitor)))))?;
+    tasks::detach(async move {
         if let Ok(client) = hyper::upgrade::on(Request::from_parts(head, ())).await {
             tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut server).await.ok();
         }

@@ -13,6 +13,7 @@ use overlay_api::{
 };
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
+use overlayd_kernel::process::tasks;
 use tokio::net::TcpListener;
 
 use super::status;
@@ -43,7 +44,7 @@ pub(crate) async fn connect(
         );
         return Err(error.hint("run `overlayctl dashboard`"));
     }
-    tokio::spawn(async move {
+    tasks::detach(async move {
         if let Ok(stream) = hyper::upgrade::on(Request::from_parts(head, ())).await {
             server.serve_local(stream);
         }
