@@ -217,6 +217,7 @@ async fn echo(mut stream: TcpStream, source: SocketAddr, server: Server, records
 
 async fn serve_udp(socket: UdpSocket, server: Server, records: Records) -> io::Result<()> {
     let (mut message, mut ticks) = ([0; 8], interval(MESSAGE_INTERVAL));
+    let started = Instant::now();
     loop {
         // Sending fails while the container has no interface, and the next message tries again.
         tokio::select! {
@@ -230,7 +231,8 @@ async fn serve_udp(socket: UdpSocket, server: Server, records: Records) -> io::R
             _ = ticks.tick() => {
                 let records = records.lock();
                 let arrivals = records.values().filter(|record| record.is_two_way).filter_map(|record| record.arrival);
-                for arrival in arrivals.filter(|arrival| arrival.server == server) {
+                // After a reboot, a server knows no clients. If it sent first, it would open streams of its own.
+                for arrival in arrivals.filter(|arrival| arrival.server == server && arrival.at > started) {
                     socket.try_send_to(&UNASKED.to_be_bytes(), arrival.source).ok();
                 }
             }
