@@ -1,5 +1,5 @@
 //! The storm takes five real agents through random commands and faults, and compares the cluster with a model of the manual.
-//! `docs/internals/storm.md` says how to run it, and how to add a feature.
+//! `README.md` says how to run it, and how to add a feature.
 //!
 //! | module | contents |
 //! |---|---|
