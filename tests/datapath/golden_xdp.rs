@@ -328,6 +328,20 @@ fn banned_clients_are_dropped_and_counted_as_in_tc_until_the_ban_ends() {
     }
 }
 
+/// The slots change when a node that was locked out serves again.
+#[test]
+fn a_banned_client_gets_no_verdict_of_the_slots_former_service() {
+    let (mut services, successor, request) = (services(false), 99, request());
+    let key = BanKey { service: [successor; 8], prefix: client(false).0.into() };
+    let step = Step::Put(key, BanEntry { id: 7, until: u32::MAX });
+    services.node.data_path.write_bans([(false, &step)].into_iter()).unwrap();
+    services.node.data_path.enforce_bans(true, |_| true).unwrap();
+    run_until_redirected(&mut services.node, &request, false);
+    services.pass_slot(REMOTE_SERVICE, successor);
+    let output = services.node.run(Program::XdpUnderlay, &request, &request.packet);
+    assert_eq!((output.verdict, output.dropped), (DROP, [(DropReason::Banned, 1)].into()));
+}
+
 #[test]
 fn excluded_clients_are_dropped_and_counted_as_in_tc() {
     let mut services = services(false);

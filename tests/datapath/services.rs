@@ -90,6 +90,11 @@ impl TestServices {
         self.apply(&ServiceAction::PutService(service_slot(service), entry));
     }
 
+    /// Gives a service's slot to another service, which has no backend.
+    pub(crate) fn pass_slot(&mut self, from: u8, to: u8) {
+        self.apply(&ServiceAction::PutService(service_slot(from), service_entry(to)));
+    }
+
     /// Publishes an existing service on `port` for TCP and UDP.
     pub(crate) fn publish(&mut self, service: u8, endpoints: &[usize], port: u16, target: u16) {
         let table = self.write_table(endpoints);

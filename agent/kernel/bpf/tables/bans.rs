@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
+use aya::Ebpf;
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Map, PerCpuHashMap};
 use ipnet::IpNet;
@@ -63,12 +64,22 @@ impl DataPath {
     /// A map cannot be written.
     pub fn enforce_bans(&mut self, has_any: bool, exists: impl Fn(u32) -> bool) -> Result<()> {
         let mut change = self.ebpf.change();
-        Notes::of(&change)?.write(Count::BanSalt, if has_any { rand::random::<u64>() | 1 } else { 0 })?;
+        Notes::of(&change)?.write(Count::BanSalt, if has_any { new_salt() } else { 0 })?;
         let counters = change.map_mut(BAN_DROPS).context("the BPF object has no map BAN_DROPS")?;
         let mut counters: PerCpuHashMap<_, BanDropKey, u64> = PerCpuHashMap::try_from(counters)?;
         let ended: Vec<_> = counters.keys().flatten().filter(|key| !exists(key.ban)).collect();
         Ok(ended.iter().try_for_each(|key| unless_missing(counters.remove(key)))?)
     }
+}
+
+/// Has all clients judged again. The programs remember a verdict by the slot of its service.
+pub(super) fn forget_verdicts(ebpf: &Ebpf) -> Result<()> {
+    let mut notes = Notes::of(ebpf)?;
+    if notes.read(Count::BanSalt)? == 0 { Ok(()) } else { notes.write(Count::BanSalt, new_salt()) }
+}
+
+fn new_salt() -> u64 {
+    rand::random::<u64>() | 1
 }
 
 /// The packets that each ban has dropped for each service, summed over all CPUs.

@@ -55,8 +55,8 @@ impl Set<(Region, Vec<BackendSlot>)> for DataPath {
     }
 }
 
-/// Writes a service's slot. If another service had the slot before, its drop counters are reset first. `flows_follow` says that
-/// flows are still to be carried over from former maps.
+/// Writes a service's slot. If another service had the slot before, its drop counters and the verdicts of bans are reset.
+/// `flows_follow` says that flows are still to be carried over from former maps.
 fn put_service(ebpf: &mut Ebpf, slot: u32, service: &Service, flows_follow: bool) -> Result<()> {
     let former: Service = get(ebpf, SERVICES, slot)?;
     let is_new = former.id != service.id;
@@ -66,7 +66,8 @@ fn put_service(ebpf: &mut Ebpf, slot: u32, service: &Service, flows_follow: bool
     let had_snat = if is_new { flows_follow } else { former.flags & service_flag::NEVER_SNAT == 0 };
     let never_snat =
         if had_snat || service.flags & service_flag::SNAT != 0 { 0 } else { service_flag::NEVER_SNAT };
-    set(ebpf, SERVICES, slot, Service { flags: service.flags | never_snat, ..*service })
+    set(ebpf, SERVICES, slot, Service { flags: service.flags | never_snat, ..*service })?;
+    if is_new { super::bans::forget_verdicts(ebpf) } else { Ok(()) }
 }
 
 pub(in crate::bpf) const fn is_present(service: &Service) -> bool {
