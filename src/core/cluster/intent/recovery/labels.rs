@@ -47,18 +47,20 @@ pub(super) fn recover(intent: &mut Intent, me: NodeId, sources: &Sources<'_>, re
     }
 }
 
-/// Says why a node may have had other labels than those that were recovered, if it may.
+/// Says why a node may have had other labels than those that were recovered, if it may. One witness is enough for that, as
+/// for every restriction: the others may only have missed the change.
 fn cause_of_doubt(node: &Node, sources: &Sources<'_>) -> Option<&'static str> {
     let labels = user_labels(node);
     let labels_in = |intent: &Intent| intent.nodes.get(&node.id).map(user_labels);
     let agreeing = sources.all().filter(|source| labels_in(source.intent).as_ref() == Some(&labels));
     let last_agreed = agreeing.map(|source| Revision::of(source.intent)).max();
-    let is_newer =
-        |intent: &Intent| Some(Revision::of(intent)) > last_agreed && !intent.removed.contains(&node.id);
-    if sources.doubt(node.id, |intent| is_newer(intent) && labels_in(intent).is_none()) {
-        return Some("it had expired before a recovery, so no node knew its last labels");
-    }
-    sources.doubt(node.id, is_newer).then_some(UNCONFIRMED_LABELS)
+    let newest = sources.all().map(|source| source.intent).filter(|it| !it.removed.contains(&node.id));
+    let newest =
+        newest.max_by_key(|it| Revision::of(it)).filter(|it| Some(Revision::of(it)) > last_agreed)?;
+    Some(match labels_in(newest) {
+        Some(_) => UNCONFIRMED_LABELS,
+        None => "it had expired before a recovery, so no node knew its last labels or whether it was drained",
+    })
 }
 
 /// Recovers the labels whose keys are `in_part`. Returns the keys that have changed, and those of a newer, unconfirmed change.

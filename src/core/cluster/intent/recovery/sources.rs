@@ -120,15 +120,6 @@ impl<'a> Sources<'a> {
         self.all().max_by_key(|source| Revision::of(source.intent)).unwrap_or(&self.0[0])
     }
 
-    /// Whether there is reason to doubt what was recovered of `node`. That takes the word of two witnesses, of all witnesses but
-    /// the node, or of the node itself, which can only harm itself.
-    pub(super) fn doubt(&self, node: NodeId, objects: impl Fn(&Intent) -> bool) -> bool {
-        let objectors: Vec<_> = self.all().filter(|source| objects(source.intent)).collect();
-        let others = self.all().flat_map(|source| &source.nodes).filter(|witness| **witness != node).count();
-        objectors.iter().any(|source| source.nodes.contains(&node))
-            || objectors.iter().map(|source| source.weight).sum::<usize>() >= others.clamp(1, CONFIRMED)
-    }
-
     /// The level that a network or a service needs. In a cluster that has never had the fifth, its labels are a user's own.
     pub(super) fn level_of(&self, thing: &impl NeedsLevel) -> Level {
         thing.level().min(self.all().map(|source| source.intent.level()).fold(Level::FOURTH, Level::max))

@@ -383,7 +383,7 @@ fn a_node_that_has_joined_since_and_is_away_gets_the_labels_that_two_nodes_know_
 }
 
 #[test]
-fn a_member_whose_last_labels_are_lost_is_unknown_but_not_on_the_word_of_one_of_several_others() {
+fn a_member_whose_last_labels_are_lost_is_unknown_even_if_one_witness_alone_knows_it() {
     let (old, labelled) = (backup(), in_dmz(backup(), 4));
     let mut expired = labelled.clone();
     apply(&mut expired, &Command::RemoveNode { id: node_id(4), force: false }).unwrap();
@@ -394,7 +394,10 @@ fn a_member_whose_last_labels_are_lost_is_unknown_but_not_on_the_word_of_one_of_
         (&[(2, &labelled)], true),
         (&[(2, &old), (3, &old), (4, &labelled)], true),
         (&[(2, &labelled), (3, &labelled), (4, &old)], false),
-        (&[(2, &expired), (3, &old)], false),
+        (&[(2, &expired), (3, &old)], true),
+        (&[(2, &labelled), (3, &old)], true),
+        (&[(2, &labelled), (3, &old), (4, &old)], true),
+        (&[(2, &old), (3, &old)], false),
     ] {
         let Recovered { intent, report, .. } = recover_from(&old, witnesses);
         assert_eq!(intent.nodes[&node_id(4)].is_unknown(), is_unknown, "{report:?}");
