@@ -10,6 +10,10 @@ use crate::identity::{IdentityError, Suspension};
 use crate::peers::Exclusion;
 use crate::store::StoreError;
 
+/// The hint for a manager whose certificate has the wrong dates.
+pub(super) const CLOCKS_HINT: &str = "check the clocks of this node and of that manager with `date`; once they are right, the \
+                                      manager replaces its certificate by itself within seconds";
+
 /// Why a command did not take effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
@@ -79,10 +83,7 @@ impl From<ProposeError> for ApiError {
                  existing endpoints keep working, and nothing new can be created",
                 addr.port()
             )),
-            ProposeError::OutOfDate { .. } => Self::new(ErrorCode::Unavailable, text).hint(
-                "check the clocks of this node and of that manager with `date`; once they are right, the manager \
-                 replaces its certificate by itself within seconds",
-            ),
+            ProposeError::OutOfDate { .. } => Self::new(ErrorCode::Unavailable, text).hint(CLOCKS_HINT),
             ProposeError::Unavailable { .. } => Self::new(ErrorCode::Unavailable, text).hint(
                 NO_AGREEMENT_HINT
             ),

@@ -9,6 +9,7 @@ use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::{Intent, IntentError};
 use overlay_core::membership::EPHEMERAL_LABEL;
 
+use super::error::CLOCKS_HINT;
 use super::replica;
 use crate::identity::{CertificateRequest, Identity, IdentityError, Token, joining_client_config};
 use crate::peers::client::{ClientError, post};
@@ -135,6 +136,14 @@ pub enum JoinError {
     /// This node is in conflict with the intent.
     #[error(transparent)]
     Refused(#[from] IntentError),
+    /// By this node's clock, the manager's certificate has expired, or is not valid yet.
+    #[error("the manager at {addr}: {cause}")]
+    OutOfDate {
+        /// The manager's address.
+        addr: SocketAddr,
+        /// What is wrong with the certificate's dates.
+        cause: String,
+    },
     /// The manager failed, or its response is malformed.
     #[error("the manager at {addr}: {cause}")]
     Failed {
@@ -163,6 +172,7 @@ impl JoinError {
             ClientError::Status { status: StatusCode::TOO_MANY_REQUESTS, .. } => {
                 Self::TooManyGuesses { addr }
             }
+            error if error.is_out_of_date() => Self::OutOfDate { addr, cause: error.to_string() },
             error @ (ClientError::Untrusted(_) | ClientError::Excluded(_) | ClientError::Status { .. }) => {
                 Self::Failed { addr, cause: error.to_string() }
             }
@@ -202,6 +212,7 @@ impl JoinError {
             Self::TooManyGuesses { .. } => "wait for a minute, and copy the whole token".to_owned(),
             Self::AlreadyMember(_) => "try again with a new id".to_owned(),
             Self::Refused(error) => return error.hint(),
+            Self::OutOfDate { .. } => CLOCKS_HINT.to_owned(),
             Self::Failed { .. } => "see the log of the manager's agent".to_owned(),
             Self::Identity(_) => return None,
         })
@@ -219,7 +230,9 @@ impl From<JoinError> for ApiError {
             }
             JoinError::AlreadyMember(_) | JoinError::NoEphemeral { .. } => ErrorCode::Conflict,
             JoinError::Refused(error) => error.code(),
-            JoinError::Failed { .. } | JoinError::Identity(_) => ErrorCode::Internal,
+            JoinError::OutOfDate { .. } | JoinError::Failed { .. } | JoinError::Identity(_) => {
+                ErrorCode::Internal
+            }
         };
         Self { code, error: error.to_string(), hint: error.hint() }
     }
