@@ -71,7 +71,7 @@ fn facts(report: &StatusReport, options: &ClusterOptions) -> Vec<(&'static str, 
     };
     let mesh = match &status.mesh {
         Some(mesh) => format!("{} ({}){}", mesh.hook, mesh.why, replies(status)),
-        None => "off, because no port is published".to_owned(),
+        None => "off, because this node serves no published port".to_owned(),
     };
     let docker = status.docker.as_ref().map(|docker| match docker {
         DockerStatus::Ready => "has the cluster's networks".to_owned(),
