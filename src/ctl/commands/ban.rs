@@ -15,7 +15,7 @@ use super::for_each;
 use crate::client::Client;
 use crate::error::Error;
 use crate::files;
-use crate::list::Comparison::{Address, Part, Whole};
+use crate::list::Comparison::{Overlap, Part, Whole};
 use crate::list::{Filtered, Key, LsArgs, texts};
 use crate::output::{ListArgs, StatusFormat, ago, json, listing, printable, warn};
 
@@ -133,7 +133,7 @@ fn import(
 #[derive(Debug, Args)]
 pub(crate) struct RmArgs {
     /// Address or subnet as it was banned, or the name of a list
-    #[arg(required = true, value_name = "BAN", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(required = true, value_name = "BAN", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     targets: Vec<String>,
     /// End only the bans that this author has made on this node; it is no error then if there is none
     #[arg(long, value_name = "NAME")]
@@ -196,7 +196,7 @@ fn ls(
 
 impl Filtered for Ban {
     const KEYS: &[Key<Self>] = &[
-        Key("address", Address, |ban| texts(ban.prefix().map(|prefix| prefix.addr()))),
+        Key("address", Overlap, |ban| texts(ban.prefix())),
         Key("list", Part, |ban| texts(ban.list().map(|(name, _)| name))),
         Key("service", Whole, |ban| texts(&ban.services)),
         Key("author", Part, |ban| texts([&ban.author])),

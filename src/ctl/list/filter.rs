@@ -30,6 +30,8 @@ pub(crate) enum Comparison {
     Word(&'static [&'static str]),
     /// An address, or a subnet that contains it.
     Address,
+    /// A subnet that has an address in common with the user's address or subnet.
+    Overlap,
     /// `KEY=VALUE`, or a key with any value.
     Label,
     /// A selector that has each of the user's conditions.
@@ -107,6 +109,9 @@ impl Comparison {
             Self::Start => small.starts_with(&small_wanted),
             Self::Part => format!("^{small}$").contains(&small_wanted),
             Self::Address => subnet(wanted).zip(subnet(value)).is_some_and(|(net, it)| net.contains(&it)),
+            Self::Overlap => subnet(wanted)
+                .zip(subnet(value))
+                .is_some_and(|(net, it)| net.contains(&it) || it.contains(&net)),
             Self::Label => value == wanted || value.split_once('=').is_some_and(|(key, _)| key == wanted),
             Self::Selector | Self::Peer => {
                 peer(wanted).is_ok_and(|wanted| peer(value).is_ok_and(|value| covers(&wanted, &value)))
@@ -175,7 +180,7 @@ impl ConditionParser {
             Comparison::Word(words) if !words.iter().any(|word| word.eq_ignore_ascii_case(value)) => Err(
                 with_hint(format!("{key} cannot be {value:?}"), &format!("use one of {}", words.join(", "))),
             ),
-            Comparison::Address if subnet(value).is_none() => {
+            Comparison::Address | Comparison::Overlap if subnet(value).is_none() => {
                 Err("expected an address such as 10.1.0.2, or a subnet such as 10.1.0.0/24".to_owned())
             }
             Comparison::Selector => value.to_lowercase().parse::<Selector>().map(drop).map_err(invalid),

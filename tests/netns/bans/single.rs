@@ -63,7 +63,9 @@ fn is_dropped_everywhere(lab: &Lab) -> Result<()> {
         .run(|| Conversation::open(Protocol::Tcp, SocketAddr::new(n1.addr(), WEB), TIMEOUT))?
         .ask(b"hello")?;
     ensure!(bans(n2)?.len() == 4);
-    n1.ctl(&["ban", "rm", &v4, &v6])?;
+    n1.ctl(&["ban", "add", "203.0.113.0/28"])?;
+    ensure!(n1.ctl(&["ban", "ls", "-q", "-f", "address=203.0.113.7"])?.trim() == "203.0.113.0/28");
+    n1.ctl(&["ban", "rm", &format!("{v4},{v6}")])?;
     site.wait_for(&nodes, &[WEB, API], true)
 }
 
