@@ -221,12 +221,11 @@ impl BanTables {
         self.basis.lists.iter().any(|(_, present, _)| present == digest)
     }
 
-    /// The ban that keeps a client from a service, or from all of them.
+    /// The ban that keeps a client from a service, or from all of them. As in the data path, single bans come before lists.
     pub fn find(&self, client: IpAddr, service: Option<ServiceId>) -> Option<&Ban> {
-        let mut services = [[0; 8]].into_iter().chain(service.map(BanKey::of_service));
-        let entry = services.find_map(|service| {
-            self.singles.find(service, client).or_else(|| self.lists.find(service, client))
-        })?;
+        let services = || [[0; 8]].into_iter().chain(service.map(BanKey::of_service));
+        let mut tables = [&self.singles, &self.lists].into_iter();
+        let entry = tables.find_map(|table| services().find_map(|service| table.find(service, client)))?;
         self.bans.get(&entry.id)
     }
 }

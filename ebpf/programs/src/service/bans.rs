@@ -22,8 +22,10 @@ static BANS: LpmTrie<BanKey, Ban> = LpmTrie::pinned(BANS_SIZE, BPF_F_NO_PREALLOC
 static BAN_DROPS: PerCpuHashMap<BanDropKey, u64> =
     PerCpuHashMap::with_max_entries(BAN_DROPS_SIZE, BPF_F_NO_PREALLOC);
 
-/// A verdict has the end of a ban in its upper half, and the ban's id in its lower one. This one has no ban and no end.
-const NOT_BANNED: u64 = (u32::MAX as u64) << 32;
+/// A verdict has the end of a ban in its upper half, and the ban's id in its lower one. This one has neither.
+const NOT_BANNED: u64 = 0;
+/// So many admitted clients can share an element of the notes.
+const WAYS: usize = 4;
 
 /// Whether there is any ban. Without one, a packet costs the reading of this number.
 #[inline(always)]
@@ -33,16 +35,31 @@ pub fn exist() -> bool {
 
 /// Returns the id of the ban that keeps a client from the service in a slot, or 0.
 ///
-/// This and the next function without a mangled name are [global](crate::packet::global), so the kernel verifies each only once.
+/// This and the next functions without a mangled name are [global](crate::packet::global), so the kernel verifies each only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn find_ban(client: *const Address, service: u32, now: u64) -> u32 {
     // SAFETY: the caller passes a reference. The verifier demands the check for null.
     let Some(client) = (unsafe { client.as_ref() }) else { return 0 };
     let tag = tag(client, service, notes::read(Count::BanSalt));
-    let Some(note) = notes::BAN_VERDICTS.by_key::<[u64; 2]>(tag) else {
+    let Some(admitted) = notes::ADMITTED_CLIENTS.by_key::<[u64; WAYS]>(tag) else { return 0 };
+    if admitted.iter().any(|it| it.get() == tag) {
         return 0;
-    };
+    }
+    let ban = judge_client(client, service, now, tag);
+    if ban == 0 {
+        // The oldest one goes.
+        (1..WAYS).rev().for_each(|way| admitted.at(way).set(admitted.at(way - 1).get()));
+        admitted.at(0).set(tag);
+    }
+    ban
+}
+
+/// As [`find_ban`], for a client that is not known to be admitted.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn judge_client(client: *const Address, service: u32, now: u64, tag: u64) -> u32 {
+    let Some(note) = notes::BANNED_CLIENTS.by_key::<[u64; 2]>(tag) else { return 0 };
     // Two CPUs may write at once. A verdict beside another one's tag then fails this test.
     let verdict = note.at(1).get();
     if note.at(0).get() == tag ^ verdict && now < (verdict >> 32) * SECOND {
@@ -51,8 +68,10 @@ pub extern "C" fn find_ban(client: *const Address, service: u32, now: u64) -> u3
     // The agent changes the secret last. So a verdict from its former entries never has the new one.
     atomic::fence();
     let verdict = look_up_ban(client, service, now);
-    note.at(0).set(tag ^ verdict);
-    note.at(1).set(verdict);
+    if verdict != NOT_BANNED {
+        note.at(0).set(tag ^ verdict);
+        note.at(1).set(verdict);
+    }
     verdict as u32
 }
 
@@ -77,19 +96,15 @@ extern "C" fn look_up_ban(client: *const Address, service: u32, now: u64) -> u64
         8 * size_of::<BanKey>() as u32,
         BanKey { service: [0; 8], kind: 0, client: client.copy_by_words() },
     );
-    let look_up = |key: &mut Key<BanKey>, kind| {
-        key.data.kind = family | kind;
-        let ban = BANS.get(&*key).filter(|ban| now < u64::from(ban.until) * SECOND)?;
+    let id = maps::service(service).and_then(|service| service.id.first_chunk().copied());
+    let mut look_up = |kind, service: [u8; 8]| {
+        (key.data.kind, key.data.service) = (family | kind, service);
+        let ban = BANS.get(&key).filter(|ban| now < u64::from(ban.until) * SECOND)?;
         Some(u64::from(ban.until) << 32 | u64::from(ban.id))
     };
-    if let Some(verdict) = look_up(&mut key, 0).or_else(|| look_up(&mut key, kind::LIST)) {
-        return verdict;
-    }
-    let Some(id) = maps::service(service).and_then(|service| service.id.first_chunk()) else {
-        return NOT_BANNED;
-    };
-    key.data.service = *id;
-    look_up(&mut key, 0).or_else(|| look_up(&mut key, kind::LIST)).unwrap_or(NOT_BANNED)
+    let mut of_kind = |kind| look_up(kind, [0; 8]).or_else(|| look_up(kind, id?));
+    // The lookup in a long list takes most time.
+    of_kind(0).or_else(|| of_kind(kind::LIST)).unwrap_or(NOT_BANNED)
 }
 
 /// Counts a packet that a ban has dropped. It is not counted if the map has no room.

@@ -31,8 +31,9 @@ pub const CLIENT_HOPS: Area<64> = PEER_HOPS.next(32_768);
 pub const HANDSHAKES: Area<8> = CLIENT_HOPS.next(16_384);
 pub const DATAGRAMS: Area<8> = HANDSHAKES.next(4096);
 pub const SEEN_FLOWS: Area<8> = DATAGRAMS.next(16_384);
-pub const BAN_VERDICTS: Area<16> = SEEN_FLOWS.next(16_384);
-pub const OUTBOUND: Area<8> = BAN_VERDICTS.next(16_384);
+pub const ADMITTED_CLIENTS: Area<32> = SEEN_FLOWS.next(7168);
+pub const BANNED_CLIENTS: Area<16> = ADMITTED_CLIENTS.next(2048);
+pub const OUTBOUND: Area<8> = BANNED_CLIENTS.next(16_384);
 pub const REPEATED_SYNS: Area<8> = OUTBOUND.next(256);
 pub const PAID_UNTIL: Area<8> = REPEATED_SYNS.next(8192);
 pub const DISCOVERIES: Area<8> = PAID_UNTIL.next(2048);
@@ -48,7 +49,9 @@ impl<const BYTES: usize> Area<BYTES> {
     /// The element that the hash of a key selects.
     #[inline(always)]
     pub fn by_key<T>(self, key: u64) -> Option<&'static Shared<T>> {
-        self.by_hash((key.wrapping_mul(SPREAD) >> u32::BITS) as u32)
+        // With a product alone, keys that have equal distances may crowd in a few elements.
+        let mixed = key.wrapping_mul(SPREAD);
+        self.by_hash(((mixed ^ mixed >> u32::BITS).wrapping_mul(SPREAD) >> u32::BITS) as u32)
     }
 
     /// The element that the highest bits of a hash select.
