@@ -28,6 +28,8 @@ const OF_THE_PAST: [&str; 10] = [
 /// How long these findings may outlast the storm. A node remembers failed connections for five minutes, and the manual allows
 /// its findings a delay of two.
 const SILENCE_TIMEOUT: Duration = Duration::from_mins(5 + 2);
+/// Each run of `doctor` keeps all agents busy.
+const SILENCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Checks that `doctor` finds only what the operator has asked for, or what the burst has done.
 pub(super) fn check(site: &Site<'_>, model: &Model) -> Result<()> {
@@ -36,7 +38,8 @@ pub(super) fn check(site: &Site<'_>, model: &Model) -> Result<()> {
 
 /// Waits until `doctor` finds only what the operator has asked for.
 pub(crate) fn wait_for_silence(site: &Site<'_>, model: &Model) -> Result<()> {
-    eventually("doctor forgets the storm", SILENCE_TIMEOUT, || expect_only(site, model, &[]))
+    let attempt = || expect_only(site, model, &[]).inspect_err(|_| std::thread::sleep(SILENCE_INTERVAL));
+    eventually("doctor forgets the storm", SILENCE_TIMEOUT, attempt)
 }
 
 fn expect_only(site: &Site<'_>, model: &Model, tolerated: &[&str]) -> Result<()> {

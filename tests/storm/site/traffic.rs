@@ -1,9 +1,11 @@
 //! The servers of the lab, and the probes that ask them. A server notes each message, so a packet that gets in counts even if
 //! the reply is lost.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::iter::Cycle;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -17,10 +19,13 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
-use crate::model::{PORT, Probe, Protocol, Server};
+use crate::model::{Client, PORT, Probe, Protocol, Server};
 
 /// How long a probe waits for its answer.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// The ports that Linux gives to clients.
+const CLIENT_PORTS: Range<u16> = 32_768..61_000;
 
 /// The time between two messages of a session, in each direction.
 pub(super) const MESSAGE_INTERVAL: Duration = Duration::from_millis(200);
@@ -69,6 +74,8 @@ pub(crate) struct Traffic {
     pub(super) runtime: Runtime,
     pub(super) records: Records,
     last_number: AtomicU64,
+    /// The ports that each client's next UDP sockets get. With a random one, a probe may continue the flow of an earlier probe.
+    udp_ports: Mutex<BTreeMap<Client, Cycle<Range<u16>>>>,
 }
 
 /// The TCP and UDP servers of one namespace. They end when this is dropped.
@@ -89,7 +96,12 @@ impl Traffic {
             .on_thread_start(hurry)
             .enable_all()
             .build()?;
-        Ok(Self { runtime, records: Records::default(), last_number: AtomicU64::new(UNASKED) })
+        Ok(Self {
+            runtime,
+            records: Records::default(),
+            last_number: AtomicU64::new(UNASKED),
+            udp_ports: Mutex::default(),
+        })
     }
 
     /// Starts servers on these addresses of a namespace, or on all if there are none.
@@ -137,17 +149,27 @@ impl Traffic {
     pub(super) fn open_sockets(&self, routes: &[Route]) -> Result<Vec<ClientSocket>> {
         routes[0].netns.run(|| {
             let _runtime = self.runtime.enter();
-            Ok(routes.iter().map(open_socket).collect::<io::Result<_>>()?)
+            let mut udp_ports = self.udp_ports.lock();
+            let open = |route: &Route| {
+                open_socket(
+                    route,
+                    udp_ports.entry(route.probe.client).or_insert_with(|| CLIENT_PORTS.cycle()),
+                )
+            };
+            Ok(routes.iter().map(open).collect::<io::Result<_>>()?)
         })
     }
 }
 
-fn open_socket(route: &Route) -> io::Result<ClientSocket> {
+fn open_socket(route: &Route, udp_ports: impl Iterator<Item = u16>) -> io::Result<ClientSocket> {
     let is_ipv6 = route.destination.is_ipv6();
     let any = if is_ipv6 { IpAddr::from([0; 16]) } else { IpAddr::from([0; 4]) };
     let local = SocketAddr::new(route.source.unwrap_or(any), 0);
     if route.probe.protocol == Protocol::Udp {
-        let socket = std::net::UdpSocket::bind(local)?;
+        let mut sockets = udp_ports.map(|port| std::net::UdpSocket::bind((local.ip(), port)));
+        let is_free =
+            |bound: &io::Result<_>| !bound.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::AddrInUse);
+        let socket = sockets.find(is_free).ok_or(io::ErrorKind::AddrInUse)??;
         socket.set_nonblocking(true)?;
         return UdpSocket::from_std(socket).map(ClientSocket::Udp);
     }

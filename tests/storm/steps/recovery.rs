@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::faults::lose_agent;
 use super::{Action, Cluster};
 use crate::dice::Dice;
-use crate::model::{Host, Model, Outage};
+use crate::model::{Host, LockedOut, Model, Outage};
 
 /// The number of nodes that must answer, so that all that they agree on comes back.
 const WITNESSES: usize = 3;
@@ -85,6 +85,13 @@ impl Action for RecoveryStep {
         // Encryption that was turned off after the backup comes back, and the command says so.
         let was_encrypted = matches!(self, Self::Restore(_))
             && model.backup.as_ref().is_some_and(|backup| backup.is_encrypted);
+        if matches!(self, Self::Restore(_)) {
+            // A worker that has expired may be in the backup. The checks learn whether it has come back.
+            for (worker, LockedOut { member, .. }) in std::mem::take(&mut model.locked_out) {
+                model.burst.disturbed.insert(worker);
+                model.change(|config| _ = config.members.insert(worker, member));
+            }
+        }
         model.replace_trust();
         model.burst.unattended.insert(host);
         model.change(|config| {
