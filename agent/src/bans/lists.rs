@@ -51,11 +51,13 @@ pub(crate) async fn wait_until_enforced(mut states: watch::Receiver<Arc<AgentSta
 
 /// Runs until the event loop ends.
 pub(super) async fn keep_current(bans: Bans, mut states: watch::Receiver<Arc<AgentState>>) {
-    // The bans for which nothing is left to do, and since when the node lacks a list.
+    // The node and the bans for which nothing is left to do, and since when it lacks a list. A node that leaves loses its lists.
     let (mut done, mut lacking_since, mut pause) = (None, None, MIN_RETRY_INTERVAL);
     loop {
         let member = states.borrow_and_update().member.clone();
-        if let Some(member) = member.filter(|member| done.as_ref() != Some(&member.intent().bans)) {
+        if let Some(member) =
+            member.filter(|member| done != Some((member.node, member.intent().bans.clone())))
+        {
             let intent = member.intent();
             let wanted: BTreeMap<_, _> = intent.bans.values().filter_map(Ban::list).collect();
             let error = update(&bans, &member, &wanted).await.err();
@@ -70,7 +72,7 @@ pub(super) async fn keep_current(bans: Bans, mut states: watch::Receiver<Arc<Age
                 continue;
             }
             pause = MIN_RETRY_INTERVAL;
-            done = remove_others(bans.store.dir(), &wanted).then(|| intent.bans.clone());
+            done = remove_others(bans.store.dir(), &wanted).then(|| (member.node, intent.bans.clone()));
         }
         if states.changed().await.is_err() {
             return;

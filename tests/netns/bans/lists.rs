@@ -120,6 +120,11 @@ fn the_managers_bans_outlast_a_reboot_and_the_loss_of_all_lists_but_the_backup()
         ensure!(bans(n1)?.len() == 2);
         n3.ctl(&["cluster", "leave", "--force"])?;
         ensure!(list_files(n3)?.is_empty());
-        Ok(())
+        let token = n1.ctl(&["cluster", "join-token", "-q", "worker"])?;
+        n3.join_cluster(token.trim(), n1)?;
+        eventually("n3 gets the list as a new node", 3 * TIMEOUT, || {
+            ensure!(list_files(n3)?.len() == 1);
+            Ok(())
+        })
     });
 }
