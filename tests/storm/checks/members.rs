@@ -35,7 +35,12 @@ fn compare(cluster: &mut Cluster<'_>) -> Result<()> {
         let status = cluster.site.node(*host).status()?;
         ensure!(status.ready, "{host} waits for {:?}", status.waiting_for);
         let encryption = if cluster.model.config().is_encrypted { "on" } else { "off" };
-        ensure!(json!(status.encryption) == encryption, "encryption is {:?} on {host}", status.encryption);
+        ensure!(
+            json!(status.encryption) == encryption,
+            "encryption is {:?} on {host}\n{}",
+            status.encryption,
+            cluster.site.ctl(manager, "cluster encryption")?
+        );
         versions.insert(status.intent_version);
     }
     ensure!(versions.len() == 1, "the nodes have the versions {versions:?}");
