@@ -33,7 +33,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, EncodeError> 
 /// # Errors
 /// The bytes end early or are no `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    T::deserialize(&mut Reader::new(bytes))
+    T::deserialize(&mut Reader::new(bytes, false))
 }
 
 /// As [`decode`], but refuses fields that `T` does not have. A manager that skipped a field of a command would reach
@@ -42,12 +42,5 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 /// # Errors
 /// As [`decode`], or there is such a field.
 pub fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    let value = T::deserialize(&mut reader)?;
-    match reader.unknown {
-        None => Ok(value),
-        Some(field) => {
-            Err(DecodeError::Syntax(format!("the field {field} needs a later version of overlayd")))
-        }
-    }
+    T::deserialize(&mut Reader::new(bytes, true))
 }

@@ -21,17 +21,22 @@ const MAX_DEPTH: usize = 128;
 
 pub(super) struct Reader<'de> {
     tokens: Tokens<'de>,
-    /// For each array or map that is open, its length and how many of its elements are unread.
-    open: Vec<(usize, usize)>,
-    /// The name that was read last.
+    /// The arrays, maps and variants that are being read, the innermost last.
+    open: Vec<Open<'de>>,
+    /// The name of the field or variant that is being read.
     name: &'de str,
-    /// The first field that its type does not have.
-    pub(super) unknown: Option<&'de str>,
+    /// Whether a field that its type does not have is an error.
+    is_exact: bool,
+}
+
+struct Open<'de> {
+    name: &'de str,
+    unread: usize,
 }
 
 impl<'de> Reader<'de> {
-    pub(super) const fn new(bytes: &'de [u8]) -> Self {
-        Self { tokens: Tokens::new(bytes), open: Vec::new(), name: "", unknown: None }
+    pub(super) const fn new(bytes: &'de [u8], is_exact: bool) -> Self {
+        Self { tokens: Tokens::new(bytes), open: Vec::new(), name: "", is_exact }
     }
 
     fn text(&mut self, expected: &dyn Expected) -> Result<&'de str> {
@@ -56,24 +61,36 @@ impl<'de> Reader<'de> {
     }
 
     fn open(&mut self, length: usize) -> Result<()> {
-        self.open.push((length, length));
+        self.open.push(Open { name: self.name, unread: length });
         if self.open.len() > MAX_DEPTH { Err(DecodeError::DepthLimitExceeded) } else { Ok(()) }
     }
 
     /// Whether the innermost array or map has another element, which then counts as read.
     fn advance(&mut self) -> bool {
-        self.open.last_mut().filter(|(_, unread)| *unread > 0).map(|(_, unread)| *unread -= 1).is_some()
+        self.open.last_mut().filter(|open| open.unread > 0).map(|open| open.unread -= 1).is_some()
     }
 
     fn unread(&self) -> Option<usize> {
-        self.open.last().map(|(_, unread)| *unread)
+        self.open.last().map(|open| open.unread)
     }
 
     fn close(&mut self) -> Result<()> {
-        match self.open.pop() {
-            Some((length, 1..)) => Err(DecodeError::invalid_length(length, &"fewer elements")),
-            _ => Ok(()),
+        let Some(Open { name, unread: 0 }) = self.open.pop() else {
+            return Err(DecodeError::custom("an array or a map is longer than its type"));
+        };
+        self.name = name;
+        Ok(())
+    }
+
+    fn skip_field(&mut self) -> Result<()> {
+        if !self.is_exact {
+            return self.tokens.skip();
         }
+        let names = self.open.iter().map(|open| open.name).chain([self.name]);
+        let mut path: Vec<_> = names.filter(|name| !name.is_empty()).collect();
+        // An element has the name of its array.
+        path.dedup();
+        Err(DecodeError::Syntax(format!("the field {} needs a later version of overlayd", path.join("."))))
     }
 }
 
@@ -116,8 +133,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.unknown.get_or_insert(self.name);
-        self.tokens.skip()?;
+        self.skip_field()?;
         visitor.visit_unit()
     }
 
