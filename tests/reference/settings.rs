@@ -20,7 +20,7 @@ In settings, flags, labels and manifests, a time is a number of seconds or has u
 const IDLE: &str = "
 ## Idle timeouts
 
-The table `[idle]` says after how many seconds without packets a node forgets a flow. The timeouts apply to services.
+The table `[idle]` says after how many seconds without packets a node forgets a flow. The timeouts apply to services and policies.
 
 | setting | default | flow |
 |---|---|---|
