@@ -183,7 +183,12 @@ mod tests {
             let expected: Vec<String> = ["UDP port 4789", "UDP port 7946", "TCP port 7946", "TCP port 2377"]
                 .map(|port| format!("{port} is in use by {me}"))
                 .into();
-            assert_eq!(conflict_causes(&config()).await, expected);
+            // A child of another test has the sockets too, until it runs its program.
+            let mut causes = conflict_causes(&config()).await;
+            if causes != expected {
+                causes = conflict_causes(&config()).await;
+            }
+            assert_eq!(causes, expected);
         });
     }
 
