@@ -14,6 +14,7 @@ use overlay_core::containers::attach;
 use overlay_core::containers::quarantine::{Address, Question};
 use overlay_core::datapath::direct_routing;
 use overlay_core::datapath::reconcile::scope;
+use overlay_core::membership::without_clients;
 use overlay_core::services::preference;
 use overlayd_kernel::clock;
 use tokio::time::Instant;
@@ -117,7 +118,12 @@ impl EventLoop {
             return None;
         };
         let me = member.node();
-        let intent = self.policies.admit(me, member.intent(), self.containers.attachments.present());
+        let mut intent = member.intent();
+        // A node that serves goes on while it fetches a new list. Any other would open its ports to banned clients.
+        if !self.connectivity.is_serving && self.reconciler.bans.keeper.current().lacking(&intent).is_some() {
+            intent = Arc::new(without_clients(&intent));
+        }
+        let intent = self.policies.admit(me, intent, self.containers.attachments.present());
         let snapshot = member.snapshot();
         let (view, is_settled) = (Arc::clone(&snapshot.view), snapshot.settled);
         let input =

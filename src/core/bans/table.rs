@@ -153,6 +153,14 @@ impl BanTable {
     }
 }
 
+impl BanSources {
+    /// Returns a list that the intent names, and of which this node has no version.
+    pub fn lacking<'a>(&self, intent: &'a Intent) -> Option<&'a Name> {
+        let mut names = intent.bans.values().filter_map(Ban::list).map(|(name, _)| name);
+        names.find(|name| !self.lists.contains_key(*name))
+    }
+}
+
 impl BanTables {
     /// Returns the tables for this state, unless they are these. `now` is the time since the Unix epoch, and `uptime` that since the boot.
     pub fn updated(

@@ -33,7 +33,7 @@ impl Rejection {
     }
 }
 
-/// Returns the intent by which a node works while it is locked out: without published ports and floating IPs.
+/// Returns the intent by which a node works while it may serve no clients: without published ports and floating IPs.
 pub fn without_clients(intent: &Intent) -> Intent {
     let mut closed = intent.clone();
     closed.floating.clear();

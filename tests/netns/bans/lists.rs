@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -126,5 +126,37 @@ fn the_managers_bans_outlast_a_reboot_and_the_loss_of_all_lists_but_the_backup()
             ensure!(list_files(n3)?.len() == 1);
             Ok(())
         })
+    });
+}
+
+#[test]
+fn a_node_that_joins_opens_its_ports_only_with_the_lists() {
+    Lab::run(Topology::of(3), |lab| {
+        let (site, nodes @ [n1, n2, n3]) = (Site::start(lab)?, lab.nodes());
+        let [v4, v6] = site.client();
+        let list = write_list(lab, &[&v4, &v6], 0, 10)?;
+        n1.ctl(&["ban", "import", "drop", &list, "--service=web"])?;
+        n3.ctl(&["cluster", "leave"])?;
+        for node in [n1, n2] {
+            node.kill()?;
+            list_files(node)?.iter().try_for_each(fs::remove_file)?;
+        }
+        n1.start().and(n2.start())?;
+        let token =
+            eventually("n1 leads", 3 * TIMEOUT, || n1.ctl(&["cluster", "join-token", "-q", "worker"]))?;
+        n3.join_cluster(token.trim(), n1)?;
+        eventually("n3 waits for the list alone", 3 * TIMEOUT, || {
+            let reasons = n3.status()?.waiting_for;
+            ensure!(!reasons.is_empty() && reasons.iter().all(|it| it.contains("of bans")), "{reasons:?}");
+            Ok(())
+        })?;
+        let port = SocketAddr::new(n3.addr(), WEB);
+        let attempt = site.external.client().run(|| Ok(TcpStream::connect_timeout(&port, TIMEOUT)?));
+        ensure!(attempt.is_err(), "n3 serves a banned client");
+        site.expect(&[n1, n2], &[API], true)?;
+
+        n1.ctl(&["ban", "import", "drop", &list, "--service=web"])?;
+        site.wait_for(&nodes, &[API], true)?;
+        site.expect(&nodes, &[WEB], false)
     });
 }

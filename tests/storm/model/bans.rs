@@ -27,16 +27,17 @@ impl Model {
     pub(super) fn bans(&self, host: Host, client: Client, name: ServiceName) -> Answer {
         let Client::Visitor(visitor) = client else { return Answer::No };
         let holds = |config: &Config, ban: &Ban| {
+            // A node that joins may get the bans of workers a moment after the ports.
+            let is_member = config.members.contains_key(&host);
             let (banned, service, is_certain) = match *ban {
                 Ban::Single(banned, service) => (banned, service, true),
                 Ban::List(service) => (Visitor::Stranger, service, true),
                 Ban::OfWorker(worker, service) => {
-                    (Visitor::Stranger, Some(service), config.may_serve(worker, service))
+                    (Visitor::Stranger, Some(service), is_member && config.may_serve(worker, service))
                 }
                 Ban::Orphaned(service) => (Visitor::Stranger, Some(service), false),
             };
-            // A node that joins gets the bans of workers and the lists a moment after the ports.
-            Answer::promised_if(is_certain && config.members.contains_key(&host))
+            Answer::promised_if(is_certain)
                 & (banned == visitor && service.is_none_or(|service| service == name))
         };
         self.at(host, |config| Answer::any(config.bans.iter().map(|ban| holds(config, ban))))

@@ -31,6 +31,8 @@ pub struct Progress<'a> {
     pub has_underlay: bool,
     /// Whether its host is about to shut down.
     pub shuts_down: bool,
+    /// Whether it has no version of some list of bans.
+    pub lacks_a_list: bool,
     /// Whether it has a WireGuard session with any other node.
     pub has_session: bool,
     /// The replies of the other nodes' data ports.
@@ -79,6 +81,7 @@ impl Progress<'_> {
             self.registration(),
             managers(agent),
             agent.lag.as_ref().map(|lag| format!("the policies: {}", lag.warning())),
+            self.lacks_a_list.then(|| "a list of bans: no other node has sent it yet".to_owned()),
             self.handshake().or_else(|| self.facts.waiting_for(self.intent)),
             self.shuts_down.then(|| "the host's shutdown; to call it off, restart the agent".to_owned()),
             (!self.has_underlay).then(|| format!("the underlay: {no_underlay}")),

@@ -145,6 +145,7 @@ fn waiting_for(
         },
         has_underlay: local.underlay.is_some(),
         shuts_down: local.shuts_down,
+        lacks_a_list: local.bans.lacks_a_list,
         has_session: local.tunnel.as_ref().is_some_and(|tunnel| {
             tunnel.wireguard.peers.values().any(|peer| peer.has_session(clock::since_epoch()))
         }),

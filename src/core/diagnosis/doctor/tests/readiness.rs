@@ -76,6 +76,7 @@ fn waiting_for(agent: &AgentObservation) -> Vec<String> {
         },
         has_underlay: true,
         shuts_down: false,
+        lacks_a_list: false,
         has_session: false,
         data_port: &DataPortStatus::default(),
     };
