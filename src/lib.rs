@@ -9,7 +9,7 @@
 pub use overlay_api as api;
 pub use overlay_api::{hex, model};
 #[doc(hidden)]
-pub use overlay_core::cluster::{address, codec, facts, reachability};
+pub use overlay_core::cluster::{address, codec::compat as codec, facts, reachability};
 #[doc(hidden)]
 pub use overlay_core::config;
 #[doc(hidden)]
