@@ -41,6 +41,26 @@ fn sleepers_keep_nobody_out_and_go_before_idle_connections() {
 }
 
 #[test]
+fn a_flow_that_has_found_a_free_slot_outlasts_the_next_flow_of_its_syn() {
+    let mut node = Node::new();
+    let mut open = open_idle(&mut node, Way::Vip, FLOWS);
+    for _ in 0..60 {
+        for mut connection in open.split_off(open.len() - 8) {
+            connection.play(&mut node, &[(Client, RST), (Server, RST)]);
+        }
+        node.wait(HOUR);
+        for _ in 0..12 {
+            let mut connection = node.client(Way::Vip, false);
+            assert!(connection.play(&mut node, &[(Client, SYN)]));
+            let flows = node.services.node.data_path.flows().unwrap();
+            assert_eq!(flows.iter().filter(|(_, flow)| flow.state == state::SYN).count(), 2);
+            assert!(connection.play(&mut node, &[(Server, SYN | ACK), (Client, ACK)]));
+            open.push(connection);
+        }
+    }
+}
+
+#[test]
 fn an_ingress_node_loses_only_flows_that_repeat_maglevs_choice() {
     let (mut node, way) = (Node::new(), Way::Ingress { returns: true });
     let mut idle = [open_idle(&mut node, way, 50), open_idle(&mut node, BACKEND, 50)].concat();

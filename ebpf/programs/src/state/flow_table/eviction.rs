@@ -97,6 +97,7 @@ pub extern "C" fn take_oldest(search: *mut Found, now: u64) -> bool {
         keep_young(search);
         return false;
     }
+    note_latest(search);
     search.lock(slot)
 }
 
