@@ -54,27 +54,24 @@ pub(crate) fn spawn_thread(name: &'static str, work: impl FnOnce() + Send + 'sta
 
 /// As [`spawn`], for a task that the caller starts, as in a `JoinSet`.
 pub fn endless<'a, T: 'a>(name: &'static str, task: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
-    watch(name, Box::pin(task), false)
+    let ended = move |_: &T| drop(FAILURE.set(format!("the task {name:?} has ended")));
+    watch(name, Box::pin(task.inspect(ended)))
 }
 
 /// As [`spawn_finite`], for a task that the caller starts.
 pub fn finite<'a, T: 'a>(name: &'static str, task: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
-    watch(name, Box::pin(task), true)
+    watch(name, Box::pin(task))
 }
 
 /// With the boxes, the program has this and tokio's code for a task once for each `T`, and not for each task.
-fn watch<'a, T: 'a>(name: &'static str, task: BoxFuture<'a, T>, may_end: bool) -> BoxFuture<'a, T> {
+fn watch<'a, T: 'a>(name: &'static str, task: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
     let task = async move {
         #[cfg(debug_assertions)]
         assert!(
             !std::env::var("OVERLAY_PANIC_IN").is_ok_and(|task| task == name),
             "a lab has asked for this"
         );
-        let output = task.await;
-        if !may_end {
-            drop(FAILURE.set(format!("the task {name:?} has ended")));
-        }
-        output
+        task.await
     };
     Box::pin(AssertUnwindSafe(task).catch_unwind().map(move |outcome| report_panic(name, outcome)))
 }
