@@ -10,7 +10,7 @@ use crate::model::{Host, LockedOut, Member};
 use crate::steps::Cluster;
 
 /// What an ephemeral worker logs when no manager lets it return, and when one has.
-const REFUSED: &str = "this ephemeral worker cannot join again yet";
+const REFUSALS: [&str; 2] = ["this ephemeral worker cannot join again yet", "trust different CAs"];
 const RETURNED: &str = "this ephemeral worker had been removed, and has joined again";
 
 /// Checks that all members are ready, agree, and are as the operator has left them.
@@ -76,10 +76,8 @@ fn learn_lockout(cluster: &mut Cluster<'_>, host: Host, is_listed: bool) -> Resu
     } else if model.may_have_expired(host) && (model.has_new_token || model.burst.has_new_trust) {
         let log = site.node(host).log();
         let needs_only_token = !model.burst.has_new_trust;
-        ensure!(
-            log.rfind(REFUSED) > log.rfind(RETURNED) || !needs_only_token,
-            "{host} has not tried to return yet"
-        );
+        let last_refusal = REFUSALS.iter().filter_map(|refusal| log.rfind(refusal)).max();
+        ensure!(last_refusal > log.rfind(RETURNED), "{host} has not tried to return yet");
         model.locked_out.insert(host, LockedOut { member: model.config().members[&host], needs_only_token });
         model.change(|config| _ = config.members.remove(&host));
     }

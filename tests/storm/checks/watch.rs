@@ -116,7 +116,7 @@ impl Watch {
         let is_heard = |(session, _): &(Session, Server)| {
             let arrival = session.arrival().filter(|arrival| arrival.at.elapsed() < RECENT)?;
             let is_denied = healed.passes(session.probe, arrival.server) == Answer::No
-                && !healed.has_end_on_older_node(session.probe, arrival.server);
+                && !healed.outlasts_policy(session.probe, arrival.server);
             is_denied.then(|| format!("the open session {} still reaches {}", session.probe, arrival.server))
         };
         report(Broken::Denial, self.sessions.iter().filter_map(is_heard))?;

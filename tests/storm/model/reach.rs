@@ -150,7 +150,7 @@ impl Model {
     }
 
     /// Whether the target may lead to the server at all.
-    fn leads_to(&self, probe: Probe, server: Server) -> Answer {
+    pub(super) fn leads_to(&self, probe: Probe, server: Server) -> Answer {
         let Server::Container(id) = server else { return (probe.target == Target::Partner).into() };
         let server = &self.containers[&id];
         match probe.target {

@@ -61,9 +61,10 @@ impl Model {
         }
     }
 
-    /// Whether the last release judges a session, which may then outlast the policy that denies it.
-    pub(crate) fn has_end_on_older_node(&self, probe: Probe, server: Server) -> bool {
-        self.ends(probe, server).any(|container| self.older_node == Some(container.host))
+    /// Whether only a policy denies a session, and the last release judges it. That may let it go on.
+    pub(crate) fn outlasts_policy(&self, probe: Probe, server: Server) -> bool {
+        self.leads_to(probe, server) != Answer::No
+            && self.ends(probe, server).any(|container| self.older_node == Some(container.host))
     }
 
     fn ends(&self, probe: Probe, server: Server) -> impl Iterator<Item = &Container> {
