@@ -82,9 +82,13 @@ impl Action for RecoveryStep {
             }
         };
         let model = &mut cluster.model;
-        // Encryption that was turned off after the backup comes back, and the command says so.
+        // Encryption that was turned off after the backup comes back at once, so traffic waits for the handshakes.
         let was_encrypted = matches!(self, Self::Restore(_))
             && model.backup.as_ref().is_some_and(|backup| backup.is_encrypted);
+        if was_encrypted && !(model.config().is_encrypted && model.is_constant(|config| config.is_encrypted))
+        {
+            model.burst.disturbed.extend(Host::ALL);
+        }
         if matches!(self, Self::Restore(_)) {
             // A worker that has expired may be in the backup. The checks learn whether it has come back.
             for (worker, LockedOut { member, .. }) in std::mem::take(&mut model.locked_out) {
