@@ -40,6 +40,7 @@ pub(super) struct PassInput {
     view: Arc<View>,
     /// Whether `view` is complete.
     is_settled: bool,
+    is_locked_out: bool,
     /// The time since the Unix epoch.
     now: Duration,
 }
@@ -47,7 +48,7 @@ pub(super) struct PassInput {
 impl PassInput {
     pub(super) fn outside_of_cluster() -> Self {
         let (me, now) = (NodeId::from_bytes([0; 16]), clock::since_epoch());
-        Self { me, intent: Arc::default(), view: Arc::default(), is_settled: true, now }
+        Self { me, intent: Arc::default(), view: Arc::default(), is_settled: true, is_locked_out: false, now }
     }
 
     /// Adds what the wings want of the kernel. The result has no key for the tunnel.
@@ -71,6 +72,7 @@ impl PassInput {
             tunnel_secret: None,
             floating: addresses.desired(),
             memberships: &groups.memberships,
+            is_locked_out: self.is_locked_out,
             is_booting: connectivity.is_booting,
             now: self.now,
         }
@@ -118,7 +120,7 @@ impl EventLoop {
             return None;
         };
         let me = member.node();
-        let mut intent = member.intent();
+        let (mut intent, is_locked_out) = member.intent_and_lockout();
         // A node that serves goes on while it fetches a new list. Any other would open its ports to banned clients.
         if !self.connectivity.is_serving && self.reconciler.bans.keeper.current().lacking(&intent).is_some() {
             intent = Arc::new(without_clients(&intent));
@@ -126,8 +128,14 @@ impl EventLoop {
         let intent = self.policies.admit(me, intent, self.containers.attachments.present());
         let snapshot = member.snapshot();
         let (view, is_settled) = (Arc::clone(&snapshot.view), snapshot.settled);
-        let input =
-            self.last_input.insert(PassInput { me, intent, view, is_settled, now: clock::since_epoch() });
+        let input = self.last_input.insert(PassInput {
+            me,
+            intent,
+            view,
+            is_settled,
+            is_locked_out,
+            now: clock::since_epoch(),
+        });
         self.containers.proposals.unused_grants.forget_released(&input.intent);
         let peers = self.connectivity.peers(me, &input.view, self.addresses.watched());
         let awaited = input.intent.nodes.keys().filter(|_| !is_settled);

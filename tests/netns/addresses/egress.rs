@@ -135,6 +135,40 @@ fn a_partner_sees_one_address_from_a_containers_first_packet_and_across_a_failov
     });
 }
 
+#[cfg(feature = "long")]
+#[test]
+fn a_connection_outlasts_the_expiry_and_the_return_of_its_worker() {
+    Lab::run(Topology::of(2), |lab| {
+        let ([n1, n2], site) = (lab.nodes(), Site::start(lab)?);
+        let partner = Partner::start(lab, &site.external, IPS)?;
+        n1.ctl(&[&CREATE[..], &["--constraint=node.role==manager"]].concat())?;
+        n1.ctl(&["node", "update", "n2", "--label-add", "overlay.ephemeral=10s"])?;
+        let client = lab.attach(n2, "blue", "client", &LABEL)?.netns;
+        partner.comes_to_serve(&client)?;
+        let target = SocketAddr::new(site.external.address(false), PORT);
+        let mut conversation = client.run(|| Conversation::open(Protocol::Tcp, target, TIMEOUT))?;
+        conversation.exchange(b"before")?;
+        let has_logged = |text| {
+            eventually(text, 3 * TIMEOUT, || {
+                ensure!(n2.log().contains(text), "n2 has not said so");
+                Ok(())
+            })
+        };
+        has_logged("stored the ticket")?;
+
+        lab.disconnect(n2)?;
+        eventually("n2 expires", 3 * TIMEOUT, || {
+            ensure!(n1.node_rows()?.len() == 1);
+            Ok(())
+        })?;
+        lab.reconnect(n2)?;
+        has_logged("has accepted this node again")?;
+        partner.comes_to_serve(&client)?;
+        conversation.exchange(b"after")?;
+        partner.has_seen_no_stranger()
+    });
+}
+
 /// During a move, the former holder gets acknowledgements of bytes that it has never seen. Its own address is the control.
 #[test]
 fn the_holder_answers_no_invalid_segment_with_a_reset() {

@@ -58,6 +58,10 @@ impl Egress {
         let ReconcileInput { me, intent, view, attachments, floating, .. } = *input;
         self.keepalives.retain(|id, _| attachments.contains_key(id));
         self.paths.forget_gone(changed.map(|it| &it.endpoints), attachments);
+        // The egress IPs are only out of reach. If the node returns, its connections go on.
+        if input.is_locked_out {
+            return Ok(());
+        }
         let attachments = changed.map_or(attachments, |it| &it.attachments);
         let changes = self.paths.update(attachments, intent, &floating.egress_ips, (me, view));
         if changes.is_empty() {

@@ -91,6 +91,8 @@ pub struct ReconcileInput<'a> {
     pub floating: &'a DesiredFloating,
     /// The multicast groups of this node's containers.
     pub memberships: &'a Memberships,
+    /// Whether the node is locked out, so that `intent` lacks the published ports and the floating IPs.
+    pub is_locked_out: bool,
     /// Whether the node comes back after its host's boot, and has not had its underlay since. It has no clients yet.
     pub is_booting: bool,
     /// The time since the Unix epoch, by this host's clock.

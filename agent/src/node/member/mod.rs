@@ -313,7 +313,13 @@ impl Member {
 
     /// The newest intent that this node has. While the node is locked out, that is without published ports and floating IPs.
     pub fn intent(&self) -> Arc<Intent> {
-        self.lockout.borrow().clone().unwrap_or_else(|| Arc::clone(&self.intent.borrow()))
+        self.intent_and_lockout().0
+    }
+
+    /// That intent, and whether the node is locked out.
+    pub fn intent_and_lockout(&self) -> (Arc<Intent>, bool) {
+        let closed = self.lockout.borrow().clone();
+        closed.map_or_else(|| (Arc::clone(&self.intent.borrow()), false), |closed| (closed, true))
     }
 
     /// The newest facts that this node has, as far as the intent grants them.
