@@ -3,7 +3,7 @@
 
 use super::answer::Answer;
 use super::config::{Config, PortMode};
-use super::names::{Floating, Host, ServiceName};
+use super::names::{Family, Floating, Host, ServiceName};
 use super::probe::{Client, Probe, Server, Target};
 use super::state::{Container, Model};
 
@@ -22,7 +22,7 @@ impl Model {
     pub(crate) fn fate(&self, probe: Probe, server: Server) -> Fate {
         let mut hosts = Vec::new();
         for container in self.ends(probe, server) {
-            if container.is_gone {
+            if container.is_gone || self.has_lost_an_address(container) {
                 return Fate::MayEnd;
             }
             hosts.push(container.host);
@@ -65,6 +65,17 @@ impl Model {
     pub(crate) fn outlasts_policy(&self, probe: Probe, server: Server) -> bool {
         self.leads_to(probe, server) != Answer::No
             && self.ends(probe, server).any(|container| self.older_node == Some(container.host))
+    }
+
+    /// Whether the container's host has expired, and another container has got one of its addresses since.
+    fn has_lost_an_address(&self, container: &Container) -> bool {
+        let has_its_address = |other: &Container| {
+            [Family::V4, Family::V6]
+                .into_iter()
+                .any(|it| other.addresses.get(it) == container.addresses.get(it))
+        };
+        self.may_have_expired(container.host)
+            && self.containers.values().any(|other| other.id > container.id && has_its_address(other))
     }
 
     fn ends(&self, probe: Probe, server: Server) -> impl Iterator<Item = &Container> {
