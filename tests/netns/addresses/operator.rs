@@ -1,10 +1,11 @@
 //! `address move` and `address update`, and the warnings about addresses.
 
 use anyhow::{Result, ensure};
+use overlay_harness::client::is_closed;
 use overlay_harness::{Lab, Node, Topology, eventually};
 
 use super::lan::{CREATE, IPS};
-use super::{Site, front, wait_for_finding, wait_until_served};
+use super::{Site, front, targets, wait_for_finding, wait_until_served};
 use crate::steps::{TIMEOUT, expect_error};
 
 const ON_N3: &str = "node.hostname==n3";
@@ -67,5 +68,27 @@ fn an_operator_moves_and_changes_an_address_and_hears_what_is_wrong() {
         wait_until_sound(n1)?;
         ensure!(front(n1)?.nodes == ["n3"]);
         Ok(())
+    });
+}
+
+#[test]
+fn a_holder_that_loses_its_label_gives_the_address_up_without_a_successor() {
+    Lab::run(Topology::of(2), |lab| {
+        let ([n1, _], mut site) = (lab.nodes(), Site::start(lab)?);
+        site.add_backend(lab, n1)?;
+        let client = site.external.client();
+        n1.ctl(&["node", "update", "n2", "--label-add", "edge=1"])?;
+        n1.ctl(&[&CREATE[..], &["--constraint=node.labels.edge==1"]].concat())?;
+        wait_until_served(client, &IPS)?;
+
+        n1.ctl(&["node", "update", "n2", "--label-rm", "edge"])?;
+        wait_for_finding(n1, "address_unannounced", "no node meets the constraint")?;
+        // Any node serves what a router still sends to it.
+        site.external.router().ip("neighbour flush all")?;
+        for (protocol, target) in targets(&IPS) {
+            ensure!(is_closed(client, protocol, target)?, "{target} still serves {protocol}");
+        }
+        n1.ctl(&["node", "update", "n2", "--label-add", "edge=1"])?;
+        wait_until_served(client, &IPS)
     });
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Announcement, MoveReason, NodeId};
 
-use super::{Election, ElectionContext, GRACE};
+use super::{Election, ElectionContext, GRACE, track};
 use crate::cluster::facts::{Claim, Ineligibility};
 
 /// How long a holder that was silenced by another announcement waits for the claim behind it.
@@ -15,7 +15,7 @@ const INTERRUPTION: Duration = Duration::from_millis(200);
 
 impl Election {
     pub(super) fn hold(&mut self, context: &ElectionContext<'_>) {
-        self.announces = self.keeps_announcing(context);
+        self.announces = !self.is_shut_out(context) && self.keeps_announcing(context);
         // Fitter nodes that can take the address themselves come first.
         let successor = self.older_successor(context);
         if self.is_uneven_for(2 * GRACE, successor.is_some(), context.now)
@@ -23,6 +23,14 @@ impl Election {
         {
             self.claim_for(successor, MoveReason::HandedOver, context);
         }
+    }
+
+    /// Whether the holder no longer meets the constraints, and has no handover to wait for.
+    fn is_shut_out(&mut self, context: &ElectionContext<'_>) -> bool {
+        let is_unmet = context.fitness.ineligibility == Some(Ineligibility::Unmet);
+        let has_no_heir = is_unmet && context.is_settled && context.able_others().next().is_none();
+        let since = track(&mut self.seen.no_heir_since, has_no_heir, context.now);
+        is_unmet && !self.announces || since.is_some_and(|since| self.has_come(since + GRACE, context.now))
     }
 
     /// Whether the holder announces. It goes on until another node has claimed, so a handover leaves no gap.

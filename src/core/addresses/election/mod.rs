@@ -57,6 +57,8 @@ struct Observations {
     unadvertised_since: Option<Duration>,
     /// Since when this node has been fitter than the holder or, if it announces itself, less fit than another.
     uneven_since: Option<Duration>,
+    /// Since when this node has held the address against its constraints, and no other one could take it.
+    no_heir_since: Option<Duration>,
     /// When this node last reached enough witnesses to confirm the holder's failure.
     last_majority: Option<Duration>,
     silenced_at: Option<Duration>,
