@@ -7,13 +7,13 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use overlay_api::NodeDetail;
 use overlay_deploy::compose::{
-    Access, ClusterSurvey, History, HostSurvey, Release, SurveyedHost, UpOptions, plan,
+    Access, ClusterSurvey, History, HostSurvey, Release, StoredHistory, SurveyedHost, UpOptions, plan,
 };
 use overlay_harness::{binaries, command};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-const HISTORY: &str = "n1/shop/releases/history.json";
+const HISTORY: &str = "shop/releases/history.json";
 
 #[test]
 fn a_project_of_9dd4d0e_is_up_to_date_and_can_be_rolled_back() -> Result<()> {
@@ -23,6 +23,11 @@ fn a_project_of_9dd4d0e_is_up_to_date_and_can_be_rolled_back() -> Result<()> {
 #[test]
 fn a_project_of_7b6202d_is_up_to_date_and_can_be_rolled_back() -> Result<()> {
     check("7b6202d")
+}
+
+#[test]
+fn a_project_of_ce2c40d_is_up_to_date_and_can_be_rolled_back() -> Result<()> {
+    check("ce2c40d")
 }
 
 fn check(release: &str) -> Result<()> {
@@ -39,8 +44,14 @@ fn check(release: &str) -> Result<()> {
         ..ClusterSurvey::default()
     };
     assert_eq!(cluster.hosts.iter().flat_map(SurveyedHost::spares).count(), 1);
-    let history: History = read(folder, HISTORY)?;
-    assert_eq!(json!(history), read::<Value>(folder, HISTORY)?);
+    let mut stored = Vec::new();
+    for host in &cluster.hosts {
+        let folder = folder.join(host.name());
+        stored.push(read::<StoredHistory>(&folder, HISTORY)?);
+        assert_eq!(json!(stored.last()), read::<Value>(&folder, HISTORY)?);
+    }
+    let stored = Vec::from_iter(stored.iter().map(Some));
+    let (history, _) = History::gather("shop", &cluster.hosts, &stored, "seed");
 
     assert_eq!(changes(history.releases().next().context("there is no release")?, &cluster)?, None);
     let previous = history.target(&cluster.hosts).context("there is no way back")?.release;

@@ -11,7 +11,7 @@ use overlay_harness::{
 
 use super::{PATIENCE, Stage, page, under_load, while_asking};
 
-const FORMER_RELEASE: &str = "7b6202d";
+const FORMER_RELEASE: &str = "ce2c40d";
 const FLOATING_IP: &str = "198.51.100.50";
 
 const FILE: &str = r#"
@@ -62,8 +62,8 @@ fn a_project_of_the_former_release_goes_through_the_upgrade_the_new_level_a_rest
         ensure!(stage.containers("")? == before, "a container was replaced");
 
         stage.expect(
-            "overlayctl status; overlayctl cluster update --level 6",
-            &["a cluster of level 5", "has level 6"],
+            "overlayctl status; overlayctl cluster update --level 7",
+            &["a cluster of level 6", "has level 7"],
         )?;
         stage.expect("/root/former compose up", &["is up to date"])?;
         stage.sh("compose exec db sh -c 'echo precious >>/data/rows; sync'")?;
@@ -73,7 +73,7 @@ fn a_project_of_the_former_release_goes_through_the_upgrade_the_new_level_a_rest
             "overlayctl cluster restore /root/before.json --advertise-addr {} 2>&1",
             manager.address()
         ))?;
-        ensure!(restored.contains("project shop") && restored.contains("level 6"), "{restored}");
+        ensure!(restored.contains("project shop") && restored.contains("level 7"), "{restored}");
         manager.wait_ready()?;
         manager.switch_off();
         let has_spare = |host: &Machine| host.run("docker ps | grep api-spare").is_ok();
@@ -109,7 +109,7 @@ fn an_encrypted_cluster_with_dead_workers_is_upgraded_under_load_and_the_former_
             || {
                 for (arguments, level) in [
                     ("current.deb --all", "level7"),
-                    ("former.deb --allow-downgrade n2", "level5"),
+                    ("former.deb --allow-downgrade n2", "level6"),
                     ("current.deb n2", "level7"),
                 ] {
                     install(stage, arguments)?;
@@ -117,10 +117,10 @@ fn an_encrypted_cluster_with_dead_workers_is_upgraded_under_load_and_the_former_
                     expect_policy(stage)?;
                 }
                 // The dead workers still have the former release.
-                stage.expect("! overlayctl cluster update --level 6", &["node prune"])?;
+                stage.expect("! overlayctl cluster update --level 7", &["node prune"])?;
                 stage.expect(
-                    "overlayctl node prune --yes; overlayctl cluster update --level 6",
-                    &["has level 6"],
+                    "overlayctl node prune --yes; overlayctl cluster update --level 7",
+                    &["has level 7"],
                 )?;
                 ensure!(stage.containers("")? == before, "a container was replaced");
 
