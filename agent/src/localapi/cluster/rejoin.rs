@@ -13,6 +13,7 @@ use overlayd_cluster::peers::table::{REJOIN, RETURN, TICKET};
 use overlayd_cluster::peers::wire::RejoinRequest;
 use overlayd_cluster::peers::{Exclusion, PeerError, Route};
 use overlayd_cluster::store::Key;
+use overlayd_cluster::version;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
@@ -82,7 +83,9 @@ async fn fetch_ticket(context: &Context, member: &MemberHandle) -> Result<()> {
 async fn rejoin(context: &Context, member: &MemberHandle, own: Node) -> Result<()> {
     let token = read_token(&context.config.join_token_file).ok();
     let of_token = token.map(|token| token.secret.ticket_for(own.id).to_string());
-    let node = Node { addr: member.address.borrow().addresses.advertised, ..own };
+    // The host may have got another address or another release while it was away.
+    let addr = member.address.borrow().addresses.advertised;
+    let node = Node { addr, version: version::current().to_owned(), ..own };
     let intent = member.intent();
     let mut causes = Vec::new();
     for ticket in context.store.get(Key::Ticket)?.into_iter().chain(of_token) {

@@ -112,6 +112,31 @@ fn workers_of_ce2c40d_that_its_manager_has_removed_return_to_the_upgraded_manage
 }
 
 #[test]
+fn a_worker_that_has_missed_the_new_level_returns_once_it_is_upgraded() {
+    Lab::run(Topology::of(2), |lab| {
+        let ([n1, n2], former) = (lab.nodes(), release("ce2c40d")?.join("overlayd"));
+        lab.all_nodes().iter().for_each(|node| node.install(former.clone()));
+        let upgrade = |node: &Node| {
+            node.stop()?;
+            node.install(overlay_harness::binaries::overlayd()?);
+            node.start()
+        };
+        let token = init_cluster(n1)?;
+        n2.start()?;
+        join_as_ephemeral(n2, &token, n1)?;
+        upgrade(n1)?;
+        lab.disconnect(n2)?;
+        wait_for_members(n1, &["n1"])?;
+        n1.ctl(&["cluster", "update", "--level", "7"])?;
+        lab.reconnect(n2)?;
+        wait_for_log(n2, "the cluster has level 7", 1)?;
+        upgrade(n2)?;
+        wait_for_members(n1, &["n1", "n2"])?;
+        n2.wait_ready(6 * TIMEOUT)
+    });
+}
+
+#[test]
 fn a_worker_does_not_return_through_a_manager_of_ce2c40d() {
     Lab::run(Topology::of(5), |lab| {
         let [n1, _, _, older, current] = lab.nodes();
