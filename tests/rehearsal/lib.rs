@@ -52,8 +52,8 @@ pub fn run(step: Option<&str>) -> ExitCode {
     for Act { name, steps } in acts {
         // A failed lab saves its evidence under the name of its thread.
         let thread = thread::Builder::new().name(format!("rehearsal-{name}"));
-        // The fourth node is for a clone, a worker behind NAT, or a laptop.
-        let lab = || Lab::run(Topology::of(4), |lab| rehearse(lab, steps, &mut rows));
+        // The fourth node is for a clone, a worker behind NAT, or a laptop. The fifth is for an ephemeral worker.
+        let lab = || Lab::run(Topology::of(5), |lab| rehearse(lab, steps, &mut rows));
         if thread::scope(|scope| thread.spawn_scoped(scope, lab).expect("a thread can be started").join())
             .is_err()
         {

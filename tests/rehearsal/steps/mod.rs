@@ -6,6 +6,7 @@ mod compose_up;
 mod database;
 mod encrypted_upgrade;
 mod encryption;
+mod level;
 mod maintenance;
 mod outage;
 mod policies;
@@ -38,7 +39,7 @@ pub(crate) struct Act {
 }
 
 /// The whole rehearsal, in its order.
-static ACTS: [Act; 9] = [
+static ACTS: [Act; 10] = [
     Act { name: "upgrades", steps: UPGRADES },
     Act { name: "applications", steps: APPLICATIONS },
     Act { name: "compose", steps: COMPOSE },
@@ -47,6 +48,7 @@ static ACTS: [Act; 9] = [
     Act { name: "encryption", steps: ENCRYPTION },
     Act { name: "encrypted-upgrades", steps: ENCRYPTED_UPGRADES },
     Act { name: "project-upgrades", steps: PROJECT_UPGRADES },
+    Act { name: "level", steps: &[step("raise-level", &FORMER_PROJECT, Budget::DRAINED, level::raise)] },
     Act { name: "policies", steps: POLICIES },
 ];
 

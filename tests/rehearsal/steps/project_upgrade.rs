@@ -94,7 +94,7 @@ pub(super) fn power_off(stage: &mut Stage) -> Result<()> {
     wait_for_spares(&stage.hosts, 0).map(drop)
 }
 
-fn install(stage: &Stage, build: Build, nodes: &str, hosts: &[Machine]) -> Result<()> {
+pub(super) fn install(stage: &Stage, build: Build, nodes: &str, hosts: &[Machine]) -> Result<()> {
     let package = build.copy_to(laptop(stage)?)?;
     run(stage, &format!("overlayctl node upgrade --yes --package {package} {nodes}"))?;
     let version = laptop(stage)?.run(&format!("dpkg-deb --field {package} Version"))?;
@@ -139,11 +139,11 @@ fn containers(stage: &Stage) -> Result<String> {
     stage.hosts.iter().map(|host| host.run(list)).collect()
 }
 
-fn laptop<'a>(stage: &'a Stage) -> Result<&'a Machine> {
+pub(super) fn laptop<'a>(stage: &'a Stage) -> Result<&'a Machine> {
     stage.laptop.as_ref().context("no laptop")
 }
 
-fn run(stage: &Stage, command: &str) -> Result<()> {
+pub(super) fn run(stage: &Stage, command: &str) -> Result<()> {
     STORE.on_laptop(laptop(stage)?, command)?.lines().for_each(|line| progress(&format!("    {line}")));
     Ok(())
 }
@@ -158,7 +158,7 @@ fn upgraded(stage: &mut Stage, step: impl FnOnce(&mut Stage) -> Result<()>) -> R
 }
 
 /// Encryption, policies and multicast must hold during the step, and the database must not return to its old copy.
-fn watched(stage: &mut Stage, step: impl FnOnce(&mut Stage) -> Result<()>) -> Result<()> {
+pub(super) fn watched(stage: &mut Stage, step: impl FnOnce(&mut Stage) -> Result<()>) -> Result<()> {
     let bystanders = Arc::clone(stage.bystanders.as_ref().context("there are no bystanders")?);
     without_payload(stage, |stage| bystanders.watch(|| step(stage)))?;
     let host = STORE.database(&stage.hosts)?.0.name();
