@@ -77,7 +77,7 @@ const OLD_AGE: u64 = 3;
 const PREFERRED_AGE: u64 = 5;
 
 /// Locks the preferred slot of the search's probe, an unused one, or the oldest one. A flow that stays counts as young again, and
-/// the search moves on when all flows of the bucket are young.
+/// the search moves on when all flows of the bucket are young. True if it has the slot, or has passed its last probe.
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn take_oldest(search: *mut Found, now: u64) -> bool {
@@ -87,7 +87,7 @@ pub extern "C" fn take_oldest(search: *mut Found, now: u64) -> bool {
     let Some(bucket) = arrays::bucket(index) else { return false };
     let Some(way) = choose_way(bucket, preferred_way(search.hash), table.epoch()) else {
         search.probe += 1;
-        return false;
+        return search.probe == PROBES;
     };
     let Some(slot) = search.visit(index * WAYS + way) else { return false };
     let has_room = || {

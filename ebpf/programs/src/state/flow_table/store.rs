@@ -153,14 +153,9 @@ fn admits() -> bool {
 #[inline(always)]
 fn take_new_slot(flow: &Flow, search: &mut Found) -> bool {
     search.probe = 0;
-    for _ in 0..PROBES * (WAYS + 1) {
-        if eviction::take_oldest(search, flow.seen) {
-            return true;
-        } else if search.probe == PROBES {
-            break;
-        }
-    }
-    take_place(search, flow.seen)
+    // The verifier follows each turn of the loop, so it has only one exit.
+    let has_ended = (0..PROBES * (WAYS + 1)).any(|_| eviction::take_oldest(search, flow.seen));
+    has_ended && search.probe < PROBES || take_place(search, flow.seen)
 }
 
 #[unsafe(no_mangle)]
