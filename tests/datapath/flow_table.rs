@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Barrier;
 
 use overlay_abi::Address;
-use overlay_abi::flow_table::{PROBES, Stamp, WAYS, bucket, hash};
+use overlay_abi::flow_table::{PROBES, Stamp, WAYS, bucket, hash, tag};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlayd_kernel::bpf::DataPath;
 use overlayd_kernel::clock;
@@ -152,6 +152,30 @@ fn a_new_flow_evicts_the_longest_idle_one_of_the_first_kind() {
         kinds.insert(victim.0);
     }
     assert_eq!(kinds.len(), 6, "{kinds:?}");
+}
+
+/// Each bucket of the key has another flow with its tag, and only the whole key tells them apart.
+#[test]
+fn a_flow_is_found_among_many_with_its_tag() {
+    let node = TestNode::new(false);
+    let (data_path, table) = (&node.data_path, node.data_path.observer().flow_table().unwrap());
+    let place = |n, probe| {
+        let hash = hash(&key(n), &table.secret);
+        (bucket(hash, probe, table.buckets), tag(hash))
+    };
+    let store =
+        |n, seen| data_path.store_flow(key(n), Flow { seen, ..flow(n, 0, state::ESTABLISHED) }).unwrap();
+    let (others, now) = (1..2 * FLOWS, clock::since_boot().as_nanos() as u64);
+    let others = Vec::from_iter(others.filter(|n| place(*n, 0).1 != place(0, 0).1));
+    for place_of_key in BTreeSet::from_iter((0..PROBES).map(|probe| place(0, probe))) {
+        assert!(store((2 * FLOWS..).find(|n| place(*n, 0) == place_of_key).unwrap(), now));
+    }
+    // These are older, so they evict each other. They make each bucket overflow.
+    for n in others {
+        assert!(store(n, now - u64::from(2 * FLOWS - n) * SECOND / 1000));
+    }
+    assert!(store(0, now));
+    assert!(data_path.find_flow(key(0)).unwrap().is_some());
 }
 
 /// All threads store the same new keys at the same time, so that they meet at the same locks and slots.

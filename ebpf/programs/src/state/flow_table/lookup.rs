@@ -17,8 +17,9 @@ use crate::scratch::{FIRST_SEARCH, Part, SECOND_SEARCH, THIRD_SEARCH};
 use crate::shared::{Shared, field};
 use crate::{atomic, maps};
 
-/// The steps of a lookup: one for each bucket and each entry with the same tag. The rest wait for a program that writes the entry.
-const MAX_STEPS: u32 = 24;
+/// The steps of a lookup: one for each bucket, and one for each further entry with the same tag in a bucket. The rest wait for a
+/// program that writes the entry.
+const MAX_STEPS: u32 = 23;
 /// How often a change is tried while other CPUs change the same flow.
 pub const MAX_ATTEMPTS: u32 = 4;
 
@@ -381,27 +382,25 @@ fn look_in_waiting_room(key: &FlowKey, found: &mut Found) -> u32 {
     if found.copy(slot) { PRESENT } else { UNDECIDED }
 }
 
-/// Reads the next entry that may have the key, or moves on to the next probe.
+/// Reads the next entry that may have the key, and moves on to the next probe after the last one.
 #[inline(always)]
 fn step(table: &Shared<FlowTable>, key: &FlowKey, found: &mut Found) -> u32 {
     let index = table.bucket(found.hash, found.probe);
     let Some(bucket) = arrays::bucket(index) else { return MISSING };
     let ways = arrays::ways_with(bucket, tag(found.hash)) & !found.others;
-    if ways == 0 {
-        (found.probe, found.others) = (found.probe + 1, 0);
-        return if field!(bucket.overflow).get() == 0 || found.probe == PROBES { MISSING } else { UNDECIDED };
+    if ways != 0 {
+        let (way, bit) = arrays::first(ways);
+        found.others |= bit;
+        let Some(slot) = found.visit(index * WAYS + way) else { return MISSING };
+        if field!(slot.key).equals(key) {
+            found.others = 0;
+            return if found.copy(slot) { PRESENT } else { UNDECIDED };
+        } else if ways != bit {
+            return UNDECIDED;
+        }
     }
-    let (way, bit) = arrays::first(ways);
-    found.others |= bit;
-    let Some(slot) = found.visit(index * WAYS + way) else { return MISSING };
-    if !field!(slot.key).equals(key) {
-        return UNDECIDED;
-    }
-    if !found.copy(slot) {
-        found.others = 0;
-        return UNDECIDED;
-    }
-    PRESENT
+    (found.probe, found.others) = (found.probe + 1, 0);
+    if field!(bucket.overflow).get() == 0 || found.probe == PROBES { MISSING } else { UNDECIDED }
 }
 
 /// Gives the flow another stamp, unless it is gone. If another CPU has changed it meanwhile, only a new state is worth another try.
