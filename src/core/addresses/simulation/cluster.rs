@@ -10,7 +10,7 @@ use super::cloud::Cloud;
 use super::world::{Fault, Faults, World, card};
 use crate::addresses::{ElectionContext, ElectionPeers, Neighbour, NodeFitness, TestResult, key};
 use crate::cluster::facts::simulation::Observer;
-use crate::cluster::facts::{Ability, Advertisement, Claim, Ineligibility, NodeFact};
+use crate::cluster::facts::{Ability, Advertisement, Claim, NodeFact};
 use crate::cluster::intent::Intent;
 use crate::cluster::witnesses;
 use crate::fixtures::{cluster, fact, node_id};
@@ -241,7 +241,7 @@ impl Cluster {
         let host = &mut self.hosts[me];
         host.ticks_probing =
             if host.agent.needs_probe() && !is_answered { host.ticks_probing + 1 } else { 0 };
-        let ineligibility = self.faults.has(Fault::Drain(me)).then_some(Ineligibility::Drained);
+        let ineligibility = self.faults.ineligibility(me);
         let is_stalled = self.faults.has(Fault::AgentStalls(me));
         let Observer { view, report, is_settled, .. } = &host.observer;
         let mut peers =

@@ -24,6 +24,19 @@ fn the_last_node_takes_an_address_only_by_the_word_of_the_lan() {
 }
 
 #[test]
+fn a_holder_that_fails_the_constraints_falls_silent_without_a_successor() {
+    for announce in [Arp, Hook] {
+        let mut cluster = Cluster::new(World::of(3, announce, 1));
+        cluster.run_with(&[0, 1, 2].map(Fault::Drain), 100);
+        assert_eq!(cluster.announcers(), [0], "a drain is no reason, with {announce}");
+        cluster.run_with(&[0, 1, 2].map(Fault::Unmet), 100);
+        assert!(cluster.announcers().is_empty(), "{announce}");
+        cluster.run_with(&[1, 2].map(Fault::Unmet), 100);
+        assert!(cluster.works() && cluster.announcers() == [0], "{announce}");
+    }
+}
+
+#[test]
 fn an_agent_that_stays_away_loses_the_address_and_its_data_path_falls_silent() {
     let mut cluster = Cluster::new(World::of(3, Arp, 1));
     let before = cluster.announcers();

@@ -7,7 +7,7 @@ use overlay_api::model::{Announcement, Node};
 
 use super::cloud::Service;
 use crate::addresses::TestResult;
-use crate::cluster::facts::{Ability, Card};
+use crate::cluster::facts::{Ability, Card, Ineligibility};
 use crate::fixtures::node;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub(super) enum Fault {
     /// The node's agent gossips, but never gets far enough to advertise anything about the address.
     AgentStalls(usize),
     Drain(usize),
+    /// The node does not meet the address's constraints, or is unknown.
+    Unmet(usize),
     /// The node reaches no other one, not even by ARP, but still its router.
     CutOff(usize),
     BrokenPath(usize, usize),
@@ -105,14 +107,19 @@ impl Faults {
         })
     }
 
-    /// Whether a node is reachable for all, and not drained.
+    /// Whether a node is reachable for all, and eligible.
     pub(super) fn is_available(&self, n: usize) -> bool {
         self.0.iter().all(|fault| match *fault {
-            Fault::PowerCut(it) | Fault::CutOff(it) | Fault::Drain(it) => it != n,
+            Fault::PowerCut(it) | Fault::CutOff(it) | Fault::Drain(it) | Fault::Unmet(it) => it != n,
             Fault::BrokenPath(one, other) => one != n && other != n,
             Fault::Split(_) => false,
             _ => true,
         })
+    }
+
+    pub(super) fn ineligibility(&self, n: usize) -> Option<Ineligibility> {
+        let all = [(Ineligibility::Unmet, Fault::Unmet(n)), (Ineligibility::Drained, Fault::Drain(n))];
+        all.into_iter().find_map(|(reason, fault)| self.has(fault).then_some(reason))
     }
 
     pub(super) fn abilities(&self, n: usize) -> BTreeSet<Ability> {
