@@ -122,7 +122,7 @@ impl EventLoop {
         let me = member.node();
         let (mut intent, is_locked_out) = member.intent_and_lockout();
         // A node that serves goes on while it fetches a new list. Any other would open its ports to banned clients.
-        if !self.connectivity.is_serving && self.reconciler.bans.keeper.current().lacking(&intent).is_some() {
+        if !self.connectivity.is_serving && !self.reconciler.bans.keeper.current().has_lists_of(&intent) {
             intent = Arc::new(without_clients(&intent));
         }
         let intent = self.policies.admit(me, intent, self.containers.attachments.present());

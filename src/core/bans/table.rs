@@ -154,10 +154,9 @@ impl BanTable {
 }
 
 impl BanSources {
-    /// Returns a list that the intent names, and of which this node has no version.
-    pub fn lacking<'a>(&self, intent: &'a Intent) -> Option<&'a Name> {
-        let mut names = intent.bans.values().filter_map(Ban::list).map(|(name, _)| name);
-        names.find(|name| !self.lists.contains_key(*name))
+    /// Whether this node has some version of each list that the intent names.
+    pub fn has_lists_of(&self, intent: &Intent) -> bool {
+        intent.bans.values().filter_map(Ban::list).all(|(name, _)| self.lists.contains_key(name))
     }
 }
 
