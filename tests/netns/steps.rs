@@ -221,3 +221,11 @@ impl Drop for Running {
         drop(self.0.kill().and_then(|()| self.0.wait()));
     }
 }
+
+/// Waits until the agent has logged `text` so many times since its first start.
+pub(crate) fn wait_for_log(node: &Node, text: &str, times: usize) -> Result<()> {
+    eventually(&format!("{} logs {text:?}", node.name()), 6 * TIMEOUT, || {
+        ensure!(node.log().matches(text).count() >= times);
+        Ok(())
+    })
+}

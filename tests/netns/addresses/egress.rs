@@ -148,13 +148,7 @@ fn a_connection_outlasts_the_expiry_and_the_return_of_its_worker() {
         let target = SocketAddr::new(site.external.address(false), PORT);
         let mut conversation = client.run(|| Conversation::open(Protocol::Tcp, target, TIMEOUT))?;
         conversation.exchange(b"before")?;
-        let has_logged = |text| {
-            eventually(text, 3 * TIMEOUT, || {
-                ensure!(n2.log().contains(text), "n2 has not said so");
-                Ok(())
-            })
-        };
-        has_logged("stored the ticket")?;
+        crate::steps::wait_for_log(n2, "stored the ticket", 1)?;
 
         lab.disconnect(n2)?;
         eventually("n2 expires", 3 * TIMEOUT, || {
@@ -162,7 +156,7 @@ fn a_connection_outlasts_the_expiry_and_the_return_of_its_worker() {
             Ok(())
         })?;
         lab.reconnect(n2)?;
-        has_logged("has accepted this node again")?;
+        crate::steps::wait_for_log(n2, "has accepted this node again", 1)?;
         partner.comes_to_serve(&client)?;
         conversation.exchange(b"after")?;
         partner.has_seen_no_stranger()

@@ -8,7 +8,8 @@ use overlay_api::NodeStatus;
 use overlay_harness::{Lab, Node, Topology, eventually};
 
 use crate::steps::{
-    TIMEOUT, attach_each, create_network, expect_error, wait_for_finding, wait_for_node_status, wait_for_ping,
+    TIMEOUT, attach_each, create_network, expect_error, wait_for_finding, wait_for_log, wait_for_node_status,
+    wait_for_ping,
 };
 
 /// Creates a cluster at the level that users get, and returns the token for workers.
@@ -23,13 +24,6 @@ fn join_as_ephemeral(worker: &Node, token: &str, manager: &Node) -> Result<()> {
     let manager = std::net::SocketAddr::new(manager.addr(), 2377).to_string();
     worker.ctl(&["cluster", "join", "--ephemeral", "--ephemeral-timeout=10s", "--token", token, &manager])?;
     wait_for_log(worker, "stored the ticket", 1)
-}
-
-fn wait_for_log(node: &Node, text: &str, times: usize) -> Result<()> {
-    eventually(&format!("{} logs {text:?}", node.name()), 6 * TIMEOUT, || {
-        ensure!(node.log().matches(text).count() >= times);
-        Ok(())
-    })
 }
 
 fn wait_for_members(at: &Node, expected: &[&str]) -> Result<()> {
