@@ -176,6 +176,20 @@ async fn an_old_key_is_of_no_use_while_its_node_has_a_valid_certificate() {
 }
 
 #[tokio::test]
+async fn a_join_names_the_dates_of_the_managers_certificate() {
+    for (year, cause) in [(PAST, "has expired"), (FUTURE, "is not valid yet")] {
+        let (first, second, third) = three_managers().await;
+        // Without a majority, it keeps that certificate.
+        let _dirs = [second.stop().await, third.stop().await];
+        let (dir, NewCluster { authority, token, .. }) = first.stop().await;
+        let manager = start_dated(&dir, &authority, year).await;
+        let error = join(&token, manager.server.local_addr(), node()).await.unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+        assert!(error.hint().unwrap().starts_with("check the clocks"), "{error:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_recovery_hears_only_members_whose_certificates_have_expired() {
     let manager = Manager::start().await;
     let me = manager.cluster.identity.node;
