@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -82,11 +83,13 @@ struct Keeper {
 }
 
 /// Starts the thread in the caller's network namespace.
-pub(super) fn start() -> io::Result<(mpsc::Sender<Request>, watch::Receiver<Report>)> {
+pub(super) fn start(
+    forwarding_file: PathBuf,
+) -> io::Result<(mpsc::Sender<Request>, watch::Receiver<Report>)> {
     let (requests, inbox) = mpsc::channel();
     let (reports, outbox) = watch::channel(Report::default());
     let keeper = Keeper {
-        own_table: OwnTable::default(),
+        own_table: OwnTable::new(forwarding_file),
         source_ports: SourcePortTable::default(),
         tunnel_device: None,
         generation: Generation::default(),

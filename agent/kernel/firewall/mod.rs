@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `keeper` | the thread: notices changes, and repairs |
 //! | `own_table` | the table `inet overlay`, and the settings for forwarding |
+//! | `forwarding` | remembers what the host was like without these settings |
 //! | `source_ports` | the table `inet overlay_ports`, which keeps the host's connections off published ports |
 //! | `features` | finds the parts of nftables that the kernel lacks for the table `overlay` |
 //! | `ruleset` | the agent's rules for endpoints in the tables of others |
@@ -26,6 +27,7 @@ pub mod default_deny;
 mod dnat;
 mod features;
 mod firewalld;
+mod forwarding;
 mod iptables;
 mod keeper;
 mod legacy;
@@ -41,6 +43,7 @@ mod table;
 mod tunnel;
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -91,6 +94,7 @@ impl Outcome {
 #[derive(Default)]
 pub struct Firewall {
     thread: Option<(mpsc::Sender<Request>, watch::Receiver<Report>)>,
+    forwarding_file: PathBuf,
     /// The latest request.
     request: Request,
     /// The number of the first request since nothing was wanted for endpoints, or since the egress IPs or the machines that are let in
@@ -103,6 +107,11 @@ pub struct Firewall {
 }
 
 impl Firewall {
+    /// A handle whose thread notes in this file what the host was like before it forwarded packets.
+    pub fn new(forwarding_file: PathBuf) -> Self {
+        Self { forwarding_file, ..Self::default() }
+    }
+
     /// What was last asked for endpoints.
     pub const fn egress(&self) -> Option<&Egress> {
         self.request.wanted.egress.as_ref()
@@ -178,7 +187,7 @@ impl Firewall {
     fn send(&mut self, wanted: Wanted, devices: BTreeSet<String>) -> Result<()> {
         let (requests, _) = match &mut self.thread {
             Some(thread) => thread,
-            none => none.insert(keeper::start().context("starting a thread")?),
+            none => none.insert(keeper::start(self.forwarding_file.clone()).context("starting a thread")?),
         };
         let request = Request { number: self.request.number + 1, wanted, devices };
         requests.send(request.clone()).map_err(|_| anyhow!("the firewall's thread has ended"))?;
@@ -226,9 +235,9 @@ impl Firewall {
 ///
 /// # Errors
 /// The rules or a setting cannot be changed.
-pub fn remove(device: &str, devices: impl Iterator<Item = String>) -> Result<()> {
+pub fn remove(device: &str, devices: impl Iterator<Item = String>, forwarding_file: &Path) -> Result<()> {
     let others = ruleset::remove(device).and(source_ports::remove());
-    own_table::remove(&devices.collect::<BTreeSet<_>>()).and(others)
+    own_table::remove(&devices.collect(), forwarding_file).and(others)
 }
 
 /// Removes the rules for the tunnel `device`.

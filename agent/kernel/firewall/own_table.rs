@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
@@ -16,6 +17,7 @@ use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tracing::warn;
 
 use super::features::{self, CONNECTION_COUNT, Feature, RATE, ZONES};
+use super::forwarding::{self, Devices};
 use super::{nfnetlink, nft};
 use crate::repairs;
 
@@ -60,26 +62,26 @@ const REFUSED: &str = "refused";
 pub(super) struct OwnTable {
     /// The parameters of the table, and its text as the kernel had it then.
     applied: Option<(HostAccess, Option<String>)>,
-    /// The devices of which the host forwarded nothing before, for IPv4 and for IPv6. The host must not become a router
-    /// for what lies behind them.
-    closed: [BTreeSet<String>; 2],
-    /// The devices that accept router advertisements although the host forwards packets now. Otherwise it would lose the
-    /// routes that it has learnt from them (`accept_ra`, Documentation/networking/ip-sysctl.rst).
-    raised: BTreeSet<String>,
+    devices: Devices,
+    /// Where `devices` outlast both the table and the agent.
+    file: PathBuf,
     /// The features that the table does without, because the kernel lacks them.
     missing: Vec<Feature>,
 }
 
 impl OwnTable {
+    pub(super) fn new(file: PathBuf) -> Self {
+        Self { file, ..Self::default() }
+    }
+
     /// Makes the settings that the kernel does not have. `devices` are all that the host has.
     ///
     /// # Errors
     /// The kernel refuses a setting, or `nft` is not installed.
     pub(super) fn apply(&mut self, access: &HostAccess, devices: &BTreeSet<String>) -> Result<()> {
         let rules = nft::table(TABLE)?;
-        if let (None, Some(rules)) = (&self.applied, &rules) {
-            self.closed = [elements(rules, CLOSED[0])?, elements(rules, CLOSED[1])?];
-            self.raised = elements(rules, RAISED)?;
+        if self.applied.is_none() {
+            self.devices = of_earlier_agents(rules.as_deref(), &self.file)?;
         }
         // If somebody switches forwarding off later, the host may have other containers by then.
         let is_new = self.applied.is_none() && rules.is_none();
@@ -87,11 +89,14 @@ impl OwnTable {
         let to_enable = self.close(&others);
         self.report_repairs(rules.as_ref(), &to_enable);
         if to_enable.contains(&FORWARD6) {
-            self.raised.extend(devices_with_accept_ra("1")?);
+            self.devices.raised.extend(devices_with_accept_ra("1")?);
         }
         // A reload of the firewall may bring back the table as it was when somebody saved the rules.
         if !to_enable.is_empty() || self.applied != Some((access.clone(), rules)) {
             self.write(access)?;
+            if let Err(error) = self.devices.save(&self.file) {
+                warn!(%error, file = %self.file.display(), "cannot note which devices the host must not route for");
+            }
             let rules =
                 nft::table(TABLE)?.context("another program has removed the agent's table at once")?;
             self.applied = Some((access.clone(), Some(rules)));
@@ -141,14 +146,14 @@ impl OwnTable {
 
     /// The devices that lack their raised `accept_ra`. One with 0 is meant to take no advertisements by now.
     fn lowered(&self) -> Vec<&String> {
-        self.raised.iter().filter(|device| has_accept_ra(device, "1")).collect()
+        self.devices.raised.iter().filter(|device| has_accept_ra(device, "1")).collect()
     }
 
     /// Returns the settings that still keep the host from forwarding packets between endpoints and the outside. The
     /// rules must keep it from forwarding anything for these devices, once the settings are enabled.
     fn close(&mut self, devices: &BTreeSet<String>) -> Vec<&'static str> {
         let mut to_enable = Vec::new();
-        for (setting, closed) in [FORWARD4, FORWARD6].into_iter().zip(&mut self.closed) {
+        for (setting, closed) in [FORWARD4, FORWARD6].into_iter().zip(&mut self.devices.closed) {
             if is_off(setting) {
                 closed.extend(devices.iter().cloned());
                 to_enable.push(setting);
@@ -171,7 +176,8 @@ impl OwnTable {
         let burst = connections / CLOSED_SHARE;
         let time_wait = conntrack_setting("tcp_timeout_time_wait").unwrap_or(DEFAULT_TIME_WAIT);
         let rate = (burst / time_wait.max(1)).max(1);
-        let [closed4, closed6, raised] = [&self.closed[0], &self.closed[1], &self.raised].map(|devices| {
+        let Devices { closed: [closed4, closed6], raised } = &self.devices;
+        let [closed4, closed6, raised] = [closed4, closed6, raised].map(|devices| {
             let names: Vec<String> = devices.iter().map(|device| format!("\"{device}\"")).collect();
             if names.is_empty() { String::new() } else { format!("elements = {{ {} }}", names.join(", ")) }
         });
@@ -300,7 +306,7 @@ impl OwnTable {
     /// is closed.
     fn bridged(&self) -> String {
         let rule = |device: &String| format!("iifname \"{device}\" oifname \"{device}\" accept\n");
-        self.closed[0].union(&self.closed[1]).map(rule).collect()
+        self.devices.closed[0].union(&self.devices.closed[1]).map(rule).collect()
     }
 }
 
@@ -391,19 +397,32 @@ pub(super) fn exists() -> bool {
 }
 
 /// Removes the table, and switches packet forwarding off again as [`super::remove`] describes.
-pub(super) fn remove(devices: &BTreeSet<String>) -> Result<()> {
-    let Some(rules) = nft::table(TABLE)? else { return Ok(()) };
-    for (setting, set) in [FORWARD4, FORWARD6].into_iter().zip(CLOSED) {
-        let closed = elements(&rules, set)?;
+pub(super) fn remove(devices: &BTreeSet<String>, file: &Path) -> Result<()> {
+    let rules = nft::table(TABLE)?;
+    let Devices { closed, raised } = of_earlier_agents(rules.as_deref(), file)?;
+    for (setting, closed) in [FORWARD4, FORWARD6].into_iter().zip(closed) {
         if !closed.is_empty() && devices.is_subset(&closed) {
             fs::write(setting, "0").with_context(|| format!("writing {setting}"))?;
             if setting == FORWARD6 {
-                let raised = &elements(&rules, RAISED)? & &devices_with_accept_ra("2")?;
+                let raised = &raised & &devices_with_accept_ra("2")?;
                 raised.iter().try_for_each(|device| set_accept_ra(device, "1"))?;
             }
         }
     }
-    nft::apply(&format!("delete table inet {TABLE}"))
+    if rules.is_some() {
+        nft::apply(&format!("delete table inet {TABLE}"))?;
+    }
+    forwarding::forget(file).with_context(|| format!("removing {}", file.display()))
+}
+
+/// What the table with this text and the file say together. An agent of 0.5.0 writes no file.
+fn of_earlier_agents(rules: Option<&str>, file: &Path) -> Result<Devices> {
+    let set = |name| elements(rules.unwrap_or_default(), name);
+    let mut devices = Devices { closed: [set(CLOSED[0])?, set(CLOSED[1])?], raised: set(RAISED)? };
+    if let Err(error) = devices.add_saved(file) {
+        warn!(%error, file = %file.display(), "cannot read which devices the host must not route for");
+    }
+    Ok(devices)
 }
 
 fn devices_with_accept_ra(wanted: &str) -> Result<BTreeSet<String>> {

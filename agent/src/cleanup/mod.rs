@@ -79,7 +79,7 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     let interfaces = netlink.interfaces().await?;
     report.step(
         "the rules for endpoints' access to the host",
-        firewall::remove(&config.vxlan_device, interfaces.names()),
+        firewall::remove(&config.vxlan_device, interfaces.names(), &config.forwarding_path()),
     );
     if let Err(error) = firewall::remove_tunnel(&config.tunnel_device) {
         report.step("the firewall's rules for the tunnel", Err(error));

@@ -89,6 +89,11 @@ impl Config {
         self.socket.with_extension("dns")
     }
 
+    /// The file in which the agent notes what the host was like before it forwarded packets.
+    pub fn forwarding_path(&self) -> PathBuf {
+        self.socket.with_extension("forwarding")
+    }
+
     /// The path of the socket of Docker's API. Containers mount its folder, so that has nothing else. An agent with a
     /// `socket` of its own may be one of several on the host, and gets a folder beside that socket.
     pub fn docker_api_path(&self) -> PathBuf {

@@ -166,11 +166,19 @@ fn a_host_that_was_no_router_does_not_become_one() {
             eventually("the host itself", TIMEOUT, || Ping::to(n1.address(ipv6)).all_answered(&office))?;
             Ping::to(there).none_answered(&office)?;
         }
+        // The firewall is reloaded while no agent runs.
+        let reload = || n1.stop().and_then(|()| host.output(Command::new("nft").args(["flush", "ruleset"])));
+        reload()?;
+        n1.start()?;
+        for there in [false, true].map(|ipv6| external.address(ipv6)) {
+            eventually("the outside", TIMEOUT, || Ping::to(there).all_answered(&endpoint.netns))?;
+            Ping::to(there).none_answered(&office)?;
+        }
         // With any other value, a host that forwards loses the routes that routers advertise.
         let accept_ra =
             || host.run(|| Ok(std::fs::read_to_string("/proc/sys/net/ipv6/conf/eth0/accept_ra")?));
         ensure!(accept_ra()? == "2\n", "accept_ra is {}", accept_ra()?);
-        n1.stop()?;
+        reload()?;
         let (succeeded, output) = n1.run_agent(&["cleanup"])?;
         ensure!(succeeded && accept_ra()? == "1\n", "accept_ra is {}after: {output}", accept_ra()?);
         Ok(())

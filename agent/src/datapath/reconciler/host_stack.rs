@@ -6,6 +6,7 @@ use ipnet::{IpNet, Ipv4Net};
 use overlay_api::FirewallProblem;
 use overlay_api::model::Attachment;
 use overlay_api::text::Hinted;
+use overlay_core::config::Config;
 use overlay_core::containers::exposure::Forwarding;
 use overlay_core::datapath::firewall::TunnelInput;
 use overlay_core::datapath::reconcile::host_access::{HostAccess, PortClash};
@@ -32,8 +33,9 @@ pub struct HostStack {
 }
 
 impl HostStack {
-    pub(super) fn start() -> Self {
-        Self { firewall: Firewall::default(), resolved: Follower::start(), marked_subnets: None }
+    pub(super) fn start(config: &Config) -> Self {
+        let firewall = Firewall::new(config.forwarding_path());
+        Self { firewall, resolved: Follower::start(), marked_subnets: None }
     }
 
     /// Prepares the host's own network stack for endpoints.

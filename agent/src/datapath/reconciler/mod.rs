@@ -137,6 +137,7 @@ pub struct Reconciler {
 impl Reconciler {
     /// Continues with what an earlier run left in the kernel. `mark` is the mark of the data path's own packets.
     pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32, bans: Bans) -> Self {
+        let host_stack = HostStack::start(&config);
         Self {
             kernel: Kernel::new(config, netlink, data_path, mark),
             visits: Visits::default(),
@@ -149,7 +150,7 @@ impl Reconciler {
             bans: BanMaps::new(bans),
             services: Services::default(),
             floating: FloatingIps::default(),
-            host_stack: HostStack::start(),
+            host_stack,
             hooks: Hooks::default(),
             egress: Egress::default(),
             failures: Failures::default(),
