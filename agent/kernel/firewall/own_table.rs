@@ -167,7 +167,8 @@ impl OwnTable {
     ///
     /// Without an egress IP, the host's own packets pass no filter chain. The kernel calls a chain of type `nat` only for the
     /// first packet of a connection. `leaving` drops the packets that it would not translate. `exposed` accepts ICMP errors from
-    /// any router, if they are about a connection that it has accepted.
+    /// any router, if they are about a connection that it has accepted. `from_exposed` ends a stream to a machine that is no longer
+    /// allowed, and only listens.
     fn rules(&self, access: &HostAccess) -> String {
         let device = &access.device;
         let [inside4, inside6] = INSIDE.map(|net| net.to_string());
@@ -200,7 +201,8 @@ impl OwnTable {
         let [clients4, clients6] = EGRESS_CLIENTS;
         let to_egress_ips = to_egress_ips(access);
         let from_egress_ips = from_egress_ips(access);
-        let routed = routed(access);
+        let [to_exposed, from_exposed] =
+            [("oifname", "saddr"), ("iifname", "daddr")].map(|it| routed(access, it));
         let bridged = self.bridged();
         let own_zone = self.own_zone(access);
         format!(
@@ -233,7 +235,11 @@ impl OwnTable {
                 chain exposed {{
                     iifname \"{device}\" drop
                     ct state related meta l4proto {{ icmp, icmpv6 }} accept
-                    {routed}
+                    {to_exposed}
+                    drop
+                }}
+                chain from_exposed {{
+                    {from_exposed}
                     drop
                 }}
                 chain bridged {{
@@ -242,6 +248,7 @@ impl OwnTable {
                 chain forward {{
                     type filter hook forward priority filter - 5
                     oifname \"{IFNAME_PREFIX}*\" ct direction original goto exposed
+                    iifname \"{IFNAME_PREFIX}*\" ct direction reply goto from_exposed
                     iifname \"{device}\" ct state invalid drop
                     ip saddr {inside4} oifname != \"{device}\" jump leaving
                     ip6 saddr {inside6} oifname != \"{device}\" jump leaving
@@ -369,10 +376,10 @@ fn source_ports(access: &HostAccess) -> impl Iterator<Item = (String, PortRange)
     by_port.chain(others.map(|(protocol, ports)| (format!("meta l4proto {protocol}"), ports)))
 }
 
-/// The rules for the other machines that may enter exposed networks.
-fn routed(access: &HostAccess) -> String {
+/// The rules for the other machines that may enter exposed networks. One direction has their device and address in these fields.
+fn routed(access: &HostAccess, (device_field, address_field): (&str, &str)) -> String {
     let rule = |(device, net): &(String, IpNet)| {
-        format!("oifname \"{device}\" {} saddr {net} accept\n", family(net.addr()))
+        format!("{device_field} \"{device}\" {} {address_field} {net} accept\n", family(net.addr()))
     };
     access.routed.iter().map(rule).collect()
 }

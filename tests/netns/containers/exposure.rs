@@ -1,6 +1,6 @@
 //! The ways into a network for its hosts, and for the machines around them.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::Exposure;
@@ -44,6 +44,29 @@ fn expect_open(is_open: bool, client: &Netns, servers: &[IpAddr]) -> Result<()> 
         };
         if is_open { eventually("the way is open", 2 * TIMEOUT, check) } else { check() }
     })
+}
+
+/// A session of UDP in which only the server goes on sending.
+struct Stream {
+    client: UdpSocket,
+    server: UdpSocket,
+}
+
+impl Stream {
+    fn open(from: &Netns, to: &Netns, target: SocketAddr) -> Result<Self> {
+        let server = to.run(|| Ok(UdpSocket::bind(target)?))?;
+        let client = from.run(|| Ok(UdpSocket::bind("[::]:0")?))?;
+        client.set_read_timeout(Some(TIMEOUT / 5))?;
+        server.set_read_timeout(Some(TIMEOUT))?;
+        client.send_to(b"play", target)?;
+        server.connect(server.recv_from(&mut [0; 8])?.1)?;
+        Ok(Self { client, server })
+    }
+
+    fn flows(&self) -> bool {
+        self.server.send(b"frame").unwrap();
+        self.client.recv(&mut [0; 8]).is_ok()
+    }
 }
 
 fn expect_names(client: &Netns, exposure: &Exposure, web: &LabEndpoint) -> Result<()> {
@@ -134,7 +157,13 @@ fn allowed_machines_enter_through_a_host_with_a_firewall_by_the_printed_route() 
         tcp_transfer(external.client(), &web.netns, web.ip4(), 1_000_003)?;
         Ping::to(web.ip4()).none_answered(external.router())?;
 
+        let mut streams = Vec::new();
+        for (server, port) in [(web.ip4(), 81), (web.ip6(), 82)] {
+            streams.push(Stream::open(external.client(), &web.netns, (server, port).into())?);
+        }
+        ensure!(streams.iter().all(Stream::flows));
         n1.ctl(&["network", "expose", "blue"])?;
+        ensure!(!streams.iter().any(Stream::flows), "a client that only listens is still served");
         expect_open(false, external.client(), &servers[..2])?;
         expect_open(true, n1.netns(), &servers)
     });
