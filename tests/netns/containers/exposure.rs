@@ -169,6 +169,22 @@ fn allowed_machines_enter_through_a_host_with_a_firewall_by_the_printed_route() 
     });
 }
 
+/// It would never hear of a new policy.
+#[test]
+fn a_removed_node_lets_no_machine_in() {
+    Lab::run(Topology::of(2), |lab| {
+        let ([n1, n2], external) = (lab.nodes(), ExternalNetwork::of(lab)?);
+        lab.form_cluster()?;
+        let (web, _server) = start_web(lab, n1, n2)?;
+        n2.ctl(&["network", "expose", "blue", "--allow-from", "192.0.2.0/24"])?;
+        external.route_via(web.ip4(), n2)?;
+        expect_open(true, external.client(), &[web.ip4()])?;
+        n1.ctl(&["node", "rm", "--force", "n2"])?;
+        eventually("the way is shut", 2 * TIMEOUT, || expect_open(false, external.client(), &[web.ip4()]))?;
+        expect_open(true, n2.netns(), &[web.ip4()])
+    });
+}
+
 #[cfg(feature = "long")]
 #[test]
 fn long_allowed_machines_pass_firewalld_after_the_manuals_commands() {

@@ -225,7 +225,9 @@ impl Model {
             }
             Client::Host(_) | Client::Visitor(_) => {
                 let may_enter = |admits_partner: &bool| match client {
-                    Client::Visitor(visitor) => visitor == Visitor::Partner && *admits_partner,
+                    Client::Visitor(visitor) => {
+                        visitor == Visitor::Partner && *admits_partner && !self.knows_of_lockout(entrance)
+                    }
                     _ => true,
                 };
                 self.at(entrance, |config| config.exposed.get(&(entrance, network)).is_some_and(may_enter))

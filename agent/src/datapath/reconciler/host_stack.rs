@@ -62,8 +62,8 @@ impl HostStack {
         }
         let egress_ips = &input.floating.sources;
         let has_rules = self.firewall.may_name_addresses();
-        let Some(access) =
-            HostAccess::new(&vxlan.name, (tables, services), egress_ips, of_host.iter(), has_rules)
+        let entrances = of_host.iter().filter(|_| !input.is_locked_out);
+        let Some(access) = HostAccess::new(&vxlan.name, (tables, services), egress_ips, entrances, has_rules)
         else {
             // Rules without addresses do no harm.
             return self.firewall.want_egress(None, std::iter::empty());

@@ -91,7 +91,7 @@ pub struct ReconcileInput<'a> {
     pub floating: &'a DesiredFloating,
     /// The multicast groups of this node's containers.
     pub memberships: &'a Memberships,
-    /// Whether the node is locked out, so that `intent` lacks the published ports and the floating IPs.
+    /// Whether the node is locked out, so that it lets no other machine in. `intent` then lacks the published ports and the floating IPs.
     pub is_locked_out: bool,
     /// Whether the node comes back after its host's boot, and has not had its underlay since. It has no clients yet.
     pub is_booting: bool,
