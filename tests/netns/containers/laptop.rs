@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use overlay_api::model::Protocol;
 use overlay_harness::client::{Conversation, ExpectedSource, is_closed};
 use overlay_harness::dns::DnsClient;
-use overlay_harness::traffic::tcp_transfer;
+use overlay_harness::traffic::{Ping, tcp_transfer};
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, Netns, Topology, command, eventually};
 
 use crate::steps::TIMEOUT;
@@ -25,8 +25,12 @@ struct Vpn {
 }
 
 impl Vpn {
+    fn device(role: &str) -> String {
+        format!("{role}{}", std::process::id())
+    }
+
     fn up(lab: &Lab, netns: &Netns, role: &str, settings: &str) -> Result<Self> {
-        let device = format!("{role}{}", std::process::id());
+        let device = Self::device(role);
         let vpn = Self { netns: netns.clone(), file: lab.folder().join(format!("{device}.conf")), device };
         fs::write(&vpn.file, settings)?;
         vpn.quick("up").map(|()| vpn)
@@ -69,12 +73,19 @@ fn a_laptop_reaches_names_and_virtual_addresses_until_it_is_taken_out() {
         let _servers = [EchoServer::start(&web.netns, "web", 80)?, EchoServer::start(&web.netns, "web", 81)?];
 
         let (page, key) = with_keys(lab, &with_keys(lab, PAGE, "NODE")?.0, "LAPTOP")?;
-        let file = |number| {
-            page.split("```ini\n").nth(number).and_then(|it| it.split("```").next()).context("no file")
+        let file = |kind, number| {
+            let rest = page.split(&format!("```{kind}\n")).nth(number);
+            rest.and_then(|it| it.split("```").next()).context("no file")
         };
-        let on_node = Vpn::up(lab, n1.netns(), "node", file(1)?)?;
+        let (rules, device) = (lab.folder().join("team.nft"), format!("{:?}", Vpn::device("node")));
+        fs::write(&rules, file("nft", 1)?.replace("\"team\"", &device))?;
+        let settings = file("ini", 1)?.replace("/etc/wireguard/team.nft", &rules.to_string_lossy());
+        let on_node = Vpn::up(lab, n1.netns(), "node", &settings)?;
         // The lab has no systemd-resolved, so it asks the resolver itself.
-        let without_resolved = file(2)?.replace(&format!("PostUp = resolvectl dns %i {RESOLVER};"), "#");
+        let without_resolved =
+            file("ini", 2)?.replace(&format!("PostUp = resolvectl dns %i {RESOLVER};"), "#");
+        // The laptop's owner decides what it takes from the VPN.
+        let without_resolved = without_resolved.replace("10.7.0.0/16", "10.7.0.0/16, 10.200.0.0/24");
         let (laptop, _on_laptop) =
             (external.client(), Vpn::up(lab, external.client(), "laptop", &without_resolved)?);
         let is_shut = |port| is_closed(laptop, Protocol::Tcp, ([10, 7, 0, 200], port).into());
@@ -91,6 +102,11 @@ fn a_laptop_reaches_names_and_virtual_addresses_until_it_is_taken_out() {
             Ok(())
         })?;
         tcp_transfer(laptop, &web.netns, web.ip4(), 1 << 20)?;
+        let beside_vpn = lab.attach(n1, "shop", "near", &[])?.netns;
+        let [node, of_laptop] = [1, 2].map(|host| Ipv4Addr::new(10, 200, 0, host).into());
+        Ping::to(node).all_answered(&beside_vpn)?;
+        Ping::to(of_laptop).all_answered(n1.netns())?;
+        Ping::to(of_laptop).none_answered(&beside_vpn)?;
         n1.ctl(&["policy", "create", "web", "--for=service=web", "--in=host port 80", "--wait"])?;
         ensure!(!is_shut(80)? && is_shut(81)?, "the policy does not hold");
 
@@ -106,6 +122,18 @@ fn a_laptop_reaches_names_and_virtual_addresses_until_it_is_taken_out() {
         ensure!(
             open.waiting(TIMEOUT / 10)?.ask(b"who?").is_err() && is_shut(80)?,
             "the laptop still gets in"
+        );
+
+        // A machine of the LAN takes a laptop's address while the VPN is down.
+        drop(on_node);
+        let router = external.router();
+        router.ip("address add 10.200.0.50/32 dev lo")?;
+        router.ip(&format!("route add 10.7.0.0/16 via {} src 10.200.0.50", n1.addr()))?;
+        ensure!(is_closed(router, Protocol::Tcp, target)?, "the LAN gets in");
+        n1.netns().output(Command::new("nft").arg("delete table inet team"))?;
+        ensure!(
+            !is_closed(router, Protocol::Tcp, target)?,
+            "something else than the page's rules has shut it"
         );
         Ok(())
     });
