@@ -147,7 +147,7 @@ impl<'a> Report<'a> {
             ),
             Sender::Client(_) if roster.endpoints().any(is_exposed) => (
                 "a trace does not follow other machines into an exposed network",
-                "trace from the node that exposes it",
+                "containers see such a machine as the exposing node, so give that node's name as the source",
             ),
             _ => return Ok(()),
         };
