@@ -67,7 +67,11 @@ async fn propose_with_subnet(member: &MemberHandle, asked: &CreateNetwork) -> Re
                 IntentError::NetworkOverlap { .. } | IntentError::UnderlayOverlap { .. }
             ))
         );
-        if !overlaps || consistency::sync_replica(member).await.is_err() || choose() == network {
+        if overlaps && network != *asked {
+            // If this fails, that is the cause to name: the user has not chosen the subnet.
+            consistency::sync_replica(member).await?;
+        }
+        if !overlaps || choose() == network {
             return Ok(outcome?);
         }
     }

@@ -9,6 +9,8 @@ mod linearizability;
 #[cfg(feature = "long")]
 mod long_clocks;
 mod majority;
+#[cfg(feature = "long")]
+mod outdated_replica;
 mod recovery;
 mod role_changes;
 mod rotation;
