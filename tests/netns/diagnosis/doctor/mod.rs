@@ -44,7 +44,7 @@ pub(crate) fn expect_quiet(at: &Node) -> Result<()> {
 }
 
 /// Waits until `status`, which asks no other node, has findings of exactly these kinds.
-fn expect_in_status(at: &Node, kinds: &[&str]) -> Result<()> {
+pub(crate) fn expect_in_status(at: &Node, kinds: &[&str]) -> Result<()> {
     eventually(&format!("status on {} has {kinds:?}", at.name()), TIMEOUT * 6, || {
         let findings = at.status()?.findings;
         ensure!(findings.iter().map(|finding| &finding.kind).eq(kinds), "{findings:#?}");

@@ -13,7 +13,7 @@ use overlay_harness::traffic::Ping;
 use overlay_harness::{ExternalNetwork, Lab, Node, Topology, eventually, fails_with, is_unanswered};
 use socket2::{Domain, Socket, Type};
 
-use crate::diagnosis::doctor::{examine, expect_finding, expect_quiet};
+use crate::diagnosis::doctor::{examine, expect_finding, expect_in_status, expect_quiet};
 use crate::hints::follow;
 use crate::hostile::frames::device_mac;
 use crate::services::blips::vip_of;
@@ -60,6 +60,7 @@ fn name_wrong_neighbour(topology: Topology) {
         lab.switch()?.output(Command::new("nft").arg(format!("{chain}; {rule}")))?;
         set_neighbour(n2, n1.addr(), WRONG_MAC)?;
         eventually("the entry does harm", TIMEOUT, || Ping::to(a.ip4()).none_answered(&b.netns))?;
+        expect_in_status(n2, &["wrong_neighbour"])?;
         // n1 cannot ask n2, and hears of it through n3.
         let address = n1.addr().to_string();
         let named =
