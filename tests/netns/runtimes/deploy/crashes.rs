@@ -60,10 +60,15 @@ fn a_release_that_crashes_does_not_win() {
     });
 }
 
-/// A `vpn` with a short `LIFE` goes before, while or after the next `web` joins it.
+/// A `vpn` with a short `LIFE` goes before, while or after the next `web` joins it. With `monitor`, that is within its turn on any machine.
 const JOINED: &str = r#"
 services:
-  vpn: {image: busybox, init: true, command: "sleep ${LIFE:-9999}", ports: ["8080:80"]}
+  vpn:
+    image: busybox
+    init: true
+    command: sleep ${LIFE:-9999}
+    ports: ["8080:80"]
+    deploy: {update_config: {monitor: 10s}}
   web:
     image: busybox
     command: sh -c 'mkdir -p /www; echo one >/www/index.html; exec httpd -f -h /www'
