@@ -61,6 +61,8 @@ pub enum Key {
     ListenAddr,
     /// The endpoints that are attached on this node.
     Attachments,
+    /// The endpoints that were detached because other nodes have their addresses.
+    Evicted,
     /// The generation of the last boot; see [`Store::next_generation`].
     Generation,
     /// The packet mark by which the data path recognises its own packets.
@@ -118,6 +120,7 @@ impl Key {
             Self::IntentMark => "intent-mark",
             Self::ListenAddr => "listen-addr",
             Self::Attachments => "attachments",
+            Self::Evicted => "evicted",
             Self::Generation => "generation",
             Self::GuardMark => "guard-mark",
             Self::FactsSecret => "facts-secret",

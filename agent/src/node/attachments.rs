@@ -59,12 +59,16 @@ impl Attachments {
         kept.iter_mut().filter(|attachment| !has_interface(attachment)).for_each(restart_checks);
         let processes = kept.iter().filter_map(watch_process).collect();
         let present = kept.into_iter().map(|attachment| (attachment.endpoint.id, attachment)).collect();
+        let evicted = store.get(Key::Evicted).unwrap_or_else(|error| {
+            warn!(%error, "the list of evicted endpoints is lost");
+            None
+        });
         Ok(Self {
             store,
             present: Arc::new(present),
             missing: Arc::default(),
             saved: None,
-            evicted: Vec::new(),
+            evicted: evicted.unwrap_or_default(),
             mounts: MountWatch::new()?,
             unverified: Mutex::default(),
             processes,
@@ -152,7 +156,8 @@ impl Attachments {
 
     /// Removes all endpoints. Call [`Attachments::save`] afterwards to store the change.
     pub fn clear(&mut self) {
-        (self.present, self.missing, self.evicted) = Default::default();
+        (self.present, self.missing) = Default::default();
+        self.set_evicted(Vec::new());
         self.processes.clear();
     }
 
@@ -265,18 +270,30 @@ impl Attachments {
                 .values()
                 .any(|it| (it.netns.id, it.endpoint.network) == (former.netns.id, former.endpoint.network))
         };
-        self.evicted.retain(|former| netns::exists(&former.netns) && !is_back(former));
+        let earlier = self.evicted.iter().filter(|former| netns::exists(&former.netns) && !is_back(former));
+        let mut evicted = Vec::from_iter(earlier.cloned());
         for id in ids {
             if let Some(attachment) = self.remove(*id) {
                 log(
                     &attachment,
                     "the address was given away while this node was removed; the endpoint is detached",
                 );
-                self.evicted.push(attachment);
+                evicted.push(attachment);
             }
         }
+        self.set_evicted(evicted);
         if !ids.is_empty() {
             self.save_or_warn();
+        }
+    }
+
+    /// Also stores them: nothing else tells the next agent why a container lacks its network.
+    fn set_evicted(&mut self, evicted: Vec<Attachment>) {
+        if evicted != self.evicted {
+            if let Err(error) = self.store.put(Key::Evicted, &evicted) {
+                warn!(%error, "cannot store the evicted endpoints");
+            }
+            self.evicted = evicted;
         }
     }
 

@@ -105,8 +105,13 @@ fn learn_evictions(cluster: &mut Cluster<'_>, host: Host) -> Result<()> {
     {
         if !endpoints.contains(&format!("{}/{}", container.network, container.id)) {
             let findings = String::from_utf8(cluster.site.node(host).ctl_output(&["doctor"])?.stdout)?;
+            // The finding ends with the container's namespace.
+            let is_logged = cluster.model.burst.rebooted.contains(&host)
+                && cluster.site.node(host).log().lines().any(|line| {
+                    line.contains("given away") && line.contains(&format!("name={} ", container.id))
+                });
             ensure!(
-                findings.contains(&format!("{} had ", container.id)),
+                is_logged || findings.contains(&format!("{} had ", container.id)),
                 "{host} has lost {} without a word",
                 container.id
             );

@@ -83,9 +83,18 @@ fn an_ephemeral_worker_that_was_cut_off_returns_with_its_labels_and_the_addresse
             !lost.netns.ip("address")?.contains(&format!("{}/", lost.ip4())),
             "the address is in use twice"
         );
-        let findings = String::from_utf8(n2.ctl_output(&["doctor"])?.stdout)?;
-        ensure!(findings.contains(&format!("lost had {}", lost.ip4())), "{findings}");
-        expect_kept_out(lab, n2, "--label-rm zone")
+        let evidence = format!("lost had {}", lost.ip4());
+        let findings = || anyhow::Ok(String::from_utf8(n2.ctl_output(&["doctor"])?.stdout)?);
+        ensure!(findings()?.contains(&evidence), "{}", findings()?);
+        expect_kept_out(lab, n2, "--label-rm zone")?;
+
+        n2.kill()?;
+        n2.start()?;
+        n2.wait_ready(3 * TIMEOUT)?;
+        ensure!(findings()?.contains(&evidence), "the next agent says: {}", findings()?);
+        n2.attach(&lost.netns, "blue", "lost", &[])?;
+        ensure!(!findings()?.contains(&evidence), "the container is back: {}", findings()?);
+        Ok(())
     });
 }
 
