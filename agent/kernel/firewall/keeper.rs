@@ -154,6 +154,7 @@ impl Keeper {
         if is_resync {
             self.seen = self.version();
             self.next_resync = now + RESYNC_INTERVAL;
+            self.own_table.retry_save();
         } else {
             self.seen.nftables = self.generation.read();
         }

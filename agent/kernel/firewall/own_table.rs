@@ -65,6 +65,8 @@ pub(super) struct OwnTable {
     devices: Devices,
     /// Where `devices` outlast both the table and the agent.
     file: PathBuf,
+    /// Whether the last write of that file has failed.
+    is_unsaved: bool,
     /// The features that the table does without, because the kernel lacks them.
     missing: Vec<Feature>,
 }
@@ -94,9 +96,7 @@ impl OwnTable {
         // A reload of the firewall may bring back the table as it was when somebody saved the rules.
         if !to_enable.is_empty() || self.applied != Some((access.clone(), rules)) {
             self.write(access)?;
-            if let Err(error) = self.devices.save(&self.file) {
-                warn!(%error, file = %self.file.display(), "cannot note which devices the host must not route for");
-            }
+            self.save();
             let rules =
                 nft::table(TABLE)?.context("another program has removed the agent's table at once")?;
             self.applied = Some((access.clone(), Some(rules)));
@@ -106,6 +106,22 @@ impl OwnTable {
             fs::write(setting, "1").with_context(|| format!("writing {setting}"))?;
         }
         Ok(())
+    }
+
+    /// A failure does not count as one of the table, which would keep containers from starting.
+    fn save(&mut self) {
+        let error = self.devices.save(&self.file).err();
+        if let Some(error) = error.as_ref().filter(|_| !self.is_unsaved) {
+            warn!(%error, file = %self.file.display(), "cannot note which devices the host must not route for");
+        }
+        self.is_unsaved = error.is_some();
+    }
+
+    /// Repeats a write of the file that has failed.
+    pub(super) fn retry_save(&mut self) {
+        if self.is_unsaved {
+            self.save();
+        }
     }
 
     fn report_repairs(&self, rules: Option<&String>, to_enable: &[&str]) {

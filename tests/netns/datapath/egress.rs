@@ -155,6 +155,9 @@ fn a_host_that_was_no_router_does_not_become_one() {
         let (host, external) = (n1.netns(), ExternalNetwork::of(lab)?);
         let office = add_second_card(lab, n1)?;
         host.sysctl("net.ipv4.ip_forward", "0")?;
+        // At first, the agent cannot write its note, as if /run was full.
+        let [note, obstacle] = ["forwarding", "forwarding.new"].map(|name| n1.socket().with_extension(name));
+        std::fs::create_dir_all(&obstacle)?;
         lab.form_cluster()?;
         create_network(n1, "blue", &[], &[n1])?;
         let endpoint = lab.attach(n1, "blue", "a", &[])?;
@@ -166,6 +169,8 @@ fn a_host_that_was_no_router_does_not_become_one() {
             eventually("the host itself", TIMEOUT, || Ping::to(n1.address(ipv6)).all_answered(&office))?;
             Ping::to(there).none_answered(&office)?;
         }
+        std::fs::remove_dir(obstacle)?;
+        eventually("the agent writes its note", TIMEOUT, || Ok(note.metadata()?))?;
         // The firewall is reloaded while no agent runs.
         let reload = || n1.stop().and_then(|()| host.output(Command::new("nft").args(["flush", "ruleset"])));
         reload()?;
