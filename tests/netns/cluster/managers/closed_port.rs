@@ -9,7 +9,7 @@ use crate::steps::TIMEOUT;
 
 const REJECT: &str = "iif != lo tcp dport 2377 reject with tcp reset";
 
-fn close(node: &Node, hook: &str, rule: &str) -> Result<()> {
+pub(super) fn close(node: &Node, hook: &str, rule: &str) -> Result<()> {
     nft(node, &format!("table ip cut {{\nchain port {{\ntype filter hook {hook} priority 0;\n{rule}\n}}\n}}"))
 }
 

@@ -5,7 +5,8 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use overlay_harness::{Lab, Topology, eventually};
 
-use super::faults::{leader, nft};
+use super::closed_port::close;
+use super::faults::leader;
 use super::{create_network_eventually, form_voters};
 use crate::steps::TIMEOUT;
 
@@ -29,10 +30,7 @@ fn a_subnet_that_the_node_has_chosen_is_not_blamed_on_the_user() {
         let ports = open.lines().filter_map(|line| line.split_whitespace().nth(2)?.rsplit(':').next());
         let rule =
             format!("iif != lo tcp dport {{ {} }} drop", Vec::from_iter(ports.chain(["2377"])).join(", "));
-        nft(
-            behind,
-            &format!("table ip cut {{\nchain port {{\ntype filter hook input priority 0;\n{rule}\n}}\n}}"),
-        )?;
+        close(behind, "input", &rule)?;
         create_network_eventually(leading, "first")?;
         let mut errors = String::new();
         eventually("the follower creates a network", TIMEOUT * 6, || {
