@@ -45,7 +45,7 @@ struct Tally {
 }
 
 impl FailureWindow {
-    pub(super) const fn new(first: Attempt) -> Self {
+    pub(crate) const fn new(first: Attempt) -> Self {
         Self {
             readings: VecDeque::new(),
             good_in_a_row: 0,

@@ -160,6 +160,9 @@ impl<'a> Scene<'a> {
         symptom.service = vip.or_else(|| publisher(self.intent, asked)).map(|it| it.name.to_string());
         (symptom.towards, symptom.servers) =
             server.iter().map(|(node, it)| (*node, it.name.to_string())).unzip();
+        // A node that is down has no endpoints in the view, but keeps its addresses.
+        let block = self.intent.block_of(client.network, asked.ip()).filter(|_| server.is_none());
+        symptom.towards.extend(block.map(|block| block.node));
         let address = server.and_then(|(_, it)| it.addresses().find(|it| it.is_ipv4() == asked.is_ipv4()));
         let trace = query(&client.id, SocketAddr::new(address.unwrap_or(asked.ip()), asked.port()));
         Complaint { symptom, trace: Some(trace), backend: None }

@@ -3,6 +3,7 @@
 mod announced;
 mod drops;
 mod endpoints;
+mod harm;
 mod labels;
 mod lookups;
 mod neighbours;
