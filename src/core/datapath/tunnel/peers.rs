@@ -67,7 +67,7 @@ impl Peers {
                 || now.saturating_sub(search.since) >= PATIENCE;
             let endpoint = is_due.then(|| search.next(now)).flatten();
             let endpoint = endpoint.filter(|next| observed.is_none_or(|peer| peer.endpoint != Some(*next)));
-            let keepalive = keepalive(intent, own, node);
+            let keepalive = keepalive(intent, own, node, &search);
             let has_prefix = usable.contains_key(&numbers::number(node.addr));
             let allowed = allowed_addresses(node.addr, has_prefix);
             let is_right = observed.is_some_and(|peer| {
@@ -117,13 +117,15 @@ fn members(intent: &Intent, me: NodeId) -> BTreeMap<TunnelKey, (&Node, &Tunnel)>
     others.filter_map(|node| node.tunnel.as_ref().map(|tunnel| (tunnel.key, (node, tunnel)))).collect()
 }
 
-fn keepalive(intent: &Intent, own: &Node, peer: &Node) -> u16 {
+fn keepalive(intent: &Intent, own: &Node, peer: &Node, search: &Search) -> u16 {
+    // Only one of two nodes begins at once: handshakes that cross may leave a session that works in one direction, for 15 seconds.
+    // The other one follows after a silence, because the first may have a session that it has lost, as with a reboot.
+    let begins = own.id < peer.id || search.attempts > 1 && search.found.is_none();
     match own.nat() {
         Some(_) if peer.manager => KEEPALIVE_TO_MANAGERS,
         Some(_) => KEEPALIVE,
-        // Only one of two nodes begins: handshakes that cross may leave a session that works in one direction, for 15 seconds.
         // At later stages, the echoes keep the sessions.
-        None if intent.encryption().stage == TunnelStage::Receiving && own.id < peer.id => KEEPALIVE,
+        None if intent.encryption().stage == TunnelStage::Receiving && begins => KEEPALIVE,
         None => 0,
     }
 }

@@ -189,6 +189,23 @@ fn only_one_of_two_nodes_begins_the_first_handshake() {
 }
 
 #[test]
+fn the_other_node_begins_the_handshake_if_none_comes() {
+    let mut intent = encrypted(3);
+    intent.cluster.as_mut().unwrap().encryption.stage = TunnelStage::Receiving;
+    let mut agent = Agent::of(3);
+    let keepalives = |agent: &mut Agent, second| {
+        agent.pass(&intent, second);
+        [1, 2].map(|n| agent.peer(n).keepalive)
+    };
+    assert_eq!(keepalives(&mut agent, 0), [0, 0]);
+    agent.receives(1, "192.0.2.1:7945");
+    assert_eq!(keepalives(&mut agent, 7), [0, 0]);
+    assert_eq!(keepalives(&mut agent, 8), [0, 5]);
+    agent.receives(2, "192.0.2.2:7945");
+    assert_eq!(keepalives(&mut agent, 9), [0, 0]);
+}
+
+#[test]
 fn no_packets_go_to_an_unfit_address_that_a_node_calls_its_private_one() {
     for private in [[127, 0, 0, 1], [241, 0, 0, 7], [10, 1, 0, 7]] {
         let mut intent = sites();

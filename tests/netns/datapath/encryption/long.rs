@@ -204,3 +204,29 @@ fn a_change_names_what_it_waits_for_and_outlives_its_leader() {
         wait_for_state(&[n4], EncryptionState::On)
     });
 }
+
+#[test]
+fn a_change_goes_on_after_a_node_has_lost_its_first_sessions() {
+    Lab::run(Topology::of(3), |lab| {
+        let nodes @ [n1, n2, _] = lab.nodes();
+        let mut tunnels = Tunnel::on_all(lab)?;
+        lab.form_cluster()?;
+        let nft = |rules: &str| lab.switch()?.output(Command::new("nft").arg(rules));
+        nft(
+            "table netdev cut {\nchain in {\ntype filter hook ingress device n3 priority 0\nudp dport 7945 drop\n}\n}",
+        )?;
+        n1.ctl(&["cluster", "encryption", "on", "--detach"])?;
+        // The node with the greater id waits for the other one's handshake.
+        let waiting = &mut tunnels[usize::from(n1.status()?.node < n2.status()?.node)];
+        eventually("n1 and n2 have a session", TIMEOUT, || {
+            let handshakes = waiting.wg("show", &["latest-handshakes"])?;
+            ensure!(handshakes.lines().any(|peer| !peer.ends_with("\t0")), "{handshakes}");
+            Ok(())
+        })?;
+        // As after a boot.
+        waiting.delete()?;
+        waiting.start()?;
+        nft("delete table netdev cut")?;
+        wait_for_state(&nodes, EncryptionState::On)
+    });
+}
