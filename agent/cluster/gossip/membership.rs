@@ -164,7 +164,9 @@ impl Membership {
 
     /// The next packet to send, and its receiver.
     pub(super) fn next_packet(&mut self) -> Option<(MemberIdentity, impl Deref<Target = [u8]> + use<>)> {
-        let (to, packet) = self.pending.to_send()?;
+        // The library also calls on the members that are down, such as this node before its restart.
+        let own = self.foca.identity().addr;
+        let (to, packet) = std::iter::from_fn(|| self.pending.to_send()).find(|(to, _)| to.addr != own)?;
         let header = postcard::take_from_bytes::<foca::Header<MemberIdentity>>(&packet);
         if let Ok((foca::Header { message: Message::Ping(number), .. }, _)) = header {
             self.open_probe = Some((to.clone(), number));

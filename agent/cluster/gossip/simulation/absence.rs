@@ -75,3 +75,15 @@ fn a_node_that_starts_meanwhile_shows_the_facts_too() {
     world.run_for(Duration::from_secs(60));
     assert!(world.all_show(1, &[10, 11]));
 }
+
+#[test]
+fn a_node_that_has_returned_sends_nothing_to_its_former_self() {
+    let mut world = settled(3);
+    world.nodes[1] = None;
+    world.run_for(FAILURE_NOTICED_WITHIN);
+    world.boot(1, 2);
+    world.announce(1, &[11]);
+    world.run_for(Duration::from_secs(300));
+    assert!(world.all_show(1, &[11]));
+    assert_eq!(world.snapshot(1).counters.refused_malformed, 0);
+}
