@@ -80,6 +80,7 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     constraints::raise_level(&mut intent, &sources);
     labels::recover(&mut intent, me, &sources, &mut report);
     nodes::recover_availability(&mut intent, &sources);
+    nodes::recover_tunnels(&mut intent, &sources);
     intent.move_projects_to_table();
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);

@@ -7,7 +7,7 @@ use overlay_api::model::{Node, NodeId};
 
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Sources, Witness};
-use crate::cluster::intent::{AbsentNode, AbsentNodes, Intent, Revision, members};
+use crate::cluster::intent::{AbsentNode, AbsentNodes, Intent, Revision, encryption, members};
 
 /// The nodes that two members of `old` know as members, and that nobody knows as removed.
 pub(super) fn vouched_for(old: &Intent, me: NodeId, witnesses: &[&Witness]) -> BTreeSet<NodeId> {
@@ -72,23 +72,43 @@ pub(super) fn recover(
 /// often down, or was cut off when it was drained.
 pub(super) fn recover_availability(intent: &mut Intent, sources: &Sources<'_>) {
     for node in intent.nodes.values_mut() {
-        let own =
-            sources.all().find(|source| source.nodes.contains(&node.id)).map(|own| Revision::of(own.intent));
-        let newer = sources.all().filter(|source| Some(Revision::of(source.intent)) > own);
-        let statements: Vec<_> =
-            newer.filter_map(|source| Some((source, source.intent.nodes.get(&node.id)?))).collect();
-        let weight = |availability| {
-            statements
-                .iter()
-                .filter(|(_, it)| it.availability == availability)
-                .map(|(source, _)| source.weight)
-                .sum::<usize>()
-        };
-        let confirmed = statements.iter().filter(|(_, it)| weight(it.availability) >= CONFIRMED);
-        if let Some((_, newest)) = confirmed.max_by_key(|(source, _)| Revision::of(source.intent)) {
+        if let Some(newest) = newest_confirmed(node.id, sources, |it| &it.availability) {
             (node.availability, node.drained_at) = (newest.availability, newest.drained_at);
         }
     }
+}
+
+/// Does the same for each node's end of the tunnel. With the old one, a node whose agent is away would be cut off, and a key that it
+/// has replaced would be valid again.
+pub(super) fn recover_tunnels(intent: &mut Intent, sources: &Sources<'_>) {
+    for id in Vec::from_iter(intent.nodes.keys().copied()) {
+        let Some(newest) = newest_confirmed(id, sources, |it| &it.tunnel) else { continue };
+        let node = Node { tunnel: newest.tunnel.clone(), ..intent.nodes[&id].clone() };
+        if encryption::check_node(intent, &node).is_ok() {
+            intent.nodes.insert(id, node);
+        }
+    }
+}
+
+/// The newest description of a node whose `part` two witnesses confirm, unless the node's own replica is as new.
+fn newest_confirmed<'a, T: PartialEq>(
+    node: NodeId,
+    sources: &Sources<'a>,
+    part: fn(&Node) -> &T,
+) -> Option<&'a Node> {
+    let own = sources.all().find(|source| source.nodes.contains(&node)).map(|own| Revision::of(own.intent));
+    let newer = sources.all().filter(|source| Some(Revision::of(source.intent)) > own);
+    let statements: Vec<_> =
+        newer.filter_map(|source| Some((source, source.intent.nodes.get(&node)?))).collect();
+    let weight = |of: &Node| {
+        statements
+            .iter()
+            .filter(|(_, it)| part(it) == part(of))
+            .map(|(source, _)| source.weight)
+            .sum::<usize>()
+    };
+    let confirmed = statements.iter().filter(|(_, it)| weight(it) >= CONFIRMED);
+    confirmed.max_by_key(|(source, _)| Revision::of(source.intent)).map(|(_, newest)| *newest)
 }
 
 /// Returns the records of the `vouched` nodes that are no members yet. A node gets one only if two witnesses have its newest labels.

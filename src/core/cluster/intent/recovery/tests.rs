@@ -2,7 +2,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use overlay_api::model::{
-    Bandwidth, ClusterOptions, Direction, Endpoint, Multicast, NetworkId, Node, ServiceId,
+    Bandwidth, ClusterOptions, Direction, Endpoint, Multicast, NetworkId, Node, ServiceId, TunnelKey,
 };
 
 use super::*;
@@ -10,7 +10,7 @@ use crate::cluster::intent::{
     Block, Command, GrantBlock, NodeChange, ReleaseBlock, Reply, State, mark_unknown,
 };
 use crate::fixtures::{
-    apply, attachment, cluster, create, create_service, network, node, node_id, publish, service,
+    apply, attachment, cluster, create, create_service, encrypted, network, node, node_id, publish, service,
 };
 
 const NOW: u64 = 1_000_000;
@@ -344,6 +344,24 @@ fn one_of_several_witnesses_cannot_turn_encryption_on() {
 }
 
 #[test]
+fn a_node_that_is_away_gets_the_key_that_two_witnesses_know() {
+    let with_key = |byte| {
+        let mut intent = encrypted(4);
+        intent.nodes.get_mut(&node_id(4)).unwrap().tunnel.as_mut().unwrap().key = TunnelKey([byte; 32]);
+        intent.version += u64::from(byte);
+        intent
+    };
+    let (in_clear, first, replaced, invented) = (cluster(4), with_key(4), with_key(40), with_key(41));
+    let key = |old, witnesses: &[_]| {
+        recover_from(old, witnesses).intent.nodes[&node_id(4)].tunnel.as_ref().map(|tunnel| tunnel.key.0[0])
+    };
+    assert_eq!(key(&in_clear, &[(2, &first), (3, &first)]), Some(4));
+    assert_eq!(key(&first, &[(1, &invented), (2, &replaced), (3, &replaced)]), Some(40));
+    assert_eq!(key(&first, &[(2, &invented), (3, &first)]), Some(4));
+    assert_eq!(key(&first, &[(2, &replaced), (3, &replaced), (4, &invented)]), Some(41), "its own word");
+}
+
+#[test]
 fn a_lost_history_comes_back_although_the_manager_has_overtaken_it() {
     let overtaken = Intent { version: later().version + 20, ..backup() };
     let forked = |n| Witness { is_forked: true, ..witness(n, &later()) };
@@ -419,7 +437,7 @@ fn what_is_taken_back_and_affects_traffic_is_named() {
     let named = |old: &Intent, witnesses: &[(u8, &Intent)]| {
         recover_from(old, witnesses).report.unrecovered.join("\n")
     };
-    let encrypted = crate::fixtures::encrypted(4);
+    let encrypted = encrypted(4);
     let in_clear = Intent { version: encrypted.version + 1, ..cluster(4) };
     let text = named(&encrypted, &[(2, &in_clear), (3, &in_clear)]);
     assert!(text.contains("UDP port 7945") && text.ends_with("cluster encryption off`"), "{text}");
