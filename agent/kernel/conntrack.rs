@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 
+use netlink_packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use overlay_api::model::{Ports, Protocol};
 use overlay_core::diagnosis::doctor::PortPool;
@@ -13,16 +14,20 @@ use overlay_core::diagnosis::doctor::PortPool;
 use crate::firewall::is_node_local;
 use crate::netlink::exchange::{Exchange, attribute};
 
-/// The messages `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE`.
+/// The messages `IPCTNL_MSG_CT_NEW`, which also changes an entry, `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE`.
+const NEW: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8;
 const GET: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 1;
 const DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
 
 /// A `struct nfgenmsg` for all address families. One precedes the attributes of each message.
 const ALL_FAMILIES: [u8; 4] = [0; 4];
 
-/// Types of attributes: of a connection, of its tuples, and of their two parts.
+/// Types of attributes: of a connection, of its state, of its tuples, and of their two parts.
 const TUPLE_ORIG: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
+const PROTOINFO: u16 = 4;
+const PROTOINFO_TCP: u16 = 1;
+const TCP_FLAGS: [u16; 2] = [4, 5];
 const TUPLE_IP: u16 = 1;
 const TUPLE_PROTO: u16 = 2;
 const IP_SRC: [u16; 2] = [1, 3];
@@ -30,6 +35,9 @@ const IP_DST: [u16; 2] = [2, 4];
 const PROTO_NUM: u16 = 1;
 const PROTO_SRC_PORT: u16 = 2;
 const PROTO_DST_PORT: u16 = 3;
+
+/// `IP_CT_TCP_FLAG_BE_LIBERAL`, as the flags and the mask of a `struct nf_ct_tcp_flags`.
+const BE_LIBERAL: [u8; 2] = [0x08; 2];
 
 /// A connection that an endpoint or an egress client has opened.
 struct Translated {
@@ -44,10 +52,39 @@ struct Translated {
 /// # Errors
 /// The kernel lacks `CONFIG_NF_CT_NETLINK`, or refuses.
 pub fn forget(sources: &BTreeSet<IpAddr>) -> io::Result<()> {
+    change_each(sources, DELETE, |entry| Some(entry.to_vec()))
+}
+
+/// Makes the host accept segments outside of the window in the connections that it translates to one of these addresses, as it does
+/// in those that it has picked up.
+///
+/// # Errors
+/// As for [`forget`].
+pub fn ignore_windows(sources: &BTreeSet<IpAddr>) -> io::Result<()> {
+    let flags = TCP_FLAGS.map(|kind| encode(kind, BE_LIBERAL.to_vec())).concat();
+    let state = encode(PROTOINFO | NLA_F_NESTED, encode(PROTOINFO_TCP | NLA_F_NESTED, flags));
+    change_each(sources, NEW, |entry| {
+        Translated::read(entry).filter(|it| it.protocol == Ports::TCP)?;
+        let (family, attributes) = entry.split_at_checked(ALL_FAMILIES.len())?;
+        let tuple = encode(TUPLE_ORIG | NLA_F_NESTED, attribute(attributes, TUPLE_ORIG)?.to_vec());
+        Some([family, &tuple, &state].concat())
+    })
+}
+
+/// Sends a message of this kind for each connection from one of these addresses, if `request` makes a body of its entry.
+fn change_each(
+    sources: &BTreeSet<IpAddr>,
+    kind: u16,
+    request: impl Fn(&[u8]) -> Option<Vec<u8>>,
+) -> io::Result<()> {
+    if sources.is_empty() {
+        return Ok(());
+    }
     let socket = Exchange::open(NETLINK_NETFILTER)?;
-    let is_stale = |body: &[u8]| Translated::read(body).is_some_and(|it| sources.contains(&it.source));
-    for entry in socket.dump_where(GET, &ALL_FAMILIES, &is_stale)? {
-        match socket.command(DELETE, entry.body()) {
+    let is_chosen = |body: &[u8]| Translated::read(body).is_some_and(|it| sources.contains(&it.source));
+    let entries = socket.dump_where(GET, &ALL_FAMILIES, &is_chosen)?;
+    for body in entries.iter().filter_map(|entry| request(entry.body())) {
+        match socket.command(kind, &body) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
@@ -119,6 +156,13 @@ impl Translated {
         };
         Some(PortPool { source: self.source, protocol, server: self.partner })
     }
+}
+
+fn encode(kind: u16, value: Vec<u8>) -> Vec<u8> {
+    let attribute = DefaultNla::new(kind, value);
+    let mut bytes = vec![0; attribute.buffer_len()];
+    attribute.emit(&mut bytes);
+    bytes
 }
 
 /// An address of a tuple, by the types of its attribute for IPv4 and for IPv6.

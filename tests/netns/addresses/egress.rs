@@ -163,6 +163,53 @@ fn a_connection_outlasts_the_expiry_and_the_return_of_its_worker() {
     });
 }
 
+/// Only the holder serves a port of its host, so it takes the address back at once, and never finds itself without it.
+#[cfg(feature = "long")]
+#[test]
+fn a_connection_outlasts_the_time_in_which_its_holder_was_cut_off() {
+    Lab::run(Topology::of(3), |lab| {
+        let ([n1, n2, n3], site) = (lab.nodes(), Site::start(lab)?);
+        let partner = Partner::start(lab, &site.external, IPS)?;
+        n1.ctl(&[
+            "service",
+            "create",
+            "own",
+            "--network=blue",
+            "--health=none",
+            "--publish=mode=host,published=90,target=80",
+        ])?;
+        let _backend = lab.attach(n3, "blue", "own1", &["--service", "own"])?;
+        n1.ctl(&CREATE)?;
+        let is_held_by_n3 = |expected: bool| {
+            eventually(&format!("it is {expected} that n3 has the address"), 3 * TIMEOUT, || {
+                let nodes = super::front(n2)?.nodes;
+                ensure!(nodes.len() == 1 && (nodes[0] == "n3") == expected, "{nodes:?}");
+                Ok(())
+            })
+        };
+        is_held_by_n3(true)?;
+        let client = lab.attach(n2, "blue", "client", &LABEL)?.netns;
+        partner.comes_to_serve(&client)?;
+        let open = |(protocol, target, _)| client.run(|| Conversation::open(protocol, target, TIMEOUT));
+        let mut conversations =
+            partner.targets().filter(|it| it.0 == Protocol::Tcp).map(open).collect::<Result<Vec<_>>>()?;
+        let mut converse =
+            || conversations.iter_mut().try_for_each(|it| it.exchange(&[b'x'; 1000]).map(drop));
+        converse()?;
+
+        let nft = |rules: &str| lab.switch()?.output(Command::new("nft").arg(rules));
+        nft("table bridge fault {\nchain forward {\ntype filter hook forward priority 0\n\
+             iifname n3 oifname { n1, n2 } drop\niifname { n1, n2 } oifname n3 drop\n}\n}")?;
+        is_held_by_n3(false)?;
+        (0..100).try_for_each(|_| converse())?;
+        nft("delete table bridge fault")?;
+        is_held_by_n3(true)?;
+        partner.comes_to_serve(&client)?;
+        converse()?;
+        partner.has_seen_no_stranger()
+    });
+}
+
 /// During a move, the former holder gets acknowledgements of bytes that it has never seen. Its own address is the control.
 #[test]
 fn the_holder_answers_no_invalid_segment_with_a_reset() {

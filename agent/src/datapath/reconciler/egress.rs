@@ -33,8 +33,8 @@ pub(super) struct Egress {
     paths: EgressPaths,
     /// The keepalives of each endpoint. They end with its next change.
     keepalives: BTreeMap<EndpointId, JoinSet<()>>,
-    /// The floating IP addresses that this node holds; `None` before the first pass.
-    held: Option<BTreeSet<IpAddr>>,
+    /// The floating IP addresses that this node holds, with the terms of its claims; `None` before the first pass.
+    held: Option<BTreeMap<IpAddr, u64>>,
 }
 
 impl Kernel {
@@ -54,7 +54,7 @@ impl Egress {
         changed: Option<&Changed>,
         host_stack: &HostStack,
     ) -> Result<()> {
-        self.forget_former_clients(input, host_stack);
+        self.update_host_entries(input, host_stack);
         let ReconcileInput { me, intent, view, attachments, floating, .. } = *input;
         self.keepalives.retain(|id, _| attachments.contains_key(id));
         self.paths.forget_gone(changed.map(|it| &it.endpoints), attachments);
@@ -97,20 +97,27 @@ impl Egress {
 
     /// The host's entries for an address that it has lost become outdated. If the address came back, they would reject the connections'
     /// packets. If it has changed, they would keep translating to it.
-    fn forget_former_clients(&mut self, input: &ReconcileInput<'_>, host_stack: &HostStack) {
+    ///
+    /// A new term shows that another node has held the address without this one's knowledge. Those entries stay, because the keepalives
+    /// may already have passed them.
+    fn update_host_entries(&mut self, input: &ReconcileInput<'_>, host_stack: &HostStack) {
         let Some(underlay) = input.underlay else { return };
         let held = input.floating.held_by(underlay.vtep);
-        let before = self.held.take().unwrap_or_else(|| input.floating.sources.keys().copied().collect());
-        let lost = &before - &held;
+        let before = self.held.take().unwrap_or_else(|| {
+            input.floating.sources.keys().map(|ip| (*ip, held.get(ip).copied().unwrap_or_default())).collect()
+        });
+        let changed = before.iter().filter(|(ip, term)| held.get(ip) != Some(term)).map(|(ip, _)| *ip);
+        let (regained, lost): (BTreeSet<_>, BTreeSet<_>) = changed.partition(|ip| held.contains_key(ip));
         self.held = Some(held);
-        if lost.is_empty() {
+        if lost.is_empty() && regained.is_empty() {
             return;
         }
         let rules_written = host_stack.prepared();
         tasks::detach(async move {
             rules_written.await;
-            if let Ok(Err(error)) = spawn_blocking(move || conntrack::forget(&lost)).await {
-                warn!(%error, "cannot remove the connections of a floating IP; they may hang if it comes back");
+            let update = move || conntrack::forget(&lost).and(conntrack::ignore_windows(&regained));
+            if let Ok(Err(error)) = spawn_blocking(update).await {
+                warn!(%error, "cannot update the connections of a floating IP; they may hang when it is back");
             }
         });
     }

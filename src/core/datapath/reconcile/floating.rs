@@ -81,10 +81,11 @@ pub struct DesiredFloating {
 }
 
 impl DesiredFloating {
-    /// The IP addresses that this node, which has this VTEP, translates its egress clients to.
-    pub fn held_by(&self, vtep: IpAddr) -> BTreeSet<IpAddr> {
-        let is_held = |egress_ip| self.egress_ips.get(egress_ip).is_some_and(|it| it.holder == vtep);
-        self.sources.iter().filter(|(_, egress_ip)| is_held(*egress_ip)).map(|(ip, _)| *ip).collect()
+    /// The IP addresses that this node, which has this VTEP, translates its egress clients to, each with the term of its claim.
+    pub fn held_by(&self, vtep: IpAddr) -> BTreeMap<IpAddr, u64> {
+        let term =
+            |egress_ip| self.egress_ips.get(egress_ip).filter(|it| it.holder == vtep).map(|it| it.term);
+        self.sources.iter().filter_map(|(ip, egress_ip)| Some((*ip, term(egress_ip)?))).collect()
     }
 
     /// What the node with this VTEP must tell, each with the VTEP of the receiver.
