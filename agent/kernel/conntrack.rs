@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 
-use netlink_packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED};
+use netlink_packet_core::NLA_F_NESTED;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use overlay_api::model::{Ports, Protocol};
 use overlay_core::diagnosis::doctor::PortPool;
 
 use crate::firewall::is_node_local;
-use crate::netlink::exchange::{Exchange, attribute};
+use crate::netlink::exchange::{Exchange, attribute, encode};
 
 /// The messages `IPCTNL_MSG_CT_NEW`, which also changes an entry, `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE`.
 const NEW: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8;
@@ -156,13 +156,6 @@ impl Translated {
         };
         Some(PortPool { source: self.source, protocol, server: self.partner })
     }
-}
-
-fn encode(kind: u16, value: Vec<u8>) -> Vec<u8> {
-    let attribute = DefaultNla::new(kind, value);
-    let mut bytes = vec![0; attribute.buffer_len()];
-    attribute.emit(&mut bytes);
-    bytes
 }
 
 /// An address of a tuple, by the types of its attribute for IPv4 and for IPv6.

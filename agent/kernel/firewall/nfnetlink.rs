@@ -2,7 +2,7 @@
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
-use crate::netlink::exchange::{Exchange, Message, attribute};
+use crate::netlink::exchange::{Exchange, Message, attribute, encode};
 
 /// Types of attributes: of a generation, of an object, and in the data of a counter.
 const GEN_ID: u16 = 1;
@@ -54,11 +54,7 @@ fn open() -> Option<Exchange> {
 
 fn get(socket: &Exchange, kind: i32, family: i32, attributes: &[(u16, &[u8])]) -> Option<Message> {
     let mut body = vec![family.try_into().ok()?, 0, 0, 0];
-    for (kind, value) in attributes {
-        let length = u16::try_from(4 + value.len()).ok()?;
-        body.extend([&length.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat());
-        body.resize(body.len().next_multiple_of(4), 0);
-    }
+    body.extend(attributes.iter().flat_map(|(kind, value)| encode(*kind, value.to_vec())));
     let kind = (libc::NFNL_SUBSYS_NFTABLES << 8 | kind).try_into().ok()?;
     socket.get(kind, &body).ok()
 }

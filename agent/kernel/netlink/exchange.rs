@@ -6,7 +6,8 @@
 use std::io::{self, ErrorKind};
 
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkMessage,
+    DefaultNla, Emitable as _, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE,
+    NLMSG_ERROR, NetlinkMessage,
 };
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::LinkMessage;
@@ -157,6 +158,14 @@ pub(crate) fn device_names() -> io::Result<Vec<String>> {
         _ => None,
     };
     Ok(messages.into_iter().filter_map(name).collect())
+}
+
+/// An attribute of this type, with its padding.
+pub(crate) fn encode(kind: u16, value: Vec<u8>) -> Vec<u8> {
+    let attribute = DefaultNla::new(kind, value);
+    let mut bytes = vec![0; attribute.buffer_len()];
+    attribute.emit(&mut bytes);
+    bytes
 }
 
 /// The value of the first attribute of this type in these bytes.
