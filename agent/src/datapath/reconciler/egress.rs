@@ -1,6 +1,6 @@
 //! The reconciler's step that keeps connections to the outside from hanging when their way there changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,9 @@ use futures_util::future::join_all;
 use ipnet::IpNet;
 use overlay_api::model::{Attachment, EndpointId};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::datapath::egress::{self, EgressFilter, EgressPaths, PathChange, Probing, ROUND_INTERVAL};
+use overlay_core::datapath::egress::{
+    self, EgressFilter, EgressPaths, Holdings, OutdatedEntries, PathChange, Probing, ROUND_INTERVAL,
+};
 use overlay_core::datapath::reconcile::scope::Changed;
 use overlayd_kernel::keepalive::Connections;
 use overlayd_kernel::process::tasks;
@@ -33,8 +35,7 @@ pub(super) struct Egress {
     paths: EgressPaths,
     /// The keepalives of each endpoint. They end with its next change.
     keepalives: BTreeMap<EndpointId, JoinSet<()>>,
-    /// The floating IP addresses that this node holds, with the terms of its claims; `None` before the first pass.
-    held: Option<BTreeMap<IpAddr, u64>>,
+    holdings: Holdings,
 }
 
 impl Kernel {
@@ -95,23 +96,10 @@ impl Egress {
         Ok(())
     }
 
-    /// The host's entries for an address that it has lost become outdated. If the address came back, they would reject the connections'
-    /// packets. If it has changed, they would keep translating to it.
-    ///
-    /// A new term shows that another node has held the address without this one's knowledge. Those entries stay, because the keepalives
-    /// may already have passed them.
+    /// Corrects the host's connection tracking for the floating IP addresses that it has lost or regained.
     fn update_host_entries(&mut self, input: &ReconcileInput<'_>, host_stack: &HostStack) {
-        let Some(underlay) = input.underlay else { return };
-        let held = input.floating.held_by(underlay.vtep);
-        let before = self.held.take().unwrap_or_else(|| {
-            input.floating.sources.keys().map(|ip| (*ip, held.get(ip).copied().unwrap_or_default())).collect()
-        });
-        let changed = before.iter().filter(|(ip, term)| held.get(ip) != Some(term)).map(|(ip, _)| *ip);
-        let (regained, lost): (BTreeSet<_>, BTreeSet<_>) = changed.partition(|ip| held.contains_key(ip));
-        self.held = Some(held);
-        if lost.is_empty() && regained.is_empty() {
-            return;
-        }
+        let outdated = input.underlay.and_then(|it| self.holdings.update(input.floating, it.vtep));
+        let Some(OutdatedEntries { lost, regained }) = outdated else { return };
         let rules_written = host_stack.prepared();
         tasks::detach(async move {
             rules_written.await;

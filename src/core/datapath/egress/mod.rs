@@ -8,13 +8,16 @@
 //! | `paths` | finds the endpoints whose way out has changed, and what that means for their connections |
 //! | `filter` | tells an endpoint's connections to the outside from its others |
 //! | `probing` | decides which connections get another keepalive, and which are reset |
+//! | `holdings` | finds the addresses for which a holder's own entries are outdated |
 
 mod filter;
+mod holdings;
 mod paths;
 mod probing;
 #[cfg(test)]
 mod tests;
 
 pub use self::filter::{EgressFilter, inside};
+pub use self::holdings::{Holdings, OutdatedEntries};
 pub use self::paths::{EgressPaths, PathChange};
 pub use self::probing::{Probing, ROUND_INTERVAL, Step};

@@ -7,7 +7,7 @@ use overlay_api::model::{Announcement, CONNECTION_LABEL, EGRESS_LABEL, FloatingA
 use super::*;
 use crate::addresses::EgressIpId;
 use crate::cluster::facts::Presence;
-use crate::datapath::reconcile::floating::EgressIpEntry;
+use crate::datapath::reconcile::floating::{DesiredFloating, EgressIpEntry};
 use crate::fixtures::{World, attachment, bare_service, fact, membership, node, node_id, publish};
 
 const OWN: [&str; 2] = ["10.1.0.1", "fd00::1"];
@@ -151,4 +151,29 @@ fn a_silent_connection_is_reset_early_only_if_its_partner_answers_another() {
     let mut clients = Probing::of_clients(1..=2, moved_at, true);
     clients.step(1, partner, after);
     assert_eq!((0..1000).take_while(|_| clients.step(2, partner, before) == Step::Keepalive).count(), 75);
+}
+
+#[test]
+fn a_holders_entries_are_outdated_once_another_node_has_had_the_address() {
+    let front = FloatingAddress::new(Name::fit("front"), ips(&["198.51.100.50"]), Announcement::Arp);
+    let (id, ip) = (EgressIpId::of(&front), *front.ips.first().unwrap());
+    let held = |holder, term| DesiredFloating {
+        sources: [(ip, id)].into(),
+        egress_ips: [(id, EgressIpEntry { holder: node(holder).addr, families: [true, false], term })].into(),
+        ..DesiredFloating::default()
+    };
+    let after = |history: &[DesiredFloating]| {
+        let mut holdings = Holdings::default();
+        history.iter().fold(None, |_, floating| holdings.update(floating, node(1).addr))
+    };
+    let lost = Some(OutdatedEntries { lost: [ip].into(), ..OutdatedEntries::default() });
+    let regained = Some(OutdatedEntries { regained: [ip].into(), ..OutdatedEntries::default() });
+    assert_eq!(after(&[held(1, 1), held(2, 2)]), lost);
+    assert_eq!(after(&[held(1, 1), DesiredFloating::default()]), lost, "it was removed");
+    assert_eq!(after(&[held(2, 2)]), lost, "it moved while the agent was away");
+    assert_eq!(after(&[held(1, 1), held(1, 3)]), regained);
+    assert_eq!(after(&[held(1, 1)]), None, "the agent has restarted");
+    for [first, second] in [[(1, 1), (1, 1)], [(2, 1), (1, 2)], [(2, 1), (3, 2)]] {
+        assert_eq!(after(&[held(first.0, first.1), held(second.0, second.1)]), None);
+    }
 }
