@@ -33,6 +33,17 @@ pub(super) fn report(intent: &Intent, me: NodeId, sources: &Sources<'_>, report:
                 node.availability, before.availability
             ));
         }
+        let key = |node: &Node| node.tunnel.as_ref().map(|tunnel| tunnel.key);
+        let is_away = !sources.all().any(|source| source.nodes.contains(&node.id));
+        if is_away
+            && intent.encryption().needs_tunnel()
+            && key(before).is_some_and(|it| Some(it) != key(node))
+        {
+            report.unrecovered.push(format!(
+                "the newest tunnel key of node {name}: its containers may be cut off until its agent is back; if its former key is \
+                 in the wrong hands, run `overlayctl node rm --force {name}`"
+            ));
+        }
         let meets = |manager, constraints: &BTreeSet<Constraint>| {
             let node = Node { manager, ..node.clone() };
             constraints.iter().all(|constraint| constraint.is_met_by(&node))

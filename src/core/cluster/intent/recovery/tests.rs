@@ -359,6 +359,14 @@ fn a_node_that_is_away_gets_the_key_that_two_witnesses_know() {
     assert_eq!(key(&first, &[(1, &invented), (2, &replaced), (3, &replaced)]), Some(40));
     assert_eq!(key(&first, &[(2, &invented), (3, &first)]), Some(4));
     assert_eq!(key(&first, &[(2, &replaced), (3, &replaced), (4, &invented)]), Some(41), "its own word");
+
+    let taken = Intent { version: replaced.version, ..with_key(3) };
+    assert_eq!(key(&first, &[(2, &taken), (3, &taken)]), Some(4), "node 3 has that key");
+    let is_named = |witnesses: &[_]| {
+        recover_from(&first, witnesses).report.unrecovered.iter().any(|it| it.contains("tunnel key"))
+    };
+    assert!(is_named(&[(2, &replaced), (3, &first)]) && is_named(&[(2, &taken), (3, &taken)]));
+    assert!(!is_named(&[(2, &replaced), (3, &replaced)]) && !is_named(&[(2, &invented), (4, &replaced)]));
 }
 
 #[test]
