@@ -34,7 +34,7 @@ pub(super) fn report(intent: &Intent, me: NodeId, sources: &Sources<'_>, report:
             ));
         }
         let key = |node: &Node| node.tunnel.as_ref().map(|tunnel| tunnel.key);
-        let is_away = !sources.all().any(|source| source.nodes.contains(&node.id));
+        let is_away = sources.replica_of(node.id).is_none();
         if is_away
             && intent.encryption().needs_tunnel()
             && key(before).is_some_and(|it| Some(it) != key(node))

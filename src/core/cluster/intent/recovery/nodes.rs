@@ -96,7 +96,7 @@ fn newest_confirmed<'a, T: PartialEq>(
     sources: &Sources<'a>,
     part: fn(&Node) -> &T,
 ) -> Option<&'a Node> {
-    let own = sources.all().find(|source| source.nodes.contains(&node)).map(|own| Revision::of(own.intent));
+    let own = sources.replica_of(node).map(Revision::of);
     let newer = sources.all().filter(|source| Some(Revision::of(source.intent)) > own);
     let statements: Vec<_> =
         newer.filter_map(|source| Some((source, source.intent.nodes.get(&node)?))).collect();

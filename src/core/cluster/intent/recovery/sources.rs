@@ -109,6 +109,11 @@ impl<'a> Sources<'a> {
         self.0.iter()
     }
 
+    /// The replica of this node, if it is a witness.
+    pub(super) fn replica_of(&self, node: NodeId) -> Option<&'a Intent> {
+        self.all().find(|source| source.nodes.contains(&node)).map(|source| source.intent)
+    }
+
     /// The intent that ranks first.
     pub(super) fn best(&self) -> &'a Intent {
         let rank = |source: &&WitnessedIntent<'_>| (source.weight >= CONFIRMED, Revision::of(source.intent));
