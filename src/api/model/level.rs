@@ -25,8 +25,10 @@ impl Level {
     pub const SIXTH: Self = Self(6);
     /// The level at which a node's expiry, return or removal is a single command.
     pub const SEVENTH: Self = Self(7);
+    /// The level of release 0.7.0.
+    pub const EIGHTH: Self = Self(8);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::SEVENTH;
+    pub const SUPPORTED: Self = Self::EIGHTH;
 
     const IN_VERSION: &str = ".level";
 

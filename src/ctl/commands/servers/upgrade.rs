@@ -43,7 +43,7 @@ pub(crate) struct UpgradeArgs {
 pub(in crate::commands) const UPGRADE_EXAMPLES: &str = "\
 Examples:
   overlayctl node upgrade --all
-  overlayctl node upgrade --yes --package overlayd_0.6.0_amd64.deb n1 n2
+  overlayctl node upgrade --yes --package overlayd_0.7.0_amd64.deb n1 n2
   overlayctl node upgrade --allow-downgrade --package former/ n1";
 
 pub(in crate::commands) fn upgrade(

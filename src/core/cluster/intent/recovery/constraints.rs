@@ -23,8 +23,8 @@ pub(super) fn raise_level(intent: &mut Intent, sources: &Sources<'_>) {
     let networks = intent.networks.values().map(|network| sources.level_of(network));
     let services = intent.services.values().map(|service| sources.level_of(service));
     let others = (!intent.policies.is_empty() || !intent.floating.is_empty()).then_some(Level::FIFTH);
-    let raised =
-        [Level::SIXTH, Level::SEVENTH].into_iter().filter(|level| sources.confirm(|it| it.level() >= *level));
+    let raised = (Level::SIXTH.0..=Level::SUPPORTED.0).map(Level);
+    let raised = raised.filter(|level| sources.confirm(|it| it.level() >= *level));
     let needed = networks.chain(services).chain(others).chain(raised).max();
     if let (Some(cluster), Some(needed)) = (&mut intent.cluster, needed.filter(|level| *level > Level::BASE))
     {
