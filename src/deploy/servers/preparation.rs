@@ -23,6 +23,7 @@ pub(super) fn steps(
         check_system(survey).map(|()| None),
         check_ports(survey, &settings).map(|()| None),
         Ok(survey.has("unfinished_dpkg").then_some(Step::FinishDpkg)),
+        Ok(ntp(survey)),
         modules(survey),
         docker(survey),
         agent(survey, packages),
@@ -97,6 +98,12 @@ fn check_ports(survey: &Survey, settings: &Config) -> Result<(), Hinted> {
             format!("stop what uses them, or {other_ports}"),
         )),
     }
+}
+
+/// A clock that something else keeps right, such as the hypervisor's agent, is left alone.
+fn ntp(survey: &Survey) -> Option<Step> {
+    let says = |property| survey.words("clock").any(|word| word == property);
+    ["CanNTP=yes", "NTP=no", "NTPSynchronized=no"].into_iter().all(says).then_some(Step::EnableNtp)
 }
 
 /// RHEL 10 and its kin keep the modules for iptables in a package that their cloud images lack. The survey asks for that package

@@ -16,6 +16,8 @@ pub const STEPS_SCRIPT: &str = include_str!("steps.sh");
 pub enum Step {
     /// Configures the packages that dpkg has unpacked before a power cut. Until then, apt refuses all work.
     FinishDpkg,
+    /// Turns on the client of NTP that the server has.
+    EnableNtp,
     /// Installs the modules of the running kernel that Docker's firewall rules need.
     InstallModules { package: String },
     /// Installs the distribution's Docker.
@@ -48,6 +50,7 @@ impl Step {
         let manager = |format: &PackageFormat| if *format == PackageFormat::Deb { "apt" } else { "dnf" };
         match self {
             Self::FinishDpkg => vec!["finish_dpkg".into()],
+            Self::EnableNtp => vec!["enable_ntp".into()],
             Self::RestartStandby => vec!["restart_standby".into()],
             Self::InstallModules { package } => vec!["from_dnf".into(), package.clone()],
             Self::InstallDocker { format, .. } => vec![format!("docker_from_{}", manager(format))],
@@ -71,6 +74,7 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::FinishDpkg => write!(f, "let dpkg finish the installations that it has begun"),
+            Self::EnableNtp => write!(f, "turn NTP on, because certificates depend on the clock"),
             Self::RestartStandby => write!(f, "restart overlayd-dns, once the agent answers in its place"),
             Self::InstallModules { package } => write!(f, "install {package}, which Docker needs"),
             Self::InstallDocker { version, .. } => write!(f, "install the distribution's Docker {version}"),

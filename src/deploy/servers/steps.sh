@@ -128,6 +128,8 @@ agent_log() {
 
 restart_standby() { ! systemctl --quiet is-active overlayd-dns || systemctl restart overlayd-dns; }
 
+enable_ntp() { timedatectl set-ntp true; }
+
 start_wireguard_go() { systemctl enable --now "overlayd-wireguard-go@$1"; }
 
 # grant_access USER GROUP

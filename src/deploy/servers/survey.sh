@@ -85,6 +85,7 @@ if [ -n "${2:-}" ]; then
     else
         tell offered_docker offered_docker
     fi
+    ! has timedatectl || tell clock timeout 30 timedatectl show --property CanNTP --property NTP --property NTPSynchronized
     case " $ID ${ID_LIKE:-} " in
     *" rhel "*) modprobe --dry-run --quiet xt_addrtype || tell offered_modules offered_modules ;;
     esac

@@ -124,6 +124,19 @@ fn three_empty_servers_become_three_managers() {
 }
 
 #[test]
+fn ntp_is_turned_on_only_where_nothing_keeps_the_clock() {
+    for (clock, is_turned_on) in [
+        ("+clock CanNTP=yes NTP=no NTPSynchronized=no", true),
+        ("+clock CanNTP=yes NTP=no NTPSynchronized=yes", false),
+        ("+clock CanNTP=yes NTP=yes NTPSynchronized=no", false),
+        ("+clock CanNTP=no NTP=no NTPSynchronized=no", false),
+        ("+failed clock", false),
+    ] {
+        assert_eq!(create(&[server(1, &[clock])]).concat().contains("turn NTP on"), is_turned_on, "{clock}");
+    }
+}
+
+#[test]
 fn an_answer_that_breaks_off_is_no_survey() {
     assert!(Survey::parse(EMPTY.strip_suffix("has end").unwrap()).is_err());
     assert!(Survey::parse(&format!("failed lock\n{EMPTY}")).is_err());
