@@ -1,6 +1,5 @@
 //! Parsers for the values of arguments. Their errors show an example of a correct value.
 
-use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,9 +12,7 @@ use overlay_api::text::Hinted;
 use overlay_core::config::Destination;
 use overlay_core::services::declared::stored_value;
 
-use crate::error::Error;
 use crate::files;
-use crate::output::warn;
 
 /// One `--opt` of `network create`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,18 +23,6 @@ pub(crate) enum NetworkOption {
     Encrypted(bool),
     /// The start of the interfaces' names in Docker's containers.
     IfnamePrefix(String),
-}
-
-/// An argument, and the warnings about its spelling.
-#[derive(Debug, Clone)]
-pub(crate) struct Given<T> {
-    pub(crate) value: T,
-    pub(crate) warnings: Vec<String>,
-}
-
-/// Prints the warnings of arguments, and returns their values.
-pub(crate) fn accept<T: Clone>(given: &[Given<T>], progress: &mut dyn Write) -> Result<Vec<T>, Error> {
-    given.iter().map(|it| warn(&it.warnings, progress).map(|()| it.value.clone())).collect()
 }
 
 /// The error of a parser, with a hint on a line of its own.
@@ -56,8 +41,15 @@ pub(crate) fn subnet(text: &str) -> Result<IpNet, String> {
 }
 
 /// Parses the clients of a service.
-pub(crate) fn allow_from(text: &str) -> Result<Given<AllowFrom>, Invalid> {
-    Ok(Given { value: text.parse()?, warnings: Prefix::warnings(text) })
+pub(crate) fn allow_from(text: &str) -> Result<AllowFrom, String> {
+    Prefix::check_host_bits(text).map_err(|slip| format!("{slip:#}"))?;
+    text.parse().map_err(|error: Invalid| error.to_string())
+}
+
+/// Parses an address or a subnet that is admitted.
+pub(crate) fn admitted(text: &str) -> Result<IpNet, String> {
+    Prefix::check_host_bits(text).map_err(|slip| format!("{slip:#}"))?;
+    text.parse().map(Prefix::net).map_err(|error| error.to_string())
 }
 
 /// Parses a name, or a wildcard such as `*.app.test`.

@@ -21,9 +21,7 @@ use overlay_core::containers::catalog::{Catalog, Request};
 use overlay_core::containers::cni_chain;
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::datapath::firewall::{Route, iptables, nftables, node_ports};
-use overlay_core::services::declared::{
-    ContainerLabels, Declared, HOST_BITS_LABEL, MISSPELLED_LABEL, Members, SERVICE_LABEL,
-};
+use overlay_core::services::declared::{ContainerLabels, Declared, MISSPELLED_LABEL, Members, SERVICE_LABEL};
 use overlay_core::services::health::PortFaults;
 use overlay_core::services::manifest;
 use overlay_deploy::stack::{Deployment, Files};
@@ -258,7 +256,6 @@ pub fn labels(bytes: &[u8]) {
     };
     if let Ok(Declared { declaration: Some(_), mut labels }) = read(&all) {
         // These tell how a label was written.
-        labels.remove(HOST_BITS_LABEL);
         labels.remove(MISSPELLED_LABEL);
         labels.remove(RELEASE_LABEL);
         let again = labels.clone().into_iter().chain([(SERVICE_LABEL.to_owned(), "web".to_owned())]);

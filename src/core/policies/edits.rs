@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use overlay_api::model::{Direction, Name, Policy, PolicyMode, Rule, Selector, Term};
+use overlay_api::text::Hinted;
 use overlay_api::text::list;
 use overlay_api::{ApiError, ErrorCode, PolicyChange, PolicyEdits, PolicyImpact, Verdict};
 use serde_json::Value;
@@ -115,24 +116,32 @@ fn check_new(policy: &Policy, intent: &Intent) -> Result<(), ApiError> {
     check_slips(policy, intent.policies.get(&policy.name))
 }
 
-/// The [warnings](Rule::spelling_warnings) for the rules in the JSON of a policy, or of a change of policies.
-pub fn spelling_warnings(json: &Value) -> Vec<String> {
+/// [Checks the spelling](Rule::check_spelling) of the rules in the JSON of a policy, or of a change of policies. Returns a warning for each
+/// null that allows all. The released schema has it, and generated clients send it for what they leave out.
+///
+/// # Errors
+/// The first wrong spelling.
+pub fn check_spelling(json: &Value) -> Result<Vec<String>, ApiError> {
     let of_field = |(key, value): (&String, &Value)| match (key.as_str(), value) {
-        ("peer", Value::String(text)) => Rule::spelling_warnings(text),
-        // The released schema allows null, and generated clients send it for what they leave out.
-        ("in" | "out" | "ports", Value::Null) => vec![format!("`{key}` is null, which allows all")],
-        ("labels" | "rules_rm", _) => Vec::new(),
-        _ => spelling_warnings(value),
+        ("peer", Value::String(text)) => Rule::check_spelling(text).map(|()| Vec::new()).map_err(refusal),
+        ("in" | "out" | "ports", Value::Null) => Ok(vec![format!("`{key}` is null, which allows all")]),
+        ("labels" | "rules_rm", _) => Ok(Vec::new()),
+        _ => check_spelling(value),
     };
-    match json {
-        Value::Array(items) => items.iter().flat_map(spelling_warnings).collect(),
-        Value::Object(fields) => fields.iter().flat_map(of_field).collect(),
-        _ => Vec::new(),
-    }
+    let warnings: Result<Vec<_>, _> = match json {
+        Value::Array(items) => items.iter().map(check_spelling).collect(),
+        Value::Object(fields) => fields.iter().map(of_field).collect(),
+        _ => Ok(Vec::new()),
+    };
+    Ok(warnings?.concat())
+}
+
+fn refusal(slip: Hinted) -> ApiError {
+    ApiError::new(ErrorCode::Invalid, slip.cause).hint(slip.hint)
 }
 
 fn check_slips(policy: &Policy, stored: Option<&Policy>) -> Result<(), ApiError> {
-    policy.check_slips(stored).map_err(|slip| ApiError::new(ErrorCode::Invalid, slip.cause).hint(slip.hint))
+    policy.check_slips(stored).map_err(refusal)
 }
 
 fn updated(present: &Policy, edits: &PolicyEdits) -> Result<Policy, ApiError> {

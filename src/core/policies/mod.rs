@@ -30,7 +30,7 @@ mod tests;
 mod unmatched;
 
 pub use self::delivery::{Delivery, HeldPolicies, Lag, Pending, Placement};
-pub use self::edits::{EditPlan, check_opening, spelling_warnings};
+pub use self::edits::{EditPlan, check_opening, check_spelling};
 pub(crate) use self::identity::container_key;
 pub use self::identity::{Announced, Identity};
 pub use self::impact::{Evidence, OpenConnection, OpenReport, PolicyDifference, RunningContainer, impact};

@@ -1,4 +1,4 @@
-//! Flags, manifests and the API refuse the same slips, and warn of the same spellings.
+//! Flags, manifests and the API refuse the same slips.
 
 use anyhow::ensure;
 use overlay_api::model::{Policy, PolicyMode};
@@ -43,49 +43,44 @@ fn a_slip_is_refused_on_each_way_unless_it_is_stored() {
 }
 
 #[test]
-fn an_address_with_a_prefix_is_its_subnet_with_a_warning_on_each_way() {
+fn an_address_with_a_prefix_is_refused_on_each_way() {
     Lab::run(Topology::of(1), |lab| {
         let [n1] = lab.nodes();
         lab.form_cluster()?;
         let file = lab.folder().join("rules").display().to_string();
+        policy(n1, "create | db | --for | all | --in | none")?;
         let placeholder = Policy::new("db".parse()?, "all".parse()?, PolicyMode::Enforce);
         for (written, subnet) in [("192.168.1.1/24", "192.168.1.0/24"), ("fd00::1/64", "fd00::/64")] {
-            let warning = format!("{written} is read as the subnet {subnet};");
-            let check = |said: String| {
-                ensure!(said.matches(&warning).count() == 1, "{said}");
-                let stored = n1.ask(&routes::REMOVE_POLICY.request("db"))?.policy;
-                ensure!(json!(stored.incoming) == json!([{"peer": subnet}]), "{stored:?}");
-                Ok(())
-            };
+            let hint = format!("or {subnet} for the subnet");
+            let refused = |arguments: &[&str]| expect_error(n1, arguments, &[&hint]);
             let rule = json!({"peer": written});
-            // A label is no rule, whatever it looks like.
-            let whole = json!({"name": "db", "for": "all", "in": [rule], "labels": rule});
+            let whole = json!({"name": "web", "for": "all", "in": [rule]});
             let edits = json!({"put": [whole]}).to_string();
 
-            check(n1.ctl_stderr(&["policy", "create", "db", "--for", "all", "--in", written])?)?;
-            policy(n1, "create | db | --for | all | --in | none")?;
-            check(n1.ctl_stderr(&["policy", "update", "db", "--in-add", written])?)?;
-            check(n1.ctl_stderr(&["policy", "restore", &whole.to_string()])?)?;
+            refused(&["policy", "create", "web", "--for", "all", "--in", written])?;
+            refused(&["policy", "update", "db", "--in-add", written])?;
+            refused(&["policy", "restore", &whole.to_string()])?;
             std::fs::write(&file, &edits)?;
-            check(n1.ctl_stderr(&["policy", "restore", "--file", &file])?)?;
-
+            refused(&["policy", "restore", "--file", &file])?;
             for item in [json!(written), json!({"from": written}), json!({"from": [written]})] {
-                std::fs::write(&file, format!("policies:\n  db:\n    for: all\n    in:\n    - {item}\n"))?;
-                let said = n1.ctl_stderr(&["apply", "-f", &file])?;
-                ensure!(said.contains("line 5: policies.db.in: "), "{said}");
-                check(said)?;
+                std::fs::write(&file, format!("policies:\n  web:\n    for: all\n    in:\n    - {item}\n"))?;
+                expect_error(n1, &["apply", "-f", &file], &["line 5: policies.web.in: ", &hint])?;
             }
 
-            let mut call = routes::CREATE_POLICY.request(&placeholder);
-            call.body = whole.to_string().into();
-            check(n1.ask(&call)?.warnings.concat())?;
-            policy(n1, "create | db | --for | all | --in | none")?;
-            let mut call = routes::UPDATE_POLICY.request("db", &PolicyChange::default());
-            call.body = json!({"rules_add": [{"direction": "in", "rule": rule}]}).to_string().into();
-            check(n1.ask(&call)?.warnings.concat())?;
-            let mut call = routes::EDIT_POLICIES.request(&PolicyEdits::default());
-            call.body = edits.into();
-            check(n1.ask(&call)?.warnings.concat())?;
+            let mut create = routes::CREATE_POLICY.request(&placeholder);
+            create.body = whole.to_string().into();
+            let mut update = routes::UPDATE_POLICY.request("db", &PolicyChange::default());
+            update.body = json!({"rules_add": [{"direction": "in", "rule": rule}]}).to_string().into();
+            let mut edit = routes::EDIT_POLICIES.request(&PolicyEdits::default());
+            edit.body = edits.into();
+            for error in [n1.ask(&create).err(), n1.ask(&update).err(), n1.ask(&edit).err()] {
+                ensure!(format!("{error:?}").contains("may mean one address"), "{error:?}");
+            }
+            ensure!(!n1.ctl(&["export"])?.contains(subnet));
+
+            // A label is no rule, whatever it looks like.
+            let meant = json!({"name": "web", "for": "all", "in": [{"peer": subnet}], "labels": rule});
+            n1.ctl(&["policy", "restore", &meant.to_string()])?;
         }
         Ok(())
     });

@@ -9,7 +9,7 @@ use overlay_api::{ApiError, EditedPolicies, ErrorCode, PolicyChange, PolicyEdits
 use overlay_core::cluster::intent::Intent;
 use overlay_core::policies::{
     self, EditPlan, Evidence, OpenConnection, PolicyDifference, RunningContainer, check_opening,
-    name_warnings, spelling_warnings,
+    check_spelling, name_warnings,
 };
 use overlayd_cluster::peers::table::OPEN_CONNECTIONS;
 use overlayd_cluster::peers::wire::OpenConnectionsRequest;
@@ -68,6 +68,8 @@ async fn edit_one(request: Request, mut edits: PolicyEdits) -> Result<PolicyRow,
 
 pub(crate) async fn edit(request: Request, edits: PolicyEdits) -> Result<EditedPolicies, ApiError> {
     let (context, Extension(RawBody(body))) = request;
+    // A request without a body has no rules.
+    let nulls = check_spelling(&serde_json::from_slice(&body).unwrap_or_default())?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let mut edited = EditedPolicies::default();
@@ -107,8 +109,7 @@ pub(crate) async fn edit(request: Request, edits: PolicyEdits) -> Result<EditedP
         edited.policies.iter_mut().for_each(|row| row.set_pending(pending.clone()));
     }
     edited.warnings.extend(plan.warnings);
-    // A request without a body has no rules.
-    edited.warnings.extend(spelling_warnings(&serde_json::from_slice(&body).unwrap_or_default()));
+    edited.warnings.extend(nulls);
     Ok(edited)
 }
 

@@ -58,6 +58,7 @@ pub(crate) async fn create(
     request: ServiceCreateBody,
 ) -> Result<ServiceChanged, ApiError> {
     let mut request = ServiceCreate::try_from(request)?;
+    check_host_bits(&body)?;
     accept_labels(&mut request.labels)?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
@@ -79,7 +80,6 @@ pub(crate) async fn create(
             created.warnings.push(format!("`{key}` is null, which allows all"));
         }
     }
-    created.warnings.extend(host_bits(&body));
     Ok(created)
 }
 
@@ -89,6 +89,7 @@ pub(crate) async fn update(
     request: ServiceUpdateBody,
 ) -> Result<ServiceChanged, ApiError> {
     let mut request = ServiceUpdate::try_from(request)?;
+    check_host_bits(&body)?;
     accept_labels(&mut request.labels_add)?;
     let member = context.member()?;
     let service = consistency::find_latest(&member, |intent| intent.service(&reference).cloned()).await?;
@@ -113,7 +114,6 @@ pub(crate) async fn update(
     declared::release(&context, &member, &publish, id).await?;
     declared::drop_closed_ports(&context, &member, &service, &mut change);
     let mut changed = propose_service(&member, Command::UpdateService { id, change }, &publish).await?;
-    changed.warnings.extend(host_bits(&body));
     let absent = request.constraints_rm.iter().filter(|it| !service.options.constraints.contains(it));
     changed.warnings.extend(absent.map(|constraint| format!("the service had no constraint {constraint}")));
     if service.follows_labels() && !changed.service.follows_labels() {
@@ -231,10 +231,11 @@ pub(crate) fn other_nodes(member: &MemberHandle) -> OtherNodes {
     OtherNodes { alive, down }
 }
 
-/// Returns the warnings for host bits in `allow_from`. Only the raw body still has them.
-fn host_bits(body: &[u8]) -> Vec<String> {
+/// Refuses host bits in `allow_from`. Only the raw body still has them.
+fn check_host_bits(body: &[u8]) -> Result<(), ApiError> {
     let written: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-    Prefix::warnings(written["options"]["allow_from"].as_str().unwrap_or_default())
+    Prefix::check_host_bits(written["options"]["allow_from"].as_str().unwrap_or_default())
+        .map_err(|slip| ApiError::new(ErrorCode::Invalid, slip.cause).hint(slip.hint))
 }
 
 /// Respells the labels for older nodes, and checks them.

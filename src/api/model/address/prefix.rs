@@ -6,7 +6,7 @@ use std::str::FromStr;
 use ipnet::IpNet;
 
 use crate::model::Invalid;
-use crate::text::{items, shorten};
+use crate::text::{Hinted, items, shorten};
 
 /// An address or a subnet as a user has written it, such as `203.0.113.7` or `2001:db8::/32`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +24,19 @@ impl Prefix {
     /// Returns the [warning](Self::warning) for each subnet with host bits among the words of a list or a rule.
     pub fn warnings(text: &str) -> Vec<String> {
         items(text).filter_map(|word| word.parse::<Self>().ok()?.warning()).collect()
+    }
+
+    /// Refuses a subnet with host bits among the words of a new list or rule that admits somebody.
+    ///
+    /// # Errors
+    /// The first such subnet. Its author may have meant one address, or the whole subnet.
+    pub fn check_host_bits(text: &str) -> Result<(), Hinted> {
+        let mut prefixes = items(text).filter_map(|word| word.parse::<Self>().ok());
+        let Some(Self(written)) = prefixes.find(|prefix| prefix.has_host_bits()) else { return Ok(()) };
+        Err(Hinted::new(
+            format!("{written} may mean one address or its whole subnet"),
+            format!("write {} for the address, or {} for the subnet", written.addr(), written.trunc()),
+        ))
     }
 
     /// Returns the subnet without host bits. An address is a /32 or a /128.

@@ -20,18 +20,20 @@ impl Rule {
         let usual = "write it as in 'service=api port 80,443', with a rule for each other end";
         let rule = text.parse::<Self>().map_err(with_hint(usual)).map_err(|it| with_spelling(it, text))?;
         rule.check_slips()?;
+        Self::check_spelling(text)?;
         Ok(rule)
     }
 
-    /// Warns of each part of a valid rule, or of its other end, that gets wider when it is parsed.
-    pub fn spelling_warnings(text: &str) -> Vec<String> {
+    /// Refuses the text of a new rule, or of its other end, if it gets wider when it is parsed.
+    ///
+    /// # Errors
+    /// A subnet has host bits, or a wildcard has lost its domain.
+    pub fn check_spelling(text: &str) -> Result<(), Hinted> {
         let name = text.trim().strip_prefix("dns:").and_then(|rest| rest.split_whitespace().next());
         if name == Some("*.") {
-            return vec![
-                "dns:*. is read as dns:*, which allows all names; write that, or add a domain".to_owned(),
-            ];
+            return Err(Hinted::new("dns:*. has no domain", "add the domain, or write dns:* for all names"));
         }
-        Prefix::warnings(text)
+        Prefix::check_host_bits(text)
     }
 
     /// Refuses a rule that hardly means what its author meant.
@@ -46,6 +48,7 @@ impl Peer {
     /// # Errors
     /// It is invalid, or hardly means what its author meant.
     pub fn read(text: &str) -> Result<Self, Hinted> {
+        Rule::check_spelling(text)?;
         read_peer(text).map_err(|error| {
             let Some(rule) = respelled(text) else { return error };
             let ports = rule.ports_text(", ").map(|ports| format!(", and beside it `ports: [{ports}]`"));

@@ -97,22 +97,23 @@ fn a_new_rule_with_a_slip_gets_a_spelling_that_is_taken() {
 }
 
 #[test]
-fn a_spelling_that_gets_wider_is_read_with_a_warning() {
-    for (written, meant, warnings) in [
-        ("192.168.1.1/24", "192.168.1.0/24", 1),
-        ("fd00::1/64", "fd00::/64", 1),
-        ("10.0.0.1/8 except 10.1.0.1/16,10.2.0.1/32", "10.0.0.0/8 except 10.1.0.0/16,10.2.0.1", 2),
-        ("dns:*.", "dns:*", 1),
+fn a_spelling_that_gets_wider_is_refused_unless_it_is_stored() {
+    for (written, stored, hint) in [
+        ("192.168.1.1/24", "192.168.1.0/24", "192.168.1.0/24"),
+        ("fd00::1/64", "fd00::/64", "fd00::/64"),
+        (
+            "10.0.0.0/8 except 10.2.0.1/32,10.1.0.1/16",
+            "10.0.0.0/8 except 10.1.0.0/16,10.2.0.1",
+            "10.1.0.0/16",
+        ),
+        ("dns:*.", "dns:*", "dns:*"),
     ] {
-        let rule = format!("{written} port 443");
-        let of_json = serde_json::from_value(written.into()).unwrap();
-        for peer in [Rule::read(&rule).unwrap().peer, Peer::read(written).unwrap(), of_json] {
-            assert_eq!(peer.to_string(), meant);
+        for error in
+            [Rule::read(&format!("{written} port 443")).unwrap_err(), Peer::read(written).unwrap_err()]
+        {
+            assert!(error.hint.contains(hint), "{error}");
         }
-        assert_eq!(
-            [&rule, written, meant].map(|it| Rule::spelling_warnings(it).len()),
-            [warnings, warnings, 0]
-        );
+        assert_eq!(serde_json::from_value::<Peer>(written.into()).unwrap(), Peer::read(stored).unwrap());
     }
 }
 

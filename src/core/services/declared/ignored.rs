@@ -43,7 +43,10 @@ fn of_spelling(endpoint: &Endpoint) -> Option<Hinted> {
 
 fn of_host_bits(endpoint: &Endpoint) -> Option<Hinted> {
     let cause = format!("in the label overlay.allow-from, {}", endpoint.labels.get(HOST_BITS_LABEL)?);
-    Some(Hinted::new(cause, "correct the label and create the container again"))
+    Some(Hinted::new(
+        cause,
+        "correct the label and create the container again; as it is, it may not start again",
+    ))
 }
 
 fn of_image(intent: &Intent, endpoint: &Endpoint) -> Option<Hinted> {

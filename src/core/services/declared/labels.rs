@@ -69,7 +69,7 @@ impl<'a> ContainerLabels<'a> {
     /// Reads the labels of the container with this name, which is in these networks. `of_cluster` is the cluster's option.
     ///
     /// # Errors
-    /// A label that counts is invalid, or is an empty restriction.
+    /// A label that counts is invalid, is an empty restriction, or admits a subnet with host bits.
     pub fn read<'n>(
         &self,
         container: &str,
@@ -77,13 +77,16 @@ impl<'a> ContainerLabels<'a> {
         of_cluster: ImageLabels,
     ) -> Result<Declared, Hinted> {
         let declared = self.read_admitted(container, networks, of_cluster)?;
+        if declared.labels.contains_key(HOST_BITS_LABEL) {
+            self.all.iter().try_for_each(|(key, value)| spelling::check_host_bits(key, value))?;
+        }
         match declared.labels.get(EMPTY_LABEL) {
             Some(key) => Err(empty_restriction(key)),
             None => Ok(declared),
         }
     }
 
-    /// As [`Self::read`], for a container that serves already. An earlier release may have admitted it with an empty restriction.
+    /// As [`Self::read`], for a container that serves already. An earlier release may have admitted it with such a slip.
     /// That is only noted, because an upgrade must not close its ports.
     ///
     /// # Errors
@@ -347,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_gets_values_that_older_nodes_read_and_a_warning_for_host_bits() {
+    fn an_endpoint_gets_values_that_older_nodes_read_and_only_a_running_container_keeps_host_bits() {
         let given = [
             (SERVICE_LABEL, "site"),
             ("overlay.allow-from", "10.0.0.5/8"),
@@ -357,7 +360,11 @@ mod tests {
         ];
         let world = World::new();
         let mut endpoint = attachment(1, &world.network("mynet"), [10, 1, 0, 2]).endpoint;
-        endpoint.labels = read(&[&given], &[], ImageLabels::Ignore).unwrap().labels;
+        assert!(declared(&[&given]).unwrap_err().hint.contains("10.0.0.5 for the address"));
+        let all = labels(&[&given]);
+        let running = ContainerLabels::new(&all, &Labels::new());
+        endpoint.labels =
+            running.read_admitted("web1", ["mynet"].into_iter(), ImageLabels::Ignore).unwrap().labels;
         let stored = given[1..].iter().map(|(key, _)| endpoint.labels[*key].as_str());
         assert_eq!(stored.collect::<Vec<_>>(), ["10.0.0.0/8", "10mbit", "2m", "1m"]);
         let report =

@@ -39,6 +39,6 @@ pub use members::Members;
 pub use options::{OPTION_LABELS, OptionLabel, keep_chosen, overruled, wanted_options, without_chosen};
 pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, release};
 pub use spelling::{
-    HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL, label_warnings,
+    HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL, check_host_bits,
     respell, stored_value,
 };

@@ -1,6 +1,7 @@
 //! The keys of the labels that Overlay reads on a container, other spellings of keys and values, and mistakes in them.
 
 use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, Prefix, Seconds, TAG_LABEL};
+use overlay_api::text::Hinted;
 
 use super::options::OPTION_LABELS;
 use crate::services::reset_after;
@@ -61,9 +62,13 @@ pub fn respell(labels: &mut Labels) {
     labels.iter_mut().for_each(|(key, value)| *value = stored_value(key, value));
 }
 
-/// Returns the warnings for the subnets with host bits in a container's label.
-pub fn label_warnings(key: &str, value: &str) -> Vec<String> {
-    if usual_spelling(key) == ALLOW_FROM { Prefix::warnings(value) } else { Vec::new() }
+/// Refuses a subnet with host bits in a label of a new container.
+///
+/// # Errors
+/// The label admits clients, and has such a subnet.
+pub fn check_host_bits(key: &str, value: &str) -> Result<(), Hinted> {
+    let checked = if usual_spelling(key) == ALLOW_FROM { Prefix::check_host_bits(value) } else { Ok(()) };
+    checked.map_err(|slip| Hinted::new(format!("the label {key}: {}", slip.cause), slip.hint))
 }
 
 /// Whether Overlay reads the label with this key.

@@ -19,7 +19,6 @@ pub struct Manifest {
     pub policies: Vec<Policy>,
     /// Its floating addresses.
     pub floating: Vec<FloatingAddress>,
-    pub(super) warnings: Vec<String>,
     pub(super) source: ManifestSource,
 }
 

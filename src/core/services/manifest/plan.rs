@@ -74,7 +74,6 @@ pub fn plan(
     }
     planner.adapt_services_of_labels();
     let mut plan = planner.plan;
-    plan.warnings.extend_from_slice(&manifest.warnings);
     intent.choose_subnets(&mut plan.batch.create_networks);
     // The pool must not hand out a subnet that a later network names, and only the later one of two may allow an overlap.
     let has_ipv4 = |network: &CreateNetwork| network.subnets.iter().any(|net| net.addr().is_ipv4());

@@ -30,18 +30,12 @@ pub struct PolicyReader {
     strictness: Strictness,
     policies: usize,
     rules: usize,
-    warnings: Vec<String>,
 }
 
 impl PolicyReader {
     /// A reader that has read nothing.
     pub const fn new(strictness: Strictness) -> Self {
-        Self { strictness, policies: 0, rules: 0, warnings: Vec::new() }
-    }
-
-    /// The [warnings](Rule::spelling_warnings) for what it has read since the last call. They name their places as errors do.
-    pub fn take_warnings(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.warnings)
+        Self { strictness, policies: 0, rules: 0 }
     }
 
     /// Reads the settings of a policy as Compose prints them.
@@ -119,12 +113,6 @@ impl PolicyReader {
                 let rule = Rule::new(peer, ports.clone());
                 rule.check(direction).map_err(|error| item.invalid_value(error))?;
                 rules.push(rule);
-            }
-            if is_strict {
-                for written in item.field(direction.peer_key()).unwrap_or(item).items() {
-                    let warnings = Rule::spelling_warnings(written.text()?);
-                    self.warnings.extend(warnings.iter().map(|warning| written.error(warning, "").error));
-                }
             }
         }
         Ok(rules)

@@ -38,7 +38,6 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
     let mut services = Vec::new();
     let mut policies = Vec::new();
     let mut floating = Vec::new();
-    let mut warnings = Vec::new();
     let mut reader = PolicyReader::new(Strictness::Strict);
     let top = Entry::top(file, &value, &source.lines);
     misplaced::check_manifest(&top)?;
@@ -50,16 +49,12 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
                 floating = entry.entries()?.iter().map(floating::read).collect::<Result<_, _>>()?;
             }
             "policies" => policies = reader.read_all(&entry)?,
-            _ => {
-                services =
-                    entry.entries()?.iter().map(|it| service(it, &mut warnings)).collect::<Result<_, _>>()?;
-            }
+            _ => services = entry.entries()?.iter().map(service).collect::<Result<_, _>>()?,
         }
     }
     // Later errors know only the usual spelling of a setting.
     source.lines.respell(2, &usual_spelling);
-    warnings.extend(reader.take_warnings());
-    Ok(Manifest { name, networks, services, policies, floating, warnings, source })
+    Ok(Manifest { name, networks, services, policies, floating, source })
 }
 
 fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {
@@ -119,7 +114,7 @@ fn driver_options(network: &mut NetworkCreate, entry: &Entry<'_>) -> Result<(), 
     Ok(())
 }
 
-fn service(entry: &Entry<'_>, warnings: &mut Vec<String>) -> Result<ServiceCreate, ApiError> {
+fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
     let mut service = ServiceCreate {
         name: entry.name()?,
         networks: Vec::new(),
@@ -154,7 +149,7 @@ fn service(entry: &Entry<'_>, warnings: &mut Vec<String>) -> Result<ServiceCreat
                 // A manifest may also have spaces inside of a subnet, as in `10.0.0.0 / 8`.
                 let list = Some(list.replace(' ', "")).filter(|it| Prefix::list(it).is_ok()).unwrap_or(list);
                 service.options.allow_from = entry.parse_text(&list)?;
-                warnings.extend(Prefix::warnings(&list).iter().map(|it| entry.error(it, "").error));
+                Prefix::check_host_bits(&list).map_err(|slip| entry.refuse(slip))?;
             }
             _ => set_option(&mut service.options, key, &entry)?,
         }

@@ -162,18 +162,14 @@ fn a_manifest_takes_constraints_away_but_not_the_preference_that_labels_have_cho
 #[test]
 fn values_are_read_as_people_type_them_and_stored_as_older_nodes_read_them() {
     let file = |keys| format!("networks: {{front: }}\nservices: {{web: {{networks: front, {keys}}}}}");
-    let typed = "allow_from: ['10.0.0.5 / 8, 192.0.2.7'], health_interval: 2min, reset_after: 2min, \
+    let typed = "allow_from: ['10.0.0.0 / 8, 192.0.2.7'], health_interval: 2min, reset_after: 2min, \
                  bandwidth_in: 10Mbps, labels: [overlay.bandwidth.out=1Gbps]";
     let stored = "allow_from: '10.0.0.0/8 192.0.2.7', health_interval: 2m, reset_after: 2m, \
                   bandwidth_in: 10mbit, bandwidth_out: 1gbit";
     let [typed, stored] = [typed, stored].map(|keys| read("app.yaml", &file(keys)).unwrap());
     assert_eq!(typed.services, stored.services);
-    assert!(stored.warnings.is_empty());
-    let warning = typed.warnings.concat();
-    assert!(
-        warning.starts_with("app.yaml: line 2: services.web.allow_from: 10.0.0.5/8 is read as"),
-        "{warning}"
-    );
+    let error = read("app.yaml", &file("allow_from: '10.0.0.5 / 8'")).unwrap_err().error;
+    assert!(error.starts_with("app.yaml: line 2: services.web.allow_from: 10.0.0.5/8 may mean"), "{error}");
 }
 
 #[test]

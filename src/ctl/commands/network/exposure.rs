@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use ipnet::IpNet;
-use overlay_api::model::Prefix;
 use overlay_api::text::list;
 use overlay_api::{Exposure, NetworkExpose, routes};
 
 use crate::client::Client;
 use crate::commands::for_each;
 use crate::error::Error;
-use crate::output::{StatusFormat, json, warn};
+use crate::output::{StatusFormat, json};
+use crate::parse;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXPOSE_EXAMPLES)]
@@ -21,8 +21,8 @@ pub(crate) struct ExposeArgs {
     #[arg(value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
     network: String,
     /// Other machines that may enter the network through this host: addresses and subnets, separated by commas [default: none]
-    #[arg(long, value_name = "SUBNETS", value_delimiter = ',')]
-    allow_from: Vec<Prefix>,
+    #[arg(long, value_name = "SUBNETS", value_delimiter = ',', value_parser = parse::admitted)]
+    allow_from: Vec<IpNet>,
     /// Output format
     #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
     format: StatusFormat,
@@ -33,20 +33,13 @@ Examples:
   overlayctl network expose shop
   overlayctl network expose shop --allow-from 192.168.1.0/24";
 
-pub(super) fn expose(
-    client: &Client,
-    args: &ExposeArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn expose(client: &Client, args: &ExposeArgs, out: &mut dyn Write) -> Result<(), Error> {
     let mut request = NetworkExpose::default();
-    let allowed: Vec<_> = args.allow_from.iter().map(|prefix| prefix.net()).collect();
-    request.allow_from.extend(&allowed);
-    warn(&Vec::from_iter(args.allow_from.iter().filter_map(|prefix| prefix.warning())), progress)?;
+    request.allow_from.extend(&args.allow_from);
     let exposure = client.call(routes::EXPOSE_NETWORK.request(&args.network, &request))?;
     match args.format {
         StatusFormat::Json => out.write_all(json(&exposure)?.as_bytes())?,
-        StatusFormat::Text => describe(&exposure, &allowed, out)?,
+        StatusFormat::Text => describe(&exposure, &args.allow_from, out)?,
     }
     Ok(())
 }

@@ -76,7 +76,7 @@ pub(crate) fn run(
         NetworkCommand::Inspect(args) => args.shown.show(client, &args.networks, out, progress),
         NetworkCommand::Update(args) => update::run(client, args, out, progress),
         NetworkCommand::Rm(args) => rm(client, args, out),
-        NetworkCommand::Expose(args) => exposure::expose(client, args, out, progress),
+        NetworkCommand::Expose(args) => exposure::expose(client, args, out),
         NetworkCommand::Unexpose(args) => exposure::unexpose(client, args, out),
     }
 }

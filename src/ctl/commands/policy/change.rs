@@ -1,6 +1,6 @@
 //! `overlayctl policy create`, `update`, `rm` and `restore`
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -8,17 +8,16 @@ use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{Direction, Name, Policy, PolicyMode, Rule, Selector};
 use overlay_api::{ApiError, DirectedRule, ErrorCode, PolicyEdits, routes};
 use overlay_core::config::SizeLimit;
-use overlay_core::policies::spelling_warnings;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use overlay_core::policies::check_spelling;
 
 use super::edit::{EditArgs, untold};
 use crate::client::Client;
 use crate::commands::for_each;
 use crate::error::Error;
 use crate::files;
-use crate::output::warn;
-use crate::parse::{self, Given, accept, words};
+use crate::parse::{self, words};
+
+type RuleOrNone = Option<Rule>;
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
@@ -29,10 +28,10 @@ pub(crate) struct CreateArgs {
     selector: Selector,
     /// Who may connect to them, or "none"; may be repeated
     #[arg(long = "in", value_name = "RULE", value_parser = rule_or_none)]
-    incoming: Vec<Given<Option<Rule>>>,
+    incoming: Vec<RuleOrNone>,
     /// Whom they may connect to, or "none"; may be repeated
     #[arg(long = "out", value_name = "RULE", value_parser = rule_or_none)]
-    outgoing: Vec<Given<Option<Rule>>>,
+    outgoing: Vec<RuleOrNone>,
     /// With "audit", it drops nothing, and reports what it would drop
     #[arg(long, default_value = "enforce", value_parser = words::<PolicyMode>(PolicyMode::VALUES))]
     mode: PolicyMode,
@@ -43,16 +42,12 @@ pub(crate) struct CreateArgs {
     edit: EditArgs,
 }
 
-fn rule_or_none(text: &str) -> Result<Given<Option<Rule>>, String> {
-    if text == Rule::NONE {
-        return Ok(Given { value: None, warnings: Vec::new() });
-    }
-    rule(text).map(|Given { value, warnings }| Given { value: Some(value), warnings })
+fn rule_or_none(text: &str) -> Result<RuleOrNone, String> {
+    (text != Rule::NONE).then(|| rule(text)).transpose()
 }
 
-fn rule(text: &str) -> Result<Given<Rule>, String> {
-    let value = Rule::read(text).map_err(|error| format!("{error:#}"))?;
-    Ok(Given { value, warnings: Rule::spelling_warnings(text) })
+fn rule(text: &str) -> Result<Rule, String> {
+    Rule::read(text).map_err(|error| format!("{error:#}"))
 }
 
 pub(super) fn selector(text: &str) -> Result<Selector, String> {
@@ -85,7 +80,7 @@ pub(super) fn create(
     let mut policy = Policy::new(args.name.clone(), args.selector.clone(), args.mode);
     policy.labels = args.labels.iter().cloned().collect();
     for (direction, given) in [(Direction::In, &args.incoming), (Direction::Out, &args.outgoing)] {
-        let rules = Vec::from_iter(accept(given, progress)?.into_iter().flatten());
+        let rules = given.iter().flatten().cloned().collect::<Vec<_>>();
         if !rules.is_empty() && rules.len() < given.len() {
             let error =
                 ApiError::new(ErrorCode::Invalid, format!("--{direction} has both rules and \"none\""));
@@ -109,7 +104,7 @@ pub(crate) struct UpdateArgs {
     selector: Option<Selector>,
     /// Let somebody connect to them; may be repeated
     #[arg(long, value_name = "RULE", value_parser = rule, group = "change")]
-    in_add: Vec<Given<Rule>>,
+    in_add: Vec<Rule>,
     /// Remove such a rule; may be repeated
     #[arg(long, value_name = "RULE", value_parser = stored_rule, group = "change")]
     in_rm: Vec<Rule>,
@@ -118,7 +113,7 @@ pub(crate) struct UpdateArgs {
     in_open: bool,
     /// Let them connect to somebody; may be repeated
     #[arg(long, value_name = "RULE", value_parser = rule, group = "change")]
-    out_add: Vec<Given<Rule>>,
+    out_add: Vec<Rule>,
     /// Remove such a rule; may be repeated
     #[arg(long, value_name = "RULE", value_parser = stored_rule, group = "change")]
     out_rm: Vec<Rule>,
@@ -159,7 +154,7 @@ pub(super) fn update(
     edits.update.clone_from(&args.policies);
     edits.change.selector.clone_from(&args.selector);
     edits.change.mode = args.mode;
-    edits.change.rules_add = directed(&accept(&args.in_add, progress)?, &accept(&args.out_add, progress)?);
+    edits.change.rules_add = directed(&args.in_add, &args.out_add);
     edits.change.rules_rm = directed(&args.in_rm, &args.out_rm);
     edits.open.extend(args.in_open.then_some(Direction::In));
     edits.open.extend(args.out_open.then_some(Direction::Out));
@@ -215,7 +210,7 @@ pub(super) fn rm(
 pub(crate) struct RestoreArgs {
     /// A policy as it was, in the JSON of "policy inspect"
     #[arg(value_name = "JSON", value_parser = policy_of_json, group = "former")]
-    policies: Vec<Given<Policy>>,
+    policies: Vec<Policy>,
     /// A policy that did not exist; may be repeated
     #[arg(long, value_name = "POLICY", group = "former")]
     rm: Vec<Name>,
@@ -226,14 +221,13 @@ pub(crate) struct RestoreArgs {
     edit: EditArgs,
 }
 
-fn of_json<T: DeserializeOwned>(json: Value) -> serde_json::Result<Given<T>> {
-    Ok(Given { warnings: spelling_warnings(&json), value: serde_json::from_value(json)? })
-}
-
-fn policy_of_json(text: &str) -> Result<Given<Policy>, String> {
-    serde_json::from_str(text)
-        .and_then(of_json)
-        .map_err(|error| parse::with_hint(error.to_string(), "run the command as the change has printed it"))
+fn policy_of_json(text: &str) -> Result<Policy, String> {
+    let invalid = |error: serde_json::Error| {
+        parse::with_hint(error.to_string(), "run the command as the change has printed it")
+    };
+    let json = serde_json::from_str(text).map_err(invalid)?;
+    check_spelling(&json).map_err(|slip| parse::with_hint(slip.error, &slip.hint.unwrap_or_default()))?;
+    serde_json::from_value(json).map_err(invalid)
 }
 
 pub(super) const RESTORE_EXAMPLES: &str = r#"Examples:
@@ -247,13 +241,13 @@ pub(super) fn restore(
 ) -> Result<(), Error> {
     let mut edits = PolicyEdits::default();
     if let Some(file) = &args.file {
-        let read = files::open(file, SizeLimit::FILE_REQUEST)
-            .and_then(|content| serde_json::from_reader(content).and_then(of_json).map_err(io::Error::from));
-        let given = read.map_err(|source| files::read_error(file, source))?;
-        warn(&given.warnings, progress)?;
-        edits = given.value;
+        let unread = |source| files::read_error(file, source);
+        let content = files::open(file, SizeLimit::FILE_REQUEST).map_err(unread)?;
+        let json = serde_json::from_reader(content).map_err(|error| unread(error.into()))?;
+        check_spelling(&json)?;
+        edits = serde_json::from_value(json).map_err(|error| unread(error.into()))?;
     }
-    edits.put.extend(accept(&args.policies, progress)?);
+    edits.put.extend(args.policies.iter().cloned());
     edits.remove.extend(args.rm.iter().cloned());
     args.edit.run(client, edits, out, progress)
 }

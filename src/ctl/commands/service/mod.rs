@@ -149,7 +149,7 @@ fn create(
         publish: args.publish.clone(),
         options: ServiceOptions {
             constraints: args.constraints.iter().cloned().collect(),
-            ..ServiceOptions::default().with(args.options.change(progress)?)
+            ..ServiceOptions::default().with(args.options.change())
         },
         labels: args.labels.iter().cloned().chain(args.options.labels()).collect(),
     };
@@ -231,7 +231,7 @@ fn update(
         networks_rm: args.network_rm.clone(),
         publish_add: args.publish_add.clone(),
         publish_rm: args.publish_rm.clone(),
-        options: args.options.change(progress)?,
+        options: args.options.change(),
         constraints_add: args.constraints_add.clone(),
         constraints_rm: args.constraints_rm.clone(),
         labels_add: args.labels_add.iter().cloned().chain(args.options.labels()).collect(),

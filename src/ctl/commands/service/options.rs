@@ -1,6 +1,5 @@
 //! The flags for the options of a service.
 
-use std::io::Write;
 use std::num::NonZeroU32;
 
 use clap::Args;
@@ -11,8 +10,7 @@ use overlay_api::model::{
 use overlay_core::services::labelled::{Choice, LabelledOption};
 use overlay_core::services::reset_after;
 
-use crate::error::Error;
-use crate::parse::{self, Given, accept, words};
+use crate::parse::{self, words};
 
 /// The options of a service, for both "create" and "update".
 #[derive(Debug, Args)]
@@ -33,7 +31,7 @@ pub(crate) struct OptionArgs {
     /// Clients that may use the published ports: addresses and subnets, separated by commas, or "any" (the default). A node
     /// counts with its own address, for its processes and containers
     #[arg(long, value_name = "SUBNETS", value_parser = parse::allow_from)]
-    allow_from: Option<Given<AllowFrom>>,
+    allow_from: Option<AllowFrom>,
     /// Session affinity: none (the default), or client-ip[:TIME], which sends a client to the same backend for this
     /// time after its latest connection; without TIME, for 3 hours
     #[arg(long, value_name = "AFFINITY")]
@@ -104,13 +102,13 @@ impl OptionArgs {
         [&self.bandwidth_in, &self.bandwidth_out, &self.egress, &self.vip].into_iter().flatten()
     }
 
-    /// Returns the other options, and prints the warnings about their spelling.
-    pub(super) fn change(&self, progress: &mut dyn Write) -> Result<ServiceOptionsChange, Error> {
-        Ok(ServiceOptionsChange {
+    /// Returns the other options.
+    pub(super) fn change(&self) -> ServiceOptionsChange {
+        ServiceOptionsChange {
             endpoint_mode: self.endpoint_mode,
             source_ip: self.source_ip,
             return_path: self.return_path,
-            allow_from: accept(self.allow_from.as_slice(), progress)?.pop(),
+            allow_from: self.allow_from.clone(),
             affinity: self.affinity,
             stop_grace_period: self.stop_grace_period,
             unavailable: self.unavailable,
@@ -121,6 +119,6 @@ impl OptionArgs {
             health_start_period: self.health_start_period,
             prefer: self.prefer,
             constraints: None,
-        })
+        }
     }
 }

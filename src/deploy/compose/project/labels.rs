@@ -1,7 +1,7 @@
 //! The labels of a service that are meant for `compose up`. Compose does not get them, so a change of one replaces no container.
 
 use overlay_core::services::declared::{
-    empty_restriction, is_empty_restriction, label_warnings, stored_value,
+    check_host_bits, empty_restriction, is_empty_restriction, stored_value,
 };
 use serde_json::Value;
 
@@ -35,25 +35,24 @@ pub(super) fn spares(service: &str, settings: &Value) -> Result<usize, ComposeEr
     }
 }
 
-/// Refuses an empty restriction before a container is replaced by one that cannot start, or that an older node leaves open.
+/// Refuses an empty or ambiguous restriction before a container is replaced by one that cannot start, or that an older node leaves open.
 pub(super) fn check_restrictions(service: &str, settings: &Value) -> Result<(), ComposeError> {
+    entries(&settings["labels"])
+        .try_for_each(|(key, value)| check_host_bits(key, text(value)))
+        .map_err(|slip| refusal(service, slip.cause, &slip.hint))?;
     let empty = entries(&settings["labels"]).find(|(key, value)| is_empty_restriction(key, text(value)));
     let Some(error) = empty.map(|(key, _)| empty_restriction(key)) else { return Ok(()) };
     Err(refusal(service, error.cause, &error.hint))
 }
 
-/// Respells the labels of all services, so that older hosts start the containers too. Returns the warnings about their values.
-pub(super) fn respell(services: &mut Value) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (service, settings) in services.as_object_mut().into_iter().flatten() {
+/// Respells the labels of all services, so that older hosts start the containers too.
+pub(super) fn respell(services: &mut Value) {
+    for settings in services.as_object_mut().into_iter().flat_map(|all| all.values_mut()) {
         for (key, value) in settings.get_mut("labels").and_then(Value::as_object_mut).into_iter().flatten() {
             let Value::String(value) = value else { continue };
             *value = stored_value(key, value);
-            let place = format!("services.{service}.labels.{key}");
-            warnings.extend(label_warnings(key, value).iter().map(|warning| format!("{place}: {warning}")));
         }
     }
-    warnings
 }
 
 /// The value of a label. One that is misspelt or misplaced is refused, because nothing else would show that it has no effect.

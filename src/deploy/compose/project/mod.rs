@@ -58,7 +58,7 @@ pub struct Project {
     pub folder: PathBuf,
     /// The services by their names.
     pub services: BTreeMap<String, ComposeService>,
-    /// The spellings in its policies that may allow more than their author has meant.
+    /// The subnets of its networks that are read otherwise than they are written.
     pub warnings: Vec<String>,
     /// The services of inactive profiles, each with what it writes to.
     pub(super) inactive: BTreeMap<String, BTreeSet<Store>>,
@@ -126,7 +126,8 @@ impl Project {
         service::mend_output(&mut document["services"]);
         let remarks = Remarks::read(&document)?;
         service::links_to_aliases(&mut document["services"]);
-        let mut warnings = labels::respell(&mut document["services"]);
+        labels::respell(&mut document["services"]);
+        let mut warnings = Vec::new();
         let mut networks = BTreeMap::new();
         for (key, definition) in entries(&document["networks"]) {
             networks.insert(key.clone(), ProjectNetwork::read(&name, key, definition)?);
@@ -162,7 +163,7 @@ impl Project {
         mounts::find_data(&mut services, project.tool_data.clone(), folder);
         ports::check_unique(&services)?;
         project.services = services;
-        let policies = policies::read(&project, &unresolved, strictness, &mut warnings)?;
+        let policies = policies::read(&project, &unresolved, strictness)?;
         Ok(Self { warnings, policies, ..project })
     }
 

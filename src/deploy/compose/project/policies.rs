@@ -20,7 +20,6 @@ pub(super) fn read(
     project: &Project,
     all_profiles: &Value,
     strictness: Strictness,
-    warnings: &mut Vec<String>,
 ) -> Result<BTreeMap<Vec<String>, Policy>, ComposeError> {
     let all = &project.document[POLICIES_KEY];
     // `policy suggest` prints a whole manifest.
@@ -42,8 +41,6 @@ pub(super) fn read(
         let keys = [above, &[key]].concat();
         let refuse = |Hinted { cause, hint, .. }| ComposeError::of_policy(&keys, cause, hint);
         let policy = scope.policy(&mut reader, key, settings).map_err(refuse)?;
-        let place = keys.join(".");
-        warnings.extend(reader.take_warnings().iter().map(|it| format!("{POLICIES_KEY}.{place}.{it}")));
         if !names.insert(policy.name.clone()) {
             let cause = format!("another policy of the file also gets the name {}", policy.name);
             return Err(refuse(Hinted::new(cause, "rename one of them")));

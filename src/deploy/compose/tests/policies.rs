@@ -99,26 +99,21 @@ fn what_old_containers_need_goes_last() {
 }
 
 #[test]
-fn an_address_with_a_prefix_is_its_subnet_with_a_warning() {
-    let stage = stage(json!({"db": {"for": "all", "in": ["192.168.1.1/24"]}}));
-    assert_eq!(texts(&planned(&stage).before), ["shop-db for project=shop; in 192.168.1.0/24"]);
-    let warning = stage.project().unwrap().warnings.concat();
-    assert!(warning.starts_with("x-overlay-policies.db.in: 192.168.1.1/24 is read as"), "{warning}");
+fn an_address_with_a_prefix_is_refused_where_it_admits_somebody() {
+    let in_policy = stage(json!({"db": {"for": "all", "in": ["192.168.1.1/24"]}}));
+    let in_label = Stage::new(json!({"web": {"labels": {"overlay.allow_from": "192.168.1.1/24"}}}));
+    for stage in [in_policy, in_label] {
+        assert!(stage.project().unwrap_err().hint().contains("192.168.1.0/24 for the subnet"));
+    }
 }
 
 #[test]
-fn labels_are_respelled_for_older_hosts_and_host_bits_get_a_warning_there_too() {
-    let labels = json!({"overlay.allow_from": "10.0.0.5/8", "overlay.bandwidth.in": "10Mbps"});
-    let mut stage = Stage::new(json!({"web": {"labels": labels}}));
+fn labels_are_respelled_for_older_hosts_and_host_bits_of_a_network_get_a_warning() {
+    let mut stage = Stage::new(json!({"web": {"labels": {"overlay.bandwidth.in": "10Mbps"}}}));
     stage.document["networks"]["default"]["ipam"] = json!({"config": [{"subnet": "10.1.0.1/24"}]});
     let project = stage.project().unwrap();
     assert_eq!(project.services["web"].setting("labels")["overlay.bandwidth.in"], "10mbit");
-    let places: Vec<_> =
-        project.warnings.iter().filter_map(|it| Some(it.split_once(" is read as")?.0)).collect();
-    assert_eq!(
-        places,
-        ["services.web.labels.overlay.allow_from: 10.0.0.5/8", "networks.default.ipam: 10.1.0.1/24"]
-    );
+    assert!(project.warnings.concat().starts_with("networks.default.ipam: 10.1.0.1/24 is read as"));
 }
 
 #[test]
