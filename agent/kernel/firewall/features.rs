@@ -21,6 +21,9 @@ pub(super) const RATE: Feature =
 /// Keeps the connections that leave from a published port apart from the others.
 pub(super) const ZONES: Feature =
     Feature { option: "CONFIG_NF_CONNTRACK_ZONES", rule: "ct original zone set 1" };
+/// Checks the device on which a machine behind the default route enters an exposed network.
+pub(super) const REVERSE_PATH: Feature =
+    Feature { option: "CONFIG_NFT_FIB_INET", rule: "fib saddr type local drop" };
 
 const NEEDED: [Feature; 3] = [
     Feature { option: "CONFIG_NFT_NAT", rule: "accept" },
@@ -47,7 +50,7 @@ pub(super) fn missing(accepts: impl Fn(&str) -> bool) -> Result<Vec<Feature>, Hi
             format!("the kernel lacks {option}, without which containers cannot reach the outside"),
             "install the kernel's modules for nftables, or reboot if the kernel was upgraded",
         )),
-        None => Ok([CONNECTION_COUNT, RATE, ZONES].into_iter().filter(lacks).collect()),
+        None => Ok([CONNECTION_COUNT, RATE, ZONES, REVERSE_PATH].into_iter().filter(lacks).collect()),
     }
 }
 

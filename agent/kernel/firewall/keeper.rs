@@ -176,7 +176,7 @@ impl Keeper {
         let before = self.reports.borrow().clone();
         let egress = attempt(&before.egress, |problems| {
             let Some(egress) = &wanted.egress else { return Ok(()) };
-            self.own_table.apply(&egress.access, devices)?;
+            self.own_table.apply(egress, devices)?;
             ruleset::accept(egress, problems)
         });
         let tunnel = attempt(&before.tunnel, |problems| {

@@ -70,6 +70,8 @@ pub struct Egress {
     pub access: HostAccess,
     /// The devices that lead to the outside, for IPv4 and for IPv6.
     pub outside: [Option<String>; 2],
+    /// The bridges that have a NIC among their ports, and so other machines behind them.
+    pub lan_bridges: BTreeSet<String>,
 }
 
 /// The result of the thread's latest attempt, for endpoints or for the tunnel.

@@ -12,13 +12,13 @@ use ipnet::IpNet;
 use overlay_abi::floating::egress_mac;
 use overlay_abi::{KEEPS_PORT, node_local};
 use overlay_api::model::PortRange;
-use overlay_core::containers::exposure::IFNAME_PREFIX;
+use overlay_core::containers::exposure::{Entrance, IFNAME_PREFIX};
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tracing::warn;
 
-use super::features::{self, CONNECTION_COUNT, Feature, RATE, ZONES};
+use super::features::{self, CONNECTION_COUNT, Feature, RATE, REVERSE_PATH, ZONES};
 use super::forwarding::{self, Devices};
-use super::{nfnetlink, nft};
+use super::{Egress, nfnetlink, nft};
 use crate::repairs;
 
 /// The node-local addresses.
@@ -42,6 +42,8 @@ const DEVICES6: &str = "/proc/sys/net/ipv6/conf";
 pub(super) const TABLE: &str = "overlay";
 /// The sets of devices of which the host forwards nothing, for IPv4 and for IPv6.
 const CLOSED: [&str; 2] = ["closed4", "closed6"];
+/// The devices of container networks that need no bridge: CNI's `ptp`, Calico, Cilium and Flannel.
+const OF_CONTAINERS: [&str; 7] = ["veth*", "cali*", "vxlan.calico", "tunl0", "lxc*", "cilium*", "flannel*"];
 /// The set of devices whose `accept_ra` the agent has raised. No rule uses it: `remove` does.
 const RAISED: &str = "accept_ra";
 /// The part of the host's connection table that the open connections of one endpoint can fill.
@@ -80,7 +82,8 @@ impl OwnTable {
     ///
     /// # Errors
     /// The kernel refuses a setting, or `nft` is not installed.
-    pub(super) fn apply(&mut self, access: &HostAccess, devices: &BTreeSet<String>) -> Result<()> {
+    pub(super) fn apply(&mut self, egress: &Egress, devices: &BTreeSet<String>) -> Result<()> {
+        let Egress { access, lan_bridges, .. } = egress;
         let rules = nft::table(TABLE)?;
         if self.applied.is_none() {
             self.devices = of_earlier_agents(rules.as_deref(), &self.file)?;
@@ -89,12 +92,13 @@ impl OwnTable {
         let is_new = self.applied.is_none() && rules.is_none();
         let others = devices.iter().filter(|device| is_new && **device != access.device).cloned().collect();
         let to_enable = self.close(&others);
+        let has_closed_more = self.close_bridges(lan_bridges);
         self.report_repairs(rules.as_ref(), &to_enable);
         if to_enable.contains(&FORWARD6) {
             self.devices.raised.extend(devices_with_accept_ra("1")?);
         }
         // A reload of the firewall may bring back the table as it was when somebody saved the rules.
-        if !to_enable.is_empty() || self.applied != Some((access.clone(), rules)) {
+        if !to_enable.is_empty() || has_closed_more || self.applied != Some((access.clone(), rules)) {
             self.write(access)?;
             self.save();
             let rules =
@@ -147,6 +151,7 @@ impl OwnTable {
         for feature in &missing {
             let effect = match *feature {
                 ZONES => "a server that sends first may leave from another port than its published one",
+                REVERSE_PATH => "machines behind the default route cannot enter an exposed network",
                 _ => "one container can fill the host's table of connections",
             };
             warn!(option = feature.option, "the kernel lacks a feature, so {effect}");
@@ -176,6 +181,16 @@ impl OwnTable {
             }
         }
         to_enable
+    }
+
+    /// Closes bridges that have got a NIC, in the families for which the host is no router. Returns whether one was open.
+    fn close_bridges(&mut self, bridges: &BTreeSet<String>) -> bool {
+        let mut was_open = false;
+        for closed in self.devices.closed.iter_mut().filter(|closed| !closed.is_empty()) {
+            was_open |= !bridges.is_subset(closed);
+            closed.extend(bridges.iter().cloned());
+        }
+        was_open
     }
 
     /// The count of connections leaves out those that are closed, which also take a slot in the host's table for a while. So
@@ -217,9 +232,10 @@ impl OwnTable {
         let [clients4, clients6] = EGRESS_CLIENTS;
         let to_egress_ips = to_egress_ips(access);
         let from_egress_ips = from_egress_ips(access);
-        let [to_exposed, from_exposed] =
-            [("oifname", "saddr"), ("iifname", "daddr")].map(|it| routed(access, it));
+        let to_exposed = self.to_exposed(access);
+        let from_exposed = from_exposed(access);
         let bridged = self.bridged();
+        let later_devices = self.later_devices();
         let own_zone = self.own_zone(access);
         format!(
             "table inet {TABLE}
@@ -275,6 +291,7 @@ impl OwnTable {
                     meta iifkind \"bridge\" jump bridged
                     meta nfproto ipv4 iifname @closed4 drop
                     meta nfproto ipv6 iifname @closed6 drop
+                    {later_devices}
                 }}
                 {to_egress_ips}
                 chain from_guests {{
@@ -324,12 +341,36 @@ impl OwnTable {
         )
     }
 
+    /// Returns the rules for the other machines that may enter exposed networks. Anybody can forge a source address, so a packet must also
+    /// come in where those machines are: on their device, or else on that of the route back to them.
+    fn to_exposed(&self, access: &HostAccess) -> String {
+        let rule = |(interface, Entrance { net, device }): &(String, Entrance)| {
+            let arrival = match device {
+                Some(device) => format!("iifname \"{device}\""),
+                None if self.missing.contains(&REVERSE_PATH) => return None,
+                None => "fib saddr . iif oif exists".to_owned(),
+            };
+            Some(format!("oifname \"{interface}\" {} saddr {net} {arrival} accept\n", family(net.addr())))
+        };
+        access.routed.iter().filter_map(rule).collect()
+    }
+
     /// Returns the rules that accept frames within a closed bridge. With `bridge-nf-call-iptables`, the frames between a bridge's ports
     /// pass the chain `forward`, such as those of virtual machines. The host has always carried these, so they pass although the bridge
     /// is closed.
     fn bridged(&self) -> String {
         let rule = |device: &String| format!("iifname \"{device}\" oifname \"{device}\" accept\n");
         self.devices.closed[0].union(&self.devices.closed[1]).map(rule).collect()
+    }
+
+    /// Returns the rules for the devices that have come since the agent enabled forwarding. A runtime of containers or virtual machines
+    /// would have enabled it for its own devices, so only these pass.
+    fn later_devices(&self) -> String {
+        let guests = OF_CONTAINERS.map(|name| format!("iifname \"{name}\" accept\n")).concat();
+        let families = ["ipv4", "ipv6"].into_iter().zip(&self.devices.closed);
+        let closed = families.filter(|(_, closed)| !closed.is_empty());
+        let others: String = closed.map(|(family, _)| format!("meta nfproto {family} drop\n")).collect();
+        format!("meta iifkind \"bridge\" accept\n{guests}{others}")
     }
 }
 
@@ -392,10 +433,10 @@ fn source_ports(access: &HostAccess) -> impl Iterator<Item = (String, PortRange)
     by_port.chain(others.map(|(protocol, ports)| (format!("meta l4proto {protocol}"), ports)))
 }
 
-/// The rules for the other machines that may enter exposed networks. One direction has their device and address in these fields.
-fn routed(access: &HostAccess, (device_field, address_field): (&str, &str)) -> String {
-    let rule = |(device, net): &(String, IpNet)| {
-        format!("{device_field} \"{device}\" {} {address_field} {net} accept\n", family(net.addr()))
+/// The rules for the replies to the other machines that may enter exposed networks.
+fn from_exposed(access: &HostAccess) -> String {
+    let rule = |(interface, Entrance { net, .. }): &(String, Entrance)| {
+        format!("iifname \"{interface}\" {} daddr {net} accept\n", family(net.addr()))
     };
     access.routed.iter().map(rule).collect()
 }
@@ -512,7 +553,9 @@ mod tests {
             publishes_udp: true,
             port_rules: vec![PortRule { protocol: Protocol::Udp, from: ports, to: ports }],
             egress_ips: addresses.map(|address| (address, EgressIpId(NonZeroU32::MIN))).into(),
-            routed: addresses.map(|address| ("exposed0".to_owned(), address.into())).into(),
+            routed: addresses
+                .map(|address| ("exposed0".to_owned(), Entrance { net: address.into(), device: None }))
+                .into(),
         };
         let without_etc = r#"mount -t tmpfs none /etc && echo "$0" | nft -f -"#;
         let output = Command::new("unshare")

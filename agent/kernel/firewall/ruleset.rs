@@ -13,7 +13,7 @@ use crate::repairs;
 ///
 /// # Errors
 /// A program fails. The other tables are changed all the same.
-pub(super) fn accept(Egress { access, outside }: &Egress, problems: &mut Vec<Hinted>) -> Result<()> {
+pub(super) fn accept(Egress { access, outside, .. }: &Egress, problems: &mut Vec<Hinted>) -> Result<()> {
     let device = &access.device;
     let mut tables = read(device, problems)?;
     let in_zone = firewalld::accept(&tables, device);

@@ -1,13 +1,16 @@
 //! Leads the host's packets for its endpoints to the VXLAN device, where `tc_host` delivers them, and those for an exposed
 //! network to its interface there.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteScope};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteScope, RouteType,
+};
 use overlay_abi::{HOST_MAC, node_local};
 use rtnetlink::{LinkUnspec, RouteMessageBuilder};
 
@@ -20,6 +23,9 @@ const PREFIXES: [(IpAddr, u8); 2] = [
     (IpAddr::V4(Ipv4Addr::new(node_local::V4_PREFIX, 0, 0, 0)), 8),
     (IpAddr::V6(Ipv6Addr::from_octets(node_local::V6_PREFIX.0)), 96),
 ];
+
+/// The metric of the unreachable routes of exposed networks. It marks them as ours, and lets any other route to the subnet win.
+const HELD: u32 = u32::MAX - 0x6f76;
 
 impl Netlink {
     /// Adds or changes the routes to the node-local addresses. Packets of more than `mtu` bytes must not be sent there.
@@ -58,6 +64,34 @@ impl Netlink {
         Ok(())
     }
 
+    /// Gives the `exposed` subnets an unreachable route, which applies whenever the host's interface in the network is gone. It stays for as
+    /// long as its subnet is among the `known` ones, because programs and other machines may go on sending.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub async fn hold_subnets(&self, exposed: &BTreeSet<IpNet>, known: &BTreeSet<IpNet>) -> Result<()> {
+        let mut missing = exposed.clone();
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            for route in self.dump_routes_of_type(family, RouteType::Unreachable)?.into_iter().filter(is_held)
+            {
+                match destination(&route).filter(|subnet| known.contains(subnet)) {
+                    Some(subnet) => _ = missing.remove(&subnet),
+                    None => self.handle.route().del(route).execute().await.map_err(to_io_error)?,
+                }
+            }
+        }
+        for subnet in missing {
+            let route = RouteMessageBuilder::<IpAddr>::new()
+                .destination_prefix(subnet.addr(), subnet.prefix_len())?;
+            let route = route.kind(RouteType::Unreachable).priority(HELD).build();
+            match self.handle.route().add(route).replace().execute().await.map_err(to_io_error) {
+                Err(error) if subnet.addr().is_ipv6() && is_without_ipv6(&error) => {}
+                result => result.with_context(|| format!("adding the route unreachable {subnet}"))?,
+            }
+        }
+        Ok(())
+    }
+
     /// The destinations of the main table's routes, each with the name of its device. Default routes and markers are left out.
     ///
     /// # Errors
@@ -65,8 +99,9 @@ impl Netlink {
     pub async fn routed_subnets(&self) -> Result<Vec<(IpNet, String)>> {
         let routes = self.dump_routes(AddressFamily::Unspec, None)?;
         let devices = self.devices().await?;
+        let is_plain = |route: &&RouteMessage| route.header.tos == 0 && !is_held(route);
         let routes =
-            routes.iter().filter(|it| it.header.table == RouteHeader::RT_TABLE_MAIN && it.header.tos == 0);
+            routes.iter().filter(|it| it.header.table == RouteHeader::RT_TABLE_MAIN).filter(is_plain);
         let with_device = |route: &RouteMessage| {
             let device =
                 devices.iter().find(|it| route.attributes.contains(&RouteAttribute::Oif(it.index)))?;
@@ -91,6 +126,10 @@ fn local_route(index: u32, prefix: IpAddr, length: u8) -> io::Result<RouteMessag
         .table_id(libc::RT_TABLE_LOCAL.into())
         .scope(if prefix.is_ipv4() { RouteScope::Link } else { RouteScope::Universe });
     Ok(route.build())
+}
+
+fn is_held(route: &RouteMessage) -> bool {
+    route.header.kind == RouteType::Unreachable && route.attributes.contains(&RouteAttribute::Priority(HELD))
 }
 
 fn is_without_ipv6(error: &io::Error) -> bool {

@@ -366,6 +366,14 @@ impl Interfaces {
         self.is_bridge(held.index) && held.net.hosts().next() == Some(held.net.addr()) && !has_card()
     }
 
+    /// The names of the bridges that have a network card among their ports.
+    pub fn lan_bridges(&self) -> BTreeSet<String> {
+        let controllers =
+            self.devices.values().filter(|port| port.is_card()).filter_map(|port| port.controller);
+        let bridges = controllers.filter_map(|index| self.devices.get(&index)).filter(|it| it.is_bridge());
+        bridges.map(|bridge| bridge.name.clone()).collect()
+    }
+
     /// The indexes of the bridges that have an address.
     pub fn bridges(&self) -> BTreeSet<u32> {
         self.addresses.iter().map(|held| held.index).filter(|index| self.is_bridge(*index)).collect()

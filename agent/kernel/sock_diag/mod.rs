@@ -8,6 +8,7 @@ mod message;
 
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use netlink_sys::{Socket, SocketAddr};
@@ -18,8 +19,9 @@ use self::message::{
 };
 use crate::clock;
 
-/// `SOCK_DIAG_BY_FAMILY`.
+/// `SOCK_DIAG_BY_FAMILY` and `SOCK_DESTROY`.
 const BY_FAMILY: u16 = 20;
+const DESTROY: u16 = 21;
 
 /// The lengths of `struct nlmsghdr` and `struct inet_diag_req_v2`.
 const HEADER_LEN: usize = 16;
@@ -80,6 +82,28 @@ pub(crate) fn opening() -> io::Result<Vec<TcpSocket>> {
         sockets(family, &[SYN_SENT], |socket| found.push(*socket))?;
     }
     Ok(found)
+}
+
+/// Resets the connections from these addresses, as `ss --kill` does.
+///
+/// # Errors
+/// The kernel lacks `CONFIG_INET_DIAG_DESTROY`.
+pub fn reset_from(addresses: &[IpAddr]) -> io::Result<()> {
+    let is_from = |socket: TcpSocket| addresses.contains(&socket.own.ip().to_canonical());
+    let mut requests = Vec::new();
+    for family in Tables::read()?.families {
+        dump(family, &[SYN_SENT, ESTABLISHED, CLOSE_WAIT], |message| {
+            if message::socket(message, clock::since_boot()).is_some_and(is_from) {
+                let mut request = request(DESTROY, libc::NLM_F_ACK, family, &[]);
+                // Both have a `struct inet_diag_sockid`.
+                request[24..].copy_from_slice(&message[4..52]);
+                requests.push(request);
+            }
+        })?;
+    }
+    let outcomes = requests.iter().map(|request| exchange(request, |_| {}));
+    // A connection may have ended meanwhile.
+    outcomes.filter(|it| !it.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)).collect()
 }
 
 /// Tells of the connections that end, as `ss --events` does. Only while it exists does their end cost the kernel anything.
@@ -152,15 +176,23 @@ fn sockets(family: i32, states: &[u8], mut found: impl FnMut(&TcpSocket)) -> io:
 
 /// Calls `found` with the message about each socket of an address family in one of these states. The list is never in memory
 /// as a whole.
-fn dump(family: i32, states: &[u8], mut found: impl FnMut(&[u8])) -> io::Result<()> {
+fn dump(family: i32, states: &[u8], found: impl FnMut(&[u8])) -> io::Result<()> {
+    exchange(&request(BY_FAMILY, libc::NLM_F_DUMP, family, states), found)
+}
+
+fn request(kind: u16, flags: i32, family: i32, states: &[u8]) -> [u8; HEADER_LEN + REQUEST_LEN] {
     let mut request = [0; HEADER_LEN + REQUEST_LEN];
     request[..4].copy_from_slice(&((HEADER_LEN + REQUEST_LEN) as u32).to_ne_bytes());
-    request[4..6].copy_from_slice(&BY_FAMILY.to_ne_bytes());
-    request[6..8].copy_from_slice(&((libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16).to_ne_bytes());
+    request[4..6].copy_from_slice(&kind.to_ne_bytes());
+    request[6..8].copy_from_slice(&((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes());
     request[16..19].copy_from_slice(&[family as u8, libc::IPPROTO_TCP as u8, ATTRIBUTES]);
     request[20..24].copy_from_slice(&states.iter().fold(0_u32, |all, state| all | 1 << state).to_ne_bytes());
+    request
+}
+
+fn exchange(request: &[u8], mut found: impl FnMut(&[u8])) -> io::Result<()> {
     let socket = Socket::new(NETLINK_SOCK_DIAG)?;
-    socket.send(&request, 0)?;
+    socket.send(request, 0)?;
     let mut datagram = Vec::with_capacity(BUFFER_LEN);
     loop {
         datagram.clear();

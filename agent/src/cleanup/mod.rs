@@ -2,6 +2,7 @@
 
 mod state_dir;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -75,6 +76,9 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     }
     if let Err(error) = netlink.set_floating(&DesiredFloating::default()).await {
         report.step("the routes of floating IPs", Err(error));
+    }
+    if let Err(error) = netlink.hold_subnets(&BTreeSet::new(), &BTreeSet::new()).await {
+        report.step("the routes of exposed networks", Err(error));
     }
     let interfaces = netlink.interfaces().await?;
     report.step(

@@ -1,6 +1,7 @@
 //! The ways into a network for its hosts, and for the machines around them.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::Exposure;
@@ -10,6 +11,7 @@ use overlay_harness::dns::DnsClient;
 use overlay_harness::firewall::{NFTABLES, enable_ufw, load_nftables};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::{Ping, tcp_transfer};
+use overlay_harness::world::add_second_card;
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, eventually};
 
 use crate::steps::{SUBNETS, TIMEOUT, create_network, expect_error, wait_for_endpoints};
@@ -166,6 +168,90 @@ fn allowed_machines_enter_through_a_host_with_a_firewall_by_the_printed_route() 
         ensure!(!streams.iter().any(Stream::flows), "a client that only listens is still served");
         expect_open(false, external.client(), &servers[..2])?;
         expect_open(true, n1.netns(), &servers)
+    });
+}
+
+/// Forged datagrams need no reply, so the server tells what has arrived.
+#[test]
+fn an_allowed_address_gets_in_only_on_its_own_device() {
+    Lab::run(Topology::of(1), |lab| {
+        let ([n1], external) = (lab.nodes(), ExternalNetwork::of(lab)?);
+        let office = add_second_card(lab, n1)?;
+        lab.form_cluster()?;
+        let (web, _server) = start_web(lab, n1, n1)?;
+        let allowed = format!("203.0.113.0/24,2001:db8:2::/64,192.0.2.0/24,{}", external.address(true));
+        n1.ctl(&["network", "expose", "blue", "--allow-from", &allowed])?;
+        for (server, card, in_office) in
+            [(web.ip4(), "203.0.113.1", "203.0.113.2"), (web.ip6(), "2001:db8:2::1", "2001:db8:2::2")]
+        {
+            office.ip(&format!("route add default via {card}"))?;
+            external.route_via(server, n1)?;
+            [&office, external.client()]
+                .iter()
+                .try_for_each(|client| expect_open(true, client, &[server]))?;
+
+            let socket = web.netns.run(|| Ok(UdpSocket::bind((server, 81))?))?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
+            let send = |from: &Netns, source: IpAddr, text: &str| {
+                from.run(|| Ok(UdpSocket::bind((source, 0))?.send_to(text.as_bytes(), (server, 81))?))
+            };
+            let (in_office, outside) = (in_office.parse()?, external.address(server.is_ipv6()));
+            for (forger, source) in [(external.router(), in_office), (&office, outside)] {
+                forger.ip(&format!("address add {source} dev lo"))?;
+                send(forger, source, "forged")?;
+            }
+            send(&office, in_office, "true")?;
+            let mut first = [0; 8];
+            let length = socket.recv(&mut first)?;
+            ensure!(&first[..length] == b"true", "a forged address gets to {server}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn after_unexpose_connections_end_and_nothing_leaves_by_the_default_route() {
+    Lab::run(Topology::of(1), |lab| {
+        let ([n1], external) = (lab.nodes(), ExternalNetwork::of(lab)?);
+        let office = add_second_card(lab, n1)?;
+        office.ip("route add default via 203.0.113.1")?;
+        n1.netns().sysctl("net.ipv4.ip_forward", "1")?;
+        lab.form_cluster()?;
+        let (web, server) = start_web(lab, n1, n1)?;
+        let servers = [web.ip4(), web.ip6()];
+        n1.ctl(&["network", "expose", "blue", "--allow-from", "203.0.113.0/24"])?;
+        expect_open(true, n1.netns(), &servers)?;
+        expect_open(true, &office, &servers[..1])?;
+        let connect = |server| n1.netns().run(|| Ok(TcpStream::connect((server, 80))?));
+        let open = [connect(servers[0])?, connect(servers[1])?];
+
+        n1.ctl(&["network", "unexpose", "blue"])?;
+        for connection in open {
+            ensure!(connection.take_error()?.is_some(), "{connection:?} is still open");
+        }
+        // The router answers whatever the host sends it for the network.
+        for address in servers {
+            external.router().ip(&format!("address add {address} dev lo"))?;
+        }
+        external.route_via("203.0.113.2".parse()?, n1)?;
+        let clients = [(n1.netns(), servers[0]), (n1.netns(), servers[1]), (&office, servers[0])];
+        for (client, address) in clients {
+            let ping = client.output(Command::new("ping").args(["-c1", "-W2", &address.to_string()]));
+            ensure!(
+                format!("{ping:?}").contains("nreachable") || format!("{ping:?}").contains("No route"),
+                "{ping:?}"
+            );
+        }
+        n1.ctl(&["network", "expose", "blue"])?;
+        n1.ctl(&["network", "unexpose", "blue"])?;
+
+        drop(server);
+        n1.ctl(&["endpoint", "detach", "web1"])?;
+        n1.ctl(&["service", "rm", "web"])?;
+        n1.ctl(&["network", "rm", "blue"])?;
+        clients.into_iter().try_for_each(|(client, address)| {
+            eventually("the subnet is free for others", TIMEOUT, || Ping::to(address).all_answered(client))
+        })
     });
 }
 

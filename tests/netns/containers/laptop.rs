@@ -130,11 +130,8 @@ fn a_laptop_reaches_names_and_virtual_addresses_until_it_is_taken_out() {
         router.ip("address add 10.200.0.50/32 dev lo")?;
         router.ip(&format!("route add 10.7.0.0/16 via {} src 10.200.0.50", n1.addr()))?;
         ensure!(is_closed(router, Protocol::Tcp, target)?, "the LAN gets in");
-        n1.netns().output(Command::new("nft").arg("delete table inet team"))?;
-        ensure!(
-            !is_closed(router, Protocol::Tcp, target)?,
-            "something else than the page's rules has shut it"
-        );
+        n1.ctl(&["network", "expose", "shop", "--allow-from", "10.200.0.0/24"])?;
+        ensure!(!is_closed(router, Protocol::Tcp, target)?, "something else than the device has shut it");
         Ok(())
     });
 }

@@ -191,6 +191,54 @@ fn a_host_that_was_no_router_does_not_become_one() {
 }
 
 #[test]
+fn a_later_nic_gets_no_router_but_a_later_bridge_of_containers_does() {
+    Lab::run(Topology::of(1), |lab| {
+        let [n1] = lab.nodes();
+        let (host, external) = (n1.netns(), ExternalNetwork::of(lab)?);
+        host.sysctl("net.ipv4.ip_forward", "0")?;
+        lab.form_cluster()?;
+        create_network(n1, "blue", &[], &[n1])?;
+        let endpoint = lab.attach(n1, "blue", "a", &[])?;
+        let outside = [false, true].map(|ipv6| external.address(ipv6));
+        eventually("the outside", TIMEOUT, || Ping::to(outside[0]).all_answered(&endpoint.netns))?;
+
+        let office = add_second_card(lab, n1)?;
+        for prefix in ["203.0.113.", "2001:db8:2::"] {
+            office.ip(&format!("route add default via {prefix}1"))?;
+            external.route_via(format!("{prefix}2").parse()?, n1)?;
+        }
+        let expect_routed = |is_routed| {
+            outside.into_iter().try_for_each(|there| {
+                eventually("the host routes as it should", TIMEOUT, || {
+                    Ping::to(n1.address(there.is_ipv6())).all_answered(&office)?;
+                    let ping = Ping::to(there);
+                    if is_routed { ping.all_answered(&office) } else { ping.none_answered(&office) }
+                })
+            })
+        };
+        expect_routed(false)?;
+
+        // Only its name tells a container's veth from the NIC of a lab.
+        let rename = |from: &str, to: &str| {
+            host.ip_batch(&format!(
+                "link set {from} down\nlink set {from} name {to}\nlink set {to} master later up\n"
+            ))
+        };
+        host.ip_batch(
+            "address flush dev eth1
+             link add later up type bridge forward_delay 0
+             address add 203.0.113.1/24 dev later
+             address add 2001:db8:2::1/64 dev later nodad",
+        )?;
+        rename("eth1", "guest")?;
+        office.ip("neighbour flush all")?;
+        expect_routed(true)?;
+        rename("guest", "eth1")?;
+        expect_routed(false)
+    });
+}
+
+#[test]
 fn a_host_that_is_a_router_stays_one() {
     Lab::run(Topology::of(1), |lab| {
         let [n1] = lab.nodes();

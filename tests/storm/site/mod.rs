@@ -55,8 +55,7 @@ impl<'a> Site<'a> {
              icmpv6 type nd-redirect drop; }; }",
         ))?;
         // After UDP and VXLAN, a container's frame begins with an endpoint's MAC address, and an echo does not. Direct
-        // routing has containers' addresses at both ends. So have the packets for the router of a host's socket that has
-        // outlived `network unexpose`.
+        // routing has containers' addresses at both ends. The router's packets do not count: it carries those of exposed networks.
         lab.switch()?.output(Command::new("nft").arg(
             "table bridge wire { counter clear { }; chain forward { type filter hook forward priority 0; \
              udp dport 4789 @th,128,16 0x066f counter name clear; \

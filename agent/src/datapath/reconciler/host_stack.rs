@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_api::FirewallProblem;
-use overlay_api::model::Attachment;
+use overlay_api::model::{Attachment, Network};
 use overlay_api::text::Hinted;
 use overlay_core::config::Config;
 use overlay_core::containers::exposure::Forwarding;
@@ -22,6 +22,7 @@ use super::{Kernel, Pass, ReconcileInput};
 const TUNNEL_STEP: &str = "update the host's firewall for the tunnel";
 const PORTS_STEP: &str = "keep the host's connections off the published ports";
 const SUBNETS_STEP: &str = "keep Docker's bridges off the networks' subnets";
+const EXPOSED_STEP: &str = "keep the packets for exposed networks off the default route";
 const STEP: &str = "let endpoints reach the host and the outside";
 
 /// What the reconciler has asked of the host's firewall, of systemd-resolved and of Docker.
@@ -30,12 +31,14 @@ pub struct HostStack {
     resolved: Follower<resolved::Links>,
     /// The subnets that Docker was last told to avoid.
     marked_subnets: Option<BTreeSet<Ipv4Net>>,
+    /// The subnets of the exposed networks and of all networks, when their unreachable routes were last set.
+    held_subnets: Option<[BTreeSet<IpNet>; 2]>,
 }
 
 impl HostStack {
     pub(super) fn start(config: &Config) -> Self {
         let firewall = Firewall::new(config.forwarding_path());
-        Self { firewall, resolved: Follower::start(), marked_subnets: None }
+        Self { firewall, resolved: Follower::start(), marked_subnets: None, held_subnets: None }
     }
 
     /// Prepares the host's own network stack for endpoints.
@@ -68,11 +71,12 @@ impl HostStack {
             // Rules without addresses do no harm.
             return self.firewall.want_egress(None, std::iter::empty());
         };
-        let is_known =
-            !pass.is_resync && self.firewall.egress().is_some_and(|egress| egress.access == access);
+        let lan_bridges = kernel.interfaces().await?.lan_bridges();
+        let is_same = |egress: &Egress| egress.access == access && egress.lan_bridges == lan_bridges;
+        let is_known = !pass.is_resync && self.firewall.egress().is_some_and(is_same);
         if !is_known || pass.previous.steps.contains_key(STEP) {
             pass.record(&STEP, kernel.netlink.add_host_routes(&access.device, access.mtu).await);
-            let egress = Egress { access, outside: kernel.netlink.default_devices().await };
+            let egress = Egress { access, outside: kernel.netlink.default_devices().await, lan_bridges };
             let devices: Vec<String> = kernel.interfaces().await?.names().collect();
             pass.record(&STEP, self.firewall.want_egress(Some(egress), devices.into_iter()));
         }
@@ -89,6 +93,25 @@ impl HostStack {
         };
         let links = of_host.iter().filter_map(link).collect();
         self.resolved.update(None, resolved::Links::wanted(links));
+    }
+
+    /// Keeps the packets for a network that is or was exposed from leaving by the default route, in clear.
+    pub(super) async fn hold_subnets(
+        &mut self,
+        kernel: &Kernel,
+        input: &ReconcileInput<'_>,
+        of_host: &[Attachment],
+        pass: &mut Pass,
+    ) {
+        let networks = &input.intent.networks;
+        let nets = |network: &Network| Vec::from_iter(network.subnets.iter().map(|subnet| subnet.net));
+        let exposed = of_host.iter().filter_map(|attachment| networks.get(&attachment.endpoint.network));
+        let subnets = [exposed.flat_map(nets).collect(), networks.values().flat_map(nets).collect()];
+        if pass.is_resync || self.held_subnets.as_ref() != Some(&subnets) {
+            let held = kernel.netlink.hold_subnets(&subnets[0], &subnets[1]).await;
+            self.held_subnets = held.is_ok().then_some(subnets);
+            pass.record(&EXPOSED_STEP, held);
+        }
     }
 
     /// Keeps the host's Docker, if it has one, from choosing the subnet of a network for a bridge.

@@ -351,6 +351,7 @@ impl Reconciler {
         host_stack.mark_subnets(kernel, input, &observed.links, pass).await;
         let maps = (tables.observed.as_ref(), services.observed.as_ref());
         host_stack.apply(kernel, input, &observed.links, maps, &visits.of_host, pass).await?;
+        host_stack.hold_subnets(kernel, input, &visits.of_host, pass).await;
         host_stack.set_names(kernel, input, &visits.of_host);
 
         tunnel.set_translations(kernel, input, &observed, pass);

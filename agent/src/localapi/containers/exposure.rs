@@ -8,7 +8,9 @@ use overlay_api::model::{Attachment, Name, NetnsRef, Network};
 use overlay_api::{ApiError, Exposure, NetworkExpose};
 use overlay_core::containers::exposure::{self, Forwarding};
 use overlayd_kernel::netlink::Netlink;
-use overlayd_kernel::resolved;
+use overlayd_kernel::{resolved, sock_diag};
+use tokio::task::block_in_place;
+use tracing::warn;
 
 use super::endpoints;
 use crate::containers::calico;
@@ -25,9 +27,10 @@ pub(crate) async fn expose(
     let network =
         consistency::find_local_first(&member, |intent| intent.network(&reference).cloned()).await?;
     let (intent, netlink) = (member.intent(), Netlink::open().map_err(internal)?);
-    let request = exposure::request(&network, &intent.hostname(member.node), &wanted.allow_from)?;
+    let routes = netlink.routed_subnets().await.map_err(internal)?;
+    let request = exposure::request(&network, &intent.hostname(member.node), &wanted.allow_from, &routes)?;
     if endpoint(&context, &network).is_none() {
-        exposure::check_routes(&network, &intent, &netlink.routed_subnets().await.map_err(internal)?)?;
+        exposure::check_routes(&network, &intent, &routes)?;
         calico::first_found().await.check_exposure(&network)?;
     }
     let row = endpoints::attach_to(&context, &member, &request, NetnsRef::host()).await?;
@@ -50,6 +53,11 @@ pub(crate) async fn unexpose(context: Context, reference: String) -> Result<Name
     let network =
         consistency::find_local_first(&member, |intent| intent.network(&reference).cloned()).await?;
     if let Some(attachment) = endpoint(&context, &network) {
+        // The resets still reach the containers. Without them, the connections time out.
+        let addresses: Vec<IpAddr> = attachment.endpoint.addresses().collect();
+        if let Err(error) = block_in_place(|| sock_diag::reset_from(&addresses)) {
+            warn!(%error, "cannot reset the host's connections into the network");
+        }
         context.ask(|reply| Request::Detach(attachment.endpoint.id, reply)).await?;
     }
     Ok(network.name)

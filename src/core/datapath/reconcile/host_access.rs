@@ -5,12 +5,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ipnet::IpNet;
 use overlay_api::model::{Attachment, PortRange, Protocol};
 
 use super::tables::{PortKey, ServiceTables, Tables};
 use crate::addresses::EgressIpId;
-use crate::containers::exposure;
+use crate::containers::exposure::{self, Entrance};
 
 /// The MTU of Ethernet, and so of the outside.
 const USUAL_MTU: u16 = 1500;
@@ -35,7 +34,7 @@ pub struct HostAccess {
     /// The source addresses that egress clients get, each with the number of its egress IP.
     pub egress_ips: BTreeMap<IpAddr, EgressIpId>,
     /// The host's interfaces in exposed networks, each with the machines that may use it too.
-    pub routed: BTreeSet<(String, IpNet)>,
+    pub routed: BTreeSet<(String, Entrance)>,
 }
 
 /// Connections that come from certain source ports, and the ports that they may get. None of those is published.
@@ -86,9 +85,7 @@ impl HostAccess {
         let mtu = of_networks
             .or_else(|| of_egress_clients.min().filter(|_| has_rules || !egress_ips.is_empty()))?;
         let routed = attachments.filter(|it| it.netns.is_host()).flat_map(|attachment| {
-            exposure::allowed(&attachment.endpoint)
-                .into_iter()
-                .map(|subnet| (attachment.ifname.clone(), subnet))
+            exposure::entrances(&attachment.endpoint).map(|entrance| (attachment.ifname.clone(), entrance))
         });
         let ports = |protocol| largest_gap(published(services, protocol, PortRange::UNPRIVILEGED.first()));
         let tcp_ports = ports(Protocol::Tcp);
