@@ -106,7 +106,7 @@ fresh: ## Sets up, builds and tries all of it in a minimal Debian of its own, as
 	@scripts/fresh
 
 # A lab builds the release that it needs, but beside other labs that takes many times as long.
-RELEASES := 3b8f79e 98b5dfd 0b44f1c 173ed4e 9dd4d0e 7b6202d ce2c40d
+RELEASES := 3b8f79e 98b5dfd 0b44f1c 173ed4e 9dd4d0e 7b6202d ce2c40d eb28f16
 test-long: export RUST_TEST_THREADS = $(shell echo $$(($$(nproc) * 2)))
 test-long: build ## Runs the tests that take more than half a minute each (ONLY as above; needs root)
 	@scripts/setup long

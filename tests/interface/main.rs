@@ -45,6 +45,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("9dd4d0e-names", 0x879e_3eb8_8b91_66ad),
     ("7b6202d", 0x1baf_e56c_1416_5187),
     ("ce2c40d", 0xa7be_1361_0ebe_34a9),
+    ("eb28f16", 0xd1f1_d2ed_c4a0_8cc8),
 ];
 
 #[test]

@@ -30,6 +30,11 @@ fn a_project_of_ce2c40d_is_up_to_date_and_can_be_rolled_back() -> Result<()> {
     check("ce2c40d")
 }
 
+#[test]
+fn a_project_of_eb28f16_is_up_to_date_and_can_be_rolled_back() -> Result<()> {
+    check("eb28f16")
+}
+
 fn check(release: &str) -> Result<()> {
     let unpacked = tempfile::tempdir()?;
     let folder = unpacked.path();

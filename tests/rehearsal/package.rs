@@ -8,7 +8,7 @@ use overlay_harness::{Machine, binaries, release};
 use crate::progress;
 
 /// The release from which users upgrade.
-const FORMER_RELEASE: &str = "ce2c40d";
+const FORMER_RELEASE: &str = "eb28f16";
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Build {

@@ -13,7 +13,7 @@ use crate::site::Site;
 use crate::steps::join;
 
 /// The last release, and its level.
-const LAST_RELEASE: (&str, u8) = ("ce2c40d", 6);
+const LAST_RELEASE: (&str, u8) = ("eb28f16", 7);
 
 /// The first line of a history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub(crate) struct Shape {
     is_upgraded: bool,
     /// A permanent worker with the agent of the last release.
     older_node: Option<Host>,
-    /// Whether the nodes have the setting `direct_routing`. The last release does not know it.
+    /// Whether the nodes have the setting `direct_routing`.
     #[serde(default)]
     routes_directly: bool,
 }
@@ -60,10 +60,9 @@ impl Shape {
         if let Some(host) = self.older_node {
             site.node(host).install(release(commit)?.join("overlayd"));
         }
-        let is_control = site.ctl(Host::N1, "--version")?.contains(commit);
         for host in Host::ALL {
             let node = site.node(host);
-            if self.routes_directly && !is_control && self.older_node != Some(host) {
+            if self.routes_directly {
                 fs::write(
                     node.config(),
                     "direct_routing = true\n".to_owned() + &fs::read_to_string(node.config())?,
@@ -89,7 +88,6 @@ impl Shape {
         }
         let mut model = Model::new(config, self.older_node);
         model.is_over_ipv6 = self.over_ipv6;
-        model.is_control = is_control;
         Ok(model)
     }
 }

@@ -10,9 +10,23 @@ use tempfile::TempDir;
 
 /// The fixtures. One with the name of a commit was written by that release, and one with the name of a format by a build
 /// before the format's release.
-pub(crate) const RELEASES: [&str; 11] = [
-    "3b8f79e", "98b5dfd", "format3", "format4", "format5", "173ed4e", "9dd4d0e", "7b6202d", "format6",
-    "ce2c40d", "format7",
+pub(crate) const RELEASES: [&str; 16] = [
+    "3b8f79e",
+    "98b5dfd",
+    "format3",
+    "format4",
+    "format5",
+    "173ed4e",
+    "9dd4d0e",
+    "7b6202d",
+    "format6",
+    "ce2c40d",
+    "format7",
+    "eb28f16-level2",
+    "eb28f16-level5",
+    "eb28f16-level6",
+    "eb28f16",
+    "format8",
 ];
 
 /// Unpacks the fixture of a release: see `tests/fixtures/make`.

@@ -177,6 +177,9 @@ fn an_allowed_address_gets_in_only_on_its_own_device() {
     Lab::run(Topology::of(1), |lab| {
         let ([n1], external) = (lab.nodes(), ExternalNetwork::of(lab)?);
         let office = add_second_card(lab, n1)?;
+        for device in ["all", "eth0", "eth1"] {
+            n1.netns().sysctl(&format!("net.ipv4.conf.{device}.rp_filter"), "0")?;
+        }
         lab.form_cluster()?;
         let (web, _server) = start_web(lab, n1, n1)?;
         let allowed = format!("203.0.113.0/24,2001:db8:2::/64,192.0.2.0/24,{}", external.address(true));

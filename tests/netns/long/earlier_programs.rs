@@ -159,6 +159,20 @@ fn this_overlayctl_works_with_the_agent_of_ce2c40d() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_overlayctl_of_eb28f16_works_with_this_agent() -> Result<()> {
+    let ctl = release("eb28f16")?.join("overlayctl");
+    Programs { ctl, agent: binaries::overlayd()?, since_98b5dfd: true }.test();
+    Ok(())
+}
+
+#[test]
+fn this_overlayctl_works_with_the_agent_of_eb28f16() -> Result<()> {
+    let agent = release("eb28f16")?.join("overlayd");
+    Programs { ctl: binaries::overlayctl()?, agent, since_98b5dfd: true }.test();
+    Ok(())
+}
+
 /// Commands with options that an agent of 0b44f1c takes and ignores, each with the words for its option.
 const IGNORED_BY_0B44F1C: [(&str, &str); 7] = [
     ("network create lan --multicast", "--multicast"),

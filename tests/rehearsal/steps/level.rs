@@ -9,7 +9,7 @@ use crate::package::Build::{Current, Former};
 use crate::progress;
 use crate::stage::{Stage, TIMEOUT};
 
-const RAISE: &str = "overlayctl cluster update --level 7";
+const RAISE: &str = "overlayctl cluster update --level 8";
 
 pub(super) fn raise(stage: &mut Stage) -> Result<()> {
     watched(stage, |stage| {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use overlay_harness::eventually;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{Broken, report};
 use crate::model::{Answer, Floating, Model, PortMode};
@@ -48,15 +48,7 @@ fn expect_only(site: &Site<'_>, model: &Model, tolerated: &[&str]) -> Result<()>
         serde_json::from_slice(&output.stdout).with_context(|| format!("doctor: {output:?}"))?;
     let list = |key: &str| diagnosis[key].as_array().cloned().unwrap_or_default();
     let is_expected = |finding: &Value| {
-        // The last release takes the traces of `doctor` for clients' connections, so these findings never end there.
-        let is_on_older_node =
-            model.older_node.is_some_and(|host| finding["place"]["nodes"] == json!([host]));
-        finding["kind"].as_str().is_some_and(|kind| {
-            tolerated.contains(&kind)
-                || is_asked_for(model, kind)
-                || is_on_older_node
-                    && ["connections_fail", "outside_unanswered", "published_port_fails"].contains(&kind)
-        })
+        finding["kind"].as_str().is_some_and(|kind| tolerated.contains(&kind) || is_asked_for(model, kind))
     };
     let unexpected =
         list("findings").into_iter().filter(|finding| !is_expected(finding)).chain(list("unexamined"));

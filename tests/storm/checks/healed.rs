@@ -159,10 +159,7 @@ fn check_verdicts(site: &Site<'_>, model: &Model, dice: &mut Dice) -> Result<()>
     for (probe, is_allowed) in
         [to_ports, inside].into_iter().flat_map(|all| dice.sample(all, POLICY_CHECKS)).collect::<Vec<_>>()
     {
-        // An older agent knows nothing of SNAT.
-        let host = dice
-            .choose(model.members().filter(|host| model.older_node != Some(*host)))
-            .context("no member")?;
+        let host = dice.choose(model.members()).context("no member")?;
         let from = match probe.client {
             Client::Container(id) => id.to_string(),
             Client::Host(_) => "host".to_owned(),

@@ -71,7 +71,7 @@ fn in_maps(node: &Node, model: &Model, host: Host) -> Result<Vec<String>> {
             "LOCAL_BACKENDS",
             model.present().any(|it| it.service.is_some_and(|name| config.services.contains_key(&name))),
         ),
-        ("BANS", !config.bans.is_empty() || model.is_control || model.older_node == Some(host)),
+        ("BANS", !config.bans.is_empty()),
         ("EXITS", !config.addresses.is_empty()),
         ("RULES", !config.policies.is_empty()),
         ("NETWORKS", has_endpoints || !config.services.is_empty() || !config.addresses.is_empty()),

@@ -115,8 +115,7 @@ impl Watch {
         healed.containers.clone_from(&burst.containers);
         let is_heard = |(session, _): &(Session, Server)| {
             let arrival = session.arrival().filter(|arrival| arrival.at.elapsed() < RECENT)?;
-            let is_denied = healed.passes(session.probe, arrival.server) == Answer::No
-                && !healed.outlasts_policy(session.probe, arrival.server);
+            let is_denied = healed.passes(session.probe, arrival.server) == Answer::No;
             is_denied.then(|| format!("the open session {} still reaches {}", session.probe, arrival.server))
         };
         report(Broken::Denial, self.sessions.iter().filter_map(is_heard))?;

@@ -41,7 +41,6 @@ impl Model {
                 & (banned == visitor && service.is_none_or(|service| service == name))
         };
         self.at(host, |config| Answer::any(config.bans.iter().map(|ban| holds(config, ban))))
-            & (self.older_node != Some(host))
     }
 }
 

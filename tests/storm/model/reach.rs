@@ -273,9 +273,6 @@ impl Model {
                     & self.is_attached(client)
             }
         };
-        // The last release takes others for `host` too.
-        let is_allowed =
-            is_allowed | lets_in(Other::Host) & Answer::Maybe & (self.older_node == Some(server.host));
         // The backend's node drops the replies to a client whose ban the ingress node lacks.
         is_allowed & self.is_attached(server) & (!self.bans(server.host, client, service) | Answer::Maybe)
     }

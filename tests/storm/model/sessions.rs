@@ -61,12 +61,6 @@ impl Model {
         }
     }
 
-    /// Whether only a policy denies a session, and the last release judges it. That may let it go on.
-    pub(crate) fn outlasts_policy(&self, probe: Probe, server: Server) -> bool {
-        self.leads_to(probe, server) != Answer::No
-            && self.ends(probe, server).any(|container| self.older_node == Some(container.host))
-    }
-
     /// Whether the container's host has expired, and another container has got one of its addresses since.
     fn has_lost_an_address(&self, container: &Container) -> bool {
         let has_its_address = |other: &Container| {

@@ -28,8 +28,6 @@ pub(crate) struct Model {
     pub(crate) has_new_token: bool,
     /// The host whose agent is of the last release.
     pub(crate) older_node: Option<Host>,
-    /// Whether all agents are of it, as in a control.
-    pub(crate) is_control: bool,
     /// Whether the nodes are members by their IPv6 addresses.
     pub(crate) is_over_ipv6: bool,
     /// The highest number that a container has had.
@@ -106,7 +104,6 @@ impl Model {
             backup: None,
             has_new_token: false,
             older_node,
-            is_control: false,
             is_over_ipv6: false,
             last_container: 0,
         }
@@ -153,9 +150,9 @@ impl Model {
         *self = Self { is_healed: false, ..self.healed() };
     }
 
-    /// Whether the host has learned from a manager that it is no member. An older agent does not act on that.
+    /// Whether the host has learned from a manager that it is no member.
     pub(super) fn knows_of_lockout(&self, host: Host) -> bool {
-        self.is_healed && !self.is_member(host) && self.older_node != Some(host)
+        self.is_healed && !self.is_member(host)
     }
 
     /// Notes that the CA or the managers are replaced. A worker that has expired can then return only as a new node.

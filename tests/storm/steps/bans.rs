@@ -29,11 +29,8 @@ impl Action for BanStep {
     }
 
     fn is_possible(&self, model: &Model) -> bool {
-        if model.is_control {
-            return false;
-        }
         let config = model.config();
-        let managers_can = !model.working_managers().is_empty() && model.older_node.is_none();
+        let managers_can = !model.working_managers().is_empty();
         let is_settled = |host| {
             model.is_listed(host) && model.is_attended(host) && !model.burst.unattended.contains(&host)
         };
@@ -54,7 +51,7 @@ impl Action for BanStep {
                         && config.may_serve(host, name)
                         && backends.any(|it| config.is_backend(it) == Answer::Yes)
                 };
-                is_settled(host) && model.older_node != Some(host) && model.at(host, serves) == Answer::Yes
+                is_settled(host) && model.at(host, serves) == Answer::Yes
             }
             // The others must hear of it before the worker can expire.
             Self::Remove(ban @ Ban::OfWorker(host, _)) => {

@@ -85,9 +85,8 @@ impl Action for NodeStep {
                 Self::Remove(host) => {
                     config.members.len() > 4 && listed(host).is_some_and(|member| !member.is_manager)
                 }
-                Self::Join { host, is_ephemeral } => {
-                    !(model.is_member(host) || is_ephemeral && model.older_node == Some(host))
-                        && working.iter().all(|manager| model.are_linked(host, *manager))
+                Self::Join { host, .. } => {
+                    !model.is_member(host) && working.iter().all(|manager| model.are_linked(host, *manager))
                 }
                 Self::GiveToken(host) => {
                     model.locked_out.get(&host).is_some_and(|worker| worker.needs_only_token)

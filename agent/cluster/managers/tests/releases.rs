@@ -62,7 +62,7 @@ fn a_backup_is_restored_with_all_options() {
 
 #[test]
 fn the_connections_that_releases_have_recorded_are_read() {
-    for fixture in ["173ed4e", "9dd4d0e", "7b6202d", "ce2c40d"].map(fixture) {
+    for fixture in ["173ed4e", "9dd4d0e", "7b6202d", "ce2c40d", "eb28f16"].map(fixture) {
         let store = Store::open(&fixture.path().join("n4/state")).unwrap();
         let report: ConnectionReport = store.get(Key::ConnectionRecords).unwrap().unwrap();
         let connections = merge(&[report], backup_of(&fixture).taken_at);
@@ -83,6 +83,13 @@ fn the_hosts_of_a_deployed_project_keep_its_intent_and_endpoints() {
         let stored: Vec<Attachment> = store.get(Key::Attachments).unwrap().unwrap();
         assert!(stored.iter().any(|it| it.endpoint.name.as_str().starts_with(container)), "{stored:#?}");
     }
+}
+
+#[test]
+fn the_rest_of_an_interrupted_expiry_is_found_in_the_log() {
+    let state = read_state(&fixture("eb28f16-expiry").path().join("n1/state")).unwrap();
+    let steps = state.unfinished_steps();
+    assert!(matches!(steps[..], [Command::DrainBackend { .. }, .., Command::ForgetNodes(_)]), "{steps:?}");
 }
 
 #[test]

@@ -141,6 +141,8 @@ fn no_node_goes_back_to_a_release_below_the_clusters_level() {
         ("0.1.0", 5, false),
         ("0.5.0", 6, true),
         ("0.5.0", 7, false),
+        ("0.6.0", 7, true),
+        ("0.6.0", 8, false),
     ] {
         let upgrades = upgrade(&["deb 0.5.1 installed".to_owned()], version, true).unwrap();
         assert_eq!(check_level(&upgrades, Level(level)).is_ok(), is_allowed, "{version} at {level}");

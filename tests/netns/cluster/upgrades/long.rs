@@ -24,6 +24,11 @@ use crate::services::mesh::{
 use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
 
 #[test]
+fn nodes_of_eb28f16_are_upgraded_and_taken_back_in_any_order() {
+    upgrade_and_take_back("eb28f16");
+}
+
+#[test]
 fn nodes_of_ce2c40d_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("ce2c40d");
 }
@@ -51,6 +56,11 @@ fn nodes_of_0b44f1c_are_upgraded_and_taken_back_in_any_order() {
 #[test]
 fn nodes_of_98b5dfd_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("98b5dfd");
+}
+
+#[test]
+fn connections_survive_an_upgrade_from_eb28f16_and_the_way_back() {
+    connections_survive_both_ways("eb28f16");
 }
 
 #[test]
@@ -366,6 +376,33 @@ fn a_cluster_of_ce2c40d_comes_up_whole() {
 #[test]
 fn a_cluster_of_format_7_comes_up_whole() {
     comes_up_with_projects("format7", 7);
+}
+
+#[test]
+fn a_cluster_of_eb28f16_comes_up_whole_at_each_level() {
+    Lab::run(Topology::of(4), |lab| super::comes_up_whole(lab, "eb28f16-level2", 2));
+    comes_up_at_level_5("eb28f16-level5");
+    comes_up_with_projects("eb28f16-level6", 6);
+    comes_up_with_projects("eb28f16", 7);
+}
+
+#[test]
+fn an_expiry_that_eb28f16_has_begun_is_completed() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, _] = lab.nodes();
+        super::unpack(lab, "eb28f16-expiry")?;
+        n1.start()?;
+        eventually("the manager ends the worker's drains", READY_TIMEOUT, || {
+            let intent = agreed_state(lab, &[n1])?.intent;
+            ensure!(intent.service("web")?.drained.is_empty() && intent.removed.is_empty(), "{intent:?}");
+            Ok(())
+        })
+    });
+}
+
+#[test]
+fn a_cluster_of_format_8_comes_up_whole() {
+    comes_up_with_projects("format8", 8);
 }
 
 fn comes_up_with_projects(fixture: &str, level: u8) {

@@ -33,6 +33,11 @@ const BANDWIDTH: f64 = 4e6;
 const PARTNER_PORT: u16 = 443;
 
 #[test]
+fn nodes_of_eb28f16_share_a_cluster_that_one_of_them_has_created() {
+    share_a_cluster("eb28f16", ["n1", "n3"]);
+}
+
+#[test]
 fn nodes_of_ce2c40d_share_a_cluster_that_one_of_them_has_created() {
     share_a_cluster("ce2c40d", ["n1", "n3"]);
 }

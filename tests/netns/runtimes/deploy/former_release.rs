@@ -11,7 +11,7 @@ use overlay_harness::{
 
 use super::{PATIENCE, Stage, page, under_load, while_asking};
 
-const FORMER_RELEASE: &str = "ce2c40d";
+const FORMER_RELEASE: &str = "eb28f16";
 const FLOATING_IP: &str = "198.51.100.50";
 
 const FILE: &str = r#"
@@ -58,12 +58,13 @@ fn a_project_of_the_former_release_goes_through_the_upgrade_the_new_level_a_rest
         under_load(stage, PATIENCE, || install(stage, "current.deb --all"))?;
         stage.expect("compose up", &["is up to date"])?;
         stage.write("compose.yaml", &FILE.replace("1.0/24", "1.1/24"))?;
-        stage.expect("compose up", &["is read as the subnet 192.168.1.0/24", "is up to date"])?;
+        stage.expect("! compose up", &["or 192.168.1.0/24 for the subnet"])?;
+        stage.write("compose.yaml", FILE)?;
         ensure!(stage.containers("")? == before, "a container was replaced");
 
         stage.expect(
-            "overlayctl status; overlayctl cluster update --level 7",
-            &["a cluster of level 6", "has level 7"],
+            "overlayctl status; overlayctl cluster update --level 8",
+            &["a cluster of level 7", "has level 8"],
         )?;
         stage.expect("/root/former compose up", &["is up to date"])?;
         stage.sh("compose exec db sh -c 'echo precious >>/data/rows; sync'")?;
@@ -73,7 +74,7 @@ fn a_project_of_the_former_release_goes_through_the_upgrade_the_new_level_a_rest
             "overlayctl cluster restore /root/before.json --advertise-addr {} 2>&1",
             manager.address()
         ))?;
-        ensure!(restored.contains("project shop") && restored.contains("level 7"), "{restored}");
+        ensure!(restored.contains("project shop") && restored.contains("level 8"), "{restored}");
         manager.wait_ready()?;
         manager.switch_off();
         let has_spare = |host: &Machine| host.run("docker ps | grep api-spare").is_ok();
@@ -108,19 +109,19 @@ fn an_encrypted_cluster_with_dead_workers_is_upgraded_under_load_and_the_former_
             || page(stage, 20).and_then(|_| ask()),
             || {
                 for (arguments, level) in [
-                    ("current.deb --all", "level7"),
-                    ("former.deb --allow-downgrade n2", "level6"),
-                    ("current.deb n2", "level7"),
+                    ("current.deb --all", "level8"),
+                    ("former.deb --allow-downgrade n2", "level7"),
+                    ("current.deb n2", "level8"),
                 ] {
                     install(stage, arguments)?;
                     stage.expect("overlayctl node ls | grep -w n2", &[level])?;
                     expect_policy(stage)?;
                 }
                 // The dead workers still have the former release.
-                stage.expect("! overlayctl cluster update --level 7", &["node prune"])?;
+                stage.expect("! overlayctl cluster update --level 8", &["node prune"])?;
                 stage.expect(
-                    "overlayctl node prune --yes; overlayctl cluster update --level 7",
-                    &["has level 7"],
+                    "overlayctl node prune --yes; overlayctl cluster update --level 8",
+                    &["has level 8"],
                 )?;
                 ensure!(stage.containers("")? == before, "a container was replaced");
 

@@ -136,6 +136,12 @@ fn entries_of_level_6_keep_their_encoding() {
 #[test]
 fn entries_of_level_7_keep_their_encoding() {
     is_encoded_as_in("format7");
+    is_encoded_as_in("eb28f16");
+}
+
+#[test]
+fn entries_of_level_8_keep_their_encoding() {
+    is_encoded_as_in("format8");
 }
 
 fn is_encoded_as_in(release: &str) {
