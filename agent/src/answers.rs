@@ -108,6 +108,10 @@ fn add_bans(answers: &mut Answers, context: &Arc<Context>) {
             .await
             .map_err(anyhow::Error::new)?)
     });
+    answers.add(table::STORE_BAN_LIST, context, |context, (name, text), _| async move {
+        let written = spawn_blocking(move || ban_lists::write(context.store.dir(), &name, &text)).await;
+        Ok(written.map_err(anyhow::Error::new)?.map(drop).context("it cannot write the file")?)
+    });
     answers.add(table::ENFORCES_BAN_LIST, context, |context, digest, _| async move {
         Ok(bans::wait_until_enforced(context.state.clone(), &digest).await)
     });

@@ -66,6 +66,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         spares: Default::default(),
         report: Default::default(),
         bans: Vec::new(),
+        host: [].into(),
     }
 }
 

@@ -421,6 +421,7 @@ fn fact(number: u32) -> NodeFact {
         spares: Default::default(),
         report: Default::default(),
         bans: Vec::new(),
+        host: [].into(),
     }
 }
 

@@ -102,6 +102,7 @@ impl ServiceCluster {
             spares: Default::default(),
             report: Default::default(),
             bans: Vec::new(),
+            host: [].into(),
         });
         for number in 0..services {
             let service = service(number, network.id)?;

@@ -103,7 +103,8 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             "host".to_owned(),
             b"nameserver 0x7f.1\nnameserver fe80::1%2\nsearch .lan\noptions ndots:2\n".to_vec(),
         ),
-        ("ban_list", "mixed".to_owned(), b"ip,why\r\n192.0.2.0/24 ; a\n1,Ip:2001:db8::1\n192.0.2.1-192.0.2.9 # b\n".to_vec()),
+        ("ban_list", "mixed".to_owned(), b"ip,why\r\n192.0.2.0/24 ; a\n1,2001:db8::1\n192.0.2.1-192.0.2.9 # b\n".to_vec()),
+        ("ban_list", "crowdsec".to_owned(), b"id,source,ip,reason,action,\n1,a,Ip:192.0.2.7,\"b,c\",ban,,,1,3h,false,1\n".to_vec()),
         ("wireguard", "get".to_owned(), wireguard_response.into_bytes()),
         ("config", "cni".to_owned(), br#"{"cniVersion":"1.0.0","name":"pods","plugins":[{"type":"ptp"}]}"#.to_vec()),
         ("firewall", "iptables".to_owned(), IPTABLES.to_vec()),
@@ -338,6 +339,7 @@ pub(crate) fn delta() -> Delta {
         spares: Default::default(),
         report: Default::default(),
         bans: Vec::new(),
+        host: [].into(),
     };
     owner().announce(&fact, &[endpoint]).expect("the first announcement is a change")
 }

@@ -60,6 +60,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         groups: Default::default(),
         spares: Default::default(),
         bans: Vec::new(),
+        host: [].into(),
         report: Default::default(),
     }
 }

@@ -119,6 +119,7 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
             Key::Ticket,
             Key::LockedOut,
             Key::Bans,
+            Key::Hosts,
             Key::Recall,
             Key::RemovedFor,
         ];

@@ -14,6 +14,7 @@ use overlay_api::model::{Name, Publish};
 use overlay_api::{EndpointsConfirm, Event, LockRequest};
 use overlay_core::cluster::intent::{Command, Descent, Encryption, IntentError, Leftovers};
 use overlay_core::cluster::leadership::ProbeAnswer;
+use overlay_core::config::SizeLimit;
 use overlay_core::containers::quarantine::{Address, Question};
 use overlay_core::containers::removal::Need;
 use overlay_core::datapath::traffic::Traffic;
@@ -149,6 +150,9 @@ requests! {
         ManagerTo("read the connections of other nodes"), 4 s, with_errors_in_body();
     /// The text of the list of bans with this name and digest, if the node has it.
     pub BAN_LIST: "/v1/ban-list", (Name, String) => Option<String>, Member, 30 s;
+    /// Puts the list of bans with this name and text on the node's disk, before the intent names it.
+    pub STORE_BAN_LIST: "/v1/ban-list/store", (Name, String) => (), ManagerTo("import a list of bans"), 30 s,
+        max_body(SizeLimit::BAN_LIST.bytes), even_if_away();
     /// Whether the node's kernel has the list with this digest. The node waits some seconds for that.
     pub ENFORCES_BAN_LIST: "/v1/ban-list/enforced", String => bool, Member, 25 s;
 

@@ -45,6 +45,7 @@ const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/backends-answer", MEMBERS, 4, AS_503),
     ("/v1/ban-list", MEMBERS, 30, AS_503),
     ("/v1/ban-list/enforced", MEMBERS, 25, AS_503),
+    ("/v1/ban-list/store", MANAGERS_BY_INTENT, 30, AS_503),
     ("/v1/cover", MANAGERS_BY_INTENT, 45, AS_503),
     ("/v1/dashboard", MEMBERS, 3, AS_503),
     ("/v1/events", MANAGERS_BY_INTENT, 3, IN_BODY),

@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use overlay_api::hex;
 use overlay_api::model::Name;
@@ -34,6 +34,9 @@ pub fn write(dir: &Path, name: &Name, text: &str) -> io::Result<String> {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         File::open(dir)?.sync_all()?;
+    } else {
+        // An old file is removed unless the intent names it, and the intent may be about to.
+        File::open(path(dir, name, &digest))?.set_modified(SystemTime::now())?;
     }
     Ok(digest)
 }

@@ -99,6 +99,8 @@ pub enum Key {
     LockedOut,
     /// The bans that this node and others have made without the managers.
     Bans,
+    /// The addresses and bridges of the nodes' hosts.
+    Hosts,
 }
 
 impl Key {
@@ -112,6 +114,7 @@ impl Key {
             Self::Ticket => "ticket",
             Self::LockedOut => "locked-out",
             Self::Bans => "bans",
+            Self::Hosts => "hosts",
             Self::Quarantine => "quarantine",
             Self::RemovedFor => "removed-for",
             Self::Identity => "identity",

@@ -359,6 +359,17 @@ impl Interfaces {
             .collect()
     }
 
+    /// The addresses from which this host's programs and containers can reach a published port: its own, and its bridges' subnets.
+    pub fn own_prefixes(&self, config: &Config) -> BTreeSet<IpNet> {
+        let own = self.addresses.iter().filter(|held| {
+            !is_link_local(held.net.addr())
+                && !held.net.addr().is_loopback()
+                && self.devices.get(&held.index).is_some_and(|device| !is_overlays(&device.name, config))
+        });
+        own.map(|held| if self.is_bridge_gateway(held) { held.net.trunc() } else { held.net.addr().into() })
+            .collect()
+    }
+
     /// A bridge with a network card among its ports is part of a LAN, whichever address it has.
     fn is_bridge_gateway(&self, held: &Address) -> bool {
         let has_card =

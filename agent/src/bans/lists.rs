@@ -6,10 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use overlay_api::model::{Ban, Name, Node};
+use overlay_api::{ApiError, ErrorCode};
 use overlay_core::bans::BanList;
 use overlay_core::cluster::intent::Intent;
-use overlayd_cluster::peers::table::BAN_LIST;
+use overlayd_cluster::peers::table::{BAN_LIST, STORE_BAN_LIST};
 use overlayd_cluster::store::ban_lists;
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
@@ -28,6 +31,8 @@ const ASKED_WORKERS: usize = 3;
 const FETCH_TIME: Duration = Duration::from_secs(20);
 /// How long a file stays that the intent does not name. An import stores its file before the managers agree.
 const GRACE_TIME: Duration = Duration::from_secs(60);
+/// How long a manager waits for its leader before it leaves such a file for later.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the stored lists. Of one that the node has not got in its present version, it takes the latest that it has.
 pub(super) fn load(dir: &Path, intent: &Intent) -> BTreeMap<Name, Arc<BanList>> {
@@ -42,6 +47,37 @@ pub(super) fn load(dir: &Path, intent: &Intent) -> BTreeMap<Name, Arc<BanList>> 
 
 fn read(dir: &Path, name: &Name, digest: &str) -> Option<Arc<BanList>> {
     BanList::from_stored(digest.to_owned(), &ban_lists::read(dir, name, digest)?).map(Arc::new)
+}
+
+/// Sends a list to the other managers, and returns when most of the voters have it on their disks. This node has it already.
+///
+/// Each majority that can commit a change then has the list too.
+pub(crate) async fn store_on_majority(
+    member: &MemberHandle,
+    name: &Name,
+    text: String,
+) -> Result<(), ApiError> {
+    let (voters, intent) = (member.log.read().await?.voters, member.intent());
+    let request = &(name.clone(), text);
+    let others = voters.keys().filter(|id| **id != member.node).filter_map(|id| intent.nodes.get(id));
+    let mut answers: FuturesUnordered<_> = others
+        .map(|node| async move { (node, member.peers.ask(node, STORE_BAN_LIST, request).await) })
+        .collect();
+    let (mut copies, mut failures) = (usize::from(voters.contains_key(&member.node)), Vec::new());
+    while 2 * copies <= voters.len() {
+        match answers.next().await {
+            Some((_, Ok(()))) => copies += 1,
+            Some((node, Err(error))) => failures.push(format!("{}: {error}", node.hostname)),
+            None => {
+                let cause =
+                    format!("most managers must have the list before it holds ({})", failures.join("; "));
+                return Err(ApiError::new(ErrorCode::Unavailable, cause).hint(
+                    "nothing has changed; import it again when these managers work, and are upgraded",
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether this node's kernel comes to have the list with this digest in time.
@@ -72,7 +108,7 @@ pub(super) async fn keep_current(bans: Bans, mut states: watch::Receiver<Arc<Age
                 continue;
             }
             pause = MIN_RETRY_INTERVAL;
-            done = remove_others(bans.store.dir(), &wanted).then(|| (member.node, intent.bans.clone()));
+            done = remove_others(bans.store.dir(), &member).await.then(|| (member.node, intent.bans.clone()));
         }
         if states.changed().await.is_err() {
             return;
@@ -126,11 +162,20 @@ async fn fetch(member: &MemberHandle, name: &Name, digest: &str) -> Result<Strin
 }
 
 /// Removes the files of other lists and versions, and returns whether none is left.
-fn remove_others(dir: &Path, wanted: &BTreeMap<&Name, &str>) -> bool {
-    let others = ban_lists::all(dir)
-        .into_iter()
-        .filter(|(name, digest, _)| wanted.get(name) != Some(&digest.as_str()));
-    let (old, young): (Vec<_>, Vec<_>) = others.partition(|(.., age)| *age > GRACE_TIME);
+async fn remove_others(dir: &Path, member: &MemberHandle) -> bool {
+    let others = || -> (Vec<_>, Vec<_>) {
+        let intent = member.intent();
+        let wanted: BTreeMap<_, _> = intent.bans.values().filter_map(Ban::list).collect();
+        let all = ban_lists::all(dir).into_iter();
+        let others = all.filter(|(name, digest, _)| wanted.get(name) != Some(&digest.as_str()));
+        others.partition(|(.., age)| *age > GRACE_TIME)
+    };
+    // A manager whose replica is behind may have the only copy of a list that has been committed.
+    let must_catch_up = member.intent().is_manager(member.node) && !others().0.is_empty();
+    if must_catch_up && !matches!(timeout(READ_TIMEOUT, member.log.read()).await, Ok(Ok(_))) {
+        return false;
+    }
+    let (old, young) = others();
     for (name, digest, _) in &old {
         ban_lists::remove(dir, name, digest);
     }

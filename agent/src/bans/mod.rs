@@ -18,7 +18,7 @@ use tokio::task::block_in_place;
 use tokio::time::Instant;
 use tracing::warn;
 
-pub(crate) use self::lists::wait_until_enforced;
+pub(crate) use self::lists::{store_on_majority, wait_until_enforced};
 use crate::node::state::AgentState;
 
 /// The least time between two writes of other nodes' bans. They are written as a whole.
@@ -40,7 +40,8 @@ impl Bans {
     /// The store cannot be read.
     pub fn load(store: Store, intent: &Intent) -> Result<Self, StoreError> {
         let local = Arc::new(store.get(Key::Bans)?.unwrap_or_default());
-        let sources = BanSources { local, lists: lists::load(store.dir(), intent), failure: None };
+        let hosts = store.get(Key::Hosts)?.unwrap_or_default();
+        let sources = BanSources { local, hosts, lists: lists::load(store.dir(), intent), failure: None };
         Ok(Self { store, sources: watch::Sender::new(Arc::new(sources)), writing: Arc::default() })
     }
 
@@ -80,7 +81,13 @@ impl Bans {
     }
 
     fn save(&self) -> Result<(), StoreError> {
-        block_in_place(|| self.store.put(Key::Bans, &*self.current().local))
+        let sources = self.current();
+        block_in_place(|| {
+            self.store.write(|batch| {
+                batch.put(Key::Bans, &*sources.local)?;
+                batch.put(Key::Hosts, &sources.hosts)
+            })
+        })
     }
 
     /// `change` returns whether it has changed anything, and so does this.
@@ -100,14 +107,15 @@ impl Bans {
                 let (intent, view) = (member.intent(), Arc::clone(&member.snapshot().view));
                 let is_new_intent =
                     std::mem::replace(&mut revision, Revision::of(&intent)) != Revision::of(&intent);
-                let nodes = if is_new_intent {
+                let nodes: Vec<_> = if is_new_intent {
                     intent.nodes.keys().copied().collect()
                 } else {
                     view.changed_nodes(&seen)
                 };
-                let others = nodes.into_iter().filter(|node| *node != member.node);
+                let others = nodes.iter().copied().filter(|node| *node != member.node);
                 is_stored &= !self.change(|sources| {
                     Arc::make_mut(&mut sources.local).follow(others, &intent, &view, clock::unix_seconds())
+                        | sources.hosts.follow(&nodes, &intent, &view)
                 });
                 seen = view;
             }

@@ -222,6 +222,7 @@ impl EventLoop {
             groups: self.groups.memberships.announced(),
             spares: self.spares.announced(),
             bans: self.reconciler.bans.keeper.current().local.of(member.node()).to_vec(),
+            host: self.reconciler.kernel.known_interfaces().own_prefixes(&self.config),
             ..node_fact(underlay)
         };
         self.connectivity.monitor.add_observations(&mut fact);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use overlay_api::model::{Ban, BanTarget, Level, Name, Prefix};
 use overlay_api::text::list as names;
 use overlay_api::{ApiError, BanAdd, BanChange, BanImport, BanRemove, ErrorCode};
-use overlay_core::bans::{Asker, Decision, read_list, write_list};
+use overlay_core::bans::{Asker, Decision, write_list};
 use overlay_core::cluster::intent::{BanCommand, Command};
 use overlayd_cluster::peers::table::ENFORCES_BAN_LIST;
 use overlayd_cluster::store::ban_lists;
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::Context;
 use super::services::manage::other_nodes;
-use crate::bans::wait_until_enforced;
+use crate::bans::{store_on_majority, wait_until_enforced};
 use crate::error::internal;
 use crate::node::state::{AgentState, MemberHandle};
 
@@ -99,22 +99,22 @@ pub(crate) async fn import(
         let error = ApiError::new(ErrorCode::Forbidden, "a worker cannot import a list");
         return Err(error.hint(format!("run it on a manager: {}", intent.describe_managers())));
     }
-    let mut change = execute(&context, &member, |asker| {
-        let services = asker.services(&request.services)?;
-        let (mut prefixes, warning) = read_list(&request.text)
-            .map_err(|flaw| ApiError::new(ErrorCode::Invalid, flaw.cause).hint(flaw.hint))?;
-        let mut change = BanChange::default();
-        change.warnings.extend(warning.into_iter().chain(asker.skip_protected(&mut prefixes, &services)));
-        let digest =
-            ban_lists::write(context.store.dir(), &name, &write_list(&prefixes)).map_err(internal)?;
+    let (mut change, text) = decide(&context, &member, |asker| {
+        let (prefixes, warning) = asker.import(&name, &request)?;
+        let text = write_list(&prefixes);
+        let digest = ban_lists::write(context.store.dir(), &name, &text).map_err(internal)?;
         let target = BanTarget::List { name: name.clone(), prefixes: prefixes.len(), digest };
         let mut ban = Ban::new(target, asker.author(asker.user), asker.now);
-        ban.services = services;
+        ban.services = asker.services(&request.services)?;
+        let mut change = BanChange::default();
         change.bans.push(ban);
-        let command = BanCommand { add: change.bans.clone(), now: asker.now, ..BanCommand::default() };
-        Ok(Decision { command: Some(command), own: None, change })
-    })
-    .await?;
+        change.warnings.extend(warning);
+        Ok((change, text))
+    })?;
+    store_on_majority(&member, &name, text).await?;
+    let command =
+        BanCommand { add: change.bans.clone(), now: clock::unix_seconds(), ..BanCommand::default() };
+    member.log.propose(Command::Ban(command)).await?;
     let digest =
         change.bans.iter().find_map(Ban::list).map(|(_, digest)| digest.to_owned()).unwrap_or_default();
     let (is_enforced, answers) = tokio::join!(
@@ -141,9 +141,26 @@ pub(crate) async fn import(
 async fn execute(
     context: &Context,
     member: &MemberHandle,
-    decide: impl FnOnce(&Asker<'_>) -> Result<Decision, ApiError>,
+    rule: impl FnOnce(&Asker<'_>) -> Result<Decision, ApiError>,
 ) -> Result<BanChange, ApiError> {
     let writing = context.bans.lock().await;
+    let Decision { command, own, change } = decide(context, member, rule)?;
+    if let Some(own) = own {
+        context.bans.set_own(member.node, own)?;
+    }
+    drop(writing);
+    if let Some(command) = command {
+        member.log.propose(Command::Ban(command)).await?;
+    }
+    Ok(change)
+}
+
+/// Applies a rule to what this node knows.
+fn decide<T>(
+    context: &Context,
+    member: &MemberHandle,
+    rule: impl FnOnce(&Asker<'_>) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
     let (intent, sources, state) = (member.intent(), context.bans.current(), context.state());
     let endpoints = state.attachments.values().map(|attachment| &attachment.endpoint);
     let served = endpoints
@@ -155,24 +172,17 @@ async fn execute(
         intent: &intent,
         local: &sources.local,
         served: served.map(|membership| membership.service.clone()).collect(),
-        of_host: interfaces
+        of_hosts: interfaces
             .addresses()
             .into_iter()
             .map(Into::into)
             .chain(interfaces.bridge_subnets())
+            .chain(sources.hosts.of_members(&intent))
             .collect(),
         user: context.caller.as_ref().map_or("overlayd", |caller| &caller.user),
         now: clock::unix_seconds(),
     };
-    let Decision { command, own, change } = block_in_place(|| decide(&asker))?;
-    if let Some(own) = own {
-        context.bans.set_own(member.node, own)?;
-    }
-    drop(writing);
-    if let Some(command) = command {
-        member.log.propose(Command::Ban(command)).await?;
-    }
-    Ok(change)
+    block_in_place(|| rule(&asker))
 }
 
 /// The change is stored in either case, and `status` names a write that fails.

@@ -8,12 +8,15 @@ use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 use overlay_api::model::Prefix;
 use overlay_api::text::{Hinted, items, shorten};
 
+use super::crowdsec;
 use crate::cluster::intent::MAX_LISTED;
 
 const HINT: &str =
     "write one address, subnet or range such as 192.0.2.1-192.0.2.9 on each line; # and ; begin a comment";
+pub(super) const CHECK_THE_DOWNLOAD: &str = "check the download; `overlayctl ban rm NAME` ends a list";
 
 /// Spamhaus publishes a JSON object on each line, and the last one has no address.
+const SPAMHAUS_ENTRY: &str = r#"{"cidr":"#;
 const SPAMHAUS_TRAILER: &str = r#"{"type":"metadata""#;
 
 /// The content of a list.
@@ -34,6 +37,17 @@ impl BanList {
         };
         Some(Self { digest, prefixes: text.lines().map(prefix).collect::<Option<_>>()? })
     }
+}
+
+/// What a user's file says.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ListFile {
+    /// Its prefixes, in ascending order.
+    pub prefixes: Vec<IpNet>,
+    /// Whether CrowdSec has written it. Only such a file may ban nobody, because no failed command prints it.
+    pub(super) is_of_crowdsec: bool,
+    /// Why it may be a failed download, although each line is valid. People also write such files.
+    pub(super) doubt: Option<Hinted>,
 }
 
 /// The text in which nodes store and exchange a list.
@@ -57,65 +71,130 @@ pub fn decode_list(file: &[u8]) -> String {
     }
 }
 
-/// Returns the prefixes of a user's file in ascending order, and the warning for the first one that has host bits.
+/// Reads a user's file.
 ///
 /// # Errors
-/// A line has no prefix or several, or the file has none or too many.
-pub fn read_list(text: &str) -> Result<(Vec<IpNet>, Option<String>), Hinted> {
-    let (mut prefixes, mut warning, mut may_be_header) = (Vec::new(), None, true);
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+/// A line is not understood as a whole, or the file is cut off, or has no prefix or too many.
+pub fn read_list(text: &str) -> Result<ListFile, Hinted> {
+    let (mut file, mut may_be_header) = (ListFile::default(), true);
+    let (mut has_crowdsec_header, mut lacks_trailer, mut has_sentence) = (false, false, false);
+    let lines = text.trim_start_matches('\u{feff}').lines().flat_map(|line| line.split('\r'));
+    for (number, line) in (1..).zip(lines) {
         let content = line.split(['#', ';']).next().unwrap_or_default().trim();
+        lacks_trailer |= content.starts_with(SPAMHAUS_ENTRY);
+        lacks_trailer &= !content.starts_with(SPAMHAUS_TRAILER);
         if content.is_empty() || content.starts_with(SPAMHAUS_TRAILER) {
             continue;
         }
-        let flaw = |what| Hinted::new(format!("line {number} has {what}: {:?}", shorten(content, 60)), HINT);
-        let mut found = items(content).filter_map(prefix);
-        let begins_a_column =
-            || content.split([',', '\t']).any(|it| items(it).next().and_then(prefix).is_some());
-        match (range(content), found.next(), found.next()) {
-            (Some(range), ..) => prefixes.extend(range),
-            // As in "allow 192.0.2.7", or in the text of an error.
-            (None, Some(_), None) if !begins_a_column() => return Err(flaw("words before its address")),
-            (None, Some(prefix), None) => {
-                prefixes.push(prefix.canonical());
-                warning = warning.or_else(|| Some(format!("line {number}: {}", prefix.warning()?)));
+        let refuse = |flaw: Hinted| {
+            Hinted::new(
+                format!("line {number} has {}: {:?}", flaw.cause, shorten(line.trim(), 60)),
+                flaw.hint,
+            )
+        };
+        if content.starts_with(crowdsec::HEADER) {
+            (has_crowdsec_header, file.is_of_crowdsec) = (true, true);
+        } else if let Some(decision) = crowdsec::Decision::read(line) {
+            file.is_of_crowdsec = true;
+            file.prefixes.extend(decision.banned);
+        } else if has_crowdsec_header {
+            return Err(refuse(Hinted::new(
+                "no whole decision of CrowdSec",
+                "import what cscli prints, unchanged",
+            )));
+        } else {
+            let is_header =
+                may_be_header && !content.contains("::") && !items(content).any(starts_with_digit);
+            match read_entry(line, content).map_err(refuse)? {
+                prefixes if prefixes.is_empty() && !is_header => {
+                    return Err(refuse(Hinted::new("no address", HINT)));
+                }
+                prefixes => file.prefixes.extend(prefixes),
             }
-            (None, Some(_), Some(_)) => return Err(flaw("several addresses")),
-            (None, None, _)
-                if may_be_header && !content.contains("::") && !items(content).any(starts_with_digit) => {}
-            (None, None, _) => return Err(flaw("no address")),
+            has_sentence |= file.prefixes.len() <= 1 && columns(content).any(|column| column.contains(' '));
         }
         may_be_header = false;
-        if prefixes.len() > MAX_LISTED {
+        if file.prefixes.len() > MAX_LISTED {
             return Err(Hinted::new(
                 format!("the list has more than {MAX_LISTED} prefixes"),
                 "join neighbours into subnets",
             ));
         }
     }
-    if prefixes.is_empty() {
+    if lacks_trailer {
         return Err(Hinted::new(
-            "the list has no address",
-            "check the download; `overlayctl ban rm NAME` ends a list",
+            "the list of Spamhaus lacks its last line, so it is cut off",
+            "download it again",
         ));
     }
-    prefixes.sort_unstable();
-    prefixes.dedup();
-    Ok((prefixes, warning))
+    if file.prefixes.is_empty() && !file.is_of_crowdsec {
+        return Err(Hinted::new("the list has no address", CHECK_THE_DOWNLOAD));
+    }
+    if has_sentence && file.prefixes.len() == 1 {
+        let hint = "check the download; if it is right, write # before the words";
+        file.doubt = Some(Hinted::new("has words beside its only address, as an error message does", hint));
+    } else if !text.ends_with(['\n', '\r']) {
+        let hint = "check the download; if it is whole, end the file with a line break";
+        file.doubt =
+            Some(Hinted::new("ends in the middle of a line, as a download that is cut off does", hint));
+    }
+    file.prefixes.sort_unstable();
+    file.prefixes.dedup();
+    Ok(file)
+}
+
+/// Returns the subnet, unless it has host bits. Its author may have meant one address, or a download was cut off within "/24".
+pub(super) fn without_host_bits(prefix: Prefix) -> Result<IpNet, Hinted> {
+    if prefix.has_host_bits() {
+        let hint = format!("write {} for the whole subnet, or the address without a length", prefix.net());
+        return Err(Hinted::new("a subnet with host bits", hint));
+    }
+    Ok(prefix.canonical())
+}
+
+/// Returns the prefixes of a line, if it has an address. `content` is the line without its comment.
+fn read_entry(line: &str, content: &str) -> Result<Vec<IpNet>, Hinted> {
+    let mut found = items(content).filter_map(prefix);
+    let addresses = || items(content).flat_map(|item| item.split('-')).filter_map(prefix).count();
+    // Spreadsheets also put semicolons between columns.
+    let has_further_column = line.split(';').nth(1).and_then(prefix).is_some();
+    match (range(content), found.next(), found.next()) {
+        _ if columns(content).any(is_sentence_about_an_address) => {
+            Err(Hinted::new("words beside its address", HINT))
+        }
+        (None, None, _) => Ok(Vec::new()),
+        (None, Some(prefix), None) if !has_further_column => Ok(vec![without_host_bits(prefix)?]),
+        (Some(range), ..) if !has_further_column && addresses() == 2 => Ok(range.collect()),
+        _ => Err(Hinted::new("several addresses", HINT)),
+    }
+}
+
+fn columns(content: &str) -> impl Iterator<Item = &str> {
+    content.split([',', '\t']).map(str::trim)
+}
+
+/// As in "allow 192.0.2.7", or in the text of an error. Only numbers and dates may follow an address in its column.
+fn is_sentence_about_an_address(column: &str) -> bool {
+    let has_address = |word: &str| word.split('-').any(|part| prefix(part).is_some());
+    let Some((first, rest)) = column.split_once(char::is_whitespace) else { return false };
+    if has_address(first) {
+        !items(rest).all(|word| word == "-" || starts_with_digit(word) || has_address(word))
+    } else {
+        items(rest).any(has_address)
+    }
 }
 
 fn prefix(column: &str) -> Option<Prefix> {
-    without_scope(column).parse().ok()
+    value(column).parse().ok()
 }
 
-/// A column may have quotes. Spamhaus writes a key before the value, and CrowdSec its scope.
-fn without_scope(column: &str) -> &str {
-    let value = column.strip_prefix(r#"{"cidr":"#).unwrap_or(column).trim_matches('"');
-    value.strip_prefix("Ip:").or_else(|| value.strip_prefix("Range:")).unwrap_or(value)
+/// A column may have quotes, and Spamhaus writes a key before the value.
+fn value(column: &str) -> &str {
+    column.strip_prefix(SPAMHAUS_ENTRY).unwrap_or(column).trim_matches('"')
 }
 
 fn starts_with_digit(column: &str) -> bool {
-    without_scope(column).starts_with(|first: char| first.is_ascii_digit())
+    value(column).starts_with(|first: char| first.is_ascii_digit())
 }
 
 fn range(content: &str) -> Option<IpSubnets> {

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_api::model::{Ban, NodeId};
+use overlay_api::model::{Ban, Name, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::facts::View;
@@ -90,12 +90,15 @@ fn accept(ban: &Ban, node: NodeId, intent: &Intent, addresses: &BTreeSet<IpAddr>
         && addresses.range(prefix.network()..=prefix.broadcast()).next().is_none();
     let mut accepted = ban.clone();
     accepted.author = format!("{}@{}", ban.user(), intent.hostname(node));
-    // Whether the node has a backend right now says nothing: it could announce one, and a restart must not end its bans.
-    accepted.services.retain(|name| {
-        intent.service_named(name).is_none_or(|service| {
-            intent.check_in_service(node, service).is_ok()
-                && service.networks.iter().any(|it| intent.admits(node, *it))
-        })
-    });
+    accepted.services.retain(|name| may_serve(intent, node, name));
     (is_within_limits && !accepted.services.is_empty()).then_some(accepted)
+}
+
+/// Whether the constraints let a node have a backend of a service. Whether it has one right now says nothing: it could announce one,
+/// and its bans must hold while its containers start.
+pub(super) fn may_serve(intent: &Intent, node: NodeId, name: &Name) -> bool {
+    intent.service_named(name).is_none_or(|service| {
+        intent.check_in_service(node, service).is_ok()
+            && service.networks.iter().any(|it| intent.admits(node, *it))
+    })
 }

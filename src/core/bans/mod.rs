@@ -3,11 +3,15 @@
 //! | module | does |
 //! |---|---|
 //! | `list` | reads the files of lists |
+//! | `crowdsec` | reads the decisions of CrowdSec |
+//! | `hosts` | remembers the addresses and bridges of the nodes' hosts |
 //! | `protected` | knows the addresses whose ban would shut out more than one client |
 //! | `local` | remembers the bans of workers, and knows which they may make |
 //! | `request` | decides what a user's request changes |
 //! | `table` | compiles all bans for the data path |
 
+mod crowdsec;
+mod hosts;
 mod list;
 mod local;
 mod protected;
@@ -16,7 +20,8 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use self::list::{BanList, decode_list, read_list, write_list};
+pub use self::hosts::Hosts;
+pub use self::list::{BanList, ListFile, decode_list, read_list, write_list};
 pub use self::local::LocalBans;
 pub use self::protected::Protected;
 pub use self::request::{Asker, Decision};

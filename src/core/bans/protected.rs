@@ -10,6 +10,9 @@ use crate::cluster::intent::Intent;
 
 /// Backends see these addresses for the programs and containers of a node.
 const OF_HOSTS: [&str; 4] = ["127.0.0.0/8", "240.0.0.0/7", "::1/128", "fd6f:7665:726c:6179::/96"];
+/// The ranges that the Internet does not route, and that public lists name for that reason.
+const PRIVATE: &str =
+    "10.0.0.0/8 100.64.0.0/10 127.0.0.0/8 172.16.0.0/12 192.168.0.0/16 240.0.0.0/4 ::1/128 fc00::/7";
 
 /// The protected addresses of a cluster. Both maps are by the first address, and say what each entry is.
 #[derive(Debug, Default)]
@@ -21,13 +24,10 @@ pub struct Protected {
 }
 
 impl Protected {
-    /// Collects them for bans of these services. `of_host` has this host's addresses, and the subnets of its bridges.
-    pub fn new<'a>(intent: &Intent, services: impl Iterator<Item = &'a Service>, of_host: &[IpNet]) -> Self {
+    /// Collects them for bans of these services. `of_hosts` has the addresses of the nodes' hosts, and the subnets of their bridges.
+    pub fn new<'a>(intent: &Intent, services: impl Iterator<Item = &'a Service>, of_hosts: &[IpNet]) -> Self {
         let mut all: Vec<(IpNet, String)> = Vec::new();
         for node in intent.nodes.values() {
-            // The intent has only the subnets of a node's further addresses. One with the advertised address is a LAN with clients.
-            let further = node.underlay.iter().filter(|it| !it.contains(&node.addr) && is_small(it));
-            all.extend(further.map(|it| (it.trunc(), format!("a subnet of the node {}", node.hostname))));
             let public = node.tunnel.as_ref().and_then(|tunnel| Some(tunnel.nat.as_ref()?.public?.ip()));
             all.extend(
                 [node.addr]
@@ -50,7 +50,7 @@ impl Protected {
             );
         }
         let of_hosts =
-            OF_HOSTS.iter().flat_map(|subnet| subnet.parse()).chain(of_host.iter().map(IpNet::trunc));
+            OF_HOSTS.iter().flat_map(|subnet| subnet.parse()).chain(of_hosts.iter().map(IpNet::trunc));
         all.extend(of_hosts.map(|subnet| (subnet, "programs or containers of a node".to_owned())));
         all.sort_by_key(|(subnet, _)| *subnet);
         all.dedup_by(|next, former| former.0.contains(&next.0));
@@ -73,16 +73,42 @@ impl Protected {
 
     /// What a ban of this prefix would cover, if that is protected.
     pub fn covered_by(&self, prefix: IpNet) -> Option<&str> {
+        self.overlapping(prefix).next().map(|(_, what)| what.as_str()).or_else(|| self.clients_in(prefix))
+    }
+
+    /// Returns what an entry of a list bans in place of its prefix, if that covers anything protected.
+    ///
+    /// Of a public subnet, it bans all other addresses. An entry that covers the cluster's own private addresses bans nobody, because
+    /// their neighbours are the operator's other machines.
+    pub(super) fn remainder(&self, prefix: IpNet) -> Option<Vec<IpNet>> {
+        self.covered_by(prefix)?;
+        let is_void = |(subnet, _): &(IpNet, String)| is_private(*subnet) || subnet.contains(&prefix);
+        if self.clients_in(prefix).is_some() || self.overlapping(prefix).any(is_void) {
+            return Some(Vec::new());
+        }
+        let halves = prefix.subnets(prefix.prefix_len() + 1).into_iter().flatten();
+        Some(halves.flat_map(|half| self.remainder(half).unwrap_or_else(|| vec![half])).collect())
+    }
+
+    /// Returns what a list with these prefixes bans.
+    pub(super) fn spare<'a>(&'a self, prefixes: &'a [IpNet]) -> impl Iterator<Item = IpNet> {
+        prefixes.iter().flat_map(|prefix| {
+            let remainder = self.remainder(*prefix);
+            remainder.is_none().then_some(*prefix).into_iter().chain(remainder.into_iter().flatten())
+        })
+    }
+
+    fn overlapping(&self, prefix: IpNet) -> impl Iterator<Item = &(IpNet, String)> {
+        let before_its_end = self.subnets.range(..=prefix.broadcast()).rev().map(|(_, it)| it);
+        before_its_end.take_while(move |(subnet, _)| subnet.broadcast() >= prefix.network())
+    }
+
+    fn clients_in(&self, prefix: IpNet) -> Option<&str> {
         let (first, last) = (prefix.network(), prefix.broadcast());
-        let subnet =
-            self.subnets.range(..=last).next_back().filter(|(_, (subnet, _))| subnet.broadcast() >= first);
-        let clients =
-            || self.clients.range(first..=last).flat_map(|(_, it)| it).find(|(end, _)| *end <= last);
-        subnet.map(|(_, (_, what))| what.as_str()).or_else(|| Some(&clients()?.1))
+        Some(&self.clients.range(first..=last).flat_map(|(_, it)| it).find(|(end, _)| *end <= last)?.1)
     }
 }
 
-/// A wider subnet is a provider's, and mostly has strangers.
-fn is_small(subnet: &IpNet) -> bool {
-    subnet.prefix_len() >= if subnet.addr().is_ipv4() { 20 } else { 48 }
+pub(super) fn is_private(subnet: IpNet) -> bool {
+    PRIVATE.split(' ').flat_map(str::parse::<IpNet>).any(|range| range.contains(&subnet))
 }

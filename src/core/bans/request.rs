@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 use overlay_api::model::{Ban, BanTarget, Name, NodeId, Prefix};
-use overlay_api::text::list;
-use overlay_api::{ApiError, BanAdd, BanChange, BanRemove, ErrorCode};
+use overlay_api::text::{Hinted, items, list};
+use overlay_api::{ApiError, BanAdd, BanChange, BanImport, BanRemove, ErrorCode};
 
+use super::list::{CHECK_THE_DOWNLOAD, read_list, without_host_bits};
 use super::local::{self, LocalBans};
 use super::protected::Protected;
 use crate::cluster::facts::MAX_LOCAL_BANS;
@@ -25,8 +26,8 @@ pub struct Asker<'a> {
     pub local: &'a LocalBans,
     /// The services that have a backend on it.
     pub served: BTreeSet<Name>,
-    /// Its host's addresses, and the subnets of its bridges.
-    pub of_host: Vec<IpNet>,
+    /// The addresses of all nodes' hosts, and the subnets of their bridges.
+    pub of_hosts: Vec<IpNet>,
     /// The user who asks.
     pub user: &'a str,
     /// The time in seconds since the Unix epoch.
@@ -65,9 +66,9 @@ impl Asker<'_> {
                 .hint(format!("run it on a manager: {}", self.intent.describe_managers()))
         };
         let mut services = self.services(&request.services)?;
-        if let Some(name) = services.difference(&self.served).next() {
+        if let Some(name) = services.iter().find(|name| !local::may_serve(self.intent, self.me, name)) {
             return Err(forbidden(format!(
-                "a worker bans only for the services that it serves, and {name} has no backend here"
+                "a worker bans only for the services that it may serve, and constraints keep {name} from this node"
             )));
         }
         if services.is_empty() {
@@ -76,10 +77,8 @@ impl Asker<'_> {
             services = self.served.iter().filter(is_published).cloned().collect();
         }
         if services.is_empty() {
-            return Err(forbidden(
-                "a worker bans only for the services that it serves, and none of these is published"
-                    .to_owned(),
-            ));
+            let cause = "by default, a worker bans only for the services that it serves, and none of these is published";
+            return Err(ApiError::new(ErrorCode::Forbidden, cause).hint("name a service with --service"));
         }
         if services.len() > local::MAX_SERVICES {
             let cause = format!("a worker bans for at most {} services at once", local::MAX_SERVICES);
@@ -173,22 +172,41 @@ impl Asker<'_> {
         }
     }
 
-    /// Takes the protected prefixes out of a list, and returns the warning.
-    pub fn skip_protected(&self, prefixes: &mut Vec<IpNet>, services: &BTreeSet<Name>) -> Option<String> {
-        let protected = self.protected(services);
-        let skipped = prefixes.extract_if(.., |prefix| protected.covered_by(*prefix).is_some());
-        let skipped: Vec<_> = skipped
-            .map(|prefix| {
-                format!(
-                    "{} ({})",
-                    BanTarget::Prefix(prefix),
-                    protected.covered_by(prefix).unwrap_or_default()
-                )
-            })
-            .collect();
-        (!skipped.is_empty()).then(|| {
-            format!("skipped, because it would shut out more than it seems to: {}", list(&skipped, MAX_NAMED))
-        })
+    /// Returns the prefixes that a new version of a list bans, and the warning about those that it spares.
+    ///
+    /// # Errors
+    /// The file is no list, or looks like a failed download.
+    pub fn import(&self, name: &Name, request: &BanImport) -> Result<(Vec<IpNet>, Option<String>), ApiError> {
+        let invalid = |flaw: Hinted| ApiError::new(ErrorCode::Invalid, flaw.cause).hint(flaw.hint);
+        let protected = self.protected(&self.services(&request.services)?);
+        let file = read_list(&request.text).map_err(invalid)?;
+        let spared = file.prefixes.iter().filter_map(|prefix| {
+            Some(format!("{} ({})", BanTarget::Prefix(*prefix), protected.covered_by(*prefix)?))
+        });
+        let spared: Vec<_> = spared.collect();
+        let mut prefixes: Vec<_> = protected.spare(&file.prefixes).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup();
+        // The page of an error often names the address of whoever has asked.
+        if prefixes.is_empty() && !file.is_of_crowdsec {
+            let cause =
+                format!("the list has only the cluster's own addresses: {}", list(&spared, MAX_NAMED));
+            return Err(invalid(Hinted::new(cause, CHECK_THE_DOWNLOAD)));
+        }
+        if let Some(BanTarget::List { prefixes: former, .. }) =
+            self.intent.bans.get(&name.to_string()).map(|it| &it.target)
+            && let Some(doubt) = file.doubt.filter(|_| 10 * prefixes.len() < 9 * former)
+        {
+            let cause = format!(
+                "the file {}, and would shrink the list from {former} to {}",
+                doubt.cause,
+                prefixes.len()
+            );
+            return Err(invalid(Hinted::new(cause, doubt.hint)));
+        }
+        let warning =
+            || format!("the cluster's own addresses are not banned in {}", list(&spared, MAX_NAMED));
+        Ok((prefixes, (!spared.is_empty()).then(warning)))
     }
 
     /// The names of the services that a request refers to.
@@ -211,7 +229,7 @@ impl Asker<'_> {
     fn protected(&self, services: &BTreeSet<Name>) -> Protected {
         let affected =
             self.intent.services.values().filter(|it| services.is_empty() || services.contains(&it.name));
-        Protected::new(self.intent, affected, &self.of_host)
+        Protected::new(self.intent, affected, &self.of_hosts)
     }
 
     fn draft(&self, request: &BanAdd, services: &BTreeSet<Name>) -> Result<BanChange, ApiError> {
@@ -219,14 +237,19 @@ impl Asker<'_> {
             ApiError::new(ErrorCode::Invalid, cause)
                 .hint("write it as in `overlayctl ban add 203.0.113.7 2001:db8::/48 --for 10m --service web`")
         };
-        let clients = Prefix::list(&request.clients.join(" ")).map_err(|error| invalid(error.to_string()))?;
+        let read = |client: &str| {
+            let prefix = client.parse::<Prefix>().map_err(|error| invalid(error.to_string()))?;
+            without_host_bits(prefix).map_err(|flaw| {
+                ApiError::new(ErrorCode::Invalid, format!("{client} is {}", flaw.cause)).hint(flaw.hint)
+            })
+        };
+        let clients: BTreeSet<_> = items(&request.clients.join(" ")).map(read).collect::<Result<_, _>>()?;
         if clients.is_empty() || request.duration.is_some_and(|duration| duration.0 == 0) {
             return Err(invalid("a ban needs a client, and a time above 0".to_owned()));
         }
         let (protected, mut change) = (self.protected(services), BanChange::default());
-        change.warnings.extend(clients.iter().filter_map(|client| client.warning()).take(MAX_NAMED));
         let author = self.author(request.author.as_ref().map_or(self.user, Name::as_str));
-        for prefix in clients.into_iter().map(Prefix::canonical).collect::<BTreeSet<_>>() {
+        for prefix in clients {
             let mut ban = Ban::new(BanTarget::Prefix(prefix), &author, self.now);
             if let Some(what) = protected.covered_by(prefix).filter(|_| !request.force) {
                 let cause =

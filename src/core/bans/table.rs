@@ -11,15 +11,19 @@ use ipnet::IpNet;
 use overlay_api::model::{Ban, Name, ServiceId};
 use siphasher::sip::SipHasher13;
 
+use super::hosts::Hosts;
 use super::list::BanList;
 use super::local::LocalBans;
-use crate::cluster::intent::{Intent, SharedMap, ban_key};
+use super::protected::Protected;
+use crate::cluster::intent::{Intent, ban_key};
 
 /// What a node has of the bans, beside the intent.
 #[derive(Debug, Clone, Default)]
 pub struct BanSources {
     /// The bans that nodes have made without the managers.
     pub local: Arc<LocalBans>,
+    /// The addresses and bridges of the nodes' hosts.
+    pub hosts: Hosts,
     /// The content of each list. It is a former one until the node has got the present one.
     pub lists: BTreeMap<Name, Arc<BanList>>,
     /// Why the node cannot get a list.
@@ -77,12 +81,14 @@ pub struct BanTables {
 /// What the tables were made from.
 #[derive(Debug, Clone, Default)]
 struct Basis {
-    of_managers: [SharedMap<String, Ban>; 2],
+    intent: Intent,
     sources: Arc<BanSources>,
     /// The ids of the services that bans name. A ban also holds for a later service of that name.
     services: BTreeMap<Name, Option<ServiceId>>,
     /// For each list, its id, its digest and the keys of its services.
     lists: Vec<(u32, String, Vec<[u8; 8]>)>,
+    /// The cluster's own addresses, which the lists spare. A node or a bridge may be younger than a list's import.
+    protected: Arc<Protected>,
     /// The time of the host's boot, and the first end of a ban, in seconds since the Unix epoch.
     boot: u64,
     next_end: Option<u64>,
@@ -174,18 +180,33 @@ impl BanTables {
         // Somebody may have set the clock.
         let boot = now.saturating_sub(uptime).as_secs();
         let (boot, now) = (if boot.abs_diff(former.boot) > 1 { boot } else { former.boot }, now.as_secs());
-        let of_managers = [intent.bans.clone(), intent.lifted_bans.clone()];
-        if (&of_managers, boot) == (&former.of_managers, former.boot)
+        let is_protected_current = sources.lists.is_empty()
+            || !former.sources.lists.is_empty()
+                && sources.hosts == former.sources.hosts
+                && (&intent.nodes, &intent.floating, &intent.networks)
+                    == (&former.intent.nodes, &former.intent.floating, &former.intent.networks);
+        if (&intent.bans, &intent.lifted_bans, boot)
+            == (&former.intent.bans, &former.intent.lifted_bans, former.boot)
+            && is_protected_current
             && Arc::ptr_eq(sources, &former.sources)
             && former.services.iter().all(|(name, id)| id_of(name) == *id)
             && former.next_end.is_none_or(|end| now < end)
         {
             return None;
         }
-        let mut new = Self {
-            basis: Basis { of_managers, sources: Arc::clone(sources), boot, ..Basis::default() },
-            ..Self::default()
+        let protected = if is_protected_current {
+            Arc::clone(&former.protected)
+        } else {
+            Arc::new(Protected::new(intent, std::iter::empty(), &sources.hosts.of_members(intent)))
         };
+        let basis = Basis {
+            sources: Arc::clone(sources),
+            protected,
+            intent: intent.clone(),
+            boot,
+            ..Basis::default()
+        };
+        let mut new = Self { basis, ..Self::default() };
         let (mut singles, mut lists) = (Vec::new(), Vec::new());
         let of_nodes = sources.local.in_force(intent, now).map(|(_, ban)| ban);
         for ban in intent.bans.values().filter(|ban| !ban.has_ended(now)).chain(of_nodes) {
@@ -207,14 +228,19 @@ impl BanTables {
         }
         new.basis.next_end = new.bans.values().filter_map(|ban| ban.until).min();
         new.singles = Arc::new(BanTable::compile(singles));
-        new.lists = if new.basis.lists == former.lists {
-            Arc::clone(&self.lists)
-        } else {
-            let entries = lists.iter().flat_map(|&(service, list, entry)| {
-                list.prefixes.iter().map(move |&prefix| (BanKey { service, prefix }, entry))
-            });
-            Arc::new(BanTable::compile(entries.collect()))
+        let protected = &new.basis.protected;
+        let spares_the_same = |list: &BanList| {
+            is_protected_current || protected.spare(&list.prefixes).eq(former.protected.spare(&list.prefixes))
         };
+        new.lists =
+            if new.basis.lists == former.lists && lists.iter().all(|(_, list, _)| spares_the_same(list)) {
+                Arc::clone(&self.lists)
+            } else {
+                let entries = lists.iter().flat_map(|&(service, list, entry)| {
+                    protected.spare(&list.prefixes).map(move |prefix| (BanKey { service, prefix }, entry))
+                });
+                Arc::new(BanTable::compile(entries.collect()))
+            };
         Some(new)
     }
 

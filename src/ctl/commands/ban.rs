@@ -23,7 +23,7 @@ use crate::output::{ListArgs, StatusFormat, ago, json, listing, printable, warn}
 pub(crate) enum BanCommand {
     /// Drop the packets of clients at the published ports of all nodes
     ///
-    /// Their open connections end. A worker can ban too, also without a manager, but only for the services that have a backend on it.
+    /// Their open connections end. A worker can ban too, also without a manager, but only for services that it may serve.
     #[command(after_help = ADD_EXAMPLES)]
     Add(AddArgs),
     /// Create or replace a list of banned addresses from a file

@@ -1,5 +1,7 @@
 //! Who is kept from the published ports.
 
+#[cfg(feature = "runtimes")]
+mod crowdsec;
 mod fail2ban;
 mod lists;
 mod single;
@@ -7,7 +9,7 @@ mod single;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, Result, ensure};
-use overlay_api::model::{Ban, Protocol};
+use overlay_api::model::{Ban, Prefix, Protocol};
 use overlay_harness::client::is_closed;
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, LabEndpoint, Node, eventually};
 
@@ -54,6 +56,13 @@ impl Site {
     /// The client's addresses.
     fn client(&self) -> [String; 2] {
         [false, true].map(|ipv6| self.external.address(ipv6).to_string())
+    }
+
+    /// The subnets of four addresses around the client's.
+    fn subnets(&self) -> Result<[String; 2]> {
+        let [v4, v6] = self.client();
+        let subnet = |text: String| anyhow::Ok(text.parse::<Prefix>()?.net().to_string());
+        Ok([subnet(v4 + "/30")?, subnet(v6 + "/126")?])
     }
 
     /// Checks that these ports serve the client, or that they drop it, on these nodes in both families and protocols.

@@ -75,7 +75,8 @@ fn a_ban_ends_by_itself_while_no_agent_runs() {
         let (site, nodes @ [n1, _]) = (Site::start(lab)?, lab.nodes());
         let [v4, v6] = site.client();
         // The shorter prefix outlasts the longer one.
-        n1.ctl(&["ban", "add", &format!("{v4}/30"), &format!("{v6}/126"), "--service=api"])?;
+        let [wide4, wide6] = site.subnets()?;
+        n1.ctl(&["ban", "add", &wide4, &wide6, "--service=api"])?;
         n1.ctl(&["ban", "add", &v4, &v6, "--for=12s"])?;
         site.wait_for(&nodes, &[WEB], false)?;
         nodes.iter().try_for_each(|node| node.kill())?;
@@ -90,7 +91,6 @@ fn a_workers_ban_needs_no_manager_and_outlasts_its_author_and_a_reboot() {
         let (site, [n1, n2, n3]) = (Site::start(lab)?, lab.nodes());
         let [v4, v6] = site.client();
         n1.kill()?;
-        expect_error(n2, &["ban", "add", &v4, "--service=api"], &["api has no backend here", "n1"])?;
         expect_error(n2, &["ban", "add", "0.0.0.0/1"], &["covers"])?;
         expect_error(n3, &["ban", "add", &v4], &["only for the services that it serves"])?;
         n2.ctl(&["ban", "add", &v4, &v6, "--for=1h"])?;
@@ -145,6 +145,9 @@ fn trace_monitor_the_counters_and_a_metric_name_the_ban_and_its_author() {
             Ok(())
         })?;
         monitor.wait_for(EventKind::Drop, "n1", &format!("service web: banned: {ban}"))?;
+        // The neighbours of the servers are clients in both families, and the servers themselves in neither.
+        n1.ctl(&["ban", "add", "198.51.100.9", "2001:db8::9"])?;
+        expect_error(n1, &["ban", "add", &n2.address(true).to_string()], &["of a node", "--force"])?;
         expect_error(n1, &["ban", "add", &n2.addr().to_string()], &["covers the node n2", "--force"])
     });
 }

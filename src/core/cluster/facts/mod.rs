@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node`, `endpoint`, `annex`, `restart`, `report`, `group`, `self_test`, `spare` | the record types and their encoding |
+//! | `node`, `endpoint`, `annex`, `restart`, `report`, `group`, `host`, `self_test`, `spare` | the record types and their encoding |
 //! | `record`, `digest` | the messages between nodes |
 //! | `store`, `generation` | the store of all records, and the merge rule |
 //! | `view`, `node_view`, `shards` | the decoded facts |
@@ -66,6 +66,7 @@ mod endpoint;
 mod generation;
 mod granted;
 mod group;
+mod host;
 mod node;
 mod node_view;
 mod presence;

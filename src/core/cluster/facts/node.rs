@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use overlay_api::model::{Ban, EndpointId, NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +50,8 @@ pub struct NodeFact {
     pub spares: SpareFacts,
     /// The bans that it has made without the managers, also in records of their own.
     pub bans: Vec<Ban>,
+    /// The addresses of its host and the subnets of its bridges, also in records of their own.
+    pub host: BTreeSet<IpNet>,
 }
 
 /// What is wrong with backends, by their primary endpoints and their TCP ports.
@@ -116,6 +119,7 @@ impl NodeFact {
             groups: BTreeSet::new(),
             spares: SpareFacts::default(),
             bans: Vec::new(),
+            host: [].into(),
         }
     }
 
@@ -168,6 +172,7 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         groups: _,
         spares: _,
         bans: _,
+        host: _,
     } = fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
     let of_kind = |kind| troubles.iter().filter(move |(_, trouble)| **trouble == kind);
@@ -223,6 +228,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         groups: Default::default(),
         spares: Default::default(),
         bans: Vec::new(),
+        host: [].into(),
         report: Report::default(),
     })
 }
@@ -256,6 +262,7 @@ mod tests {
             groups: Default::default(),
             spares: Default::default(),
             bans: Vec::new(),
+            host: [].into(),
             report: Report::default(),
         };
         let bytes = encode(&fact);
@@ -289,6 +296,7 @@ mod tests {
             groups: Default::default(),
             spares: Default::default(),
             bans: Vec::new(),
+            host: [].into(),
             report: Report::default(),
         };
         assert_eq!(decode(&bytes), Some(fact));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Endpoint, EndpointId};
 
-use super::{NodeFact, RecordKey, Report, ban, group, node, report, restart, self_test, spare};
+use super::{NodeFact, RecordKey, Report, ban, group, host, node, report, restart, self_test, spare};
 use crate::cluster::typed::TypedMap;
 
 /// The facts of one node.
@@ -28,12 +28,13 @@ impl NodeView {
         self.endpoints.changes_since(&other.endpoints).filter_map(|(_, _, endpoint)| endpoint)
     }
 
-    /// Whether the facts are the same, apart from endpoints, their multicast groups, and the node's bans and observations.
+    /// Whether the facts are the same, apart from endpoints, their multicast groups, and the node's bans, further addresses and observations.
     pub(super) fn is_same_host(&self, other: &Self) -> bool {
         let rest = |node: &Self| {
             node.fact.clone().map(|fact| NodeFact {
                 groups: BTreeSet::new(),
                 bans: Vec::new(),
+                host: BTreeSet::new(),
                 unreached: BTreeMap::new(),
                 lossy: BTreeSet::new(),
                 report: Report::default(),
@@ -60,6 +61,7 @@ impl NodeView {
                 self_test::KIND => view.fact.iter_mut().for_each(|fact| fact.decode_self_test(key, body)),
                 node::LOSSY => view.fact.iter_mut().for_each(|fact| fact.decode_lossy(key)),
                 ban::KIND => view.fact.iter_mut().for_each(|fact| ban::decode_into(&mut fact.bans, body)),
+                host::KIND => view.fact.iter_mut().for_each(|fact| host::decode_into(&mut fact.host, body)),
                 group::KIND => {
                     view.fact.iter_mut().for_each(|fact| group::decode_into(&mut fact.groups, body));
                 }

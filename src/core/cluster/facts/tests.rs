@@ -41,6 +41,7 @@ fn fact() -> NodeFact {
         spares: Default::default(),
         report: Default::default(),
         bans: Vec::new(),
+        host: [].into(),
     }
 }
 

@@ -94,6 +94,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
                 spares: Default::default(),
                 report,
                 bans: Vec::new(),
+                host: [].into(),
             });
             facts.endpoints.insert(endpoint.id, endpoint);
             continue;

@@ -127,6 +127,7 @@ impl FactStore {
         wanted.extend(fact.encode_lossy());
         wanted.extend(fact.spares.encode());
         wanted.extend(super::ban::encode(&fact.bans));
+        wanted.extend(super::host::encode(&fact.host));
         let mut former = std::mem::replace(&mut self.own_keys, wanted.keys().copied().collect());
         former.insert(restart::KEY);
         for (_, old, new) in endpoints.changes_since(&self.own_endpoints) {

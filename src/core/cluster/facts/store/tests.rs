@@ -24,6 +24,7 @@ fn first_delta(generation: u64) -> Delta {
         spares: Default::default(),
         report: Default::default(),
         bans: Vec::new(),
+        host: [].into(),
     };
     FactStore::new(OWNER, generation).announce(&fact, &[]).expect("the first announcement is a change")
 }

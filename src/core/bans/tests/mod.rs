@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,8 @@ use super::*;
 use crate::cluster::facts::{FactStore, MAX_LOCAL_BANS, NodeFact, View};
 use crate::cluster::intent::{BanCommand, Command, Intent, IntentDelta, IntentError, MAX_LISTED};
 use crate::fixtures::{World, apply, create_service, fact, node_id, publish, service, set_zone, zone_a};
+
+mod lists;
 
 const NOW: u64 = 1_000_000;
 const DAY: u64 = 24 * 3600;
@@ -35,8 +37,8 @@ fn intent() -> Intent {
 
 /// The node `n`, which has a backend of `web`.
 fn asker<'a>(n: u8, intent: &'a Intent, local: &'a LocalBans) -> Asker<'a> {
-    let (served, of_host) = ([name("web")].into(), vec![net("172.17.0.0/16")]);
-    Asker { me: node_id(n), intent, local, served, of_host, user: "root", now: NOW }
+    let (served, of_hosts) = ([name("web")].into(), vec![net("172.17.0.0/16")]);
+    Asker { me: node_id(n), intent, local, served, of_hosts, user: "root", now: NOW }
 }
 
 fn request(clients: &str, services: &[&str]) -> BanAdd {
@@ -73,68 +75,38 @@ fn ban(prefix: &str, services: &[&str], until: Option<u64>) -> Ban {
     ban
 }
 
+fn keep_api_from_node_2(intent: &mut Intent) {
+    intent.cluster.as_mut().unwrap().level = Level::SUPPORTED;
+    let api = intent.service_named(&name("api")).unwrap().id;
+    intent.services.get_mut(&api).unwrap().options.constraints = zone_a();
+    set_zone(intent, 2, "b");
+}
+
 /// The view of a node that has heard these bans from node 2.
 fn announced(bans: Vec<Ban>) -> View {
+    heard(&NodeFact { bans, ..fact(2, 1500) })
+}
+
+fn heard(fact: &NodeFact) -> View {
     let [mut owner, mut other] = [2, 1].map(|n| FactStore::new(node_id(n), 1));
-    other.merge(owner.announce(&NodeFact { bans, ..fact(2, 1500) }, &[]).unwrap());
+    other.merge(owner.announce(fact, &[]).unwrap());
     let mut view = View::default();
     view.node_view_mut(node_id(2)).fact = other.node_fact(node_id(2)).cloned();
     view
 }
 
 #[test]
-fn lists_are_read_as_they_are_published() {
-    let expected = ["192.0.2.7/32", "198.51.100.0/24", "2001:db8::/32"].map(net);
-    for text in [
-        "192.0.2.7\n198.51.100.0/24\n2001:db8::/32",
-        "\u{feff}; Spamhaus\r\n198.51.100.0/24 ; SBL1\r\n\r\n2001:DB8::/32 ; SBL2\r\n192.0.2.7/32\r\n192.0.2.7\r\n",
-        "# ipsum\n#\n::ffff:192.0.2.7\t9\n  198.51.100.0 - 198.51.100.255\n2001:db8::/32\t# v6\n",
-        r#"{"cidr":"192.0.2.7/32","sblid":"SBL1"}
-           {"cidr":"198.51.100.0/24","rir":"arin"}
-           {"cidr":"2001:db8::/32","rir":"arin"}
-           {"type":"metadata","timestamp":1700000000,"records":3}"#,
-        "id,source,ip,reason\n1,CAPI,Ip:192.0.2.7,a/ssh-bf\n2,lists,Range:198.51.100.0/24,b\n3,c,\"2001:db8::/32\",d\n",
-    ] {
-        assert_eq!(read_list(text).unwrap(), (expected.to_vec(), None), "{text:?}");
-        let utf16: Vec<u8> =
-            "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
-        assert_eq!(read_list(&decode_list(&utf16)).unwrap().0, expected);
-    }
-    assert_eq!(read_list(&decode_list(b"# caf\xe9\n192.0.2.7")).unwrap().0, expected[..1]);
-    assert_eq!(BanList::from_stored(String::new(), &write_list(&expected)).unwrap().prefixes, expected);
-    assert!(read_list("\n10.0.0.5/8").unwrap().1.unwrap().starts_with("line 2: 10.0.0.5/8 is read as"));
-}
-
-#[test]
-fn a_file_that_is_no_list_replaces_none() {
-    for (text, cause) in [
-        ("", "has no address"),
-        ("# only this\nip,reason\n", "has no address"),
-        ("<html>\n<body>Too many requests</body>", "line 2 has no address"),
-        ("192.0.2.777\n192.0.2.7", "line 1 has no address"),
-        ("fe80::zz\n192.0.2.7", "line 1 has no address"),
-        ("192.0.2.7\n192.0.2.0/33", "line 2 has no address"),
-        ("allow 192.0.2.7;", "line 1 has words before its address"),
-        ("192.0.2.0,192.0.2.255,NL", "line 1 has several addresses"),
-    ] {
-        let error = read_list(text).unwrap_err();
-        assert!(error.cause.contains(cause), "{text:?}: {error:?}");
-    }
-}
-
-#[test]
-fn a_ban_that_would_shut_out_everybody_needs_force_and_is_skipped_in_a_list() {
+fn a_ban_that_would_shut_out_everybody_needs_force() {
     let (mut intent, local) = (intent(), LocalBans::default());
     let api = intent.service_named(&name("api")).unwrap().id;
     let mut change = crate::cluster::intent::ServiceChange::default();
     change.options.allow_from = Some("198.51.100.8,198.51.100.9".parse().unwrap());
     apply(&mut intent, &Command::UpdateService { id: api, change }).unwrap();
-    let mut node = intent.nodes[&node_id(2)].clone();
-    node.underlay = ["192.0.2.0/24", "2001:db8:2::/64", "10.2.0.0/16"].map(net).into();
-    apply(&mut intent, &Command::PutNode(node)).unwrap();
-    let manager = asker(1, &intent, &local);
+    let mut manager = asker(1, &intent, &local);
+    manager.of_hosts.push(net("2001:db8:2::2"));
     let protected = [
-        ("2001:db8:2::9", "a subnet of the node host-2"),
+        ("2001:db8:2::2", "of a node"),
+        ("2001:db8:2::/64", "of a node"),
         ("192.0.2.2", "the node host-2"),
         ("192.0.0.0/8", "the node host-3"),
         ("::/0", "of a node"),
@@ -156,15 +128,35 @@ fn a_ban_that_would_shut_out_everybody_needs_force_and_is_skipped_in_a_list() {
         assert_eq!(manager.add(&request).unwrap().change.bans.len(), 1);
     }
     manager.add(&request("198.51.100.8/31", &["web"])).unwrap();
-    let harmless = ["192.0.2.4", "198.51.100.8", "10.2.0.0/16"].map(net);
-    let mut prefixes: Vec<_> = protected.iter().map(|(client, _)| net(client)).chain(harmless).collect();
-    assert!(
-        manager
-            .skip_protected(&mut prefixes, &BTreeSet::new())
-            .unwrap()
-            .contains("192.0.2.2 (the node host-2)")
-    );
-    assert_eq!(prefixes, harmless);
+    manager.add(&request("192.0.2.4 198.51.100.8 10.2.0.0/16", &[])).unwrap();
+}
+
+#[test]
+fn a_neighbour_of_the_servers_is_banned_in_both_families() {
+    let (mut intent, local) = (intent(), LocalBans::default());
+    let mut node = intent.nodes[&node_id(2)].clone();
+    node.underlay = ["192.0.2.0/24", "2001:db8:2::/64"].map(net).into();
+    apply(&mut intent, &Command::PutNode(node)).unwrap();
+    let change = asker(1, &intent, &local).add(&request("192.0.2.9 2001:db8:2::9", &[])).unwrap().change;
+    assert_eq!(change.bans.len(), 2);
+}
+
+#[test]
+fn a_subnet_with_host_bits_is_refused_even_with_force() {
+    let (intent, local, mut request) = (intent(), LocalBans::default(), request("198.51.100.77/24", &[]));
+    request.force = true;
+    let error = asker(1, &intent, &local).add(&request).unwrap_err();
+    assert_eq!(error.error, "198.51.100.77/24 is a subnet with host bits");
+    assert!(error.hint.unwrap().contains("198.51.100.0/24"));
+}
+
+#[test]
+fn a_worker_bans_for_a_named_service_before_its_backend_is_there() {
+    let (mut intent, local) = (intent(), LocalBans::default());
+    let add = |intent: &Intent| asker(2, intent, &local).add_locally(&request("203.0.113.7", &["api"]));
+    assert_eq!(add(&intent).unwrap().own.unwrap(), [ban("203.0.113.7", &["api"], Some(NOW + 601))]);
+    keep_api_from_node_2(&mut intent);
+    assert!(add(&intent).unwrap_err().error.contains("constraints keep api from this node"));
 }
 
 #[test]
@@ -175,7 +167,6 @@ fn a_worker_bans_only_few_and_narrow_prefixes_for_its_own_services() {
         assert_eq!(error.code, ErrorCode::Forbidden, "{error:?}");
         error.error
     };
-    assert!(refusal(&local, request("203.0.113.7", &["api"])).contains("api has no backend here"));
     assert!(refusal(&local, request("203.0.112.0/23", &[])).contains("wider than the /24"));
     assert!(refusal(&local, request("2001:db8::/47", &[])).contains("wider than the /48"));
     let mut forced = request("192.0.2.1", &[]);
@@ -204,10 +195,7 @@ fn a_worker_bans_only_few_and_narrow_prefixes_for_its_own_services() {
 #[test]
 fn nodes_ignore_what_a_worker_may_not_ban() {
     let mut intent = intent();
-    intent.cluster.as_mut().unwrap().level = Level::SUPPORTED;
-    let api = intent.service_named(&name("api")).unwrap().id;
-    intent.services.get_mut(&api).unwrap().options.constraints = zone_a();
-    set_zone(&mut intent, 2, "b");
+    keep_api_from_node_2(&mut intent);
     let (end, mut in_other_name) = (Some(NOW + 600), ban("203.0.113.1", &["web", "api"], Some(NOW + 600)));
     in_other_name.author = "root@host-1".to_owned();
     let view = announced(vec![
