@@ -4,6 +4,8 @@
 mod crowdsec;
 mod fail2ban;
 mod lists;
+#[cfg(feature = "runtimes")]
+mod reboot;
 mod single;
 
 use std::net::{IpAddr, SocketAddr};
