@@ -8,6 +8,7 @@ pub mod host_names;
 pub(crate) mod host_program;
 pub mod host_shutdown;
 pub mod others;
+pub mod socket_peer;
 pub mod tasks;
 pub mod user_names;
 pub mod watchdog;

@@ -17,7 +17,6 @@ mod router;
 mod services;
 
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -37,6 +36,7 @@ use tokio::time::Instant;
 
 pub use self::router::served_routes;
 use crate::bans::Bans;
+use crate::containers::catalog::access::docker_group;
 use crate::datapath::connections::Connections;
 use crate::datapath::events::Events;
 use crate::diagnosis::dashboard::Meter;
@@ -207,12 +207,6 @@ impl LocalApi {
         dashboard.close().await;
         std::fs::remove_file(&self.socket).with_context(|| format!("cannot remove {}", self.socket.display()))
     }
-}
-
-/// The group that may use the socket of root's Docker, and so has root's power anyway. A group's name alone does not prove that.
-fn docker_group() -> Option<Gid> {
-    let socket = std::fs::metadata(overlayd_docker::DOCKERD).ok()?;
-    (socket.uid() == 0 && socket.mode() & 0o020 != 0).then(|| Gid::from_raw(socket.gid()))
 }
 
 fn group_id(name: &str) -> anyhow::Result<Gid> {

@@ -75,10 +75,16 @@ pub struct LabelPrefixes(Vec<String>);
 
 impl LabelPrefixes {
     /// Whether a label has one of the prefixes. Case does not matter: Traefik takes `Traefik.http…`, too.
+    ///
+    /// No prefix selects the unsalted digests of a container's settings, against which a reader could test guesses of its passwords.
     pub fn matches(&self, key: &str) -> bool {
-        self.0
-            .iter()
-            .any(|prefix| key.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix)))
+        let is_digest = key.ends_with(".compose.config-hash")
+            || matches!(key, "overlay.compose.revision" | "docker.release");
+        !is_digest
+            && self
+                .0
+                .iter()
+                .any(|prefix| key.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix)))
     }
 }
 

@@ -27,8 +27,8 @@ settings_with_flags! {
         /// The Unix socket on which [proxies](../how-to/proxy.md) find the containers of all hosts. With
         /// `socket = "DIR/NAME.sock"`, the default is `DIR/NAME-docker/docker.sock`.
         docker_api_socket: PathBuf, default "`/run/overlay-docker/docker.sock`";
-        /// The group whose members may use `docker_api_socket` besides root. Without a group,
-        /// [everybody may](../explanation/security.md).
+        /// The group whose members may use `docker_api_socket` besides root. Without a group, Docker's group and
+        /// [the containers that mount the socket](../explanation/security.md#local-users) may.
         docker_api_group: String;
         /// The starts of the labels that travel from this node's containers to the other nodes, and that proxies see.
         label_prefixes: LabelPrefixes = LabelPrefixes::default();

@@ -1,7 +1,8 @@
 //! Docker's API for the whole cluster, as a proxy on a worker reads it. `runtimes/proxy.rs` has the real proxies.
 
+use std::fs::{self, Permissions};
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -29,7 +30,11 @@ fn a_worker_offers_the_containers_of_other_nodes() {
         proxy.read_until(r#""Action":"start""#)?;
 
         let rule = "x".repeat(8000);
-        set_labels(n2, "web", &json!({"traefik.rule": rule, "password": "secret"}))?;
+        set_labels(
+            n2,
+            "web",
+            &json!({"traefik.rule": rule, "password": "secret", "com.docker.compose.config-hash": "secret"}),
+        )?;
         proxy.read_until(&rule)?;
         let details = get(n3, "/containers/web/json")?;
         ensure!(
@@ -66,6 +71,55 @@ fn a_worker_offers_the_containers_of_other_nodes() {
 
         n3.stop()?;
         ensure!(n3.run_agent(&["cleanup"])?.0 && folder().is_err());
+        Ok(())
+    });
+}
+
+#[test]
+fn only_root_and_those_for_whom_root_has_mounted_the_socket_read_it() {
+    Lab::run(Topology::of(1), |lab| {
+        let [node] = lab.nodes();
+        lab.form_cluster()?;
+        let (socket, inside) = (socket(node), lab.folder().join("inside"));
+        let folder = socket.parent().context("no directory")?;
+        fs::create_dir(&inside)?;
+        fs::write(inside.join("docker.sock"), "")?;
+        for folder in [lab.folder(), &inside, folder.parent().context("no directory")?] {
+            fs::set_permissions(folder, Permissions::from_mode(0o755))?;
+        }
+        let nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups";
+        let ask = "curl -sS --unix-socket $2/docker.sock http://localhost/containers/json";
+        // $1 is the socket's directory, and $2 the place at which the client looks for the socket.
+        let answer = |start: &str, script: &str, place: &Path| {
+            let mut command = Command::new("env");
+            command::output(
+                command
+                    .args(start.split_whitespace())
+                    .args(["sh", "-ec", script, "sh"])
+                    .arg(folder)
+                    .arg(place),
+            )
+        };
+        let allowed = [
+            answer("", ask, folder)?,
+            answer("unshare --mount", &format!("mount --bind $1 $2; {nobody} {ask}"), &inside)?,
+            answer(
+                "unshare --mount",
+                &format!("mount --bind $1/docker.sock $2/docker.sock; {nobody} {ask}"),
+                &inside,
+            )?,
+        ];
+        ensure!(allowed.iter().all(|list| list.trim() == "[]"), "{allowed:?}");
+
+        // The second one is like a service that systemd has put into a sandbox.
+        let mut refused =
+            vec![answer(nobody, ask, folder)?, answer(&format!("unshare --mount {nobody}"), ask, folder)?];
+        // Some distributions keep user namespaces from their users.
+        let rootless = format!("{nobody} unshare --map-root-user --mount");
+        if answer(&rootless, "mount --bind $1 $2", &inside).is_ok() {
+            refused.push(answer(&rootless, &format!("mount --bind $1 $2; {ask}"), &inside)?);
+        }
+        ensure!(refused.iter().all(|text| text.contains("docker_api_group")), "{refused:?}");
         Ok(())
     });
 }

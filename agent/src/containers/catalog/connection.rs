@@ -1,6 +1,7 @@
 //! Answers the requests of one client.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use serde_json::json;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
+use super::access::may_read;
 use super::catalogs::Catalogs;
 
 /// How long a request waits until this node knows all containers. Gossip needs 15 s if a node is down.
@@ -29,6 +31,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The most bytes that are buffered for a client, in each direction.
 const BUFFER_SIZE: usize = 64 << 10;
+
+const FORBIDDEN: &str = "only root, Docker's group and containers that mount this socket may read it\n\
+    hint: for another user, set docker_api_group to that user's group in /etc/overlay/overlayd.toml";
 
 #[derive(Clone)]
 struct CatalogClient {
@@ -38,14 +43,24 @@ struct CatalogClient {
     listed: Arc<Mutex<Option<Arc<Catalog>>>>,
 }
 
-/// Runs until the client closes the connection.
-pub(super) async fn serve(stream: UnixStream, catalogs: Catalogs) -> hyper::Result<()> {
+/// Runs until the client closes the connection. `guarded` is the socket's path, if everybody can connect to it.
+pub(super) async fn serve(
+    stream: UnixStream,
+    catalogs: Catalogs,
+    guarded: Option<PathBuf>,
+) -> hyper::Result<()> {
+    let client = stream.peer_cred();
+    let check = move || guarded.is_none_or(|socket| client.is_ok_and(|client| may_read(client, &socket)));
+    let is_allowed = tokio::task::spawn_blocking(check).await.unwrap_or(false);
     let connection = CatalogClient { catalogs, listed: Arc::default() };
     let service = service_fn(move |request| {
         let (connection, (head, _)) = (connection.clone(), request.into_parts());
         async move {
-            let mut response =
-                connection.respond(&head.method, &head.uri).await.unwrap_or_else(|error| refuse(&error));
+            let mut response = if is_allowed {
+                connection.respond(&head.method, &head.uri).await.unwrap_or_else(|error| refuse(&error))
+            } else {
+                (StatusCode::FORBIDDEN, Json(json!({"message": FORBIDDEN}))).into_response()
+            };
             response.headers_mut().insert("api-version", HeaderValue::from_static(API_VERSION));
             Ok::<_, Infallible>(response)
         }

@@ -4,9 +4,11 @@
 //! | module | does |
 //! |---|---|
 //! | `socket` | opens the socket, and keeps it across restarts |
+//! | `access` | decides which clients may read |
 //! | `catalogs` | makes the catalog of the agent's state, when a client needs it |
 //! | `connection` | answers the requests of one client |
 
+pub(crate) mod access;
 mod catalogs;
 mod connection;
 pub(crate) mod socket;
@@ -27,7 +29,9 @@ pub fn start(config: &Config, state: watch::Receiver<Arc<AgentState>>) {
     match socket::open(config) {
         Ok(listener) => {
             let catalogs = Catalogs::new(config.label_prefixes.clone(), state);
-            let serve = move |stream| connection::serve(stream, catalogs.clone());
+            // With a group, the socket's mode keeps the others out.
+            let guarded = config.docker_api_group.is_none().then(|| config.docker_api_path());
+            let serve = move |stream| connection::serve(stream, catalogs.clone(), guarded.clone());
             tasks::spawn("catalog", Acceptor::new("Docker's API", None).run(listener, serve));
         }
         Err(error) => warn!(

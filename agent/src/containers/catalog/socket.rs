@@ -48,7 +48,7 @@ fn bind(path: &Path) -> Result<UnixListener> {
     Ok(UnixListener::bind(path)?)
 }
 
-/// Lets root and the members of `group` connect, or everybody: proxies run as any user.
+/// Lets root and the members of `group` connect, or everybody, whom [`super::access`] then checks.
 fn allow(path: &Path, group: Option<&str>) -> Result<()> {
     let set_mode =
         |mode| fs::set_permissions(path, Permissions::from_mode(mode)).context("cannot set its mode");
