@@ -146,7 +146,7 @@ enum Command {
     /// Print the address of a page that shows the cluster
     ///
     /// The page shows what is wrong, the nodes, the paths between them, and the services. It changes nothing. Metrics for
-    /// Prometheus are at /metrics. The command serves both until you stop it, unless the agent's setting dashboard_listen
+    /// Prometheus are at ADDRESS/metrics. The command serves both until you stop it, unless the agent's setting dashboard_listen
     /// keeps them open.
     Dashboard(dashboard::DashboardArgs),
     /// Make networks, services, policies and floating IPs as a file says

@@ -69,6 +69,14 @@ fn the_dashboard_shows_all_nodes_and_the_metrics_one_and_neither_a_secret() {
             ensure!(paths["rows"][1][0][0] == true, "{paths}");
             Ok(())
         })?;
+        let (address, _) = url.trim_end_matches('/').rsplit_once('/').context("the address has no token")?;
+        for path in ["", "overview.json", &format!("{}/overview.json", "0".repeat(32))] {
+            let error = format!(
+                "{:#}",
+                get(&desk, &format!("{address}/{path}"), &[]).err().context("it is answered")?
+            );
+            ensure!(error.contains("error: 403") && error.contains("lacks the token"), "{error}");
+        }
         for path in ["", "metrics", "overview.json", "paths.json", "endpoints.json", "map.json"] {
             let text = ask(path, &["--header", "Host: status.example.org"])?;
             ensure!(

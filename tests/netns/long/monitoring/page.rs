@@ -29,7 +29,7 @@ fn the_page_changes_when_a_backend_dies_or_a_path_breaks() {
         ensure!(sockets.lines().all(|line| line.contains(":2377 ") || line.contains(":7946 ")), "{sockets}");
         let desk = lab.namespace("desk")?;
         let (_command, url) = open_dashboard(&desk, n2, &[])?;
-        ensure!(url == "http://127.0.0.1:7948/", "{url}");
+        ensure!(url.starts_with("http://127.0.0.1:7948/"), "{url}");
         let browser = Browser::start(&desk, lab.folder())?;
         browser.open(&url)?;
         browser.wait_for("h1", "No faults found")?;
