@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use overlay_api::model::{Node, NodeId};
-use overlay_core::cluster::intent::{Intent, Leftovers, LostRestrictions, Restrictions, Revision};
+use overlay_core::cluster::intent::{Command, Intent, Leftovers, LostRestrictions, Restrictions, Revision};
 use overlay_core::membership;
 use overlayd_kernel::clock::unix_seconds;
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,9 @@ pub struct Recall {
     since: u64,
     #[serde(default, skip_serializing_if = "LostRestrictions::is_empty")]
     lost: LostRestrictions,
+    /// The restrictions with which the recovery has ended. What differs from them is a user's later word.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    recovered: Option<Restrictions>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +55,8 @@ struct Called {
 
 impl Recall {
     pub(super) fn of_members(me: NodeId, intent: &Intent, newest: Revision) -> Self {
-        let mut recall = Self { newest, since: unix_seconds(), ..Self::default() };
+        let recovered = Some(Restrictions::of(intent));
+        let mut recall = Self { newest, recovered, since: unix_seconds(), ..Self::default() };
         recall.add_members(me, intent);
         recall
     }
@@ -139,8 +143,7 @@ impl RecallTask {
             let before = recall.nodes.len();
             let open =
                 recall.nodes.values().filter(|it| intent.is_manager(me) && recall.is_open(it, &intent));
-            let calls: Vec<_> =
-                open.map(|called| self.call(called.clone(), &intent, recall.newest)).collect();
+            let calls: Vec<_> = open.map(|called| self.call(called.clone(), &intent, &recall)).collect();
             let outcomes: Vec<_> = stream::iter(calls).buffer_unordered(MAX_CONCURRENT).collect().await;
             recall.nodes.clear();
             let intent = Arc::clone(&self.log.watch().borrow());
@@ -161,23 +164,25 @@ impl RecallTask {
     }
 
     /// Returns the newer restrictions that the node has given up, unless it must be called again.
-    async fn call(
-        &self,
-        called: Called,
-        intent: &Intent,
-        newest: Revision,
-    ) -> (Called, Option<Restrictions>) {
+    async fn call(&self, called: Called, intent: &Intent, recall: &Recall) -> (Called, Option<Restrictions>) {
         let outcome = async {
             let node = match intent.nodes.get(&called.node.id) {
                 Some(node) => node.clone(),
                 None => self.admit(&called.node).await?,
             };
             let leftovers = self.tell(&node, Revision::of(intent).epoch).await?;
-            if called.missing.is_none() || leftovers.revision <= newest {
-                return Ok(Restrictions::default());
+            let is_late = called.missing.is_some() && leftovers.revision > recall.newest;
+            if is_late {
+                self.recover(&node, leftovers.doubt(&node).into_iter().chain(leftovers.commands())).await?;
             }
-            self.recover(&node, &leftovers).await?;
-            anyhow::Ok(leftovers.restrictions)
+            // The recovery itself takes no policy or ban from a single witness, even if that is the newest one.
+            if let Some((former, recovered)) = leftovers.former.as_ref().zip(recall.recovered.as_ref())
+                && leftovers.revision >= recall.newest
+            {
+                let present = Arc::clone(&self.log.watch().borrow());
+                self.recover(&node, former.commands(&present, recovered, unix_seconds())).await?;
+            }
+            anyhow::Ok(if is_late { leftovers.restrictions } else { Restrictions::default() })
         };
         let lost = outcome.await.inspect_err(|error| {
             debug!(node = called.node.hostname, error = format!("{error:#}"), "the node does not follow yet");
@@ -214,8 +219,12 @@ impl RecallTask {
         }
     }
 
-    async fn recover(&self, node: &Node, leftovers: &Leftovers) -> Result<(), ProposeError> {
-        for command in leftovers.doubt(node).into_iter().chain(leftovers.commands()) {
+    async fn recover(
+        &self,
+        node: &Node,
+        commands: impl IntoIterator<Item = Command>,
+    ) -> Result<(), ProposeError> {
+        for command in commands {
             match self.log.propose(command.clone()).await {
                 Ok(_) => info!(node = node.hostname, ?command, "recovered what a node had kept"),
                 // The node goes on keeping it, and names it in its status.

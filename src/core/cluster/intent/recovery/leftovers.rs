@@ -7,6 +7,7 @@ use overlay_api::model::{Endpoint, Labels, Name, Network, NetworkId, Node, NodeI
 use serde::{Deserialize, Serialize};
 
 use super::Restrictions;
+use super::narrowing::FormerRestrictions;
 use crate::cluster::intent::{
     Command, CreateNetwork, CreateService, Grants, Intent, NodeChange, Revision, mark_unknown, services,
     user_labels,
@@ -27,9 +28,12 @@ pub struct Leftovers {
     /// The users' labels of this node, if the new epoch has other ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     labels: BTreeMap<NodeId, Labels>,
-    /// The restrictions that the new epoch lacks. They no longer hold, and are only named.
+    /// The restrictions that the new epoch lacks. The manager names those that it cannot bring back.
     #[serde(default, skip_serializing_if = "Restrictions::is_empty")]
     pub restrictions: Restrictions,
+    /// The content of the node's restrictions, while the new epoch lacks any of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<FormerRestrictions>,
     /// When the node changed the epoch, in seconds since the Unix epoch.
     since: u64,
 }
@@ -44,6 +48,7 @@ impl Leftovers {
             grants: intent.grants.iter().map(|(id, grants)| (*id, grants.clone())).collect(),
             labels: intent.nodes.values().map(|node| (node.id, user_labels(node))).collect(),
             restrictions: Restrictions::of(intent),
+            former: Some(FormerRestrictions::of(intent)),
             since: now,
         }
     }
@@ -75,6 +80,7 @@ impl Leftovers {
             true => self.restrictions.keep_missing_in(intent),
             false => self.restrictions = Restrictions::default(),
         }
+        self.former.take_if(|_| self.restrictions.is_empty());
         let own = intent.nodes.get(&me).filter(|own| is_recent && !own.is_unknown()).map(user_labels);
         self.labels.retain(|node, labels| *node == me && own.as_ref().is_some_and(|own| own != labels));
         self.grants.retain(|network, grants| {

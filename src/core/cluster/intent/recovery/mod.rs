@@ -11,6 +11,7 @@
 //! | `labels` | the nodes' labels, and with them the projects |
 //! | `grants` | which node has which addresses |
 //! | `restrictions` | what one witness cannot widen, and what late nodes had of it |
+//! | `narrowing` | which restrictions come back on one node's word |
 //! | `losses` | what users are told that the recovery takes back |
 //! | `leftovers` | what a node keeps for its endpoints although the new epoch lacks it |
 
@@ -19,6 +20,7 @@ mod grants;
 mod labels;
 mod leftovers;
 mod losses;
+mod narrowing;
 mod nodes;
 mod restrictions;
 mod sources;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-use overlay_api::model::{Constraint, Service};
+use overlay_api::model::{Constraint, Policy, Service};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
@@ -31,14 +31,13 @@ struct Loss {
 }
 
 impl Restrictions {
-    pub(super) fn of(intent: &Intent) -> Self {
+    /// The restrictions of `intent`.
+    pub fn of(intent: &Intent) -> Self {
         let hash = |it: &dyn Debug| SipHasher13::new().hash(format!("{it:?}").as_bytes());
         let limited = intent.services.values().filter(|it| !it.options.allow_from.is_any());
-        let clients = limited
-            .map(|it| (format!("--allow-from of the service {}", it.name), hash(&it.options.allow_from)));
-        let constraints =
-            intent.all_constraints().map(|(of, it)| (format!("the constraints of the {of}"), hash(it)));
-        let policies = intent.policies.values().map(|it| (format!("the policy {}", it.name), hash(it)));
+        let clients = limited.map(|it| (name_of_clients(it), hash(&it.options.allow_from)));
+        let constraints = intent.all_constraints().map(|(of, it)| (name_of_constraints(&of), hash(it)));
+        let policies = intent.policies.values().map(|it| (name_of_policy(it), hash(it)));
         let bans = Vec::from_iter(intent.bans.values());
         let bans = (!bans.is_empty()).then(|| ("the bans".to_owned(), hash(&bans)));
         Self(clients.chain(constraints).chain(policies).chain(bans).collect())
@@ -46,6 +45,10 @@ impl Restrictions {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn agrees_with(&self, other: &Self, name: &str) -> bool {
+        self.0.get(name) == other.0.get(name)
     }
 
     /// Keeps those that `intent` lacks, or has in another version.
@@ -79,10 +82,22 @@ impl LostRestrictions {
             now.abs_diff(loss.since) < REPORT_TIME.as_secs() && present.0.get(*name).copied() == loss.instead
         });
         open.map(|(name, Loss { node, .. })| {
-            format!("{name}: {node} was away, and had a newer version, which no longer holds; make that change again")
+            format!("{name}: {node} was away, and had a newer version, which does not hold as a whole; make that change again")
         })
         .collect()
     }
+}
+
+pub(super) fn name_of_clients(service: &Service) -> String {
+    format!("--allow-from of the service {}", service.name)
+}
+
+pub(super) fn name_of_constraints(owner: &str) -> String {
+    format!("the constraints of the {owner}")
+}
+
+pub(super) fn name_of_policy(policy: &Policy) -> String {
+    format!("the policy {}", policy.name)
 }
 
 /// Takes back a change of a service that does nothing to a restriction but widen it.

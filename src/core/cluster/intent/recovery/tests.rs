@@ -505,3 +505,58 @@ fn a_restriction_that_only_a_late_node_had_is_named_until_a_user_changes_it() {
     assert!(lost.describe(&open_to("10.1.0.0/16", &constraints), NOW).is_empty());
     assert!(lost.describe(&restored, NOW + 25 * 3600).is_empty());
 }
+
+/// The intent after a node with the intent `late` has returned. It was `restored` at first, and is `present` by then.
+fn after_return(late: &Intent, restored: &Intent, present: &Intent) -> Intent {
+    let mut intent = present.clone();
+    let former = leftovers(late, present, &[]).former.unwrap_or_default();
+    for command in former.commands(present, &Restrictions::of(restored), NOW) {
+        apply(&mut intent, &command).unwrap();
+    }
+    intent
+}
+
+#[test]
+fn a_late_node_narrows_clients_and_constraints_but_widens_none_and_yields_to_a_user() {
+    let (one, two) = (&["node.labels.zone!=dmz"][..], &["node.labels.zone!=dmz", "node.labels.rack!=7"][..]);
+    for (restored, late, expected) in [
+        (open_to("any", &[]), open_to("10.0.0.0/8", one), open_to("10.0.0.0/8", one)),
+        (open_to("10.0.0.0/8", one), open_to("10.1.0.0/16,192.0.2.1", two), open_to("10.1.0.0/16", two)),
+        (open_to("10.1.0.0/16", two), open_to("10.0.0.0/8", one), open_to("10.1.0.0/16", two)),
+        (open_to("10.1.0.0/16", one), open_to("any", &["node.role==worker"]), open_to("10.1.0.0/16", one)),
+        (open_to("10.1.0.0/16", one), open_to("10.2.0.0/16", one), open_to("10.1.0.0/16", one)),
+    ] {
+        let intent = after_return(&late, &restored, &restored);
+        assert_eq!((&intent.services, &intent.networks), (&expected.services, &expected.networks));
+    }
+    let changed = open_to("10.0.0.0/8", one);
+    assert_eq!(after_return(&open_to("10.1.0.0/16", two), &open_to("any", &[]), &changed), changed);
+}
+
+#[test]
+fn a_late_node_brings_back_only_the_policies_that_open_nothing() {
+    let with = |policies: &[(&str, &str, &[&str])]| {
+        let mut intent = backup();
+        for (name, selector, rules) in policies {
+            let mode = overlay_api::model::PolicyMode::Enforce;
+            let mut policy =
+                overlay_api::model::Policy::new(name.parse().unwrap(), selector.parse().unwrap(), mode);
+            policy.incoming = Some(rules.iter().map(|rule| rule.parse().unwrap()).collect());
+            intent.policies.insert(policy.name.clone(), policy);
+        }
+        intent
+    };
+    let db = ("db", "service=db", &["service=api", "service=web"][..]);
+    let restored = with(&[db]);
+    for (late, comes_back) in [
+        (with(&[("db", "service=db", &["service=api"])]), true),
+        (with(&[db, ("cache", "service=cache", &["service=api"])]), true),
+        (with(&[db, ("closed", "all", &[])]), true),
+        (with(&[("db", "service=db", &["service=mail"])]), false),
+        (with(&[("db", "service=other", &[])]), false),
+        (with(&[db, ("open", "project=shop", &["service=mail"])]), false),
+    ] {
+        let expected = if comes_back { &late } else { &restored };
+        assert_eq!(after_return(&late, &restored, &restored).policies, expected.policies);
+    }
+}
