@@ -284,7 +284,7 @@ pub fn survey(bytes: &[u8]) {
     let named = [server.clone(), server];
     let packages = servers::Packages::default();
     drop(servers::upgrade::plan(&named, &packages, false));
-    let Ok(cluster) = servers::Prospect::of_founder(&named[0], &named[1..], true, &[]) else { return };
+    let Ok(cluster) = servers::Prospect::of_founder(&named[0], &named[1..], Some(true), &[]) else { return };
     for named in [&named[..1], &named] {
         drop(
             servers::Enrolment { cluster: &cluster, named, others: &[], wishes: &[], packages: &packages }

@@ -99,8 +99,15 @@ async fn propose(
         let cause = "this node is a worker, and may only change what is its own".to_owned();
         return Err(asker.reject(&context.limits, RejectReason::CommandNotAllowed, cause).into());
     };
-    let described =
-        if let Command::PutNode(node) = &command { intent.check_description(node) } else { Ok(()) };
+    let described = match &command {
+        Command::PutNode(node) => intent.check_description(node).and_then(|()| {
+            intent
+                .nodes
+                .get(&node.id)
+                .map_or(Ok(()), |known| intent.check_clear_text_of_move(known, node.addr))
+        }),
+        _ => Ok(()),
+    };
     let CommandResult { version, outcome } = match described {
         Err(refusal) => CommandResult { version: intent.version, outcome: Err(refusal) },
         Ok(()) if command.has_quota() && !is_manager(&intent, certificate) => {

@@ -12,6 +12,7 @@ use overlay_api::Offload;
 use overlay_api::model::{Attachment, TunnelStage};
 use overlay_api::text::Hinted;
 use overlay_core::cluster::shared::SharedMap;
+use overlay_core::cluster::underlay::HeldAddress;
 use overlay_core::config::Config;
 use overlay_core::containers::exposure;
 use overlay_core::datapath::reconcile::bond::{Bond, BondMember};
@@ -488,6 +489,21 @@ impl Interfaces {
         let index = self.index_of(name)?;
         let own = self.addresses.iter().filter(|address| address.index == index && address.is_primary());
         Some(own.map(|address| address.net.addr()).collect())
+    }
+
+    /// The addresses that the kernel uses, with the indices of their devices.
+    pub fn held_addresses(&self) -> Vec<HeldAddress<u32>> {
+        self.addresses.iter().filter(|address| address.check_usable().is_ok()).map(Address::held).collect()
+    }
+
+    /// The temporary and deprecated IPv6 addresses.
+    pub fn transient_addresses(&self) -> BTreeSet<IpAddr> {
+        self.addresses
+            .iter()
+            .map(Address::held)
+            .filter(|it| it.is_transient)
+            .map(|it| it.net.addr())
+            .collect()
     }
 
     /// All addresses of this machine, on any device.

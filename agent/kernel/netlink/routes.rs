@@ -11,6 +11,7 @@ use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, Addres
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteType};
 use nix::net::if_::if_indextoname;
 use overlay_api::text::Hinted;
+use overlay_core::cluster::underlay::HeldAddress;
 use rtnetlink::RouteMessageBuilder;
 
 use super::{Interfaces, Netlink, to_io_error};
@@ -196,6 +197,14 @@ impl Address {
     /// IPv6 marks its temporary addresses with the flag that IPv4 has for secondary ones.
     pub(super) fn is_primary(&self) -> bool {
         !self.flags.intersects(AddressHeaderFlags::Secondary | AddressHeaderFlags::Deprecated)
+    }
+
+    pub(super) fn held(&self) -> HeldAddress<u32> {
+        HeldAddress {
+            device: self.index,
+            net: self.net,
+            is_transient: self.net.addr().is_ipv6() && !self.is_primary(),
+        }
     }
 
     /// Checks that the kernel uses the address.

@@ -37,7 +37,7 @@ pub use attachment::{
 };
 pub use ban::{Ban, BanTarget};
 pub use bandwidth::Bandwidth;
-pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions, ImageLabels};
+pub use cluster_options::{AllowedPorts, ClearText, ClusterOption, ClusterOptions, ImageLabels};
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
 pub use endpoint::{Endpoint, HELD_LABEL, HOST_LABEL, WILDCARDS_LABEL, by_family};

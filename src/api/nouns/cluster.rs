@@ -76,7 +76,7 @@ pub struct ClusterInit {
     /// Recovers the existing cluster after its managers have lost their majority: this manager becomes the only one.
     #[serde(default)]
     pub force_new_cluster: bool,
-    /// Encrypts all packets between the nodes.
+    /// Encrypts all packets between the nodes. A cluster on a public address does so anyway, unless `clear_text` is `any`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypt: bool,
 }

@@ -9,7 +9,8 @@ use crate::model::{Tunnel, TunnelStage};
 routes! {
     /// Returns the state of the cluster's encryption. During a change, all nodes are asked what they lack.
     ENCRYPTION_PROGRESS: GET "/v1/cluster/encryption", gives Json<EncryptionProgress>;
-    /// Begins to turn encryption on or off. Nothing changes if a node answers that it cannot encrypt.
+    /// Begins to turn encryption on or off. Nothing changes if a node answers that it cannot encrypt. To turn it off is to choose clear
+    /// text, also between public addresses.
     CHANGE_ENCRYPTION: POST "/v1/cluster/encryption",
         takes Json<EncryptionChange>, gives Json<EncryptionProgress>;
     /// Replaces this node's key for the tunnel, and returns what the other nodes know of its tunnel now.

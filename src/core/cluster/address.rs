@@ -27,6 +27,8 @@ pub struct Host {
     /// Its addresses, by the MAC address of their device. That is empty for devices that are no
     /// network cards.
     pub cards: BTreeMap<Vec<u8>, BTreeSet<IpAddr>>,
+    /// Those of them that the kernel is going to remove.
+    pub transient: BTreeSet<IpAddr>,
 }
 
 /// What a node remembers of the host on which it last had its address.
@@ -72,7 +74,7 @@ impl Host {
     /// The fingerprint for a node that listens on this address, if the host has it.
     pub fn fingerprint(&self, listen: IpAddr) -> Option<Fingerprint> {
         let (mac, addresses) = self.cards.iter().find(|(_, addresses)| addresses.contains(&listen))?;
-        Some(Fingerprint { ids: self.ids.clone(), mac: mac.clone(), others: others(addresses, listen) })
+        Some(Fingerprint { ids: self.ids.clone(), mac: mac.clone(), others: self.others(addresses, listen) })
     }
 
     /// What this host is, unless another one answers as the node. `configured` is the setting `advertise_addr`.
@@ -93,10 +95,11 @@ impl Host {
             return Standing::OtherMachine;
         }
         let Some(known) = known.filter(|known| !known.mac.is_empty()) else { return Standing::Waiting };
-        let Some(now) = self.cards.get(&known.mac).map(|addresses| others(addresses, node.listen)) else {
+        let Some(now) = self.cards.get(&known.mac).map(|addresses| self.others(addresses, node.listen))
+        else {
             // The card itself may come late.
             let is_connected = |(mac, addresses): (&Vec<u8>, _)| {
-                !mac.is_empty() && !others(addresses, node.listen).is_empty()
+                !mac.is_empty() && !self.others(addresses, node.listen).is_empty()
             };
             return if self.cards.iter().any(is_connected) {
                 Standing::OtherMachine
@@ -110,21 +113,25 @@ impl Host {
             _ => Standing::Waiting,
         }
     }
+
+    /// The addresses that could replace `own`. A host gives itself link-local ones while it waits for DHCP.
+    fn others(&self, addresses: &BTreeSet<IpAddr>, own: IpAddr) -> BTreeSet<IpAddr> {
+        let fits = |address: &IpAddr| match address {
+            IpAddr::V4(address) => own.is_ipv4() && !address.is_link_local(),
+            IpAddr::V6(address) => own.is_ipv6() && !address.is_unicast_link_local(),
+        };
+        addresses
+            .difference(&self.transient)
+            .copied()
+            .filter(|address| *address != own && fits(address))
+            .collect()
+    }
 }
 
 /// The address under which a worker is listed while it frees its former one for another node. Packets for it reach no host:
 /// it is IPv4's dummy address (RFC 7600), or in IPv6's prefix for discarding (RFC 6666).
 pub fn placeholder(former: IpAddr) -> IpAddr {
     if former.is_ipv4() { [192, 0, 0, 8].into() } else { [0x100, 0, 0, 0, 0, 0, 0, 1].into() }
-}
-
-/// The addresses that could replace `own`. A host gives itself link-local ones while it waits for DHCP.
-fn others(addresses: &BTreeSet<IpAddr>, own: IpAddr) -> BTreeSet<IpAddr> {
-    let fits = |address: &IpAddr| match address {
-        IpAddr::V4(address) => own.is_ipv4() && !address.is_link_local(),
-        IpAddr::V6(address) => own.is_ipv6() && !address.is_unicast_link_local(),
-    };
-    addresses.iter().copied().filter(|address| *address != own && fits(address)).collect()
 }
 
 impl MachineIds {
@@ -185,7 +192,7 @@ mod tests {
     fn host(id: &str, cards: &[(u8, &[u8])]) -> Host {
         let card = |(mac, addresses): &(u8, &[u8])| (vec![*mac], addresses.iter().copied().map(ip).collect());
         let ids = MachineIds { installation: Some(id.to_owned()), hardware: None };
-        Host { ids, cards: cards.iter().map(card).collect() }
+        Host { ids, cards: cards.iter().map(card).collect(), transient: BTreeSet::new() }
     }
 
     const NODE: Addresses = {
@@ -201,6 +208,13 @@ mod tests {
     fn the_same_card_with_one_new_address_is_the_node() {
         assert_eq!(standing(&[1], &host("a", &[(1, &[2])])), Standing::NewAddress(ip(2)));
         assert_eq!(standing(&[1, 7], &host("a", &[(1, &[2, 7]), (2, &[9])])), Standing::NewAddress(ip(2)));
+    }
+
+    #[test]
+    fn a_transient_address_neither_replaces_the_nodes_nor_hides_the_one_that_does() {
+        let with = |addresses| Host { transient: [ip(9)].into(), ..host("a", &[(1, addresses)]) };
+        assert_eq!(standing(&[1], &with(&[9])), Standing::Waiting);
+        assert_eq!(standing(&[1], &with(&[2, 9])), Standing::NewAddress(ip(2)));
     }
 
     #[test]

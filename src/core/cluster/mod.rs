@@ -11,6 +11,7 @@
 //! | [`leadership`] | when a manager may start an election, and when the leader steps down |
 //! | [`witnesses`] | the nodes of which a failover needs a majority |
 //! | [`address`] | whether a host is its node, a clone, or has a new address |
+//! | [`underlay`] | which addresses are public, and which ones last |
 //! | [`awaited`] | how messages name the nodes that something waits for |
 //! | [`codec`] | the encoding of what nodes store and send to each other |
 
@@ -26,4 +27,5 @@ pub mod projects;
 pub mod reachability;
 pub mod shared;
 pub mod typed;
+pub mod underlay;
 pub mod witnesses;

@@ -72,6 +72,7 @@ impl Applicant {
         };
         let replaces = intent.nodes.values().find(has_its_address).map(|other| other.id);
         intent.check_newcomer(&node, replaces)?;
+        intent.check_clear_text_of_newcomer(&node, from)?;
         Ok(AdmitNode { node, issuer, replaces })
     }
 }

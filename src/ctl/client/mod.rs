@@ -4,7 +4,7 @@
 
 mod compat;
 mod lines;
-mod release;
+pub(crate) mod release;
 mod remote;
 mod upgrade;
 

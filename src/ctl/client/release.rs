@@ -14,6 +14,7 @@ pub(crate) const V0_2_0: Release = Release([0, 2, 0], Level::BASE);
 pub(super) const V0_3_0: Release = Release([0, 3, 0], Level::BASE);
 pub(super) const V0_5_0: Release = Release([0, 5, 0], Level::BASE);
 pub(super) const V0_6_0: Release = Release([0, 6, 0], Level::BASE);
+pub(crate) const V0_7_0: Release = Release([0, 7, 0], Level::BASE);
 
 impl Release {
     /// Reads a version such as `0.2.0+173ed4e.level5`.

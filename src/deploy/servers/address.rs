@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use overlay_api::model::HostAddress;
 use overlay_api::text::Hinted;
+use overlay_core::cluster::underlay::{is_private, lasting_address};
 
 use super::survey::{Server, route_source};
 
@@ -34,7 +35,7 @@ impl NodeAddress {
         match (Self::wished(server, wishes, None, usual)?, usual) {
             (Some(wished), _) => Ok(wished),
             _ if !wishes.is_empty() => Err(Hinted::new("it has nothing that --advertise-addr names", hint)),
-            (None, Some(usual)) => Ok(Self::own(usual)),
+            (None, Some(usual)) => lasting_address(usual, &survey.held_addresses()).map(Self::own),
             (None, None) => Err(Hinted::new("its address is not known", hint)),
         }
     }
@@ -54,9 +55,10 @@ impl NodeAddress {
         if let Some(wished) = Self::wished(server, wishes, Some(contact), Some(source))? {
             return Ok(wished);
         }
+        let source = lasting_address(source, &server.survey.held_addresses())?;
         let is_translated =
-            |it: &&IpAddr| is_public(**it) && it.is_ipv4() == source.is_ipv4() && !has(server, **it);
-        match (is_public(source), is_public(contact), server.reached_at.iter().find(is_translated)) {
+            |it: &&IpAddr| !is_private(**it) && it.is_ipv4() == source.is_ipv4() && !has(server, **it);
+        match (!is_private(source), !is_private(contact), server.reached_at.iter().find(is_translated)) {
             (false, true, Some(public)) => Ok(Self { advertise: *public, listen: Some(source) }),
             (false, true, None) => Err(Hinted::new(
                 format!("it has the private address {source}, and the cluster the public one {contact}"),
@@ -86,10 +88,11 @@ impl NodeAddress {
         for wish in wishes.iter().chain(&settings.advertise_addr) {
             let mut is_interface = false;
             let resolved = wish.resolve(settings.api_port, peer, |name| {
-                let addresses = server.survey.addresses().filter(|(device, _)| *device == name);
-                let addresses = Vec::from_iter(addresses.map(|(_, address)| address));
-                is_interface = !addresses.is_empty();
-                is_interface.then_some(addresses)
+                let mut held = server.survey.held_addresses();
+                held.retain(|it| it.device == name);
+                is_interface = !held.is_empty();
+                is_interface
+                    .then(|| held.iter().filter(|it| !it.is_transient).map(|it| it.net.addr()).collect())
             });
             match resolved {
                 Ok(address) if has(server, address) => return Ok(Some(Self::own(address))),
@@ -108,17 +111,4 @@ impl NodeAddress {
 
 fn has(server: &Server, address: IpAddr) -> bool {
     server.survey.addresses().any(|(_, own)| own == address)
-}
-
-/// Whether the internet routes the address.
-pub fn is_public(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => {
-            // Tailscale's addresses are those for carriers' NAT (RFC 6598).
-            let is_reserved =
-                matches!(address.octets(), [100, 64..128, ..] | [198, 18 | 19, ..] | [240..=255, ..]);
-            !(address.is_private() || address.is_loopback() || address.is_link_local() || is_reserved)
-        }
-        IpAddr::V6(address) => address.segments()[0] >> 13 == 1,
-    }
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use overlay_api::model::{HostAddress, Nat, NodeId, UnderlayFamily};
 use overlay_api::text::{Hinted, list};
+use overlay_core::cluster::intent::{CLEAR_TEXT_HINT, check_all_private};
 
 use super::address::NodeAddress;
 use super::package::Packages;
@@ -109,6 +110,24 @@ fn is_behind_nat(address: IpAddr) -> bool {
 }
 
 impl Enrolment<'_> {
+    /// Checks that no server joins across the Internet in clear. The managers would refuse it, but only after its installation.
+    ///
+    /// # Errors
+    /// The cluster does not encrypt, a server joins, and an address is public.
+    pub fn check_clear_text(&self, plans: &[ServerPlan]) -> Result<(), Hinted> {
+        let joining = Vec::from_iter(plans.iter().filter_map(|plan| match plan.admission {
+            Admission::Join(address) => Some(address.advertise),
+            Admission::Init(_) | Admission::Member(_) => None,
+        }));
+        let Prospect { nodes, is_encrypted, .. } = self.cluster;
+        if *is_encrypted || joining.is_empty() {
+            return Ok(());
+        }
+        let hint = if nodes.is_empty() { "add --encrypt, or --no-encrypt" } else { CLEAR_TEXT_HINT };
+        check_all_private(joining.into_iter().chain(nodes.iter().map(|node| node.addr)))
+            .map_err(|error| Hinted::new(error.to_string(), hint))
+    }
+
     /// The plan for each of the named servers, and then for each of the others.
     ///
     /// # Errors

@@ -26,7 +26,7 @@ mod survey;
 mod tests;
 pub mod upgrade;
 
-pub use self::address::{NodeAddress, is_public};
+pub use self::address::NodeAddress;
 pub use self::enrolment::{Admission, Enrolment, ServerPlan};
 pub use self::package::{Package, PackageFormat, PackageKind, Packages};
 pub use self::prospect::Prospect;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use overlay_api::model::HostAddress;
 use overlay_api::text::{Hinted, list};
 use overlay_api::{EncryptionState, NodeRow, NodeStatus};
+use overlay_core::cluster::underlay::is_public;
 
 use super::address::NodeAddress;
 use super::survey::Server;
@@ -35,14 +36,15 @@ impl Prospect {
     }
 
     /// The cluster of the first server. If that is in none, as after a reinstallation, it is the cluster that has several of the
-    /// servers, or else the one that the first creates. `further` are the other servers.
+    /// servers, or else the one that the first creates. `further` are the other servers. Unless the user has chosen whether to
+    /// `encrypt`, a new cluster on a public address does.
     ///
     /// # Errors
     /// The first server has no address, or these arguments do not describe the cluster.
     pub fn of_founder(
         first: &Server,
         further: &[Server],
-        encrypt: bool,
+        encrypt: Option<bool>,
         wishes: &[HostAddress],
     ) -> Result<Self, Hinted> {
         let servers = Vec::from_iter([first].into_iter().chain(further));
@@ -56,7 +58,8 @@ impl Prospect {
         };
         let Some((member, agent)) = member.and_then(|it| Some((it, it.survey.agent.as_ref()?))) else {
             let address = NodeAddress::of_founder(first, wishes).map_err(|error| first.refusal(error))?;
-            return Ok(Self { nodes: Vec::new(), is_encrypted: encrypt, contact: address.advertise });
+            let is_encrypted = encrypt.unwrap_or_else(|| is_public(address.advertise));
+            return Ok(Self { nodes: Vec::new(), is_encrypted, contact: address.advertise });
         };
         let refuse = |cause: &str, hint: &str| member.refusal(Hinted::new(cause, hint));
         let nodes = rows(member).ok_or_else(|| {
@@ -78,7 +81,11 @@ impl Prospect {
                 Vec::from_iter(replaced.filter_map(|node| cluster.removal(node, &servers)).chain([add]));
             return Err(refuse(&format!("it is in a cluster with {}", list(&others, 5)), &cures.join("; ")));
         }
-        if encrypt && !cluster.is_encrypted {
+        if encrypt == Some(false) && cluster.is_encrypted {
+            let hint = "leave out --no-encrypt, and run `overlayctl cluster encryption off` afterwards";
+            return Err(refuse("it is in a cluster that encrypts", hint));
+        }
+        if encrypt == Some(true) && !cluster.is_encrypted {
             let hint = "leave out --encrypt, and run `overlayctl cluster encryption on` afterwards";
             return Err(refuse("it is in a cluster that does not encrypt", hint));
         }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use overlay_api::model::NodeId;
 use overlay_api::text::Hinted;
 use overlay_api::{EncryptionState, NodeRow};
+use overlay_core::cluster::underlay::HeldAddress;
 use overlay_core::config::{Config, Destination};
 use serde::Deserialize;
 
@@ -116,11 +117,20 @@ impl Survey {
 
     /// Each address with its device.
     pub(super) fn addresses(&self) -> impl Iterator<Item = (&str, IpAddr)> {
-        self.lines("addresses").filter_map(|line| {
+        self.held_addresses().into_iter().map(|held| (held.device, held.net.addr()))
+    }
+
+    pub(super) fn held_addresses(&self) -> Vec<HeldAddress<&str>> {
+        let held = self.lines("addresses").filter_map(|line| {
             let mut words = line.split_whitespace();
-            let device = words.nth(1)?;
-            Some((device, words.nth(1)?.split('/').next()?.parse().ok()?))
-        })
+            let (device, address) = (words.nth(1)?, words.nth(1)?);
+            // An address with a peer has no length.
+            let net = address.parse().or_else(|_| address.parse::<IpAddr>().map(Into::into)).ok()?;
+            let is_transient =
+                address.contains(':') && words.any(|word| matches!(word, "temporary" | "deprecated"));
+            Some(HeldAddress { device, net, is_transient })
+        });
+        held.collect()
     }
 
     pub(super) fn settings(&self) -> Result<Config, Hinted> {

@@ -195,6 +195,8 @@ fn faults(
     node_counts: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let findings = diagnosis.findings.iter().filter(|finding| counts(finding) && !comes_from_load(finding));
+    // The cluster had this fault before an agent could report it. The command asks about it at its end.
+    let findings = findings.filter(|finding| !FindingKind::ClearText.is(&finding.kind));
     let unexamined = diagnosis.unexamined.iter().filter(|node| node_counts(&node.hostname));
     findings
         .map(|finding| finding.summary.clone())

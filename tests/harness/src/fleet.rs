@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result};
 
 use crate::{ExternalNetwork, Node};
 
-/// The members' addresses, which are reserved for benchmarks (RFC 2544).
-const SUBNET: &str = "198.18.0.0/16";
+/// The members' addresses, which are not public (RFC 6598), so that they may join a cluster in clear.
+const SUBNET: &str = "100.64.0.0/16";
 /// The first of them.
-pub const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
+pub const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 1);
 
 /// Gives the client's namespace the members' addresses.
 ///

@@ -6,7 +6,7 @@ use overlay_api::model::{Level, NodeId, Tunnel};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, ErrorCode, TunnelStatus};
 use overlay_core::cluster::awaited;
-use overlay_core::cluster::intent::{Command, Encryption, EncryptionError, Intent, IntentError};
+use overlay_core::cluster::intent::{Encryption, EncryptionError, Intent, IntentError};
 use overlay_core::datapath::tunnel::without_session;
 use overlayd_cluster::peers::wait_until_applied;
 use overlayd_kernel::clock;
@@ -49,12 +49,12 @@ pub(crate) async fn change(
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let intent = member.intent();
-    if intent.encryption().wanted != on {
-        if on && !intent.encryption().has_tunnel() && intent.is_manager(member.node) {
-            intent.check_level(Level::FOURTH)?;
-            check_hosts(&member).await?;
-        }
-        member.log.propose(Command::SetEncryption { wanted: on }).await?;
+    if on && !intent.encryption().needs_tunnel() && intent.is_manager(member.node) {
+        intent.check_level(Level::FOURTH)?;
+        check_hosts(&member).await?;
+    }
+    for command in intent.commands_for_encryption(on) {
+        member.log.propose(command).await?;
     }
     let encryption = member.intent().encryption();
     let down = if encryption.step.is_some() { other_nodes(&member).down } else { Vec::new() };

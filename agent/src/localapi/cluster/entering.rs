@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::address::Addresses;
+use overlay_core::cluster::underlay::lasting_address;
 use overlayd_cluster::gossip::Signer;
 use overlayd_cluster::managers::delete_membership;
 use overlayd_cluster::store::Key;
@@ -27,7 +28,8 @@ pub(crate) async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) 
     Err(error)
 }
 
-/// Chooses the address to advertise: the requested one, the configured one, or the source address of packets to `peer`.
+/// Chooses the address to advertise: the requested one, the configured one, or the source address of packets to `peer`. A
+/// lasting address takes the place of a temporary source address.
 pub(crate) async fn choose_addresses(
     context: &Context,
     (requested, listen): (Option<IpAddr>, Option<IpAddr>),
@@ -37,10 +39,14 @@ pub(crate) async fn choose_addresses(
     let configured = context.config.advertise_addr.as_ref().filter(|_| requested.is_none());
     let addr = match requested.or(addresses::of_setting(context, configured, peer).await?) {
         Some(addr) => addr,
-        None => netlink.source_towards(peer).await.map_err(|error| {
-            ApiError::new(ErrorCode::Invalid, format!("no address to advertise: {error:#}"))
-                .hint("set --advertise-addr to an address of this node that the other nodes can reach")
-        })?,
+        None => {
+            let source = netlink.source_towards(peer).await.map_err(|error| {
+                ApiError::new(ErrorCode::Invalid, format!("no address to advertise: {error:#}"))
+                    .hint("set --advertise-addr to an address of this node that the other nodes can reach")
+            })?;
+            lasting_address(source, &netlink.interfaces().await.map_err(internal)?.held_addresses())
+                .map_err(|error| ApiError::new(ErrorCode::Invalid, error.cause).hint(error.hint))?
+        }
     };
     let own = listen.unwrap_or(addr);
     if own.is_ipv4() != addr.is_ipv4() {

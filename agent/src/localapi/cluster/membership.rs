@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_api::http::Extended;
-use overlay_api::model::{ClusterOptions, Nat, Node, NodeId, Role, Seconds, Tunnel};
+use overlay_api::model::{ClearText, ClusterOptions, Nat, Node, NodeId, Role, Seconds, Tunnel};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
     EphemeralJoin, ErrorCode,
 };
 use overlay_core::cluster::address::Standing;
 use overlay_core::cluster::intent::{Cluster, Command, EncryptionError, IntentError};
+use overlay_core::cluster::underlay::is_public;
 use overlay_core::membership::EPHEMERAL_LABEL;
 use overlay_core::projects::data_on;
 use overlayd_cluster::follower::{self, JoinError, NewMembership, ProposeError};
@@ -43,8 +44,22 @@ pub(crate) async fn init(
     }
     let lifetime = request.cert_lifetime.unwrap_or(Cluster::CERT_LIFETIME);
     let addresses = choose_addresses(&context, (request.advertise_addr, request.listen_addr), None).await?;
-    let tunnel =
-        if request.encrypt { Some(first_tunnel(&context.config, &context.store).await?) } else { None };
+    let tunnel = if request.encrypt {
+        Some(first_tunnel(&context.config, &context.store).await?)
+    } else if is_public(addresses.advertised) && options.clear_text() == ClearText::Private {
+        Some(first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {
+            error: format!(
+                "a cluster on the public address {} encrypts, but {}",
+                addresses.advertised, error.error
+            ),
+            hint: error.hint.map(|hint| {
+                format!("{hint}; or add --no-encrypt, if others may read the containers' packets")
+            }),
+            ..error
+        })?)
+    } else {
+        None
+    };
     let addr = store_listen_addr(&context, addresses)?;
     let node = Node {
         tunnel,

@@ -44,6 +44,10 @@ pub(crate) async fn set(
         expected.nodes.remove(&holder.id);
     }
     expected.check_description(&moved)?;
+    // A node that has lost its address would not hear of the operator's choice. It moves, and the managers decide.
+    if state.problem().is_none() {
+        expected.check_clear_text_of_move(known, addr)?;
+    }
     apply(&mut ManagersState::without_secrets(expected), &Command::PutNode(moved))?;
 
     // With its present address, this host would answer itself.

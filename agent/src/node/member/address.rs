@@ -254,5 +254,6 @@ pub(crate) async fn read_host(config: &Config) -> anyhow::Result<Host> {
         installation: read("/etc/machine-id"),
         hardware: read("/sys/class/dmi/id/product_uuid"),
     };
-    Ok(Host { ids, cards: Netlink::open()?.interfaces().await?.addresses_by_mac(config) })
+    let interfaces = Netlink::open()?.interfaces().await?;
+    Ok(Host { ids, cards: interfaces.addresses_by_mac(config), transient: interfaces.transient_addresses() })
 }

@@ -38,6 +38,17 @@ cluster_options! {
             shown_as: ("Labels", "of images"),
             example: "ignore",
         };
+        /// Between which addresses packets may travel while the cluster does not encrypt.
+        clear_text: ClearText = ClearText::Private, ClusterOption {
+            level: Level::EIGHTH,
+            flag: "clear-text",
+            value_name: "WHERE",
+            help: "Between which addresses packets may travel in clear: \"private\" ones; or \"any\", which --no-encrypt and \
+                \"cluster encryption off\" choose",
+            meaning: "between which addresses packets may travel in clear",
+            shown_as: ("Packets", "may travel in clear between these addresses"),
+            example: "any",
+        };
     }
 }
 
@@ -45,6 +56,24 @@ impl ClusterOptions {
     /// The options in which a new cluster differs from one that an earlier release has made.
     pub fn of_new_cluster() -> Self {
         Self { image_labels: Some(ImageLabels::Ignore), ..Self::default() }
+    }
+}
+
+impl From<ClearText> for ClusterOptions {
+    fn from(clear_text: ClearText) -> Self {
+        Self { clear_text: Some(clear_text), ..Self::default() }
+    }
+}
+
+text_enum! {
+    /// Between which addresses of nodes packets may travel without encryption.
+    "choice for clear text",
+    pub enum ClearText {
+        /// Only between addresses that the Internet does not route.
+        #[default]
+        Private = "private",
+        /// Between all addresses, because an operator has asked for that.
+        Any = "any",
     }
 }
 

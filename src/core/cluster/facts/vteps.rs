@@ -45,11 +45,14 @@ fn corrected(intent: &Intent, announced: &Arc<View>) -> Arc<View> {
         return view;
     }
     // The tunnel leads only to the addresses in the intent.
-    let is_valid =
-        |fact: &NodeFact| !intent.encryption().sends() && intent.check_underlay_address(fact.vtep).is_ok();
+    let is_valid = |node: &NodeId, fact: &NodeFact| {
+        !intent.encryption().sends()
+            && intent.check_underlay_address(fact.vtep).is_ok()
+            && intent.check_clear_text_of_move(&intent.nodes[node], fact.vtep).is_ok()
+    };
     // A node's own word frees its address, so two hosts can swap theirs.
     let moved: BTreeSet<NodeId> =
-        unusual.iter().filter(|(_, it)| is_valid(it)).map(|(node, _)| *node).collect();
+        unusual.iter().filter(|(node, it)| is_valid(node, it)).map(|(node, _)| *node).collect();
     let stays = |node: &&Node| !moved.contains(&node.id);
     let taken: BTreeSet<IpAddr> = intent.nodes.values().filter(stays).map(|node| node.addr).collect();
     for (node, fact) in unusual {
@@ -101,6 +104,11 @@ mod tests {
         for vteps in [["192.0.2.2", "198.51.100.7"], ["192.0.2.3", "192.0.2.2"]] {
             assert_eq!(used(&cluster(3), vteps), some(vteps));
         }
+    }
+
+    #[test]
+    fn no_packet_in_clear_follows_a_node_to_a_public_address() {
+        assert_eq!(used(&cluster(3), ["198.51.100.7", "198.18.0.7"]), some(["198.51.100.7", "192.0.2.3"]));
     }
 
     #[test]

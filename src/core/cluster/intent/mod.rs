@@ -88,6 +88,7 @@ pub use error::service::ServiceError;
 pub use error::trust::TrustError;
 pub use floating::{FloatingCommand, MAX_FLOATING};
 pub use history::{Descent, Dissent, FORK_HINT, Mark, Position, Trail};
+pub use limits::{CLEAR_TEXT_HINT, check_all_private};
 pub use maps::{Change, Indexed, IndexedMap, NetworkKey, ServiceKey, SharedMap};
 pub use members::MAX_MANAGERS;
 pub use membership::{

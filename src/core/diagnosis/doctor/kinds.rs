@@ -156,6 +156,8 @@ kinds! {
         TunnelMissing = "tunnel_missing", Error,
             "The cluster encrypts, and the node's WireGuard device cannot be made or configured.",
             hides [KernelDiffers, PathBlocked, DataPortBlocked, TunnelBlocked, NatBetweenNodes];
+        ClearText = "clear_text", Error,
+            "A node has a public address, the cluster does not encrypt, and no operator has [chosen](../how-to/encrypt.md#public-addresses) that.";
         AddressConflict = "address_conflict", Error, "Two machines answer for a node's address.",
             hides [
                 PathBlocked, DataPortBlocked, TunnelBlocked, GossipPortBlocked, ApiPortBlocked, PacketLoss, NodeDown,

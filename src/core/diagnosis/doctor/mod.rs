@@ -35,6 +35,7 @@
 //! | `projects` | finds the services of projects that are down, or run too few or too many containers |
 //! | `spares` | finds the spares that stand in, and those that could not |
 //! | `versions` | finds agents that do not support the cluster's level |
+//! | `clear_text` | finds public addresses in a cluster that does not encrypt |
 //! | `compat` | completes the findings in the status of an agent of version 0.1.0 |
 //! | `text` | names, lists and limits for texts |
 //!
@@ -45,6 +46,7 @@ mod agent;
 mod announced;
 mod bandwidth;
 mod blame;
+mod clear_text;
 mod compat;
 mod constraints;
 mod counters;
@@ -131,6 +133,7 @@ pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
     of_settings.extend(outdated::findings(examination));
     of_settings.extend(spares::findings(examination));
     of_settings.extend(versions::finding(examination));
+    of_settings.extend(clear_text::finding(examination));
     of_settings.extend(examination.announced.findings());
     let paths = examination.paths();
     let absent = absent::find(examination, &paths);

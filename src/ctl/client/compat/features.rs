@@ -15,7 +15,7 @@ use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL};
 use serde_json::Value;
 
 use self::Sign::{EndpointLabel, Field, Key, NetworkLabel, Route, ServiceLabel, WildcardName};
-use crate::client::release::{BUILD_0B44F1C, Release, V0_2_0, V0_3_0, V0_5_0, V0_6_0};
+use crate::client::release::{BUILD_0B44F1C, Release, V0_2_0, V0_3_0, V0_5_0, V0_6_0, V0_7_0};
 
 /// A command or an option that came with a later release than the first.
 #[derive(Debug)]
@@ -136,6 +136,11 @@ static FEATURES: &[Feature] = &[
 
     row(V0_6_0, "`ban`", &[
         Route(LIST_BANS.info), Route(ADD_BANS.info), Route(REMOVE_BANS.info), Route(IMPORT_BANS.info),
+    ]),
+
+    row(V0_7_0, "--no-encrypt or --clear-text", &[
+        Field(INIT_CLUSTER.info, "/clear_text"), Field(CHECK_INIT.info, "/clear_text"),
+        Field(UPDATE_CLUSTER.info, "/clear_text"),
     ]),
 ];
 

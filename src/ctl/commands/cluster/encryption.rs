@@ -14,7 +14,7 @@ use overlay_api::{
 };
 use overlay_core::cluster::awaited::by_cause;
 use overlay_core::cluster::intent::EncryptionError;
-use overlay_deploy::servers::is_public;
+use overlay_core::cluster::underlay::is_private;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -58,10 +58,24 @@ pub(super) fn change(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let Some(on) = args.state.map(|state| state == Switch::On) else {
-        return Ok(
-            out.write_all(encryption(&client.call(routes::ENCRYPTION_PROGRESS.request())?).as_bytes())?
-        );
+        return show(client, out);
     };
+    turn(client, on, args.detach, out, progress)
+}
+
+/// Says whether the cluster encrypts.
+pub(super) fn show(client: &Client, out: &mut dyn Write) -> Result<(), Error> {
+    Ok(out.write_all(encryption(&client.call(routes::ENCRYPTION_PROGRESS.request())?).as_bytes())?)
+}
+
+/// Turns encryption on or off, and waits for the end unless the user wants to `detach`.
+pub(in crate::commands) fn turn(
+    client: &Client,
+    on: bool,
+    detach: bool,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
     let (changing, goal) = match on {
         true => (EncryptionState::TurningOn, EncryptionState::On),
         false => (EncryptionState::TurningOff, EncryptionState::Off),
@@ -76,7 +90,7 @@ pub(super) fn change(
     let mut step = None;
     let mut began = Instant::now();
     let mut awaited = Vec::new();
-    while now.state == changing && !args.detach {
+    while now.state == changing && !detach {
         // The first answer names only the nodes that are down.
         let is_first = step.is_none();
         if step.replace(now.stage) != Some(now.stage) {
@@ -175,28 +189,13 @@ pub(in crate::commands) fn check_is_on(client: &Client) -> Result<(), Error> {
     Err(ApiError::new(ErrorCode::Conflict, cause).hint(EncryptionError::NotEncrypted.hint()).into())
 }
 
-/// Warns of a new cluster that would send in clear across the internet.
-pub(in crate::commands) fn warn_if_public(
-    addr: IpAddr,
-    hint: &str,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    if is_public(addr) {
-        let cause = format!(
-            "{addr} is a public address, and whoever is between the nodes can read the containers' packets"
-        );
-        writeln!(progress, "warning: {:#}", Hinted::new(cause, hint))?;
-    }
-    Ok(())
-}
-
 /// Warns of a node that has joined across the internet from a private address: only the tunnel could reach it there.
 pub(super) fn warn_if_behind_nat(
     own: IpAddr,
     manager: IpAddr,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    if is_public(manager) && !is_public(own) {
+    if !is_private(manager) && is_private(own) {
         let cause = format!(
             "this node has the private address {own}, and if it is behind NAT, the other nodes cannot reach it"
         );
@@ -220,20 +219,5 @@ mod tests {
         let pairs =
             [("192.168.1.2", "203.0.113.1"), ("10.0.0.2", "10.0.0.1"), ("203.0.113.2", "203.0.113.1")];
         assert_eq!(pairs.map(warns), [true, false, false]);
-    }
-
-    #[test]
-    fn only_public_addresses_get_a_warning() {
-        let warns = |addr: &str| {
-            let mut said = Vec::new();
-            warn_if_public(addr.parse().unwrap(), "add --encrypt", &mut said).unwrap();
-            String::from_utf8(said).unwrap().contains("hint: add --encrypt")
-        };
-        assert!(["203.0.113.1", "100.128.0.1", "2001:db8::1"].into_iter().all(warns));
-        assert!(
-            !["10.0.0.1", "172.16.0.1", "192.168.1.1", "100.100.1.1", "fd00::1", "::1"]
-                .into_iter()
-                .any(warns)
-        );
     }
 }

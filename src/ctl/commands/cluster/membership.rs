@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
 use overlay_api::http::Extended;
-use overlay_api::model::{HostAddress, ManagerHost, Role, Seconds};
+use overlay_api::model::{ClearText, HostAddress, ManagerHost, Role, Seconds};
 use overlay_api::{
     AddressQuery, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterLeave, ClusterLeft,
     ClusterSetAddress, JoinToken, JoinTokenQuery, ManagerQuery, RecoveryReport, routes,
 };
-use overlay_core::cluster::intent::EncryptionError;
+use overlay_core::cluster::underlay::is_public;
 
 use super::encryption;
 use super::options::{self, OptionFlags};
@@ -31,9 +31,12 @@ pub(crate) struct InitArgs {
     /// Lifetime of the nodes' certificates, at least 1m; renewal is automatic [default: 2160h]
     #[arg(long, alias = "cert-expiry", value_name = "TIME")]
     cert_lifetime: Option<Seconds>,
-    /// Encrypt all packets between the nodes, with WireGuard
+    /// Encrypt all packets between the nodes, with WireGuard [default: on a public address]
     #[arg(long)]
     encrypt: bool,
+    /// Let packets travel in clear, even between public addresses
+    #[arg(long, conflicts_with_all = ["encrypt", "clear_text", "force_new_cluster"])]
+    no_encrypt: bool,
     #[command(flatten)]
     options: OptionFlags,
     /// Make this manager the only manager of its existing cluster. Use this only if the majority of the managers is
@@ -74,14 +77,18 @@ pub(super) fn init(
         force_new_cluster: args.force_new_cluster,
         encrypt: args.encrypt,
     };
-    let request = Extended { base, more: args.options.0.clone() };
+    let mut request = Extended { base, more: args.options.0.clone() };
+    if args.no_encrypt {
+        request.more.clear_text = Some(ClearText::Any);
+    }
     let find = || is_member(client)?.then(|| client.call(routes::CHECK_INIT.request(&request))).transpose();
     let outcome =
         create_or_find(args.if_not_exists, || client.call(routes::INIT_CLUSTER.request(&request)), find)?;
     let is_new = matches!(outcome, Outcome::Created(_));
     let cluster = outcome.report("this node is a manager of a cluster already", progress)?;
-    if is_new && !args.encrypt && !args.force_new_cluster {
-        encryption::warn_if_public(cluster.manager.ip(), EncryptionError::NotEncrypted.hint(), progress)?;
+    if is_new && is_public(cluster.manager.ip()) {
+        // The cluster is there, whatever becomes of this request.
+        encryption::show(client, progress).ok();
     }
     let text = match (args.quiet, is_new) {
         (true, _) => format!("{}\n", cluster.join_token),
@@ -113,7 +120,8 @@ fn recovery(RecoveryReport { recovered, removed, unrecovered }: &RecoveryReport)
         ("Not recovered", unrecovered),
     ];
     let lists = lists.into_iter().filter(|(_, lines)| !lines.is_empty());
-    lists.map(|(title, lines)| list(title, lines) + "\n").collect()
+    let lists: String = lists.map(|(title, lines)| list(title, lines) + "\n").collect();
+    lists + "Both join tokens are new. Give the one below to the hosts that join by themselves.\n\n"
 }
 
 #[derive(Debug, Args)]

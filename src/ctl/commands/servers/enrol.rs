@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use overlay_api::http::Extended;
-use overlay_api::model::{ClusterOptions, HostAddress, Name, NodeId, Role};
+use overlay_api::model::{ClearText, ClusterOptions, HostAddress, Name, NodeId, Role};
 use overlay_api::{ClusterInit, ClusterJoin, Diagnosis, JoinTokenQuery, ManagerState, NodeRole, routes};
 use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_deploy::servers::{Admission, Enrolment, NodeAddress, Prospect, ServerPlan, upgrade};
@@ -15,7 +15,8 @@ use super::packages::Candidates;
 use super::plan::{PlanArgs, refused};
 use super::watch::{await_health, diagnose, patiently};
 use crate::client::Client;
-use crate::commands::cluster::encryption::warn_if_public;
+use crate::client::release::V0_7_0;
+use crate::commands::cluster::options;
 use crate::commands::{context, doctor};
 use crate::context::{Contexts, KnownNode};
 use crate::error::{Error, failure};
@@ -25,9 +26,12 @@ use crate::steps::{self, Reporter};
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// Encrypt all packets between the nodes, with WireGuard
+    /// Encrypt all packets between the nodes, with WireGuard [default: on a public address]
     #[arg(long)]
     encrypt: bool,
+    /// Let packets travel in clear, even between public addresses
+    #[arg(long, conflicts_with = "encrypt")]
+    no_encrypt: bool,
     /// Name under which this machine remembers the cluster [default: the first server's host name]
     #[arg(long)]
     name: Option<Name>,
@@ -74,15 +78,14 @@ pub(in crate::commands) fn create(
     let cluster = Prospect::of_founder(
         &fleet.servers[0],
         &fleet.servers[1..],
-        args.encrypt,
+        (args.encrypt || args.no_encrypt).then_some(args.encrypt),
         &args.servers.advertise_addr,
     );
     let cluster = cluster.map_err(|refusal| refused(vec![refusal], progress))?;
     let name = context_name(args, &contexts, &cluster, &fleet)?;
-    if cluster.nodes.is_empty() && !args.encrypt {
-        warn_if_public(cluster.contact, "add --encrypt", progress)?;
-    }
-    let Some(run) = Run::plan(&args.servers, cluster, fleet, &candidates, out, progress)? else {
+    let clear_text = if args.no_encrypt { ClearText::Any } else { ClearText::Private };
+    let clear_text = cluster.nodes.is_empty().then_some(clear_text);
+    let Some(run) = Run::plan(&args.servers, cluster, clear_text, fleet, &candidates, out, progress)? else {
         return Ok(());
     };
     let (manager, nodes) = run.carry_out(None, progress)?;
@@ -137,8 +140,10 @@ pub(in crate::commands) fn add(
     let mut details = entry.watchful().call(routes::LIST_NODE_DETAILS.request())?;
     details.sort_by(|one, other| one.row.hostname.cmp(&other.row.hostname));
     let rows = Vec::from_iter(details.iter().map(|node| node.row.clone()));
-    let cluster =
-        Prospect::of_nodes(rows, entry.call(routes::STATUS.request())?.encryption).map_err(Error::Step)?;
+    let status = entry.call(routes::STATUS.request())?;
+    let cluster = Prospect::of_nodes(rows, status.encryption).map_err(Error::Step)?;
+    let clear_text =
+        Some(options::changed(entry, &status)?.clear_text()).filter(|_| V0_7_0.is_in(&status.version));
     if !cluster.nodes.iter().any(|node| node.manager == Some(ManagerState::Leader)) {
         return Err(failure(
             "the managers have no leader, so no node can join",
@@ -155,7 +160,9 @@ pub(in crate::commands) fn add(
         let text = format!("{error}; if it has a firewall, run this command again when you can log in there");
         warn(&[printable(&text)], progress)?;
     }
-    let Some(run) = Run::plan(args, cluster, fleet, &candidates, out, progress)? else { return Ok(()) };
+    let Some(run) = Run::plan(args, cluster, clear_text, fleet, &candidates, out, progress)? else {
+        return Ok(());
+    };
     let is_manager = run.cluster.nodes.iter().any(|node| node.this && node.manager.is_some());
     let (manager, nodes) = run.carry_out(is_manager.then(|| entry.same_agent()), progress)?;
 
@@ -206,6 +213,8 @@ fn without_projects(mut diagnosis: Diagnosis) -> Diagnosis {
 /// A plan to which the user has agreed.
 struct Run {
     cluster: Prospect,
+    /// Where the cluster allows clear text. If that is not known, only its managers check it.
+    clear_text: Option<ClearText>,
     fleet: Fleet,
     /// How many of the fleet's servers the user has named. They come first.
     named: usize,
@@ -218,6 +227,7 @@ impl Run {
     fn plan(
         args: &AddArgs,
         cluster: Prospect,
+        clear_text: Option<ClearText>,
         mut fleet: Fleet,
         candidates: &Candidates,
         out: &mut dyn Write,
@@ -240,13 +250,16 @@ impl Run {
             packages: &packages,
         };
         let plans = enrolment.plan().map_err(|refusals| refused(refusals, progress))?;
+        if clear_text == Some(ClearText::Private) {
+            enrolment.check_clear_text(&plans).map_err(|refusal| refused(vec![refusal], progress))?;
+        }
         let hosts = Vec::from_iter(plans.iter().map(|plan| (plan.hostname.as_str(), plan.lines())));
         let outer_firewall = enrolment.outer_firewall(&plans);
         if let Some(rule) = &outer_firewall {
             writeln!(progress, "note: {rule}")?;
         }
         let is_agreed = args.plan.propose(&hosts, out, progress)?;
-        Ok(is_agreed.then_some(Self { cluster, fleet, named, plans, outer_firewall }))
+        Ok(is_agreed.then_some(Self { cluster, clear_text, fleet, named, plans, outer_firewall }))
     }
 
     /// The nodes that the cluster had before.
@@ -279,7 +292,7 @@ impl Run {
                     Admission::Member(id) => Ok(id),
                     Admission::Init(address) => {
                         reporter.say(&plan.hostname, "create the cluster");
-                        init(&manager, address, self.cluster.is_encrypted)
+                        init(&manager, address, self.cluster.is_encrypted, self.clear_text)
                     }
                     Admission::Join(address) => {
                         reporter.say(&plan.hostname, "join the cluster");
@@ -329,7 +342,12 @@ impl Run {
     }
 }
 
-fn init(agent: &Client, address: NodeAddress, encrypt: bool) -> Result<NodeId, Error> {
+fn init(
+    agent: &Client,
+    address: NodeAddress,
+    encrypt: bool,
+    clear_text: Option<ClearText>,
+) -> Result<NodeId, Error> {
     let base = ClusterInit {
         advertise_addr: Some(address.advertise),
         listen_addr: address.listen,
@@ -337,7 +355,8 @@ fn init(agent: &Client, address: NodeAddress, encrypt: bool) -> Result<NodeId, E
         force_new_cluster: false,
         encrypt,
     };
-    Ok(agent.call(routes::INIT_CLUSTER.request(&Extended { base, more: ClusterOptions::default() }))?.node)
+    let more = clear_text.filter(|it| *it == ClearText::Any).map(ClusterOptions::from).unwrap_or_default();
+    Ok(agent.call(routes::INIT_CLUSTER.request(&Extended { base, more }))?.node)
 }
 
 /// The token travels only in requests to the agents.

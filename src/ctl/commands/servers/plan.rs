@@ -19,7 +19,7 @@ pub(super) struct PlanArgs {
     pub(super) packages: Vec<PathBuf>,
     /// Do not ask
     #[arg(short, long)]
-    yes: bool,
+    pub(super) yes: bool,
     /// Only check the servers, and print the plan
     #[arg(long)]
     dry_run: bool,

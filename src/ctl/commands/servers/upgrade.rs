@@ -8,7 +8,9 @@ use clap::builder::NonEmptyStringValueParser;
 use overlay_api::text::{Hinted, list};
 use overlay_api::{ManagerState, NodeDetail, routes};
 use overlay_core::cluster::awaited;
+use overlay_core::cluster::intent::CLEAR_TEXT_HINT;
 use overlay_core::config::Config;
+use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_deploy::servers::Step;
 use overlay_deploy::servers::upgrade::{self, NodeUpgrade};
 
@@ -18,7 +20,10 @@ use super::packages::Candidates;
 use super::plan::{PlanArgs, refused};
 use super::watch::{await_health, diagnose};
 use crate::client::Client;
-use crate::error::Error;
+use crate::client::release::V0_7_0;
+use crate::commands::cluster::encryption;
+use crate::commands::consent;
+use crate::error::{Error, failure};
 use crate::output::{printable, warn};
 use crate::steps::Reporter;
 
@@ -119,7 +124,29 @@ pub(in crate::commands) fn upgrade(
     if let Some(dead) = &left_out {
         writeln!(out, "Left out: {dead}.")?;
     }
-    Ok(())
+    ask_about_clear_text(entry, args.plan.yes, out, progress)
+}
+
+/// Lets the operator of a public cluster in clear choose. Neither `--yes` nor silence is a choice.
+fn ask_about_clear_text(
+    entry: &Client,
+    yes: bool,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let mut findings = entry.call(routes::STATUS.request())?.findings.into_iter();
+    let Some(finding) = findings.find(|it| FindingKind::ClearText.is(&it.kind)) else { return Ok(()) };
+    let fault = printable(&format!("{}: {}", finding.summary, finding.affected));
+    // Only a cluster without earlier agents can store the choice of clear text.
+    if !entry.call(routes::LIST_NODES.request())?.iter().all(|node| V0_7_0.is_in(&node.version)) {
+        return warn(&[format!("{fault}; this command asks about it when all nodes are upgraded")], progress);
+    }
+    out.flush()?;
+    let question = format!("{fault}.\nTurn encryption on, or leave it off for good? [on/off] ");
+    match if yes { None } else { consent::answer(&question, progress)? }.as_deref() {
+        Some(answer @ ("on" | "off")) => encryption::turn(entry, answer == "on", false, out, progress),
+        _ => Err(failure(format!("the upgrade is complete, but a choice is left. {fault}"), CLEAR_TEXT_HINT)),
+    }
 }
 
 fn plan(
@@ -214,4 +241,41 @@ fn select(entry: &Client, args: &UpgradeArgs) -> Result<Vec<NodeDetail>, Error> 
 
 fn stopped(entry: &Client, at: Option<&NodeUpgrade>, faults: &str, later: &[NodeUpgrade]) -> Error {
     Error::Step(upgrade::stopped(entry.session().as_ref().map(|it| it.destination()), at, faults, later))
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_api::{Place, Status};
+    use serde_json::json;
+
+    use super::*;
+    use crate::client::tests::{FakeAgent, http};
+    use crate::tests::status_json;
+
+    /// The outcome of the question with `--yes`, and its warnings, if the only node has this version.
+    fn with_yes(is_exposed: bool, version: &str) -> (Result<(), Error>, String) {
+        let mut status: Status = serde_json::from_str(&status_json(true, "")).unwrap();
+        status.findings.extend(is_exposed.then(|| FindingKind::ClearText.finding(Place::default())));
+        let nodes = json!([{
+            "id": "2b".repeat(16), "hostname": "n1", "this": true, "status": "ready", "availability": "active",
+            "manager": "leader", "addr": "198.18.0.1", "version": version,
+        }]);
+        let answers = [json!(status)].into_iter().chain(is_exposed.then_some(nodes));
+        let agent = FakeAgent::with_responses(answers.map(|it| http(200, &it.to_string())).collect());
+        let mut progress = Vec::new();
+        let outcome =
+            ask_about_clear_text(&Client::new(&agent.socket()), true, &mut Vec::new(), &mut progress);
+        assert!(agent.requests().iter().all(|request| request.starts_with("GET")));
+        (outcome, String::from_utf8(progress).unwrap())
+    }
+
+    #[test]
+    fn yes_is_no_choice_of_clear_text() {
+        let hint = with_yes(true, "0.7.0+1a2b3c4.level8").0.unwrap_err().hint().unwrap();
+        assert!(hint.contains("cluster encryption on") && hint.contains("cluster encryption off"), "{hint}");
+        assert!(
+            matches!(with_yes(true, "0.6.0+eb28f16.level7"), (Ok(()), said) if said.contains("asks about it"))
+        );
+        assert!(matches!(with_yes(false, "0.7.0+1a2b3c4.level8"), (Ok(()), said) if said.is_empty()));
+    }
 }

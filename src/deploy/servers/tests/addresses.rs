@@ -60,3 +60,49 @@ fn ipv6_is_chosen_by_an_address_and_not_by_a_name() {
     assert_eq!(addresses(&named("ssh://[2001:db8::1]")), ["2001:db8::1"]);
     assert_eq!(addresses(&named("ssh://n1.example.com")), ["192.0.2.1"]);
 }
+
+#[test]
+fn no_server_gets_a_temporary_address() {
+    let with_privacy = |number: u8| {
+        let lines = [
+            format!("connection 2001:db8::9 50000 2001:db8::77{number} 22"),
+            format!(
+                "addresses 2: eth0 inet6 2001:db8::77{number}/64 scope global temporary dynamic \\ valid_lft 9sec"
+            ),
+            format!("+addresses 2: eth0 inet6 2001:db8::66{number}/64 scope global deprecated dynamic"),
+            format!("+addresses 2: eth0 inet6 2001:db8::{number}/64 scope global dynamic mngtmpaddr"),
+            format!("default_route src 2001:db8::77{number}"),
+        ];
+        server(number, &lines.each_ref().map(String::as_str))
+    };
+    for wishes in [&[][..], &["eth0"]] {
+        assert_eq!(
+            addresses(&create_with(&[with_privacy(1), with_privacy(2)], wishes)),
+            ["2001:db8::1", "2001:db8::2"]
+        );
+    }
+}
+
+fn public(number: u8) -> Server {
+    behind_nat(number, &format!("198.18.0.{number}"))
+}
+
+#[test]
+fn a_new_cluster_on_a_public_address_encrypts_unless_the_user_declines() {
+    let encrypts = |first: Server, wish| Prospect::of_founder(&first, &[], wish, &[]).unwrap().is_encrypted;
+    assert!(encrypts(public(1), None) && !encrypts(public(1), Some(false)));
+    assert!(!encrypts(server(1, &[]), None) && encrypts(server(1, &[]), Some(true)));
+}
+
+#[test]
+fn a_public_server_is_refused_before_it_is_prepared_for_a_cluster_in_clear() {
+    let refusal = |encryption, server: Server| {
+        let (cluster, named) = (&Prospect::of_nodes(vec![row(1, true)], encryption).unwrap(), &[server]);
+        let enrolment =
+            Enrolment { cluster, named, others: &[], wishes: &[], packages: &packages(named, "0.7.0") };
+        enrolment.check_clear_text(&enrolment.plan().unwrap()).err().map(|refusal| refusal.cause)
+    };
+    let [off, on] = [overlay_api::EncryptionState::Off, overlay_api::EncryptionState::On];
+    assert!(refusal(off, public(2)).unwrap().contains("198.18.0.2 is a public address"));
+    assert_eq!((refusal(on, public(2)), refusal(off, server(2, &[]))), (None, None));
+}

@@ -91,7 +91,7 @@ fn enrol(cluster: &Prospect, named: &[Server], others: &[Server], wishes: &[Host
 
 fn create_with(servers: &[Server], wishes: &[&str]) -> Vec<String> {
     let wishes = Vec::from_iter(wishes.iter().map(|wish| wish.parse().unwrap()));
-    match Prospect::of_founder(&servers[0], &servers[1..], true, &wishes) {
+    match Prospect::of_founder(&servers[0], &servers[1..], Some(true), &wishes) {
         Ok(cluster) => enrol(&cluster, servers, &[], &wishes),
         Err(refusal) => vec![format!("refused {refusal}")],
     }

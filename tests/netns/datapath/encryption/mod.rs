@@ -21,6 +21,7 @@ mod long_shortcuts;
 mod long_translation;
 #[cfg(feature = "long")]
 mod long_upgrade;
+mod public;
 mod tap;
 mod translation;
 mod wire;

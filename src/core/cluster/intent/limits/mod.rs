@@ -5,16 +5,19 @@
 //!
 //! | module | limits |
 //! |---|---|
+//! | `clear_text` | the public addresses in a cluster that does not encrypt |
 //! | `description` | the id, the address, the name and the size of a node |
 //! | `ports` | the ports that workers may publish |
 //! | `quotas` | how many addresses and services a worker may have |
 
+mod clear_text;
 mod description;
 mod ports;
 mod quotas;
 #[cfg(test)]
 mod tests;
 
+pub use clear_text::{CLEAR_TEXT_HINT, check_all_private};
 pub(super) use ports::set_worker_ports;
 
 use super::IntentError;
