@@ -42,7 +42,8 @@ fn writes_only_the_backup(shell: &Shell<'_>) -> Result<()> {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         let said = shell.run(&format!("cluster backup {name}"), Stdio::null(), file, 0)?;
         serde_json::from_str::<Backup>(&shell.read("backup")?)?;
-        ensure!(if mode == 0o600 { said.is_empty() } else { said.contains("chmod 600") }, "{said}");
+        let mode = shell.open("backup")?.metadata()?.permissions().mode() & 0o777;
+        ensure!(mode == 0o600 && said.is_empty(), "{mode:o}: {said}");
     }
     Ok(())
 }

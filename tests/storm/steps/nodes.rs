@@ -121,6 +121,7 @@ impl Action for NodeStep {
             }
             Self::Remove(host) => {
                 cluster.model.burst.disturbed.insert(host);
+                cluster.model.has_new_token |= cluster.model.config().managers().contains(&host);
                 cluster.change(&format!("node rm --force {host}"), |config| {
                     config.members.remove(&host);
                     forget_author(config, host, true);

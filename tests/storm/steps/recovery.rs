@@ -97,6 +97,7 @@ impl Action for RecoveryStep {
             }
         }
         model.replace_trust();
+        model.has_new_token = true;
         model.burst.unattended.insert(host);
         model.change(|config| {
             config.is_encrypted |= was_encrypted;

@@ -200,7 +200,8 @@ impl RunningRaft {
             }
         };
         let records = projects::before_removal(&self.intent.borrow(), command);
-        for record in &records {
+        let revocation = self.intent.borrow().revocation_before(command);
+        for record in records.iter().chain(&revocation) {
             self.write(record, deadline).await?;
         }
         if let Command::RemoveNode { id, force: true } = command {

@@ -19,7 +19,9 @@ use std::time::SystemTime;
 
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{Backup, RecoveryReport};
-use overlay_core::cluster::intent::{Cluster, Command, Intent, Recovered, Revision, State, apply, recover};
+use overlay_core::cluster::intent::{
+    Cluster, Command, Intent, Recovered, Revision, Secrets, State, apply, recover,
+};
 use overlay_core::membership::as_restorer;
 use overlay_core::projects::before_replacement;
 
@@ -34,7 +36,7 @@ use super::error::{BackupError, ClusterError};
 use super::init::{NewCluster, store_cluster};
 use super::raft::{create_log, read_state, remove_log};
 use crate::follower::{leftovers, replica, stored_intent};
-use crate::identity::{Authority, CertificateRequest, Identity, Token};
+use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
 use crate::store::{Key, Store};
 
 /// A backup that this node is about to restore, as the only manager.
@@ -53,13 +55,11 @@ impl Restoration {
     /// # Errors
     /// The backup cannot be used.
     pub fn new(backup: &Backup, node: Node) -> Result<Self, ClusterError> {
-        let (taken_at, backup, ban_lists) =
+        let (taken_at, mut backup, ban_lists) =
             (backup.taken_at, state_of(backup)?, backup::ban_lists_of(backup)?);
         let no_ca = || BackupError::Damaged("it contains no certificate authority".to_owned());
         let authority = Authority::from(backup.secrets.ca.clone().ok_or_else(no_ca)?);
-        let secret = backup.secrets.worker_secret.0.parse();
-        let secret = secret.map_err(|_| BackupError::Damaged("it contains no join token".to_owned()))?;
-        let token = Token { ca: authority.digest()?, secret };
+        let token = Token { ca: authority.digest()?, secret: replace_tokens(&mut backup.secrets) };
         let (identity, key) = sign_own(&authority, node.id, &backup.intent)?;
         let node = Node { key, ..node };
         Ok(Self { backup, ban_lists, taken_at, node, cluster: NewCluster { authority, identity, token } })
@@ -138,7 +138,8 @@ pub fn force_new_cluster(store: &Store) -> Result<(), ClusterError> {
 pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
     let identity = store.get::<Identity>(Key::Identity)?.ok_or(ClusterError::NotMember)?;
     let me = identity.node;
-    let State { intent: own, secrets, absent: own_records } = read_state(store.dir())?;
+    let State { intent: own, mut secrets, absent: own_records } = read_state(store.dir())?;
+    replace_tokens(&mut secrets);
     let Recovered { intent, epoch, newest, vouched, absent, mut report } =
         recover(&own, me, &inquiry.witnesses, unix_seconds());
     // The records of a manager that has lagged may be outdated.
@@ -155,6 +156,15 @@ pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<Recove
     start_epoch(store, me, state, renewed.as_ref())?;
     recall.save(store)?;
     Ok(report)
+}
+
+/// Replaces both join tokens, and returns the secret for workers. Only the lost managers knew whether a token was rotated since, and
+/// their disks still have the tokens.
+fn replace_tokens(secrets: &mut Secrets) -> Secret {
+    let worker = Secret::random();
+    secrets.worker_secret = worker.to_string().into();
+    secrets.manager_secret = Secret::random().to_string().into();
+    worker
 }
 
 /// A manager's identity for this node, and the digest of its key.

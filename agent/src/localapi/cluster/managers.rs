@@ -20,11 +20,22 @@ pub(crate) async fn join_token(
     let member = context.member()?;
     // A node that cannot read the secrets must not rotate them either.
     secrets(&member).await?;
-    if rotate {
-        let secret = Secret::random().to_string().into();
-        member.log.propose(Command::RotateToken { manager: role == Role::Manager, secret }).await?;
+    if rotate || role == Role::Manager && is_revoked(&member).await? {
+        rotate_token(&member, role).await?;
     }
     token(&context, &member, role).await
+}
+
+/// Whether the managers' token has ended with a manager's leave.
+async fn is_revoked(member: &MemberHandle) -> Result<bool, ApiError> {
+    member.log.read().await?;
+    Ok(secrets(member).await?.manager_secret.0.is_empty())
+}
+
+pub(super) async fn rotate_token(member: &MemberHandle, role: Role) -> Result<(), ApiError> {
+    let secret = Secret::random().to_string().into();
+    member.log.propose(Command::RotateToken { manager: role == Role::Manager, secret }).await?;
+    Ok(())
 }
 
 /// Returns the current token.

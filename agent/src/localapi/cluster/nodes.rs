@@ -18,6 +18,7 @@ use overlayd_cluster::peers::RaftGroupStatus;
 use overlayd_kernel::clock;
 use tokio::time::{sleep, timeout};
 
+use super::managers;
 use crate::cover;
 use crate::diagnosis::doctor;
 use crate::eventloop::Request;
@@ -181,6 +182,15 @@ pub(crate) async fn remove(
             tracing::warn!(%error, "cannot forget that a backend of the removed node was drained");
             break;
         }
+    }
+    // The removed manager knows both tokens, and learns nothing more.
+    for role in [Role::Manager, Role::Worker].into_iter().filter(|_| row.manager.is_some()) {
+        managers::rotate_token(&member, role).await.map_err(|error| {
+            let cause =
+                format!("{} was removed, but may still know the join tokens: {}", row.hostname, error.error);
+            ApiError::new(error.code, cause)
+                .hint("run `overlayctl cluster join-token --rotate` for worker and for manager")
+        })?;
     }
     Ok(row)
 }

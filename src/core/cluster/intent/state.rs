@@ -45,7 +45,7 @@ pub struct Secrets {
     pub next_ca: Option<CaKeys>,
     /// The secret of the join token for workers, hexadecimal.
     pub worker_secret: SecretString,
-    /// The secret of the join token for managers, hexadecimal.
+    /// The secret of the join token for managers, hexadecimal. It is empty from a manager's leave until a user asks for the token.
     pub manager_secret: SecretString,
 }
 

@@ -5,7 +5,9 @@
 
 use overlay_api::model::{Node, NodeId};
 
-use super::{CaKeys, Cluster, Intent, IntentError, SecretString, Secrets, State, TrustError, members};
+use super::{
+    CaKeys, Cluster, Command, Intent, IntentError, SecretString, Secrets, State, TrustError, members,
+};
 
 pub(super) fn init(
     intent: &mut Intent,
@@ -77,6 +79,20 @@ pub(super) fn force_new_cluster(intent: &mut Intent, node: NodeId, epoch: u64) -
         other.manager = other.id == node;
     }
     Ok(true)
+}
+
+impl Intent {
+    /// The command that ends the managers' join token before `command` takes a manager's role away. That manager still gets this entry
+    /// of the log, so the secret stays empty, which admits nobody, until a user asks for the token.
+    pub fn revocation_before(&self, command: &Command) -> Option<Command> {
+        let (Command::SetRole { node, manager: false } | Command::RemoveNode { id: node, force: true }) =
+            command
+        else {
+            return None;
+        };
+        (self.is_manager(*node) && self.managers().count() > 1)
+            .then(|| Command::RotateToken { manager: true, secret: SecretString::default() })
+    }
 }
 
 pub(super) fn rotate_token(secrets: &mut Secrets, manager: bool, secret: &SecretString) -> bool {

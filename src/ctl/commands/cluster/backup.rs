@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use overlay_api::model::HostAddress;
-use overlay_api::text::{Hinted, shorten};
+use overlay_api::text::shorten;
 use overlay_api::{Backup, ClusterRestore, routes};
 use overlay_core::config::SizeLimit;
+use rustix::fs::{Mode, fchmod};
 
 use super::membership::{addresses, cluster_initialized};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::files;
 use crate::output::json;
 use crate::system;
@@ -32,25 +33,25 @@ Examples:
   overlayctl cluster backup /root/overlay-$(date +%F-%H%M%S).json
   overlayctl cluster backup - | gpg --encrypt --recipient ops > overlay.json.gpg";
 
-pub(super) fn backup(
-    client: &Client,
-    args: &BackupArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn backup(client: &Client, args: &BackupArgs, out: &mut dyn Write) -> Result<(), Error> {
     files::refuse_terminal(&args.file, files::SECRET)?;
     let backup = client.call(routes::BACKUP.request())?;
-    files::write_new(&args.file, out, |target| target.write_all(json(&backup)?.as_bytes()))?;
-    if files::is_stdout(&args.file) && others_can_read_stdout() {
-        let cause = "other users can read the file, which has the secrets of the cluster";
-        writeln!(progress, "warning: {:#}", Hinted::new(cause, "run `chmod 600` on it"))?;
+    if files::is_stdout(&args.file) {
+        make_stdout_private()?;
     }
-    Ok(())
+    files::write_new(&args.file, out, |target| target.write_all(json(&backup)?.as_bytes()))
 }
 
 /// The shell creates the file of a redirection, and its mode depends on the user's umask.
-fn others_can_read_stdout() -> bool {
-    system::metadata(std::io::stdout()).is_ok_and(|file| file.is_file() && file.mode() & 0o044 != 0)
+fn make_stdout_private() -> Result<(), Error> {
+    let is_shared =
+        || system::metadata(std::io::stdout()).is_ok_and(|file| file.is_file() && file.mode() & 0o077 != 0);
+    // Some file systems accept the call, and keep no modes.
+    if is_shared() && (fchmod(std::io::stdout(), Mode::RUSR | Mode::WUSR).is_err() || is_shared()) {
+        let cause = "other users can read the file, its mode cannot be changed, and the backup has the secrets of the cluster";
+        return Err(failure(cause, "write to a file of your own, on a file system that has modes"));
+    }
+    Ok(())
 }
 
 #[derive(Debug, Args)]
@@ -80,8 +81,7 @@ pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) 
     let (advertise_addr, listen_addr) = addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
     let request = ClusterRestore { backup, advertise_addr, listen_addr };
     let cluster = client.call(routes::RESTORE_CLUSTER.request(&request))?;
-    let tokens = "The join tokens are those of the backup. If you have rotated one since, the former one works again: rotate it again.";
-    Ok(writeln!(out, "{}\n{tokens}", cluster_initialized(&cluster))?)
+    Ok(out.write_all(cluster_initialized(&cluster).as_bytes())?)
 }
 
 /// Another kind of file is refused at its first wrong byte.

@@ -122,7 +122,7 @@ pub(crate) fn run(
                 progress,
             )
         }
-        ClusterCommand::Backup(args) => backup::backup(client, args, out, progress),
+        ClusterCommand::Backup(args) => backup::backup(client, args, out),
         ClusterCommand::Restore(args) => backup::restore(client, args, out),
     }
 }

@@ -8,6 +8,7 @@ use std::thread;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::model::{Availability, Labels, Node, Role};
+use overlay_api::text::Hinted;
 use overlay_api::{
     ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity,
     ShutdownPrepared, routes,
@@ -106,7 +107,7 @@ pub(crate) fn run(
         NodeCommand::RotateKey => rotate_key(client, out),
         NodeCommand::Promote(args) => set_role(client, args, Role::Manager, out),
         NodeCommand::Demote(args) => set_role(client, args, Role::Worker, out),
-        NodeCommand::Rm(args) => rm(client, args, out),
+        NodeCommand::Rm(args) => rm(client, args, out, progress),
         NodeCommand::Prune(args) => prune::run(client, args, out, progress),
     }
 }
@@ -379,10 +380,20 @@ Examples:
   overlayctl node rm web-3
   overlayctl node rm --force web-3";
 
-fn rm(client: &Client, args: &NodeRmArgs, out: &mut dyn Write) -> Result<(), Error> {
+fn rm(
+    client: &Client,
+    args: &NodeRmArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
     let request = NodeRemove { force: args.force };
     let (_, result) = for_each(&args.nodes.nodes, |node| {
-        client.call(routes::REMOVE_NODE.request(node, &request))?;
+        if client.call(routes::REMOVE_NODE.request(node, &request))?.manager.is_some() {
+            let cause =
+                "the node was a manager, so both join tokens are new; its disk still has the CA's key";
+            let hint = "give the new token to the hosts that join by themselves; wipe that disk, or run `overlayctl cluster ca rotate`";
+            writeln!(progress, "note: {:#}", Hinted::new(cause, hint))?;
+        }
         Ok(writeln!(out, "{node}")?)
     });
     result

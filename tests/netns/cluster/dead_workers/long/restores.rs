@@ -26,6 +26,9 @@ fn lose_log_and_restore(manager: &Node, backup: &str) -> Result<String> {
 fn a_node_that_is_away_during_a_restore_gets_its_labels_or_is_unknown_until_it_is_confirmed() {
     Lab::run(Topology::of(5), |lab| {
         let [n1, n2, late, in_backup, expired] = lab.nodes();
+        let file = lab.folder().join("token");
+        let settings = format!("join_token_file = {file:?}\n") + &std::fs::read_to_string(expired.config())?;
+        std::fs::write(expired.config(), settings)?;
         let token = init_cluster(n1)?;
         n2.start()?;
         n2.join_cluster(&token, n1)?;
@@ -48,6 +51,10 @@ fn a_node_that_is_away_during_a_restore_gets_its_labels_or_is_unknown_until_it_i
 
         let output = lose_log_and_restore(n1, &backup)?;
         ensure!(output.contains("the labels of node n4") && output.contains("--confirm"), "{output}");
+        // The restore has replaced the token, and so has ended the ticket of the worker that is no member.
+        let token =
+            eventually("n1 leads", 3 * TIMEOUT, || n1.ctl(&["cluster", "join-token", "-q", "worker"]))?;
+        std::fs::write(&file, token)?;
         late.start()?;
         lab.reconnect(in_backup)?;
         lab.reconnect(expired)?;
