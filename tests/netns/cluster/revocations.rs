@@ -21,11 +21,9 @@ fn expect_refused(node: &Node, token: &str, manager: &Node) -> Result<()> {
     expect_error(node, &join, &["does not accept the token"])
 }
 
-fn lose_state_and_restore(manager: &Node, backup: &str) -> Result<()> {
+fn lose_state_and_restore(manager: &Node, backup: &str) -> Result<String> {
     run(manager, "cluster leave --force")?;
-    let said = run(manager, &format!("cluster restore {backup} --advertise-addr {}", manager.addr()))?;
-    ensure!(said.contains("Both join tokens are new"), "{said}");
-    Ok(())
+    run(manager, &format!("cluster restore {backup} --advertise-addr {}", manager.addr()))
 }
 
 #[test]
@@ -37,11 +35,12 @@ fn no_recovery_brings_a_join_token_back() {
         let backup = lab.folder().join("backup.json").display().to_string();
         run(n1, &format!("cluster backup {backup}"))?;
         run(n1, "cluster join-token --rotate manager")?;
-        lose_state_and_restore(n1, &backup)?;
+        let said = lose_state_and_restore(n1, &backup)?;
         let restored = token(n1, "manager")?;
         n2.start()?;
         expect_refused(n2, &of_managers, n1)?;
         expect_refused(n2, &of_workers, n1)?;
+        ensure!(said.contains("Both join tokens are new"), "{said}");
 
         let printed = run(n1, "cluster init --force-new-cluster -q")?;
         expect_refused(n2, &restored, n1)?;

@@ -57,6 +57,25 @@ fn compose_up_deploys_traefik_with_two_web_servers() {
     });
 }
 
+#[test]
+fn a_container_of_any_user_and_dockers_group_read_the_socket_but_no_other_user() {
+    Lab::run(Topology::of(1), |lab| {
+        let [machine] = &Machine::cluster::<1>(lab, System::Sid)?;
+        let ask = |path: &str| format!("/usr/bin/docker --host unix://{path} ps 2>&1");
+        let container = "docker run --rm --network none --user 65534:65534 -v /usr:/usr:ro -v /usr/lib:/lib:ro -v /usr/lib64:/lib64:ro";
+        machine.run(&format!(
+            "{container} -v /run/overlay-docker:/api:ro busybox {}",
+            ask("/api/docker.sock")
+        ))?;
+        machine.run(&format!("{container} -v {SOCKET}:/api.sock busybox {}", ask("/api.sock")))?;
+        let nobody = "setpriv --reuid 65534 --regid 65534";
+        machine.run(&format!("{nobody} --groups docker {}", ask(SOCKET)))?;
+        let refusal = machine.run(&format!("! {nobody} --clear-groups {}", ask(SOCKET)))?;
+        ensure!(refusal.contains("docker_api_group"), "{refusal}");
+        Ok(())
+    });
+}
+
 /// The containers of a node that has gone back are offered without labels, and its own mounts work again after the upgrade.
 #[test]
 fn a_node_goes_back_to_98b5dfd_and_is_upgraded_again() -> Result<()> {
