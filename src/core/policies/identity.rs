@@ -139,6 +139,23 @@ impl Identity {
         is_known.then_some(true)
     }
 
+    /// The container's Compose project.
+    pub(super) fn project(&self) -> Option<&str> {
+        self.project.as_deref()
+    }
+
+    /// The container's project, if a rule with this selector means the container only for others of that project. Any project may
+    /// have a service `api`, whereas the name of a service of the cluster is unique.
+    pub(super) fn confined_to(&self, selector: &Selector) -> Option<&str> {
+        let is_in_cluster = |term: &Term| self.services.iter().skip(1).any(|it| term.values.contains(it));
+        self.project().filter(|_| !relative_terms(selector).all(is_in_cluster))
+    }
+
+    /// Whether a rule of a container of `project` does not mean this one, even if its selector matches.
+    pub(super) fn is_namesake(&self, selector: &Selector, project: Option<&str>) -> bool {
+        self.confined_to(selector).zip(project).is_some_and(|(own, other)| own != other)
+    }
+
     fn meets(&self, term: &Term) -> Option<bool> {
         let has_one =
             self.values(&term.key).iter().any(|value| term.values.is_empty() || term.values.contains(value));
@@ -242,6 +259,14 @@ impl Announced {
 /// What the announced endpoints of one container have in common.
 pub(crate) fn container_key(endpoint: &Endpoint) -> EndpointId {
     endpoint.labels.get(SIBLING_LABEL).and_then(|id| id.parse().ok()).unwrap_or(endpoint.id)
+}
+
+/// The conditions that name services, in a selector that says nothing about the project.
+pub(super) fn relative_terms(selector: &Selector) -> impl Iterator<Item = &Term> {
+    let is_open = selector.terms().all(|term| term.key != SelectorKey::Project);
+    selector.terms().filter(move |it| {
+        is_open && it.key == SelectorKey::Service && !it.is_negated && !it.values.is_empty()
+    })
 }
 
 /// Another node may announce any text.

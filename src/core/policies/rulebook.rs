@@ -72,9 +72,9 @@ pub struct Rulebook {
     selectors: HashMap<Option<(SelectorKey, String)>, Vec<usize>>,
     subnets: HashMap<IpNet, Vec<usize>>,
     prefix_lengths: BTreeSet<u8>,
-    /// The security identities so far, and those that have each peer.
+    /// The security identities so far, and those that have each peer. Some have it only for the containers of one project.
     security_identities: BTreeSet<Id>,
-    identities_of_peers: Vec<Vec<Id>>,
+    identities_of_peers: Vec<Vec<(Id, Option<String>)>>,
 }
 
 impl Id {
@@ -153,8 +153,14 @@ impl Rulebook {
         let keys = identity.pairs().map(|(key, value)| Some((key, value.clone()))).chain([None]);
         let candidates = keys.filter_map(|key| self.selectors.get(&key)).flatten().copied();
         let matches = |number: &usize| matches!(&self.peers[*number], Peer::Containers(it) if identity.matches(it) == Some(true));
-        let numbers = candidates.filter(matches).chain(self.subnets_around(address.into())).collect();
-        SecurityIdentity { id: self.security_identity(&numbers), is_host: false, is_near: false }
+        let numbers: BTreeSet<_> =
+            candidates.filter(matches).chain(self.subnets_around(address.into())).collect();
+        let project = |number: &usize| match &self.peers[*number] {
+            Peer::Containers(selector) => Some((*number, identity.confined_to(selector)?)),
+            _ => None,
+        };
+        let projects = numbers.iter().filter_map(project).collect();
+        SecurityIdentity { id: self.confined_identity(&numbers, &projects), is_host: false, is_near: false }
     }
 
     /// The security identity of an endpoint through which any node's host reaches the network.
@@ -204,9 +210,17 @@ impl Rulebook {
     }
 
     fn security_identity(&mut self, numbers: &BTreeSet<usize>) -> Id {
-        let id = Id::of(numbers);
+        self.confined_identity(numbers, &BTreeMap::new())
+    }
+
+    /// The security identity of these peers, of which some match only for the containers of a project.
+    fn confined_identity(&mut self, numbers: &BTreeSet<usize>, projects: &BTreeMap<usize, &str>) -> Id {
+        let id = if projects.is_empty() { Id::of(numbers) } else { Id::of(&(numbers, projects)) };
         if self.security_identities.insert(id) {
-            numbers.iter().for_each(|number| self.identities_of_peers[*number].push(id));
+            for number in numbers {
+                self.identities_of_peers[*number]
+                    .push((id, projects.get(number).copied().map(str::to_owned)));
+            }
         }
         id
     }
@@ -215,12 +229,13 @@ impl Rulebook {
     pub fn policy_set(&self, selection: &Selection<'_>) -> Id {
         let names =
             |direction| Vec::from_iter(selection.in_force(direction).map(|policy| policy.name.clone()));
-        self.policy_set_of(&names(Direction::In), &names(Direction::Out))
+        self.policy_set_of(&names(Direction::In), &names(Direction::Out), selection.project.as_deref())
     }
 
-    /// The policy set of a container, by the names of the policies that are in force for it.
-    pub fn policy_set_of(&self, incoming: &[Name], outgoing: &[Name]) -> Id {
-        Id::of(&(self.epoch, incoming, outgoing))
+    /// The policy set of a container, by the names of the policies that are in force for it, and by [`Selection::project`].
+    pub fn policy_set_of(&self, incoming: &[Name], outgoing: &[Name], project: Option<&str>) -> Id {
+        let id = Id::of(&(self.epoch, incoming, outgoing));
+        project.map_or(id, |project| Id::of(&(id, project)))
     }
 
     /// The rules of that policy set for the security identities so far. Some may come twice.
@@ -230,7 +245,7 @@ impl Rulebook {
             let rules =
                 selection.in_force(direction).filter_map(move |policy| policy.rules(direction)).flatten();
             rules.flat_map(move |rule| {
-                let peers = self.peers_of(rule, direction);
+                let peers = self.peers_of(rule, direction, selection.project.as_deref());
                 prefixes(rule).into_iter().flat_map(move |ports| {
                     peers.clone().into_iter().map(move |peer| RuleEntry {
                         policy_set,
@@ -244,16 +259,20 @@ impl Rulebook {
         of_direction(Direction::In).chain(of_direction(Direction::Out))
     }
 
-    fn peers_of(&self, rule: &Rule, direction: Direction) -> Vec<Id> {
-        let security_identities =
-            |peer| self.numbers.get(peer).map_or(&[][..], |number| &self.identities_of_peers[*number]);
+    fn peers_of(&self, rule: &Rule, direction: Direction, project: Option<&str>) -> Vec<Id> {
+        let security_identities = |peer| {
+            let all =
+                self.numbers.get(peer).into_iter().flat_map(|number| &self.identities_of_peers[*number]);
+            all.filter(|(_, only)| only.as_deref().zip(project).is_none_or(|(only, own)| only == own))
+                .map(|(id, _)| *id)
+        };
         match &rule.peer {
             Peer::Any => vec![Id::ANYBODY],
             Peer::Dns(pattern) => vec![Id::of_name(name_id(pattern))],
             Peer::Outside if direction == Direction::In => {
-                [security_identities(&Peer::Outside), security_identities(&Peer::Host)].concat()
+                security_identities(&Peer::Outside).chain(security_identities(&Peer::Host)).collect()
             }
-            peer => security_identities(peer).to_vec(),
+            peer => security_identities(peer).collect(),
         }
     }
 }

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use overlay_api::Verdict;
 use overlay_api::model::{Direction, DnsPattern, Peer, Policy, PolicyMode, Rule};
 
-use super::identity::Identity;
+use super::identity::{Identity, relative_terms};
 use crate::cluster::intent::Intent;
 
 pub(super) const DIRECTIONS: [Direction; 2] = [Direction::In, Direction::Out];
@@ -19,6 +19,8 @@ pub struct Selection<'a> {
     certain: Vec<&'a Policy>,
     /// Those that may select it once its identity is complete. They restrict it already, and allow nothing.
     possible: Vec<&'a Policy>,
+    /// The container's project, if a rule names a service without one. Such a rule means no service of another project.
+    pub project: Option<String>,
 }
 
 /// The other end of a connection.
@@ -55,6 +57,11 @@ impl<'a> Selection<'a> {
             }
         }
         selection.certain.sort_by_key(|policy| Reverse(policy.selector.terms().count()));
+        let mut peers =
+            selection.certain.iter().flat_map(|policy| policy.all_rules()).map(|(_, rule)| &rule.peer);
+        let is_relative =
+            |peer: &Peer| matches!(peer, Peer::Containers(it) if relative_terms(it).next().is_some());
+        selection.project = identity.project().filter(|_| peers.any(is_relative)).map(str::to_owned);
         selection
     }
 
@@ -90,7 +97,16 @@ impl<'a> Selection<'a> {
         other: OtherEnd<'_>,
         (protocol, port): (u8, u16),
     ) -> Judgement<'a> {
-        self.judge_by(direction, |rule| rule.has_port(protocol, port) && other.is(&rule.peer, direction))
+        let is_meant =
+            |rule: &Rule| !matches!(other, OtherEnd::Endpoint(it, _) if self.is_namesake(rule, it));
+        self.judge_by(direction, |rule| {
+            rule.has_port(protocol, port) && other.is(&rule.peer, direction) && is_meant(rule)
+        })
+    }
+
+    /// Whether a rule matches the `other` container at most by the name of its service in another project.
+    pub(super) fn is_namesake(&self, rule: &Rule, other: &Identity) -> bool {
+        matches!(&rule.peer, Peer::Containers(selector) if other.is_namesake(selector, self.project.as_deref()))
     }
 
     /// Judges a DNS query for a name outside, in lower case. Where no answer could be used, the query itself could still carry data out.

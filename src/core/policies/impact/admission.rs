@@ -7,6 +7,7 @@ use overlay_api::model::{Direction, Name, Peer, PolicyMode, Rule, Selector};
 
 use super::inclusion::includes;
 use super::parties::{Parties, Party};
+use crate::policies::identity::Identity;
 use crate::policies::selection::{DIRECTIONS, Selection};
 
 /// How many containers stand as examples for a rule.
@@ -45,7 +46,7 @@ pub(super) fn all(parties: &Parties<'_>, affected: &[&Party<'_>], limit: usize) 
         admission.containers = workload.clone();
         admission.direction = direction;
         admission.rule = rule.cloned();
-        admission.examples = rule.map(|rule| examples(parties, rule)).unwrap_or_default();
+        admission.examples = rule.map(|rule| examples(parties, workload, rule)).unwrap_or_default();
         admission
     };
     (whole.chain(by_rule).take(limit).map(admission).collect(), count)
@@ -70,9 +71,14 @@ fn new_rules<'a>(before: &Selection<'a>, after: &Selection<'a>, direction: Direc
 }
 
 /// The workloads that a rule means, unless it names just that one.
-fn examples(parties: &Parties<'_>, rule: &Rule) -> Vec<Selector> {
+fn examples(parties: &Parties<'_>, workload: &Selector, rule: &Rule) -> Vec<Selector> {
     let Peer::Containers(selector) = &rule.peer else { return Vec::new() };
-    let is_meant = |party: &&Party<'_>| party.replicas > 0 && party.identity.matches(selector) == Some(true);
+    let own = Identity::of_workload(workload);
+    let is_meant = |party: &&Party<'_>| {
+        party.replicas > 0
+            && party.identity.matches(selector) == Some(true)
+            && !party.identity.is_namesake(selector, own.project())
+    };
     let mut workloads = Vec::from_iter(parties.all().filter(is_meant).map(|party| party.identity.workload()));
     workloads.dedup();
     workloads.into_iter().filter(|workload| workload != selector).take(MAX_EXAMPLES).collect()

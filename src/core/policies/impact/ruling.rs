@@ -99,7 +99,9 @@ impl Question<'_> {
         let rules = selection.in_force(self.direction).filter_map(|policy| policy.rules(self.direction));
         for rule in rules.flatten() {
             let has_ports = has_ports(rule, ports);
-            if has_ports == Some(false) {
+            if has_ports == Some(false)
+                || matches!(self.other, KnownEnd::Replicas(it, _) | KnownEnd::Workload(it) if selection.is_namesake(rule, it))
+            {
                 continue;
             }
             match self.is_meant_by(&rule.peer) {

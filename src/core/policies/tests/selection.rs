@@ -100,3 +100,34 @@ fn a_selector_that_matches_nothing_gets_the_nearest_name() {
     assert!(warnings("service!=WEB")[0].ends_with("did you mean service!=web?"));
     assert_eq!(warnings("service!=intruder;service!=web2;project!=shop|ship"), [""; 0]);
 }
+
+#[test]
+fn a_service_without_a_project_is_that_of_the_containers_own_project() {
+    let mut backend = endpoint(5, "blog/api");
+    backend.service = crate::fixtures::membership(1, 1);
+    let clients =
+        [identity(3, "shop/api"), identity(4, "blog/api"), Identity::of([&backend], &intent_with([]))];
+    for (rule, server, expected) in [
+        ("service=api", "shop/db", [true, false, false]),
+        ("service=api", "blog/db", [false, true, true]),
+        ("service=api", "plain", [true, true, true]),
+        ("project=blog,service=api", "shop/db", [false, true, true]),
+        ("project=*,service=api", "shop/db", [true, true, true]),
+        ("service=api|s1", "shop/db", [true, false, true]),
+        ("service!=web", "shop/db", [true, true, true]),
+    ] {
+        let intent = intent_with([policy("db", "all", Enforce, [rule, rule])]);
+        let mut book = crate::policies::Rulebook::new(intent.policies.values().cloned().collect());
+        let (server, address) = (identity(2, server), [10, 1, 0, 3].into());
+        let ids = clients.each_ref().map(|client| book.identify_endpoint(client, address).id);
+        let selection = Selection::of(&server, &intent);
+        for direction in [Direction::In, Direction::Out] {
+            let judged = clients
+                .each_ref()
+                .map(|it| verdict(&intent, &server, direction, OtherEnd::Endpoint(it, address)) == Allowed);
+            let compiled =
+                ids.map(|id| book.rules(&selection).any(|it| (it.peer, it.direction) == (id, direction)));
+            assert_eq!([judged, compiled], [expected; 2], "{rule} for {server:?}");
+        }
+    }
+}

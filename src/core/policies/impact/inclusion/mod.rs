@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter::successors;
 
+use crate::policies::identity::relative_terms;
 use ipnet::IpNet;
 use overlay_api::model::{DnsPattern, Peer, Ports, Rule, Term};
 
@@ -85,6 +86,7 @@ pub(super) fn includes_peer(peer: &Peer, other: &Peer) -> bool {
         (Peer::Any, _) | (Peer::Outside, Peer::Dns(_)) => true,
         (Peer::Containers(wide), Peer::Containers(narrow)) => {
             wide.terms().all(|term| narrow.terms().any(|it| it == term))
+                && relative_terms(wide).all(|term| relative_terms(narrow).any(|it| it == term))
         }
         (Peer::Dns(wide), Peer::Dns(narrow)) => wide.matches(narrow.as_str()),
         (Peer::Subnet(wide, gaps), Peer::Subnet(narrow, its_gaps)) => {

@@ -19,8 +19,8 @@ use crate::policies::{Identity, Selection};
 /// The order of the directions in a guard, and in all pairs of this module.
 pub(super) const DIRECTIONS: [Direction; 2] = [Direction::Out, Direction::In];
 
-/// The names of the policies whose rules count for a container.
-pub(super) type InForce = [Vec<Name>; 2];
+/// The names of the policies whose rules count for a container, and its project if the rules depend on that.
+pub(super) type InForce = ([Vec<Name>; 2], Option<String>);
 
 /// A container with guarded devices.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,8 +72,10 @@ impl Container {
         let identity = Identity::of(endpoints.iter().copied(), intent);
         let selection = Selection::of(&identity, intent);
         let restrictions = Restrictions {
-            in_force: DIRECTIONS
-                .map(|way| selection.in_force(way).map(|policy| policy.name.clone()).collect()),
+            in_force: (
+                DIRECTIONS.map(|way| selection.in_force(way).map(|policy| policy.name.clone()).collect()),
+                selection.project.clone(),
+            ),
             modes: DIRECTIONS.map(|way| selection.mode(way)),
             is_watched: selection.is_watched(),
             rates: limits(&own, attachments, intent),

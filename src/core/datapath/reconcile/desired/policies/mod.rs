@@ -99,7 +99,7 @@ impl DesiredPolicies {
             container.find_devices(all, &found);
             counts.add(container, 1);
         });
-        let names = BTreeSet::from_iter(counts.kinds.keys().flatten().flatten());
+        let names = BTreeSet::from_iter(counts.kinds.keys().flat_map(|(names, _)| names).flatten());
         let in_force = || names.iter().filter_map(|name| intent.policies.get(name));
         let networks = counts.networks.keys().copied().collect();
         let scope = Scope::new(host.me, &networks, intent, found.addresses, found.bridge_subnets);
@@ -204,8 +204,8 @@ impl DesiredPolicies {
         intent: &Intent,
     ) -> BTreeMap<&'a InForce, Id> {
         let with_policy_set = |(in_force, identity): (&'a InForce, &'a Identity)| {
-            let [outgoing, incoming] = in_force;
-            (in_force, identity, self.book.policy_set_of(incoming, outgoing))
+            let ([outgoing, incoming], project) = in_force;
+            (in_force, identity, self.book.policy_set_of(incoming, outgoing, project.as_deref()))
         };
         let kinds = Vec::from_iter(kinds.map(with_policy_set));
         let basis =
