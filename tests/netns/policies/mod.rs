@@ -20,6 +20,7 @@ mod memory;
 mod names;
 mod passes;
 mod paths;
+mod projects;
 mod slips;
 mod stale;
 

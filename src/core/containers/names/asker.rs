@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::net::IpAddr;
 
-use overlay_api::model::{CONTAINER_LABEL, Endpoint, EndpointId, Name, Network, NetworkId, NodeId, Service};
+use overlay_api::model::{
+    CONTAINER_LABEL, Endpoint, EndpointId, IDENTITY_LABEL, Name, Network, NetworkId, NodeId, Service,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::intent::Intent;
@@ -43,6 +45,8 @@ pub struct Asker {
     pub(super) node: NodeId,
     /// Its networks, in the order in which it searches them.
     pub(super) scopes: Vec<Scope>,
+    /// Its Compose project.
+    pub(super) project: Option<String>,
     endpoints: BTreeSet<EndpointId>,
     /// The services of which it is a backend.
     services: BTreeSet<Name>,
@@ -78,6 +82,7 @@ impl Asker {
         Self {
             node,
             scopes: endpoints.iter().filter_map(scope).collect(),
+            project: endpoints.iter().find_map(|endpoint| project_of(endpoint)).map(str::to_owned),
             endpoints: endpoints.iter().map(|endpoint| endpoint.id).collect(),
             services: endpoints.iter().filter_map(service).collect(),
             joining: endpoints.iter().filter(|endpoint| !endpoint.is_healthy()).filter_map(service).collect(),
@@ -88,8 +93,8 @@ impl Asker {
     pub(super) fn from_outside(node: NodeId, network: &Network) -> Self {
         let name = network.name.as_str().to_ascii_lowercase();
         let scopes = vec![Scope { name, source: NameSource::Cluster(network.id), links: BTreeMap::new() }];
-        let (endpoints, services, joining) = Default::default();
-        Self { node, scopes, endpoints, services, joining }
+        let (project, endpoints, services, joining) = Default::default();
+        Self { node, scopes, project, endpoints, services, joining }
     }
 
     /// The container with these endpoints, when it asks Docker's resolver. It has its links and its bridges too, and searches
@@ -164,6 +169,11 @@ impl Scope {
             NameSource::Bridge(_) => None,
         }
     }
+}
+
+/// The Compose project of an endpoint's container.
+pub(super) fn project_of(endpoint: &Endpoint) -> Option<&str> {
+    Some(endpoint.labels.get(IDENTITY_LABEL)?.split_once('/')?.0)
 }
 
 /// The names in one of Docker's networks, with their addresses.

@@ -1,12 +1,13 @@
 //! The rules by which a name leads to addresses, and an address to names.
 
 use std::collections::BTreeSet;
+use std::iter;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use overlay_api::model::{Endpoint, EndpointMode, NetworkId, NodeId, Preference, Protocol, Service};
 
-use super::asker::{Asker, NameSource, Scope};
+use super::asker::{Asker, NameSource, Scope, project_of};
 use super::directory::Directory;
 use crate::cluster::facts::Presence;
 use crate::services::backends::is_running;
@@ -46,18 +47,71 @@ struct Candidate<'a> {
     status: BackendStatus,
 }
 
+/// Whose names a search finds.
+#[derive(Clone, Copy)]
+enum Reach<'a> {
+    /// Those of a project's containers, and of the services that have such a backend.
+    Project(&'a str),
+    /// Those that no project has.
+    Common,
+    All,
+}
+
+impl Reach<'_> {
+    fn has(self, endpoint: &Endpoint) -> bool {
+        match self {
+            Self::Project(project) => project_of(endpoint) == Some(project),
+            Self::Common => project_of(endpoint).is_none(),
+            Self::All => true,
+        }
+    }
+}
+
 impl Directory {
-    /// Returns the addresses that `name` leads to, in no particular order, or `None` if nothing has this name. What is in
-    /// several networks of the asker is taken from the first. A wildcard counts only if nothing has the name itself.
+    /// Returns the addresses that `name` leads to, in no particular order, or `None` if nothing has this name. The asker's own
+    /// project comes first, and then the first of its networks. A wildcard counts only if nothing has the name itself.
     pub fn addresses(&self, asker: &Asker, name: &str) -> Option<Vec<IpAddr>> {
-        let exactly = |scope: &Scope, name: &str| match &scope.source {
-            NameSource::Cluster(network) => self.addresses_in(*network, name, asker),
+        let exactly = |scope: &Scope, name: &str, reach| match &scope.source {
+            NameSource::Cluster(network) => self.addresses_in(*network, name, asker, reach),
             NameSource::Bridge(names) => names.get(name).cloned(),
         };
-        let by_wildcard = |scope: &Scope, name: &str| {
-            name.match_indices('.').find_map(|(dot, _)| exactly(scope, &format!("*{}", &name[dot..])))
+        let by_wildcard = |scope: &Scope, name: &str, reach| {
+            name.match_indices('.').find_map(|(dot, _)| exactly(scope, &format!("*{}", &name[dot..]), reach))
         };
-        asker.search(name, exactly).or_else(|| asker.search(name, by_wildcard))
+        let own = asker.project.as_deref().map(Reach::Project);
+        // No stranger gets the clients of a project's service while that has no container.
+        let rest = iter::once_with(|| if self.is_deployed(asker, name) { Reach::Common } else { Reach::All });
+        let mut reaches = own.into_iter().chain(rest);
+        let found =
+            reaches.clone().find_map(|reach| asker.search(name, |scope, name| exactly(scope, name, reach)));
+        found.or_else(|| {
+            reaches.find_map(|reach| asker.search(name, |scope, name| by_wildcard(scope, name, reach)))
+        })
+    }
+
+    /// Whether `overlayctl compose` has deployed a service of this name in the asker's project.
+    fn is_deployed(&self, asker: &Asker, name: &str) -> bool {
+        let name = name.to_ascii_lowercase();
+        let hosts = self.intent.project_table.hosts.values();
+        let footprints =
+            hosts.filter_map(|host| host.projects.get(asker.project.as_ref()?)?.footprint.as_ref());
+        footprints
+            .flat_map(|it| &it.services)
+            .any(|it| it.eq_ignore_ascii_case(name.trim_start_matches(TASKS)))
+    }
+
+    fn named_within(&self, network: NetworkId, name: &str, reach: Reach<'_>) -> Vec<(NodeId, &Endpoint)> {
+        self.named(network, name).into_iter().filter(|(_, endpoint)| reach.has(endpoint)).collect()
+    }
+
+    fn service_within(&self, network: NetworkId, name: &str, reach: Reach<'_>) -> Option<&Service> {
+        self.service(network, name).filter(|service| match reach {
+            Reach::Project(_) => {
+                self.backends(network, service).iter().any(|(_, endpoint)| reach.has(endpoint))
+            }
+            Reach::Common => self.backends(network, service).iter().all(|(_, endpoint)| reach.has(endpoint)),
+            Reach::All => true,
+        })
     }
 
     /// Returns the ports that the service `name` publishes for `protocol`, with the name of the host that serves each.
@@ -112,7 +166,13 @@ impl Directory {
         networks.flat_map(|network| &network.subnets).any(|subnet| subnet.net.contains(&addresses))
     }
 
-    fn addresses_in(&self, network: NetworkId, name: &str, asker: &Asker) -> Option<Vec<IpAddr>> {
+    fn addresses_in(
+        &self,
+        network: NetworkId,
+        name: &str,
+        asker: &Asker,
+        reach: Reach<'_>,
+    ) -> Option<Vec<IpAddr>> {
         // The service of an application that is gone hides no container of the next one. But constraints keep
         // the name from other nodes' containers.
         let is_left_over = |service: &&Service| {
@@ -121,16 +181,22 @@ impl Directory {
                 && self.backends(network, service).is_empty()
                 && !self.named(network, name).is_empty()
         };
-        let endpoints = match self.service(network, name).filter(|service| !is_left_over(service)) {
+        let endpoints = match self
+            .service_within(network, name, reach)
+            .filter(|service| !is_left_over(service))
+        {
             Some(service)
                 if service.options.endpoint_mode == EndpointMode::Vip && !asker.is_joining(service) =>
             {
                 return Some(service.vips_in(network).collect());
             }
             Some(service) => self.offered(self.backends(network, service), asker, service.options.prefer),
-            None => match self.stand_in(network, name).filter(|service| !asker.is_backend_of(service)) {
+            None => match self.stand_in(network, name, reach).filter(|service| !asker.is_backend_of(service))
+            {
                 Some(service) => return Some(service.vips_in(network).collect()),
-                None => self.tasks(network, name, asker).or_else(|| self.containers(network, name, asker))?,
+                None => self
+                    .tasks(network, name, asker, reach)
+                    .or_else(|| self.containers(network, name, asker, reach))?,
             },
         };
         Some(endpoints.into_iter().flat_map(Endpoint::addresses).collect())
@@ -138,8 +204,8 @@ impl Directory {
 
     /// The service that an alias leads to, if only its backends have the alias. The name of a container is an alias too, with
     /// Compose, and still leads to the container.
-    fn stand_in(&self, network: NetworkId, alias: &str) -> Option<&Service> {
-        let named = self.named(network, alias);
+    fn stand_in(&self, network: NetworkId, alias: &str, reach: Reach<'_>) -> Option<&Service> {
+        let named = self.named_within(network, alias, reach);
         let service = self
             .service_of(named.first()?.1)
             .filter(|service| stand_in::has_aliases(&self.intent, service))?;
@@ -152,19 +218,31 @@ impl Directory {
     }
 
     /// The endpoints that `tasks.SERVICE` or `tasks.ALIAS` leads to.
-    fn tasks(&self, network: NetworkId, name: &str, asker: &Asker) -> Option<Vec<&Endpoint>> {
+    fn tasks(
+        &self,
+        network: NetworkId,
+        name: &str,
+        asker: &Asker,
+        reach: Reach<'_>,
+    ) -> Option<Vec<&Endpoint>> {
         let name = name.strip_prefix(TASKS)?;
-        let members = match self.service(network, name) {
+        let members = match self.service_within(network, name, reach) {
             Some(service) => self.backends(network, service),
-            None => Some(self.named(network, name)).filter(|members| !members.is_empty())?,
+            None => Some(self.named_within(network, name, reach)).filter(|members| !members.is_empty())?,
         };
         Some(self.offered(members, asker, Preference::None))
     }
 
     /// The endpoints with this name, in whatever state, as on a bridge. Docker keeps the name of a container unique only on
     /// one host. So if the asker's host has a container with the name, its namesakes on other hosts are left out.
-    fn containers(&self, network: NetworkId, name: &str, asker: &Asker) -> Option<Vec<&Endpoint>> {
-        let mut named = self.named(network, name);
+    fn containers(
+        &self,
+        network: NetworkId,
+        name: &str,
+        asker: &Asker,
+        reach: Reach<'_>,
+    ) -> Option<Vec<&Endpoint>> {
+        let mut named = self.named_within(network, name, reach);
         // The replicas of a service share its aliases, which would lead clients to one that the service has shut out.
         named.retain(|(node, endpoint)| {
             endpoint.name.as_str().eq_ignore_ascii_case(name)

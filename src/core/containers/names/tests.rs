@@ -11,6 +11,7 @@ use crate::cluster::intent::Command;
 use crate::fixtures::{
     World, apply, attachment, create, create_service, membership, network, node_id, publish, service,
 };
+use crate::projects::{Footprint, HostProjects, ProjectOnHost};
 
 /// What node 1 knows, and what it can look up.
 struct Lookups {
@@ -437,4 +438,47 @@ fn ejection_takes_at_most_half_of_the_backends_out_of_an_answer() {
         lookups.update();
         assert_eq!(lookups.addresses(&["mynet"], "tasks.s1").unwrap().len(), offered, "{ejected}");
     }
+}
+
+#[test]
+fn the_askers_project_comes_first_and_no_stranger_stands_in_for_it() {
+    let mut world = World::new();
+    let networks =
+        [world.network("mynet"), network(&mut world.intent, create(2, "own", &["10.2.0.0/24"])).unwrap()];
+    let of = |identity: &str, n: u8, at: usize| {
+        let mut container = attachment(n, &networks[at], [10, 1 + at as u8, 0, n]);
+        container.endpoint.labels.insert(overlay_api::model::IDENTITY_LABEL.to_owned(), identity.to_owned());
+        container.endpoint.aliases = vec![identity.rsplit('/').next().unwrap().parse().unwrap()];
+        container
+    };
+    let mut request = create_service(1, "s1", &[1], &[]);
+    let (key, value) = crate::services::stand_in::ALIASES_LABEL;
+    request.labels.insert(key.to_owned(), value.to_owned());
+    let vip = service(&mut world.intent, request).unwrap().vips[0].address.to_string();
+    let mut blog = of("blog/app", 11, 0);
+    blog.endpoint.service = membership(1, 1);
+    for container in [blog, of("shop/app", 12, 1), of("wiki/app", 13, 0), of("blog/db", 14, 0)] {
+        world.add_remote(2, container);
+    }
+    let mut lookups = Lookups::new(world);
+    let found = |lookups: &Lookups, identity, name| {
+        let own = [0, 1].map(|at| of(identity, 99, at).endpoint);
+        lookups.found_by(&Asker::new(lookups.world.me, &own.each_ref(), &lookups.world.intent), name)
+    };
+    assert_eq!(found(&lookups, "plain", "app"), some(&["10.1.0.11", "10.1.0.13"]));
+    for name in ["app", "tasks.app", "APP"] {
+        assert_eq!(found(&lookups, "shop/web", name), some(&["10.2.0.12"]));
+        assert_eq!(found(&lookups, "wiki/web", name), some(&["10.1.0.13"]));
+    }
+    assert_eq!(found(&lookups, "blog/web", "app"), some(&[&vip]));
+    assert_eq!(found(&lookups, "shop/web", "app.mynet"), some(&["10.1.0.11", "10.1.0.13"]));
+    assert_eq!(found(&lookups, "shop/web", "db"), some(&["10.1.0.14"]));
+
+    let footprint = Footprint { services: ["db".to_owned()].into(), ..Footprint::default() };
+    let row = ProjectOnHost { footprint: Some(footprint), ..ProjectOnHost::default() };
+    let rows = HostProjects { projects: [("shop".to_owned(), row)].into(), ..HostProjects::NONE };
+    lookups.world.intent.project_table.hosts.insert(node_id(2), rows);
+    lookups.update();
+    assert_eq!(["db", "tasks.db"].map(|name| found(&lookups, "shop/web", name)), [None, None]);
+    assert_eq!(found(&lookups, "wiki/web", "db"), some(&["10.1.0.14"]));
 }

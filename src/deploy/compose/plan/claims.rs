@@ -1,14 +1,12 @@
 //! What only one container can have: a port of its host, its name, and a fixed address. If an edit gives one of these to another
-//! service, the former holder goes first. Names in DNS may be shared, which the plan only points out.
+//! service, the former holder goes first.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{CONTAINER_LABEL, Endpoint, Name};
-use overlay_core::services::outdated::compose_service;
+use overlay_api::model::{CONTAINER_LABEL, Endpoint};
 
 use super::{ClusterSurvey, Planner, ServicePlan};
-use crate::compose::json::{entries, items, text};
 use crate::compose::{ComposeContainer, ComposeError, ComposeService};
 
 impl<'a> Planner<'a> {
@@ -85,35 +83,6 @@ impl<'a> Planner<'a> {
         let address: IpAddr = service.fixed_address()?.parse().ok()?;
         let mut addresses = self.cluster.endpoints_of(container).flat_map(Endpoint::addresses);
         addresses.any(|it| it == address).then(|| ("networks", format!("the address {address}")))
-    }
-
-    /// Names what the project's containers may look up, and then find a container of another project in a shared network.
-    pub(super) fn ambiguous_names(self, plans: &[ServicePlan<'a>]) -> BTreeSet<String> {
-        let mut names = BTreeSet::new();
-        for service in self.project.services.values() {
-            let aliases = entries(service.setting("networks")).flat_map(|(_, it)| items(&it["aliases"]));
-            names.extend(aliases.map(text).chain([service.name.as_str()]));
-        }
-        let mut notes = BTreeSet::new();
-        let used = BTreeSet::from_iter(plans.iter().flat_map(|plan| &plan.networks));
-        for network in used.into_iter().filter_map(|name| self.network(name.as_str())) {
-            for endpoint in self.cluster.endpoints.iter().filter(|it| it.network == network.id) {
-                let Some((project, service)) =
-                    compose_service(endpoint).filter(|it| it.0 != self.project.name)
-                else {
-                    continue;
-                };
-                let theirs = endpoint.names().map(Name::as_str).chain(endpoint.dns_names());
-                notes.extend(theirs.filter(|name| names.contains(name)).map(|name| {
-                    format!(
-                        "in the network {}, the name {name} leads to the service {service} of the project {project}, which your \
-                         containers may get in place of your own. Use an alias that only yours has",
-                        network.name
-                    )
-                }));
-            }
-        }
-        notes
     }
 }
 

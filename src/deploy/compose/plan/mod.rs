@@ -261,7 +261,6 @@ impl<'a> Planner<'a> {
         }
         self.check_writers(&mut services)?;
         notes.extend(self.detached_data());
-        notes.extend(self.ambiguous_names(&services));
         let withheld = self.withheld_edits(&services);
         let withholds_edits = !withheld.is_empty();
         notes.extend(withheld);

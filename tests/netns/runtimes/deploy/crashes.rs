@@ -101,13 +101,11 @@ volumes: {data: }
 "#;
 
 #[test]
-fn projects_are_listed_warned_of_each_others_names_and_stopped_in_the_given_time() {
+fn projects_are_listed_and_stopped_in_the_given_time() {
     Stage::run(|stage| {
         stage.write("compose.yaml", SHARED)?;
         stage.sh("overlayctl network create proxy; compose -p a-long-name-of-a-blog up")?;
-        let warning =
-            "in the network proxy, the name db leads to the service db of the project a-long-name-of-a-blog";
-        stage.expect("compose up", &[warning])?;
+        stage.sh("compose up")?;
         stage.sh("compose logs --since 1d")?;
         stage.expect("RELEASE=two timeout 300 overlayctl compose up -t 1", &["shop is deployed"])?;
         stage.expect(

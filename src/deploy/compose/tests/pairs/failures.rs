@@ -171,25 +171,3 @@ fn an_older_agent_makes_the_plan_refuse_another_network() {
         error.to_string().contains("n2 is older than 0.6.0") && error.hint().contains("compose down web")
     );
 }
-
-#[test]
-fn the_plan_names_a_service_of_another_project_that_has_the_name_of_an_own_one() {
-    let file = web(&json!({}), &json!({}));
-    let project = super::read(&file).unwrap();
-    let mut cluster = deployed(&file).survey(&project);
-    let options = UpOptions { services: ["web".to_owned()].into(), ..UpOptions::default() };
-    for (identity, alias, warns) in
-        [("shop/web", "web", false), ("blog/db", "db", false), ("blog/app", "web", true)]
-    {
-        cluster.endpoints[0]
-            .labels
-            .insert(overlay_api::model::IDENTITY_LABEL.to_owned(), identity.to_owned());
-        cluster.endpoints[0].aliases = vec![alias.parse().unwrap()];
-        let notes = plan(&project, &cluster, &options).unwrap().notes.concat();
-        assert_eq!(
-            notes.contains("the name web leads to the service app of the project blog"),
-            warns,
-            "{notes}"
-        );
-    }
-}
