@@ -78,7 +78,7 @@ pub use api::{Agent, DOCKERD, is_answering, is_installed, status};
 pub use events::{ContainerEvent, EventHandler, follow};
 pub use inspection::{Inspection, RunningContainer, identity_labels, inspect, running_containers};
 pub use removal::containers_in;
-pub use spares::{SpareContainer, failed_services};
+pub use spares::{SpareContainer, failed_services, stop};
 
 /// The name of the driver. Docker's own driver for Swarm has the name "overlay".
 pub const DRIVER: &str = "overlayd";

@@ -1,4 +1,5 @@
-//! Lists, starts and stops this host's spares for the agent, and finds the containers of projects that have failed.
+//! Lists, starts and stops this host's spares for the agent, finds the containers of projects that have failed, and stops
+//! outdated ones.
 
 use std::collections::BTreeSet;
 
@@ -46,6 +47,14 @@ pub async fn failed_services() -> Result<BTreeSet<String>> {
     let mut listed: Vec<Listed> = Dockerd::new().containers(&filters).await?;
     listed.retain(|entry| !entry.status.contains("(0)") && !entry.container.labels.contains_key(SPARE_LABEL));
     Ok(listed.iter().filter_map(|entry| service_of(&entry.container)).collect())
+}
+
+/// Stops a container, however long that takes.
+///
+/// # Errors
+/// Docker refuses.
+pub async fn stop(container: &str) -> Result<()> {
+    Dockerd::new().switch(container, "stop").await
 }
 
 fn service_of(container: &Container) -> Option<String> {

@@ -25,7 +25,7 @@ use crate::answers;
 use crate::bans::Bans;
 use crate::containers::deployments::ProjectLocks;
 use crate::containers::gateway::{Gateway, Journal, Live, Renewal, standby};
-use crate::containers::{attached, catalog, health_check, neighbours};
+use crate::containers::{attached, catalog, health_check, neighbours, outdated};
 use crate::datapath::connections::Connections;
 use crate::datapath::encryption::{self, Readiness};
 use crate::datapath::events::{self, Events};
@@ -188,6 +188,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let recorder = tasks::spawn("recorder", recorder.run(state.clone(), stop_requested()));
     let gateway = tasks::spawn("gateway", gateway.run(events.group_reports(), stop_requested()));
     tasks::spawn("attached containers", attached::follow(requests.clone(), state.clone()));
+    tasks::spawn("outdated containers", outdated::stop_superseded(state.clone()));
     tasks::spawn("spares", spares::Keeper::new(&config, state.clone(), requests.clone()).run());
     tasks::spawn("Docker monitor", spares::docker::monitor(requests.clone(), state.clone()));
     tasks::spawn("exit codes", spares::docker::report_exits(requests.clone(), state.clone()));

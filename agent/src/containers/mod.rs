@@ -10,6 +10,7 @@
 //! | `deployments` | answers for clients that replace containers: which endpoints this node knows, and who has a lock |
 //! | `neighbours` | tells the gateway what only this host's Docker knows about names |
 //! | `network_users` | finds out whether this node needs a network that is to be removed |
+//! | `outdated` | stops the containers of an earlier release |
 //! | `health_check` | answers the health checks of load balancers |
 
 pub(crate) mod attached;
@@ -21,3 +22,4 @@ pub(crate) mod health_check;
 pub(crate) mod local;
 pub(crate) mod neighbours;
 pub(crate) mod network_users;
+pub(crate) mod outdated;

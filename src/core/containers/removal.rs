@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::awaited;
 use crate::cluster::intent::{Command, Intent, IntentError, ServiceChange, ServiceError};
+use crate::services::declared::is_disposable;
 
 /// Why a node that was not asked cannot tell.
 pub const DOWN: &str = "it is down";
@@ -105,10 +106,10 @@ pub fn check(
 /// it first, or end with their last network.
 ///
 /// # Errors
-/// An operator's service is in the network.
+/// An operator's service is in the network, or an operator's restriction would end with it.
 pub fn commands(intent: &Intent, network: &Network) -> Result<Vec<Command>, IntentError> {
     let leave = |service: &Service| {
-        if !service.follows_labels() {
+        if !service.follows_labels() || service.networks == [network.id] && !is_disposable(service) {
             return Err(ServiceError::NetworkInUse {
                 network: network.name.clone(),
                 service: service.name.clone(),

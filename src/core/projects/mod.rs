@@ -1,22 +1,25 @@
-//! What the projects of `overlayctl compose` should run, and where their data is. Nothing here starts or stops a container.
+//! What the projects of `overlayctl compose` should run, and where their data is. Nothing here starts a container.
 //! The stored types are those of [`cluster::projects`](crate::cluster::projects).
 //!
 //! | module | content |
 //! |---|---|
 //! | `wanted` | how many containers a service should run |
 //! | `removal` | what must be said and stored before a node is removed |
+//! | `superseded` | which outdated containers a node stops |
 //! | [`compat`] | the labels of earlier releases, and what the record no longer knows after a command of 0.3.0 |
 //! | [`busy`] | whether a command is changing a project |
 
 pub mod busy;
 pub mod compat;
 mod removal;
+mod superseded;
 #[cfg(test)]
 pub(crate) mod tests;
 mod wanted;
 
 pub use self::compat::after_former_client;
 pub use self::removal::{before_removal, before_replacement, data_on};
+pub use self::superseded::superseded;
 pub use self::wanted::wanted_backends;
 pub use crate::cluster::projects::*;
 

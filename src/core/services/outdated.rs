@@ -43,15 +43,12 @@ pub fn among<'a>(
     suspects.into_iter().map(|(id, _)| id).collect()
 }
 
-/// Whether the mark of `node` outdates a container that starts there, with these labels for its endpoints. Such a container
-/// must not give its service the options and ports of its release back.
-pub fn starts_outdated(intent: &Intent, node: NodeId, labels: &Labels) -> bool {
-    let mark = || {
-        let (project, service) = labels.get(IDENTITY_LABEL)?.split_once('/')?;
-        Mark::of(intent.projects_on(node), project, service)
-    };
-    Release::of_endpoint(labels)
-        .is_some_and(|release| mark().is_some_and(|mark| mark.outdates(Some(release))))
+/// The mark of `node`, if it outdates the container whose endpoints have these labels. Such a container must not give its service
+/// the options and ports of its release back.
+pub fn mark_against<'a>(intent: &'a Intent, node: NodeId, labels: &Labels) -> Option<Mark<'a>> {
+    let (project, service) = labels.get(IDENTITY_LABEL)?.split_once('/')?;
+    let mark = Mark::of(intent.projects_on(node), project, service)?;
+    mark.outdates(Some(Release::of_endpoint(labels)?)).then_some(mark)
 }
 
 /// The Compose project and service of an endpoint's container. One of `compose run` is of no service.

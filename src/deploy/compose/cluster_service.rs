@@ -2,9 +2,11 @@
 //! labels, as always. Only what it needs to stand in for the containers is set here, before the first of them starts, and a
 //! port's new target after that.
 
-use overlay_api::model::{Labels, Publish, Service};
+use overlay_api::model::{Endpoint, Labels, Publish, Service};
 use overlay_api::{ServiceCreate, ServiceDetail, ServiceUpdate, Unpublish};
+use overlay_core::cluster::intent::ServiceChange;
 use overlay_core::cluster::typed::TypedService;
+use overlay_core::services::declared::restrict_to;
 use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL, Awaited};
 
 use super::{ComposeContainer, PROJECT_LABEL, ServicePlan};
@@ -35,7 +37,7 @@ impl ServicePlan<'_> {
             .unwrap_or(Awaited::AnyPort);
         let mut labels = Labels::from([pair((AWAIT_LABEL, &awaited.to_string()))]);
         labels.extend(wanted.has_aliases.then(|| pair(ALIASES_LABEL)));
-        // Any change would take the service from the containers' labels.
+        // Otherwise the networks that the change names would be an operator's.
         labels.extend(
             found.is_none_or(|it| it.service.follows_labels()).then(|| pair(Service::FOLLOWS_LABELS)),
         );
@@ -68,16 +70,25 @@ impl ServicePlan<'_> {
 
 /// Returns the change that gives a service the ports of a container, where other containers have kept them for their own targets.
 pub fn retarget(service: &Service, container: &ComposeContainer) -> Option<ServiceUpdate> {
-    let publish_add = Vec::from_iter(container.published().filter(|it| !service.publish.contains(it)));
+    let publish_add = Vec::from_iter(
+        container.published().filter(|it| !service.publish.contains(it) && service.leaves_to_labels(it)),
+    );
     let former = service.publish.iter().filter(|it| Publish::first_shared(&[**it], &publish_add).is_some());
     let publish_rm =
         former.map(|it| Unpublish { published: it.published(), protocol: it.protocol() }).collect();
-    (service.follows_labels() && !publish_add.is_empty()).then(|| ServiceUpdate {
+    (!publish_add.is_empty()).then(|| ServiceUpdate {
         publish_rm,
         publish_add,
         labels_add: Labels::from([pair(Service::FOLLOWS_LABELS)]),
         ..ServiceUpdate::default()
     })
+}
+
+/// Returns the change that gives a service the restrictions of these backends, unless it has them.
+pub fn restriction_update(service: &Service, backends: &[&Endpoint]) -> Option<ServiceUpdate> {
+    let ServiceChange { options, labels_rm, mut labels_add, .. } = restrict_to(service, backends);
+    labels_add.extend([pair(Service::FOLLOWS_LABELS)]);
+    (!labels_rm.is_empty()).then(|| ServiceUpdate { options, labels_add, ..ServiceUpdate::default() })
 }
 
 fn pair((key, value): (&str, &str)) -> (String, String) {

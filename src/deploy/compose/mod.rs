@@ -58,7 +58,7 @@ use sha2::{Digest as _, Sha256};
 use siphasher::sip128::{Hasher128 as _, SipHasher};
 
 pub use self::absence::Absence;
-pub use self::cluster_service::{ServiceRequest, retarget};
+pub use self::cluster_service::{ServiceRequest, restriction_update, retarget};
 pub use self::error::ComposeError;
 pub use self::history::{
     Attempt, EditedFiles, History, KeptImage, Release, ReleasePart, RollbackTarget, StoredHistory,
@@ -74,7 +74,8 @@ pub use self::moving::{
 };
 pub use self::one_off::{OneOff, OneOffInput, RUN_LABEL};
 pub use self::outdated::{
-    is_deployed_elsewhere, is_marked, is_outdated, marks_after, marks_before, obsolete_marks,
+    is_deployed_elsewhere, is_marked, is_outdated, marks_after, marks_before, marks_of_removal,
+    obsolete_marks,
 };
 pub use self::outline::Outline;
 pub use self::places::{HostRecord, RecordState, with_volumes};

@@ -57,10 +57,27 @@ pub fn marks_after(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'_
         let is_left_out = host.survey().is_none() && host.footprint.services.contains(service);
         let rows = host.projects();
         let former = Mark::of(&rows, project, service).unwrap_or_default();
-        let value = is_left_out.then(|| renewed(&former, &current, &replaced, &plan.revision).to_string());
+        let ports = plan.service.ports.everywhere.iter().copied().collect();
+        let value = is_left_out
+            .then(|| Mark { ports, ..renewed(&former, &current, &replaced, &plan.revision) }.to_string());
         change(index, host, project, service, value)
     };
     cluster.hosts.iter().enumerate().filter_map(of_host).collect()
+}
+
+/// The changes after services were removed from the hosts that have answered. The others stop their containers when they are back.
+pub fn marks_of_removal(
+    project: &str,
+    hosts: &[SurveyedHost],
+    is_removed: impl Fn(&str) -> bool,
+) -> Vec<MarkChange> {
+    let absent = hosts.iter().enumerate().filter(|(_, host)| host.survey().is_none());
+    let services = absent
+        .flat_map(|(index, host)| host.footprint.services.iter().map(move |service| (index, host, service)));
+    let mark = |(index, host, service): (_, _, &String)| {
+        change(index, host, project, service, Some(Mark::REMOVED.to_owned()))
+    };
+    services.filter(|(.., service)| is_removed(service)).filter_map(mark).collect()
 }
 
 /// The changes that remove the marks of services without containers on a host, and the [attempt](super::Attempt) once the project
@@ -141,7 +158,7 @@ fn renewed<'a>(
     before: &[Release<'a>],
     revision: &str,
 ) -> Mark<'a> {
-    let mut mark = Mark { releases: current.clone(), renewal: Renewal::Unknown };
+    let mut mark = Mark { releases: current.clone(), ..Mark::default() };
     let renewal_since = |old: &Release<'_>| match mark.outdates(Some(*old)) {
         false => Renewal::Unknown,
         true if old.revision == revision => Renewal::Image,

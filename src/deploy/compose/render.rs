@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use overlay_api::model::{Publish, parse_duration};
+use overlay_core::cluster::typed::release::port_word;
 use serde_json::{Map, Value, json};
 
 use super::json::{escape, items, section, text};
@@ -185,12 +186,7 @@ fn publish(settings: &mut Map<String, Value>, ports: &[Publish]) {
     if ports.is_empty() {
         return;
     }
-    let word = |port: &Publish| {
-        let address =
-            port.address().map(|it| if it.is_ipv6() { format!("[{it}]:") } else { format!("{it}:") });
-        format!("{}{}:{}/{}", address.unwrap_or_default(), port.published(), port.targets(), port.protocol())
-    };
-    let words: Vec<String> = ports.iter().map(word).collect();
+    let words: Vec<String> = ports.iter().map(port_word).collect();
     section(settings, "labels").insert("overlay.publish".to_owned(), words.join(",").into());
     let exposed = settings.entry("expose").or_insert(Value::Null);
     let targets = ports.iter().map(|port| Value::from(format!("{}/{}", port.targets(), port.protocol())));

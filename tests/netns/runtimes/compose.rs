@@ -104,8 +104,8 @@ fn a_service_follows_the_labels_of_its_own_application() {
         stage.wait_for(8081, &["Welcome to nginx!"])?;
         manager.run("overlayctl service rm web")?;
 
-        // An operator's change makes the service the operator's.
-        manager.run("overlayctl service update blog_web --affinity client-ip")?;
+        // Without its mark, the service is the operator's.
+        manager.run("overlayctl service update blog_web --label-rm overlay.follows")?;
         compose(worker, &format!("{BLOG} SERVICE= PORTS=9001:80"), "-p blog up -d")?;
         stage.wait_for(9000, &["blog@n2"])?;
         let status = worker.run("overlayctl status")?;

@@ -33,6 +33,12 @@ fn options(manager: &Machine, worker: &Machine) -> Result<()> {
     };
     run("--label overlay.allow-from=192.0.2.7")?;
     has("allow_from", "192.0.2.7/32")?;
+    worker.run(
+        "docker run -d --name second --network mynet --label overlay.service=ssh busybox sleep infinity",
+    )?;
+    reports(worker, "does not have overlay.allow-from=any")?;
+    has("allow_from", "192.0.2.7/32")?;
+    worker.run("docker rm --force second")?;
     // Nothing listens, so a check would fail.
     run("--label overlay.health=none")?;
     has("allow_from", "any")?;

@@ -5,6 +5,7 @@ pub(crate) mod collisions;
 pub(crate) mod commands;
 mod dead_clients;
 pub(crate) mod dead_udp;
+mod declared;
 pub(crate) mod flows;
 pub(crate) mod full_table;
 pub(crate) mod health;

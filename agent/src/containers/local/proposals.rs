@@ -60,8 +60,8 @@ impl Proposals {
         self.propose(member, commands, Duration::ZERO);
     }
 
-    /// Requests what local endpoints use, but the managers do not know about: grants for addresses, and the ports and networks
-    /// that containers declare. Each request is sent once, and the next pass repeats it if necessary.
+    /// Requests what local endpoints use, but the managers do not know about: grants for addresses, and the ports, networks
+    /// and restrictions that containers declare. Each request is sent once, and the next pass repeats it if necessary.
     pub(crate) fn reclaim(
         &mut self,
         member: &Member,
@@ -78,7 +78,7 @@ impl Proposals {
             let counted = endpoints.filter(|it| intent.why_ignored(member.node(), it).is_none());
             let mut commands =
                 attach::reclaim(member.node(), intent, visited.iter().copied().chain(holds.kept()));
-            commands.extend(declared::missing(intent, counted));
+            commands.extend(declared::missing(intent, member.node(), counted));
             commands
         };
         let needs_none = self.reclaimed.take().is_some_and(|(version, before)| {

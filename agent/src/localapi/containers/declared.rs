@@ -49,7 +49,9 @@ pub(crate) async fn provide(
         let is_settled = Instant::now() >= settled;
         let planned = plan();
         let result = match planned.clone() {
-            Ok(plan) if plan.takes_over && !is_settled => None,
+            Ok(plan) if (plan.takes_over || plan.is_wider) && !is_settled => None,
+            // A node that has just started does not know all containers that restrict the service.
+            Ok(plan) if plan.is_wider && !member.snapshot().settled => None,
             Ok(plan) => Some(carry_out(member, plan).await),
             Err(conflict) => Some(Err(conflict.into())),
         };
@@ -98,7 +100,7 @@ pub(crate) async fn release(
         .await
 }
 
-/// Completes an operator's change, so that ports which the containers have given up do not open again.
+/// Completes an operator's change, so that ports which the containers have given up do not open again, and are in nobody's way.
 pub(crate) fn drop_closed_ports(
     context: &Context,
     member: &MemberHandle,
@@ -143,7 +145,7 @@ async fn propose(member: &MemberHandle, commands: Vec<Command>) -> Result<(), Ap
 }
 
 /// The placeholders of a hold keep their service's ports, but not from the successor, which declares the service `replaced`.
-fn with_members<T>(
+pub(crate) fn with_members<T>(
     context: &Context,
     member: &MemberHandle,
     replaced: Option<&Name>,

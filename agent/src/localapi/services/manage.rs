@@ -13,7 +13,7 @@ use overlay_core::cluster::intent::{self, Command, CreateService, Intent, Reply,
 use overlay_core::cluster::typed::TypedService;
 use overlay_core::containers::attach;
 use overlay_core::projects::wanted_backends;
-use overlay_core::services::declared::{Members, overruled, respell};
+use overlay_core::services::declared::{Members, respell, take_over};
 use overlayd_cluster::follower::OTHER_HISTORY;
 use overlayd_cluster::peers::table::APPLIED;
 use overlayd_cluster::peers::wait_until_applied;
@@ -94,7 +94,6 @@ pub(crate) async fn update(
     let member = context.member()?;
     let service = consistency::find_latest(&member, |intent| intent.service(&reference).cloned()).await?;
     let id = service.id;
-    let mark = service.follows_labels().then(|| Service::FOLLOWS_LABELS.0.to_owned());
     let mut change = ServiceChange {
         networks_rm: network_ids(&member.intent(), &request.networks_rm)?,
         networks_add: network_ids(&member.intent(), &request.networks_add)?,
@@ -103,26 +102,17 @@ pub(crate) async fn update(
         options: request.options,
         constraints_rm: request.constraints_rm.clone(),
         constraints_add: request.constraints_add,
-        // From now on, the service is the operator's.
-        labels_rm: request.labels_rm.into_iter().chain(mark).collect(),
+        labels_rm: request.labels_rm,
         labels_add: request.labels_add,
     };
+    declared::with_members(&context, &member, None, |members| take_over(members, &service, &mut change))?;
     change.drop_needless(&service);
-    // An option that the operator names is no longer that of the containers' labels.
-    change.labels_rm.extend(overruled(&change.options));
     let publish = change.publish_add.clone();
     declared::release(&context, &member, &publish, id).await?;
     declared::drop_closed_ports(&context, &member, &service, &mut change);
     let mut changed = propose_service(&member, Command::UpdateService { id, change }, &publish).await?;
     let absent = request.constraints_rm.iter().filter(|it| !service.options.constraints.contains(it));
     changed.warnings.extend(absent.map(|constraint| format!("the service had no constraint {constraint}")));
-    if service.follows_labels() && !changed.service.follows_labels() {
-        let (key, value) = Service::FOLLOWS_LABELS;
-        let undo = format!("--label-add {key}={value}");
-        changed
-            .warnings
-            .push(format!("the service no longer follows its containers' labels; {undo} changes that"));
-    }
     Ok(changed)
 }
 

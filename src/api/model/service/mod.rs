@@ -49,8 +49,11 @@ pub struct Service {
 }
 
 impl Service {
-    /// The label of a service that the labels of containers have made. An operator's change removes it.
+    /// The label of a service that the labels of containers have made.
     pub const FOLLOWS_LABELS: (&str, &str) = ("overlay.follows", "labels");
+
+    /// The label of such a service with the ports that an operator has added or removed, as in `53/udp,8000-8010/tcp`.
+    pub const OPERATORS_PORTS: &str = "overlay.operator.ports";
 
     /// Whether its preference is one that the label of a container has chosen.
     pub fn prefers_by_label(&self) -> bool {
@@ -74,10 +77,21 @@ impl Service {
         labels.get(key).is_some_and(|found| found == value)
     }
 
+    /// Whether the labels of containers decide if this port is published.
+    pub fn leaves_to_labels(&self, port: &Publish) -> bool {
+        let is_named = |(range, protocol): (&str, &str)| {
+            protocol.parse() == Ok(port.protocol())
+                && range.parse().is_ok_and(|range| port.published().first_shared(range).is_some())
+        };
+        let named = self.labels.get(Self::OPERATORS_PORTS).map_or("", String::as_str);
+        self.follows_labels() && !named.split(',').filter_map(|item| item.split_once('/')).any(is_named)
+    }
+
     /// Whether a published port leads to a backend with this declaration. One that names no port serves them all.
     pub fn leads_to(&self, port: &Publish, declaration: Option<&ServiceDeclaration>) -> bool {
-        declaration
-            .is_none_or(|it| it.publish.is_empty() || it.publish.contains(port) || !self.follows_labels())
+        declaration.is_none_or(|it| {
+            it.publish.is_empty() || it.publish.contains(port) || !self.leaves_to_labels(port)
+        })
     }
 
     /// Whether `endpoint` is a backend of this service. The caller checks that the endpoint's node is alive.

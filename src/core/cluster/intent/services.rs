@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use overlay_api::model::{
     EndpointId, EndpointMode, Level, Network, NetworkId, Node, PortRange, Protocol, Publish, Seconds,
-    Service, ServiceId, Subnet, VIP_LABEL, Vip,
+    Service, ServiceId, ServiceOptions, Subnet, VIP_LABEL, Vip,
 };
 
 use super::error::service::PortUse;
@@ -81,12 +81,20 @@ pub(super) fn update(
     }
     let new = change.publish_add.iter().filter(|new| !service.publish.contains(new));
     service.publish.extend(new.copied().collect::<Vec<Publish>>());
-    service.options = service.options.with(change.options.clone());
-    service.options.constraints.retain(|constraint| !change.constraints_rm.contains(constraint));
-    service.options.constraints.extend(change.constraints_add.iter().cloned());
+    service.options = change.options_of(&service);
     service.labels.retain(|key, _| !change.labels_rm.contains(key));
     service.labels.extend(change.labels_add.clone());
     check_and_store(intent, &mut Taken::default(), service)
+}
+
+impl ServiceChange {
+    /// The options that the service has after this change.
+    pub fn options_of(&self, service: &Service) -> ServiceOptions {
+        let mut options = service.options.clone().with(self.options.clone());
+        options.constraints.retain(|constraint| !self.constraints_rm.contains(constraint));
+        options.constraints.extend(self.constraints_add.iter().cloned());
+        options
+    }
 }
 
 pub(super) fn remove(intent: &mut Intent, id: ServiceId) -> Result<Reply, IntentError> {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use overlay_api::model::Labels;
+use overlay_api::model::{Labels, Publish};
 
 use crate::cluster::projects::HostProjects;
 
@@ -87,12 +87,17 @@ pub struct Mark<'a> {
     pub releases: BTreeSet<Release<'a>>,
     /// What has changed since a deployment has last reached the node.
     pub renewal: Renewal,
+    /// The ports that the current release publishes. An outdated container opens no others.
+    pub ports: BTreeSet<Publish>,
 }
 
 impl<'a> Mark<'a> {
     /// The text of a mark for a node that may have missed deployments. No container has its release, so a container there is
     /// current only if one on a node without a mark has the same release.
     pub const UNKNOWN: &'static str = "unknown// new-settings";
+
+    /// The text of a mark for a service that was removed while the node was away.
+    pub const REMOVED: &'static str = "removed// new-settings";
 
     /// The mark of a service on a node.
     pub fn of(host: &'a HostProjects, project: &str, service: &str) -> Option<Self> {
@@ -105,7 +110,12 @@ impl<'a> Mark<'a> {
         let named =
             Renewal::WORDS.into_iter().filter(|(_, word)| text.split_whitespace().any(|it| it == *word));
         let renewal = named.map(|(renewal, _)| renewal).max().unwrap_or_default();
-        (!releases.is_empty()).then_some(Self { releases, renewal })
+        let ports = text
+            .split_whitespace()
+            .filter(|word| word.contains(':'))
+            .filter_map(|word| word.parse().ok())
+            .collect();
+        (!releases.is_empty()).then_some(Self { releases, renewal, ports })
     }
 
     /// Whether a container of this release is outdated.
@@ -128,8 +138,14 @@ impl fmt::Display for Mark<'_> {
         let renewal = Renewal::WORDS.into_iter().filter(|(renewal, _)| *renewal == self.renewal);
         let words =
             self.releases.iter().map(ToString::to_string).chain(renewal.map(|(_, word)| word.to_owned()));
-        f.write_str(&Vec::from_iter(words).join(" "))
+        f.write_str(&Vec::from_iter(words.chain(self.ports.iter().map(port_word))).join(" "))
     }
+}
+
+/// A port as the label `overlay.publish` has it.
+pub fn port_word(port: &Publish) -> String {
+    let address = port.address().map(|it| if it.is_ipv6() { format!("[{it}]:") } else { format!("{it}:") });
+    format!("{}{}:{}/{}", address.unwrap_or_default(), port.published(), port.targets(), port.protocol())
 }
 
 #[cfg(test)]
@@ -153,6 +169,7 @@ mod tests {
             ("r2/amd64/a new-settings", "r2/arm64/b", false),
             ("r2/amd64/a new-image", "r2/arm64/b", true),
             ("r2/amd64/a new-image", "r2//a", false),
+            ("r2/amd64/a [2001:db8::1]:53:53/udp", "r2/amd64/a", false),
         ] {
             let mark = Mark::parse(text).unwrap();
             assert_eq!(mark.outdates(Release::parse(release)), expected, "{release} under {text}");

@@ -174,7 +174,7 @@ impl<'a> Machine<'a> {
         labels: &Labels,
         network: NetworkId,
     ) -> Result<Result<Option<String>, ApiError>, Halt> {
-        if outdated::starts_outdated(self.before.intent, self.before.me, labels)
+        if outdated::mark_against(self.before.intent, self.before.me, labels).is_some()
             && let Some(service) = self.before.intent.service_named(&declaration.service)
         {
             return Ok(Ok(service.networks.contains(&network).then(|| service.name.to_string())));

@@ -1,32 +1,43 @@
 //! Tells applications apart. Two of them may well call a service `web`, and neither may get the other's clients.
 
-use overlay_api::model::{Endpoint, Name, NetworkId, NodeId, Service, ServiceDeclaration};
+use overlay_api::model::{Endpoint, NetworkId, NodeId, Service, ServiceDeclaration};
+use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode};
 
 use super::members::{Members, networks_of};
-use crate::cluster::intent::Intent;
+use super::restrictions::NOBODY;
+use crate::cluster::intent::{Intent, ServiceChange};
 
-/// The service that a container declares belongs to another application.
+/// Why a container cannot be a backend of the service that it declares.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the service {service} belongs to another application: {owner}")]
-pub struct Conflict {
-    service: Name,
-    /// A container of that application, or its networks.
-    owner: String,
-    follows_labels: bool,
-}
+#[error("{}", .0.cause)]
+pub struct Conflict(pub(super) Hinted);
 
 impl From<Conflict> for ApiError {
-    fn from(conflict: Conflict) -> Self {
-        let other = match conflict.follows_labels {
-            true => "stop the other application first".to_owned(),
-            false => {
-                format!("change or remove the service: see `overlayctl service inspect {}`", conflict.service)
-            }
-        };
-        let hint = format!("give the label overlay.service another name, or {other}");
-        Self::new(ErrorCode::Conflict, conflict.to_string()).hint(hint)
+    fn from(Conflict(conflict): Conflict) -> Self {
+        Self::new(ErrorCode::Conflict, conflict.cause).hint(conflict.hint)
     }
+}
+
+/// Checks that the `change` for a container leaves the service any clients. A new release of a project may replace all of them.
+pub(super) fn check_clients(
+    members: &Members<'_>,
+    service: &Service,
+    new: &ServiceDeclaration,
+    change: &ServiceChange,
+) -> Result<(), Conflict> {
+    let is_release = new.project.is_some()
+        && members.current(service).filter_map(Endpoint::declaration).any(|it| it.project == new.project);
+    if is_release || change.options.allow_from.as_ref().is_none_or(|it| it.to_string() != NOBODY) {
+        return Ok(());
+    }
+    Err(Conflict(Hinted::new(
+        format!(
+            "the label overlay.allow-from admits none of the clients that the other containers of the service {} admit",
+            service.name
+        ),
+        "give it their list, or stop them first",
+    )))
 }
 
 /// Checks that a container may become a backend of an existing service.
@@ -72,7 +83,15 @@ pub(super) fn check(
         }
         None => format!("it is in {networks}"),
     };
-    Err(Conflict { service: service.name.clone(), owner, follows_labels: service.follows_labels() })
+    let name = &service.name;
+    let other = match service.follows_labels() {
+        true => "stop the other application first".to_owned(),
+        false => format!("change or remove the service: see `overlayctl service inspect {name}`"),
+    };
+    Err(Conflict(Hinted::new(
+        format!("the service {name} belongs to another application: {owner}"),
+        format!("give the label overlay.service another name, or {other}"),
+    )))
 }
 
 /// Containers of one project may differ, as during an update. Those of two projects must agree in everything, as a blue and

@@ -6,6 +6,7 @@ use overlay_api::text::Hinted;
 use super::empty::{EMPTY_LABEL, empty_restriction};
 use super::identity;
 use super::members::ports_of;
+use super::operator::leaves_network;
 use super::options::{OPTION_LABELS, wanted_options};
 use super::spelling::{self, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL};
 use crate::cluster::intent::Intent;
@@ -73,16 +74,19 @@ fn inherited(intent: &Intent, endpoint: &Endpoint, option: ImageLabels) -> Optio
 /// The first of the `wanted` options that the service does not have.
 fn of_options(service: &Service, wanted: &ServiceOptions) -> Option<Hinted> {
     let (label, value) = OPTION_LABELS.iter().find_map(|label| {
-        Some((label, label.value(wanted).filter(|value| *value != (label.text)(&service.options))?))
+        let is_held_back = label.is_chosen(service) && label.is_wider(wanted, &service.options);
+        let counts =
+            label.differs(wanted, &service.options) && (is_held_back || label.value(wanted).is_some());
+        counts.then(|| (label, (label.text)(wanted)))
     })?;
     let name = &service.name;
     let key = label.key;
     let flag = label.flag;
     Some(if label.is_open(service) {
         let cause = format!(
-            "the service {name} does not have {key}={value}, because a newer container has other labels"
+            "the service {name} does not have {key}={value}, because another container has had other labels"
         );
-        Hinted::new(cause, "give all containers of the service the same labels")
+        Hinted::new(cause, "give all containers of the service the same labels, and restart one")
     } else {
         Hinted::new(
             format!(
@@ -103,7 +107,7 @@ fn of_service(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinted
         ));
     };
     if endpoint.service.is_none()
-        && (service.follows_labels() || service.networks.contains(&endpoint.network))
+        && (leaves_network(intent, service, endpoint.network) || service.networks.contains(&endpoint.network))
     {
         return Some(Hinted::new(
             format!("it is no backend of the service {name}"),
@@ -123,10 +127,10 @@ fn of_service(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinted
     let lacks =
         format!("the service {name} does not publish {} port {}", port.protocol().upper(), port.published());
     let lacks = format!("{lacks} for its port {}", port.targets());
-    if !service.follows_labels() {
+    if !service.leaves_to_labels(port) {
         let (key, value) = Service::FOLLOWS_LABELS;
         return Some(Hinted::new(
-            format!("{lacks}, and an operator or an earlier release has made it"),
+            format!("{lacks}, because an operator or an earlier release has chosen its ports"),
             format!(
                 "let it follow the labels with \
              `overlayctl service update {name} --label-add {key}={value}`"

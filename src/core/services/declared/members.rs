@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::model::{Endpoint, Name, NetworkId, NodeId, Publish, Service, ServiceDeclaration};
 
 use crate::cluster::intent::{Intent, ServiceKey};
+use crate::services::outdated;
 
 /// The endpoints that name a service, as one node knows them.
 pub struct Members<'a> {
@@ -40,11 +41,15 @@ impl<'a> Members<'a> {
         Self { intent, by_service }
     }
 
-    /// Whether a port of the service is in use. A backend without labels keeps all ports open.
+    /// Whether a port of the service is in use. A backend without labels keeps all ports open, and any backend those of an
+    /// operator. An outdated container keeps only those that the current release has too.
     pub fn is_open(&self, service: &Service, port: &Publish) -> bool {
-        let declares = |(_, endpoint): (NodeId, &Endpoint)| {
-            endpoint.declaration().is_none_or(|declaration| {
-                declaration.publish.contains(port) && !self.intent.is_internal(endpoint.network)
+        let declares = |(node, endpoint): (NodeId, &Endpoint)| {
+            endpoint.declaration().filter(|_| service.leaves_to_labels(port)).is_none_or(|declaration| {
+                declaration.publish.contains(port)
+                    && !self.intent.is_internal(endpoint.network)
+                    && outdated::mark_against(self.intent, node, &endpoint.labels)
+                        .is_none_or(|mark| mark.ports.contains(port))
             })
         };
         !service.follows_labels() || self.in_service(service).any(declares)
@@ -83,6 +88,14 @@ impl<'a> Members<'a> {
             declared.into_iter().flatten().chain([endpoint.network])
         };
         self.in_service(service).flat_map(of).collect()
+    }
+
+    /// The service's containers that are not outdated.
+    pub(super) fn current(&self, service: &Service) -> impl Iterator<Item = &'a Endpoint> {
+        let is_current = |(node, it): &(NodeId, &Endpoint)| {
+            outdated::mark_against(self.intent, *node, &it.labels).is_none()
+        };
+        self.in_service(service).filter(is_current).map(|(_, endpoint)| endpoint)
     }
 
     pub(super) fn in_service(&self, service: &Service) -> impl Iterator<Item = (NodeId, &'a Endpoint)> {

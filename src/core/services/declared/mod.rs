@@ -1,7 +1,7 @@
 //! Services that the labels of containers declare.
 //!
 //! The first container creates its service, marked by [`overlay_api::model::Service::FOLLOWS_LABELS`]. From then on, the service has
-//! the ports and networks of all containers that run. Labels never change a service without the mark.
+//! the ports and networks of all containers that run. Labels never change a service without the mark, nor what an operator has named.
 //!
 //! The managers learn of a port when a container starts, but not when the last one stops: its host may have failed. So each
 //! node opens a port only while the facts show a container that declares it, and the port is free for others meanwhile.
@@ -15,6 +15,8 @@
 //! | `members` | finds the containers of each service, and its open ports |
 //! | `plan` | decides how the services must change for a container |
 //! | `options` | lets labels choose the service's options |
+//! | `restrictions` | lets the restrictions of all containers hold together |
+//! | `operator` | records what an operator has taken over |
 //! | `conflict` | tells applications apart that declare the same service |
 //! | `ignored` | explains why a service is not as declared |
 
@@ -24,8 +26,10 @@ mod identity;
 mod ignored;
 mod labels;
 mod members;
+mod operator;
 mod options;
 mod plan;
+mod restrictions;
 mod spelling;
 #[cfg(test)]
 mod tests;
@@ -36,8 +40,12 @@ pub use identity::check_identity;
 pub use ignored::{ignored, used_from_image};
 pub use labels::{ContainerLabels, Declared, is_declared};
 pub use members::Members;
-pub use options::{OPTION_LABELS, OptionLabel, keep_chosen, overruled, wanted_options, without_chosen};
+pub use operator::{OPERATORS_NETWORKS, check_obeyed, is_disposable, take_over};
+pub use options::{
+    OPTION_LABELS, OptionLabel, keep_chosen, named_options, options_in, wanted_options, without_chosen,
+};
 pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, release};
+pub use restrictions::restrict_to;
 pub use spelling::{
     HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL, check_host_bits,
     respell, stored_value,

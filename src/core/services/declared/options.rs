@@ -1,4 +1,5 @@
-//! The options that the labels of containers choose for their service. The container that has started last has its way.
+//! The options that the labels of containers choose for their service. The container that has started last has its way,
+//! except in [restrictions](super::restrictions).
 //!
 //! The service gets each such label too. That tells the containers' choice from an operator's, which labels never overrule.
 
@@ -10,6 +11,7 @@ use overlay_api::model::{
     Constraint, Labels, PREFER_LABEL, Service, ServiceDeclaration, ServiceOptions, ServiceOptionsChange,
 };
 
+use super::spelling::usual_spelling;
 use crate::cluster::intent::ServiceChange;
 
 /// The label of one option. Its values are those of the option's flag.
@@ -22,7 +24,7 @@ pub struct OptionLabel {
     pub(super) text: fn(&ServiceOptions) -> String,
     /// Sets the option in a change.
     pub(super) read: fn(&str, &mut ServiceOptionsChange) -> Result<(), String>,
-    is_in: fn(&ServiceOptionsChange) -> bool,
+    pub(super) is_in: fn(&ServiceOptionsChange) -> bool,
 }
 
 macro_rules! option_labels {
@@ -80,14 +82,25 @@ impl OptionLabel {
         Some((self.text)(options)).filter(|text| *text != (self.text)(&ServiceOptions::default()))
     }
 
+    /// Whether the option differs between the two.
+    pub(super) fn differs(&self, one: &ServiceOptions, other: &ServiceOptions) -> bool {
+        (self.text)(one) != (self.text)(other)
+    }
+
+    /// The key of the service's label that [records](super::operator) an operator's choice.
+    pub(super) fn record(&self) -> String {
+        self.key.replacen('.', ".operator.", 1)
+    }
+
     /// Whether the service has this option from its containers.
-    fn is_chosen(&self, service: &Service) -> bool {
+    pub(super) fn is_chosen(&self, service: &Service) -> bool {
         service.follows_labels() && service.labels.get(self.key) == Some(&(self.text)(&service.options))
     }
 
     /// Whether containers may choose this option of the service.
     pub(super) fn is_open(&self, service: &Service) -> bool {
-        self.is_chosen(service) || service.follows_labels() && self.value(&service.options).is_none()
+        let is_unset = self.value(&service.options).is_none() && !service.labels.contains_key(&self.record());
+        self.is_chosen(service) || service.follows_labels() && is_unset
     }
 
     /// Lets a change give the option the value that it has in `options`.
@@ -99,12 +112,35 @@ impl OptionLabel {
 
 /// The options that a container wants. `labels` are those of its endpoint.
 pub fn wanted_options(declaration: &ServiceDeclaration, labels: &Labels) -> ServiceOptions {
-    let mut change = ServiceOptionsChange { prefer: Some(declaration.prefer), ..Default::default() };
-    for (label, text) in OPTION_LABELS.iter().filter_map(|label| Some((label, labels.get(label.key)?))) {
-        // A container with an invalid label has no declaration.
+    let start = ServiceOptions { prefer: declaration.prefer, ..ServiceOptions::default() };
+    read_options(&start, |label| labels.get(label.key))
+}
+
+/// The options that the labels of a file ask for, in any spelling.
+pub fn options_in(labels: &Labels) -> ServiceOptions {
+    let value = |label: &OptionLabel| {
+        labels.iter().find(|(key, _)| usual_spelling(key) == label.key).map(|(_, value)| value)
+    };
+    read_options(&ServiceOptions::default(), value)
+}
+
+/// The options that the service has from its containers. The others have their defaults.
+pub(super) fn chosen_options(service: &Service) -> ServiceOptions {
+    read_options(&ServiceOptions::default(), |label| {
+        service.labels.get(label.key).filter(|_| label.is_chosen(service))
+    })
+}
+
+/// Changes the `options` for which there is a valid text.
+pub(super) fn read_options<'a>(
+    options: &ServiceOptions,
+    text: impl Fn(&OptionLabel) -> Option<&'a String>,
+) -> ServiceOptions {
+    let mut change = ServiceOptionsChange::default();
+    for (label, text) in OPTION_LABELS.iter().filter_map(|label| Some((label, text(label)?))) {
         drop((label.read)(text, &mut change));
     }
-    ServiceOptions::default().with(change)
+    options.clone().with(change)
 }
 
 /// The labels that stand for these options.
@@ -114,7 +150,7 @@ pub(super) fn labels_of(options: &ServiceOptions) -> Labels {
 
 /// The change that gives the service the `wanted` options, as far as containers may choose them.
 pub(super) fn change(service: &Service, wanted: &ServiceOptions) -> ServiceChange {
-    change_of(service, wanted, |label| (label.text)(wanted) != (label.text)(&service.options))
+    change_of(service, wanted, |label| label.differs(wanted, &service.options))
 }
 
 /// The part of a change that labels can have caused, among its options and labels.
@@ -137,9 +173,13 @@ fn change_of(
     change
 }
 
-/// The labels that a service loses when an operator changes these options.
-pub fn overruled(change: &ServiceOptionsChange) -> impl Iterator<Item = String> {
-    OPTION_LABELS.iter().filter(|label| (label.is_in)(change)).map(|label| label.key.to_owned())
+/// The change that sets those of the `options` whose keys a manifest has.
+pub fn named_options(options: &ServiceOptions, has_key: impl Fn(&str) -> bool) -> ServiceOptionsChange {
+    let mut change = ServiceOptionsChange::default();
+    let is_named =
+        |label: &&OptionLabel| has_key(&label.key.trim_start_matches("overlay.").replace('-', "_"));
+    OPTION_LABELS.iter().filter(is_named).for_each(|label| label.copy(options, &mut change));
+    change
 }
 
 /// The options and labels of a service without what its containers have chosen.
@@ -152,10 +192,18 @@ pub fn without_chosen(service: &Service) -> (ServiceOptions, Labels) {
     (service.options.clone().with(change), labels)
 }
 
-/// Adds what the containers of a service have chosen to the options that an operator has left at their defaults.
-pub fn keep_chosen(service: &Service, options: &mut ServiceOptions, labels: &mut Labels) {
+/// Adds what the containers of a service have chosen to the options that an operator has left at their defaults, and has not `named`.
+pub fn keep_chosen(
+    service: &Service,
+    named: &ServiceOptionsChange,
+    options: &mut ServiceOptions,
+    labels: &mut Labels,
+) {
     let mut change = ServiceOptionsChange::default();
-    for label in OPTION_LABELS.iter().filter(|it| it.is_chosen(service) && it.value(options).is_none()) {
+    for label in OPTION_LABELS
+        .iter()
+        .filter(|it| it.is_chosen(service) && it.value(options).is_none() && !(it.is_in)(named))
+    {
         label.copy(&service.options, &mut change);
         labels.insert(label.key.to_owned(), (label.text)(&service.options));
     }

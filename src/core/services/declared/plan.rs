@@ -9,11 +9,14 @@ use overlay_api::model::{
 
 use super::conflict::{self, Conflict};
 use super::members::{Members, networks_of, ports_of};
-use super::options;
+use super::operator::{check_obeyed, without_operators};
+use super::options::{self, OPTION_LABELS};
+use super::restrictions::narrowed;
 use crate::cluster::intent::{
     Command, Constrained, CreateService, Intent, IntentError, ServiceChange, ServiceError, State,
     UnmetConstraint, apply,
 };
+use crate::services::outdated;
 
 /// What to do before a container starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,12 +29,14 @@ pub struct Plan {
     pub cleanup: Option<Command>,
     /// Whether the commands take ports or a name from a service without containers. One may have started just now.
     pub takes_over: bool,
+    /// Whether the container allows more than the service does. The outcome then depends on which other containers run.
+    pub is_wider: bool,
 }
 
 /// Decides how to provide the service that a container declares, with the `wanted` options. `id` is for a new service.
 ///
 /// # Errors
-/// The service belongs to another application.
+/// The service belongs to another application, or cannot obey the container's restrictions.
 pub fn plan(
     members: &Members<'_>,
     declaration: &ServiceDeclaration,
@@ -56,12 +61,18 @@ pub fn plan(
                 .chain([(key.to_owned(), value.to_owned())])
                 .collect(),
         }));
-        return Ok(Plan { opens: ports, commands, cleanup: None, takes_over });
+        return Ok(Plan { opens: ports, commands, cleanup: None, takes_over, is_wider: false });
     };
     conflict::check(members, service, declaration)?;
+    check_obeyed(service, wanted).map_err(Conflict)?;
     if !service.follows_labels() {
         return Ok(Plan::default());
     }
+    let is_wider =
+        OPTION_LABELS.iter().any(|it| it.is_chosen(service) && it.is_wider(wanted, &service.options));
+    let chosen = options::change(service, &narrowed(wanted, members.current(service)));
+    conflict::check_clients(members, service, declaration, &chosen)?;
+    ports.retain(|port| service.leaves_to_labels(port));
     let open = members.open_ports(service);
     // Whoever replaces the containers of such a service gives a port its new target, once a new container serves.
     if intent.services.typed(service.id).awaited.is_some() {
@@ -71,7 +82,6 @@ pub fn plan(
     let mut commands = release(members, &ports, service.id);
     let takes_over =
         !commands.is_empty() || !service.networks.iter().any(|network| networks.contains(network));
-    let chosen = options::change(service, wanted);
     let lacks_any = ports.iter().any(|port| !service.publish.contains(port))
         || !chosen.labels_add.is_empty()
         || networks.iter().any(|network| !service.networks.contains(network));
@@ -79,9 +89,9 @@ pub fn plan(
     let kept: Vec<Publish> = open.into_iter().filter(|port| !overlaps(port, &ports)).collect();
     ports.extend(kept);
     networks.extend(members.used_networks(service));
-    let mut cleanup = update_with(service, &ports, &networks, chosen);
+    let mut cleanup = update(intent, service, &ports, &networks, chosen);
     commands.extend(cleanup.take_if(|_| lacks_any));
-    Ok(Plan { opens, commands, cleanup, takes_over })
+    Ok(Plan { opens, commands, cleanup, takes_over, is_wider })
 }
 
 /// Checks that the node `me` may run a container with this declaration. Nothing may change for one that cannot start.
@@ -125,7 +135,13 @@ pub fn release(members: &Members<'_>, ports: &[Publish], taker: ServiceId) -> Ve
     let release_from = |service: &Service| {
         let is_kept = |port: &&Publish| !overlaps(port, ports) || members.is_open(service, port);
         let kept: Vec<Publish> = service.publish.iter().filter(is_kept).copied().collect();
-        update(service, &kept, &service.networks.iter().copied().collect())
+        update(
+            members.intent,
+            service,
+            &kept,
+            &service.networks.iter().copied().collect(),
+            ServiceChange::default(),
+        )
     };
     members
         .intent
@@ -135,12 +151,14 @@ pub fn release(members: &Members<'_>, ports: &[Publish], taker: ServiceId) -> Ve
         .collect()
 }
 
-/// Returns the commands that give services back what the running containers of this node declare. Others remove it while they do
-/// not see the node. A port that is taken by now stays so.
-pub fn missing<'a>(intent: &Intent, local: impl Iterator<Item = &'a Endpoint>) -> Vec<Command> {
-    let backends = local.filter(|endpoint| endpoint.service.is_some());
+/// Returns the commands that give services back what the running containers of the node `me` declare: ports, networks and
+/// restrictions. Others remove these while they do not see the node. A port that is taken by now stays so.
+pub fn missing<'a>(intent: &Intent, me: NodeId, local: impl Iterator<Item = &'a Endpoint>) -> Vec<Command> {
+    let backends = local.filter(|endpoint| {
+        endpoint.service.is_some() && outdated::mark_against(intent, me, &endpoint.labels).is_none()
+    });
     let mut commands = Vec::new();
-    for declaration in backends.filter_map(Endpoint::declaration) {
+    for (endpoint, declaration) in backends.filter_map(|it| Some((it, it.declaration()?))) {
         let Some(service) = intent.service_named(&declaration.service).filter(|it| it.follows_labels())
         else {
             continue;
@@ -152,7 +170,8 @@ pub fn missing<'a>(intent: &Intent, local: impl Iterator<Item = &'a Endpoint>) -
             service.publish.iter().copied().chain(ports_of(intent, declaration).into_iter().filter(is_free));
         let mut networks = networks_of(intent, declaration);
         networks.extend(&service.networks);
-        let command = update(service, &ports.collect::<Vec<_>>(), &networks);
+        let restrictions = options::change(service, &narrowed(&service.options, [endpoint]));
+        let command = update(intent, service, &ports.collect::<Vec<_>>(), &networks, restrictions);
         commands.extend(command.filter(|command| !commands.contains(command)));
     }
     commands
@@ -161,18 +180,15 @@ pub fn missing<'a>(intent: &Intent, local: impl Iterator<Item = &'a Endpoint>) -
 /// Whether labels can cause this change. Only such changes may come from a worker.
 pub fn is_within_labels(intent: &Intent, service: ServiceId, change: &ServiceChange) -> bool {
     let Some(service) = intent.services.get(&service).filter(|it| it.follows_labels()) else { return false };
-    let ServiceChange { networks_rm, networks_add, publish_rm, publish_add, .. } = change.clone();
+    let ServiceChange { networks_rm, networks_add, publish_rm, publish_add, .. } =
+        without_operators(intent, service, change.clone());
     let chosen = options::permitted(service, change);
     *change == ServiceChange { networks_rm, networks_add, publish_rm, publish_add, ..chosen }
 }
 
-/// The command after which a service has these ports and networks, unless it has them.
-fn update(service: &Service, ports: &[Publish], networks: &BTreeSet<NetworkId>) -> Option<Command> {
-    update_with(service, ports, networks, ServiceChange::default())
-}
-
-/// As [`update`], together with a change of other things.
-fn update_with(
+/// The command after which a service has these ports and networks, and the `other` change, unless it has them.
+fn update(
+    intent: &Intent,
     service: &Service,
     ports: &[Publish],
     networks: &BTreeSet<NetworkId>,
@@ -189,6 +205,7 @@ fn update_with(
         publish_rm: removed.into_iter().collect(),
         ..other
     };
+    let change = without_operators(intent, service, change);
     (change != ServiceChange::default()).then_some(Command::UpdateService { id: service.id, change })
 }
 

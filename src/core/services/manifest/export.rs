@@ -27,9 +27,7 @@ pub fn export(intent: &Intent, name: Option<&Name>) -> String {
     }
     for present in intent.services.values() {
         let mut service = service_request(intent, present);
-        if present.follows_labels() {
-            service.publish.clear();
-        }
+        service.publish.retain(|port| !present.leaves_to_labels(port));
         (service.options, service.labels) = declared::without_chosen(present);
         if !comes_with_containers(&service) && is_chosen(&mut service.labels) {
             services.insert(

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{
-    FloatingAddress, Labels, Name, Network, NetworkId, Policy, Publish, Service, ServiceId,
+    FloatingAddress, Labels, Level, Name, Network, NetworkId, Policy, Publish, Service, ServiceId,
 };
 use overlay_api::{
     ApiError, AppliedChange, AppliedObject, ApplyResult, Difference, ErrorCode, NetworkCreate, ObjectKind,
@@ -16,9 +16,19 @@ use super::settings::item_differences;
 use super::settings::{Settings, completed, keep_owner, network_request, service_request};
 use super::{floating, policies};
 use crate::cluster::intent::{
-    Batch, CreateNetwork, CreateService, Intent, UpdateNetwork, warning_of_docker_pool,
+    Batch, CreateNetwork, CreateService, Intent, ServiceChange, UpdateNetwork, warning_of_docker_pool,
 };
-use crate::services::declared::{self, Members};
+use crate::services::declared::{self, Members, OPERATORS_NETWORKS};
+use crate::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL};
+
+/// The labels that a service of containers keeps, although its manifest lacks them.
+const KEPT_LABELS: [&str; 5] = [
+    Service::FOLLOWS_LABELS.0,
+    OPERATORS_NETWORKS,
+    ALIASES_LABEL.0,
+    AWAIT_LABEL,
+    "com.docker.compose.project",
+];
 
 /// The settings that endpoints have built on. A network with other values is another network.
 const FIXED: [&str; 3] = ["subnets", "gateways", "internal"];
@@ -155,12 +165,6 @@ impl<'a> Planner<'a> {
                 return Ok(());
             }
             self.check_owner(["services", name.as_str()], &request.labels, &present.labels, &differences)?;
-            if present.follows_labels() && !Service::marks_as_following(&wanted.labels) {
-                let (key, value) = Service::FOLLOWS_LABELS;
-                self.plan.warnings.push(format!(
-                    "the service {name} no longer follows its containers' labels; the label `{key}: {value}` changes that"
-                ));
-            }
             self.report(kind, name, ApplyResult::Changed, differences);
             self.warn_of_lost_backends(present, &networks);
             open = self.members.open_ports(present);
@@ -240,14 +244,15 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The containers of a service that follows labels decide about its ports and networks.
+    /// The containers of a service that follows labels decide about all that the manifest does not name. If the manifest says that it
+    /// follows them, they also decide about its networks.
     fn wanted_service(
         &self,
         request: &ServiceCreate,
         present: Option<&Service>,
     ) -> Result<ServiceCreate, ApiError> {
         let follows = Service::marks_as_following(&request.labels);
-        if follows && !request.publish.is_empty() {
+        if follows && !request.publish.is_empty() && !request.labels.contains_key(Service::OPERATORS_PORTS) {
             let hint = format!("remove `publish`, or the label {}", Service::FOLLOWS_LABELS.0);
             let error = invalid("the service follows labels, so its containers publish its ports", hint);
             return Err(self.manifest.locate_service(&request.name, "publish", None, error));
@@ -257,15 +262,38 @@ impl<'a> Planner<'a> {
         };
         let mut wanted =
             ServiceCreate { labels: keep_owner(&request.labels, &present.labels), ..request.clone() };
-        if follows {
-            wanted.publish.clone_from(&present.publish);
-        }
+        let written = self.manifest.source.lines.below("services").below(request.name.as_str());
+        let stays = present.follows_labels() && !request.labels.contains_key(Service::FOLLOWS_LABELS.0);
+        let options =
+            declared::named_options(&request.options, |key| written.has(key) || !(stays || follows));
+        let mut named =
+            ServiceChange { options, labels_add: request.labels.clone(), ..ServiceChange::default() };
         if follows && present.follows_labels() {
             wanted.networks = service_request(self.intent, present).networks;
         }
-        if follows {
-            declared::keep_chosen(present, &mut wanted.options, &mut wanted.labels);
+        if stays {
+            let kept = present.labels.iter().filter(|(key, _)| KEPT_LABELS.contains(&key.as_str()));
+            wanted.labels =
+                kept.chain(&wanted.labels).map(|(key, value)| (key.clone(), value.clone())).collect();
+            let networks = self.network_ids(request)?;
+            named.networks_add =
+                networks.iter().filter(|id| !present.networks.contains(id)).copied().collect();
+            named.networks_rm =
+                present.networks.iter().filter(|id| !networks.contains(id)).copied().collect();
         }
+        if stays && written.has("publish") {
+            self.intent.check_level(Level::EIGHTH)?;
+            wanted.labels.insert(Service::OPERATORS_PORTS.to_owned(), "1-65535/tcp,1-65535/udp".to_owned());
+        } else if stays || follows {
+            let after = Service { labels: wanted.labels.clone(), ..present.clone() };
+            wanted.publish.extend(present.publish.iter().filter(|port| after.leaves_to_labels(port)));
+        }
+        if stays || follows {
+            let pinned = if stays { named.options.clone() } else { Default::default() };
+            declared::keep_chosen(present, &pinned, &mut wanted.options, &mut wanted.labels);
+        }
+        declared::take_over(self.members, present, &mut named)?;
+        wanted.labels.extend(named.labels_add);
         Ok(wanted)
     }
 
@@ -344,7 +372,8 @@ impl<'a> Planner<'a> {
                 Publish::first_shared(&[*port], &taken).is_none() || self.members.is_open(service, port)
             };
             if let Some(put) = batch.put_services.iter_mut().find(|put| put.id == service.id) {
-                put.publish.retain(|port| !Service::marks_as_following(&put.labels) || keeps(port));
+                let after = Service { labels: put.labels.clone(), ..service.clone() };
+                put.publish.retain(|port| !after.leaves_to_labels(port) || keeps(port));
                 continue;
             }
             let Service { id, name, mut networks, mut publish, options, labels, .. } = service.clone();

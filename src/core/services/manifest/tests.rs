@@ -517,10 +517,8 @@ fn services_that_follow_labels_stay_with_their_containers() {
         "taker created"
     );
     assert!(cluster.service("app").publish.is_empty());
-    assert!(
-        cluster.plan("services: {app: {networks: front}}", false).unwrap().warnings[0]
-            .contains("no longer follows")
-    );
+    assert_eq!(cluster.apply("services: {app: {networks: front}}").unwrap(), "app changed");
+    assert!(cluster.service("app").follows_labels());
     cluster.apply("name: shop\nservices: {taker: {networks: front, labels: [overlay.apply=shop]}}").unwrap();
     assert!(cluster.run("name: shop", true).unwrap().ends_with("front removed, app removed"));
 }

@@ -49,6 +49,11 @@ impl Lines {
         self.inner.get(key).unwrap_or(self)
     }
 
+    /// Whether the value has this entry.
+    pub fn has(&self, key: &str) -> bool {
+        self.inner.contains_key(key)
+    }
+
     /// Whether the value is there for aliases: it has an anchor, or each of its entries is such a value.
     pub fn holds_anchors(&self) -> bool {
         self.has_anchor || !self.inner.is_empty() && self.inner.values().all(Self::holds_anchors)

@@ -20,7 +20,7 @@ pub(super) fn admit(
     cluster: &ClusterSurvey,
     plan: &ServicePlan<'_>,
 ) -> Result<(), Error> {
-    apply(manager, project, cluster, compose::marks_before(&project.name, cluster, plan))
+    apply(manager, &project.name, &cluster.hosts, compose::marks_before(&project.name, cluster, plan))
 }
 
 /// Makes the release of a plan that has succeeded the current one.
@@ -30,7 +30,17 @@ pub(super) fn record(
     cluster: &ClusterSurvey,
     plan: &ServicePlan<'_>,
 ) -> Result<(), Error> {
-    apply(manager, project, cluster, compose::marks_after(&project.name, cluster, plan))
+    apply(manager, &project.name, &cluster.hosts, compose::marks_after(&project.name, cluster, plan))
+}
+
+/// Outdates all containers of removed services on the hosts that have not answered.
+pub(super) fn record_removal(
+    manager: &Host,
+    project: &str,
+    hosts: &[SurveyedHost],
+    is_removed: impl Fn(&str) -> bool,
+) -> Result<(), Error> {
+    apply(manager, project, hosts, compose::marks_of_removal(project, hosts, is_removed))
 }
 
 /// Whether a container of `host` is of an earlier release.
@@ -54,13 +64,13 @@ pub(super) fn is_outdated(
 
 fn apply(
     manager: &Host,
-    project: &Project,
-    cluster: &ClusterSurvey,
+    project: &str,
+    hosts: &[SurveyedHost],
     changes: Vec<(usize, HostChange)>,
 ) -> Result<(), Error> {
     let mut last = None;
     for (host, change) in changes {
-        last = Some(manager.change_project(&project.name, &cluster.hosts[host], vec![change])?);
+        last = Some(manager.change_project(project, &hosts[host], vec![change])?);
     }
     last.map_or(Ok(()), |version| confirm(manager.agent(), version, CONFIRM_TIMEOUT, &mut io::sink()))
 }

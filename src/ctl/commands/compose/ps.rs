@@ -114,8 +114,14 @@ fn row(
     let endpoints = if service.is_some() { host.endpoints(&container.id)? } else { Vec::new() };
     let backend =
         service.and_then(|it| it.backends.iter().find(|row| endpoints.iter().any(|it| it.id == row.id)));
-    let everywhere = container
-        .published()
+    let mut published = Vec::from_iter(container.published());
+    // An operator may have added or removed ports.
+    if let Some(ServiceDetail { service, .. }) = service.filter(|_| backend.is_some()) {
+        published.retain(|port| service.publish.contains(port) && service.leaves_to_labels(port));
+        published.extend(service.publish.iter().filter(|port| !service.leaves_to_labels(port)));
+    }
+    let everywhere = published
+        .iter()
         .map(|port| format!("*:{}->{}/{}", port.published(), port.targets(), port.protocol()));
     let own = container.host_ports().map(|(address, port, target)| {
         format!(

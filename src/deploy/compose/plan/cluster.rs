@@ -3,8 +3,10 @@
 use overlay_api::NetworkCreate;
 use overlay_api::model::Multicast;
 use overlay_api::model::{Endpoint, Level, Name, Network, Publish, Service};
+use overlay_core::services::declared::{check_obeyed, options_in};
 
 use super::{Planner, ServicePlan};
+use crate::compose::json::{entries, text};
 use crate::compose::project::ProjectNetwork;
 use crate::compose::{ComposeContainer, ComposeError, ComposeService};
 
@@ -126,12 +128,14 @@ impl<'a> Planner<'a> {
         earlier: &[ServicePlan<'a>],
     ) -> Result<(), ComposeError> {
         let service = plan.service;
-        let own = self
-            .cluster
-            .services
-            .iter()
-            .filter(|it| it.name == service.cluster_service && it.follows_labels());
-        for port in own.flat_map(|it| &it.publish) {
+        let own = self.cluster.services.iter().find(|it| it.name == service.cluster_service);
+        if let Some(own) = own.filter(|_| plan.cluster_service.is_some() && !self.options.is_one_off) {
+            let labels = entries(service.setting("labels"))
+                .map(|(key, value)| (key.clone(), text(value).trim().to_owned()));
+            check_obeyed(own, &options_in(&labels.collect()))
+                .map_err(|it| ComposeError::of_service(&service.name, "labels", it.cause, it.hint))?;
+        }
+        for port in own.iter().flat_map(|own| own.publish.iter().filter(|port| own.leaves_to_labels(port))) {
             if !self
                 .project
                 .services

@@ -113,3 +113,24 @@ fn a_mark_goes_with_the_containers_of_its_service() {
     assert_eq!(obsolete(&stage, "shop"), [HostChange::Current("web".into(), None)]);
     assert!(obsolete(&stage, "sho").is_empty());
 }
+
+#[test]
+fn a_mark_has_the_current_ports_and_a_removed_service_outdates_all_until_it_is_back() {
+    let mut stage = deployed(None);
+    without_third(&mut stage, |stage| {
+        stage.set("web", "ports", json!([port(8080, 80)]));
+        succeed(stage);
+    });
+    assert!(stage.cluster.hosts[2].project("shop").current["web"].ends_with(" 8080:80/tcp"));
+
+    let mut stage = deployed(None);
+    without_third(&mut stage, |stage| {
+        assert_eq!(marks_of_removal("shop", &stage.cluster.hosts, |service| service == "db"), []);
+        let changes = marks_of_removal("shop", &stage.cluster.hosts, |service| service == "web");
+        assert_eq!(changes.len(), 1);
+        apply(stage, changes);
+    });
+    assert_eq!(outdated(&stage), [true]);
+    without_third(&mut stage, succeed);
+    assert_eq!(outdated(&stage), [false]);
+}

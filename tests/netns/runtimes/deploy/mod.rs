@@ -51,6 +51,8 @@ mod takeover;
 mod team;
 #[cfg(feature = "runtimes")]
 mod trust;
+#[cfg(feature = "runtimes")]
+mod widening;
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};

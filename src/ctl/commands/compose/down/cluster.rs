@@ -1,10 +1,11 @@
-//! Finds and removes a project's policies, services and networks. What an operator has changed, or what others still use, stays.
+//! Finds and removes a project's policies, services and networks. What an operator has made or restricted, or what others still use, stays.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use overlay_api::model::{Name, Network, Service};
 use overlay_api::routes;
+use overlay_core::services::declared::is_disposable;
 use overlay_deploy::compose::{Disposition, Teardown};
 
 use crate::commands::compose::hosts::Host;
@@ -40,7 +41,7 @@ impl ClusterTeardown {
         }
         Ok(Self {
             policies: policies.collect(),
-            services: services.filter(|it| teardown.owns(&it.labels) && it.follows_labels()).collect(),
+            services: services.filter(|it| teardown.owns(&it.labels) && is_disposable(it)).collect(),
             networks,
         })
     }
@@ -78,7 +79,7 @@ impl ClusterTeardown {
         }
         for row in manager.call(routes::LIST_SERVICES.request())? {
             let Service { id, name, .. } = &row.service;
-            if !row.service.follows_labels() || self.services.iter().all(|planned| planned.id != *id) {
+            if !is_disposable(&row.service) || self.services.iter().all(|planned| planned.id != *id) {
                 continue;
             }
             match row.backends {

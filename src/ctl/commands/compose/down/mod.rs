@@ -167,6 +167,7 @@ pub(super) fn run(
             // The members' footprints name the data that stays.
             record.data.retain(|_| !args.volumes);
         })?;
+        super::outdated::record_removal(&manager, &project, &hosts, |service| teardown.includes(service))?;
         // The containers of a host that does not answer still need their policies and networks.
         if let Some(absence) = absences.into_iter().next() {
             return Err(absence);

@@ -1,12 +1,15 @@
 //! Carries out the operations for the cluster, for a host, and for a service as a whole.
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use overlay_api::model::CONTAINER_LABEL;
 use overlay_api::routes;
+use overlay_core::services::outdated::compose_service;
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
-    Answer, ClusterAction, ComposeContainer, HostAction, ProjectPlan, ServiceAction, ServicePlan,
+    self, Answer, ClusterAction, ComposeContainer, HostAction, ProjectPlan, ServiceAction, ServicePlan,
 };
 
 use super::copies::Folder;
@@ -101,6 +104,41 @@ impl Deployment<'_> {
             ServiceAction::Outdate => outdated::record(manager, self.project, self.cluster, plan)?,
         }
         Ok(Answer::Done)
+    }
+
+    /// Gives the services the restrictions of the containers that are left. While two releases run, those of both hold.
+    pub(super) fn settle_restrictions(&self, plan: &ProjectPlan<'_>) -> Result<(), Error> {
+        let manager = self.clients.manager;
+        let mut services =
+            Vec::from_iter(manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service));
+        services.retain(|service| {
+            plan.services.iter().any(|it| it.service.cluster_service == service.name)
+                && compose::restriction_update(service, &[]).is_some()
+        });
+        if services.is_empty() {
+            return Ok(());
+        }
+        // The manager may not have heard yet that a container is gone.
+        let mut left = BTreeSet::new();
+        for (index, _) in self.cluster.hosts.iter().enumerate().filter(|(_, host)| host.survey().is_some()) {
+            left.extend(
+                self.logins.host(index)?.containers(&self.project.name, None)?.into_iter().map(|it| it.id),
+            );
+        }
+        let rows = manager.call(routes::LIST_ENDPOINTS.request())?;
+        let endpoints = rows.iter().filter(|row| !row.is_missing()).map(|row| &row.endpoint).filter(|it| {
+            compose_service(it).is_none_or(|(project, _)| project != self.project.name)
+                || it.labels.get(CONTAINER_LABEL).is_some_and(|id| left.contains(id))
+        });
+        for service in services {
+            let backends = Vec::from_iter(endpoints.clone().filter(|it| service.is_backend(it)));
+            if let Some(update) =
+                compose::restriction_update(&service, &backends).filter(|_| !backends.is_empty())
+            {
+                manager.call(routes::UPDATE_SERVICE.request(&service.id.to_string(), &update))?;
+            }
+        }
+        Ok(())
     }
 
     fn tidy(&self, index: usize) -> Result<(), Error> {

@@ -15,6 +15,7 @@ use overlay_deploy::compose::{
 use super::containers::ServiceOnHost;
 use super::deployment::Deployment;
 use crate::commands::compose::clients::Clients;
+use crate::commands::compose::outdated;
 use crate::error::{Error, failure};
 
 const SLOW_HINT: &str = "it goes on running, because it may be writing data, and gets no clients until it serves. \
@@ -72,8 +73,16 @@ impl Deployment<'_> {
                 "{error}; until the next `overlayctl compose up`, `doctor` may expect other containers"
             ));
         }
+        let settled = self.settle_restrictions(plan);
         if rollout.has_succeeded() {
-            return Ok(());
+            let is_removed = |service: &str| orphans.contains(service);
+            return outdated::record_removal(
+                self.clients.manager,
+                &self.project.name,
+                &self.cluster.hosts,
+                is_removed,
+            )
+            .and(settled);
         }
         if plan.policies.takes_away() {
             self.clients
@@ -81,7 +90,7 @@ impl Deployment<'_> {
                 .warn("the policies and rules that the file no longer has stay until a run succeeds");
         }
         let mut errors = errors(&rollout, plan, faults);
-        errors.extend(self.half_way(&rollout, plan));
+        errors.extend(settled.err().into_iter().chain(self.half_way(&rollout, plan)));
         Err(Error::Several(errors))
     }
 

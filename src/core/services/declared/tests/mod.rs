@@ -4,6 +4,9 @@ use overlay_api::model::{
 };
 
 use super::*;
+
+mod limits;
+
 use crate::cluster::intent::{Command, CreateNetwork, ServiceChange};
 use crate::fixtures::{World, apply, attachment, create, create_service, network, service, set_zone, zone_a};
 
@@ -122,7 +125,11 @@ fn a_port_is_open_while_a_container_declares_it() {
     assert_eq!(cluster.ports("web"), "8081:81");
     assert!(cluster.ignored(2).contains("a newer container has another target"));
     let local = cluster.0.attachments.values().map(|attachment| &attachment.endpoint);
-    assert_eq!(missing(&cluster.0.intent, local), [], "the older container must not take the port back");
+    assert_eq!(
+        missing(&cluster.0.intent, cluster.0.me, local),
+        [],
+        "the older container must not take the port back"
+    );
 
     cluster.stop(2);
     cluster.start(4, declare("web", "shop", "mynet", "")).unwrap();
@@ -203,7 +210,9 @@ fn a_node_that_was_away_gets_back_what_its_containers_declare() {
     cluster.start(2, declare("web", "shop", "mynet", "8081:80")).unwrap();
     away.into_values().for_each(|it| cluster.0.add_local(it));
     assert_eq!(cluster.ports("web"), "8081:80");
-    for command in missing(&cluster.0.intent, cluster.0.attachments.values().map(|it| &it.endpoint)) {
+    for command in
+        missing(&cluster.0.intent, cluster.0.me, cluster.0.attachments.values().map(|it| &it.endpoint))
+    {
         apply(&mut cluster.0.intent, &command).unwrap();
     }
     assert_eq!(
@@ -336,8 +345,14 @@ fn labels_choose_each_option_and_give_it_back_but_do_not_overrule_an_operator() 
             (cluster.0.intent.service("web").unwrap().options.clone(), plan.commands.len())
         };
         assert_eq!(start(&mut cluster, 1, &labels), (wanted.clone(), 1));
+        let restricts = ["overlay.allow-from", "overlay.constraints"].contains(&label.key);
+        if restricts {
+            assert_eq!(start(&mut cluster, 5, &Labels::new()), (wanted.clone(), 0));
+            assert!(cluster.ignored(5).contains("another container"), "{}", label.key);
+            cluster.stop(1);
+        }
         assert_eq!(start(&mut cluster, 2, &Labels::new()), (usual, 0));
-        assert!(cluster.ignored(1).contains("a newer container"), "{}", label.key);
+        assert!(restricts || cluster.ignored(1).contains("another container"), "{}", label.key);
         assert_eq!(start(&mut cluster, 3, &labels), (wanted.clone(), 1));
         assert!(!crate::services::manifest::export(&cluster.0.intent, None).contains("web"));
 
