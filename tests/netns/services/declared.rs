@@ -17,8 +17,8 @@ fn neither_a_second_container_nor_an_update_opens_what_labels_have_shut() {
         let start = |node: &Node, name: &str, port: u16, flags: &[&str]| -> Result<_> {
             let container = lab.attach(node, "blue", name, flags)?;
             let server = EchoServer::start(&container.netns, name, TARGET_PORT)?;
-            let publish =
-                ["tcp", "udp"].map(|it| json!({"published": port, "target": TARGET_PORT, "protocol": it}));
+            let publish = ["tcp", "udp"]
+                .map(|it| json!({"published": port.to_string(), "target": TARGET_PORT, "protocol": it}));
             set_container_info(
                 node,
                 name,

@@ -42,7 +42,20 @@ pub(crate) async fn provide(
     let settled = Instant::now() + SPREAD_TIME;
     let plan = || {
         with_members(context, member, Some(&declaration.service), |members| {
-            declared::plan(members, declaration, wanted, id)
+            let plan = declared::plan(members, declaration, wanted, id)?;
+            // A node that has just started does not know all containers that restrict the service.
+            match member.intent().service_named(&declaration.service) {
+                Some(service) if plan.is_wider && !member.snapshot().settled => {
+                    let ServiceOptions { allow_from, constraints, .. } = service.options.clone();
+                    declared::plan(
+                        members,
+                        declaration,
+                        &ServiceOptions { allow_from, constraints, ..wanted.clone() },
+                        id,
+                    )
+                }
+                _ => Ok(plan),
+            }
         })
     };
     loop {
@@ -50,8 +63,6 @@ pub(crate) async fn provide(
         let planned = plan();
         let result = match planned.clone() {
             Ok(plan) if (plan.takes_over || plan.is_wider) && !is_settled => None,
-            // A node that has just started does not know all containers that restrict the service.
-            Ok(plan) if plan.is_wider && !member.snapshot().settled => None,
             Ok(plan) => Some(carry_out(member, plan).await),
             Err(conflict) => Some(Err(conflict.into())),
         };
