@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use overlay_api::model::{MacAddr, NetworkId, PortRange, Protocol, Publish, PublishMode};
+use overlay_core::containers::docker_ports;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -128,6 +129,11 @@ impl CreateEndpoint {
             || !self.addresses().iter().any(IpAddr::is_ipv6)
     }
 
+    /// Whether Docker will open a port for which the user has given no address.
+    pub(crate) fn has_port_without_address(&self) -> bool {
+        self.options.iter().flat_map(Options::ports).any(|port| port.address().is_none())
+    }
+
     /// The ports of the host that Docker will open. Those that it chooses itself have no number yet.
     pub(crate) fn host_ports(&self) -> Vec<Publish> {
         let publish = |binding: &PortBinding| {
@@ -155,6 +161,13 @@ impl Join {
     pub(crate) fn runtime_udp_ports(&self) -> Option<Vec<u16>> {
         let ports = self.options.as_ref().map(Options::ports).filter(|ports| !ports.is_empty())?;
         Some(ports.iter().filter(|it| it.protocol() == Protocol::Udp).map(|it| it.port).collect())
+    }
+
+    /// The label with the ports that Docker is about to open, as far as their numbers are known.
+    pub(crate) fn ports_label(&self) -> Option<(String, String)> {
+        let ports =
+            self.options.iter().flat_map(Options::ports).filter(|it| it.host_port_end <= it.host_port);
+        docker_ports::label(ports.map(|it| (it.proto, it.address(), it.host_port)))
     }
 }
 
@@ -191,9 +204,18 @@ struct PortBinding {
     /// The container's port.
     port: u16,
     host_port: u16,
+    /// The last port of the range from which Docker chooses one.
+    #[serde(default)]
+    host_port_end: u16,
+    #[serde(default, rename = "HostIP")]
+    host_ip: Option<String>,
 }
 
 impl PortBinding {
+    fn address(&self) -> Option<IpAddr> {
+        self.host_ip.as_ref()?.parse().ok()
+    }
+
     fn protocol(&self) -> Protocol {
         if i32::from(self.proto) == libc::IPPROTO_UDP { Protocol::Udp } else { Protocol::Tcp }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use overlay_api::model::{ContainerInfo, ContainerState, ExposedPort, HealthState, Labels, PortRange};
+use overlay_core::containers::docker_ports;
 use overlay_core::containers::own_data::OwnData;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -106,12 +107,25 @@ impl Settings {
 pub(crate) struct NetworkSettings {
     /// By the network's name.
     pub(crate) networks: BTreeMap<String, EndpointSettings>,
+    /// The ports that are open, also those whose numbers Docker has chosen.
+    ports: Option<PortBindings>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct HostConfig {
     pub(crate) dns: Option<Vec<String>>,
+    port_bindings: Option<PortBindings>,
+}
+
+/// The keys are like `80/tcp`.
+type PortBindings = BTreeMap<String, Option<Vec<PortBinding>>>;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct PortBinding {
+    host_ip: String,
+    host_port: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -136,6 +150,22 @@ impl Details {
     pub(crate) fn labels(&self) -> &Labels {
         const NONE: &Labels = &Labels::new();
         self.config.labels.as_ref().unwrap_or(NONE)
+    }
+
+    /// The label with the ports that Docker publishes, or is about to.
+    pub(crate) fn ports_label(&self) -> Option<(String, String)> {
+        let all =
+            [&self.host_config.port_bindings, &self.network_settings.ports].into_iter().flatten().flatten();
+        docker_ports::label(all.flat_map(|(target, bindings)| {
+            let protocol = match target.rsplit('/').next() {
+                Some("udp") => libc::IPPROTO_UDP,
+                Some("sctp") => libc::IPPROTO_SCTP,
+                _ => libc::IPPROTO_TCP,
+            } as u8;
+            let bindings = bindings.iter().flatten();
+            bindings
+                .filter_map(move |it| Some((protocol, it.host_ip.parse().ok(), it.host_port.parse().ok()?)))
+        }))
     }
 
     /// Whether Docker has completed the connection with this id.

@@ -12,7 +12,7 @@ use overlay_api::{
     ContainerAdmit, ContainerJoin, ContainerOffer, ContainerSpec, ContainerStep, DockerStatus, EndpointLocal,
     EndpointRow,
 };
-use overlay_core::containers::life;
+use overlay_core::containers::{docker_ports, life};
 use overlayd_kernel::{clock, netns};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -128,6 +128,17 @@ impl Driver {
     }
 
     async fn admit(&self, request: &CreateEndpoint, network: Option<NetworkId>) -> Result<()> {
+        // The ports are those of `docker_gwbridge`, which knows nothing of this network's address.
+        if request.has_port_without_address() {
+            let networks = self.agent.networks().await?;
+            let own = networks.iter().find(|it| Some(it.id) == network);
+            if let Some(address) = own.and_then(|it| it.labels.get(docker_ports::HOST_BINDING)) {
+                let cause = format!(
+                    "the network binds ports to {address}, and Docker would open this one on all addresses"
+                );
+                bail!(Hinted::new(cause, format!("give the port an address, as in -p {address}:8080:80")));
+            }
+        }
         let mut admit = ContainerAdmit::new(request.connection.clone(), request.addresses());
         (admit.network, admit.mac, admit.host_ports) = (network, request.mac(), request.host_ports());
         (admit.ifname, admit.without_ipv6) = (request.ifname(), request.is_without_ipv6());
@@ -200,6 +211,7 @@ impl Driver {
             Err(_) if forgets_network => None,
             spec => spec?,
         };
+        join.spec.iter_mut().for_each(|spec| spec.labels.extend(request.ports_label()));
         let has_ports = join.runtime_udp_ports.is_some();
         let Some(EndpointRow { endpoint, local, .. }) = self.agent.step(&ContainerStep::Join(join)).await?
         else {

@@ -150,7 +150,9 @@ impl Follower {
         for row in &rows {
             let connection = row.endpoint.labels.get(CONNECTION_LABEL).cloned().unwrap_or_default();
             let step = if details.has_connection(&connection) {
-                let labels = declared.as_ref().map_or_else(Clone::clone, |declared| declared.labels.clone());
+                let mut labels =
+                    declared.as_ref().map_or_else(Clone::clone, |declared| declared.labels.clone());
+                labels.extend(details.ports_label());
                 let change = self.change(&details, declared.as_ref().ok(), row).into();
                 ContainerStep::Describe { connection, change, labels }
             } else if is_current {

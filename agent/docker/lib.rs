@@ -108,6 +108,8 @@ pub const LABELS: &[&str] = &[
     IFNAME_PREFIX_LABEL,
     PER_HOST.0,
     SPARE_LABEL,
+    overlay_core::services::declared::DOCKER_PORTS_LABEL,
+    overlay_core::services::families::LABEL,
 ];
 
 /// Where Docker looks for the sockets of plugins.

@@ -258,6 +258,7 @@ pub fn labels(bytes: &[u8]) {
         // These tell how a label was written.
         labels.remove(MISSPELLED_LABEL);
         labels.remove(RELEASE_LABEL);
+        labels.remove(overlay_core::services::families::LABEL);
         let again = labels.clone().into_iter().chain([(SERVICE_LABEL.to_owned(), "web".to_owned())]);
         assert_eq!(read(&again.collect()).map(|declared| declared.labels), Ok(labels));
     }

@@ -11,6 +11,7 @@ use overlay_core::datapath::firewall::TunnelInput;
 use tokio::sync::watch;
 use tracing::warn;
 
+use super::docker_ports::{GuardTable, PortGuards};
 use super::netconf::Netconf;
 use super::nfnetlink::Generation;
 use super::own_table::OwnTable;
@@ -35,6 +36,8 @@ pub(super) struct Wanted {
     pub(super) tunnel: Option<TunnelInput>,
     /// `None` until the table is first needed.
     pub(super) source_ports: Option<SourcePorts>,
+    /// `None` until the table is first needed.
+    pub(super) guards: Option<PortGuards>,
 }
 
 /// What the event loop asks for.
@@ -54,6 +57,7 @@ pub(super) struct Report {
     pub(super) egress: Outcome,
     pub(super) tunnel: Outcome,
     pub(super) source_ports: Outcome,
+    pub(super) guards: Outcome,
 }
 
 /// Equal versions stand for equal rules.
@@ -66,6 +70,7 @@ struct Version {
 struct Keeper {
     own_table: OwnTable,
     source_ports: SourcePortTable,
+    guards: GuardTable,
     /// The tunnel's device, as long as there may be rules for it.
     tunnel_device: Option<String>,
     generation: Generation,
@@ -91,6 +96,7 @@ pub(super) fn start(
     let keeper = Keeper {
         own_table: OwnTable::new(forwarding_file),
         source_ports: SourcePortTable::default(),
+        guards: GuardTable::default(),
         tunnel_device: None,
         generation: Generation::default(),
         netconf: Netconf::default(),
@@ -143,6 +149,7 @@ impl Keeper {
     const fn has_work(&self, request: &Request) -> bool {
         request.wanted.egress.is_some()
             || request.wanted.source_ports.is_some()
+            || request.wanted.guards.is_some()
             || self.tunnel_device.is_some()
     }
 
@@ -186,13 +193,15 @@ impl Keeper {
         let source_ports = attempt(&before.source_ports, |_| {
             wanted.source_ports.as_ref().map_or(Ok(()), |ports| self.source_ports.apply(ports))
         });
+        let guards =
+            attempt(&before.guards, |_| wanted.guards.as_ref().map_or(Ok(()), |it| self.guards.apply(it)));
         self.tunnel_device.take_if(|_| wanted.tunnel.is_none() && tunnel.error.is_none());
         // If anything has changed meanwhile, also by the attempt itself, another one follows.
         self.seen = self.version();
-        let has_succeeded = [&egress, &tunnel, &source_ports].iter().all(|it| it.error.is_none());
+        let has_succeeded = [&egress, &tunnel, &source_ports, &guards].iter().all(|it| it.error.is_none());
         self.done = has_succeeded.then(|| (wanted.clone(), version));
         self.credit.0 = self.credit.0.saturating_sub(start.elapsed());
-        Report { number: *number, egress, tunnel, source_ports }
+        Report { number: *number, egress, tunnel, source_ports, guards }
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `own_table` | the table `inet overlay`, and the settings for forwarding |
 //! | `forwarding` | remembers what the host was like without these settings |
 //! | `source_ports` | the table `inet overlay_ports`, which keeps the host's connections off published ports |
+//! | `docker_ports` | the table `inet overlay_docker`, which guards the ports that Docker publishes |
 //! | `features` | finds the parts of nftables that the kernel lacks for the table `overlay` |
 //! | `ruleset` | the agent's rules for endpoints in the tables of others |
 //! | `tunnel` | the same for the tunnel |
@@ -25,6 +26,7 @@
 
 pub mod default_deny;
 mod dnat;
+mod docker_ports;
 mod features;
 mod firewalld;
 mod forwarding;
@@ -54,6 +56,7 @@ use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tokio::sync::watch;
 
 pub use dnat::translated_ports;
+pub use docker_ports::PortGuards;
 use keeper::{Report, Request, Wanted};
 pub(crate) use own_table::is_node_local;
 pub use own_table::refused_connections;
@@ -104,6 +107,10 @@ pub struct Firewall {
     first: u64,
     /// Whether the kernel had the table for source ports when this handle first looked.
     had_source_ports: Option<bool>,
+    /// The same for the table that guards Docker's ports.
+    had_guards: Option<bool>,
+    /// The number of the request that has brought the present guards.
+    guards_since: u64,
     /// The last answer of [`Firewall::may_name_addresses`].
     had_addresses: Option<bool>,
 }
@@ -186,6 +193,26 @@ impl Firewall {
         self.thread.as_ref().map_or(Ok(()), |(_, reports)| reports.borrow().source_ports.clone().result())
     }
 
+    /// Tells the thread who may use the ports that Docker publishes. Returns how the latest attempt has ended.
+    ///
+    /// # Errors
+    /// The thread cannot be started, or that attempt has failed.
+    pub fn want_guards(&mut self, wanted: PortGuards) -> Result<()> {
+        let before = self.request.wanted.guards.as_ref();
+        let is_needless = match before {
+            Some(before) => *before == wanted,
+            None => wanted.guards.is_empty() && !*self.had_guards.get_or_insert_with(docker_ports::exists),
+        };
+        if !is_needless {
+            if before.is_none_or(|before| before.guards != wanted.guards) {
+                self.guards_since = self.request.number + 1;
+            }
+            let wanted = Wanted { guards: Some(wanted), ..self.request.wanted.clone() };
+            self.send(wanted, self.request.devices.clone())?;
+        }
+        self.thread.as_ref().map_or(Ok(()), |(_, reports)| reports.borrow().guards.clone().result())
+    }
+
     fn send(&mut self, wanted: Wanted, devices: BTreeSet<String>) -> Result<()> {
         let (requests, _) = match &mut self.thread {
             Some(thread) => thread,
@@ -198,9 +225,9 @@ impl Firewall {
     }
 
     /// Waits until the thread has tried to make the rules for the node's first endpoint. The kernel would never masquerade a
-    /// connection that began earlier.
+    /// connection that began earlier. It also waits for the guards of Docker's ports, which open when the container starts.
     pub fn prepared(&self) -> impl Future<Output = ()> + use<> {
-        let first = self.first;
+        let first = self.first.max(self.guards_since);
         let reports = self.egress().and(self.thread.as_ref()).map(|(_, reports)| reports.clone());
         async move {
             if let Some(mut reports) = reports {
@@ -232,13 +259,13 @@ impl Firewall {
     }
 }
 
-/// Removes the rules for the endpoints behind `device`, and for source ports. Packet forwarding is switched off again if it was off before,
+/// Removes the rules for the endpoints behind `device`, for source ports and for Docker's ports. Packet forwarding is switched off again if it was off before,
 /// unless the host has other devices by now, such as those of a container runtime, that may need it.
 ///
 /// # Errors
 /// The rules or a setting cannot be changed.
 pub fn remove(device: &str, devices: impl Iterator<Item = String>, forwarding_file: &Path) -> Result<()> {
-    let others = ruleset::remove(device).and(source_ports::remove());
+    let others = ruleset::remove(device).and(source_ports::remove()).and(docker_ports::remove());
     own_table::remove(&devices.collect(), forwarding_file).and(others)
 }
 

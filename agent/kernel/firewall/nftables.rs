@@ -20,7 +20,9 @@ pub(super) const FAMILIES: [(&str, Option<Family>); 3] =
 /// A program fails.
 pub(super) fn read(device: &str) -> Result<Vec<Table>> {
     let mut outline = parse(&nft::chains_json()?)?;
-    outline.retain(|name, _| (&*name.family, &*name.name) != ("inet", own_table::TABLE));
+    outline.retain(|name, _| {
+        name.family != "inet" || ![own_table::TABLE, super::docker_ports::TABLE].contains(&&*name.name)
+    });
     let mut tables = Vec::new();
     for (family_name, family) in FAMILIES {
         // It is read only if needed: with kube-proxy, it has many thousand rules that do not matter here.

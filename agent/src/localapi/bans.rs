@@ -167,7 +167,14 @@ fn decide<T>(
         .filter(|it| intent.why_ignored(member.node, it).is_none())
         .filter_map(|it| it.service.as_ref());
     let interfaces = &state.local.interfaces;
+    let snapshot = member.snapshot();
+    let backends = snapshot.view.backends_with(member.node, &state.attachments).map(|(_, it)| it);
+    let with_docker_ports = backends
+        .filter(|it| it.labels.contains_key(overlay_core::services::declared::DOCKER_PORTS_LABEL))
+        .filter_map(|it| Some(it.service.as_ref()?.service.clone()))
+        .collect();
     let asker = Asker {
+        with_docker_ports,
         me: member.node,
         intent: &intent,
         local: &sources.local,

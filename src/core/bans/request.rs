@@ -26,6 +26,8 @@ pub struct Asker<'a> {
     pub local: &'a LocalBans,
     /// The services that have a backend on it.
     pub served: BTreeSet<Name>,
+    /// The services of the cluster whose containers have ports that Docker publishes.
+    pub with_docker_ports: BTreeSet<Name>,
     /// The addresses of all nodes' hosts, and the subnets of their bridges.
     pub of_hosts: Vec<IpNet>,
     /// The user who asks.
@@ -72,9 +74,7 @@ impl Asker<'_> {
             )));
         }
         if services.is_empty() {
-            let is_published =
-                |name: &&Name| self.intent.service_named(name).is_some_and(|it| !it.publish.is_empty());
-            services = self.served.iter().filter(is_published).cloned().collect();
+            services = self.served.iter().filter(|name| self.is_published(name)).cloned().collect();
         }
         if services.is_empty() {
             let cause = "by default, a worker bans only for the services that it serves, and none of these is published";
@@ -222,6 +222,11 @@ impl Asker<'_> {
         format!("{user}@{}", self.intent.hostname(self.me))
     }
 
+    fn is_published(&self, service: &Name) -> bool {
+        self.with_docker_ports.contains(service)
+            || self.intent.service_named(service).is_some_and(|it| !it.publish.is_empty())
+    }
+
     fn own(&self) -> impl Iterator<Item = &Ban> {
         self.local.in_force(self.intent, self.now).filter(|(node, _)| *node == self.me).map(|(_, ban)| ban)
     }
@@ -263,9 +268,7 @@ impl Asker<'_> {
             ban.until = request.duration.map(|duration| self.now + u64::from(duration.0) + 1);
             change.bans.push(ban);
         }
-        let is_unpublished =
-            |name: &&Name| self.intent.service_named(name).is_some_and(|it| it.publish.is_empty());
-        let unpublished = services.iter().filter(is_unpublished);
+        let unpublished = services.iter().filter(|name| !self.is_published(name));
         change.warnings.extend(
             unpublished.map(|name| format!("{name} has no published port, so nothing is dropped yet")),
         );

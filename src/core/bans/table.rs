@@ -95,7 +95,8 @@ struct Basis {
 }
 
 impl BanKey {
-    fn of_service(service: ServiceId) -> [u8; 8] {
+    /// The value of [`BanKey::service`] for a service.
+    pub fn of_service(service: ServiceId) -> [u8; 8] {
         service.as_bytes().first_chunk().copied().unwrap_or_default()
     }
 }
@@ -129,6 +130,11 @@ impl BanTable {
     #[must_use]
     pub fn joined(&self, other: &Self) -> Self {
         Self::compile([&self.entries[..], &other.entries].concat())
+    }
+
+    /// Its entries.
+    pub fn entries(&self) -> &[(BanKey, BanEntry)] {
+        &self.entries
     }
 
     /// Whether it has no entry.

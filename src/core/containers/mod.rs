@@ -6,6 +6,7 @@
 //! | [`quarantine`] | the addresses under which other nodes may still know a former container |
 //! | [`exposure`] | the endpoint through which a host reaches a network |
 //! | [`life`] | the life of a Docker container in a network, as a state machine |
+//! | [`docker_ports`] | the ports that Docker itself publishes, and who may use them |
 //! | [`holds`] | the endpoints whose new connections wait while their container is replaced |
 //! | [`names`] | what the names that containers look up lead to |
 //! | [`own_data`] | whether a container of Compose keeps data on its own host |
@@ -19,6 +20,7 @@ pub mod attach;
 pub mod calico;
 pub mod catalog;
 pub mod cni_chain;
+pub mod docker_ports;
 pub mod exposure;
 pub mod holds;
 pub mod life;

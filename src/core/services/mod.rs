@@ -5,6 +5,7 @@
 //! | [`declared`] | services that the labels of containers declare |
 //! | [`backends`] | a container as one backend: its primary endpoint, and the ports that it is fit for |
 //! | [`health`] | whether a backend is able to serve clients |
+//! | [`families`] | published ports that are open only for IPv4, or only for IPv6 |
 //! | [`host_ports`] | which nodes serve the ports with `mode=host` |
 //! | [`stand_in`] | a service that hides the replacement of containers from those who know them by an alias |
 //! | [`outdated`] | containers of an earlier release, which get clients only if no current one serves |
@@ -19,6 +20,7 @@
 
 pub mod backends;
 pub mod declared;
+pub mod families;
 pub mod health;
 pub mod host_ports;
 pub mod labelled;

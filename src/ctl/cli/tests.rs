@@ -201,7 +201,7 @@ fn dockers_spellings_are_understood() {
     for line in [
         "swarm init --advertise-addr eth0:2377 --listen-addr 0.0.0.0:2377 --cert-expiry 2160h0m0s",
         "network create --driver=overlay --attachable=true --scope swarm --label a -o mtu=1400 -o json a",
-        "service create --name a --network a -p 0.0.0.0:80:80/TCP --endpoint-mode DNSRR --health-interval 30",
+        "service create --name a --network a -p 80:80/TCP --endpoint-mode DNSRR --health-interval 30",
         "service update a --publish-rm 80/TCP --affinity client-ip:30s",
         "node update a --availability Drain --wait --timeout 30s",
         "status --wait --timeout 1m30s",

@@ -2,7 +2,7 @@
 
 use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, TAG_LABEL};
 use overlay_api::text::Hinted;
-use overlay_core::services::declared::check_identity;
+use overlay_core::services::declared::{check_identity, meant_restriction};
 
 /// The keys, for hints.
 pub(super) const KEYS: &str =
@@ -19,7 +19,9 @@ pub(super) fn is_meant(key: &str) -> bool {
 /// A label is invalid, or a tag has two values. So a container cannot replace a tag that its network gives it.
 pub(super) fn pick<'a>(told: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Labels, Hinted> {
     let mut labels = Labels::new();
-    for (key, value) in told.into_iter().filter(|(key, _)| is_meant(key)) {
+    // A restriction that these plugins cannot obey is refused like a misspelled one.
+    let counts = |key: &str| is_meant(key) || key.contains("overl") && meant_restriction(key).is_some();
+    for (key, value) in told.into_iter().filter(|(key, _)| counts(key)) {
         let direction = [Direction::In, Direction::Out].into_iter().find(|it| Bandwidth::label(*it) == key);
         if let Some(direction) = direction {
             let limit: Bandwidth = value
@@ -28,7 +30,10 @@ pub(super) fn pick<'a>(told: impl IntoIterator<Item = (&'a str, &'a str)>) -> Re
             let earlier = Bandwidth::of_labels(&labels, direction).ok().flatten();
             labels.insert(key.to_owned(), earlier.unwrap_or(limit).min(limit).to_string());
         } else if !key.starts_with(TAG_LABEL) && key != EGRESS_LABEL {
-            return Err(Hinted::new(format!("Overlay has no label {key:?}"), format!("use {KEYS}")));
+            return Err(Hinted::new(
+                format!("Overlay has no label {key:?} for this runtime"),
+                format!("use {KEYS}"),
+            ));
         } else if let Some(other) = labels.insert(key.to_owned(), value.to_owned()).filter(|it| it != value) {
             let cause = format!("the label {key:?} is both {other:?} and {value:?}");
             return Err(Hinted::new(cause, "give it to the network or to the container, and not to both"));

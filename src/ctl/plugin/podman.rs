@@ -216,6 +216,7 @@ fn setup(netns: &str, connection: &NetavarkRequest<ConnectionOptions>) -> Result
     let publish = port_mappings.iter().flatten().flat_map(PortMapping::to_publish).collect::<Result<_, _>>();
     let mut labels = network.labels(options.options.as_ref())?;
     labels.extend(network.interface(container_id, &options.interface_name).labels());
+    labels.extend(PortMapping::families_label(port_mappings.iter().flatten()));
     let request = EndpointAttach {
         ip,
         ip6,

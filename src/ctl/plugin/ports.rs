@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use overlay_api::model::{PortRange, Protocol, Publish, PublishMode};
+use overlay_core::services::families::{self, Families};
 use serde::Deserialize;
 
 /// Some ports of the host and of the container. CNI, containerd and netavark write the names in their own ways.
@@ -26,6 +27,15 @@ impl PortMapping {
     /// One for each protocol. Podman separates several by commas.
     pub(super) fn to_publish(&self) -> impl Iterator<Item = Result<Publish, String>> {
         self.protocol.split(',').map(|protocol| self.for_protocol(protocol))
+    }
+
+    /// The endpoint's label for those of the ports that are open for one address family.
+    pub(super) fn families_label<'a>(all: impl Iterator<Item = &'a Self>) -> Option<(String, String)> {
+        let ports = all.flat_map(|mapping| {
+            let open = Families::of_address(mapping.host_ip.as_deref().unwrap_or_default());
+            mapping.to_publish().flatten().map(move |port| (port, open))
+        });
+        families::label(&ports.collect::<Vec<_>>())
     }
 
     fn for_protocol(&self, protocol: &str) -> Result<Publish, String> {

@@ -13,6 +13,8 @@ mod deploy;
 #[cfg(feature = "runtimes")]
 mod docker;
 #[cfg(feature = "runtimes")]
+mod docker_ports;
+#[cfg(feature = "runtimes")]
 mod errors;
 #[cfg(feature = "runtimes")]
 pub(crate) mod https;

@@ -46,6 +46,11 @@ impl BanMaps {
         drop(self.sources.changed().await);
     }
 
+    /// The single bans and the lists, as the data path has them.
+    pub(super) fn tables(&self) -> [Arc<BanTable>; 2] {
+        self.observed.clone().unwrap_or_else(|| [&self.written.singles, &self.written.lists].map(Arc::clone))
+    }
+
     pub(super) fn forget(&mut self) {
         self.observed = None;
     }

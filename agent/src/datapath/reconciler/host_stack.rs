@@ -1,18 +1,21 @@
 //! The reconciler's steps that let endpoints reach the host and the outside, and let the tunnel's packets pass the host's firewall.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_api::FirewallProblem;
 use overlay_api::model::{Attachment, Network};
 use overlay_api::text::Hinted;
+use overlay_core::bans::BanTable;
 use overlay_core::config::Config;
+use overlay_core::containers::docker_ports::PortGuard;
 use overlay_core::containers::exposure::Forwarding;
 use overlay_core::datapath::firewall::TunnelInput;
 use overlay_core::datapath::reconcile::host_access::{HostAccess, PortClash};
 use overlay_core::datapath::reconcile::links::Links;
 use overlay_core::datapath::reconcile::tables::{ServiceTables, Tables};
-use overlayd_kernel::firewall::{Egress, Firewall, SourcePorts};
+use overlayd_kernel::firewall::{Egress, Firewall, PortGuards, SourcePorts};
 use overlayd_kernel::netns::Follower;
 use overlayd_kernel::{host_settings, resolved};
 
@@ -21,6 +24,7 @@ use super::{Kernel, Pass, ReconcileInput};
 /// The names of the steps.
 const TUNNEL_STEP: &str = "update the host's firewall for the tunnel";
 const PORTS_STEP: &str = "keep the host's connections off the published ports";
+const GUARDS_STEP: &str = "keep banned and unlisted clients from the ports that Docker publishes";
 const SUBNETS_STEP: &str = "keep Docker's bridges off the networks' subnets";
 const EXPOSED_STEP: &str = "keep the packets for exposed networks off the default route";
 const STEP: &str = "let endpoints reach the host and the outside";
@@ -82,6 +86,24 @@ impl HostStack {
         }
         pass.record(&STEP, self.firewall.egress_outcome().result());
         Ok(())
+    }
+
+    /// Lets the lists of clients and the bans hold for the ports that Docker publishes.
+    pub(super) fn guard_docker_ports(
+        &mut self,
+        kernel: &Kernel,
+        input: &ReconcileInput<'_>,
+        bans: [Arc<BanTable>; 2],
+        pass: &mut Pass,
+    ) {
+        let has_bans = bans.iter().any(|table| !table.is_empty());
+        let guards =
+            input.attachments.values().filter_map(|it| PortGuard::of(&it.endpoint, input.intent, input.me));
+        let guards: BTreeSet<_> = guards.filter(|guard| has_bans || !guard.allowed.is_empty()).collect();
+        // Without a guard, a ban must not wake the firewall's thread.
+        let bans = if guards.is_empty() { Default::default() } else { bans };
+        let wanted = PortGuards { guards, bans, device: kernel.config.vxlan_device.clone() };
+        pass.record(&GUARDS_STEP, self.firewall.want_guards(wanted));
     }
 
     /// Lets systemd-resolved, if it runs, ask the gateways of exposed networks for their names.

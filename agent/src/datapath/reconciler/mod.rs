@@ -341,6 +341,7 @@ impl Reconciler {
         hooks.attach_new_endpoints(kernel, input, &observed.links, &devices.veths, pass);
         devices.note_veths(only, &observed.links);
         complete &= self.bans.apply(kernel, input, pass);
+        host_stack.guard_docker_ports(kernel, input, self.bans.tables(), pass);
         let written = services.apply(kernel, input, changed, &policies.usable, auditor, pass).await;
         complete &= written.unwrap_or_else(|error| {
             pass.record_failure("read the service tables", &error);

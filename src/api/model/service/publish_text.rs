@@ -1,6 +1,6 @@
 //! Reads published ports as users write them, in Docker's short or long form.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::str::FromStr;
 
 use crate::model::{Invalid, PortRange, Protocol, Publish, PublishMode};
@@ -82,8 +82,13 @@ fn new(
         ));
     }
     let publish = Publish::new(published, target.first(), protocol, mode);
-    // In Docker, this address stands for all.
-    let address = address.filter(|address| *address != Ipv4Addr::UNSPECIFIED);
+    if let Some(address) = address.filter(IpAddr::is_unspecified) {
+        let family = if address.is_ipv4() { "0.0.0.0/0" } else { "::/0" };
+        return Err(format!(
+            "{address} stands for one address family, and these ports would be open for both\n\
+             hint: leave the address out; to admit only that family to a service, allow only {family}"
+        ));
+    }
     let publish = publish.and_then(|it| address.map_or(Ok(it), |address| it.on_address(address)));
     publish.map_err(|error| error.to_string())
 }
@@ -120,6 +125,13 @@ mod tests {
         assert_eq!(hint("http"), None);
     }
 
+    #[test]
+    fn the_address_of_a_whole_family_is_refused() {
+        for text in ["0.0.0.0:80:80", "[::]:80:80", "published=80,target=80,address=0.0.0.0"] {
+            assert!(text.parse::<Publish>().unwrap_err().to_string().contains("hint: "), "{text}");
+        }
+    }
+
     fn parsed(text: &str) -> String {
         let publish: Publish = text.parse().unwrap();
         let address = publish.address().map(|address| format!(" on {address}")).unwrap_or_default();
@@ -132,7 +144,7 @@ mod tests {
         for (text, expected) in [
             ("8080:80", "8080 80 tcp ingress"),
             ("8080:80/udp", "8080 80 udp ingress"),
-            ("0.0.0.0:53:53/UDP", "53 53 udp ingress"),
+            ("53:53/UDP", "53 53 udp ingress"),
             ("Published=80,Target=80,Protocol=TCP,Mode=Host", "80 80 tcp host"),
             ("8000-8010:80-90", "8000-8010 80-90 tcp ingress"),
             ("8000-8010:80/tcp", "8000-8010 80-90 tcp ingress"),

@@ -38,7 +38,16 @@ fn intent() -> Intent {
 /// The node `n`, which has a backend of `web`.
 fn asker<'a>(n: u8, intent: &'a Intent, local: &'a LocalBans) -> Asker<'a> {
     let (served, of_hosts) = ([name("web")].into(), vec![net("172.17.0.0/16")]);
-    Asker { me: node_id(n), intent, local, served, of_hosts, user: "root", now: NOW }
+    Asker {
+        me: node_id(n),
+        intent,
+        local,
+        served,
+        with_docker_ports: BTreeSet::new(),
+        of_hosts,
+        user: "root",
+        now: NOW,
+    }
 }
 
 fn request(clients: &str, services: &[&str]) -> BanAdd {

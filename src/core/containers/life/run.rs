@@ -11,7 +11,8 @@ use overlay_api::{EndpointRow, EndpointUpdate};
 use super::stage::{self, Stage};
 use super::{Halt, Machine};
 use crate::containers::attach;
-use crate::services::declared::{HOST_BITS_LABEL, is_declared};
+use crate::services::declared::{DOCKER_PORTS_LABEL, HOST_BITS_LABEL, is_declared};
+use crate::services::families;
 
 /// Whether the driver shall send `Forget` for an endpoint: it is reserved for a container that was removed or has left the
 /// network, or for a start that has failed. `containers` has the names of the networks of each of Docker's containers, by id.
@@ -52,6 +53,9 @@ impl Machine<'_> {
         labels.extend(declared.clone());
         // An upgrade adds the warning. That must not let this container's options overrule those of a newer one.
         let is_option = |(key, _): &(&String, &String)| *key != HOST_BITS_LABEL;
+        // Nor must the labels about its ports.
+        let is_option =
+            |it: &(&String, &String)| is_option(it) && it.0 != DOCKER_PORTS_LABEL && it.0 != families::LABEL;
         let has_changed = before.iter().filter(is_option).ne(declared.iter().filter(is_option));
         let with_new_options = change.container_info.as_ref().filter(|_| has_changed);
         let declaration = attach::new_declaration(&attachment.endpoint, &change)

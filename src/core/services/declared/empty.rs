@@ -1,20 +1,16 @@
 //! Finds the labels that restrict a container or its service, and are empty. Mostly a variable was not set, so such a label
 //! must not pass for one that is left out.
 
-use overlay_api::model::TAG_LABEL;
 use overlay_api::text::{Hinted, items};
 
-use super::spelling::{ALLOW_FROM, LIMITS, usual_spelling};
+use super::spelling::{ALLOW_FROM, is_restriction, usual_spelling};
 
 /// The label of an endpoint with the key of a restricting label that is empty on its container.
 pub const EMPTY_LABEL: &str = "docker.empty-label";
 
-/// Whether a label restricts, and has nothing but commas and white space. A tag restricts, because policies select by it.
+/// Whether a label restricts, and has nothing but commas and white space.
 pub fn is_empty_restriction(key: &str, value: &str) -> bool {
-    items(value).next().is_none()
-        && (key.starts_with(TAG_LABEL)
-            || LIMITS.contains(&key)
-            || [ALLOW_FROM, "overlay.constraints"].contains(&usual_spelling(key).as_str()))
+    items(value).next().is_none() && is_restriction(key)
 }
 
 /// The error for an empty restriction with this key.

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use overlay_api::model::{
-    Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, Prefix, ServiceDeclaration, ServiceOptions,
-    ServiceOptionsChange,
+    AllowFrom, Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, Prefix, ServiceDeclaration,
+    ServiceOptions, ServiceOptionsChange,
 };
 use overlay_api::text::{Hinted, items, shorten};
 
@@ -19,7 +19,7 @@ use super::spelling::{
     usual_spelling,
 };
 use crate::cluster::typed::release::{IMAGE_LABEL, RELEASE_LABEL, REVISION_LABEL, Release};
-use crate::services::reset_after;
+use crate::services::{families, reset_after};
 
 /// The labels of a container.
 #[derive(Debug, Clone)]
@@ -69,13 +69,14 @@ impl<'a> ContainerLabels<'a> {
     /// Reads the labels of the container with this name, which is in these networks. `of_cluster` is the cluster's option.
     ///
     /// # Errors
-    /// A label that counts is invalid, is an empty restriction, or admits a subnet with host bits.
+    /// A label that counts is invalid, or a restriction is empty, misspelled, or admits a subnet with host bits.
     pub fn read<'n>(
         &self,
         container: &str,
         networks: impl Iterator<Item = &'n str>,
         of_cluster: ImageLabels,
     ) -> Result<Declared, Hinted> {
+        spelling::given(self.all).try_for_each(spelling::check_spelling)?;
         let declared = self.read_admitted(container, networks, of_cluster)?;
         if declared.labels.contains_key(HOST_BITS_LABEL) {
             self.all.iter().try_for_each(|(key, value)| spelling::check_host_bits(key, value))?;
@@ -103,8 +104,7 @@ impl<'a> ContainerLabels<'a> {
         let compose = |key: &str| one_off.and(of_compose(key)).filter(|value| !value.is_empty());
         let mut labels = self.without_service(container);
         identity::check_identity(&labels)?;
-        let misspelled = spelling::given(self.all).find(|key| spelling::meant(key).is_some());
-        labels.extend(misspelled.map(|key| (MISSPELLED_LABEL.to_owned(), key.to_owned())));
+        self.allow_from()?;
         // `docker compose run` publishes no ports either.
         if one_off.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return Ok(Declared { declaration: None, labels });
@@ -123,10 +123,12 @@ impl<'a> ContainerLabels<'a> {
             };
         let counting = self.counting(own_choice.unwrap_or(of_cluster));
         labels.extend(self.first_empty(counting.filter(|key| !identity::is_own(key))));
-        let ports = items(label(PUBLISH_LABEL).unwrap_or_default()).map(str::parse);
-        let publish = ports.collect::<Result<_, _>>().map_err(|error| {
+        let ports = items(label(PUBLISH_LABEL).unwrap_or_default()).map(families::parse);
+        let ports: Vec<_> = ports.collect::<Result<_, _>>().map_err(|error| {
             Hinted::new(invalid(PUBLISH_LABEL, &error).cause, "write it as in 8080:80,53:53/udp")
         })?;
+        labels.extend(families::label(&ports));
+        let publish = ports.into_iter().map(|(port, _)| port).collect();
         let mut change = ServiceOptionsChange::default();
         for (option, text) in OPTION_LABELS.iter().filter_map(|option| Some((option, label(option.key)?))) {
             (option.read)(text, &mut change).map_err(|error| invalid(option.key, &error))?;
@@ -153,13 +155,25 @@ impl<'a> ContainerLabels<'a> {
         let pairs = given.iter().map(|key| (*key, self.all[*key].as_str()));
         let mut labels =
             identity::labels(container, self.all, pairs.filter(|(_, value)| !value.trim().is_empty()));
-        labels.extend(self.first_empty(given.iter().copied().filter(|key| identity::is_own(key))));
+        // The list of clients also holds for the ports that Docker publishes, and these need no service.
+        let is_own = |key: &&str| identity::is_own(key) || usual_spelling(key) == ALLOW_FROM;
+        labels.extend(self.first_empty(given.iter().copied().filter(is_own)));
+        let clients = self.allow_from().ok().filter(|clients| !clients.is_any());
+        labels.extend(clients.map(|clients| (ALLOW_FROM.to_owned(), clients.to_string())));
+        let misspelled = spelling::given(self.all).find(|key| spelling::meant(key).is_some());
+        labels.extend(misspelled.map(|key| (MISSPELLED_LABEL.to_owned(), key.to_owned())));
         let keys = Vec::from_iter(self.inherited.iter().copied()).join(",");
         labels.extend((!keys.is_empty()).then(|| (INHERITED_LABEL.to_owned(), keys)));
         let value = |key: &str| self.all.get(key).map_or("", String::as_str);
         let release = Release::new(value(REVISION_LABEL), &self.architecture, value(IMAGE_LABEL));
         labels.extend(release.map(|release| (RELEASE_LABEL.to_owned(), release.to_string())));
         labels
+    }
+
+    /// The clients that the user has allowed. An empty list is noted elsewhere.
+    fn allow_from(&self) -> Result<AllowFrom, Hinted> {
+        let list = self.get(ALLOW_FROM, ImageLabels::Ignore).filter(|list| items(list).next().is_some());
+        list.map_or(Ok(AllowFrom::default()), str::parse).map_err(|error| invalid(ALLOW_FROM, &error))
     }
 
     /// The keys of Overlay's labels that count.
@@ -187,6 +201,7 @@ pub fn is_declared(key: &str) -> bool {
         .contains(&key)
         || key == HOST_BITS_LABEL
         || identity::is_own(key)
+        || [spelling::DOCKER_PORTS_LABEL, families::LABEL].contains(&key)
         || OPTION_LABELS.iter().any(|label| label.key == key)
 }
 
@@ -301,7 +316,7 @@ mod tests {
                     declared(&[&publish, &empty]).unwrap_err().cause.starts_with("the label overlay."),
                     "{empty:?}"
                 );
-                assert_eq!(declared(&[&empty]).is_ok(), of_service.contains(&name), "{empty:?}");
+                assert_eq!(declared(&[&empty]).is_ok(), name.starts_with("constraint"), "{empty:?}");
                 let from_image = |choice| read(&[&publish], &empty, choice).is_err();
                 assert_eq!(
                     [ImageLabels::Ignore, ImageLabels::Use].map(from_image),
@@ -370,6 +385,41 @@ mod tests {
         let report =
             crate::services::declared::ignored(&world.intent, crate::fixtures::node(1).id, &endpoint);
         assert!(report.unwrap().cause.contains("10.0.0.5/8 is read as the subnet 10.0.0.0/8"));
+    }
+
+    #[test]
+    fn a_misspelled_restriction_is_refused_and_only_reported_for_a_container_that_serves() {
+        let keys = [
+            "overlay.allow-form",
+            "Overlay.Allow-From",
+            "overlay.allowed-ips",
+            "com.overlay.allow-from",
+            "allow-from",
+            "overlay.bandwith.out",
+            "overlay.bandwidth.egress",
+            "overlay.contraints",
+            "overlay.tags.role",
+            "overlay.egress-ip",
+        ];
+        for key in keys {
+            let all = labels(&[&[(PUBLISH_LABEL, "80:80"), (key, "x")]]);
+            let given = ContainerLabels::new(&all, &Labels::new());
+            let error = given.read("web1", [].into_iter(), ImageLabels::Ignore).unwrap_err();
+            assert!(error.cause.contains(key) && error.hint.contains("overlay."), "{error}");
+            let admitted = given.read_admitted("web1", [].into_iter(), ImageLabels::Ignore).unwrap();
+            assert_eq!(admitted.labels[MISSPELLED_LABEL], key);
+        }
+        for key in ["overlay.helth", "overlay.weight", "traefik.http.middlewares.a.ipallowlist.sourcerange"] {
+            declared(&[&[(key, "x")]]).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_list_of_clients_needs_no_service() {
+        let read = |list| read(&[&[("overlay.allow_from", list)]], &[], ImageLabels::Ignore);
+        assert_eq!(read("192.0.2.7").unwrap().labels[ALLOW_FROM], "192.0.2.7/32");
+        assert!(!read("any").unwrap().labels.contains_key(ALLOW_FROM));
+        read("office").unwrap_err();
     }
 
     #[test]

@@ -50,3 +50,5 @@ pub use spelling::{
     HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL, check_host_bits,
     respell, stored_value,
 };
+
+pub use spelling::{ALLOW_FROM, DOCKER_PORTS_LABEL, check_spelling, meant_restriction};

@@ -19,7 +19,11 @@ pub const HOST_BITS_LABEL: &str = "docker.host-bits";
 /// The labels that restrict what a container sends and gets.
 pub(super) const LIMITS: [&str; 3] =
     [Bandwidth::label(Direction::In), Bandwidth::label(Direction::Out), EGRESS_LABEL];
-pub(super) const ALLOW_FROM: &str = "overlay.allow-from";
+/// The clients that may use the container's ports.
+pub const ALLOW_FROM: &str = "overlay.allow-from";
+/// The label of an endpoint with the ports that Docker itself publishes for its container.
+pub const DOCKER_PORTS_LABEL: &str = "docker.ports";
+const CONSTRAINTS: &str = "overlay.constraints";
 
 /// Other spellings of labels: those of the flags.
 const ALIASES: [(&str, &str); 2] =
@@ -95,7 +99,45 @@ pub(super) fn meant(key: &str) -> Option<String> {
         if is_cut { 1 } else { strsim::osa_distance(&key.to_lowercase(), &known.to_lowercase()) }
     };
     let known = keys_of_service().chain(LIMITS).map(str::to_owned).chain(tag);
-    known.min_by_key(mistakes).filter(|nearest| mistakes(nearest) <= MAX_MISTAKES)
+    let nearest = known.min_by_key(mistakes).filter(|nearest| mistakes(nearest) <= MAX_MISTAKES);
+    nearest.or_else(|| by_topic(&key.to_lowercase()).map(str::to_owned))
+}
+
+/// The restriction that a key such as `overlay.allowed-ips` is about.
+fn by_topic(key: &str) -> Option<&'static str> {
+    let name = key.rsplit_once("overlay.").map(|(_, name)| name);
+    let name = name.or((usual_spelling(key) == "allow-from").then_some(key))?;
+    let topics = [
+        ("allow", ALLOW_FROM),
+        ("constraint", CONSTRAINTS),
+        ("bandwidth", LIMITS[0]),
+        ("egress", EGRESS_LABEL),
+    ];
+    topics.into_iter().find(|(topic, _)| name.starts_with(topic)).map(|(_, label)| label)
+}
+
+/// Whether a known label restricts a container or its service. A tag does, because policies select by it.
+pub(super) fn is_restriction(key: &str) -> bool {
+    key.starts_with(TAG_LABEL)
+        || LIMITS.contains(&key)
+        || [ALLOW_FROM, CONSTRAINTS].contains(&usual_spelling(key).as_str())
+}
+
+/// Returns the restricting label that a key is, or seems to mean.
+pub fn meant_restriction(key: &str) -> Option<String> {
+    Some(meant(key).unwrap_or_else(|| key.to_owned())).filter(|label| is_restriction(label))
+}
+
+/// Refuses a key that seems to mean a restriction, and would restrict nothing.
+///
+/// # Errors
+/// The key is misspelled.
+pub fn check_spelling(key: &str) -> Result<(), Hinted> {
+    let Some(label) = meant(key).filter(|label| is_restriction(label)) else { return Ok(()) };
+    Err(Hinted::new(
+        format!("Overlay has no label {key:?}, so it would restrict nothing"),
+        format!("write {label:?}; if it is meant for another program, give it a name that differs more"),
+    ))
 }
 
 #[cfg(test)]

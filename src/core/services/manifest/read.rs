@@ -173,7 +173,10 @@ fn port(entry: &Entry<'_>) -> Result<Publish, ApiError> {
     }
     let settings = entry.settings(&["published", "target", "protocol", "mode", "address"])?;
     let parts = settings.iter().map(|(key, entry)| Ok(format!("{key}={}", entry.text()?)));
-    entry.parse_text(&parts.collect::<Result<Vec<_>, ApiError>>()?.join(","))
+    let mut parts = parts.collect::<Result<Vec<_>, ApiError>>()?;
+    // This key must not be empty, so a template needs a value that stands for all addresses.
+    parts.retain(|part| part != "address=0.0.0.0");
+    entry.parse_text(&parts.join(","))
 }
 
 /// Sets an option by its name in JSON, so that each new option is a key of manifests too.

@@ -95,13 +95,15 @@ pub(super) fn attach(
     let publish = wanted.port_mappings.iter().flat_map(PortMapping::to_publish).collect::<Result<_, _>>();
     let is_taken =
         config.prev_result.as_ref().is_some_and(|result| result.may_have_interface(&container.ifname));
+    let mut labels = labels_of(config, container)?;
+    labels.extend(PortMapping::families_label(wanted.port_mappings.iter()));
     Ok(EndpointAttach {
         ip,
         ip6,
         mac,
         // An earlier plugin of the list may have made the interface that the runtime asked for.
         ifname: (!is_taken).then(|| container.ifname.clone()),
-        labels: labels_of(config, container)?,
+        labels,
         publish: publish.map_err(|cause| Failure::new(Code::Config, format!("portMappings: {cause}")))?,
         service: container.argument("OVERLAY_SERVICE").map(str::to_owned).or(config.service.clone()),
         ..names.into_request(netns, config.network())

@@ -97,10 +97,21 @@ fn tags_and_the_lowest_limits_come_from_all_sources() {
         ("overlay.tag.role=a b", "is not a tag"),
         ("overlay.bandwidth.in=10M", "is not a bandwidth"),
         ("overlay.bandwidth=1mbit", "has no label"),
+        ("overlay.allow-from=192.0.2.7", "has no label"),
     ] {
         assert!(refusal(arguments, &config).contains(cause), "{arguments}");
     }
     assert!(refusal("", &json!({ "name": "mynet", "egressRate": 10 })).contains("egressRate: 10bit is out"));
+}
+
+#[test]
+fn a_port_on_the_address_of_a_family_is_closed_for_the_other() {
+    let port =
+        |number: u16, address: &str| json!({ "hostPort": number, "containerPort": 80, "hostIP": address });
+    let ports = [port(80, ""), port(81, "0.0.0.0"), port(82, "::")];
+    let labels =
+        request(&[], &json!({ "name": "mynet", "runtimeConfig": { "portMappings": ports } })).unwrap().labels;
+    assert_eq!(labels[overlay_core::services::families::LABEL], "81/tcp/ipv6,82/tcp/ipv4");
 }
 
 #[test]

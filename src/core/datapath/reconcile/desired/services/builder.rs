@@ -14,6 +14,7 @@ use crate::datapath::reconcile::tables::{
     BackendEntry, BackendLocation, PortEntry, PortKey, ServiceEntry, ServiceTables, TablesByFamily, VipEntry,
 };
 use crate::services::backends::Fitness;
+use crate::services::families;
 use crate::services::lb::{
     BackendSlot, MaglevBackend, MaglevBackends, MaglevTable, ServiceSlot, Slot as _, SlotAllocator,
     TableAllocator, id_of_port, maglev,
@@ -152,12 +153,33 @@ impl ServiceBuilder<'_, '_> {
 
     fn backends_of(&self, port: &Publish) -> ByFamily {
         [true, false].map(|v4| {
+            let is_open = !self.is_closed(port, v4);
             self.fittest(|backend| {
-                let is_there = has_family(&backend.entry, v4)
+                let is_there = is_open
+                    && has_family(&backend.entry, v4)
                     && (port.mode() == PublishMode::Ingress || is_local(&backend.entry));
                 if is_there { backend.fitness_for(self.service, self.standing, port) } else { Fitness::Unfit }
             })
         })
+    }
+
+    /// Whether a port is closed for a family. One backend that asks for that is enough. While only the tables know the backends, a
+    /// port that serves just the other family stays so.
+    fn is_closed(&self, port: &Publish, v4: bool) -> bool {
+        let mut known = self.backends.values().filter_map(|it| it.endpoint).peekable();
+        if known.peek().is_some() {
+            return known.any(|endpoint| families::is_closed(endpoint, port, v4));
+        }
+        let key =
+            PortKey { protocol: port.protocol(), port: port.published().first(), address: port.address() };
+        let slot = self
+            .observed
+            .ports
+            .get(&key)
+            .filter(|it| it.service == self.slot)
+            .map(|it| it.own_tables.unwrap_or(it.service));
+        let tables = slot.and_then(|slot| self.observed.services.get(&slot)).map(|it| it.all);
+        tables.is_some_and(|it| (it.v4.is_some(), it.v6.is_some()) == (!v4, v4))
     }
 
     /// The backends that get new flows. One that is only spared may well be dead, so it displaces no healthy one, however it ranks.

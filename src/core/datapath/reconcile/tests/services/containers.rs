@@ -66,6 +66,41 @@ fn a_container_in_three_networks_is_one_backend_of_published_ports() {
 }
 
 #[test]
+fn a_port_has_no_backends_in_a_family_that_one_container_has_closed() {
+    use crate::services::families;
+
+    let mut world = world();
+    let ports = ["8080:80", "0.0.0.0:8089:80", "[::]:8189:80", "0.0.0.0:8289:80", "[::]:8289:80"];
+    let ports = ports.map(|port| families::parse(port).unwrap());
+    service_mut(&mut world, 1).publish = ports[..4].iter().map(|(port, _)| *port).collect();
+    world.attachments = Default::default();
+    world.add_remote(2, backend(13, &world.network("mynet"), 1, 1));
+    for n in [12, 13] {
+        change(&mut world, n, |endpoint| endpoint.ip6 = Some(format!("fd00::{n}").parse().unwrap()));
+    }
+    let served = |desired: &DesiredServices| {
+        let tables = desired
+            .tables
+            .ports
+            .values()
+            .map(|it| desired.tables.services[&it.own_tables.unwrap_or(it.service)].all);
+        Vec::from_iter(tables.map(|tables| (tables.v4.is_some(), tables.v6.is_some())))
+    };
+    assert_eq!(served(&desired(&world, &ServiceTables::default(), true)), [(true, true); 4]);
+
+    change(&mut world, 12, |endpoint| endpoint.labels.extend(families::label(&ports)));
+    let wanted = desired(&world, &ServiceTables::default(), true);
+    assert_eq!(served(&wanted), [(true, true), (true, false), (false, true), (true, true)]);
+
+    world.view = Default::default();
+    assert_eq!(
+        served(&desired(&world, &wanted.tables, false)),
+        served(&wanted),
+        "after a restart of the agent"
+    );
+}
+
+#[test]
 fn health_counts_for_each_port() {
     let mut world = world();
     let ports = ["443:443", "443:443/udp", "5000:5000/udp"];
