@@ -84,6 +84,7 @@ pub use self::plan::{
     ImageSource, PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions,
     VolumeDriver, path_in, plan,
 };
+pub(crate) use self::project::refused_key;
 pub use self::project::{
     ComposeService, Condition, Dependencies, HOOK_LABEL, Hook, PreStart, Project, Store, is_classified,
 };

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_api::model::{Publish, parse_duration};
 use overlay_core::cluster::typed::release::port_word;
+use overlay_core::services::families::Families;
 use serde_json::{Map, Value, json};
 
 use super::json::{escape, items, section, text};
@@ -109,7 +110,7 @@ fn document(
     // In a network of one host, Docker publishes the ports.
     if local_networks.len() < service.networks.len() {
         settings.insert("ports".to_owned(), service.ports.own_host.clone().into());
-        publish(&mut settings, &service.ports.everywhere);
+        publish(&mut settings, &service.ports.everywhere, &service.ports.families);
     }
     for (key, network) in project.networks.iter().filter(|(key, _)| service.networks.contains(key)) {
         let definition = match local_networks.contains(key) {
@@ -182,11 +183,13 @@ pub(super) fn has_check(of_file: &Value, of_image: &Value) -> bool {
 }
 
 /// Publishes ports by the label. They stay exposed, as proxies expect.
-fn publish(settings: &mut Map<String, Value>, ports: &[Publish]) {
+fn publish(settings: &mut Map<String, Value>, ports: &[Publish], families: &BTreeMap<Publish, Families>) {
     if ports.is_empty() {
         return;
     }
-    let words: Vec<String> = ports.iter().map(port_word).collect();
+    let word =
+        |port: &Publish| families.get(port).map_or("", |open| open.prefix()).to_owned() + &port_word(port);
+    let words: Vec<String> = ports.iter().map(word).collect();
     section(settings, "labels").insert("overlay.publish".to_owned(), words.join(",").into());
     let exposed = settings.entry("expose").or_insert(Value::Null);
     let targets = ports.iter().map(|port| Value::from(format!("{}/{}", port.targets(), port.protocol())));

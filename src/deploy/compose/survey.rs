@@ -7,6 +7,7 @@ use overlay_api::NodeDetail;
 use overlay_api::model::{Availability, Labels, Node, Protocol, Publish};
 use overlay_core::projects::{HostProjects, ProjectOnHost, ProjectRecord, Projects};
 use overlay_core::services::declared::PUBLISH_LABEL;
+use overlay_core::services::families;
 use overlay_core::spares::SPARE_LABEL;
 use serde::Deserialize;
 use serde_json::Value;
@@ -447,7 +448,9 @@ impl ComposeContainer {
 
     /// The ports that it publishes on all hosts.
     pub fn published(&self) -> impl Iterator<Item = Publish> {
-        self.label(PUBLISH_LABEL).split([',', ' ', '\n']).filter_map(|word| word.parse().ok())
+        self.label(PUBLISH_LABEL)
+            .split([',', ' ', '\n'])
+            .filter_map(|word| Some(families::parse(word).ok()?.0))
     }
 
     /// The TCP ports that it exposes.

@@ -6,6 +6,8 @@ use overlay_api::model::Prefix;
 use super::conversion::Conversion;
 use super::error::StackError;
 use super::pairs;
+use crate::compose::refused_key;
+use overlay_core::containers::docker_ports::HOST_BINDING;
 use overlay_core::services::yaml::{Value, is_printable};
 
 pub(super) const INTERNAL: &str = "--internal";
@@ -22,7 +24,8 @@ pub(super) fn convert(path: &str, network: &Value, conversion: &mut Conversion<'
         let path = format!("{path}.{key}");
         match key {
             // Every container can be attached to Overlay's networks.
-            "driver" | "name" | "external" | "attachable" | "enable_ipv4" => {}
+            "driver" | "name" | "external" | "attachable" => {}
+            "enable_ipv4" if conversion.resolve_flag(&path, Some(value))? => {}
             "internal" => {
                 options.extend(conversion.resolve_flag(&path, Some(value))?.then(|| INTERNAL.to_owned()));
             }
@@ -35,10 +38,25 @@ pub(super) fn convert(path: &str, network: &Value, conversion: &mut Conversion<'
             "driver_opts" => options.extend(driver_options(&path, value, conversion)?),
             "ipam" => options.extend(ipam(&path, value, conversion)?),
             _ if key.starts_with("x-") => {}
-            _ => conversion.remark(&path, UNKNOWN),
+            _ => leave_out(&path, ("networks.*", key), value, conversion)?,
         }
     }
     Ok(options)
+}
+
+/// Leaves a setting out, unless `compose up` would refuse it. `row` is its place in that command's table of keys.
+fn leave_out(
+    path: &str,
+    row: (&str, &str),
+    value: &Value,
+    conversion: &mut Conversion<'_>,
+) -> Result<(), StackError> {
+    let text = conversion.resolve(path, Some(value))?;
+    if let Some((cause, hint)) = refused_key(row.0, row.1, &text.into()) {
+        return Err(StackError::new(format!("{path}: {cause}"), hint));
+    }
+    conversion.remark(path, UNKNOWN);
+    Ok(())
 }
 
 fn labels(path: &str, labels: &Value, conversion: &mut Conversion<'_>) -> Options {
@@ -71,7 +89,14 @@ fn driver_options(path: &str, settings: &Value, conversion: &mut Conversion<'_>)
                 conversion.command(&["cluster", "encryption", "on"].map(str::to_owned));
                 options.extend(["--opt", "encrypted"].map(str::to_owned));
             }
-            _ => conversion.remark(&path, UNKNOWN),
+            HOST_BINDING if conversion.resolve(&path, Some(value))? != "0.0.0.0" => {
+                let hint = "remove it, and write the address into each port, as in 127.0.0.1:5432:5432";
+                return Err(StackError::new(
+                    format!("{path}: the ports would be open on all addresses"),
+                    hint,
+                ));
+            }
+            _ => leave_out(&path, ("networks.*.driver_opts", key), value, conversion)?,
         }
     }
     Ok(options)
@@ -80,15 +105,15 @@ fn driver_options(path: &str, settings: &Value, conversion: &mut Conversion<'_>)
 fn ipam(path: &str, ipam: &Value, conversion: &mut Conversion<'_>) -> Options {
     for (key, value) in ipam.entries() {
         if key != "config" && (key, value.text().as_deref()) != ("driver", Some("default")) {
-            conversion.remark(&format!("{path}.{key}"), UNKNOWN);
+            leave_out(&format!("{path}.{key}"), ("networks.*.ipam", key), value, conversion)?;
         }
     }
     let path = format!("{path}.config");
     let mut options = Vec::new();
     let mut subnets = Vec::<IpNet>::new();
     for pool in ipam.get("config").into_iter().flat_map(Value::items) {
-        for (key, _) in pool.entries().filter(|(key, _)| !["subnet", "gateway"].contains(key)) {
-            conversion.remark(&format!("{path}.{key}"), UNKNOWN);
+        for (key, value) in pool.entries().filter(|(key, _)| !["subnet", "gateway"].contains(key)) {
+            leave_out(&format!("{path}.{key}"), ("networks.*.ipam.config", key), value, conversion)?;
         }
         let text = conversion.resolve(&path, pool.get("subnet"))?;
         if text.is_empty() {

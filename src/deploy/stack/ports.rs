@@ -1,5 +1,7 @@
 //! Published ports. Overlay publishes those that Swarm opened on every host. Compose keeps those that are open only on the
-//! container's host, as Docker has also published them for Swarm.
+//! container's host, and those with an address.
+
+use std::net::IpAddr;
 
 use indexmap::IndexSet;
 use overlay_api::model::{PortRange, Protocol, Publish};
@@ -8,6 +10,7 @@ use super::conversion::Conversion;
 use super::error::StackError;
 use super::variables;
 use overlay_core::cluster::intent::MAX_PUBLISHED;
+use overlay_core::services::families::Families;
 use overlay_core::services::yaml::Value;
 
 /// The ports of a service.
@@ -34,6 +37,9 @@ pub(super) fn convert(
     conversion: &mut Conversion<'_>,
 ) -> Result<Ports, StackError> {
     let mut ports = Ports::default();
+    let with_ipv4 =
+        entries.items().iter().map(Port::of).filter(|it| ["", "0.0.0.0"].contains(&it.address.as_str()));
+    let with_ipv4: IndexSet<String> = with_ipv4.map(|port| port.short()).collect();
     for entry in entries.items() {
         let mut port = Port::of(entry);
         let mode = conversion.resolve(path, entry.get("mode"))?;
@@ -44,20 +50,27 @@ pub(super) fn convert(
                 "set its variable, or write `mode: ingress` to open the port on all hosts",
             ));
         }
-        if mode == "host" {
-            ports.own_host.push(port.short().into());
+        if !["", "host", "ingress"].contains(&mode.as_str()) {
+            return Err(StackError::invalid(path, format!("the mode {mode:?} is neither host nor ingress")));
+        }
+        // The network may have no IPv6, and then only Docker can serve a port that is for IPv6 alone.
+        let is_bound = |port: &Port, address: &str| match Families::of_address(address) {
+            Families::Both => !port.address.is_empty(),
+            Families::Ipv4 => false,
+            Families::Ipv6 => !with_ipv4.contains(&port.short()),
+        };
+        // A variable in the address stays, unless it is known to stand for all addresses.
+        if mode == "host" || is_bound(&port, &conversion.expanded(&port.address)) {
+            ports.keep(path, &port, conversion);
             continue;
         }
         if !port.can_keep_variables(conversion) {
-            let text = entry.text().unwrap_or_else(|| port.short());
+            let text = entry.text().unwrap_or_else(|| port.with_address());
             port = Port::parse(&conversion.resolve(path, Some(&text.into()))?);
         }
-        if !["", "0.0.0.0", "[::]", "::"].contains(&port.address.as_str()) {
-            let what =
-                format!("{} is open on all addresses, as Swarm ignored {}", port.short(), port.address);
-            conversion.remark(path, &what);
-        }
-        if port.protocol == "sctp" || !port.is_published() {
+        if is_bound(&port, &port.address) {
+            ports.keep(path, &port, conversion);
+        } else if port.protocol == "sctp" || !port.is_published() {
             let why = if port.is_published() {
                 "Overlay does not publish SCTP"
             } else {
@@ -65,9 +78,12 @@ pub(super) fn convert(
             };
             conversion
                 .remark(path, &format!("{} is open only on the container's host, as {why}", port.short()));
-            ports.own_host.push(port.short().into());
+            ports.own_host.push(port.with_address().into());
         } else {
-            ports.everywhere.extend(port.words().map_err(|cause| StackError::invalid(path, cause))?);
+            let words = port.words().map_err(|cause| StackError::invalid(path, cause))?;
+            ports.everywhere.extend(
+                words.iter().map(|word| Families::of_address(&port.address).prefix().to_owned() + word),
+            );
         }
         if ports.everywhere.len() > MAX_PUBLISHED {
             let cause = format!("{path}: a service publishes at most {MAX_PUBLISHED} ports or ranges");
@@ -77,6 +93,18 @@ pub(super) fn convert(
         }
     }
     Ok(ports)
+}
+
+impl Ports {
+    /// Leaves a port to Compose. Swarm ignored its address, but whoever has written one expects the port to be closed at the others.
+    fn keep(&mut self, path: &str, port: &Port, conversion: &mut Conversion<'_>) {
+        if !port.address.is_empty() {
+            let what =
+                "is open only at that address of the container's host, although Swarm ignored the address";
+            conversion.remark(path, &format!("{} {what}", port.with_address()));
+        }
+        self.own_host.push(port.with_address().into());
+    }
 }
 
 impl Port {
@@ -114,14 +142,28 @@ impl Port {
         format!("{published}{}{protocol}", self.target)
     }
 
+    /// The port as Compose takes it.
+    pub(super) fn with_address(&self) -> String {
+        let gap = if self.is_published() { ":" } else { "::" };
+        match self.address.parse() {
+            _ if self.address.is_empty() => self.short(),
+            Ok(IpAddr::V6(address)) => format!("[{address}]{gap}{}", self.short()),
+            _ => format!("{}{gap}{}", self.address, self.short()),
+        }
+    }
+
     /// Whether Overlay reads the port as Swarm did, once Compose has replaced the variables. It does not if they bring an
     /// address, for example. Nothing is known about a variable without a value, which most likely is a number.
     fn can_keep_variables(&self, conversion: &Conversion<'_>) -> bool {
         let short = self.short();
-        conversion.preview(&short).filter(|text| *text != short).is_none_or(|text| {
-            let expected = [text.strip_suffix("/tcp").unwrap_or(&text)];
-            self.is_published() && Self::parse(&text).words().is_ok_and(|words| words == expected)
-        })
+        !self.address.contains('$')
+            && conversion.preview(&short).filter(|text| *text != short).is_none_or(|text| {
+                let expected = [text.strip_suffix("/tcp").unwrap_or(&text)];
+                let seen = Self::parse(&text);
+                self.is_published()
+                    && seen.address.is_empty()
+                    && seen.words().is_ok_and(|words| words == expected)
+            })
     }
 
     /// The port as `overlay.publish` takes it.

@@ -9,6 +9,7 @@ use super::ports::{self, Ports};
 use super::templates::{self, Place};
 use super::traefik::{self, Proxies};
 use super::{command, deploy, pairs, storage, variables};
+use overlay_core::services::declared::check_spelling;
 use overlay_core::services::yaml::{Map, Value, map};
 
 /// Makes a container a backend of a service.
@@ -54,7 +55,7 @@ pub(super) fn convert(
         )
     })?;
     service.retain(|_, value| *value != Value::Null);
-    remove_ignored(&path, service, conversion);
+    remove_ignored(&path, service, conversion)?;
     convert_container(&path, &name, service, conversion);
     let mut in_overlay = networks.attach(&path, service, conversion)?;
 
@@ -66,6 +67,8 @@ pub(super) fn convert(
     }
     let own = [service.get("labels"), deploy.get("labels")];
     let mut labels = traefik::merge_labels(&path, own, proxies, networks, conversion);
+    let spelled = labels.keys().try_for_each(|key| check_spelling(&conversion.expanded(key)));
+    spelled.map_err(|error| StackError::new(format!("{path}.labels: {}", error.cause), error.hint))?;
     let deploy = deploy::convert(&path, &deploy, service.get("restart"), conversion)?;
     service.insert("restart".to_owned(), deploy.restart.into());
     if !deploy.kept.is_empty() {
@@ -96,14 +99,39 @@ pub(super) fn convert(
     Ok(())
 }
 
-fn remove_ignored(path: &str, service: &mut Map, conversion: &mut Conversion<'_>) {
+fn remove_ignored(path: &str, service: &mut Map, conversion: &mut Conversion<'_>) -> Result<(), StackError> {
+    if service.get("network_mode").and_then(Value::text).is_some_and(|it| conversion.expanded(&it) == "none")
+    {
+        let cause = format!("{path}.network_mode: Swarm ignored \"none\", and gave the service its networks");
+        return Err(StackError::new(
+            cause,
+            "remove it, or name only the external network `none` in the service's networks",
+        ));
+    }
+    // The options that confine a container stay. Those that free it would open what was closed in Swarm.
+    let frees = |option: &Value| {
+        let option = conversion.expanded(&option.text().unwrap_or_default());
+        ["unconfined", "disable", "false", "writable", "spc_t"].iter().any(|word| option.contains(word))
+    };
+    let options = service.get("security_opt").into_iter().flat_map(Value::items);
+    let confining: Vec<Value> = options.filter(|option| !frees(option)).cloned().collect();
     // Swarm refuses a service without an image. Compose can build one.
     let needs_build = !service.contains_key("image");
     for key in IGNORED_BY_SWARM.into_iter().filter(|key| *key != "build" || !needs_build) {
         if service.shift_remove(key).is_some() {
-            conversion.remark(&format!("{path}.{key}"), "left out, as Swarm ignored it");
+            let is_kept = key == "security_opt" && !confining.is_empty();
+            let what = if is_kept {
+                "the options that confine stay, although Swarm ignored them"
+            } else {
+                "left out, as Swarm ignored it"
+            };
+            conversion.remark(&format!("{path}.{key}"), what);
         }
     }
+    if !confining.is_empty() {
+        service.insert("security_opt".to_owned(), Value::List(confining));
+    }
+    Ok(())
 }
 
 /// Converts the settings of the container that Compose reads in another way.

@@ -78,9 +78,12 @@ impl<'a> ContainerLabels<'a> {
     ) -> Result<Declared, Hinted> {
         spelling::given(self.all).try_for_each(spelling::check_spelling)?;
         let declared = self.read_admitted(container, networks, of_cluster)?;
-        if declared.labels.contains_key(HOST_BITS_LABEL) {
-            self.all.iter().try_for_each(|(key, value)| spelling::check_host_bits(key, value))?;
-        }
+        let of_image = if declared.labels.contains_key(HOST_BITS_LABEL) {
+            ImageLabels::Use
+        } else {
+            ImageLabels::Ignore
+        };
+        self.counting(of_image).try_for_each(|key| spelling::check_host_bits(key, &self.all[key]))?;
         match declared.labels.get(EMPTY_LABEL) {
             Some(key) => Err(empty_restriction(key)),
             None => Ok(declared),
@@ -420,6 +423,7 @@ mod tests {
         assert_eq!(read("192.0.2.7").unwrap().labels[ALLOW_FROM], "192.0.2.7/32");
         assert!(!read("any").unwrap().labels.contains_key(ALLOW_FROM));
         read("office").unwrap_err();
+        read("192.0.2.7/24").unwrap_err();
     }
 
     #[test]

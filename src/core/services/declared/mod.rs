@@ -47,8 +47,6 @@ pub use options::{
 pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, release};
 pub use restrictions::restrict_to;
 pub use spelling::{
-    HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL, check_host_bits,
-    respell, stored_value,
+    ALLOW_FROM, DOCKER_PORTS_LABEL, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL,
+    SERVICE_LABEL, check_host_bits, check_spelling, meant_restriction, respell, stored_value,
 };
-
-pub use spelling::{ALLOW_FROM, DOCKER_PORTS_LABEL, check_spelling, meant_restriction};

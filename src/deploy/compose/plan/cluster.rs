@@ -3,6 +3,7 @@
 use overlay_api::NetworkCreate;
 use overlay_api::model::Multicast;
 use overlay_api::model::{Endpoint, Level, Name, Network, Publish, Service};
+use overlay_core::containers::docker_ports::HOST_BINDING;
 use overlay_core::services::declared::{check_obeyed, options_in};
 
 use super::{Planner, ServicePlan};
@@ -21,7 +22,7 @@ impl<'a> Planner<'a> {
         let mut local = Vec::new();
         for (key, network) in self.project.networks.iter().filter(|(key, _)| service.networks.contains(key)) {
             match (network, self.network(network.name())) {
-                (ProjectNetwork::Own(network, _), _) => in_cluster.push(network.name.clone()),
+                (ProjectNetwork::Own { network, .. }, _) => in_cluster.push(network.name.clone()),
                 (ProjectNetwork::External(_), Some(network)) => in_cluster.push(network.name.clone()),
                 _ => local.push(key.clone()),
             }
@@ -73,10 +74,14 @@ impl<'a> Planner<'a> {
                     };
                     return refuse("", format!("Docker on {host} has a network {name} of its own"), hint);
                 }
-                (ProjectNetwork::Own(wanted, _), Some(found), None) => {
+                (ProjectNetwork::Own { network: wanted, .. }, Some(found), None) => {
                     let has = |subnet| found.subnets.iter().any(|it| it.net == subnet);
-                    let difference =
-                        (wanted.options.internal != found.options.internal).then_some("internal");
+                    // Docker's driver would go on refusing ports without an address.
+                    let is_unbound =
+                        found.labels.contains_key(HOST_BINDING) && !wanted.labels.contains_key(HOST_BINDING);
+                    let difference = (wanted.options.internal != found.options.internal)
+                        .then_some("internal")
+                        .or(is_unbound.then_some("driver_opts"));
                     if let Some(setting) =
                         difference.or((!wanted.subnets.iter().copied().all(has)).then_some("ipam"))
                     {
@@ -92,7 +97,7 @@ impl<'a> Planner<'a> {
                         notes.push(format!("the network {name} keeps its multicast as it is; `overlayctl network update` changes that"));
                     }
                 }
-                (ProjectNetwork::Own(wanted, ignored), None, None) => {
+                (ProjectNetwork::Own { network: wanted, .. }, None, None) => {
                     let overlaps = |other: &&Network| {
                         other
                             .subnets
@@ -110,9 +115,6 @@ impl<'a> Planner<'a> {
                             hint,
                         );
                     }
-                    notes.extend(
-                        ignored.iter().map(|setting| format!("the network {name} goes without {setting}")),
-                    );
                     missing.extend(missing.iter().all(|it| it.name != wanted.name).then(|| wanted.clone()));
                 }
             }

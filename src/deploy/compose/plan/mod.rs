@@ -36,6 +36,7 @@ mod policies;
 mod presence;
 mod record;
 mod respread;
+mod restrictions;
 mod risks;
 mod spares;
 mod volumes;
@@ -65,6 +66,8 @@ use super::{Access, ComposeError, ComposeService, Footprint, Image, Project, Sur
 pub struct ClusterSurvey {
     /// All nodes. A plan names a host by its place here. The first one gets what can run anywhere.
     pub hosts: Vec<SurveyedHost>,
+    /// Whether the cluster is known to encrypt.
+    pub is_encrypted: bool,
     /// All networks.
     pub networks: Vec<Network>,
     /// All services, with the ports that are open.
@@ -227,6 +230,7 @@ impl<'a> Planner<'a> {
         let Self { project, cluster, options } = self;
         let mut blockers = Vec::new();
         let mut notes = Vec::from_iter(project.notes(&options.services));
+        self.selected().try_for_each(|service| self.check_restrictions(service))?;
         let networks = self.networks_to_create(&mut notes)?;
         let policies = self.policies(&mut notes)?;
         let mut placements = BTreeMap::new();

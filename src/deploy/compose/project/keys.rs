@@ -1,16 +1,18 @@
-//! What becomes of each key of Compose's schema. A key that is not in the table is named in the plan, because a newer Compose
-//! may give it a meaning that does not survive the way to several hosts.
+//! What becomes of each key of Compose's schema, and of each option of Docker's bridges: it is obeyed, harmless to ignore, or refused.
+//! A key that is not in the table is refused too, because a newer Compose may give it a meaning that restricts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::text::list;
+use overlay_core::services::manifest::Strictness;
 use serde_json::Value;
 
 use self::Treatment::{Adapted, Differs, OnHost, Own, Refused, Resolved};
+use super::networks::is_of_cluster;
 use crate::compose::ComposeError;
 use crate::compose::json::{entries, items, text};
 
-/// What becomes of a key. `Resolved`, `Differs` and `Refused` also hold for the keys below it.
+/// What becomes of a key. The first four obey it. `Resolved`, `Differs` and `Refused` also hold for the keys below it.
 #[derive(Clone, Copy)]
 enum Treatment {
     /// Compose uses it on the user's machine, with the whole file.
@@ -21,10 +23,10 @@ enum Treatment {
     Own,
     /// `overlayctl` reads it, but gives it another meaning than Compose does. The text follows the key's name in the plan.
     Adapted(&'static str),
-    /// For these values, it works differently or not at all. The text follows the key's name in the plan.
+    /// For these values, it works differently or not at all, which opens nothing. The text follows the key's name in the plan.
     Differs(fn(&Value) -> bool, &'static str),
-    /// It cannot work if it is set, with the cause and a hint.
-    Refused(&'static str, &'static str),
+    /// These values are refused, with the cause and a hint. Others are obeyed, or ask for what happens anyway.
+    Refused(fn(&Value) -> bool, &'static str, &'static str),
 }
 
 /// The keys below a path. `*` stands for any name, and the items of a list have the list's path.
@@ -33,7 +35,14 @@ type Section = (&'static [&'static str], &'static [(&'static str, Treatment)]);
 const IGNORED: Treatment = Differs(is_set, "is ignored");
 const ANY_HOST: Treatment = Differs(is_set, "does not choose the host; deploy.placement.constraints does");
 const ONE_MACHINE: Treatment =
-    Refused("only Compose on one machine can run it", "run it there with `docker compose up`");
+    Refused(is_set, "only Compose on one machine can run it", "run it there with `docker compose up`");
+const NO_BRIDGE: Treatment = Differs(is_set, "is ignored: a network of the cluster has no bridge");
+const UNKNOWN: Treatment = Refused(
+    // Compose prints some keys that the file does not have, with an empty value.
+    |it| is_set(it) || *it == false,
+    "this overlayctl does not know the setting, and cannot tell whether it restricts anything",
+    "correct or remove it, or upgrade overlayctl",
+);
 
 #[rustfmt::skip]
 const TABLE: &[Section] = &[
@@ -76,6 +85,7 @@ const TABLE: &[Section] = &[
     (&["services.*.deploy"], &[
         ("endpoint_mode mode placement replicas update_config", Own),
         ("resources restart_policy", OnHost),
+        // `labels::check_restrictions` refuses those that restrict.
         ("labels", Differs(is_set, "is ignored; proxies read the setting labels")),
         ("rollback_config", Differs(is_set, "is ignored: `compose rollback` follows update_config")),
     ]),
@@ -107,11 +117,16 @@ const TABLE: &[Section] = &[
         ("driver_opts gw_priority interface_name priority", OnHost),
         ("link_local_ips", Differs(is_set, "reach no other container in a network of the cluster")),
     ]),
-    (&["services.*.ports"], &[("host_ip mode protocol published target", Own), ("app_protocol name", OnHost)]),
+    (&["services.*.ports"], &[
+        ("protocol published target", Own),
+        ("app_protocol name", OnHost),
+        ("host_ip", Refused(|it| *it != "" && !is_address(it), "it is no IP address", "write it as in 127.0.0.1 or ::1")),
+        ("mode", Refused(|it| !["", "host", "ingress"].contains(&text(it)), "it is neither host nor ingress", "correct it")),
+    ]),
     (&["services.*.post_start", "services.*.pre_stop"], &[("command environment privileged user working_dir", Own)]),
     (&["services.*.pre_start"], &[
         ("command environment image privileged user working_dir", Own),
-        ("per_replica", Refused("a hook runs once for the service, as with Compose", "remove it")),
+        ("per_replica", Refused(is_set, "a hook runs once for the service, as with Compose", "remove it")),
     ]),
     (&["services.*.ulimits.*"], &[("hard soft", OnHost)]),
     (&["services.*.volumes"], &[
@@ -123,13 +138,50 @@ const TABLE: &[Section] = &[
     (&["services.*.volumes.image"], &[("subpath", OnHost)]),
     (&["services.*.volumes.tmpfs"], &[("mode size", OnHost)]),
     (&["services.*.volumes.volume"], &[("labels nocopy subpath", OnHost)]),
-    // `ProjectNetwork` names the options that a network of the cluster goes without.
+    // Compose gets all settings of a network that stays on one host. These rows are for those of the cluster.
     (&["networks.*"], &[
-        ("attachable driver_opts enable_ipv4 enable_ipv6 external internal ipam labels name", Own),
-        ("driver", Differs(|it| *it != "bridge" && *it != "overlay", "keeps the network and its services on one host")),
+        ("attachable driver driver_opts enable_ipv6 external internal ipam labels name", Own),
+        ("enable_ipv4", Refused(is_off, "the network would have IPv4 all the same", "remove it")),
     ]),
-    (&["networks.*.ipam"], &[("config driver options", Own)]),
-    (&["networks.*.ipam.config"], &[("aux_addresses gateway ip_range subnet", Own)]),
+    (&["networks.*.driver_opts"], &[
+        ("com.docker.network.driver.mtu com.docker.network.container_iface_prefix", Own),
+        // The plan refuses it in a cluster that does not encrypt.
+        ("encrypted", Own),
+        ("com.docker.network.bridge.host_binding_ipv4",
+         Refused(|it| !is_address(it), "it is no IP address", "write it as in 127.0.0.1, and check that its variables are set")),
+        ("com.docker.network.bridge.name com.docker.network.bridge.default_bridge \
+          com.docker.network.bridge.trusted_host_interfaces com.docker.network.driver.overlay.vxlanid_list", NO_BRIDGE),
+        ("com.docker.network.enable_ipv6", Differs(is_set, "is ignored; the setting enable_ipv6 decides")),
+        ("com.docker.network.enable_ipv4", Refused(|it| !is_on(it), "the network would have IPv4 all the same", "remove it")),
+        ("com.docker.network.bridge.enable_icc", Refused(|it| !is_on(it),
+            "the containers of the network would reach each other",
+            "remove it, and let a policy in x-overlay-policies say who may reach them")),
+        ("com.docker.network.bridge.enable_ip_masquerade", Refused(|it| !is_on(it),
+            "the containers would reach the outside with their hosts' addresses",
+            "remove it; `internal: true` keeps them from the outside")),
+        ("com.docker.network.bridge.inhibit_ipv4", Refused(|it| !is_off(it),
+            "the containers would reach their hosts",
+            "remove it; `internal: true` keeps them from their hosts and from the outside")),
+        // Docker accepts `isolated` only for an internal network, and those of the cluster never reach their hosts.
+        ("com.docker.network.bridge.gateway_mode_ipv4 com.docker.network.bridge.gateway_mode_ipv6",
+         Refused(|it| !["nat", "nat-unprotected", "isolated"].contains(&text(it)),
+            "the ports would be open at the hosts' addresses",
+            "remove it; `overlayctl network expose` lets other machines reach the containers' own addresses")),
+        ("com.docker.network.host_ipv4 com.docker.network.host_ipv6", Refused(is_set,
+            "the containers would leave from another address",
+            "remove it; the label overlay.egress gives containers an egress IP")),
+    ]),
+    (&["networks.*.ipam"], &[
+        ("config", Own),
+        ("driver", Refused(|it| !["", "default"].contains(&text(it)), "the cluster assigns the addresses itself", "remove it")),
+        ("options", Refused(is_set, "the cluster assigns the addresses itself", "remove them")),
+    ]),
+    (&["networks.*.ipam.config"], &[
+        ("gateway subnet", Own),
+        ("aux_addresses ip_range", Refused(is_set,
+            "a container could get any address of the subnet",
+            "remove it, and choose a subnet that has only addresses which containers may get")),
+    ]),
     (&["volumes.*"], &[
         ("external name", Own),
         ("driver labels", OnHost),
@@ -152,6 +204,19 @@ fn is_set(value: &Value) -> bool {
         Value::Object(map) => !map.is_empty(),
         _ => true,
     }
+}
+
+/// Whether Docker reads an option as true.
+fn is_on(value: &Value) -> bool {
+    ["1", "t", "true"].contains(&text(value).to_ascii_lowercase().as_str())
+}
+
+pub(super) fn is_off(value: &Value) -> bool {
+    *value == false || ["0", "f", "false"].contains(&text(value).to_ascii_lowercase().as_str())
+}
+
+fn is_address(value: &Value) -> bool {
+    text(value).parse::<std::net::IpAddr>().is_ok()
 }
 
 fn names_gateway(hosts: &Value) -> bool {
@@ -191,17 +256,29 @@ pub fn is_classified(key: &str) -> bool {
     true
 }
 
+/// Returns the cause and the hint if a key below a path of the table is refused with this value.
+pub(crate) fn refusal(path: &str, key: &str, value: &Value) -> Option<(&'static str, &'static str)> {
+    // The keys of labels, variables and options are the user's own.
+    let is_own = key.starts_with("x-") || rows(path).is_none();
+    match treatment(path, key).or((!is_own).then_some(UNKNOWN))? {
+        Refused(applies, cause, hint) if applies(value) => Some((cause, hint)),
+        _ => None,
+    }
+}
+
 /// What the plan says about the keys of a file.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Remarks {
     /// Each text, with the services that it is about. Those about no service have none.
     texts: BTreeMap<String, BTreeSet<String>>,
+    /// Whether keys are refused. Those of a release that has run are not, so that a rollback can bring it back.
+    is_strict: bool,
 }
 
 impl Remarks {
     /// Goes through all keys of Compose's output.
-    pub(super) fn read(document: &Value) -> Result<Self, ComposeError> {
-        let mut remarks = Self::default();
+    pub(super) fn read(document: &Value, strictness: Strictness) -> Result<Self, ComposeError> {
+        let mut remarks = Self { is_strict: strictness == Strictness::Strict, ..Self::default() };
         remarks.visit("", &[], document).map(|()| remarks)
     }
 
@@ -213,7 +290,18 @@ impl Remarks {
         let named = below(path, "*");
         for (key, value) in entries(value) {
             let keys = [keys, &[key.as_str()][..]].concat();
+            if let Some((cause, hint)) = refusal(path, key, value).filter(|_| self.is_strict) {
+                let name = keys.get(1).copied().unwrap_or_default();
+                let setting = keys.get(2..).unwrap_or_default().join(".");
+                return Err(ComposeError::new(keys[0], name, &setting, cause, hint));
+            }
             match treatment(path, key) {
+                None if path == "networks" && !is_of_cluster(value) => {
+                    self.add(
+                        &[&keys[..], &["driver"]].concat(),
+                        "keeps the network and its services on one host",
+                    );
+                }
                 None if rows(&named).is_some() => self.visit(&named, &keys, value)?,
                 Some(OnHost | Own) => self.visit(&below(path, key), &keys, value)?,
                 Some(Adapted(how)) if is_set(value) => {
@@ -221,18 +309,6 @@ impl Remarks {
                     self.visit(&below(path, key), &keys, value)?;
                 }
                 Some(Differs(applies, how)) if applies(value) => self.add(&keys, how),
-                Some(Refused(cause, hint)) if is_set(value) => {
-                    let name = keys.get(1).copied().unwrap_or_default();
-                    let setting = keys.get(2..).unwrap_or_default().join(".");
-                    return Err(ComposeError::new(keys[0], name, &setting, cause, hint));
-                }
-                // The keys of labels, variables and options are the user's own.
-                None if rows(path).is_some()
-                    && !key.starts_with("x-")
-                    && (is_set(value) || *value == false) =>
-                {
-                    self.add(&keys, "is unknown to this overlayctl, and may not work as with Compose");
-                }
                 _ => {}
             }
         }

@@ -1,7 +1,7 @@
 //! The labels of a service that are meant for `compose up`. Compose does not get them, so a change of one replaces no container.
 
 use overlay_core::services::declared::{
-    check_host_bits, empty_restriction, is_empty_restriction, stored_value,
+    check_host_bits, check_spelling, empty_restriction, is_empty_restriction, meant_restriction, stored_value,
 };
 use serde_json::Value;
 
@@ -11,6 +11,8 @@ use crate::compose::json::{entries, text};
 const SPARES_LABEL: &str = "overlay.spares";
 
 const HOLD_LABEL: &str = "overlay.hold";
+
+pub(super) const MOVE_HINT: &str = "move it to the setting labels of the service";
 
 pub(super) const OWN_LABELS: [&str; 2] = [SPARES_LABEL, HOLD_LABEL];
 
@@ -35,14 +37,28 @@ pub(super) fn spares(service: &str, settings: &Value) -> Result<usize, ComposeEr
     }
 }
 
-/// Refuses an empty or ambiguous restriction before a container is replaced by one that cannot start, or that an older node leaves open.
+/// Refuses a restriction that is empty, ambiguous, misspelt or misplaced, before a container is replaced by one that cannot start or is open.
 pub(super) fn check_restrictions(service: &str, settings: &Value) -> Result<(), ComposeError> {
-    entries(&settings["labels"])
-        .try_for_each(|(key, value)| check_host_bits(key, text(value)))
-        .map_err(|slip| refusal(service, slip.cause, &slip.hint))?;
-    let empty = entries(&settings["labels"]).find(|(key, value)| is_empty_restriction(key, text(value)));
-    let Some(error) = empty.map(|(key, _)| empty_restriction(key)) else { return Ok(()) };
-    Err(refusal(service, error.cause, &error.hint))
+    for (key, value) in entries(&settings["labels"]) {
+        let checked = if is_empty_restriction(key, text(value)) {
+            Err(empty_restriction(key))
+        } else {
+            check_spelling(key).and(check_host_bits(key, text(value)))
+        };
+        checked.map_err(|error| refusal(service, error.cause, &error.hint))?;
+    }
+    for place in ["deploy.labels", "build.labels", "annotations"] {
+        if let Some(cause) = misplaced(place.split('.').fold(settings, |value, key| &value[key])) {
+            return Err(ComposeError::of_service(service, place, cause, MOVE_HINT));
+        }
+    }
+    Ok(())
+}
+
+/// Names a restriction among labels that no container gets.
+pub(super) fn misplaced(labels: &Value) -> Option<String> {
+    let (key, _) = entries(labels).find(|(key, _)| meant_restriction(key).is_some())?;
+    Some(format!("{key} restricts nothing here"))
 }
 
 /// Respells the labels of all services, so that older hosts start the containers too.

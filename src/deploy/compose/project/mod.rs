@@ -40,6 +40,7 @@ pub(super) use self::deploy::{HostConstraint, Scale};
 pub use self::hooks::{HOOK_LABEL, Hook, PreStart};
 use self::keys::Remarks;
 pub use self::keys::is_classified;
+pub(crate) use self::keys::refusal as refused_key;
 pub use self::mounts::Store;
 pub(super) use self::mounts::{Source, data_path};
 pub(super) use self::networks::ProjectNetwork;
@@ -124,13 +125,19 @@ impl Project {
             ));
         }
         service::mend_output(&mut document["services"]);
-        let remarks = Remarks::read(&document)?;
+        let remarks = Remarks::read(&document, strictness)?;
+        ports::bind_to_networks(&mut document)?;
         service::links_to_aliases(&mut document["services"]);
         labels::respell(&mut document["services"]);
         let mut warnings = Vec::new();
         let mut networks = BTreeMap::new();
         for (key, definition) in entries(&document["networks"]) {
             networks.insert(key.clone(), ProjectNetwork::read(&name, key, definition)?);
+            if let Some(cause) =
+                labels::misplaced(&definition["labels"]).filter(|_| strictness == Strictness::Strict)
+            {
+                return Err(ComposeError::new("networks", key, "labels", cause, labels::MOVE_HINT));
+            }
             let subnets = items(&definition["ipam"]["config"]).iter().map(|pool| text(&pool["subnet"]));
             warnings
                 .extend(subnets.flat_map(Prefix::warnings).map(|it| format!("networks.{key}.ipam: {it}")));
@@ -170,6 +177,11 @@ impl Project {
     /// What the plan must say about the settings of these services, and about those of the whole project.
     pub fn notes(&self, services: &BTreeSet<String>) -> Vec<String> {
         self.remarks.about(services)
+    }
+
+    /// Whether one of its networks asks for encryption.
+    pub fn needs_encryption(&self) -> bool {
+        self.networks.values().any(|it| matches!(it, ProjectNetwork::Own { is_encrypted: true, .. }))
     }
 
     /// Gives a service another number of containers.

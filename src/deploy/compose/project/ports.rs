@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use overlay_api::model::{PortRange, Protocol, Publish, PublishMode};
+use overlay_core::services::families::{self, Families};
 use serde_json::Value;
 
-use super::ComposeService;
+use super::networks::host_binding;
+use super::{ComposeService, ProjectNetwork};
 use crate::compose::ComposeError;
-use crate::compose::json::{items, text};
+use crate::compose::json::{entries, items, text};
 use overlay_core::cluster::intent::MAX_PUBLISHED;
 
 /// The number of consecutive ports that become a range again, since Compose lists each. Fewer keep their own health checks.
@@ -18,6 +20,10 @@ const MIN_RANGE: usize = 5;
 pub(crate) struct Ports {
     /// The ports that are open on all hosts, including those of the user's label.
     pub(crate) everywhere: Vec<Publish>,
+    /// The address families for which each of them is open.
+    pub(crate) families: BTreeMap<Publish, Families>,
+    /// Whether an entry has no address.
+    pub(crate) lacks_address: bool,
     /// The entries that stay Docker's.
     pub(crate) own_host: Vec<Value>,
     /// The TCP ports on which the file says that the container listens.
@@ -25,18 +31,41 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Reads a service's ports. `can_publish` says whether it is in a network of the cluster that leads to the outside.
-    pub(super) fn read(service: &str, settings: &Value, can_publish: bool) -> Result<Self, ComposeError> {
+    /// Reads the ports of a service that is in these networks.
+    pub(super) fn read(
+        service: &str,
+        settings: &Value,
+        networks: &[&ProjectNetwork],
+    ) -> Result<Self, ComposeError> {
+        let own = networks.iter().filter_map(|network| match network {
+            ProjectNetwork::Own { network, .. } => Some(network).filter(|it| !it.options.internal),
+            _ => None,
+        });
+        let has_ipv6 = own.clone().flat_map(|it| &it.subnets).any(|subnet| subnet.addr().is_ipv6());
+        let can_publish =
+            own.count() > 0 || networks.iter().any(|it| matches!(it, ProjectNetwork::External(_)));
+        // Without IPv6 in the network, only Docker can serve a port that is for IPv6 alone.
+        let needs_docker = |entry: &Value| {
+            let number = |it: &Value| (fixed_port(it), it["protocol"] == "udp");
+            let all = items(&settings["ports"]).iter();
+            let mut same = all.filter(|it| number(it) == number(entry) && address(it).is_none());
+            !has_ipv6 && same.all(|it| Families::of_address(text(&it["host_ip"])) == Families::Ipv6)
+        };
         let mut ports = Self::default();
-        let mut single = BTreeSet::new();
+        let mut single = BTreeMap::new();
         for entry in items(&settings["ports"]) {
             let target =
                 entry["target"].as_u64().and_then(|port| u16::try_from(port).ok()).unwrap_or_default();
             let protocol = entry["protocol"].as_str().unwrap_or("tcp").parse().ok();
             ports.listed.extend((protocol == Some(Protocol::Tcp)).then_some(target));
-            let is_for_all = can_publish && entry["mode"] != "host" && address(entry).is_none();
+            ports.lacks_address |= text(&entry["host_ip"]).is_empty();
+            let open = Families::of_address(text(&entry["host_ip"]));
+            let is_for_all = can_publish
+                && entry["mode"] != "host"
+                && address(entry).is_none()
+                && !(open == Families::Ipv6 && needs_docker(entry));
             match protocol.zip(fixed_port(entry)).filter(|_| is_for_all) {
-                Some((protocol, published)) => drop(single.insert((protocol, published, target))),
+                Some((protocol, published)) => add(&mut single, (protocol, published, target), open),
                 None => ports.own_host.push(entry.clone()),
             }
         }
@@ -44,20 +73,23 @@ impl Ports {
         ports.listed.extend(exposed.filter_map(|port| port.parse::<u16>().ok()));
         let refuse = |key, cause: String, hint: &str| ComposeError::of_service(service, key, cause, hint);
         let single = Vec::from_iter(single);
-        let follows = |one: &(Protocol, u16, u16), next: &(Protocol, u16, u16)| {
-            (one.0, one.1.checked_add(1), one.2.checked_add(1)) == (next.0, Some(next.1), Some(next.2))
+        let follows = |(one, open): &((Protocol, u16, u16), Families),
+                       (next, same): &((Protocol, u16, u16), Families)| {
+            open == same
+                && (one.0, one.1.checked_add(1), one.2.checked_add(1)) == (next.0, Some(next.1), Some(next.2))
         };
         for run in single
             .chunk_by(follows)
             .flat_map(|run| run.chunks(if run.len() < MIN_RANGE { 1 } else { run.len() }))
         {
-            let (protocol, first, target) = run[0];
-            let (_, last, _) = run[run.len() - 1];
+            let ((protocol, first, target), open) = run[0];
+            let ((_, last, _), _) = run[run.len() - 1];
             let publish = PortRange::new(first, last)
                 .and_then(|range| Publish::new(range, target, protocol, PublishMode::Ingress));
-            ports
-                .everywhere
-                .push(publish.map_err(|error| refuse("ports", error.to_string(), "correct the port"))?);
+            ports.publish(
+                publish.map_err(|error| refuse("ports", error.to_string(), "correct the port"))?,
+                open,
+            );
         }
         let label = text(&settings["labels"]["overlay.publish"]);
         for word in label.split(|it: char| it == ',' || it.is_whitespace()).filter(|word| !word.is_empty()) {
@@ -68,14 +100,21 @@ impl Ports {
                     "write ports as in 8080:80,53:53/udp",
                 )
             };
-            let publish = word.parse().map_err(invalid)?;
-            ports.everywhere.extend((!ports.everywhere.contains(&publish)).then_some(publish));
+            let (publish, open) = families::parse(word).map_err(invalid)?;
+            ports.publish(publish, open);
         }
         if ports.everywhere.len() > MAX_PUBLISHED {
             let cause = format!("a service publishes at most {MAX_PUBLISHED} ports or ranges on all hosts");
             return Err(refuse("ports", cause, "use ranges, or give some ports `mode: host`"));
         }
         Ok(ports)
+    }
+
+    fn publish(&mut self, port: Publish, open: Families) {
+        if !self.families.contains_key(&port) {
+            self.everywhere.push(port);
+        }
+        add(&mut self.families, port, open);
     }
 
     /// A port of its host that only one container can have.
@@ -127,6 +166,35 @@ impl Ports {
         };
         self.own_host.iter().map(describe).collect()
     }
+}
+
+/// Opens a port for further families.
+fn add<Port: Ord>(ports: &mut BTreeMap<Port, Families>, port: Port, open: Families) {
+    let before = ports.entry(port).or_insert(open);
+    if *before != open {
+        *before = Families::Both;
+    }
+}
+
+/// Gives the ports without an address that of their service's networks, as a bridge with `host_binding_ipv4` does. Which bridge
+/// publishes a port depends on Docker's version, so any of the networks counts.
+pub(super) fn bind_to_networks(document: &mut Value) -> Result<(), ComposeError> {
+    let networks = document["networks"].clone();
+    for (name, settings) in document["services"].as_object_mut().into_iter().flatten() {
+        let addresses = BTreeSet::from_iter(
+            entries(&settings["networks"]).filter_map(|(key, _)| host_binding(&networks[key])),
+        );
+        let Some(address) = addresses.first() else { continue };
+        let ports = settings.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten();
+        for port in ports.filter(|it| text(&it["host_ip"]).is_empty()).filter_map(Value::as_object_mut) {
+            if addresses.len() > 1 {
+                let cause = "its networks bind ports to different addresses";
+                return Err(ComposeError::of_service(name, "ports", cause, "give each port its address"));
+            }
+            port.insert("host_ip".to_owned(), (*address).into());
+        }
+    }
+    Ok(())
 }
 
 fn address(entry: &Value) -> Option<IpAddr> {

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use overlay_api::model::{Name, Protocol, Publish};
 use serde_json::{Map, Value, json};
 
+use super::Project;
 use super::dependencies::{self, DEPENDENCIES_LABEL};
 use super::deploy::{self, Deploy, MAX_REPLICAS, Scale};
 use super::hooks::{HAS_HOOKS_LABEL, Hook};
 use super::labels::{self, OWN_LABELS};
 use super::mounts::{self, Source, Store};
 use super::ports::Ports;
-use super::{Project, ProjectNetwork};
 use crate::compose::json::{entries, items, section, text};
 use crate::compose::{ComposeError, PullPolicy};
 
@@ -103,12 +103,7 @@ impl ComposeService {
         unresolved: &Value,
     ) -> Result<Self, ComposeError> {
         let networks: Vec<String> = entries(&settings["networks"]).map(|(key, _)| key.clone()).collect();
-        let can_publish =
-            networks.iter().filter_map(|key| project.networks.get(key)).any(|network| match network {
-                ProjectNetwork::Own(network, _) => !network.options.internal,
-                ProjectNetwork::External(_) => true,
-                ProjectNetwork::Local(_) => false,
-            });
+        let its_networks = Vec::from_iter(networks.iter().filter_map(|key| project.networks.get(key)));
         let cluster_service = match text(&settings["labels"]["overlay.service"]).trim() {
             "" => Name::fit(&format!("{}_{name}", project.name)),
             label => label.parse().map_err(|error| {
@@ -150,7 +145,7 @@ impl ComposeService {
             deploy: Deploy::read(name, settings)?,
             spares: labels::spares(name, settings)?,
             is_held: labels::is_held(name, settings)?,
-            ports: Ports::read(name, settings, can_publish)?,
+            ports: Ports::read(name, settings, &its_networks)?,
             networks,
             stores: BTreeMap::new(),
             data: BTreeSet::new(),

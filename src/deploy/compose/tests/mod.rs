@@ -12,6 +12,7 @@ mod places;
 mod policies;
 mod record;
 mod releases;
+mod restrictions;
 mod rollback;
 mod rollout;
 mod serving;

@@ -9,31 +9,31 @@ fn remarks(stage: &Stage, services: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn an_unknown_key_is_named_also_when_nothing_changes() {
-    let web = json!({
-        "teleport": true,
-        "command": null,
-        "x-mine": 1,
-        "labels": {"any": "thing"},
-        "deploy": {"update_config": {"canary": 2}, "resources": {}},
-        "volumes": [{"type": "tmpfs", "target": "/t", "tmpfs": {"swap": false}}],
-    });
-    let mut stage = Stage::new(json!({"web": web, "db": {}}));
-    stage.document["jobs"] = json!({"nightly": {}});
+fn an_unknown_key_is_refused() {
+    let known =
+        json!({"command": null, "x-mine": 1, "labels": {"any": "thing"}, "deploy": {"resources": {}}});
+    let mut stage = Stage::new(json!({"web": known}));
+    assert_eq!(stage.up(), "web+1@1");
+    for (key, value, place) in [
+        ("teleport", json!(true), "teleport"),
+        ("deploy", json!({"update_config": {"canary": 2}}), "deploy.update_config.canary"),
+        (
+            "volumes",
+            json!([{"type": "tmpfs", "target": "/t", "tmpfs": {"swap": false}}]),
+            "volumes.tmpfs.swap",
+        ),
+    ] {
+        let refusal = Stage::new(json!({"web": {key: value}})).refusal();
+        assert!(
+            refusal.starts_with(&format!("services.web.{place}: this overlayctl does not know")),
+            "{refusal}"
+        );
+    }
     stage.document["networks"]["default"]["colour"] = json!("red");
-    stage.up();
-    assert_eq!(stage.up(), "");
-    let notes = stage.with_plan(|_, plan| plan.notes.clone()).unwrap();
-    let named = Vec::from_iter(notes.iter().filter_map(|note| Some(note.split_once(" is unknown")?.0)));
-    let expected = [
-        "web: deploy.update_config.canary",
-        "jobs",
-        "networks.default.colour",
-        "web: teleport",
-        "web: volumes.tmpfs.swap",
-    ];
-    assert_eq!(named, expected);
-    assert_eq!(remarks(&stage, &["db"]).len(), 2);
+    assert!(stage.refusal().starts_with("networks.default.colour: "));
+    stage.document["networks"]["default"]["colour"] = Value::Null;
+    stage.document["jobs"] = json!({"nightly": {}});
+    assert!(stage.refusal().starts_with("jobs: "));
 }
 
 #[test]

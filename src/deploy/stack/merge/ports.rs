@@ -17,7 +17,7 @@ pub(super) fn last_of_each(path: &str, entries: Vec<Value>, conversion: &mut Con
     let mut seen = BTreeSet::new();
     let mut taken = BTreeMap::new();
     for entry in entries.into_iter().rev() {
-        let written = entry.text().unwrap_or_else(|| Port::of(&entry).short());
+        let written = entry.text().unwrap_or_else(|| Port::of(&entry).with_address());
         let port = Port::parse(&conversion.preview(&written).unwrap_or(written));
         if !seen.insert(port.short()) {
             continue;
@@ -36,7 +36,7 @@ pub(super) fn last_of_each(path: &str, entries: Vec<Value>, conversion: &mut Con
         let what =
             format!("when Swarm merged the files, a later entry took the published port of {}", port.short());
         conversion.remark(path, &what);
-        kept.extend(free.into_iter().rev().map(|free| part(&port, published, free).short().into()));
+        kept.extend(free.into_iter().rev().map(|free| part(&port, published, free).with_address().into()));
     }
     kept.reverse();
     kept

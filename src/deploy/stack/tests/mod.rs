@@ -75,8 +75,8 @@ fn what_is_no_stack_is_refused() {
 
 #[test]
 fn no_text_of_the_file_escapes_from_a_comment_or_a_shell_word() {
-    let networks = r#"networks: {default: {labels: {a: "it's $$(x)", b: "1\nimage: x"}, "c\u2028d: e": 1}}"#;
-    let converted = stack(&(with_web("") + networks));
+    let networks = r#"networks: {default: {labels: {a: "it's $$(x)", b: "1\nimage: x"}}}"#;
+    let converted = stack(&(with_web(r#"deploy: {"c\u2028d: e": 1}"#) + networks));
     assert_eq!(converted.commands, [r"overlayctl network create shop_default --label 'a=it'\''s $(x)'"]);
     let text = converted.to_string();
     let (comments, _) = text.split_once("\n\n").unwrap();

@@ -77,8 +77,8 @@ fn dockers_own_networks_become_the_network_mode() {
 fn networks_keep_their_options_or_are_remarked_on() {
     let network = "networks:
   default:
-    driver_opts: {com.docker.network.driver.mtu: 1400, encrypted: ''}
-    ipam: {driver: x, config: [{subnet: 10.1.0.1/24, ip_range: 10.1.0.0/28}, {subnet: 10.2.0.0/24}]}";
+    driver_opts: {com.docker.network.driver.mtu: 1400, encrypted: '', com.docker.network.bridge.name: a}
+    ipam: {config: [{subnet: 10.1.0.1/24}, {subnet: 10.2.0.0/24}]}";
     let converted = stack(&(with_web("") + network));
     assert_eq!(
         converted.commands,
@@ -87,9 +87,31 @@ fn networks_keep_their_options_or_are_remarked_on() {
             "overlayctl network create shop_default --opt mtu=1400 --opt encrypted --subnet 10.1.0.0/24"
         ]
     );
-    for text in ["ipam.driver:", "ip_range:", "10.2.0.0/24 is left out"] {
+    for text in ["bridge.name:", "10.2.0.0/24 is left out"] {
         assert!(converted.remarks_on(text), "{text}: {converted}");
     }
+}
+
+#[test]
+fn a_restriction_that_would_be_lost_is_refused() {
+    for network in [
+        "ipam: {driver: x}",
+        "ipam: {config: [{subnet: 10.1.0.0/24, ip_range: 10.1.0.0/28}]}",
+        "enable_ipv4: false",
+        "driver_opts: {com.docker.network.bridge.enable_icc: 'false'}",
+        "driver_opts: {com.docker.network.bridge.host_binding_ipv4: 127.0.0.1}",
+        "driver_opts: {encrypt: ''}",
+    ] {
+        let error =
+            convert_with(&format!("{}networks: {{default: {{{network}}}}}", with_web("")), &[]).unwrap_err();
+        assert!(error.to_string().starts_with("networks.default."), "{error}");
+    }
+    for setting in ["deploy: {labels: [overlay.allow-form=192.0.2.7]}", "network_mode: none"] {
+        let error = convert_with(&with_web(setting), &[]).unwrap_err();
+        assert!(error.to_string().starts_with("services.web."), "{error}");
+    }
+    let confined = web("security_opt: ['no-new-privileges:true', 'seccomp:unconfined']");
+    assert_eq!(confined.web("security_opt"), yaml("['no-new-privileges:true']"));
 }
 
 #[test]

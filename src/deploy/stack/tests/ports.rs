@@ -16,7 +16,7 @@ fn ports_lead_where_they_led_in_swarm() {
         ("9000-9001:53/udp", "9000:53/udp,9001:53/udp"),
         ("9000-9999:8000-8999", "9000-9999:8000-8999"),
         ("8080:80/TCP, 8080:80, 53:53/UDP", "8080:80,53:53/udp"),
-        ("0.0.0.0:8081:80, 127.0.0.1:8082:80, '[::1]:8083:80'", "8081:80,8082:80,8083:80"),
+        ("0.0.0.0:8081:80, 0.0.0.0:8082:80, '[::]:8082:80'", "0.0.0.0:8081:80,0.0.0.0:8082:80,[::]:8082:80"),
         ("22:22", "22:22"),
         ("{published: 53, target: 5353, protocol: udp, mode: ingress}", "53:5353/udp"),
     ] {
@@ -29,12 +29,12 @@ fn variables_stay_in_ports_unless_they_change_their_form() {
     for (ports, value, expected) in [
         ("'${P:-8080}:80'", None, "${P:-8080}:80"),
         ("'${P}:80/TCP'", None, "${P}:80"),
-        ("'${P:-0.0.0.0}:8080:80'", None, "8080:80"),
+        ("'${P:-0.0.0.0}:8080:80'", None, "0.0.0.0:8080:80"),
         ("{published: '${P:-8080}', target: 80}", Some("81"), "${P:-8080}:80"),
         ("'53:53/${P:-udp}'", None, "53:53/${P:-udp}"),
         ("'53:53/$P'", Some("UDP"), "53:53/udp"),
         ("'${P:-9000-9001}:80'", None, "9000:80,9001:80"),
-        ("'${P}:80'", Some("0.0.0.0:8080"), "8080:80"),
+        ("'${P}:80'", Some("0.0.0.0:8080"), "0.0.0.0:8080:80"),
         ("'${P:-8080:80}'", None, "8080:80"),
     ] {
         assert_eq!(published(ports, value.map(|value| ("P", value)).as_slice()).0, expected, "{ports}");
@@ -49,6 +49,23 @@ fn compose_publishes_what_is_open_on_one_host() {
         published(ports, &[]),
         (String::new(), yaml("['${P:-8080}:80', '81', '82', '83', 84:84/sctp]"))
     );
+}
+
+#[test]
+fn a_port_with_an_address_stays_there() {
+    for (port, value, expected) in [
+        ("127.0.0.1:5432:5432", None, "127.0.0.1:5432:5432"),
+        ("'[::1]:53:53/udp'", None, "[::1]:53:53/udp"),
+        ("'[::]:8189:80'", None, "[::]:8189:80"),
+        ("'127.0.0.1::80'", None, "127.0.0.1::80"),
+        ("{host_ip: '::1', published: 80, target: 80}", None, "[::1]:80:80"),
+        ("{host_ip: 192.0.2.1, published: 80, target: 80, mode: host}", None, "192.0.2.1:80:80"),
+        ("'${P}:5432:5432'", None, "${P}:5432:5432"),
+        ("'${P}:5432'", Some("127.0.0.1:5432"), "127.0.0.1:5432:5432"),
+    ] {
+        let converted = published(port, value.map(|value| ("P", value)).as_slice());
+        assert_eq!(converted, (String::new(), Value::List(vec![expected.into()])), "{port}");
+    }
 }
 
 #[test]

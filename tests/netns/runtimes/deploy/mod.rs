@@ -38,6 +38,8 @@ mod releases;
 #[cfg(feature = "runtimes")]
 mod requests;
 #[cfg(feature = "runtimes")]
+mod restrictions;
+#[cfg(feature = "runtimes")]
 mod settings;
 #[cfg(feature = "runtimes")]
 mod shapes;

@@ -97,6 +97,8 @@ impl<'a> Deployer<'a> {
         cluster: &mut ClusterSurvey,
     ) -> Result<(), Error> {
         let manager = &*self.manager;
+        cluster.is_encrypted = project.needs_encryption()
+            && manager.call(routes::ENCRYPTION_PROGRESS.request())?.state == overlay_api::EncryptionState::On;
         cluster.networks = manager.call(routes::LIST_NETWORKS.request())?;
         cluster.services =
             manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service).collect();

@@ -1,0 +1,47 @@
+//! Refuses the restrictions of a file that this cluster would not obey.
+
+use overlay_api::model::TAG_LABEL;
+use overlay_core::cluster::intent::EncryptionError;
+use overlay_core::containers::docker_ports::HOST_BINDING;
+use overlay_core::services::declared::meant_restriction;
+
+use super::Planner;
+use crate::compose::json::{entries, text};
+use crate::compose::project::ProjectNetwork;
+use crate::compose::{ComposeError, ComposeService};
+
+impl Planner<'_> {
+    pub(super) fn check_restrictions(self, service: &ComposeService) -> Result<(), ComposeError> {
+        for (key, network) in self.project.networks.iter().filter(|(key, _)| service.networks.contains(key)) {
+            let binding = self.network(network.name()).and_then(|found| found.labels.get(HOST_BINDING));
+            match (network, binding) {
+                (ProjectNetwork::Own { is_encrypted: true, .. }, _) if !self.cluster.is_encrypted => {
+                    let cause = "the cluster does not encrypt; Overlay encrypts all networks or none";
+                    let hint = EncryptionError::NotEncrypted.hint();
+                    return Err(ComposeError::new("networks", key, "driver_opts.encrypted", cause, hint));
+                }
+                (ProjectNetwork::External(name), Some(address)) if service.ports.lacks_address => {
+                    let cause =
+                        format!("the network {name} binds ports to {address}, and one has no address");
+                    let hint = format!(
+                        "write it as in {address}:8080:80, or as in 0.0.0.0:8080:80 to make it public"
+                    );
+                    return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
+                }
+                _ => {}
+            }
+        }
+        // Nothing of Overlay sees a container that is in none of its networks. A tag alone restricts nothing.
+        let restricts = |(key, value): &(&String, &_)| {
+            meant_restriction(key).is_some_and(|label| !label.starts_with(TAG_LABEL))
+                && text(value).trim() != "any"
+        };
+        let is_unseen = self.networks_of(service).0.is_empty() && service.setting("network_mode") != "none";
+        let Some((key, _)) = entries(service.setting("labels")).find(restricts).filter(|_| is_unseen) else {
+            return Ok(());
+        };
+        let cause = format!("{key} restricts nothing, because the service is in no network of the cluster");
+        let hint = "put it into one; with `network_mode: service:NAME`, give the label to that service";
+        Err(ComposeError::of_service(&service.name, "labels", cause, hint))
+    }
+}
