@@ -43,7 +43,7 @@ fn asker<'a>(n: u8, intent: &'a Intent, local: &'a LocalBans) -> Asker<'a> {
         intent,
         local,
         served,
-        with_docker_ports: BTreeSet::new(),
+        with_docker_ports: [].into(),
         of_hosts,
         user: "root",
         now: NOW,
