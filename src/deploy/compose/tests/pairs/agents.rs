@@ -96,6 +96,20 @@ impl Agents {
         retarget(&found.service, container).map_or(Ok(()), |change| self.update(&found.service, change))
     }
 
+    /// Gives the services the restrictions of the containers that a rollout has left.
+    pub(super) fn settle_restrictions(&mut self) -> Result<(), String> {
+        let services: Vec<_> =
+            self.intent().services.values().map(|it| self.members().as_declared(it)).collect();
+        for service in services {
+            let endpoints = self.endpoints.iter().map(|(_, endpoint)| endpoint);
+            let backends: Vec<_> = endpoints.filter(|it| service.is_backend(it)).collect();
+            if let Some(update) = restriction_update(&service, &backends).filter(|_| !backends.is_empty()) {
+                self.update(&service, update)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Attaches a container that starts, unless its labels conflict with what runs.
     pub(super) fn attach(
         &mut self,
@@ -237,14 +251,16 @@ impl Agents {
         let closed =
             self.intent().services[&shown.id].publish.iter().filter(|it| !shown.publish.contains(it));
         let removed = request.publish_rm.iter().map(|it| (it.protocol, it.published));
-        let change = ServiceChange {
+        let mut change = ServiceChange {
             networks_add: self.network_ids(&request.networks_add),
+            options: request.options,
             publish_rm: removed.chain(closed.map(|it| (it.protocol(), it.published()))).collect(),
             publish_add: request.publish_add,
             labels_rm: request.labels_rm,
             labels_add: request.labels_add,
             ..ServiceChange::default()
         };
+        declared::take_over(&self.members(), shown, &mut change).map_err(|error| error.to_string())?;
         self.apply(&Command::UpdateService { id: shown.id, change })
     }
 

@@ -119,6 +119,7 @@ impl Model {
             open = std::mem::take(&mut waiting);
             self.now += TICK;
         }
+        run.report.faults.extend(self.agents.settle_restrictions().err());
         let (has_succeeded, releases) = (rollout.has_succeeded(), rollout.releases());
         let has_removed_any = rollout.has_removed_any();
         Ok(Report {
