@@ -101,10 +101,8 @@ async fn propose(
     };
     let described = match &command {
         Command::PutNode(node) => intent.check_description(node).and_then(|()| {
-            intent
-                .nodes
-                .get(&node.id)
-                .map_or(Ok(()), |known| intent.check_clear_text_of_move(known, node.addr))
+            let Some(known) = intent.nodes.get(&node.id) else { return Ok(()) };
+            intent.check_clear_text_of_move(known, node.addr)
         }),
         _ => Ok(()),
     };

@@ -14,6 +14,7 @@ use ipnet::IpNet;
 use overlay_core::bans::BanTable;
 use overlay_core::containers::docker_ports::PortGuard;
 
+use super::own_table::family;
 use super::{nfnetlink, nft};
 use crate::{clock, repairs};
 
@@ -85,10 +86,6 @@ impl SetKey {
         let mask = self.mask.to_string().replace(':', "_");
         format!("bans{}_{:x}_{mask}", self.table, u64::from_be_bytes(self.scope))
     }
-}
-
-const fn family(address: IpAddr) -> &'static str {
-    if address.is_ipv4() { "ip" } else { "ip6" }
 }
 
 fn sets(PortGuards { guards, bans, .. }: &PortGuards) -> Sets {

@@ -446,7 +446,7 @@ pub(crate) fn is_node_local(address: IpAddr) -> bool {
     INSIDE.iter().any(|net| net.contains(&address))
 }
 
-const fn family(address: IpAddr) -> &'static str {
+pub(super) const fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "ip" } else { "ip6" }
 }
 

@@ -47,12 +47,8 @@ pub(crate) async fn provide(
             match member.intent().service_named(&declaration.service) {
                 Some(service) if plan.is_wider && !member.snapshot().settled => {
                     let ServiceOptions { allow_from, constraints, .. } = service.options.clone();
-                    declared::plan(
-                        members,
-                        declaration,
-                        &ServiceOptions { allow_from, constraints, ..wanted.clone() },
-                        id,
-                    )
+                    let as_restricted = ServiceOptions { allow_from, constraints, ..wanted.clone() };
+                    declared::plan(members, declaration, &as_restricted, id)
                 }
                 _ => Ok(plan),
             }

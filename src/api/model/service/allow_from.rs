@@ -30,6 +30,17 @@ impl AllowFrom {
     pub fn subnets(&self) -> impl Iterator<Item = IpNet> {
         self.0.iter().copied()
     }
+
+    /// Returns the clients that both lists allow, or `None` if there are none. That is this list itself if the `other` covers it.
+    pub fn intersection(&self, other: &Self) -> Option<Self> {
+        if self.is_any() || other.is_any() {
+            return Some(if self.is_any() { other } else { self }.clone());
+        }
+        let (kept, cut): (Vec<_>, Vec<_>) =
+            self.subnets().partition(|net| other.subnets().any(|it| it.contains(net)));
+        let parts = other.subnets().filter(|part| cut.iter().any(|net| net.contains(part)));
+        Some(Self(kept.into_iter().chain(parts).take(Self::MAX).collect())).filter(|both| !both.is_any())
+    }
 }
 
 impl fmt::Display for AllowFrom {

@@ -51,11 +51,10 @@ impl Machine<'_> {
         let labels = &mut attachment.endpoint.labels;
         let before: Labels = labels.extract_if(.., |key, _| is_declared(key)).collect();
         labels.extend(declared.clone());
-        // An upgrade adds the warning. That must not let this container's options overrule those of a newer one.
-        let is_option = |(key, _): &(&String, &String)| *key != HOST_BITS_LABEL;
-        // Nor must the labels about its ports.
-        let is_option =
-            |it: &(&String, &String)| is_option(it) && it.0 != DOCKER_PORTS_LABEL && it.0 != families::LABEL;
+        // An upgrade adds these labels. That must not let this container's options overrule those of a newer one.
+        let is_option = |(key, _): &(&String, &String)| {
+            ![HOST_BITS_LABEL, DOCKER_PORTS_LABEL, families::LABEL].contains(&key.as_str())
+        };
         let has_changed = before.iter().filter(is_option).ne(declared.iter().filter(is_option));
         let with_new_options = change.container_info.as_ref().filter(|_| has_changed);
         let declaration = attach::new_declaration(&attachment.endpoint, &change)

@@ -99,9 +99,13 @@ impl Question<'_> {
         let rules = selection.in_force(self.direction).filter_map(|policy| policy.rules(self.direction));
         for rule in rules.flatten() {
             let has_ports = has_ports(rule, ports);
-            if has_ports == Some(false)
-                || matches!(self.other, KnownEnd::Replicas(it, _) | KnownEnd::Workload(it) if selection.is_namesake(rule, it))
-            {
+            let is_namesake = match self.other {
+                KnownEnd::Replicas(other, _) | KnownEnd::Workload(other) => {
+                    selection.is_namesake(rule, other)
+                }
+                _ => false,
+            };
+            if has_ports == Some(false) || is_namesake {
                 continue;
             }
             match self.is_meant_by(&rule.peer) {

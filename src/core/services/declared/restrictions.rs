@@ -10,8 +10,6 @@ use crate::cluster::intent::ServiceChange;
 
 /// The list that admits nobody. No packet has this source, and an empty list would admit everybody.
 pub(super) const NOBODY: &str = "255.255.255.255/32";
-/// The maximum number of subnets in a list.
-const MAX_SUBNETS: usize = 256;
 
 /// Returns the options with the restrictions of these containers added.
 pub(super) fn narrowed<'a>(
@@ -40,19 +38,8 @@ impl OptionLabel {
 }
 
 fn restricted(mut options: ServiceOptions, other: &ServiceOptions) -> ServiceOptions {
-    options.allow_from = intersection(&options.allow_from, &other.allow_from);
+    let both = options.allow_from.intersection(&other.allow_from);
+    options.allow_from = both.or_else(|| NOBODY.parse().ok()).unwrap_or(options.allow_from);
     options.constraints.extend(other.constraints.iter().cloned());
     options
-}
-
-/// The clients in both lists. It is `one` itself if each of its subnets is within one of the `other`.
-fn intersection(one: &AllowFrom, other: &AllowFrom) -> AllowFrom {
-    if one.is_any() || other.is_any() {
-        return if one.is_any() { other } else { one }.clone();
-    }
-    let (kept, cut): (Vec<_>, Vec<_>) =
-        one.subnets().partition(|net| other.subnets().any(|it| it.contains(net)));
-    let parts = other.subnets().filter(|part| cut.iter().any(|net| net.contains(part)));
-    let subnets = Vec::from_iter(kept.into_iter().chain(parts).take(MAX_SUBNETS).map(|net| net.to_string()));
-    subnets.join(",").parse().or_else(|_| NOBODY.parse()).unwrap_or_else(|_| one.clone())
 }

@@ -53,7 +53,8 @@ impl FormerRestrictions {
                 further_constraints("service", &service.name, constraints, &service.options.constraints);
             let mut change = ServiceChange { constraints_add, ..ServiceChange::default() };
             if is_untouched(name_of_clients(service)) {
-                change.options.allow_from = narrowed(&service.options.allow_from, clients);
+                let present = &service.options.allow_from;
+                change.options.allow_from = present.intersection(clients).filter(|both| both != present);
             }
             if change != ServiceChange::default() {
                 commands.push(Command::UpdateService { id: service.id, change });
@@ -88,20 +89,6 @@ impl FormerRestrictions {
         }
         commands
     }
-}
-
-/// The clients that both lists allow, if these are fewer than the `present` ones. No list can allow nobody.
-fn narrowed(present: &AllowFrom, former: &AllowFrom) -> Option<AllowFrom> {
-    let covers = |list: &AllowFrom, subnet| list.is_any() || list.subnets().any(|it| it.contains(&subnet));
-    if !present.is_any() && present.subnets().all(|subnet| covers(former, subnet)) {
-        return None;
-    }
-    let both = former
-        .subnets()
-        .filter(|it| covers(present, *it))
-        .chain(present.subnets().filter(|it| covers(former, *it)));
-    let both = Vec::from_iter(both.map(|subnet| subnet.to_string()));
-    both.join(",").parse().ok().filter(|both: &AllowFrom| !both.is_any())
 }
 
 /// Whether `policy` differs from its version in `intent`, and allows nothing that the intent denies. The rules of all policies that

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter::successors;
 
-use crate::policies::identity::relative_terms;
 use ipnet::IpNet;
 use overlay_api::model::{DnsPattern, Peer, Ports, Rule, Term};
 
+use crate::policies::identity::relative_terms;
 use crate::policies::records::overlap;
 use crate::policies::rulebook::{PortPrefix, prefixes};
 
