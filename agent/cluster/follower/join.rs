@@ -207,7 +207,7 @@ impl JoinError {
                     .to_owned()
             }
             Self::WrongSecret { .. } => {
-                "copy the whole token that `overlayctl cluster init` printed".to_owned()
+                "copy the whole token that `overlayctl cluster join-token worker` prints on a manager".to_owned()
             }
             Self::TooManyGuesses { .. } => "wait for a minute, and copy the whole token".to_owned(),
             Self::AlreadyMember(_) => "try again with a new id".to_owned(),

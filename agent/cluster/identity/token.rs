@@ -123,7 +123,7 @@ pub enum TokenError {
 impl TokenError {
     /// What to do about the error.
     pub const fn hint(self) -> &'static str {
-        "copy the whole token that `overlayctl cluster init` printed"
+        "copy the whole token that `overlayctl cluster join-token worker` prints on a manager"
     }
 }
 

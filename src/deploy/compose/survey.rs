@@ -74,6 +74,10 @@ pub struct HostSurvey {
     pub volume_drivers: BTreeMap<String, VolumeDriver>,
     /// The names of the networks that only this host has.
     pub networks: BTreeSet<String>,
+    /// The addresses that its bridges give to ports without one, by the networks' names. Docker's setting `ip` shows in `bridge`.
+    pub port_addresses: BTreeMap<String, String>,
+    /// The address that its `daemon.json` gives to the ports of new bridges.
+    pub default_port_address: Option<String>,
     /// The project's images by their names.
     pub images: BTreeMap<String, Image>,
     /// Whether those images have files at the [paths in question](SurveyedHost::idle_volume_paths), by name and path.

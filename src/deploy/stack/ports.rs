@@ -59,6 +59,11 @@ pub(super) fn convert(
             Families::Ipv4 => false,
             Families::Ipv6 => !with_ipv4.contains(&port.short()),
         };
+        // Only the long form has the mode, without which `overlayctl compose` would open the port on all hosts.
+        if mode == "host" && port.is_published() {
+            ports.own_host.push(entry.clone());
+            continue;
+        }
         // A variable in the address stays, unless it is known to stand for all addresses.
         if mode == "host" || is_bound(&port, &conversion.expanded(&port.address)) {
             ports.keep(path, &port, conversion);

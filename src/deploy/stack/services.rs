@@ -9,7 +9,7 @@ use super::ports::{self, Ports};
 use super::templates::{self, Place};
 use super::traefik::{self, Proxies};
 use super::{command, deploy, pairs, storage, variables};
-use overlay_core::services::declared::check_spelling;
+use overlay_core::services::declared::{check_spelling, meant_restriction};
 use overlay_core::services::yaml::{Map, Value, map};
 
 /// Makes a container a backend of a service.
@@ -66,6 +66,7 @@ pub(super) fn convert(
         conversion.remark(&format!("{path}.volumes"), what);
     }
     let own = [service.get("labels"), deploy.get("labels")];
+    check_agreement(&path, own)?;
     let mut labels = traefik::merge_labels(&path, own, proxies, networks, conversion);
     let spelled = labels.keys().try_for_each(|key| check_spelling(&conversion.expanded(key)));
     spelled.map_err(|error| StackError::new(format!("{path}.labels: {}", error.cause), error.hint))?;
@@ -97,6 +98,19 @@ pub(super) fn convert(
         service.insert("labels".to_owned(), pairs::write(labels));
     }
     Ok(())
+}
+
+/// Both sets of labels become the container's, and one must not replace a restriction of the other.
+fn check_agreement(path: &str, labels: [Option<&Value>; 2]) -> Result<(), StackError> {
+    let [of_container, of_service] = labels.map(pairs::read);
+    let differs = |key: &&String| of_service.get(*key).is_some_and(|value| *value != of_container[*key]);
+    let Some(key) = of_container.keys().filter(differs).find(|key| meant_restriction(key).is_some()) else {
+        return Ok(());
+    };
+    Err(StackError::new(
+        format!("{path}: labels and deploy.labels have different values for {key}"),
+        "remove one of them",
+    ))
 }
 
 fn remove_ignored(path: &str, service: &mut Map, conversion: &mut Conversion<'_>) -> Result<(), StackError> {

@@ -396,6 +396,8 @@ mod tests {
             "overlay.allow-form",
             "Overlay.Allow-From",
             "overlay.allowed-ips",
+            "overlay.whitelist",
+            "overlay.deny-from",
             "com.overlay.allow-from",
             "allow-from",
             "overlay.bandwith.out",

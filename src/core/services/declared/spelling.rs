@@ -109,6 +109,9 @@ fn by_topic(key: &str) -> Option<&'static str> {
     let name = name.or((usual_spelling(key) == "allow-from").then_some(key))?;
     let topics = [
         ("allow", ALLOW_FROM),
+        ("service.allow", ALLOW_FROM),
+        ("whitelist", ALLOW_FROM),
+        ("deny", ALLOW_FROM),
         ("constraint", CONSTRAINTS),
         ("bandwidth", LIMITS[0]),
         ("egress", EGRESS_LABEL),

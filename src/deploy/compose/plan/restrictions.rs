@@ -1,5 +1,7 @@
 //! Refuses the restrictions of a file that this cluster would not obey.
 
+use std::net::IpAddr;
+
 use overlay_api::model::TAG_LABEL;
 use overlay_core::cluster::intent::EncryptionError;
 use overlay_core::containers::docker_ports::HOST_BINDING;
@@ -13,23 +15,20 @@ use crate::compose::{ComposeError, ComposeService};
 impl Planner<'_> {
     pub(super) fn check_restrictions(self, service: &ComposeService) -> Result<(), ComposeError> {
         for (key, network) in self.project.networks.iter().filter(|(key, _)| service.networks.contains(key)) {
-            let binding = self.network(network.name()).and_then(|found| found.labels.get(HOST_BINDING));
-            match (network, binding) {
-                (ProjectNetwork::Own { is_encrypted: true, .. }, _) if !self.cluster.is_encrypted => {
-                    let cause = "the cluster does not encrypt; Overlay encrypts all networks or none";
-                    let hint = EncryptionError::NotEncrypted.hint();
-                    return Err(ComposeError::new("networks", key, "driver_opts.encrypted", cause, hint));
-                }
-                (ProjectNetwork::External(name), Some(address)) if service.ports.lacks_address => {
-                    let cause =
-                        format!("the network {name} binds ports to {address}, and one has no address");
-                    let hint = format!(
-                        "write it as in {address}:8080:80, or as in 0.0.0.0:8080:80 to make it public"
-                    );
-                    return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
-                }
-                _ => {}
+            if matches!(network, ProjectNetwork::Own { is_encrypted: true, .. }) && !self.cluster.is_encrypted
+            {
+                let cause = "the cluster does not encrypt; Overlay encrypts all networks or none";
+                let hint = EncryptionError::NotEncrypted.hint();
+                return Err(ComposeError::new("networks", key, "driver_opts.encrypted", cause, hint));
             }
+        }
+        if let Some((binder, address)) =
+            self.binding_elsewhere(service).filter(|_| service.ports.lacks_address)
+        {
+            let cause = format!("{binder} binds ports to {address}, and one has no address");
+            let hint =
+                format!("write it as in {address}:8080:80, or as in 0.0.0.0:8080:80 to make it public");
+            return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
         }
         // Nothing of Overlay sees a container that is in none of its networks. A tag alone restricts nothing.
         let restricts = |(key, value): &(&String, &_)| {
@@ -43,5 +42,24 @@ impl Planner<'_> {
         let cause = format!("{key} restricts nothing, because the service is in no network of the cluster");
         let hint = "put it into one; with `network_mode: service:NAME`, give the label to that service";
         Err(ComposeError::of_service(&service.name, "labels", cause, hint))
+    }
+
+    /// Returns what binds a service's ports to an address although the file does not show it, and that address: an external network,
+    /// or the settings of a host's Docker. These settings do not keep a rollback from bringing back what has run.
+    fn binding_elsewhere(self, service: &ComposeService) -> Option<(String, IpAddr)> {
+        let bound = |address: &String| address.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified());
+        let surveys = || self.cluster.hosts.iter().filter_map(|host| Some((host.name(), host.survey()?)));
+        let mut networks = self.project.networks.iter().filter(|(key, _)| service.networks.contains(key));
+        let of_network = networks.find_map(|(_, network)| {
+            let ProjectNetwork::External(name) = network else { return None };
+            let in_cluster = self.network(name).and_then(|found| found.labels.get(HOST_BINDING));
+            let on_hosts = surveys().filter_map(|(_, survey)| survey.port_addresses.get(name));
+            Some((format!("the network {name}"), in_cluster.into_iter().chain(on_hosts).find_map(bound)?))
+        });
+        let of_docker = surveys().find_map(|(host, survey)| {
+            let mut defaults = survey.default_port_address.iter().chain(survey.port_addresses.get("bridge"));
+            Some((format!("Docker on {host}"), defaults.find_map(bound)?))
+        });
+        of_network.or(if self.options.is_rollback { None } else { of_docker })
     }
 }

@@ -179,6 +179,11 @@ impl Project {
         self.remarks.about(services)
     }
 
+    /// Whether a service has a port without an address.
+    pub fn has_port_without_address(&self) -> bool {
+        self.services.values().any(|service| service.ports.lacks_address)
+    }
+
     /// Whether one of its networks asks for encryption.
     pub fn needs_encryption(&self) -> bool {
         self.networks.values().any(|it| matches!(it, ProjectNetwork::Own { is_encrypted: true, .. }))

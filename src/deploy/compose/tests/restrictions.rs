@@ -144,3 +144,29 @@ fn the_address_of_a_network_holds_for_other_projects_until_the_network_goes() {
     stage.set("web", "ports", json!([at("127.0.0.1", 80)]));
     assert_eq!(stage.up(), "web+1@1");
 }
+
+#[test]
+fn a_port_needs_an_address_where_a_hosts_docker_would_give_it_one() {
+    let refusal = |change: fn(&mut HostSurvey), ports: Value| {
+        let mut stage = Stage::new(json!({"web": {"ports": ports}}));
+        stage.document["networks"]["own"] = json!({"name": "lobr", "external": true});
+        stage.set("web", "networks", json!({"default": null, "own": null}));
+        stage.host(1).networks.insert("lobr".to_owned());
+        change(stage.host(1));
+        stage.with_plan(|_, _| ()).err().map(|error| error.to_string())
+    };
+    fn bind(host: &mut HostSurvey, network: &str, address: &str) {
+        host.port_addresses.insert(network.to_owned(), address.to_owned());
+    }
+    let bindings: [fn(&mut HostSurvey); 3] = [
+        |host| bind(host, "lobr", "127.0.0.1"),
+        |host| bind(host, "bridge", "127.0.0.1"),
+        |host| host.default_port_address = Some("127.0.0.1".to_owned()),
+    ];
+    for change in bindings {
+        assert!(refusal(change, json!([port(80, 80)])).unwrap().contains("binds ports to 127.0.0.1"));
+        assert_eq!(refusal(change, json!([at("0.0.0.0", 80)])), None);
+    }
+    assert_eq!(refusal(|host| bind(host, "bridge", "0.0.0.0"), json!([port(80, 80)])), None);
+    assert_eq!(refusal(|host| bind(host, "another", "127.0.0.1"), json!([port(80, 80)])), None);
+}

@@ -47,7 +47,10 @@ fn compose_publishes_what_is_open_on_one_host() {
         "{published: '${P:-8080}', target: 80, mode: host}, {target: 81, mode: host}, 82, '0:83', 84:84/sctp";
     assert_eq!(
         published(ports, &[]),
-        (String::new(), yaml("['${P:-8080}:80', '81', '82', '83', 84:84/sctp]"))
+        (
+            String::new(),
+            yaml("[{published: '${P:-8080}', target: 80, mode: host}, '81', '82', '83', 84:84/sctp]")
+        )
     );
 }
 
@@ -59,7 +62,7 @@ fn a_port_with_an_address_stays_there() {
         ("'[::]:8189:80'", None, "[::]:8189:80"),
         ("'127.0.0.1::80'", None, "127.0.0.1::80"),
         ("{host_ip: '::1', published: 80, target: 80}", None, "[::1]:80:80"),
-        ("{host_ip: 192.0.2.1, published: 80, target: 80, mode: host}", None, "192.0.2.1:80:80"),
+        ("{host_ip: 192.0.2.1, target: 80, mode: host}", None, "192.0.2.1::80"),
         ("'${P}:5432:5432'", None, "${P}:5432:5432"),
         ("'${P}:5432'", Some("127.0.0.1:5432"), "127.0.0.1:5432:5432"),
     ] {
@@ -83,4 +86,16 @@ fn a_service_in_internal_networks_gets_another_one_for_its_ports() {
     let converted = stack(&(with_web("ports: [80:80]") + "networks: {default: {internal: true}}"));
     assert_eq!(converted.web("networks"), yaml("[default, overlay-ingress]"));
     assert_eq!(converted.commands[1], "overlayctl network create shop_overlay-ingress");
+}
+
+#[test]
+fn two_lists_of_clients_must_agree() {
+    let convert = |list| {
+        let labels = format!(
+            "labels: [overlay.allow-from=192.0.2.7], deploy: {{labels: [overlay.allow-from={list}]}}"
+        );
+        convert_with(&with_web(&labels), &[]).map(drop).map_err(|error| error.to_string())
+    };
+    assert_eq!(convert("192.0.2.7"), Ok(()));
+    assert!(convert("any").unwrap_err().contains("different values for overlay.allow-from"));
 }

@@ -6,9 +6,11 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
+use overlay_core::containers::docker_ports::HOST_BINDING;
 use overlay_deploy::compose::Project;
 use overlay_harness::client::is_closed;
 use overlay_harness::{Machine, command, eventually};
+use serde_json::json;
 
 use super::Stage;
 use crate::runtimes::quick_start::write;
@@ -67,6 +69,19 @@ fn ports_are_as_shut_as_with_plain_compose() {
             stage.write("compose.yaml", &FILE.replace(from, to))?;
             stage.expect("! compose up", &[cause, "hint:"])?;
         }
+        // What a host's Docker says counts too.
+        n1.run(&format!("docker network create -o {HOST_BINDING}=127.0.0.1 own"))?;
+        stage.write(
+            "compose.yaml",
+            &FILE.replace("dual: {enable_ipv6: true}", "dual: {name: own, external: true}"),
+        )?;
+        stage.expect("! compose up", &["the network own binds ports to 127.0.0.1"])?;
+        stage.write("compose.yaml", FILE)?;
+        n2.run("mkdir -p /etc/docker; touch /etc/docker/daemon.json; cp /etc/docker/daemon.json /root")?;
+        let default = json!({"default-network-opts": {"bridge": {HOST_BINDING: "127.0.0.1"}}});
+        write(n2, "/etc/docker/daemon.json", &format!("{default:#}"))?;
+        stage.expect("! compose up", &["Docker on n2 binds ports to 127.0.0.1"])?;
+        n2.run("cp /root/daemon.json /etc/docker")?;
         ensure!(stage.containers("")?.is_empty() && !n1.run("overlayctl network ls")?.contains("shop"));
 
         stage.write("compose.yaml", FILE)?;

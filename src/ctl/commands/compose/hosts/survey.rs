@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use overlay_api::text::list;
 use overlay_api::{NodeStatus, routes};
+use overlay_core::containers::docker_ports::HOST_BINDING;
 use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_deploy::compose::{
     Absence, Access, ComposeContainer, Footprint, HOOK_LABEL, HostSurvey, Inventory, PROJECT_LABEL, Project,
@@ -193,9 +194,29 @@ fn for_plan(
     for name in project.images() {
         survey.images.extend(host.image(name)?.map(|image| (name.to_owned(), image)));
     }
+    if project.has_port_without_address() {
+        find_port_addresses(host, &mut survey)?;
+    }
     survey.is_local = host.is_local();
     places::look(host, project, footprint, &mut survey)?;
     Ok(survey)
+}
+
+/// Adds the addresses to which a host's Docker binds the ports that have none. Its API does not tell the default for new bridges.
+fn find_port_addresses(host: &Host, survey: &mut HostSurvey) -> Result<(), Error> {
+    let script = r#"
+        # A network may be gone by the time that it is inspected.
+        docker network inspect -f "{{.Name}} {{index .Options \"$1\"}}" $(docker network ls -q -f driver=bridge) 2>/dev/null || true
+        echo
+        cat /etc/docker/daemon.json 2>/dev/null || true"#;
+    let output = host.ask("ask for the addresses of its bridges", script, &[HOST_BINDING])?;
+    let mut lines = output.lines();
+    let bridges = lines.by_ref().map_while(|line| line.split_once(' '));
+    survey.port_addresses = bridges.map(|(name, address)| (name.to_owned(), address.to_owned())).collect();
+    let settings: serde_json::Value = serde_json::from_str(&lines.collect::<String>()).unwrap_or_default();
+    survey.default_port_address =
+        settings["default-network-opts"]["bridge"][HOST_BINDING].as_str().map(str::to_owned);
+    Ok(())
 }
 
 /// The containers of these services, or of all, each service's spares last. It warns of the hosts that may have more.
