@@ -1,7 +1,9 @@
 //! `overlayctl cluster backup` and `restore`
 
+use std::fs::{File, Permissions};
 use std::io::{Read as _, Write};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -9,7 +11,6 @@ use overlay_api::model::HostAddress;
 use overlay_api::text::shorten;
 use overlay_api::{Backup, ClusterRestore, routes};
 use overlay_core::config::SizeLimit;
-use rustix::fs::{Mode, fchmod};
 
 use super::membership::{addresses, cluster_initialized};
 use crate::client::Client;
@@ -46,8 +47,12 @@ pub(super) fn backup(client: &Client, args: &BackupArgs, out: &mut dyn Write) ->
 fn make_stdout_private() -> Result<(), Error> {
     let is_shared =
         || system::metadata(std::io::stdout()).is_ok_and(|file| file.is_file() && file.mode() & 0o077 != 0);
+    let restrict = || {
+        File::from(std::io::stdout().as_fd().try_clone_to_owned()?)
+            .set_permissions(Permissions::from_mode(0o600))
+    };
     // Some file systems accept the call, and keep no modes.
-    if is_shared() && (fchmod(std::io::stdout(), Mode::RUSR | Mode::WUSR).is_err() || is_shared()) {
+    if is_shared() && (restrict().is_err() || is_shared()) {
         let cause = "other users can read the file, its mode cannot be changed, and the backup has the secrets of the cluster";
         return Err(failure(cause, "write to a file of your own, on a file system that has modes"));
     }
