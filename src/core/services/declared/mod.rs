@@ -41,12 +41,10 @@ pub use ignored::{ignored, used_from_image};
 pub use labels::{ContainerLabels, Declared, is_declared};
 pub use members::Members;
 pub use operator::{OPERATORS_NETWORKS, check_obeyed, is_disposable, take_over};
-pub use options::{
-    OPTION_LABELS, OptionLabel, keep_chosen, named_options, options_in, wanted_options, without_chosen,
-};
+pub use options::{OPTION_LABELS, OptionLabel, keep_chosen, named_options, wanted_options, without_chosen};
 pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, release};
 pub use restrictions::restrict_to;
 pub use spelling::{
     ALLOW_FROM, DOCKER_PORTS_LABEL, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL,
-    SERVICE_LABEL, check_host_bits, check_spelling, meant_restriction, respell, stored_value,
+    SERVICE_LABEL, check_host_bits, check_spelling, meant_restriction, options_in, respell, stored_value,
 };

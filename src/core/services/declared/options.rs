@@ -11,7 +11,6 @@ use overlay_api::model::{
     Constraint, Labels, PREFER_LABEL, Service, ServiceDeclaration, ServiceOptions, ServiceOptionsChange,
 };
 
-use super::spelling::usual_spelling;
 use crate::cluster::intent::ServiceChange;
 
 /// The label of one option. Its values are those of the option's flag.
@@ -114,14 +113,6 @@ impl OptionLabel {
 pub fn wanted_options(declaration: &ServiceDeclaration, labels: &Labels) -> ServiceOptions {
     let start = ServiceOptions { prefer: declaration.prefer, ..ServiceOptions::default() };
     read_options(&start, |label| labels.get(label.key))
-}
-
-/// The options that the labels of a file ask for, in any spelling.
-pub fn options_in(labels: &Labels) -> ServiceOptions {
-    let value = |label: &OptionLabel| {
-        labels.iter().find(|(key, _)| usual_spelling(key) == label.key).map(|(_, value)| value)
-    };
-    read_options(&ServiceOptions::default(), value)
 }
 
 /// The options that the service has from its containers. The others have their defaults.

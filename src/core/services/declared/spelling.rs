@@ -1,9 +1,11 @@
 //! The keys of the labels that Overlay reads on a container, other spellings of keys and values, and mistakes in them.
 
-use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, Prefix, Seconds, TAG_LABEL};
+use overlay_api::model::{
+    Bandwidth, Direction, EGRESS_LABEL, Labels, Prefix, Seconds, ServiceOptions, TAG_LABEL,
+};
 use overlay_api::text::Hinted;
 
-use super::options::OPTION_LABELS;
+use super::options::{OPTION_LABELS, OptionLabel, read_options};
 use crate::services::reset_after;
 
 /// The service whose backend the container is.
@@ -59,6 +61,14 @@ pub fn stored_value(key: &str, value: &str) -> String {
         _ => None,
     };
     respelled.unwrap_or_else(|| value.to_owned())
+}
+
+/// The options that the labels of a file ask for, in any spelling.
+pub fn options_in(labels: &Labels) -> ServiceOptions {
+    let value = |label: &OptionLabel| {
+        labels.iter().find(|(key, _)| usual_spelling(key) == label.key).map(|(_, value)| value)
+    };
+    read_options(&ServiceOptions::default(), value)
 }
 
 /// Gives each label that a user has written its [stored value](stored_value).
@@ -167,8 +177,7 @@ mod tests {
 
     #[test]
     fn each_option_that_takes_a_time_is_rewritten() {
-        let takes_time =
-            |label: &&super::super::OptionLabel| (label.read)("2min", &mut Default::default()).is_ok();
+        let takes_time = |label: &&OptionLabel| (label.read)("2min", &mut Default::default()).is_ok();
         for label in OPTION_LABELS.iter().filter(takes_time) {
             assert_eq!(stored_value(label.key, "2min"), "2m", "{}", label.key);
         }

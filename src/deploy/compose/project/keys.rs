@@ -8,7 +8,7 @@ use overlay_core::services::manifest::Strictness;
 use serde_json::Value;
 
 use self::Treatment::{Adapted, Differs, OnHost, Own, Refused, Resolved};
-use super::networks::is_of_cluster;
+use super::networks::{is_of_cluster, is_off};
 use crate::compose::ComposeError;
 use crate::compose::json::{entries, items, text};
 
@@ -209,10 +209,6 @@ fn is_set(value: &Value) -> bool {
 /// Whether Docker reads an option as true.
 fn is_on(value: &Value) -> bool {
     ["1", "t", "true"].contains(&text(value).to_ascii_lowercase().as_str())
-}
-
-pub(super) fn is_off(value: &Value) -> bool {
-    *value == false || ["0", "f", "false"].contains(&text(value).to_ascii_lowercase().as_str())
 }
 
 fn is_address(value: &Value) -> bool {

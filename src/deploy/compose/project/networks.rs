@@ -5,7 +5,6 @@ use overlay_api::model::{Labels, Name, NetworkOptions};
 use overlay_core::containers::docker_ports::HOST_BINDING;
 use serde_json::{Value, json};
 
-use super::keys::is_off;
 use crate::compose::json::{entries, items, text};
 use crate::compose::{ComposeError, Fingerprint, PROJECT_LABEL};
 
@@ -21,6 +20,11 @@ pub(crate) enum ProjectNetwork {
     External(String),
     /// Compose creates it on one host.
     Local(String),
+}
+
+/// Whether Docker reads an option as false.
+pub(super) fn is_off(value: &Value) -> bool {
+    *value == false || ["0", "f", "false"].contains(&text(value).to_ascii_lowercase().as_str())
 }
 
 /// Whether a network's driver is one that the cluster replaces.
