@@ -13,7 +13,7 @@ use overlay_api::{
     EndpointRow,
 };
 use overlay_core::containers::{docker_ports, life};
-use overlayd_kernel::{clock, netns};
+use overlayd_kernel::netns;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -283,12 +283,12 @@ impl Driver {
     /// Gives up the reservations of containers that were removed or have left the network, and of starts that have failed.
     pub(crate) async fn sweep(&self) -> Result<()> {
         self.report_ends().await?;
-        let (mut rows, now) = (self.agent.endpoints().await?, clock::since_epoch());
+        let mut rows = self.agent.endpoints().await?;
         // Docker is asked only if there are reservations.
-        rows.retain(|row| life::is_abandoned(row, &BTreeMap::new(), now));
+        rows.retain(|row| life::is_abandoned(row, &BTreeMap::new()));
         if !rows.is_empty() {
             let containers = containers::all(&self.dockerd).await?;
-            rows.retain(|row| life::is_abandoned(row, &containers, now));
+            rows.retain(|row| life::is_abandoned(row, &containers));
         }
         if !rows.is_empty() {
             let endpoints = rows.iter().map(|row| row.endpoint.id).collect();

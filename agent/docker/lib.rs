@@ -56,7 +56,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, IDENTITY_LABEL, TAG_LABEL};
 use overlay_api::model::{
-    FIRST_LABEL, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, INHERITED_LABEL, LEASE_LABEL, STATIC_LABEL,
+    FIRST_LABEL, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, INHERITED_LABEL, STATIC_LABEL,
 };
 use overlay_core::config::Config;
 use overlay_core::containers::own_data::PER_HOST;
@@ -103,7 +103,6 @@ pub const LABELS: &[&str] = &[
     EGRESS_LABEL,
     STATIC_LABEL,
     FIRST_LABEL,
-    LEASE_LABEL,
     IFNAME_PREFIX_OPTION,
     IFNAME_PREFIX_LABEL,
     PER_HOST.0,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result};
-use overlay_api::model::NetnsId;
+use overlay_core::cluster::model::NetnsId;
 use overlayd_kernel::netns;
 
 /// The length of a container's id, in hexadecimal digits.

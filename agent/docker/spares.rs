@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use overlay_api::ContainerSpec;
-use overlay_core::cluster::typed::release::REVISION_LABEL;
+use overlay_core::cluster::model::release::REVISION_LABEL;
 use overlay_core::services::declared::Declared;
 use overlay_core::spares::SPARE_LABEL;
 use serde::Deserialize;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{setsockopt, sockopt};
-use overlay_api::model::NetnsRef;
+use overlay_core::cluster::model::NetnsRef;
 use socket2::{Domain, Socket, Type};
 
 use super::netlink::Netlink;

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay_api::model::NetnsRef;
+use overlay_core::cluster::model::NetnsRef;
 use overlay_core::containers::exposure::Forwarding;
 
 use crate::netns::{self, NetnsRules, RulesByNetns};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{getpid, gettid};
-use overlay_api::model::{NetnsId, NetnsRef};
+use overlay_core::cluster::model::{NetnsId, NetnsRef};
 use tokio::time::timeout;
 
 /// A test that runs longer than this hangs.

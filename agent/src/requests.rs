@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef, NodeId};
+use overlay_api::model::{Endpoint, EndpointId, Health, Name, NodeId};
 use overlay_api::{ApiError, ContainerStep, EndpointUpdate, HoldRequest};
 use overlay_core::cluster::facts::SpareState;
 use overlay_core::cluster::intent::Command;
+use overlay_core::cluster::model::{Attachment, NetnsId, NetnsRef};
 use overlay_core::containers::attach;
 use overlay_core::containers::life::{Need, StepInput};
 use overlay_core::containers::quarantine::{Address, Question};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use overlay_api::EndpointAttach;
 use overlay_api::model::{
-    Attachment, Availability, Constraint, DefaultRoute, Endpoint, EndpointId, IDENTITY_LABEL, Labels, Level,
-    MacAddr, Nat, NetnsId, NetnsRef, Network, NetworkId, NetworkOptions, Node, NodeId, Protocol, Publish,
-    PublishMode, Service, ServiceId, ServiceMembership, ServiceOptions, Tunnel, TunnelKey, Weight,
+    Availability, Constraint, DefaultRoute, Endpoint, EndpointId, IDENTITY_LABEL, Labels, Level, MacAddr,
+    Nat, NetworkId, NetworkOptions, Node, NodeId, Protocol, Publish, PublishMode, ServiceId,
+    ServiceMembership, ServiceOptions, Tunnel, TunnelKey, Weight,
 };
 
 use crate::cluster::facts::{NodeFact, View};
@@ -16,12 +16,20 @@ use crate::cluster::intent::{
     self, AdmitNode, CaKeys, Cluster, Command, CreateNetwork, CreateService, Encryption, GossipKeys, Intent,
     IntentError, Reply, Secrets, State,
 };
+use crate::cluster::model::release::RELEASE_LABEL;
+use crate::cluster::model::{Attachment, NetnsId, NetnsRef, Network, Service};
 use crate::cluster::reachability::RoundTrips;
-use crate::cluster::typed::TypedMap;
-use crate::cluster::typed::release::RELEASE_LABEL;
+use crate::cluster::shared::SharedMap;
 use crate::containers::attach::AttachContext;
 use crate::containers::quarantine::Quarantine;
 use crate::projects::{Assignment, HostChange, compat};
+
+impl<K: Ord + Copy, V: Clone> SharedMap<K, V> {
+    pub(crate) fn pop_first(&mut self) -> Option<(K, V)> {
+        let key = *self.keys().next()?;
+        Some((key, self.remove(&key)?))
+    }
+}
 
 pub(crate) fn node_id(n: u8) -> NodeId {
     NodeId::from_bytes([n; 16])
@@ -205,6 +213,7 @@ pub(crate) fn attachment(n: u8, network: &Network, ip4: [u8; 4]) -> Attachment {
         ports: Vec::new(),
         awaits_handover: false,
         default_route: DefaultRoute::Fallback,
+        lease: None,
     }
 }
 
@@ -219,6 +228,8 @@ pub(crate) fn bare_service(n: u8, networks: &[&Network]) -> Service {
         vips: Vec::new(),
         drained: BTreeMap::new(),
         labels: BTreeMap::new(),
+        awaited: None,
+        takes_aliases: false,
     }
 }
 
@@ -263,8 +274,8 @@ pub(crate) struct World {
     pub(crate) me: NodeId,
     pub(crate) intent: Intent,
     pub(crate) view: View,
-    pub(crate) attachments: TypedMap<EndpointId, Attachment>,
-    pub(crate) missing: TypedMap<EndpointId, Attachment>,
+    pub(crate) attachments: SharedMap<EndpointId, Attachment>,
+    pub(crate) missing: SharedMap<EndpointId, Attachment>,
     pub(crate) ifnames: BTreeSet<String>,
     pub(crate) released: BTreeSet<(NetworkId, IpAddr)>,
     pub(crate) quarantine: Quarantine,
@@ -284,8 +295,8 @@ impl World {
             me: node_id(1),
             intent,
             view: View::default(),
-            attachments: TypedMap::default(),
-            missing: TypedMap::default(),
+            attachments: SharedMap::default(),
+            missing: SharedMap::default(),
             ifnames: BTreeSet::from(["lo".to_owned()]),
             released: BTreeSet::new(),
             quarantine: Quarantine::default(),

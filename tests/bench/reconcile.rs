@@ -11,14 +11,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::model::{
-    Attachment, Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetnsId, NetnsRef, NetworkId,
-    NetworkOptions, Node, NodeId, Policy, PolicyMode, ServiceId, ServiceMembership, ServiceOptions, Weight,
+    Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions, Node, NodeId,
+    Policy, PolicyMode, ServiceId, ServiceMembership, ServiceOptions, Weight,
 };
 use overlay_core::cluster::facts::{CheckedVteps, Delta, FactStore, GrantedView, NodeFact, NodeView, View};
 use overlay_core::cluster::intent::{
     Batch, Block, Cluster, Command, CreateNetwork, CreateService, GossipKeys, Intent, State, apply,
 };
-use overlay_core::cluster::typed::TypedMap;
+use overlay_core::cluster::model::{Attachment, NetnsId, NetnsRef};
+use overlay_core::cluster::shared::SharedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::names::Directory;
 use overlay_core::datapath::reconcile::desired::{
@@ -74,7 +75,7 @@ struct Agent {
     data_path: DataPath,
     directory: Directory,
     local: Arc<NodeView>,
-    attachments: TypedMap<EndpointId, Attachment>,
+    attachments: SharedMap<EndpointId, Attachment>,
     ifindexes: BTreeMap<String, u32>,
     config: Config,
     underlay: Underlay,
@@ -182,7 +183,7 @@ impl ReconcileBench {
 impl Agent {
     fn new(intent: Intent, store: FactStore, data_path: DataPath) -> Self {
         let (config, view) = (Config::default(), store.view(&intent.nodes.keys().copied().collect()));
-        let attachments: TypedMap<_, _> =
+        let attachments: SharedMap<_, _> =
             view.endpoints_of(node(0)).map(|it| (it.id, attachment(it.clone()))).collect();
         let names = attachments.values().map(|it| it.host_ifname(&config.veth_prefix));
         let ifindexes = [config.vxlan_device.clone()].into_iter().chain(names).zip(10..).collect();
@@ -544,5 +545,6 @@ fn attachment(endpoint: Endpoint) -> Attachment {
         ports: Vec::new(),
         awaits_handover: false,
         default_route: Default::default(),
+        lease: None,
     }
 }

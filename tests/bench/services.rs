@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use overlay_api::model::{
-    Availability, Endpoint, EndpointId, Labels, MacAddr, Name, Network, NetworkId, NetworkOptions, Node,
-    NodeId, Protocol, Publish, PublishMode, Service, ServiceId, ServiceMembership, ServiceOptions, Vni,
-    Weight,
+    Availability, Endpoint, EndpointId, Labels, MacAddr, Name, NetworkId, NetworkOptions, Node, NodeId,
+    Protocol, Publish, PublishMode, ServiceId, ServiceMembership, ServiceOptions, Vni, Weight,
 };
 use overlay_core::cluster::facts::{NodeFact, View};
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::{Network, Service};
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost, ServiceIndex, ServiceInput};
 use overlay_core::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
@@ -82,6 +82,7 @@ impl ServiceCluster {
             subnets: Vec::new(),
             options: NetworkOptions::default(),
             labels: BTreeMap::new(),
+            multicast: None,
         };
         let mut cluster = Self { intent: Intent::default(), view: View::default() };
         let other_node = other_node();
@@ -235,6 +236,8 @@ fn service(number: u32, network: NetworkId) -> Result<Service> {
         vips: Vec::new(),
         drained: Default::default(),
         labels: BTreeMap::new(),
+        awaited: None,
+        takes_aliases: false,
     })
 }
 

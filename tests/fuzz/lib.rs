@@ -15,21 +15,20 @@ use overlay_api::{ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, Servi
 use overlay_core::cluster::codec;
 use overlay_core::cluster::facts::{Delta, FactStore, Pull};
 use overlay_core::cluster::intent::{Command, State, apply};
-use overlay_core::cluster::typed::release::{Mark, RELEASE_LABEL};
+use overlay_core::cluster::model::release::{Mark, RELEASE_LABEL};
 use overlay_core::config::{AgentUrl, Config, JoinFile};
 use overlay_core::containers::catalog::{Catalog, Request};
 use overlay_core::containers::cni_chain;
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::datapath::firewall::{Route, iptables, nftables, node_ports};
 use overlay_core::services::declared::{ContainerLabels, Declared, MISSPELLED_LABEL, Members, SERVICE_LABEL};
-use overlay_core::services::health::PortFaults;
 use overlay_core::services::manifest;
 use overlay_deploy::stack::{Deployment, Files};
 use overlay_deploy::{compose, policy_files, servers};
 use overlay_packet::{arp, ip, vxlan};
 use overlayd::containers::gateway;
 use overlayd_cluster::gossip::fuzzing;
-use overlayd_cluster::store::migration::compat::format1;
+use overlayd_cluster::store::migrations::format1;
 use overlayd_kernel::mtu::too_big;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -316,7 +315,9 @@ pub fn facts(bytes: &[u8]) {
     let mut store = FactStore::new(NodeId::from_bytes([9; 16]), 1);
     for _ in 0..2 {
         store.merge(delta.clone());
-        store.view(&alive).backends().for_each(|(_, backend)| drop(PortFaults::of(backend)));
+        store.view(&alive).backends().for_each(|(_, backend)| {
+            drop(backend.service.as_ref().and_then(|it| it.health.as_ref()?.describe()))
+        });
         store.digest(&alive);
         store.deltas(u64::MAX, &[], &alive);
         store.gaps().for_each(drop);

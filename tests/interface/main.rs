@@ -6,9 +6,6 @@
 //! Nothing here reads source code. The lines come from the compiled types, and from running the programs.
 
 mod api;
-mod client_of_0b44f1c;
-mod client_of_173ed4e;
-mod client_of_9dd4d0e;
 mod cni;
 mod command_line;
 mod docker;

@@ -1,7 +1,8 @@
 //! Stores what this node keeps of an earlier epoch for its endpoints: see [`Leftovers`].
 
-use overlay_api::model::{Attachment, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Intent, Leftovers, Revision};
+use overlay_core::cluster::model::Attachment;
 use overlayd_kernel::clock::unix_seconds;
 
 use crate::store::{Key, Store, StoreError};

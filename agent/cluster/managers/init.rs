@@ -9,7 +9,7 @@ use super::error::ClusterError;
 use super::raft::{create_log, remove_log};
 use crate::follower::replica;
 use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
-use crate::store::{FILE, Key, Store, StoreError, ban_lists, migration};
+use crate::store::{FILE, Key, Store, StoreError, ban_lists, migrations};
 
 /// A new cluster, whose first state is on disk. [`super::ManagerRole::start`] finds its Raft log there, and
 /// [`crate::follower::Follower::start`] its intent.
@@ -100,7 +100,7 @@ pub(super) fn store_cluster(store: &Store, identity: &Identity, state: State) ->
 /// The store cannot be written.
 pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
     remove_log(store.dir())?;
-    migration::remove_leftovers(&store.dir().join(FILE))?;
+    migrations::remove_leftovers(&store.dir().join(FILE))?;
     for (name, digest, _) in ban_lists::all(store.dir()) {
         ban_lists::remove(store.dir(), &name, &digest);
     }

@@ -10,7 +10,7 @@ mod edits;
 mod error;
 mod file;
 pub(crate) mod format;
-pub mod migration;
+pub mod migrations;
 mod names;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -155,7 +155,7 @@ impl Store {
     /// # Errors
     /// Every kind of [`StoreError`].
     pub fn open(state_dir: &Path) -> Result<Self, StoreError> {
-        migration::migrate(state_dir)?;
+        migrations::migrate(state_dir)?;
         let dir = state_dir.to_owned();
         let path = state_dir.join(FILE);
         let file = path.clone();

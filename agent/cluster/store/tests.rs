@@ -274,7 +274,7 @@ fn an_edit_writes_no_more_bytes_for_a_longer_list() {
 
 #[test]
 fn the_edits_that_a_killed_agent_has_left_are_read_whole() {
-    use overlay_api::model::Attachment;
+    use overlay_core::cluster::model::Attachment;
     use overlay_core::containers::quarantine::StoredQuarantine;
 
     let fixture = testing::fixture("edits");

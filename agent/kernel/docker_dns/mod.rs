@@ -12,7 +12,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use overlay_abi::gateway_port;
-use overlay_api::model::NetnsRef;
+use overlay_core::cluster::model::NetnsRef;
 use tracing::{debug, info};
 
 use super::firewall::nft;

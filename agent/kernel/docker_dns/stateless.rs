@@ -9,7 +9,7 @@ use std::fs;
 use anyhow::{Result, bail};
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use overlay_abi::gateway_port;
-use overlay_api::model::NetnsId;
+use overlay_core::cluster::model::NetnsId;
 
 use super::{ADDRESS, Route, TABLE};
 use crate::firewall::nft;

@@ -4,7 +4,7 @@
 //! no end on the host at all. Rules in the container's own namespace drop what uses such an interface.
 
 use anyhow::Result;
-use overlay_api::model::NetnsRef;
+use overlay_core::cluster::model::NetnsRef;
 
 use super::nft;
 use crate::netns::{self, NetnsRules};

@@ -7,7 +7,8 @@ use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage};
 use overlay_api::EndpointInterface;
-use overlay_api::model::{Attachment, MacAddr, NetnsRef};
+use overlay_api::model::MacAddr;
+use overlay_core::cluster::model::{Attachment, NetnsRef};
 use overlay_core::diagnosis::doctor::Interface;
 
 use super::Netlink;

@@ -12,7 +12,7 @@ use libc::{BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
-use overlay_api::model::NetnsRef;
+use overlay_core::cluster::model::NetnsRef;
 use socket2::{SockFilter, SockRef};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;

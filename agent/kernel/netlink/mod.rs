@@ -68,7 +68,7 @@ use anyhow::{Context as _, Result};
 use futures_util::TryStreamExt as _;
 use netlink_packet_route::link::{AfSpecInet6, AfSpecUnspec, In6AddrGenMode, LinkAttribute, LinkMessage};
 use netlink_sys::protocols::NETLINK_ROUTE;
-use overlay_api::model::NetnsRef;
+use overlay_core::cluster::model::NetnsRef;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::{LinkAction, Underlay};
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{NetnsId, NetnsRef};
+use overlay_core::cluster::model::{NetnsId, NetnsRef};
 use overlay_core::cluster::shared::SharedMap;
 use tokio::sync::watch;
 use tracing::warn;

@@ -18,8 +18,8 @@ use std::thread;
 
 use anyhow::{Context as _, ensure};
 use nix::sched::{CloneFlags, setns};
-use overlay_api::model::{NetnsId, NetnsRef};
 use overlay_api::{ApiError, ErrorCode};
+use overlay_core::cluster::model::{NetnsId, NetnsRef};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 

@@ -6,7 +6,7 @@ use std::{fs, thread};
 
 use anyhow::{Context as _, Result};
 use nix::sched::{CloneFlags, unshare};
-use overlay_api::model::NetnsRef;
+use overlay_core::cluster::model::NetnsRef;
 use tokio::sync::oneshot;
 
 use super::{OWN_NETNS, id_of};

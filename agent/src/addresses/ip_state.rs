@@ -189,9 +189,8 @@ impl FloatingIpState {
             return (false, false);
         }
         let egress_ip = Some(EgressIpId::of(&self.address));
-        let is_here = attachments
-            .values()
-            .any(|it| EgressIpId::of_container(&[&it.endpoint], attachments, intent) == egress_ip);
+        let is_here =
+            attachments.values().any(|it| EgressIpId::of_container(&[&it.endpoint], intent) == egress_ip);
         let mut all = view.nodes().filter_map(|(_, fact)| fact.advertisements.get(&key(&self.address)));
         (is_here, is_here || all.any(|it| it.is_egress_ip) || intent.leaving_from(&self.address).is_some())
     }

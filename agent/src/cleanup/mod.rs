@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use overlay_api::model::Attachment;
 use overlay_api::text::Hinted;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::floating::DesiredFloating;
 use overlay_core::datapath::reconcile::links::LinkAction;

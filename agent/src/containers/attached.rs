@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::Result;
-use overlay_api::model::{Attachment, CONTAINER_LABEL, ContainerInfo, ContainerState, EndpointId};
+use overlay_api::model::{CONTAINER_LABEL, ContainerInfo, ContainerState, EndpointId};
 use overlay_api::{ApiError, EndpointAttach, ErrorCode};
+use overlay_core::cluster::model::Attachment;
 use overlayd_docker::{ContainerEvent, EventHandler, Inspection};
 use overlayd_kernel::netns;
 use tokio::sync::{mpsc, oneshot, watch};

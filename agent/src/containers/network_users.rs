@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use overlay_api::model::{Attachment, Name};
+use overlay_api::model::Name;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::config::SizeLimit;
 use overlay_core::containers::removal::{self, Need};
 use overlayd_cluster::peers::wire::NeedRequest;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::Attachment;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::datapath::flows::sweep::{Holder, MIN_IDLE, Sockets, pause_after};
 use overlayd_kernel::bpf::Observer;
 use overlayd_kernel::sock_diag::census;

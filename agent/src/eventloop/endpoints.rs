@@ -1,7 +1,8 @@
 //! Carries out the requests about endpoints and holds, and answers them when a pass has brought them to the kernel.
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, NetnsId};
+use overlay_api::model::{Endpoint, EndpointId};
 use overlay_api::{ApiError, EndpointUpdate, HoldRequest};
+use overlay_core::cluster::model::{Attachment, NetnsId};
 use overlayd_kernel::process::tasks;
 
 use super::steps::PendingStep;

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, Name, NodeId};
+use overlay_api::model::{Name, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::facts::{MAX_PRIVATE, NodeFact, View};
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::cluster::shared::SharedMap;
 use overlay_core::containers::attach;

@@ -1,7 +1,8 @@
 //! Carries out the steps in the lives of Docker's containers. [`overlay_core::containers::life`] decides, and this module stores.
 
 use overlay_api::ApiError;
-use overlay_api::model::{Attachment, EndpointId};
+use overlay_api::model::EndpointId;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::containers::life::Transition;
 
 use super::{EventLoop, Reply, StepOutcome, StepRequest};

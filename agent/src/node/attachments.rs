@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use overlay_api::model::{
-    Attachment, ContainerInfo, Endpoint, EndpointId, Health, HealthState, NetnsId, NetnsRef, NodeId,
-    ServiceMembership,
+    ContainerInfo, Endpoint, EndpointId, Health, HealthState, NodeId, ServiceMembership,
 };
 use overlay_core::cluster::intent::Intent;
-use overlay_core::cluster::typed::TypedMap;
+use overlay_core::cluster::migrations::leases;
+use overlay_core::cluster::model::{Attachment, NetnsId, NetnsRef};
+use overlay_core::cluster::shared::SharedMap;
 use overlay_core::services::backends;
 use overlayd_cluster::store::{Edit, Key, Store, StoreError};
 use overlayd_kernel::clock;
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 /// The attachments of local endpoints, by endpoint id.
-pub type Endpoints = TypedMap<EndpointId, Attachment>;
+pub type Endpoints = SharedMap<EndpointId, Attachment>;
 
 /// The endpoints on this node.
 pub struct Attachments {
@@ -47,7 +48,8 @@ impl Attachments {
     /// # Errors
     /// The store or the mount table cannot be read.
     pub fn load(store: Store, has_interface: impl Fn(&Attachment) -> bool) -> anyhow::Result<Self> {
-        let stored: Vec<Attachment> = store.get(Key::Attachments)?.unwrap_or_default();
+        let mut stored: Vec<Attachment> = store.get(Key::Attachments)?.unwrap_or_default();
+        stored.iter_mut().for_each(leases::move_to_field);
         // After a reboot, the process id may belong to another process, and the namespace's number to another
         // namespace. Only the endpoint's interface proves that the namespace is the same.
         let (mut kept, mut forgotten): (Vec<_>, Vec<_>) = stored
@@ -135,8 +137,8 @@ impl Attachments {
             Some(Health { state: HealthState::Healthy, .. }) if !membership.is_healthy() => {
                 info!(endpoint = %id.short(), %name, "the backend is healthy");
             }
-            Some(Health { state: HealthState::Unhealthy, error, .. }) if membership.is_healthy() => {
-                warn!(endpoint = %id.short(), %name, error, "the backend is unhealthy");
+            Some(health @ Health { state: HealthState::Unhealthy, .. }) if membership.is_healthy() => {
+                warn!(endpoint = %id.short(), %name, error = health.describe(), "the backend is unhealthy");
             }
             _ => {}
         }

@@ -8,8 +8,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use overlay_api::model::{Endpoint, EndpointId, Network, NetworkId};
+use overlay_api::model::{Endpoint, EndpointId, NetworkId};
 use overlay_core::cluster::intent::{IndexedMap, Intent};
+use overlay_core::cluster::model::Network;
 use overlay_core::config::Config;
 use overlay_core::config::SizeLimit;
 use overlay_core::containers::names::ResolvConf;

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use overlay_abi::DropReason;
-use overlay_api::model::{Attachment, EndpointId, NetnsId, NodeId, TunnelKey};
+use overlay_api::model::{EndpointId, NodeId, TunnelKey};
 use overlay_api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
 use overlay_core::bans::BanTables;
 use overlay_core::cluster::address::{Addresses, Standing};
 use overlay_core::cluster::intent::{Encryption, Intent, Revision};
+use overlay_core::cluster::model::{Attachment, NetnsId};
 use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::cluster::shared::SharedMap;
 use overlay_core::containers::holds::Holds;

@@ -103,7 +103,7 @@ impl Moment {
     /// Finds out whose an address is.
     fn owner(&self, network: NetworkId, address: IpAddr) -> Option<Other> {
         let own = &self.state.attachments;
-        let multicast = &self.intent.networks.typed(self.intent.networks.get(&network)?.id).multicast;
+        let multicast = &self.intent.networks.get(&network)?.multicast;
         let found = self.view.endpoints_with(self.me, own).find(|(_, endpoint)| {
             let further = multicast.iter().flat_map(|multicast| multicast.further_addresses(endpoint));
             endpoint.network == network && endpoint.addresses().chain(further).any(|own| own == address)

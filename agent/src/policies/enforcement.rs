@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::policies::has_exact_names;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use overlay_api::model::{Attachment, Direction, Ports, Selector};
+use overlay_api::model::{Direction, Ports, Selector};
+use overlay_core::cluster::model::Attachment;
 use overlay_core::datapath::reconcile::desired::container_id;
 use overlay_core::diagnosis::events::Roster;
 use overlay_core::diagnosis::sockets::OpenSocket;

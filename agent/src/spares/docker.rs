@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::EndpointUpdate;
-use overlay_api::model::{Attachment, ContainerInfo, ContainerState, Endpoint};
+use overlay_api::model::{ContainerInfo, ContainerState, Endpoint};
+use overlay_core::cluster::model::Attachment;
 use overlay_core::spares::is_stopping;
 use overlayd_kernel::netns;
 use tokio::sync::{mpsc, oneshot, watch};

@@ -2,12 +2,12 @@
 //! invalid value cannot exist. This module makes no decisions.
 
 mod address;
-mod attachment;
 mod ban;
 mod bandwidth;
 mod cluster_options;
 mod constraint;
 mod container;
+mod docker;
 mod endpoint;
 mod floating;
 mod id;
@@ -31,15 +31,15 @@ pub use address::prefix::Prefix;
 pub use address::reserved_address::ReservedAddress;
 pub use address::subnet::Subnet;
 pub use address::vni::Vni;
-pub use attachment::{
-    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, IDENTITY_LABEL,
-    IFNAME_PREFIX_LABEL, INHERITED_LABEL, LEASE_LABEL, NetnsId, NetnsRef, STATIC_LABEL,
-};
 pub use ban::{Ban, BanTarget};
 pub use bandwidth::Bandwidth;
 pub use cluster_options::{AllowedPorts, ClearText, ClusterOption, ClusterOptions, ImageLabels};
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
+pub use docker::{
+    CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, IDENTITY_LABEL, IFNAME_PREFIX_LABEL,
+    INHERITED_LABEL, STATIC_LABEL,
+};
 pub use endpoint::{Endpoint, HELD_LABEL, HOST_LABEL, WILDCARDS_LABEL, by_family};
 pub use floating::{Announcement, EGRESS_LABEL, FloatingAddress, MoveReason};
 pub use id::{EndpointId, NetworkId, NodeId, ServiceId};
@@ -55,13 +55,14 @@ pub use role::Role;
 pub use seconds::{Seconds, parse_duration};
 pub use service::allow_from::AllowFrom;
 pub use service::declaration::{PREFER_LABEL, ServiceDeclaration};
-pub use service::health::{Health, HealthCheck, HealthState};
+pub use service::health::{Health, HealthCheck, HealthState, PortFaults};
 pub use service::options::{
-    Affinity, EndpointMode, Preference, ReturnPath, ServiceOptions, ServiceOptionsChange, SourceIp,
-    Unavailable,
+    Affinity, EndpointMode, Preference, ReturnPath, ServiceOption, ServiceOptions, ServiceOptionsChange,
+    SourceIp, Unavailable,
 };
 pub use service::publish::{PortRange, Protocol, Publish, PublishMode};
 pub use service::publish_text::split_protocol;
+pub use service::values::{ChosenVips, Egress, OrNone, ResetAfter};
 pub use service::{Service, ServiceMembership, VIP_LABEL, Vip, Weight};
 pub use severity::Severity;
 pub use tunnel::{Nat, Tunnel, TunnelKey, TunnelStage};

@@ -1,14 +1,16 @@
-//! The options of a network with multicast. They are stored as its labels.
+//! The options of a network with multicast. Users read and write them as its labels.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Endpoint, Invalid, Labels, Name};
 
 /// What a network with multicast allows.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Multicast {
     /// The addresses that containers pass among themselves, as VRRP does. Each has the service whose backends may use it.

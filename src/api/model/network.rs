@@ -1,14 +1,11 @@
 //! Networks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::ops::RangeInclusive;
 
-use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Constraint, Endpoint, MacAddr, Multicast, Name, NetworkId, Subnet, UnderlayFamily, Vni};
+use super::{Constraint, Name, NetworkId, Subnet, Vni};
 
 /// Key-value pairs that users attach to an object. Overlay stores them and does not interpret them.
 pub type Labels = BTreeMap<String, String>;
@@ -54,66 +51,5 @@ impl Network {
     /// The value of [`IFNAME_PREFIX_OPTION`], if the network has one.
     pub fn ifname_prefix(&self) -> Option<&str> {
         self.labels.get(IFNAME_PREFIX_OPTION).map(String::as_str).filter(|prefix| !prefix.is_empty())
-    }
-
-    /// What it allows, if it carries broadcasts and multicasts. Each call parses the labels, and a wrong value gives `None`.
-    /// [`Multicast::of_labels`] tells what is wrong.
-    pub fn multicast(&self) -> Option<Multicast> {
-        Multicast::of_labels(&self.labels).ok().flatten()
-    }
-
-    /// Returns the subnet that contains `address`.
-    pub fn subnet_of(&self, address: IpAddr) -> Option<&Subnet> {
-        self.subnets.iter().find(|subnet| subnet.net.contains(&address))
-    }
-
-    /// Whether this is the broadcast address of its IPv4 subnet.
-    pub fn is_broadcast(&self, address: IpAddr) -> bool {
-        address.is_ipv4() && self.subnets.iter().any(|subnet| subnet.net.broadcast() == address)
-    }
-
-    /// Returns the primary address, which is the one in the first subnet. It identifies an endpoint in the network.
-    pub fn primary_address(&self, mut addresses: impl Iterator<Item = IpAddr>) -> Option<IpAddr> {
-        let subnet = self.subnets.first()?;
-        addresses.find(|address| subnet.net.contains(address))
-    }
-
-    /// The MAC address that is derived from a primary address. It is unique in the network. The result is `None` for an
-    /// IPv6 address beyond the first 2^32 of its subnet, because its lower 32 bits also belong to another address.
-    pub fn derived_mac(&self, primary_address: IpAddr) -> Option<MacAddr> {
-        let is_unique = match (primary_address, self.subnets.first()?.net.network()) {
-            (IpAddr::V6(address), IpAddr::V6(first)) => {
-                address.to_bits().wrapping_sub(first.to_bits()) < 1 << 32
-            }
-            (address, first) => address.is_ipv4() && first.is_ipv4(),
-        };
-        is_unique.then(|| MacAddr::from_ip(primary_address))
-    }
-
-    /// Returns the endpoint's addresses with the prefix lengths of their subnets.
-    pub fn interface_addresses(&self, endpoint: &Endpoint) -> Vec<IpNet> {
-        let with_prefix = |address| IpNet::new(address, self.subnet_of(address)?.net.prefix_len()).ok();
-        endpoint.addresses().filter_map(with_prefix).collect()
-    }
-
-    /// Returns the gateways of the endpoint's default routes. An internal network has none, and neither has a host's endpoint.
-    pub fn default_gateways(&self, endpoint: &Endpoint) -> Vec<IpAddr> {
-        let leads_out = !self.options.internal && !endpoint.is_of_host();
-        let gateway = |address| self.subnet_of(address).filter(|_| leads_out).map(|net| net.gateway);
-        endpoint.addresses().filter_map(gateway).collect()
-    }
-
-    /// Whether any subnet of one network overlaps a subnet of the other.
-    pub fn overlaps(&self, other: &Self) -> bool {
-        self.subnets.iter().any(|mine| other.subnets.iter().any(|theirs| mine.overlaps(&theirs.net)))
-    }
-
-    /// The range of valid MTUs in bytes. The lower limit is the packet size that every host must accept (IPv4: RFC 791,
-    /// section 3.1; IPv6: RFC 8200, section 5). The upper limit is the largest packet less the overhead of VXLAN over
-    /// IPv4.
-    pub fn mtu_range(&self) -> RangeInclusive<u16> {
-        let ipv6 = self.subnets.iter().any(|subnet| subnet.gateway.is_ipv6());
-        let lowest = if ipv6 { 1280 } else { 576 };
-        lowest..=u16::MAX - UnderlayFamily::V4.overhead()
     }
 }

@@ -2,11 +2,11 @@
 
 use std::num::NonZeroU32;
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, FloatingAddress, IDENTITY_LABEL};
+use overlay_api::model::{Egress, Endpoint, FloatingAddress, IDENTITY_LABEL};
 use siphasher::sip::SipHasher13;
 
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::{Egress, TrafficOptions, TypedEndpoint, TypedMap};
+use crate::cluster::model::Traffic;
 
 /// The number by which the data path knows an egress IP. It is a hash of the name, so a container has it before the address exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,17 +21,13 @@ impl EgressIpId {
         Self::named(address.name.as_str())
     }
 
-    /// The egress IP by which a container with these endpoints among the `attachments` must leave. While Docker has not told its
+    /// The egress IP by which a container with these endpoints must leave. While Docker has not told its
     /// labels, that is one which does not exist.
-    pub fn of_container(
-        endpoints: &[&Endpoint],
-        attachments: &TypedMap<EndpointId, Attachment>,
-        intent: &Intent,
-    ) -> Option<Self> {
+    pub fn of_container(endpoints: &[&Endpoint], intent: &Intent) -> Option<Self> {
         let is_unknown = |it: &&Endpoint| it.is_joined_by_docker() && !it.labels.contains_key(IDENTITY_LABEL);
-        match wanted_egress_ip(endpoints, attachments, intent) {
+        match wanted_egress_ip(endpoints, intent) {
             Some(egress) => {
-                Some(intent.egress_address(egress).map_or_else(|_| Self::named(&egress.reference), Self::of))
+                Some(intent.egress_address(&egress).map_or_else(|_| Self::named(&egress.0), Self::of))
             }
             None => {
                 (!intent.floating.is_empty() && endpoints.iter().any(is_unknown)).then(|| Self::named(""))
@@ -44,32 +40,18 @@ impl EgressIpId {
     }
 }
 
-/// The floating address for a container with these endpoints among the `attachments`. Its service's choice comes before its own.
-pub fn wanted_egress_ip<'a>(
-    endpoints: &[&Endpoint],
-    attachments: &'a TypedMap<EndpointId, Attachment>,
-    intent: &'a Intent,
-) -> Option<&'a Egress> {
-    let own = || endpoints.iter().find_map(|endpoint| chosen(&attachments.typed(endpoint.id).traffic));
-    egress_ip_of_services(endpoints, intent).or_else(own)
-}
-
-/// The egress IP that a container on any node wants, according to the labels that its node announces.
-pub fn announced_egress_ip(endpoints: &[&Endpoint], intent: &Intent) -> Option<Egress> {
-    let own = || endpoints.iter().find_map(|it| chosen(&TypedEndpoint::of(&it.labels).traffic).cloned());
-    egress_ip_of_services(endpoints, intent).cloned().or_else(own)
-}
-
-fn egress_ip_of_services<'a>(endpoints: &[&Endpoint], intent: &'a Intent) -> Option<&'a Egress> {
-    let mut services = endpoints.iter().filter_map(|endpoint| {
+/// The floating address for a container with these endpoints. Its service's choice comes before its own.
+pub fn wanted_egress_ip(endpoints: &[&Endpoint], intent: &Intent) -> Option<Egress> {
+    let of_service = |endpoint: &&Endpoint| {
         let member = endpoint.service.as_ref().map(|it| &it.service);
-        intent.service_named(member.or(endpoint.declaration().map(|it| &it.service))?)
-    });
-    services.find_map(|service| chosen(&intent.services.typed(service.id).traffic))
-}
-
-fn chosen(traffic: &TrafficOptions) -> Option<&Egress> {
-    traffic.egress.as_ref().filter(|egress| !egress.is_off)
+        intent
+            .service_named(member.or(endpoint.declaration().map(|it| &it.service))?)?
+            .options
+            .egress
+            .0
+            .clone()
+    };
+    endpoints.iter().find_map(of_service).or_else(|| endpoints.iter().find_map(|it| Traffic(it).egress()))
 }
 
 #[cfg(test)]
@@ -84,15 +66,13 @@ mod tests {
         let mut world = World::new();
         let first = attachment(1, &world.network("mynet"), [10, 1, 0, 1]);
         let second = attachment(2, &world.network("mynet"), [10, 1, 0, 2]);
-        let plain = second.endpoint.clone();
+        let plain = second.endpoint;
         let with = |key: &str, value: &str| Endpoint {
             labels: [(key.into(), value.into())].into(),
             ..plain.clone()
         };
         let egress_ip = |endpoint: &Endpoint, world: &World| {
-            let both = [first.clone(), Attachment { endpoint: endpoint.clone(), ..second.clone() }];
-            let attachments = TypedMap::from_iter(both.map(|it| (it.endpoint.id, it)));
-            EgressIpId::of_container(&[&first.endpoint, endpoint], &attachments, &world.intent)
+            EgressIpId::of_container(&[&first.endpoint, endpoint], &world.intent)
         };
         let front = FloatingAddress::new(Name::fit("front"), [[192, 0, 2, 50].into()], Announcement::Arp);
         assert_eq!(egress_ip(&with(CONNECTION_LABEL, "1"), &world), None);

@@ -32,7 +32,7 @@ use std::net::IpAddr;
 use overlay_api::model::FloatingAddress;
 
 pub use self::egress::{describe_egress, egress_of_service};
-pub use self::egress_ip::{EgressIpId, announced_egress_ip, wanted_egress_ip};
+pub use self::egress_ip::{EgressIpId, wanted_egress_ip};
 pub use self::election::{Election, ElectionContext};
 pub use self::eligibility::Eligibility;
 pub use self::fitness::{NodeFitness, TestResult};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::Service;
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 
 /// Backends see these addresses for the programs and containers of a node.
 const OF_HOSTS: [&str; 4] = ["127.0.0.0/8", "240.0.0.0/7", "::1/128", "fd6f:7665:726c:6179::/96"];

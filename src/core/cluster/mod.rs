@@ -4,7 +4,9 @@
 //! |---|---|
 //! | [`intent`] | the state that users asked for: commands, `apply()`, address allocation |
 //! | [`facts`] | what each node announces about itself, its encoding and its merge rule |
-//! | [`typed`] | the options that are stored and sent as labels, as typed values |
+//! | [`model`] | the objects of both |
+//! | [`migrations`] | what reads the stored data of earlier releases |
+//! | [`upgrade`] | what is needed only beside nodes of the last release |
 //! | [`shared`] | a map whose copies share their entries, and are compared at the cost of their differences |
 //! | [`projects`] | the intent's table of Compose projects |
 //! | [`reachability`] | whether VXLAN packets reach the other nodes |
@@ -23,9 +25,12 @@ pub(crate) mod diff;
 pub mod facts;
 pub mod intent;
 pub mod leadership;
+pub mod migrations;
+pub mod model;
 pub mod projects;
 pub mod reachability;
 pub mod shared;
 pub mod typed;
 pub mod underlay;
+pub mod upgrade;
 pub mod witnesses;

@@ -5,8 +5,9 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::Network;
 use overlay_api::{ApiError, ErrorCode};
+
+use crate::cluster::model::Network;
 
 /// The start of the names of Calico's processes: `calico-node`, and later `calico`.
 pub const PROCESS: &str = "calico";

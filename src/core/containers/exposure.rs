@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::{Endpoint, HOST_LABEL, Name, Network, Prefix};
+use overlay_api::model::{Endpoint, HOST_LABEL, Name, Prefix};
 use overlay_api::{ApiError, EndpointAttach, ErrorCode};
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Network;
 
 /// The start of the names of the host's interfaces in exposed networks. The VNI follows.
 pub const IFNAME_PREFIX: &str = "overlay-h";

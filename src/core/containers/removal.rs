@@ -1,11 +1,12 @@
 //! Whether a network may be removed. The facts have only the endpoints that run, so each node is asked what else needs it.
 
-use overlay_api::model::{Attachment, CONNECTION_LABEL, CONTAINER_LABEL, Name, Network, NetworkId, Service};
+use overlay_api::model::{CONNECTION_LABEL, CONTAINER_LABEL, Name, NetworkId};
 use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::awaited;
 use crate::cluster::intent::{Command, Intent, IntentError, ServiceChange, ServiceError};
+use crate::cluster::model::{Attachment, Network, Service};
 use crate::services::declared::is_disposable;
 
 /// Why a node that was not asked cannot tell.

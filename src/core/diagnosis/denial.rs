@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use overlay_api::model::{
-    Direction, Endpoint, Network, NodeId, Peer, Ports, Protocol, Rule, Service, SourceIp,
-};
+use overlay_api::model::{Direction, Endpoint, NodeId, Peer, Ports, Protocol, Rule, SourceIp};
 use overlay_api::text::list;
 use overlay_api::{EndVerdict, Event, EventKind, PolicyCheck, Verdict};
 
 use super::roster::Roster;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Network, Service};
 use crate::containers::attach::ResolvedEndpoint;
 use crate::datapath::attempts::{Attempt, AttemptLocation, AttemptOutcome, Way};
 use crate::policies::{ConnectionRecord, Identity, Judgement, OtherEnd, Selection, exact_name};

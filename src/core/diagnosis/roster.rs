@@ -3,13 +3,12 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{
-    Attachment, Ban, Endpoint, EndpointId, Network, NetworkId, NodeId, Protocol, Publish, Service,
-};
+use overlay_api::model::{Ban, Endpoint, EndpointId, NetworkId, NodeId, Protocol, Publish};
 
 use crate::bans::BanTables;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, Network, Service};
 use crate::cluster::shared::SharedMap;
 use crate::containers::attach::ResolvedEndpoint;
 
@@ -107,8 +106,7 @@ impl<'a> Roster<'a> {
 
     /// The service whose backends share this address.
     pub fn sharing(&self, network: &Network, address: IpAddr) -> Option<&'a Service> {
-        self.intent
-            .service_named(self.intent.networks.typed(network.id).multicast.as_ref()?.shared.get(&address)?)
+        self.intent.service_named(network.multicast.as_ref()?.shared.get(&address)?)
     }
 
     /// The service of which the endpoint is a backend.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use overlay_api::model::{Direction, Endpoint, Name, Service};
+use overlay_api::model::{Direction, Endpoint, Name};
 use overlay_api::text::list;
 use overlay_api::{EndVerdict, Verdict};
 
@@ -13,6 +13,7 @@ use super::doctor::FindingKind;
 use super::roster::Roster;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 use crate::containers::attach::ResolvedEndpoint;
 
 /// The number of VRRP in IP (RFC 9568, section 5.1).
@@ -37,7 +38,7 @@ pub struct Router {
 /// The service of an endpoint, if its backends share an address in the endpoint's network.
 pub fn sharing_service<'a>(endpoint: &Endpoint, intent: &'a Intent) -> Option<&'a Service> {
     let name = &endpoint.service.as_ref()?.service;
-    let multicast = intent.networks.typed(endpoint.network).multicast.as_ref()?;
+    let multicast = intent.networks.get(&endpoint.network)?.multicast.as_ref()?;
     multicast.shared.values().find(|service| *service == name).and_then(|name| intent.service_named(name))
 }
 

@@ -11,7 +11,7 @@ use crate::cluster::intent::{
     AbsentNode, AdmitNode, BackendDrain, Command, EPHEMERAL_LABEL, Intent, IntentError, State, Transition,
     apply, ephemeral_timeout, mark_unknown, report_if_unknown,
 };
-use crate::cluster::typed::release::Mark;
+use crate::cluster::model::release::Mark;
 use crate::projects::busy::is_busy;
 use crate::projects::{HostProjects, ProjectOnHost};
 

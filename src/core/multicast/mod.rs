@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, EndpointId, NetnsId, NetworkId};
+use overlay_api::model::{EndpointId, NetworkId};
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, NetnsId};
 use crate::cluster::shared::SharedMap;
 
 /// How many groups of one endpoint count.
@@ -50,7 +51,7 @@ fn needs_membership(group: &IpAddr) -> bool {
 
 /// Whether any network has multicast.
 pub fn is_used(intent: &Intent) -> bool {
-    intent.networks.keys().any(|id| intent.networks.typed(*id).multicast.is_some())
+    intent.networks.values().any(|network| network.multicast.is_some())
 }
 
 impl Memberships {
@@ -61,7 +62,9 @@ impl Memberships {
         attachments: &'a SharedMap<EndpointId, Attachment>,
         now: Duration,
     ) -> Vec<&'a Attachment> {
-        let has_multicast = |it: &Attachment| intent.networks.typed(it.endpoint.network).multicast.is_some();
+        let has_multicast = |it: &Attachment| {
+            intent.networks.get(&it.endpoint.network).is_some_and(|it| it.multicast.is_some())
+        };
         let counts = |it: &Attachment| has_multicast(it) && !it.endpoint.is_of_host();
         self.endpoints.retain(|id, member| {
             attachments.get(id).is_some_and(|it| counts(it) && it.netns.id == member.netns)

@@ -1,9 +1,10 @@
 use overlay_api::NetworkUpdate;
-use overlay_api::model::{Level, Multicast, Network, SharedAddress};
+use overlay_api::model::{Level, Multicast, SharedAddress};
 
 use super::*;
 use crate::cluster::facts::{FactStore, View};
 use crate::cluster::intent::{Command, CreateNetwork, GrantBlock, Reply};
+use crate::cluster::model::Network;
 use crate::datapath::reconcile::groups::{EVERYBODY, GroupSources, GroupTables, MAX_RECEIVERS};
 use crate::datapath::reconcile::tables::{Destination, Tables};
 use crate::fixtures::{self, World, apply, attachment, create, create_service, fact, membership, node_id};
@@ -115,7 +116,7 @@ fn receivers_beyond_the_limit_are_noted() {
 #[test]
 fn no_block_and_no_service_gets_a_shared_address() {
     let (mut world, lan) = world("10.2.0.127=lb, 10.2.0.130=lb");
-    let shared = lan.multicast().unwrap().shared;
+    let shared = lan.multicast.clone().unwrap().shared;
     let service = fixtures::service(&mut world.intent, create_service(1, "web", &[2], &[])).unwrap();
     assert!(!shared.contains_key(&service.vips[0].address));
     let grant = Command::GrantBlock(GrantBlock {
@@ -162,6 +163,7 @@ fn another_spelling_of_the_same_options_is_no_change() {
     };
     for (label, is_on) in [("false", false), ("True", true)] {
         lan.labels = [(Multicast::LABEL.to_owned(), label.to_owned())].into();
+        lan.multicast = is_on.then(Multicast::default);
         assert_eq!([turn(&lan, is_on), turn(&lan, !is_on)], [false, true], "{label}");
     }
 }

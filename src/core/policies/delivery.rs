@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Attachment, EndpointId, Level, Name, NodeId, Policy};
+use overlay_api::model::{EndpointId, Level, Name, NodeId, Policy};
 use overlay_api::text::list;
 use overlay_api::{PendingNode, PendingState};
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use super::identity::Identity;
 use crate::cluster::codec;
 use crate::cluster::facts::{View, fnv1a};
 use crate::cluster::intent::{Intent, Revision};
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 
 /// How many policies a message names.

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::EndpointId;
-use overlay_api::model::{
-    Attachment, Endpoint, IDENTITY_LABEL, Labels, NetnsId, NodeId, Selector, SelectorKey, TAG_LABEL, Term,
-};
+use overlay_api::model::{Endpoint, IDENTITY_LABEL, Labels, NodeId, Selector, SelectorKey, TAG_LABEL, Term};
 use serde::{Deserialize, Serialize};
 
 use super::per_container::PerContainer;
 use crate::cluster::facts::{OwnEndpoints, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, NetnsId};
 use crate::cluster::shared::SharedMap;
 
 /// The label with which a container's further endpoints name its first one, see [`Announced`].

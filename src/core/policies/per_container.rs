@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Attachment, EndpointId, Name, NetnsId, NetworkId};
+use overlay_api::model::{EndpointId, Name, NetworkId};
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, NetnsId};
 use crate::cluster::shared::SharedMap;
 
 /// A value for each container. It may depend on the container's endpoints, on their networks and services, on the policies and on the

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use overlay_api::model::{Attachment, EndpointId, NodeId, Peer, Policy, Selector, SelectorKey, Term};
+use overlay_api::model::{EndpointId, NodeId, Peer, Policy, Selector, SelectorKey, Term};
 
 use super::identity::Identity;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 
 /// So many warnings are given for one policy.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Attachment, CONTAINER_LABEL, Endpoint, EndpointId, NodeId};
+use overlay_api::model::{CONTAINER_LABEL, Endpoint, EndpointId, NodeId};
 
 use super::busy::is_busy;
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
+use crate::cluster::model::release::{Mark, Release};
 use crate::cluster::shared::SharedMap;
-use crate::cluster::typed::release::{Mark, Release};
 use crate::services::outdated::{among, compose_service};
 use crate::services::status::BackendStatus;
 

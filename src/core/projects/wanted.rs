@@ -24,8 +24,7 @@ impl WantedService {
     /// listening is a server.
     pub fn may_have_finished(&self, intent: &Intent) -> bool {
         let front = self.front.as_ref().and_then(|name| intent.service_named(name));
-        let listens =
-            front.is_some_and(|it| matches!(intent.services.typed(it.id).awaited, Some(Awaited::Ports(_))));
+        let listens = front.is_some_and(|it| matches!(it.awaited, Some(Awaited::Ports(_))));
         self.may_be_stopped || self.lifetime != Lifetime::Permanent && !listens
     }
 }

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use overlay_api::model::{
-    Attachment, ContainerState, Endpoint, EndpointId, HealthState, Name, NetnsId, NetworkId, NodeId, Publish,
-    Service,
+    ContainerState, Endpoint, EndpointId, HealthState, Name, NetworkId, NodeId, Publish,
 };
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, NetnsId, Service};
 use crate::cluster::shared::SharedMap;
 use crate::services::health::checked_port;
 

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{Endpoint, Node, Publish, PublishMode, Service};
+use overlay_api::model::{Endpoint, Node, Publish, PublishMode};
 
 use super::backends::{Fitness, fitness_for, is_published};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 
 /// How many of a node's ports count. They travel in one record.
 const MAX_PORTS: usize = 64;

@@ -12,8 +12,6 @@
 //! | [`outliers`] | which backends are out on a suspicion, and the limit on their number |
 //! | [`status`] | whether a backend gets clients, from all of the above |
 //! | [`preference`] | which backends a node prefers: its own, or the nearest |
-//! | [`labelled`] | the options of a service that its labels store |
-//! | [`reset_after`] | how long connections outlast a silence of their backend's node |
 //! | [`lb`] | load balancing: Maglev tables, and the allocation of slots and regions in the BPF arrays |
 //! | [`manifest`] | files that describe networks and services: reading, planning the changes, export |
 //! | [`yaml`] | YAML for stack files and manifests, and its limits |
@@ -23,13 +21,11 @@ pub mod declared;
 pub mod families;
 pub mod health;
 pub mod host_ports;
-pub mod labelled;
 pub mod lb;
 pub mod manifest;
 pub mod outdated;
 pub mod outliers;
 pub mod preference;
-pub mod reset_after;
 pub mod stand_in;
 pub mod status;
 pub mod yaml;

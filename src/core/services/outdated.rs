@@ -7,7 +7,7 @@ use overlay_api::model::{Endpoint, EndpointId, IDENTITY_LABEL, Labels, NodeId};
 
 use super::backends::{Fitness, fitness};
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::release::{Mark, Release};
+use crate::cluster::model::release::{Mark, Release};
 
 /// Why a backend is on standby, for users.
 pub const STANDBY: &str = "outdated: it gets clients only if no current backend serves";

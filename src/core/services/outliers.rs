@@ -9,13 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::BackendRow;
-use overlay_api::model::{Endpoint, EndpointId, NodeId, Protocol, Publish, Service};
+use overlay_api::model::{Endpoint, EndpointId, NodeId, PortFaults, Protocol, Publish};
 use overlay_api::text::list;
 
 use super::backends::{Fitness, fitness};
-use super::health::PortFaults;
 use crate::cluster::facts::{MAX_TROUBLES, Trouble, Troubles, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 
 /// The backends of a service that get clients, or would if they were not suspected.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl<'a> Siblings<'a> {
         for (node, endpoint) in
             endpoints.into_iter().filter(|(_, endpoint)| service.is_none_or(|it| it.is_backend(endpoint)))
         {
-            let silent = PortFaults::of(endpoint).silent;
+            let silent = PortFaults::of(endpoint).silent.clone();
             let least = if silent.is_empty() { Fitness::Healthy } else { Fitness::Unhealthy };
             let takes_part = intent.admits(node, endpoint.network)
                 && service.is_none_or(|it| intent.is_active(it, endpoint.id, node))

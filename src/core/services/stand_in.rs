@@ -1,21 +1,21 @@
 //! A service that stands in for containers which others know by an alias, such as the name of a service of Compose.
 //!
-//! On a bridge, an alias leads to the containers themselves, so replacing one breaks its clients. Two labels of the service
-//! hide that: the alias leads to the virtual address, and a new container gets clients only once it listens. Agents of 0.1.0
-//! ignore both.
+//! On a bridge, an alias leads to the containers themselves, so replacing one breaks its clients. Two fields of the service
+//! hide that: the alias leads to the virtual address, and a new container gets clients only once it listens.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_api::EndpointSockets;
-use overlay_api::model::{ContainerInfo, EndpointMode, Service};
+use overlay_api::model::{ContainerInfo, EndpointMode};
 
-use crate::cluster::intent::Intent;
-pub use crate::cluster::typed::{ALIASES_LABEL, AWAIT_LABEL, Awaited};
+use crate::cluster::model::Service;
+
+pub use crate::cluster::model::{ALIASES_LABEL, AWAIT_LABEL, Awaited};
 
 /// Whether the aliases of its backends lead to the service.
-pub fn has_aliases(intent: &Intent, service: &Service) -> bool {
-    service.options.endpoint_mode == EndpointMode::Vip && intent.services.typed(service.id).takes_aliases
+pub fn has_aliases(service: &Service) -> bool {
+    service.options.endpoint_mode == EndpointMode::Vip && service.takes_aliases
 }
 
 impl Awaited {
@@ -26,9 +26,8 @@ impl Awaited {
     pub const FIRST_EPHEMERAL: u16 = 32768;
 
     /// What a backend of the service waits for. Its own health check knows better.
-    pub fn of_backend(intent: &Intent, service: &Service, container: Option<&ContainerInfo>) -> Option<Self> {
-        let awaited = &intent.services.typed(service.id).awaited;
-        awaited.clone().filter(|_| container.is_none_or(|it| it.health.is_none()))
+    pub fn of_backend(service: &Service, container: Option<&ContainerInfo>) -> Option<Self> {
+        service.awaited.clone().filter(|_| container.is_none_or(|it| it.health.is_none()))
     }
 
     /// What to expect of a new container. Files and images name ports that never open, so a port is certain only if the

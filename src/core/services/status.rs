@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Endpoint, EndpointId, NodeId, Service};
+use overlay_api::model::{Endpoint, EndpointId, NodeId};
 
 use super::backends::{Fitness, fitness};
 use super::outdated;
 use super::outliers::{Ejection, Siblings, Standing};
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 
 /// All that speaks for or against giving new clients to an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

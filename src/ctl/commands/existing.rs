@@ -58,8 +58,8 @@ pub(super) fn objects(client: &Client) -> Result<Intent, Error> {
     let services = client.call(routes::LIST_SERVICES.request())?;
     let networks = client.call(routes::LIST_NETWORKS.request())?;
     Ok(Intent {
-        networks: networks.into_iter().map(|network| (network.id, network)).collect(),
-        services: services.into_iter().map(|row| (row.service.id, row.service)).collect(),
+        networks: networks.into_iter().map(|network| (network.id, network.into())).collect(),
+        services: services.into_iter().map(|row| (row.service.id, row.service.into())).collect(),
         ..Intent::default()
     })
 }

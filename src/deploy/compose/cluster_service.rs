@@ -2,10 +2,10 @@
 //! labels, as always. Only what it needs to stand in for the containers is set here, before the first of them starts, and a
 //! port's new target after that.
 
-use overlay_api::model::{Endpoint, Labels, Publish, Service};
+use overlay_api::model::{Endpoint, Labels, Publish};
 use overlay_api::{ServiceCreate, ServiceDetail, ServiceUpdate, Unpublish};
 use overlay_core::cluster::intent::ServiceChange;
-use overlay_core::cluster::typed::TypedService;
+use overlay_core::cluster::model::Service;
 use overlay_core::services::declared::restrict_to;
 use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL, Awaited};
 
@@ -31,16 +31,13 @@ impl ServicePlan<'_> {
     ) -> Option<ServiceRequest> {
         let wanted =
             self.cluster_service.as_ref().filter(|_| self.hosts.values().any(|host| host.count > 0))?;
-        let awaited = awaited
-            .cloned()
-            .or_else(|| TypedService::of(&found?.service.labels).awaited)
-            .unwrap_or(Awaited::AnyPort);
+        let present = found.map(|it| Service::from(it.service.clone()));
+        let follows_labels = present.as_ref().is_none_or(Service::follows_labels);
+        let awaited = awaited.cloned().or_else(|| present?.awaited).unwrap_or(Awaited::AnyPort);
         let mut labels = Labels::from([pair((AWAIT_LABEL, &awaited.to_string()))]);
         labels.extend(wanted.has_aliases.then(|| pair(ALIASES_LABEL)));
         // Otherwise the networks that the change names would be an operator's.
-        labels.extend(
-            found.is_none_or(|it| it.service.follows_labels()).then(|| pair(Service::FOLLOWS_LABELS)),
-        );
+        labels.extend(follows_labels.then(|| pair(Service::FOLLOWS_LABELS)));
         let Some(ServiceDetail { service, network_names, .. }) = found else {
             labels.extend([pair((PROJECT_LABEL, project))]);
             return Some(ServiceRequest::Create(ServiceCreate {
@@ -52,7 +49,7 @@ impl ServicePlan<'_> {
             }));
         };
         // The agents take a container in other networks for another application's, unless its service is there already.
-        let is_moving = wanted.changes_networks && service.follows_labels();
+        let is_moving = wanted.changes_networks && follows_labels;
         let networks = self.networks.iter().filter(|name| is_moving && !network_names.contains(name));
         let aliases = ALIASES_LABEL.0.to_owned();
         let change = ServiceUpdate {

@@ -51,7 +51,7 @@ use std::hash::Hasher as _;
 use std::path::Path;
 use std::time::Duration;
 
-use overlay_core::cluster::typed::release::{IMAGE_LABEL, REVISION_LABEL};
+use overlay_core::cluster::model::release::{IMAGE_LABEL, REVISION_LABEL};
 pub use overlay_core::projects::{AnonymousVolume, CopyState, Footprint, MoveMark, Starting};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};

@@ -1,9 +1,9 @@
-//! Decides the [marks](overlay_core::cluster::typed::release) by which all nodes know the outdated containers of a host that
+//! Decides the [marks](overlay_core::cluster::model::release) by which all nodes know the outdated containers of a host that
 //! a deployment could not reach.
 
 use std::collections::BTreeSet;
 
-use overlay_core::cluster::typed::release::{Mark, Release, Renewal};
+use overlay_core::cluster::model::release::{Mark, Release, Renewal};
 use overlay_core::projects::HostChange;
 
 use super::{ClusterSurvey, ComposeContainer, Footprint, HostPlan, HostSurvey, ServicePlan, SurveyedHost};

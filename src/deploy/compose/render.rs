@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use overlay_api::model::{Publish, parse_duration};
-use overlay_core::cluster::typed::release::port_word;
+use overlay_core::cluster::model::release::port_word;
 use overlay_core::services::families::Families;
 use serde_json::{Map, Value, json};
 

@@ -189,7 +189,7 @@ impl ReadinessCriteria {
                 _ => health.state != HealthState::Healthy,
             }
         })?;
-        Some(health.error.clone().unwrap_or_else(|| "it has not passed a check".to_owned()))
+        Some(health.describe().unwrap_or_else(|| "it has not passed a check".to_owned()))
     }
 }
 

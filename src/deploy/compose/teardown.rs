@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Labels, Network};
+use overlay_api::model::Labels;
+use overlay_api::model::Network;
 use serde::Deserialize;
 
 use super::outline::Declarations;

@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay_api::model::{Attachment, Protocol};
+use overlay_api::model::Protocol;
+use overlay_core::cluster::model::Attachment;
 use overlay_harness::client::ask_often;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{EchoServer, Lab, Node, Topology, eventually};

@@ -65,7 +65,7 @@ fn overloaded_backends_stay_healthy_and_a_frozen_one_does_not() {
         let to = SocketAddr::new(backends[0].address, PORT);
         let connect = || TcpStream::connect_timeout(&to, TURN).ok();
         let _waiting = client.netns.run(|| Ok([(); 20].map(|()| connect())))?;
-        expect_backend(node, "a", BackendState::Unhealthy, "TCP port 80 accepts no connection in 1 s")
+        expect_backend(node, "a", BackendState::Unhealthy, "TCP port 80 accepts no connection in time")
     });
 }
 

@@ -9,6 +9,7 @@ use hyper::StatusCode;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Command, Intent, Secrets, State};
+use overlay_core::cluster::upgrade;
 use overlay_core::projects;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -190,6 +191,7 @@ impl RunningRaft {
                 return Ok(rise);
             }
         }
+        let command = &upgrade::options::as_labels(command.clone(), self.intent.borrow().level());
         let _removal = match leaving_manager(command) {
             None => None,
             Some(leaving) => {

@@ -11,7 +11,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::managers::error::BackupError;
 use crate::managers::raft::{ManagerRole, RaftRequestError};
-use crate::store::migration::compat::format1;
+use crate::store::migrations::format1;
 use crate::store::{NewerFormat, ban_lists};
 use crate::version;
 

@@ -38,8 +38,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Network, Node, NodeId};
+use overlay_api::model::{Node, NodeId};
 use overlay_core::cluster::intent::{Cluster, Command, GrantBlock, Intent};
+use overlay_core::cluster::model::Network;
 use overlay_core::datapath::traffic::Traffic;
 use tempfile::TempDir;
 use tokio::sync::watch;

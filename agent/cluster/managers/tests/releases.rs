@@ -3,8 +3,9 @@
 use std::iter::{once, repeat};
 
 use overlay_api::Backup;
-use overlay_api::model::{Attachment, HealthCheck, Level};
+use overlay_api::model::{HealthCheck, Level};
 use overlay_core::cluster::intent::State;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::policies::{ConnectionReport, merge};
 
 use super::*;

@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, CONTAINER_LABEL, Endpoint, EndpointId, NetnsRef, NodeId};
+use overlay_api::model::{CONTAINER_LABEL, Endpoint, EndpointId, NodeId};
 use overlay_core::cluster::facts::NodeView;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::{Attachment, NetnsRef};
 use overlay_core::containers::names::{Asker, DockerContainers};
 use overlay_core::policies::{Identity, PerContainer, Selection};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

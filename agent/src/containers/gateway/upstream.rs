@@ -14,7 +14,7 @@ use hickory_proto::op::{Header, Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 use nix::net::if_::if_nametoindex;
-use overlay_api::model::NetnsRef;
+use overlay_core::cluster::model::NetnsRef;
 use overlay_core::containers::names::{NameServer, ResolvConf};
 use overlay_core::diagnosis::doctor::LookupFailure;
 use overlay_core::policies::LookupOutcome;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Attachment, ContainerInfo, Endpoint, EndpointId};
+use overlay_api::model::{ContainerInfo, Endpoint, EndpointId};
 use overlay_api::{ApiError, EndpointUpdate};
+use overlay_core::cluster::model::Attachment;
 use overlay_core::containers::attach::{self, AttachContext, AttachDecision};
 use overlay_core::containers::life::{self, Halt, Transition};
 use overlay_core::containers::quarantine::Quarantine;

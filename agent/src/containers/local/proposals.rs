@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, EndpointId};
+use overlay_api::model::EndpointId;
 use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::cluster::model::Attachment;
 use overlay_core::containers::attach;
 use overlay_core::containers::holds::Holds;
 use overlay_core::services::declared;

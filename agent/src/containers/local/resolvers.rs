@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::{Attachment, NetnsId};
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::{Attachment, NetnsId};
 use overlay_core::config::Config;
 use overlay_core::policies::PerContainer;
 use overlayd_kernel::docker_dns::{self, DockerDns};

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
-use overlay_api::model::Attachment;
 use overlay_api::{FlowScope, FlowState};
 use overlay_core::bans::{BanSources, BanTable, BanTables, Step};
+use overlay_core::cluster::model::Attachment;
 use overlayd_kernel::clock;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, block_in_place};

@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::join_all;
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, EndpointId};
+use overlay_api::model::EndpointId;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::datapath::egress::{
     self, EgressFilter, EgressPaths, Holdings, OutdatedEntries, PathChange, Probing, ROUND_INTERVAL,
 };

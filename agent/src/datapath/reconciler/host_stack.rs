@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_api::FirewallProblem;
-use overlay_api::model::{Attachment, Network};
 use overlay_api::text::Hinted;
 use overlay_core::bans::BanTable;
+use overlay_core::cluster::model::{Attachment, Network};
 use overlay_core::config::Config;
 use overlay_core::containers::docker_ports::PortGuard;
 use overlay_core::containers::exposure::Forwarding;

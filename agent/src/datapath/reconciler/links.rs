@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::NetnsId;
+use overlay_core::cluster::model::NetnsId;
 use overlay_core::datapath::reconcile::desired::DesiredLinks;
 use overlay_core::datapath::reconcile::links::{FarEnd, LinkAction, Links};
 use overlay_core::datapath::reconcile::scope::{self, Changed};

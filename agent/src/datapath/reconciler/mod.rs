@@ -31,11 +31,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::FailedAction;
-use overlay_api::model::{Attachment, EndpointId, NodeId, ServiceId};
+use overlay_api::model::{EndpointId, NodeId, ServiceId};
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::cluster::reachability::ReachabilityReport;
-use overlay_core::cluster::typed::TypedMap;
+use overlay_core::cluster::shared::SharedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::holds::Shown;
 use overlay_core::datapath::reconcile::desired;
@@ -78,7 +79,7 @@ pub struct ReconcileInput<'a> {
     /// Whether `view` is complete. Until then, no entry of a peer is removed.
     pub complete: bool,
     /// The endpoints on this node whose network namespace exists.
-    pub attachments: &'a TypedMap<EndpointId, Attachment>,
+    pub attachments: &'a SharedMap<EndpointId, Attachment>,
     /// The endpoints on this node as the tables have them, including those that are held.
     pub shown: &'a Shown,
     /// The underlay device, if this host has the node's address.

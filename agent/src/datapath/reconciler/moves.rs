@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay_api::model::{Attachment, Protocol, Vni};
+use overlay_api::model::{Protocol, Vni};
+use overlay_core::cluster::model::Attachment;
 use overlay_core::datapath::egress::{Probing, ROUND_INTERVAL};
 use overlay_core::datapath::moves::{
     AddressChanges, Affected, BackendConnections, Ends, Introduction, MoveInput, Moves,

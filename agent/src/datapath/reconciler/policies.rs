@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, EndpointId, NetnsId, NodeId, Vni};
+use overlay_api::model::{EndpointId, NodeId, Vni};
 use overlay_api::text::list;
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::{Attachment, NetnsId};
 use overlay_core::containers::quarantine::{Address, Question};
 use overlay_core::datapath::reconcile::desired::{
     DesiredPolicies, GuardedContainer, MAX_COMPILED_RULES, PolicyHost, container_id,

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Result;
-use overlay_api::model::{Attachment, Unavailable};
+use overlay_api::model::Unavailable;
 use overlay_api::{FlowScope, FlowState};
+use overlay_core::cluster::model::Attachment;
 use overlay_core::datapath::egress::Probing;
 use overlay_core::datapath::flows::FlowEntry;
 use overlay_core::datapath::flows::removed_backends::RemovedBackends;

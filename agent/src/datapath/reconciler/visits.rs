@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::Attachment;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::datapath::reconcile::scope::{ChangeTracker, Changed, Resyncs};
 use overlayd_kernel::netlink::Interfaces;
 

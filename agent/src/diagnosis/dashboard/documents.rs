@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Result;
-use overlay_api::model::{Network, NodeId, Service};
+use overlay_api::model::NodeId;
 use overlay_api::{
     ApiError, BackendRow, EncryptionState, EndpointRow, FloatingRow, NodeConnections, NodeRow,
 };
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::{Network, Service};
 use overlay_core::datapath::traffic;
 use overlay_core::diagnosis::dashboard::{Path, STEP, STEPS, Sums};
 use overlay_core::{addresses, projects, spares};

@@ -5,10 +5,11 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
 use overlay_abi::DropReason;
-use overlay_api::model::{HealthState, Network, Node, Service};
+use overlay_api::model::{HealthState, Node};
 use overlay_api::{BackendRow, BackendState, EncryptionState, EndpointRow, Majority, Status};
 use overlay_core::addresses::overview;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::{Network, Service};
 use overlay_core::datapath::flows::FlowCount;
 use overlay_core::datapath::traffic::{self, Traffic};
 use overlay_core::projects::wanted_backends;

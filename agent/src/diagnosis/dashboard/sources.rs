@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use overlay_api::model::Service;
 use overlay_api::{ApiError, BackendRow, EndpointRow, NodeRow, Status};
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Service;
 use overlay_core::config::Config;
 use overlay_core::diagnosis::dashboard::{STEP, Survey};
 use overlayd_cluster::peers::table::REPORT;

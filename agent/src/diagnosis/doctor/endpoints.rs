@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use overlay_api::model::{Attachment, HealthState};
+use overlay_api::model::HealthState;
 use overlay_core::cluster::facts::Report;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::config::Config;
 use overlay_core::diagnosis::doctor::{Depth, EndpointObservation, without_egress_ip};
 use overlayd_kernel::netlink::Netlink;
@@ -40,9 +41,9 @@ pub(super) async fn observe(
     let intent = state.member.as_ref().map(MemberHandle::intent).unwrap_or_default();
     let is_suspect = |attachment: &Attachment| {
         let health = attachment.endpoint.service.as_ref().and_then(|membership| membership.health.as_ref());
-        health.is_some_and(|health| health.state != HealthState::Healthy || health.error.is_some())
+        health.is_some_and(|health| health.state != HealthState::Healthy || health.describe().is_some())
             || state.local.interfaces.lacks_link(&attachment.host_ifname(&config.veth_prefix))
-            || without_egress_ip(&intent, &state.attachments, &attachment.endpoint).is_some()
+            || without_egress_ip(&intent, &attachment.endpoint).is_some()
             || named.contains(&attachment.endpoint.name.to_string())
     };
     let chosen = state

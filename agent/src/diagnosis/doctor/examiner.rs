@@ -187,7 +187,7 @@ impl Examiner {
         let now = clock::unix_seconds();
         if let Some((intent, me)) = state.member.as_ref().map(|member| (member.intent(), member.node)) {
             host.of_endpoints.extend(endpoints.iter().filter_map(|(attachment, observed)| {
-                observed.symptom(&intent, me, &state.attachments, &attachment.endpoint, now)
+                observed.symptom(&intent, me, &attachment.endpoint, now)
             }));
             let drops = self.connections.lasting_drops();
             let dropped = drop_symptoms(&intent, &state.attachments, &drops, &host.of_endpoints);

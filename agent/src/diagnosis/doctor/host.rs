@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use nix::sys::statvfs::{FsFlags, statvfs};
-use overlay_api::model::{Name, Network, Publish, PublishMode, Service};
+use overlay_api::model::{Name, Publish, PublishMode};
 use overlay_api::text::Hinted;
 use overlay_core::cluster::facts::{Report, Symptom};
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::{Network, Service};
 use overlay_core::config::Config;
 use overlay_core::config::SizeLimit;
 use overlay_core::containers::names::ResolvConf;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
-use overlay_api::model::Attachment;
 use overlay_core::cluster::facts::{Report, Symptom};
+use overlay_core::cluster::model::Attachment;
 use overlay_core::diagnosis::doctor::{Depth, FindingKind, Unsent};
 use overlayd_kernel::{netns, ports};
 use tokio::time::{Duration, sleep};

@@ -1,7 +1,7 @@
 //! Looks whether the containers that share an address use VRRP, and how.
 
-use overlay_api::model::Attachment;
 use overlay_core::cluster::facts::Symptom;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::diagnosis::events::Roster;
 use overlay_core::diagnosis::vrrp::{self, PROTOCOL, Router};
 use overlayd_kernel::{backend_sockets, groups, netns};

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_abi::gateway_port;
-use overlay_api::model::{Attachment, EndpointId};
+use overlay_api::model::EndpointId;
+use overlay_core::cluster::model::Attachment;
 use overlay_core::diagnosis::doctor::DeadEnd;
 use overlay_core::diagnosis::events::PacketEvent;
 use overlay_core::diagnosis::trace::{

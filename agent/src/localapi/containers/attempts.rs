@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use overlay_api::model::NetnsRef;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::{Command, GrantBlock, IntentError, Reply};
+use overlay_core::cluster::model::NetnsRef;
 use overlay_core::membership::held_by_dead_nodes;
 use overlayd_cluster::follower::ProposeError;
 use overlayd_kernel::netlink::Netlink;

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Endpoint, Name, NetworkId, NodeId, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
+    Endpoint, Name, NetworkId, NodeId, Publish, ServiceDeclaration, ServiceId, ServiceOptions,
 };
 use overlay_api::{ApiError, EndpointUpdate, ErrorCode};
 use overlay_core::cluster::intent::{Command, ServiceChange};
+use overlay_core::cluster::model::Service;
 use overlay_core::containers::attach;
 use overlay_core::services::declared::{self, Members, Plan};
 use overlayd_kernel::process::tasks;

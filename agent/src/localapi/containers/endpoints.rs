@@ -1,10 +1,11 @@
 //! Attaches and detaches endpoints of this node, and lists the endpoints of all nodes.
 
-use overlay_api::model::{Attachment, Endpoint, Level, NetnsRef, NodeId, WILDCARDS_LABEL};
+use overlay_api::model::{Endpoint, Level, NodeId, WILDCARDS_LABEL};
 use overlay_api::{
     ApiError, EndpointAttach, EndpointInterface, EndpointLocal, EndpointRow, EndpointUpdate, ErrorCode,
 };
 use overlay_core::cluster::intent::IntentError;
+use overlay_core::cluster::model::{Attachment, NetnsRef};
 use overlay_core::containers::attach::{self, Random};
 use overlay_core::services::declared::{check_identity, respell, wanted_options};
 use overlayd_kernel::netlink::Netlink;

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, Name, NetnsRef, Network};
+use overlay_api::model::Name;
 use overlay_api::{ApiError, Exposure, NetworkExpose};
+use overlay_core::cluster::model::{Attachment, NetnsRef, Network};
 use overlay_core::containers::exposure::{self, Forwarding};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{resolved, sock_diag};

@@ -1,11 +1,12 @@
 //! Lists, creates, changes and removes networks. Networks are intent, so every change is proposed to the managers.
 
 use overlay_api::former::{NetworkBody, NetworkCreateBody};
-use overlay_api::model::{Network, NetworkId, Node};
+use overlay_api::model::{NetworkId, Node};
 use overlay_api::{
     ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService, NetworkUpdate,
 };
 use overlay_core::cluster::intent::{Command, CreateNetwork, Intent, IntentError, Reply};
+use overlay_core::cluster::model::Network;
 use overlay_core::containers::removal::{self, Keep, Need};
 use overlay_core::datapath::reconcile::desired;
 use overlayd_cluster::follower::ProposeError;
@@ -20,12 +21,12 @@ use crate::node::state::MemberHandle;
 pub(crate) async fn list(context: Context) -> Result<Vec<NetworkBody>, ApiError> {
     let mut networks: Vec<_> = context.member()?.intent().networks.values().cloned().collect();
     networks.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(networks.into_iter().map(NetworkBody::from).collect())
+    Ok(networks.into_iter().map(view).collect())
 }
 
 pub(crate) async fn list_local(context: Context) -> Result<Vec<NetworkBody>, ApiError> {
     let networks = context.state().member.as_ref().map(|member| member.intent().networks.clone());
-    Ok(networks.unwrap_or_default().into_values().map(NetworkBody::from).collect())
+    Ok(networks.unwrap_or_default().into_values().map(view).collect())
 }
 
 pub(crate) async fn create(context: Context, request: NetworkCreateBody) -> Result<NetworkBody, ApiError> {
@@ -41,7 +42,11 @@ pub(crate) async fn create(context: Context, request: NetworkCreateBody) -> Resu
     };
     let network = network_in(propose_with_subnet(&member, &asked).await?)?;
     consistency::wait_for_intent(&member, |intent| intent.networks.contains_key(&network.id)).await;
-    Ok(network.into())
+    Ok(view(network))
+}
+
+fn view(network: Network) -> NetworkBody {
+    overlay_api::model::Network::from(network).into()
 }
 
 fn network_in(reply: Reply) -> Result<Network, ApiError> {
@@ -86,7 +91,7 @@ pub(crate) async fn inspect(context: Context, reference: String) -> Result<Netwo
     let effective_mtu =
         desired::effective_mtu(&network, &member.snapshot().view, shared.local.underlay.as_ref());
     let services = services_in(&member.intent(), &network);
-    Ok(NetworkDetail { network, effective_mtu, endpoints, services })
+    Ok(NetworkDetail { network: network.into(), effective_mtu, endpoints, services })
 }
 
 pub(crate) async fn update(
@@ -96,10 +101,10 @@ pub(crate) async fn update(
 ) -> Result<NetworkBody, ApiError> {
     let member = context.member()?;
     let before = consistency::find_latest(&member, |intent| intent.network(&reference).cloned()).await?;
-    let Some(command) = Command::of_update(&before, update)? else { return Ok(before.into()) };
+    let Some(command) = Command::of_update(&before, update)? else { return Ok(view(before)) };
     let network = network_in(member.log.propose(command).await?)?;
     consistency::wait_for_intent(&member, |intent| intent.networks.get(&network.id) == Some(&network)).await;
-    Ok(network.into())
+    Ok(view(network))
 }
 
 pub(crate) async fn remove(context: Context, reference: String) -> Result<NetworkBody, ApiError> {
@@ -124,7 +129,7 @@ async fn remove_unless(keep: Keep, context: &Context, reference: &str) -> Result
         member.log.propose(command).await?;
     }
     consistency::wait_for_intent(&member, |intent| !intent.networks.contains_key(&network.id)).await;
-    Ok(network.into())
+    Ok(view(network))
 }
 
 /// Checks that a network has no endpoints, and that no node needs it.

@@ -1,8 +1,9 @@
 //! Takes the steps of Docker's containers, and gets from the managers and the kernel what each step needs.
 
-use overlay_api::model::{NetnsRef, NetworkId, ServiceDeclaration, ServiceOptions};
+use overlay_api::model::{NetworkId, ServiceDeclaration, ServiceOptions};
 use overlay_api::{ApiError, ContainerStep, EndpointRow};
 use overlay_core::cluster::intent::{Intent, IntentError};
+use overlay_core::cluster::model::NetnsRef;
 use overlay_core::containers::attach::Random;
 use overlay_core::containers::life::{Need, StepInput};
 use overlayd_kernel::netns;

@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{BoxStream, poll_fn};
-use overlay_api::model::Attachment;
 use overlay_api::{ApiError, Capture, ErrorCode};
+use overlay_core::cluster::model::Attachment;
 use overlayd_kernel::capture::{PacketSocket, Received};
 use pcap_file::DataLink;
 use pcap_file::pcapng::PcapNgWriter;

@@ -7,12 +7,12 @@ use axum::Extension;
 use axum::http::request::Parts;
 use axum::http::{Request, header};
 use futures_util::future::BoxFuture;
-use overlay_api::model::Service;
 use overlay_api::{
     ApiError, BackendRow, DASHBOARD_PROTOCOL, Dashboard, EndpointRow, ErrorCode, NodeRow, Status,
 };
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Service;
 use overlayd_kernel::process::tasks;
 use tokio::net::TcpListener;
 

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use overlay_abi::DropReason;
-use overlay_api::model::{Ban, Node, Service};
+use overlay_api::model::{Ban, Node};
 use overlay_api::text::list;
 use overlay_api::{
     ApiError, BackendRow, BackendStats, ConnectionStats, DropCount, ServiceStats, Stats, UnconfirmedNode,
 };
 use overlay_core::bans::{BANNED, BanTables};
+use overlay_core::cluster::model::Service;
 use overlay_core::datapath::traffic::{self, Traffic};
 use overlayd_cluster::peers::PeerError;
 use overlayd_cluster::peers::table::TRAFFIC;

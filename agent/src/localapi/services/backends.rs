@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use overlay_api::model::{Endpoint, Health, HealthState, NodeId, Preference, Service};
+use overlay_api::model::{Endpoint, Health, HealthState, NodeId, Preference};
 use overlay_api::{BackendEndpoint, BackendHealth, BackendRow, BackendState, EndpointRow};
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::{DrainState, Intent};
+use overlay_core::cluster::model::Service;
 use overlay_core::cluster::reachability::RoundTrips;
 use overlay_core::services::health::shown_state;
 use overlay_core::services::preference::keep_preferred;
@@ -77,11 +78,11 @@ pub(super) fn mark_not_preferred(
 }
 
 fn backend_health(endpoint: &Endpoint, service: &Service) -> Option<BackendHealth> {
-    let health @ Health { since, error, .. } = endpoint.service.as_ref()?.health.as_ref()?;
+    let health @ Health { since, .. } = endpoint.service.as_ref()?.health.as_ref()?;
     Some(BackendHealth {
         state: shown_state(service, endpoint.container_info.as_ref(), health),
         seconds: clock::unix_seconds().saturating_sub(*since),
-        error: error.clone(),
+        error: health.describe(),
     })
 }
 

@@ -3,14 +3,14 @@
 
 use axum::Extension;
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
-use overlay_api::model::{Labels, NetworkId, Node, Prefix, Publish, Service, ServiceId};
+use overlay_api::model::{self as api, Labels, NetworkId, Node, Prefix, Publish, ServiceId};
 use overlay_api::{
     ApiError, BackendUpdate, ConfirmRequest, ConfirmResponse, EndpointRow, ErrorCode, IntentVersion,
     ListedService, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate, UnconfirmedNode,
 };
 use overlay_core::addresses::{describe_egress, egress_of_service};
 use overlay_core::cluster::intent::{self, Command, CreateService, Intent, Reply, ServiceChange, apply};
-use overlay_core::cluster::typed::TypedService;
+use overlay_core::cluster::model::{LabelledFields, Service};
 use overlay_core::containers::attach;
 use overlay_core::projects::wanted_backends;
 use overlay_core::services::declared::{Members, respell, take_over};
@@ -140,7 +140,7 @@ pub(crate) async fn remove(context: Context, reference: String) -> Result<Servic
     let service = consistency::find_latest(&member, |intent| intent.service(&reference).cloned()).await?;
     member.log.propose(Command::RemoveService { id: service.id }).await?;
     consistency::wait_for_intent(&member, |intent| !intent.services.contains_key(&service.id)).await;
-    Ok(service.into())
+    Ok(ServiceBody::from(api::Service::from(service)))
 }
 
 pub(crate) async fn drain(
@@ -231,7 +231,7 @@ fn check_host_bits(body: &[u8]) -> Result<(), ApiError> {
 /// Respells the labels for older nodes, and checks them.
 fn accept_labels(labels: &mut Labels) -> Result<(), ApiError> {
     respell(labels);
-    match TypedService::of(labels).invalid.into_iter().next() {
+    match LabelledFields::of_service(labels).invalid.into_iter().next() {
         Some(invalid) => Err(ApiError::new(ErrorCode::Invalid, invalid.cause).hint(invalid.hint)),
         None => Ok(()),
     }
@@ -267,7 +267,7 @@ async fn propose_service(
         warnings.push("no node meets the service's constraints, so it has no backends".to_owned());
     }
     warnings.extend(intent.unanswerable(&service).map(|it| format!("{}; {}", it.cause, it.hint)));
-    Ok(ServiceChanged { service, warnings })
+    Ok(ServiceChanged { service: service.into(), warnings })
 }
 
 /// Waits until `is_applied` is true for the intent on this node, and returns the version of that intent.

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Invalid, serde_as_text, text_enum};
+use crate::model::{Endpoint, Invalid, is_default, serde_as_text, text_enum};
 
 /// What a backend must do to count as healthy. Users write `ports`, `none`, `tcp://:80`, `http://:8080/ready`, `dns` or
 /// `dns://:5353`.
@@ -102,18 +102,74 @@ pub struct Health {
     pub state: HealthState,
     /// The time of the last change of `state`, in seconds since the Unix epoch.
     pub since: u64,
-    /// Why the backend does not pass the checks.
+    /// Why the backend does not pass the checks, besides what `faults` says.
     #[serde(default)]
     pub error: Option<String>,
     /// The TCP ports that fail the check [`HealthCheck::Ports`]. The backend is healthy while any other passes it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub closed_ports: BTreeSet<u16>,
+    /// What the check [`HealthCheck::Ports`] has found on single ports.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub faults: PortFaults,
+}
+
+/// The failing ports of a backend. These are its own ports, not the published ones.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct PortFaults {
+    /// Those of the closed TCP ports whose checks time out. That is a suspicion, whereas a refusal is certain.
+    pub silent: BTreeSet<u16>,
+    /// The UDP ports that refuse datagrams. They change neither the backend's state nor its closed TCP ports.
+    pub closed_udp: BTreeSet<u16>,
+    /// Those of `closed_udp` that a backend in its start period has not opened yet.
+    pub awaited_udp: BTreeSet<u16>,
+}
+
+impl PortFaults {
+    /// The most ports of one kind that a node announces. They must fit into a packet of gossip.
+    pub const MAX_PORTS: usize = 16;
+
+    const NONE: Self =
+        Self { silent: BTreeSet::new(), closed_udp: BTreeSet::new(), awaited_udp: BTreeSet::new() };
+
+    /// The faults that an endpoint's node announces.
+    pub fn of(endpoint: &Endpoint) -> &Self {
+        static NONE: PortFaults = PortFaults::NONE;
+        let health = endpoint.service.as_ref().and_then(|membership| membership.health.as_ref());
+        health.map_or(&NONE, |health| &health.faults)
+    }
 }
 
 impl Health {
     /// The health of a backend that was attached at the time `now`, in seconds since the Unix epoch.
     pub const fn starting(now: u64) -> Self {
-        Self { state: HealthState::Starting, since: now, error: None, closed_ports: BTreeSet::new() }
+        Self {
+            state: HealthState::Starting,
+            since: now,
+            error: None,
+            closed_ports: BTreeSet::new(),
+            faults: PortFaults::NONE,
+        }
+    }
+
+    /// Says all that is wrong with the backend, for users.
+    pub fn describe(&self) -> Option<String> {
+        let PortFaults { silent, closed_udp, awaited_udp } = &self.faults;
+        let say = |protocol: &str, ports: &BTreeSet<u16>, [of_one, of_several]: [&str; 2]| {
+            let list = Vec::from_iter(ports.iter().map(u16::to_string)).join(", ");
+            match ports.len() {
+                0 => None,
+                1 => Some(format!("{protocol} port {list} {of_one}")),
+                _ => Some(format!("{protocol} ports {list} {of_several}")),
+            }
+        };
+        let causes = [
+            self.error.clone(),
+            say("TCP", silent, ["accepts no connection in time", "accept no connection in time"]),
+            say("UDP", &(closed_udp - awaited_udp), ["is closed", "are closed"]),
+            say("UDP", awaited_udp, ["is not open yet", "are not open yet"]),
+        ];
+        causes.into_iter().flatten().reduce(|all, cause| format!("{all}; {cause}"))
     }
 }
 

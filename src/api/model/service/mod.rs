@@ -6,6 +6,7 @@ pub(crate) mod health;
 pub(crate) mod options;
 pub(crate) mod publish;
 pub(crate) mod publish_text;
+pub(crate) mod values;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,8 +19,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(doc)]
 use super::EndpointMode;
 use super::{
-    Endpoint, EndpointId, Health, HealthState, Invalid, Labels, Name, NetworkId, PREFER_LABEL, Preference,
-    Publish, ServiceDeclaration, ServiceId, ServiceOptions,
+    EndpointId, Health, HealthState, Invalid, Labels, Name, NetworkId, Publish, ServiceId, ServiceOptions,
 };
 
 /// The label of a service that lists the virtual addresses which a user has chosen, separated by commas.
@@ -46,70 +46,6 @@ pub struct Service {
     pub drained: BTreeMap<EndpointId, u64>,
     /// The user's labels.
     pub labels: Labels,
-}
-
-impl Service {
-    /// The label of a service that the labels of containers have made.
-    pub const FOLLOWS_LABELS: (&str, &str) = ("overlay.follows", "labels");
-
-    /// The label of such a service with the ports that an operator has added or removed, as in `53/udp,8000-8010/tcp`.
-    pub const OPERATORS_PORTS: &str = "overlay.operator.ports";
-
-    /// Whether its preference is one that the label of a container has chosen.
-    pub fn prefers_by_label(&self) -> bool {
-        self.follows_labels()
-            && self.labels.get(PREFER_LABEL).is_some_and(|value| value == self.options.prefer.as_str())
-    }
-
-    /// Whether the label of a container may choose its preference. It may not overrule an operator.
-    pub fn leaves_preference_to_labels(&self) -> bool {
-        self.prefers_by_label() || self.follows_labels() && self.options.prefer == Preference::None
-    }
-
-    /// Whether its ports and networks are those that its containers declare. Otherwise it is an operator's.
-    pub fn follows_labels(&self) -> bool {
-        Self::marks_as_following(&self.labels)
-    }
-
-    /// Whether a service with these labels of its own [follows those of containers](Self::follows_labels).
-    pub fn marks_as_following(labels: &Labels) -> bool {
-        let (key, value) = Self::FOLLOWS_LABELS;
-        labels.get(key).is_some_and(|found| found == value)
-    }
-
-    /// Whether the labels of containers decide if this port is published.
-    pub fn leaves_to_labels(&self, port: &Publish) -> bool {
-        let is_named = |(range, protocol): (&str, &str)| {
-            protocol.parse() == Ok(port.protocol())
-                && range.parse().is_ok_and(|range| port.published().first_shared(range).is_some())
-        };
-        let named = self.labels.get(Self::OPERATORS_PORTS).map_or("", String::as_str);
-        self.follows_labels() && !named.split(',').filter_map(|item| item.split_once('/')).any(is_named)
-    }
-
-    /// Whether a published port leads to a backend with this declaration. One that names no port serves them all.
-    pub fn leads_to(&self, port: &Publish, declaration: Option<&ServiceDeclaration>) -> bool {
-        declaration.is_none_or(|it| {
-            it.publish.is_empty() || it.publish.contains(port) || !self.leaves_to_labels(port)
-        })
-    }
-
-    /// Whether `endpoint` is a backend of this service. The caller checks that the endpoint's node is alive.
-    pub fn is_backend(&self, endpoint: &Endpoint) -> bool {
-        endpoint.service.as_ref().is_some_and(|membership| membership.service == self.name)
-            && self.networks.contains(&endpoint.network)
-    }
-
-    /// When a backend was drained, if it is. Drains from format 1 name only the [`EndpointId::random_half`], because the
-    /// managers do not know the other one.
-    pub fn drained_since(&self, backend: EndpointId) -> Option<u64> {
-        self.drained.get(&backend.random_half()).or_else(|| self.drained.get(&backend)).copied()
-    }
-
-    /// Returns the service's virtual addresses in `network`.
-    pub fn vips_in(&self, network: NetworkId) -> impl Iterator<Item = IpAddr> {
-        self.vips.iter().filter(move |vip| vip.network == network).map(|vip| vip.address)
-    }
 }
 
 /// A virtual address of a service in one network. No endpoint has this address.

@@ -1,7 +1,5 @@
-//! The options of a service. Requests, commands and the stored service all contain these types.
-//!
-//! Programs list every field of [`ServiceOptionsChange`] in their requests, so it gets no further field. Later options need a
-//! table of their own, whose types are `#[non_exhaustive]`: see [`Extended`](crate::http::Extended).
+//! The options of a service. Each is one row, which gives it its field in requests, responses and commands, its key in manifests, and
+//! the label by which containers choose it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,13 +10,48 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    AllowFrom, Constraint, HealthCheck, Invalid, Seconds, is_default, serde_as_text, text_enum,
+    AllowFrom, Bandwidth, ChosenVips, Constraint, Direction, EGRESS_LABEL, Egress, HealthCheck, Invalid,
+    OrNone, PREFER_LABEL, ResetAfter, Seconds, VIP_LABEL, is_default, serde_as_text, text_enum,
 };
 
-/// Defines the options with their defaults, and the type of a change, in which each option may be missing.
+/// One option, for code that treats all of them alike. Its values are written as for its flag.
+pub struct ServiceOption {
+    /// Its name in JSON and in manifests.
+    pub name: &'static str,
+    /// The key of its label.
+    pub label: &'static str,
+    /// Writes its value.
+    pub text: fn(&ServiceOptions) -> String,
+    /// Lets a change set it to the value in a text.
+    pub read: fn(&str, &mut ServiceOptionsChange) -> Result<(), String>,
+    /// Lets a change set it to the value that it has in these options.
+    pub copy: fn(&ServiceOptions, &mut ServiceOptionsChange),
+    /// Takes it out of a change.
+    pub leave_out: fn(&mut ServiceOptionsChange),
+    /// Whether a change sets it.
+    pub is_in: fn(&ServiceOptionsChange) -> bool,
+}
+
+impl ServiceOption {
+    /// Its value as a text, unless that is the default.
+    pub fn value(&self, options: &ServiceOptions) -> Option<String> {
+        self.differs(options, &ServiceOptions::default()).then(|| (self.text)(options))
+    }
+
+    /// Whether it differs between the two.
+    pub fn differs(&self, one: &ServiceOptions, other: &ServiceOptions) -> bool {
+        (self.text)(one) != (self.text)(other)
+    }
+}
+
+/// Defines the options with their defaults, the type of a change, in which each option may be missing, and [`ServiceOption::ALL`].
 macro_rules! service_options {
-    ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr,)+) => {
-        /// How a service serves its clients.
+    (@text) => { ToString::to_string };
+    (@text $text:ident) => { $text };
+    (@read) => { word };
+    (@read $read:ident) => { $read };
+    ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr, $label:expr $(, $read:ident, $text:ident)?;)+) => {
+        /// How a service serves its clients. Releases add options, so write `..Default::default()` for those that you do not set.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(default)]
         pub struct ServiceOptions { $($(#[$doc])* pub $field: $type,)+ }
@@ -41,6 +74,19 @@ macro_rules! service_options {
                 Self { $($field: change.$field.unwrap_or(self.$field),)+ }
             }
         }
+
+        impl ServiceOption {
+            /// All options.
+            pub const ALL: &[Self] = &[$(Self {
+                name: stringify!($field),
+                label: $label,
+                text: |options| service_options!(@text $($text)?)(&options.$field),
+                read: |text, change| service_options!(@read $($read)?)(text).map(|it| change.$field = Some(it)),
+                copy: |options, change| change.$field = Some(Clone::clone(&options.$field)),
+                leave_out: |change| change.$field = None,
+                is_in: |change| change.$field.is_some(),
+            },)+];
+        }
     };
 }
 
@@ -48,35 +94,63 @@ const HEALTH_RETRIES: NonZeroU32 = NonZeroU32::new(3).unwrap();
 
 service_options! {
     /// How clients inside the service's networks reach it.
-    endpoint_mode: EndpointMode = EndpointMode::Vip,
+    endpoint_mode: EndpointMode = EndpointMode::Vip, "overlay.endpoint-mode";
     /// The source address that its backends see on published ports.
-    source_ip: SourceIp = SourceIp::Preserve,
+    source_ip: SourceIp = SourceIp::Preserve, "overlay.source-ip";
     /// The way of replies to clients outside, if backends see the clients' addresses.
-    return_path: ReturnPath = ReturnPath::Auto,
+    return_path: ReturnPath = ReturnPath::Auto, "overlay.return-path";
     /// The clients that may use its published ports.
-    allow_from: AllowFrom = AllowFrom::default(),
+    allow_from: AllowFrom = AllowFrom::default(), "overlay.allow-from";
     /// Whether new flows of a client go to the same backend as before, and for how long.
-    affinity: Affinity = Affinity::None,
+    affinity: Affinity = Affinity::None, "overlay.affinity";
     /// How long existing flows continue after their backend was drained. The default is the same as Docker's.
-    stop_grace_period: Seconds = Seconds(10),
+    stop_grace_period: Seconds = Seconds(10), "overlay.stop-grace-period";
     /// What happens to new clients while no backend is healthy.
-    unavailable: Unavailable = Unavailable::Reject,
+    unavailable: Unavailable = Unavailable::Reject, "overlay.unavailable";
     /// What its backends must do to count as healthy.
-    health: HealthCheck = HealthCheck::Ports,
+    health: HealthCheck = HealthCheck::Ports, "overlay.health";
     /// The time between two checks of a backend.
-    health_interval: Seconds = Seconds(1),
+    health_interval: Seconds = Seconds(1), "overlay.health-interval";
     /// How long a backend may take to answer a check.
-    health_timeout: Seconds = Seconds(1),
+    health_timeout: Seconds = Seconds(1), "overlay.health-timeout";
     /// After this number of failed checks in a row, a backend is unhealthy. If it refuses the connection, one is enough.
-    health_retries: NonZeroU32 = HEALTH_RETRIES,
+    health_retries: NonZeroU32 = HEALTH_RETRIES, "overlay.health-retries";
     /// How long a new backend may fail the checks.
-    health_start_period: Seconds = Seconds(30),
+    health_start_period: Seconds = Seconds(30), "overlay.health-start-period";
     /// Which of its healthy backends a node gives its clients to.
     #[serde(skip_serializing_if = "is_default")]
-    prefer: Preference = Preference::None,
+    prefer: Preference = Preference::None, PREFER_LABEL;
     /// Only nodes that meet all of these may have backends of the service.
     #[serde(skip_serializing_if = "is_default")]
-    constraints: BTreeSet<Constraint> = BTreeSet::new(),
+    constraints: BTreeSet<Constraint> = BTreeSet::new(), "overlay.constraints", read_constraints, join;
+    /// The limit on what each backend receives, such as `10mbit`, or `none`.
+    #[serde(skip_serializing_if = "is_default")]
+    bandwidth_in: OrNone<Bandwidth> = OrNone(None), Bandwidth::label(Direction::In);
+    /// The limit on what each backend sends, such as `10mbit`, or `none`.
+    #[serde(skip_serializing_if = "is_default")]
+    bandwidth_out: OrNone<Bandwidth> = OrNone(None), Bandwidth::label(Direction::Out);
+    /// The floating IP from which the backends reach the outside, or `none`.
+    #[serde(skip_serializing_if = "is_default")]
+    egress: OrNone<Egress> = OrNone(None), EGRESS_LABEL;
+    /// The virtual addresses, at most one for each subnet and separated by commas, or `auto`.
+    #[serde(skip_serializing_if = "is_default")]
+    vip: ChosenVips = ChosenVips::default(), VIP_LABEL;
+    /// How long connections wait for a backend whose node does not answer, such as `1m`. With `none`, its containers choose.
+    #[serde(skip_serializing_if = "is_default")]
+    reset_after: OrNone<ResetAfter> = OrNone(None), ResetAfter::LABEL;
+}
+
+fn word<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|error: T::Err| error.to_string())
+}
+
+/// A constraint may contain spaces.
+fn read_constraints(text: &str) -> Result<BTreeSet<Constraint>, String> {
+    text.split([',', '\n']).map(str::trim).filter(|item| !item.is_empty()).map(word).collect()
+}
+
+fn join(constraints: &BTreeSet<Constraint>) -> String {
+    Vec::from_iter(constraints.iter().map(ToString::to_string)).join(",")
 }
 
 text_enum! {

@@ -6,7 +6,7 @@ use overlay_api::model::{Announcement, Availability, Endpoint, FloatingAddress};
 use overlay_api::text::list;
 
 use super::{MAX_CAUSES, NOTABLE_FAILURES, Overview};
-use crate::addresses::egress_ip::announced_egress_ip;
+use crate::addresses::egress_ip::wanted_egress_ip;
 use crate::addresses::peers::{ElectionPeer, is_candidate};
 use crate::cluster::facts::{Ability, Ineligibility, SelfTest};
 use crate::cluster::intent::Intent;
@@ -87,7 +87,7 @@ impl<'a> Overview<'a> {
         let is_this =
             |egress| self.intent.egress_address(&egress).is_ok_and(|it| it.name == self.address.name);
         let all = self.view.endpoints().map(|(_, endpoint)| endpoint);
-        all.filter(move |endpoint| announced_egress_ip(&[endpoint], self.intent).is_some_and(is_this))
+        all.filter(move |endpoint| wanted_egress_ip(&[endpoint], self.intent).is_some_and(is_this))
     }
 
     fn impairment(&self) -> Option<AddressFault> {

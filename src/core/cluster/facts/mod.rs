@@ -59,7 +59,6 @@
 mod advertisement;
 mod annex;
 mod ban;
-mod compat;
 mod contact;
 mod digest;
 mod endpoint;

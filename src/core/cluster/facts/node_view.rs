@@ -6,7 +6,7 @@ use std::time::Duration;
 use overlay_api::model::{Endpoint, EndpointId};
 
 use super::{NodeFact, RecordKey, Report, ban, group, host, node, report, restart, self_test, spare};
-use crate::cluster::typed::TypedMap;
+use crate::cluster::shared::SharedMap;
 
 /// The facts of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct NodeView {
     /// What the node announces about itself.
     pub fact: Option<NodeFact>,
     /// The node's endpoints.
-    pub endpoints: TypedMap<EndpointId, Endpoint>,
+    pub endpoints: SharedMap<EndpointId, Endpoint>,
     /// The endpoints that it announces in networks whose constraints it does not meet. They are only shown to users.
     pub ignored: BTreeMap<EndpointId, Endpoint>,
     /// Set if the node's agent has stopped and will start again. The other nodes keep its facts for this time, because

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId};
+use overlay_api::model::{Endpoint, EndpointId, NodeId};
 
 use super::shards::Shards;
 use super::{NodeFact, NodeView, Presence, Reporters};
 use crate::cluster::diff::differences;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 
 /// The facts of all nodes that are alive.
@@ -236,7 +237,7 @@ impl View {
     pub fn only_ignored(&self) -> Self {
         let mut view = Self::default();
         for (owner, node) in self.node_views().filter(|(_, node)| !node.ignored.is_empty()) {
-            view.node_view_mut(owner).endpoints = node.ignored.clone().into();
+            view.node_view_mut(owner).endpoints = node.ignored.clone().into_iter().collect();
         }
         view
     }

@@ -3,13 +3,14 @@
 //! Managers of other versions apply the same log, and each applies its old entries again when it starts. So a rule never
 //! changes within a level: a new rule asks for [`Intent::level`].
 
-use overlay_api::model::{Network, NetworkId, Node, NodeId};
+use overlay_api::model::{NetworkId, Node, NodeId};
 
 use super::membership::RecordChange;
 use super::{
     Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State, Transition, batch,
     encryption, floating, levels, limits, members, multicast, networks, options, policies, services, trust,
 };
+use crate::cluster::model::Network;
 
 /// Applies a command to the managers' state.
 ///

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use super::taken::Taken;
 use super::{CreateNetwork, CreateService, Intent, IntentError, floating, networks, policies, services};
-use crate::cluster::typed::TypedService;
 
 /// The arguments of [`super::Command::Batch`]. Only the result must be valid: two services can swap their ports, and a
 /// service can move to a network that replaces its former one. A batch that arrives twice changes nothing the second time.
@@ -74,15 +73,15 @@ impl Batch {
         for id in &self.remove_services {
             intent.services.remove(id);
         }
-        let puts = Vec::from_iter(
-            self.put_services.iter().map(|request| (request, TypedService::of(&request.labels))),
-        );
+        let chosen_vips = |request: &CreateService| {
+            services::chosen_vips(before, &request.options, &request.labels).unwrap_or_default()
+        };
         // What a service has had must not be in the way of the others.
-        for (request, typed) in &puts {
+        for request in &self.put_services {
             if let Some(mut service) = intent.services.get(&request.id).cloned() {
                 service.publish.clear();
                 service.networks.clear();
-                let chosen = services::chosen_vips(before, typed).unwrap_or_default();
+                let chosen = chosen_vips(request);
                 let is_replaced = |vip: &Vip| {
                     let subnet = before.networks.get(&vip.network).and_then(|it| it.subnet_of(vip.address));
                     chosen
@@ -106,10 +105,9 @@ impl Batch {
         }
         let mut taken = Taken::default();
         // No other service must be given an address that one of these has chosen.
-        let (choosing, others): (Vec<_>, Vec<_>) = puts.iter().partition(|(_, typed)| {
-            services::chosen_vips(before, typed).is_ok_and(|chosen| !chosen.is_empty())
-        });
-        for (request, _) in choosing.into_iter().chain(others) {
+        let (choosing, others): (Vec<_>, Vec<_>) =
+            self.put_services.iter().partition(|request| !chosen_vips(request).is_empty());
+        for request in choosing.into_iter().chain(others) {
             services::put(&mut intent, &mut taken, request)
                 .map_err(|error| (BatchPart::Service(request.name.clone()), Box::new(error)))?;
         }
@@ -126,9 +124,9 @@ impl Batch {
         }
         floating::put_all(&mut intent, &self.put_floating)
             .map_err(|(name, error)| (BatchPart::Floating(name), Box::new(error.into())))?;
-        for (request, typed) in &puts {
+        for request in &self.put_services {
             intent
-                .check_egress(typed)
+                .check_egress(Some(&request.options.egress), &request.labels)
                 .map_err(|error| (BatchPart::Service(request.name.clone()), Box::new(error)))?;
         }
         let is_changed = (&intent.networks, &intent.services, &intent.policies, &intent.floating)

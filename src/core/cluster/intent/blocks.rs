@@ -13,8 +13,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use overlay_api::model::{Level, Network, NodeId, Subnet};
+use overlay_api::model::{Level, NodeId, Subnet};
 use serde::{Deserialize, Serialize};
+
+use crate::cluster::model::Network;
 
 /// The largest number of addresses in a block.
 const MAX_BLOCK_SIZE: u128 = 64;

@@ -11,9 +11,10 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use overlay_api::model::{Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId};
+use overlay_api::model::{Endpoint, EndpointId, MacAddr, NetworkId, NodeId};
 
 use super::{Intent, IntentError};
+use crate::cluster::model::Network;
 
 /// Something that an endpoint claims in its network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

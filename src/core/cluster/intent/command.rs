@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use overlay_api::model::{
-    Availability, ClusterOptions, Constraint, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId,
-    NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions,
+    Availability, ClusterOptions, Constraint, EndpointId, Labels, Level, MacAddr, Name, NetworkId,
+    NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, ServiceId, ServiceOptions,
     ServiceOptionsChange,
 };
 use overlay_api::{NetworkUpdate, NodeUpdate};
@@ -16,6 +16,7 @@ use super::{
     BanCommand, Batch, Block, CaKeys, Cluster, FloatingCommand, PolicyCommand, SecretString, Secrets,
     SetTunnel, State, Transition,
 };
+use crate::cluster::model::{Network, Service};
 
 /// A requested change of the managers' state. The proposer draws all random values in it, such as ids, because `apply`
 /// must be deterministic.
@@ -318,6 +319,14 @@ pub struct CreateService {
     pub labels: Labels,
 }
 
+impl From<Service> for CreateService {
+    fn from(service: Service) -> Self {
+        let labels = service.shown_labels();
+        let Service { id, name, networks, publish, options, .. } = service;
+        Self { id, name, networks, publish, options, labels }
+    }
+}
+
 /// The changes that [`Command::UpdateService`] makes. A field that is `None` or empty changes nothing.
 ///
 /// Removals come before additions. It is no error to add something that exists, or to remove a network or label that
@@ -348,6 +357,7 @@ pub struct ServiceChange {
 
 /// The result of a command that succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "a reply is never stored")]
 pub enum Reply {
     /// The command succeeded and returns no value.
     Done,

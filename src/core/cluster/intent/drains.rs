@@ -4,10 +4,11 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use overlay_api::model::{Availability, Endpoint, EndpointId, Node, NodeId, PublishMode, Service, ServiceId};
+use overlay_api::model::{Availability, Endpoint, EndpointId, Node, NodeId, PublishMode, ServiceId};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Intent, ServiceKey};
+use crate::cluster::model::Service;
 
 /// The shortest and the longest time for which a host drains before it shuts down. systemd waits 90 seconds for a unit.
 const SHUTDOWN_DRAIN: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(60);

@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::{FloatingAddress, Level, Name, Service};
+use overlay_api::model::{EGRESS_LABEL, Egress, FloatingAddress, Labels, Level, Name, OrNone};
 use overlay_api::{ApiError, ErrorCode, FloatingUpdate};
 use serde::{Deserialize, Serialize};
 
-use super::{FloatingError, Intent, IntentError};
-use crate::cluster::typed::{Egress, TypedService};
+use super::{FloatingError, Intent, IntentError, ServiceKey};
+use crate::cluster::model::Service;
 
 /// How many floating addresses a cluster has at most. What a node says about them travels in one record.
 pub const MAX_FLOATING: usize = 16;
@@ -35,7 +35,7 @@ impl Intent {
     /// # Errors
     /// [`FloatingError::NoSuchAddress`].
     pub fn egress_address(&self, egress: &Egress) -> Result<&FloatingAddress, IntentError> {
-        self.find_floating(&egress.reference, egress.ip)
+        self.find_floating(&egress.0, egress.ip())
     }
 
     fn find_floating(&self, reference: &str, ip: Option<IpAddr>) -> Result<&FloatingAddress, IntentError> {
@@ -51,16 +51,21 @@ impl Intent {
     /// A service that leaves from this address.
     pub fn leaving_from(&self, address: &FloatingAddress) -> Option<&Service> {
         let names_it = |egress: &Egress| self.egress_address(egress).is_ok_and(|it| it.name == address.name);
-        let mut services = self.services.with_options();
-        services
-            .find(|(_, typed)| typed.traffic.egress.as_ref().is_some_and(names_it))
-            .map(|(service, _)| service)
+        self.services.with(ServiceKey::Egress).find(|it| it.options.egress.0.as_ref().is_some_and(names_it))
     }
 
-    /// Checks that the address exists from which a service with these options is to leave.
-    pub(super) fn check_egress(&self, typed: &TypedService) -> Result<(), IntentError> {
-        let named = typed.traffic.egress.as_ref().filter(|_| self.level() >= Level::FIFTH);
-        named.map_or(Ok(()), |egress| self.egress_address(egress).map(drop))
+    /// Checks that the address exists which a command names for a service, as its option or in its label.
+    pub(super) fn check_egress(
+        &self,
+        option: Option<&OrNone<Egress>>,
+        labels: &Labels,
+    ) -> Result<(), IntentError> {
+        let named = option
+            .and_then(|it| Some(it.0.as_ref()?.0.as_str()))
+            .or(labels.get(EGRESS_LABEL).map(|it| it.trim()));
+        named
+            .filter(|_| self.level() >= Level::FIFTH)
+            .map_or(Ok(()), |it| self.floating_address(it).map(drop))
     }
 
     /// Checks that no service leaves from the address with this name.
@@ -120,9 +125,9 @@ impl Intent {
 
     /// Checks that no service names its egress address, which is called `name`, by this IP address.
     fn check_unnamed(&self, ip: IpAddr, name: &Name) -> Result<(), ApiError> {
-        let mut services = self.services.with_options();
-        let Some((service, _)) =
-            services.find(|(_, typed)| typed.traffic.egress.as_ref().is_some_and(|it| it.ip == Some(ip)))
+        let mut services = self.services.with(ServiceKey::Egress);
+        let Some(service) =
+            services.find(|it| it.options.egress.0.as_ref().is_some_and(|it| it.ip() == Some(ip)))
         else {
             return Ok(());
         };

@@ -1,10 +1,11 @@
 //! The cluster's level. It rises when a command first needs that, and only if all nodes support the new level. The rise
 //! is an entry of the log, so the entries before it keep their meaning.
 
-use overlay_api::model::{Labels, Level, Network, NetworkOptions, Node, Preference, Service, ServiceOptions};
+use overlay_api::model::{Labels, Level, Multicast, NetworkOptions, Node, Preference, ServiceOptions};
 
 use super::{Batch, Command, CreateService, Intent, IntentError, ServiceChange};
-use crate::cluster::typed::{TypedNetwork, TypedService};
+use crate::cluster::migrations;
+use crate::cluster::model::{Network, Service};
 
 impl Command {
     /// The level that a cluster needs for this command. A new command, field or value needs a new level, because older
@@ -93,12 +94,21 @@ impl NeedsLevel for CreateService {
 
 fn of_network(options: &NetworkOptions, labels: &Labels) -> Level {
     let is_of_base = options.constraints.is_empty();
-    TypedNetwork::of(labels).level().max(if is_of_base { Level::BASE } else { Level::FOURTH })
+    (if Multicast::of_labels(labels) == Ok(None) { Level::BASE } else { Level::FIFTH }).max(if is_of_base {
+        Level::BASE
+    } else {
+        Level::FOURTH
+    })
+}
+
+fn of_labels(labels: &Labels) -> Level {
+    let keys = ["overlay.bandwidth.in", "overlay.bandwidth.out", "overlay.egress", "overlay.vip"];
+    if keys.iter().any(|it| labels.contains_key(*it)) { Level::FIFTH } else { Level::BASE }
 }
 
 fn of_service(options: &ServiceOptions, labels: &Labels) -> Level {
     let is_of_base = options.constraints.is_empty() && options.prefer == Preference::None;
-    TypedService::of(labels).level.max(if is_of_base { Level::BASE } else { Level::FOURTH })
+    of_labels(labels).max(if is_of_base { Level::BASE } else { Level::FOURTH })
 }
 
 impl ServiceChange {
@@ -115,7 +125,7 @@ impl ServiceChange {
             && self.options.constraints.is_none()
             && self.constraints_rm.is_empty()
             && self.constraints_add.is_empty();
-        TypedService::of(&self.labels_add).level.max(if is_of_base { Level::BASE } else { Level::FOURTH })
+        of_labels(&self.labels_add).max(if is_of_base { Level::BASE } else { Level::FOURTH })
     }
 }
 
@@ -147,6 +157,7 @@ pub(super) fn raise(intent: &mut Intent, level: Level) -> Result<bool, IntentErr
     cluster.level = cluster.level.max(level);
     if rises {
         intent.move_projects_to_table();
+        migrations::options::move_to_fields(intent);
     }
     Ok(rises)
 }

@@ -61,7 +61,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::{Ban, FloatingAddress};
-use overlay_api::model::{Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, Subnet};
+use overlay_api::model::{Name, NetworkId, Node, NodeId, Policy, ServiceId, Subnet};
 use overlay_api::text::Hinted;
 use serde::{Deserialize, Serialize};
 
@@ -104,6 +104,7 @@ pub use subnets::warning_of_docker_pool;
 
 use super::projects::ProjectTable;
 use super::typed::TypedMap;
+use crate::cluster::model::{Network, Service};
 
 /// Everything that users asked for, as of one version. A copy is cheap, because it shares its objects with the original.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

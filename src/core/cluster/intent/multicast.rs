@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{Labels, Level, Multicast, Network, NetworkId, Subnet};
+use overlay_api::model::{Labels, Level, Multicast, NetworkId, Subnet};
 use overlay_api::{ApiError, ErrorCode, NetworkUpdate};
 
 use super::{Command, Intent, IntentError, MulticastError, Reply};
-use crate::cluster::typed::TypedNetwork;
+use crate::cluster::model::Network;
 
 impl Intent {
     /// Below the fifth level, the labels are a user's own, and entries of the log must keep their meaning.
     fn checked_multicast(&self, network: NetworkId) -> Option<&Multicast> {
-        self.networks.typed(network).multicast.as_ref().filter(|_| self.level() >= Level::FIFTH)
+        self.networks.get(&network)?.multicast.as_ref().filter(|_| self.level() >= Level::FIFTH)
     }
 
     /// The shared addresses of a network.
@@ -53,11 +53,9 @@ pub(super) fn check(intent: &Intent, network: &Network) -> Result<(), MulticastE
     if intent.level() < Level::FIFTH {
         return Ok(());
     }
-    let TypedNetwork { multicast, invalid } = TypedNetwork::of(&network.labels);
-    if let Some(what) = invalid {
-        return Err(MulticastError::Invalid { what });
-    }
-    for address in multicast.unwrap_or_default().shared.into_keys() {
+    Multicast::of_labels(&network.labels)
+        .map_err(|error| MulticastError::Invalid { what: error.to_string() })?;
+    for address in network.multicast.iter().flat_map(|it| it.shared.keys().copied()) {
         let subnet = network.subnet_of(address);
         let what = match (subnet, intent.service_with_vip(network.id, address)) {
             (None, _) => Some("in none of its subnets".to_owned()),
@@ -72,10 +70,10 @@ pub(super) fn check(intent: &Intent, network: &Network) -> Result<(), MulticastE
 }
 
 /// The labels of a network after a change.
-fn changed_labels(network: &Network, before: &TypedNetwork, change: &NetworkUpdate) -> Labels {
+fn changed_labels(network: &Network, change: &NetworkUpdate) -> Labels {
     let mut labels = network.labels.clone();
-    let is_on = change.multicast.unwrap_or(before.multicast.is_some());
-    let mut multicast = before.multicast.clone().unwrap_or_default();
+    let is_on = change.multicast.unwrap_or(network.multicast.is_some());
+    let mut multicast = network.multicast.clone().unwrap_or_default();
     multicast.shared.retain(|address, _| !change.shared_addresses_rm.contains(address));
     multicast.shared.extend(change.shared_addresses_add.clone());
     Multicast::remove_labels(&mut labels);
@@ -90,8 +88,8 @@ pub(super) fn update(
 ) -> Result<Reply, IntentError> {
     let unknown = || IntentError::NoSuchNetwork { reference: id.to_string() };
     let before = intent.networks.get(&id).ok_or_else(unknown)?;
-    let network =
-        Network { labels: changed_labels(before, intent.networks.typed(id), change), ..before.clone() };
+    let mut network = Network { labels: changed_labels(before, change), multicast: None, ..before.clone() };
+    network.read_labels(intent.level());
     check(intent, &network)?;
     intent.version += u64::from(network != *before);
     intent.networks.insert(id, network.clone());
@@ -105,9 +103,8 @@ impl Command {
     /// An address to remove is not shared.
     pub fn of_update(network: &Network, change: NetworkUpdate) -> Result<Option<Self>, ApiError> {
         let name = &network.name;
-        let before = TypedNetwork::of(&network.labels);
         let is_shared =
-            |address: &IpAddr| before.multicast.as_ref().is_some_and(|it| it.shared.contains_key(address));
+            |address: &IpAddr| network.multicast.as_ref().is_some_and(|it| it.shared.contains_key(address));
         if let Some(address) = change.shared_addresses_rm.iter().find(|address| !is_shared(address)) {
             let error =
                 ApiError::new(ErrorCode::NotFound, format!("{address} is no shared address of {name}"));
@@ -115,8 +112,8 @@ impl Command {
                 error.hint(format!("`overlayctl network inspect {name}` lists them among the labels"))
             );
         }
-        let after = TypedNetwork::of(&changed_labels(network, &before, &change));
-        let changes = after.invalid.is_some() || after != before;
+        let after = Multicast::of_labels(&changed_labels(network, &change));
+        let changes = after.is_err() || after != Multicast::of_labels(&network.shown_labels());
         Ok(changes.then_some(Self::UpdateNetwork { id: network.id, change }))
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Labels, Network, NetworkId, NetworkOptions, Vni};
+use overlay_api::model::{Labels, NetworkId, NetworkOptions, Vni};
 
 use super::{CreateNetwork, Intent, IntentError, Reply, ServiceError, constraints, multicast, subnets};
+use crate::cluster::model::Network;
 
 /// The lowest VNI for new networks. Lower VNIs, which include all VLAN ids, are left to other users of VXLAN.
 const FIRST_VNI: u32 = 4097;
@@ -17,14 +18,16 @@ pub(super) fn create(intent: &mut Intent, request: &CreateNetwork) -> Result<Rep
     if intent.network_named(&request.name).is_some() {
         return Err(IntentError::NetworkExists { name: request.name.clone() });
     }
-    let network = Network {
+    let mut network = Network {
         id: request.id,
         name: request.name.clone(),
         vni: free_vni(intent)?,
         subnets: subnets::of_new_network(intent, request)?,
         options: request.options.clone(),
         labels: request.labels.clone(),
+        multicast: None,
     };
+    network.read_labels(intent.level());
     check_options(intent, &network)?;
     subnets::check_overlap(intent, &network)?;
     intent.networks.insert(network.id, network.clone());
@@ -56,7 +59,8 @@ pub(super) fn update(
     let before =
         intent.networks.get(&id).ok_or_else(|| IntentError::NoSuchNetwork { reference: id.to_string() })?;
     let options = NetworkOptions { internal: before.options.internal, ..options.clone() };
-    let network = Network { options, labels: labels.clone(), ..before.clone() };
+    let mut network = Network { options, labels: labels.clone(), multicast: None, ..before.clone() };
+    network.read_labels(intent.level());
     check_options(intent, &network)?;
     if before.options.allow_overlap && !network.options.allow_overlap {
         subnets::check_overlap(intent, &network)?;

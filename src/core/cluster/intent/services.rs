@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use overlay_api::model::{
-    EndpointId, EndpointMode, Level, Network, NetworkId, Node, PortRange, Protocol, Publish, Seconds,
-    Service, ServiceId, ServiceOptions, Subnet, VIP_LABEL, Vip,
+    ChosenVips, EndpointId, EndpointMode, Labels, Level, NetworkId, Node, PortRange, Protocol, Publish,
+    Seconds, ServiceId, ServiceOptions, Subnet, VIP_LABEL, Vip,
 };
 
 use super::error::service::PortUse;
@@ -13,14 +13,14 @@ use super::taken::{Taken, ports_of_node};
 use super::{
     CreateService, Grants, Intent, IntentError, Reply, ServiceChange, ServiceError, ServiceKey, constraints,
 };
-use crate::cluster::typed::TypedService;
+use crate::cluster::model::{LabelledFields, Network, Service};
 
 /// The largest number of ports and ranges that a service can publish. There is a limit because each is compared with
 /// every other.
 pub const MAX_PUBLISHED: usize = 100;
 
 pub(super) fn create(intent: &mut Intent, request: &CreateService) -> Result<Reply, IntentError> {
-    intent.check_egress(&TypedService::of(&request.labels))?;
+    intent.check_egress(Some(&request.options.egress), &request.labels)?;
     create_beside(intent, &mut Taken::default(), request)
 }
 
@@ -45,6 +45,8 @@ fn create_beside(
         vips: Vec::new(),
         drained: BTreeMap::new(),
         labels: request.labels.clone(),
+        awaited: None,
+        takes_aliases: false,
     };
     check_and_store(intent, taken, service)
 }
@@ -61,6 +63,8 @@ pub(super) fn put(
         publish: request.publish.clone(),
         options: request.options.clone(),
         labels: request.labels.clone(),
+        awaited: None,
+        takes_aliases: false,
         ..before.clone()
     };
     check_and_store(intent, taken, service)
@@ -72,7 +76,7 @@ pub(super) fn update(
     change: &ServiceChange,
 ) -> Result<Reply, IntentError> {
     let mut service = find(intent, id)?.clone();
-    intent.check_egress(&TypedService::of(&change.labels_add))?;
+    intent.check_egress(change.options.egress.as_ref(), &change.labels_add)?;
     service.networks.retain(|network| !change.networks_rm.contains(network));
     service.networks.extend(&change.networks_add);
     service.networks = deduplicated(&service.networks);
@@ -81,9 +85,13 @@ pub(super) fn update(
     }
     let new = change.publish_add.iter().filter(|new| !service.publish.contains(new));
     service.publish.extend(new.copied().collect::<Vec<Publish>>());
+    service.unset(|key| change.labels_add.contains_key(key) || change.labels_rm.iter().any(|it| it == key));
     service.options = change.options_of(&service);
     service.labels.retain(|key, _| !change.labels_rm.contains(key));
     service.labels.extend(change.labels_add.clone());
+    for option in LabelledFields::options().filter(|it| (it.is_in)(&change.options)) {
+        service.labels.remove(option.label);
+    }
     check_and_store(intent, &mut Taken::default(), service)
 }
 
@@ -136,8 +144,9 @@ pub(super) fn put_back(intent: &mut Intent, mut service: Service) -> Result<Repl
             && !intent.reserved_in(*network).contains(address)
     });
     let is_kept = |address: &IpAddr| service.vips.iter().any(|vip| vip.address == *address);
-    if !chosen_vips(intent, &TypedService::of(&service.labels)).is_ok_and(|chosen| chosen.iter().all(is_kept))
+    if !chosen_vips(intent, &service.options, &service.labels).is_ok_and(|chosen| chosen.iter().all(is_kept))
     {
+        service.options.vip = ChosenVips::default();
         service.labels.remove(VIP_LABEL);
     }
     check_and_store(intent, &mut Taken::default(), service)
@@ -196,6 +205,7 @@ fn check_and_store(
     taken: &mut Taken,
     mut service: Service,
 ) -> Result<Reply, IntentError> {
+    service.read_labels(intent.level());
     if service.networks.is_empty() {
         return Err(ServiceError::NoNetwork { service: service.name }.into());
     }
@@ -274,11 +284,17 @@ fn port_of_node(node: &Node, publish: &Publish) -> Option<(Protocol, u16, PortUs
 }
 
 /// The virtual addresses that a user has chosen for a service. Below the fifth level, their label is a user's own.
-pub(super) fn chosen_vips(intent: &Intent, typed: &TypedService) -> Result<BTreeSet<IpAddr>, ServiceError> {
+pub(super) fn chosen_vips(
+    intent: &Intent,
+    options: &ServiceOptions,
+    labels: &Labels,
+) -> Result<BTreeSet<IpAddr>, ServiceError> {
     if intent.level() < Level::FIFTH {
         return Ok(BTreeSet::new());
     }
-    typed.vips.clone().map_err(|what| ServiceError::InvalidVip { what })
+    let label = labels.get(VIP_LABEL).filter(|_| options.vip.0.is_empty());
+    let chosen = label.map_or_else(|| Ok(options.vip.clone()), |list| ChosenVips::of_list(list));
+    chosen.map(|it| it.0).map_err(|error| ServiceError::InvalidVip { what: error.to_string() })
 }
 
 /// Checks that a service can have the address that a user has chosen in this subnet.
@@ -306,7 +322,7 @@ fn check_vip(
 /// Chooses the service's virtual addresses, one in each subnet of its networks. Existing addresses stay, unless a user has chosen
 /// others.
 fn vips(intent: &Intent, taken: &mut Taken, service: &Service) -> Result<Vec<Vip>, ServiceError> {
-    let chosen = chosen_vips(intent, &TypedService::of(&service.labels))?;
+    let chosen = chosen_vips(intent, &service.options, &service.labels)?;
     let mut vips = Vec::new();
     let networks = service.networks.iter().filter(|_| service.options.endpoint_mode == EndpointMode::Vip);
     for network in networks.filter_map(|id| intent.networks.get(id)) {

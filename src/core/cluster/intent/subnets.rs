@@ -3,10 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
-use overlay_api::model::{Network, Node, Subnet};
+use overlay_api::model::{Node, Subnet};
 use overlay_api::text::Hinted;
 
 use super::{CreateNetwork, Intent, IntentError};
+use crate::cluster::model::Network;
 
 /// The range that provides a network's IPv4 subnet if the user gives none.
 const DEFAULT_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8);

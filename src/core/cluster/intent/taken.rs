@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::{NetworkId, Node, Protocol, Publish, Service, Subnet};
+use overlay_api::model::{NetworkId, Node, Protocol, Publish, Subnet};
 
 use super::error::service::PortUse;
 use super::{Grants, Intent};
+use crate::cluster::model::Service;
 
 #[derive(Default)]
 pub(super) struct Taken {

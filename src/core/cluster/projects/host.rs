@@ -33,7 +33,7 @@ pub struct ProjectOnHost {
     /// What the node's spares are for, by their services.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub spares: BTreeMap<String, Assignment>,
-    /// The [current releases](crate::cluster::typed::release::Mark) of the services whose deployment has missed the node.
+    /// The [current releases](crate::cluster::model::release::Mark) of the services whose deployment has missed the node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub current: BTreeMap<String, String>,
     /// The serial number of the history after which an `up` has begun and not succeeded.

@@ -4,10 +4,11 @@
 use std::net::IpAddr;
 
 use overlay_api::EndpointAttach;
-use overlay_api::model::{Attachment, Endpoint, EndpointId, Name, NodeId};
+use overlay_api::model::{Endpoint, EndpointId, Name, NodeId};
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 
 /// Whether a request replaces a missing endpoint. It does if the user chose the endpoint's name, MAC address or IP
@@ -53,8 +54,8 @@ pub fn is_replaced(
 #[cfg(test)]
 mod tests {
     use overlay_api::EndpointAttach;
-    use overlay_api::model::Attachment;
 
+    use crate::cluster::model::Attachment;
     use crate::containers::attach::tests::{attach, refused};
     use crate::fixtures::{World, attach_request, attachment};
 

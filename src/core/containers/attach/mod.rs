@@ -14,15 +14,15 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use overlay_api::model::{
-    Attachment, Availability, CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, HOST_LABEL, MacAddr,
-    NetnsRef, Network, NetworkId, Node, NodeId, Publish, PublishMode, ServiceDeclaration, ServiceMembership,
-    Subnet, by_family, check_ifname,
+    Availability, CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, HOST_LABEL, MacAddr, NetworkId, Node,
+    NodeId, Publish, PublishMode, ServiceDeclaration, ServiceMembership, Subnet, by_family, check_ifname,
 };
 
 use self::names::Names;
 use super::quarantine::Quarantine;
 use crate::cluster::facts::View;
 use crate::cluster::intent::{Command, GrantBlock, GrantMac, Grants, Intent, IntentError};
+use crate::cluster::model::{Attachment, NetnsRef, Network};
 use crate::cluster::shared::SharedMap;
 use crate::services::declared::Members;
 use crate::services::health;
@@ -164,6 +164,7 @@ pub fn plan(
         ports: host_ports(request),
         awaits_handover: request.handover,
         default_route: request.default_route.clone(),
+        lease: None,
     }))
 }
 
@@ -212,8 +213,7 @@ pub fn update(
         && let Some(membership) = &mut endpoint.service
     {
         let service = context.intent.service_named(&membership.service);
-        membership.health =
-            health::before_checks(context.intent, service, endpoint.container_info.as_ref(), context.now);
+        membership.health = health::before_checks(service, endpoint.container_info.as_ref(), context.now);
     }
     Ok(attachment)
 }
@@ -292,8 +292,7 @@ impl<'a> AttachContext<'a> {
         }
         self.intent.check_in_service(self.me, service).map_err(IntentError::from)?;
         let weight = request.weight.unwrap_or_default();
-        let health =
-            health::before_checks(self.intent, Some(service), request.container_info.as_ref(), self.now);
+        let health = health::before_checks(Some(service), request.container_info.as_ref(), self.now);
         Ok(Some(ServiceMembership { health, ..ServiceMembership::new(service.name.clone(), weight) }))
     }
 

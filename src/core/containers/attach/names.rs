@@ -8,9 +8,10 @@
 use std::iter;
 
 use overlay_api::EndpointAttach;
-use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, Endpoint, HOST_LABEL, Name, Network, NodeId};
+use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, Endpoint, HOST_LABEL, Name, NodeId};
 
 use super::{AttachContext, AttachError};
+use crate::cluster::model::Network;
 
 /// The fields of an endpoint that have its names.
 pub(super) struct Names {

@@ -1,10 +1,11 @@
 //! Finds the endpoint or backend that a user names.
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId, Service};
+use overlay_api::model::{Endpoint, EndpointId, NodeId};
 
 use super::AttachError;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, Service};
 use crate::cluster::shared::SharedMap;
 
 /// An endpoint and its node.

@@ -9,9 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, NetworkId, NodeId, Service};
+use overlay_api::model::{Endpoint, EndpointId, NetworkId, NodeId};
 
 use crate::cluster::intent::{Block, Claim, Command, GrantBlock, GrantMac, Intent, ReleaseBlock, ServiceKey};
+use crate::cluster::model::{Attachment, Service};
 
 /// The grants that this node no longer uses. Once this node has proposed to return a grant, it must not use the
 /// addresses again, because a manager may have given them to another node.

@@ -5,12 +5,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use overlay_api::model::{
-    Attachment, Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, EndpointId,
-    ExposedPort, HealthState, LabelPrefixes, Labels, MacAddr, Name, Network, NetworkId, NodeId, Service,
+    Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, EndpointId, ExposedPort,
+    HealthState, LabelPrefixes, Labels, MacAddr, Name, NetworkId, NodeId,
 };
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, Network, Service};
 use crate::cluster::shared::SharedMap;
 use crate::services::outdated;
 use crate::services::status::{BackendStatus, Pool};
@@ -72,7 +73,7 @@ impl Catalog {
     /// Makes the catalog. It shares unchanged containers with `previous`, which slow readers of events may still hold.
     pub fn new(input: &CatalogInput<'_>, previous: &Self) -> Self {
         let networks = input.intent.networks.values().map(|network| {
-            let labels = input.shown(&network.labels).collect();
+            let labels = input.shown(&network.shown_labels()).collect();
             (network.id, Arc::new(Network { labels, ..network.clone() }))
         });
         let mut catalog = Self { networks: networks.collect(), containers: BTreeMap::new() };

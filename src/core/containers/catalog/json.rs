@@ -3,10 +3,11 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::{HealthState, Network};
+use overlay_api::model::HealthState;
 use serde_json::{Map, Value, json};
 
 use super::containers::{Catalog, Container, Interface};
+use crate::cluster::model::Network;
 
 /// The version of Docker's API that the answers follow. Requests may name any.
 pub const API_VERSION: &str = "1.44";

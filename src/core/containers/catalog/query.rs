@@ -3,13 +3,14 @@
 use std::iter::once;
 use std::sync::Arc;
 
-use overlay_api::model::{ExposedPort, HealthState, Name, Network, PortRange};
+use overlay_api::model::{ExposedPort, HealthState, Name, PortRange};
 use serde_json::Value;
 
 use super::containers::{Catalog, Container, Interface};
 use super::error::DockerApiError;
 use super::filters::Filters;
 use super::json;
+use crate::cluster::model::Network;
 
 const CONTAINER_FILTERS: [&str; 7] = ["expose", "health", "id", "label", "name", "network", "status"];
 const NETWORK_FILTERS: [&str; 6] = ["driver", "id", "label", "name", "scope", "type"];

@@ -16,17 +16,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Attachment, CONTAINER_LABEL, ContainerState, DefaultRoute, Endpoint, EndpointId, HELD_LABEL,
-    IDENTITY_LABEL, MacAddr, Name, NetnsId, NetnsRef, NodeId, Vni,
+    CONTAINER_LABEL, ContainerState, DefaultRoute, Endpoint, EndpointId, HELD_LABEL, IDENTITY_LABEL, MacAddr,
+    Name, NodeId, Vni,
 };
 use overlay_api::{ApiError, ErrorCode, HOLD_TIME, HoldAction, HoldRequest};
 
 pub use self::requests::Activity;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::TypedMap;
+use crate::cluster::model::{Attachment, NetnsId, NetnsRef};
+use crate::cluster::shared::SharedMap;
 
-type Attachments = TypedMap<EndpointId, Attachment>;
+type Attachments = SharedMap<EndpointId, Attachment>;
 
 /// The holds of one node.
 #[derive(Debug, Clone, Default)]
@@ -210,6 +211,7 @@ fn placeholder(endpoint: &Endpoint, container: u64) -> Attachment {
         ports: Vec::new(),
         awaits_handover: false,
         default_route: DefaultRoute::Fallback,
+        lease: None,
     }
 }
 

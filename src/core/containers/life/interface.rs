@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Attachment, IFNAME_PREFIX_LABEL, NetnsRef, Network};
+use overlay_api::model::IFNAME_PREFIX_LABEL;
 
 use super::Machine;
+use crate::cluster::model::{Attachment, NetnsRef, Network};
 
 /// The prefix in a network without [`overlay_api::model::IFNAME_PREFIX_OPTION`].
 pub const DEFAULT_IFNAME_PREFIX: &str = "ovl";

@@ -9,16 +9,16 @@
 use std::cmp::Reverse;
 
 use overlay_api::model::{
-    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, ContainerInfo, ContainerState, DefaultRoute, Endpoint,
-    EndpointId, FIRST_LABEL, HealthState, IFNAME_PREFIX_LABEL, Labels, Name, NetnsId, NetnsRef, Network,
-    STATIC_LABEL,
+    CONNECTION_LABEL, CONTAINER_LABEL, ContainerInfo, ContainerState, DefaultRoute, Endpoint, EndpointId,
+    FIRST_LABEL, HealthState, IFNAME_PREFIX_LABEL, Labels, Name, STATIC_LABEL,
 };
 use overlay_api::{ContainerAdmit, ContainerJoin, ContainerSpec, EndpointAttach};
 
 use super::interface::{DEFAULT_IFNAME_PREFIX, Naming};
-use super::stage::{self, Lease, Stage};
+use super::stage::{self, Stage};
 use super::start::plan;
 use super::{Halt, Machine, StepError};
+use crate::cluster::model::{Attachment, Lease, NetnsId, NetnsRef, Network};
 use crate::containers::attach::{self, Random};
 use crate::services::declared::is_declared;
 
@@ -49,7 +49,7 @@ impl Machine<'_> {
             return Ok(attached.endpoint.id);
         }
         // A Docker that tells names would take the container out of the network. `Admit` has found nothing wrong.
-        let lease = self.admitted(&join.connection).and_then(|it| Lease::of(&it.endpoint));
+        let lease = self.admitted(&join.connection).and_then(|it| it.lease.as_ref());
         let tells_names = lease.is_some_and(|lease| lease.name.is_some());
         let without_service = if tells_names { WithoutService::Attach } else { WithoutService::Refuse };
         self.attach(join, self.input.netns.clone(), without_service)
@@ -70,9 +70,10 @@ impl Machine<'_> {
         netns: NetnsRef,
         without_service: WithoutService,
     ) -> Result<EndpointId, Halt> {
-        let reserved = self.admitted(&join.connection).ok_or(StepError::NotReserved)?.endpoint.clone();
+        let Attachment { endpoint: reserved, lease, .. } =
+            self.admitted(&join.connection).ok_or(StepError::NotReserved)?.clone();
         let network = self.network(reserved.network)?;
-        let lease = Lease::of(&reserved).unwrap_or_default();
+        let lease = lease.unwrap_or_default();
         let Joiner { name, info, declared, is_first_network } = self.introduce(join, &reserved, network);
         // Docker connects a container once to a network. So an earlier connection has ended, and a crash has lost that step.
         self.present.retain(|_, it| !is_of(&it.endpoint, &join.container, network));
@@ -104,7 +105,7 @@ impl Machine<'_> {
         let now = self.now();
         self.missing.retain(|_, reserved| {
             !attach::replaces(&request, &reserved.endpoint, intent)
-                || Stage::of(&reserved.endpoint, now) != Stage::Stopped
+                || Stage::of(reserved, now) != Stage::Stopped
         });
         let random = self.random_for(&reserved);
         // No service is created for a container that is refused for another reason.
@@ -127,7 +128,7 @@ impl Machine<'_> {
             attachment.endpoint.ip6 = None;
         }
         // An agent that crashes before it has made the interface finds a reservation, and the step is repeated.
-        lease.grant(&mut attachment.endpoint, now);
+        lease.grant(&mut attachment, now);
         Ok(self.store(attachment))
     }
 

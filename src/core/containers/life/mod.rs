@@ -36,13 +36,12 @@ mod vacated;
 
 use std::time::Duration;
 
-use overlay_api::model::{
-    Attachment, EndpointId, Labels, NetnsRef, Network, NetworkId, ServiceDeclaration, ServiceOptions,
-};
+use overlay_api::model::{EndpointId, Labels, NetworkId, ServiceDeclaration, ServiceOptions};
 use overlay_api::{ApiError, ContainerStep};
 
 use super::attach::{AttachContext, Random};
 use crate::cluster::intent::Command;
+use crate::cluster::model::{Attachment, NetnsRef, Network};
 use crate::cluster::shared::SharedMap;
 use crate::services::{declared, outdated};
 

@@ -1,31 +1,24 @@
 //! The steps of a container that has joined. A step for a connection that has ended changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use overlay_api::model::{
-    Attachment, CONTAINER_LABEL, DefaultRoute, Endpoint, EndpointId, LEASE_LABEL, Labels, NetnsRef,
-};
+use overlay_api::model::{CONTAINER_LABEL, DefaultRoute, Endpoint, EndpointId, Labels};
 use overlay_api::{EndpointRow, EndpointUpdate};
 
 use super::stage::{self, Stage};
 use super::{Halt, Machine};
+use crate::cluster::model::{Attachment, NetnsRef};
 use crate::containers::attach;
 use crate::services::declared::{DOCKER_PORTS_LABEL, HOST_BITS_LABEL, is_declared};
 use crate::services::families;
 
 /// Whether the driver shall send `Forget` for an endpoint: it is reserved for a container that was removed or has left the
 /// network, or for a start that has failed. `containers` has the names of the networks of each of Docker's containers, by id.
-/// The driver reads it after the endpoint, so that it lacks no new container.
-pub fn is_abandoned(
-    row: &EndpointRow,
-    containers: &BTreeMap<String, BTreeSet<String>>,
-    now: Duration,
-) -> bool {
+/// The driver reads it after the endpoint, so that it lacks no new container. The agent forgets none that has a lease.
+pub fn is_abandoned(row: &EndpointRow, containers: &BTreeMap<String, BTreeSet<String>>) -> bool {
     let networks = stage::owner(&row.endpoint).and_then(|id| containers.get(id));
     row.is_reserved()
         && row.endpoint.is_joined_by_docker()
-        && Stage::of(&row.endpoint, now) == Stage::Stopped
         && !networks.is_some_and(|networks| networks.contains(row.network_name.as_str()))
 }
 
@@ -33,7 +26,7 @@ impl Machine<'_> {
     pub(super) fn hand_over(&mut self, connection: &str) -> Option<EndpointId> {
         let mut attachment = self.attached(connection)?.clone();
         attachment.awaits_handover = false;
-        attachment.endpoint.labels.remove(LEASE_LABEL);
+        attachment.lease = None;
         Some(self.store(attachment))
     }
 
@@ -93,8 +86,7 @@ impl Machine<'_> {
         if let Some(id) = self.admitted(connection).map(|it| it.endpoint.id) {
             self.end_lease(id);
         }
-        let Attachment { mut endpoint, ifname, .. } = self.attached(connection)?.clone();
-        endpoint.labels.remove(LEASE_LABEL);
+        let Attachment { endpoint, ifname, .. } = self.attached(connection)?.clone();
         // A MAC address that the user has chosen is free for other containers meanwhile.
         let network = self.before.intent.networks.get(&endpoint.network);
         let derived = network.and_then(|it| it.derived_mac(it.primary_address(endpoint.addresses())?));
@@ -102,6 +94,7 @@ impl Machine<'_> {
         Some(self.store(Attachment {
             endpoint: Endpoint { mac, aliases: Vec::new(), service: None, ..endpoint },
             netns: NetnsRef::reservation(),
+            lease: None,
             ifname,
             ports: Vec::new(),
             awaits_handover: false,

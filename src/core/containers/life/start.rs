@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::{
-    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, Endpoint, EndpointId, MacAddr, Name, NetnsRef, Network,
-    NetworkId, Publish, by_family,
+    CONNECTION_LABEL, CONTAINER_LABEL, Endpoint, EndpointId, MacAddr, Name, NetworkId, Publish, by_family,
 };
 use overlay_api::{ContainerAdmit, ContainerOffer, ContainerSpec, EndpointAttach};
 
-use super::stage::{self, Lease, Stage};
+use super::stage::{self, Stage};
 use super::{Halt, Machine, Need, StepError};
 use crate::cluster::intent::IntentError;
+use crate::cluster::model::{Attachment, Lease, NetnsRef, Network};
 use crate::containers::attach::{self, AttachContext, AttachDecision, AttachError, Random};
 use crate::services::declared::Members;
 
@@ -54,7 +54,7 @@ impl Machine<'_> {
         }
         let is_asked = |address: &IpAddr| address.is_ipv6() == offer.ipv6;
         let begun = self.reservations_in(network.id).find(|it| self.stage(it) == Stage::Offered);
-        let mut lease = begun.and_then(|it| Lease::of(&it.endpoint)).unwrap_or_default();
+        let mut lease = begun.and_then(|it| it.lease.clone()).unwrap_or_default();
         lease.name.clone_from(&offer.name);
         lease.chosen.retain(|address| !is_asked(address));
         lease.chosen.extend(offer.chosen);
@@ -123,8 +123,8 @@ impl Machine<'_> {
     /// Ends the offer in a network. Docker has one connection of a name in a network, so an earlier one of `name` ends too.
     fn end_earlier_starts(&mut self, network: NetworkId, name: Option<&String>) {
         let is_over =
-            |lease: Lease| lease.connection.is_none() || (name.is_some() && lease.name.as_ref() == name);
-        let over = self.reservations_in(network).filter(|it| Lease::of(&it.endpoint).is_some_and(is_over));
+            |lease: &Lease| lease.connection.is_none() || (name.is_some() && lease.name.as_ref() == name);
+        let over = self.reservations_in(network).filter(|it| it.lease.as_ref().is_some_and(is_over));
         for id in over.map(|it| it.endpoint.id).collect::<Vec<_>>() {
             self.end_lease(id);
         }
@@ -196,7 +196,7 @@ impl Machine<'_> {
         let leased = self.admitted(&admit.connection).or_else(|| holder(Stage::Offered));
         let network = leased.map(|it| it.endpoint.network).or(admit.network).ok_or(StepError::NotReserved)?;
         let network = self.network(network)?;
-        let mut lease = leased.and_then(|it| Lease::of(&it.endpoint)).unwrap_or_default();
+        let mut lease = leased.and_then(|it| it.lease.clone()).unwrap_or_default();
         lease.connection = Some(admit.connection.clone());
         lease.ifname = admit.ifname.clone();
         lease.without_ipv6 = admit.without_ipv6;
@@ -279,7 +279,7 @@ impl Machine<'_> {
             let Endpoint { id, mac, ip4, ip6, .. } = reservation.endpoint;
             reservation.endpoint = Endpoint { id, mac, ip4, ip6, ..former };
         }
-        wish.lease.grant(&mut reservation.endpoint, self.now());
+        wish.lease.grant(&mut reservation, self.now());
         Ok(self.store(reservation))
     }
 }

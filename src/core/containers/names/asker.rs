@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::net::IpAddr;
 
-use overlay_api::model::{
-    CONTAINER_LABEL, Endpoint, EndpointId, IDENTITY_LABEL, Name, Network, NetworkId, NodeId, Service,
-};
+use overlay_api::model::{CONTAINER_LABEL, Endpoint, EndpointId, IDENTITY_LABEL, Name, NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Network, Service};
 
 /// The containers that Docker runs on this host, by their ids.
 pub type DockerContainers = BTreeMap<String, DockerContainer>;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{Endpoint, EndpointId, Name, NetworkId, NodeId, Service, ServiceId};
+use overlay_api::model::{Endpoint, EndpointId, Name, NetworkId, NodeId, ServiceId};
 
 use crate::cluster::facts::{NodeView, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 use crate::cluster::reachability::RoundTrips;
 use crate::services::status::Pool;
 

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, NetworkId, NodeId};
+use overlay_api::model::{Endpoint, EndpointId, NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::DockerContainers;
 use crate::cluster::facts::{NodeFact, NodeView, Presence, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::reachability::RoundTrips;
-use crate::cluster::typed::{Labelled, TypedMap};
+use crate::cluster::shared::SharedMap;
 use crate::projects::ProjectTable;
 
 /// What one node knows about names at one moment.
@@ -28,7 +29,7 @@ pub struct Knowledge {
     /// Whether the node has just started, and may not know the names on other nodes yet.
     pub lacks_facts: bool,
     /// Its endpoints.
-    pub attachments: Arc<TypedMap<EndpointId, Attachment>>,
+    pub attachments: Arc<SharedMap<EndpointId, Attachment>>,
     /// The containers of this node's Docker.
     pub docker: Arc<DockerContainers>,
     /// How far the other nodes are.
@@ -171,11 +172,11 @@ impl Update {
     }
 }
 
-fn patched<V: Labelled>(
-    known: Option<&TypedMap<EndpointId, V>>,
+fn patched<V: Clone>(
+    known: Option<&SharedMap<EndpointId, V>>,
     outdated: &[EndpointId],
     new: impl Iterator<Item = (EndpointId, V)>,
-) -> TypedMap<EndpointId, V> {
+) -> SharedMap<EndpointId, V> {
     let mut map = known.cloned().unwrap_or_default();
     for id in outdated {
         map.remove(id);

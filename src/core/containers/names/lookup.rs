@@ -5,11 +5,12 @@ use std::iter;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::{Endpoint, EndpointMode, NetworkId, NodeId, Preference, Protocol, Service};
+use overlay_api::model::{Endpoint, EndpointMode, NetworkId, NodeId, Preference, Protocol};
 
 use super::asker::{Asker, NameSource, Scope, project_of};
 use super::directory::Directory;
 use crate::cluster::facts::Presence;
+use crate::cluster::model::Service;
 use crate::services::backends::is_running;
 use crate::services::outliers::Ejection;
 use crate::services::preference::keep_preferred;
@@ -206,9 +207,7 @@ impl Directory {
     /// Compose, and still leads to the container.
     fn stand_in(&self, network: NetworkId, alias: &str, reach: Reach<'_>) -> Option<&Service> {
         let named = self.named_within(network, alias, reach);
-        let service = self
-            .service_of(named.first()?.1)
-            .filter(|service| stand_in::has_aliases(&self.intent, service))?;
+        let service = self.service_of(named.first()?.1).filter(|service| stand_in::has_aliases(service))?;
         let is_alias_of_backend = |(_, endpoint): &(NodeId, &Endpoint)| {
             let mut own_names = endpoint.dns_names().chain([endpoint.name.as_str()]);
             service.is_backend(endpoint)

@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::{Endpoint, Network};
+use overlay_api::model::Endpoint;
 use overlay_api::text::list;
 use overlay_api::{ApiError, ErrorCode};
 
 use super::{Asker, Directory};
+use crate::cluster::model::Network;
 
 impl Directory {
     /// The network that has a name or an address, and the addresses there, those of IPv4 first.

@@ -1,13 +1,14 @@
 use std::sync::Arc;
 
 use overlay_api::model::{
-    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, ContainerInfo, ContainerState, EndpointId, EndpointMode,
-    Health, Name, Protocol, ServiceOptions,
+    CONNECTION_LABEL, CONTAINER_LABEL, ContainerInfo, ContainerState, EndpointId, EndpointMode, Health, Name,
+    Protocol, ServiceOptions,
 };
 
 use super::*;
 use crate::cluster::facts::{NodeView, Presence, View};
 use crate::cluster::intent::Command;
+use crate::cluster::model::Attachment;
 use crate::fixtures::{
     World, apply, attachment, create, create_service, membership, network, node_id, publish, service,
 };
@@ -277,7 +278,7 @@ fn a_name_with_names_below_it_is_a_parent() {
 fn a_service_that_labels_have_left_behind_hides_no_container() {
     let mut world = World::new();
     let mut request = create_service(1, "c5", &[1], &[]);
-    let (key, value) = overlay_api::model::Service::FOLLOWS_LABELS;
+    let (key, value) = crate::cluster::model::Service::FOLLOWS_LABELS;
     request.labels.insert(key.to_owned(), value.to_owned());
     let vip = service(&mut world.intent, request).unwrap().vips[0].address.to_string();
     let mut lookups = Lookups::new(world);
@@ -365,8 +366,7 @@ fn an_alias_leads_others_to_the_service_that_stands_in_for_its_containers() {
     let (mut lookups, containers) = (Lookups::new(world), some(&["10.1.0.20", "10.1.0.21"]));
     assert_eq!(lookups.addresses(&["mynet"], "api"), containers);
 
-    let (key, value) = crate::services::stand_in::ALIASES_LABEL;
-    lookups.world.intent.services.get_mut(&created.id).unwrap().labels.insert(key.into(), value.into());
+    lookups.world.intent.services.get_mut(&created.id).unwrap().takes_aliases = true;
     lookups.update();
     assert_eq!(lookups.addresses(&["mynet"], "api"), some(&[&created.vips[0].address.to_string()]));
     assert_eq!(lookups.addresses(&["mynet"], "api-2"), some(&["10.1.0.21"]));

@@ -23,12 +23,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, Endpoint, EndpointId, NetworkId, NodeId, PolicyMode, SelectorKey};
+use overlay_api::model::{Endpoint, EndpointId, NetworkId, NodeId, PolicyMode, SelectorKey};
 use serde::{Deserialize, Serialize};
 
 pub use self::review::{Answer, Question, Review};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 use crate::policies::{Identity, PerContainer};
 

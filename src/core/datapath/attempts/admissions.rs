@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use overlay_api::model::{AllowFrom, Name, Policy, Protocol, Service, ServiceId};
+use overlay_api::model::{AllowFrom, Name, Policy, Protocol, ServiceId};
 use serde::{Deserialize, Serialize};
 
 use super::{Attempt, AttemptOutcome, Way};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 use crate::cluster::shared::SharedMap;
 use crate::datapath::traffic::Traffic;
 

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use overlay_api::model::{Protocol, Publish, Service};
+use overlay_api::model::{Protocol, Publish};
 
 use super::{Attempt, AttemptOutcome, Way};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 
 /// How many clients are remembered, and for how long after their last attempt.
 const MAX_KNOWN: usize = 4096;

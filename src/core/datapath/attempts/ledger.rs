@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use overlay_api::Outcomes;
-use overlay_api::model::{Attachment, EndpointId, Protocol};
+use overlay_api::model::{EndpointId, Protocol};
 
 use super::clients::KnownClients;
 use super::{
@@ -12,6 +12,7 @@ use super::{
     Subject, Target, Way,
 };
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 use crate::datapath::flows::Backend;
 use crate::datapath::traffic::Traffic;

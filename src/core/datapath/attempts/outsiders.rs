@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay_api::model::{NetworkId, Service};
+use overlay_api::model::NetworkId;
 
 use super::{Attempt, AttemptOutcome};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 
 /// How long a client is remembered, and how many are.
 const MEMORY: Duration = Duration::from_mins(1);

@@ -196,7 +196,10 @@ fn held_resets_of_a_port_that_was_never_served_do_no_harm() {
     let own = node.world.intent.nodes.values().next().unwrap().addr;
     let service = node.world.intent.services.values().next().unwrap().clone();
     let ports = vec![publish("8080", 80), publish("8081", 81)];
-    node.world.intent.services.insert(service.id, overlay_api::model::Service { publish: ports, ..service });
+    node.world
+        .intent
+        .services
+        .insert(service.id, crate::cluster::model::Service { publish: ports, ..service });
     let from_container =
         |port, outcome| Attempt { server: (own, port).into(), ..node.attempt(Way::Outside, outcome) };
     let from_outside = |port, outcome| Attempt {

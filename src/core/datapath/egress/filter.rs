@@ -4,9 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, Protocol, Publish};
+use overlay_api::model::{Protocol, Publish};
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::policies::METADATA;
 
 /// Selects connections of one endpoint.

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, NetnsId, NodeId};
+use overlay_api::model::{Endpoint, EndpointId, NodeId};
 
 use crate::addresses::{EgressIpId, wanted_egress_ip};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::TypedMap;
+use crate::cluster::model::{Attachment, NetnsId};
+use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::floating::EgressIpEntry;
 
 /// The ways of this node's endpoints, as of the last update.
@@ -45,7 +46,7 @@ impl EgressPaths {
     /// address may have moved while no agent ran.
     pub fn update<'a>(
         &mut self,
-        attachments: &'a TypedMap<EndpointId, Attachment>,
+        attachments: &'a SharedMap<EndpointId, Attachment>,
         intent: &Intent,
         egress_ips: &BTreeMap<EgressIpId, EgressIpEntry>,
         (me, view): (NodeId, &View),
@@ -58,7 +59,7 @@ impl EgressPaths {
         let mut changes = Vec::new();
         for container in containers(attachments) {
             let endpoints = Vec::from_iter(container.iter().map(|it| &it.endpoint));
-            if let Some(path) = Path::of(&endpoints, attachments, intent, &egress_ips) {
+            if let Some(path) = Path::of(&endpoints, intent, &egress_ips) {
                 changes.extend(container.into_iter().filter_map(|attachment| self.set(attachment, &path)));
             }
         }
@@ -69,7 +70,7 @@ impl EgressPaths {
     pub fn forget_gone(
         &mut self,
         only: Option<&BTreeSet<EndpointId>>,
-        attachments: &TypedMap<EndpointId, Attachment>,
+        attachments: &SharedMap<EndpointId, Attachment>,
     ) {
         let ids = only.cloned().unwrap_or_else(|| self.paths.keys().copied().collect());
         for id in ids.iter().filter(|id| !attachments.contains_key(id)) {
@@ -99,14 +100,13 @@ impl Path {
     /// `None` while Docker has not told the container's labels.
     fn of(
         endpoints: &[&Endpoint],
-        attachments: &TypedMap<EndpointId, Attachment>,
         intent: &Intent,
         egress_ips: &BTreeMap<EgressIpId, EgressIpEntry>,
     ) -> Option<Self> {
-        let Some(id) = EgressIpId::of_container(endpoints, attachments, intent) else {
+        let Some(id) = EgressIpId::of_container(endpoints, intent) else {
             return Some(Self { sources: None, egress_ip: None });
         };
-        let address = intent.egress_address(wanted_egress_ip(endpoints, attachments, intent)?);
+        let address = intent.egress_address(&wanted_egress_ip(endpoints, intent)?);
         let sources = address.map(|it| it.ips.clone()).unwrap_or_default();
         Some(Self { sources: Some(sources), egress_ip: egress_ips.get(&id).copied() })
     }
@@ -117,7 +117,7 @@ impl Path {
     }
 }
 
-fn containers(attachments: &TypedMap<EndpointId, Attachment>) -> impl Iterator<Item = Vec<&Attachment>> {
+fn containers(attachments: &SharedMap<EndpointId, Attachment>) -> impl Iterator<Item = Vec<&Attachment>> {
     let mut by_netns = BTreeMap::<NetnsId, Vec<_>>::new();
     for attachment in attachments.values().filter(|it| !it.endpoint.is_of_host()) {
         by_netns.entry(attachment.netns.id).or_default().push(attachment);

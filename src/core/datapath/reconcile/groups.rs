@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use overlay_api::model::{Attachment, EndpointId, MacAddr, Multicast, Network, NodeId, Vni};
+use overlay_api::model::{EndpointId, MacAddr, Multicast, NodeId, Vni};
 
 use super::tables::{Destination, Tables};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, Network};
 use crate::cluster::shared::SharedMap;
 use crate::multicast::{self, Memberships};
 
@@ -70,7 +71,7 @@ impl GroupSources<'_> {
             self.attachments.values().take_while(|_| has_multicast).map(|it| it.endpoint.network),
         );
         for network in local.iter().filter_map(|id| self.intent.networks.get(id)) {
-            if let Some(multicast) = &self.intent.networks.typed(network.id).multicast {
+            if let Some(multicast) = &network.multicast {
                 self.add_network(network, multicast, observed, &mut desired);
             }
         }

@@ -5,10 +5,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Attachment, PortRange, Protocol};
+use overlay_api::model::{PortRange, Protocol};
 
 use super::tables::{PortKey, ServiceTables, Tables};
 use crate::addresses::EgressIpId;
+use crate::cluster::model::Attachment;
 use crate::containers::exposure::{self, Entrance};
 
 /// The MTU of Ethernet, and so of the outside.

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::num::NonZeroU16;
 
 use ipnet::IpNet;
-use overlay_api::model::{DefaultRoute, MacAddr, NetnsRef, PortRange, TunnelStage, UnderlayFamily};
+use overlay_api::model::{DefaultRoute, MacAddr, PortRange, TunnelStage, UnderlayFamily};
 
 use super::bond::Bond;
+use crate::cluster::model::NetnsRef;
 use crate::datapath::tunnel;
 
 /// The size in bytes up to which the kernel keeps TCP's segments in one frame, unless a device allows more (BIG TCP).

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Attachment, EndpointId, NetnsId, NodeId};
+use overlay_api::model::{EndpointId, NodeId};
 
 use super::links::Underlay;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, NetnsId};
 use crate::cluster::shared::SharedMap;
-use crate::cluster::typed::TypedMap;
 use crate::policies::PerContainer;
 
 /// The average number of entries that a resync reads from the kernel and compares. That takes some milliseconds.
@@ -28,7 +28,7 @@ pub struct Changed {
     /// Their network namespaces.
     pub containers: BTreeSet<NetnsId>,
     /// All endpoints that they have now.
-    pub attachments: TypedMap<EndpointId, Attachment>,
+    pub attachments: SharedMap<EndpointId, Attachment>,
     /// The ids of those, and of the endpoints that they had in the last pass.
     pub endpoints: BTreeSet<EndpointId>,
     /// The names of the host devices of both.

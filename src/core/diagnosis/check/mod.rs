@@ -9,12 +9,13 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use overlay_api::model::{Network, Ports, Selector, SelectorKey, Term};
+use overlay_api::model::{Ports, Selector, SelectorKey, Term};
 use overlay_api::{ApiError, ErrorCode, PolicyCheck, TraceQuery};
 
 use super::denial::{Pair, Party};
 use super::roster::Roster;
 use super::trace::{Host, Target};
+use crate::cluster::model::Network;
 use crate::containers::attach::{ResolvedEndpoint, resolve_endpoint};
 use crate::policies::is_group;
 

@@ -6,12 +6,13 @@
 //! - addresses that nobody has, which scanners ask for, and which clients outside can make a backend answer;
 //! - faults of a node, a path, an egress IP or a service, which have findings of their own.
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, MacAddr};
+use overlay_api::model::{Endpoint, EndpointId, MacAddr};
 
 use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 
 /// Returns the symptoms of `drops`, the lasting drop reasons of endpoints. An endpoint whose interface has a symptom in `known`

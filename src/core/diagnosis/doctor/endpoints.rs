@@ -5,11 +5,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use overlay_api::model::{
-    Attachment, ContainerState, Endpoint, EndpointId, Health, HealthCheck, HealthState, Network, NodeId,
-    Protocol, Service,
-};
-use overlay_api::model::{Direction, MacAddr, PolicyMode};
+use overlay_api::model::{ContainerState, Endpoint, Health, HealthCheck, HealthState, NodeId, Protocol};
+use overlay_api::model::{Direction, MacAddr, PolicyMode, PortFaults};
 use overlay_api::text::Hinted;
 
 use super::drops::changed_mac;
@@ -19,9 +16,9 @@ use super::text::list;
 use crate::addresses::wanted_egress_ip;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::TypedMap;
+use crate::cluster::model::{Network, Service};
 use crate::policies::{Identity, Selection};
-use crate::services::health::{Checks, PortFaults, Probe};
+use crate::services::health::{Checks, Probe};
 
 /// The seconds that a backend may take to open its ports, however short its start period is.
 const START_GRACE: u64 = 5;
@@ -88,14 +85,7 @@ pub struct Listener {
 impl EndpointObservation {
     /// What is wrong with an endpoint of the node `me`: the first of the worst faults on a packet's way to its program.
     /// `now` is in seconds since the Unix epoch.
-    pub fn symptom(
-        &self,
-        intent: &Intent,
-        me: NodeId,
-        attachments: &TypedMap<EndpointId, Attachment>,
-        endpoint: &Endpoint,
-        now: u64,
-    ) -> Option<Symptom> {
+    pub fn symptom(&self, intent: &Intent, me: NodeId, endpoint: &Endpoint, now: u64) -> Option<Symptom> {
         let network = intent.networks.get(&endpoint.network)?;
         let found = match self {
             Self::Evicted => Some(evicted(network, endpoint)),
@@ -107,7 +97,7 @@ impl EndpointObservation {
                 .chain(interface.published_internally(intent, endpoint))
                 .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
                 .chain(interface.closed_by_policy(intent, endpoint))
-                .chain(without_egress_ip(intent, attachments, endpoint))
+                .chain(without_egress_ip(intent, endpoint))
                 .chain(of_backend(intent, me, endpoint, listeners, now))
                 .min_by_key(|symptom| Reverse(symptom.severity)),
         };
@@ -166,14 +156,9 @@ fn rejected(intent: &Intent, me: NodeId, network: &Network, endpoint: &Endpoint)
 }
 
 /// The symptom of a container that is to leave from a floating address which does not exist.
-pub fn without_egress_ip(
-    intent: &Intent,
-    attachments: &TypedMap<EndpointId, Attachment>,
-    endpoint: &Endpoint,
-) -> Option<Symptom> {
-    let egress =
-        wanted_egress_ip(&[endpoint], attachments, intent).filter(|it| intent.egress_address(it).is_err())?;
-    let name = &egress.reference;
+pub fn without_egress_ip(intent: &Intent, endpoint: &Endpoint) -> Option<Symptom> {
+    let egress = wanted_egress_ip(&[endpoint], intent).filter(|it| intent.egress_address(it).is_err())?;
+    let name = &egress.0;
     let texts = [
         &format!("a container is to leave from the floating IP {name:?}, which does not exist"),
         "that container reaches nothing outside the cluster",
@@ -330,7 +315,7 @@ fn of_backend(
         Some(symptom(FindingKind::BackendUnhealthy, [&text, &affected, LOOK_AT_LOG]))
     };
     let unhealthy = || {
-        let Health { error, .. } = failing.filter(|_| starts_since.is_none() && !is_early)?;
+        let error = failing.filter(|_| starts_since.is_none() && !is_early)?.describe();
         let text = format!("a backend of {} fails its checks", service.name);
         let affected = if silent.is_empty() {
             format!("{} has one backend less; without any, it refuses its clients", service.name)

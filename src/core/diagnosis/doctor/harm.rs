@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId, Protocol, Service};
+use overlay_api::model::{Endpoint, EndpointId, NodeId, Protocol};
 use overlay_api::{Trace, TraceQuery, TraceVerdict};
 
 use super::kinds::FindingKind;
@@ -11,6 +11,7 @@ use super::symptoms::symptom;
 use super::text::list;
 use crate::cluster::facts::{Symptom, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, Service};
 use crate::cluster::shared::SharedMap;
 use crate::datapath::attempts::{AttemptOutcome, FailingTarget, FailureWindow, Subject, Way, publisher};
 

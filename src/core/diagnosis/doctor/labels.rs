@@ -1,25 +1,26 @@
 //! Labels of options whose values are wrong. Requests with such a value are refused, but stored data may have one.
 
+use overlay_api::model::Multicast;
 use overlay_api::{Finding, Place};
 
 use super::Examination;
 use super::kinds::FindingKind;
-use crate::cluster::typed::InvalidLabel;
+use crate::cluster::model::{InvalidLabel, LabelledFields};
 
 pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
     let intent = examination.intent;
     let mut findings = Vec::new();
-    for (network, typed) in intent.networks.with_options() {
-        let Some(cause) = &typed.invalid else { continue };
+    for network in intent.networks.values() {
+        let Err(cause) = Multicast::of_labels(&network.labels) else { continue };
         let name = &network.name;
         let hint =
             format!("run `overlayctl network update {name}` with `--multicast` or `--multicast=false`");
         let place = Place { network: Some(name.to_string()), ..Place::default() };
-        findings.push(finding(&format!("network {name}"), cause, hint, place));
+        findings.push(finding(&format!("network {name}"), &cause.to_string(), hint, place));
     }
-    for (service, typed) in intent.services.with_options() {
+    for service in intent.services.values() {
         let name = &service.name;
-        for InvalidLabel { key, cause, .. } in &typed.invalid {
+        for InvalidLabel { key, cause, .. } in &LabelledFields::of_service(&service.labels).invalid {
             let hint = format!(
                 "run `overlayctl service update {name}` with `--label-add {key}=VALUE` or `--label-rm {key}`"
             );
@@ -28,8 +29,8 @@ pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
         }
     }
     for (node, facts) in examination.view.node_views() {
-        for (endpoint, typed) in facts.endpoints.with_options() {
-            for InvalidLabel { cause, .. } in &typed.invalid {
+        for endpoint in facts.endpoints.values() {
+            for InvalidLabel { cause, .. } in &LabelledFields::of_container(&endpoint.labels).invalid {
                 let hint =
                     "correct the label, and create the container or attach the endpoint again".to_owned();
                 let place = Place {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Attachment, EndpointId};
+use overlay_api::model::EndpointId;
 
 use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::groups::MAX_RECEIVERS;
 use crate::multicast::MAX_GROUPS;
@@ -23,7 +24,7 @@ pub fn multicast_symptoms(
     let of_endpoint = |(id, reason): (EndpointId, Option<&str>)| {
         let endpoint = &attachments.get(&id).filter(|it| !it.endpoint.is_of_host())?.endpoint;
         let network = intent.networks.get(&endpoint.network)?;
-        let has_multicast = intent.networks.typed(network.id).multicast.is_some();
+        let has_multicast = network.multicast.is_some();
         let (kind, text, affected, hint) = match (reason, has_multicast) {
             (Some("broadcast" | "multicast"), false) => (
                 FindingKind::MulticastOff,

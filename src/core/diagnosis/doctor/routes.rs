@@ -9,13 +9,14 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, EndpointId, Name, NetworkId, NodeId};
+use overlay_api::model::{EndpointId, Name, NetworkId, NodeId};
 
 use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use super::text::list;
 use crate::cluster::facts::{Symptom, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 use crate::containers::exposure::{self, IFNAME_PREFIX};
 

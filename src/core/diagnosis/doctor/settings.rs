@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use overlay_api::model::{Network, Subnet};
+use overlay_api::model::Subnet;
 use overlay_api::{Finding, Place};
 
 use super::Examination;
 use super::kinds::FindingKind;
 use super::text::list;
+use crate::cluster::model::Network;
 use crate::membership::held_by_dead_nodes;
 
 pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {

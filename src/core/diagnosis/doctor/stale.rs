@@ -1,12 +1,13 @@
 //! Makes symptoms of what a node gives away because it, or another one, has missed a change.
 
-use overlay_api::model::{Attachment, EndpointId};
+use overlay_api::model::EndpointId;
 
 use super::kinds::FindingKind;
 use super::symptoms::{shown_by, symptom};
 use super::text::list;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 use crate::containers::quarantine::{Quarantine, Reuse};
 use crate::policies::Lag;

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use overlay_api::model::{ContainerState, Endpoint, HealthState, Node, NodeId, Service};
+use overlay_api::model::{ContainerState, Endpoint, HealthState, Node, NodeId};
 use overlay_api::text::shorten;
 use overlay_api::{EncryptionState, Event, EventKind};
 
 use crate::cluster::facts::{NodeView, Presence, View};
 use crate::cluster::intent::{Change, Intent, SharedMap};
+use crate::cluster::model::Service;
 use crate::diagnosis::redact;
-use crate::services::health::PortFaults;
 use crate::services::manifest::{network_changes, service_changes};
 
 /// The maximum length of the settings in an event.
@@ -334,9 +334,9 @@ fn container_state(endpoint: &Endpoint) -> ContainerState {
 /// What decides whether a backend gets clients, and the same in words. The words alone may change with each check.
 fn condition(endpoint: &Endpoint) -> Option<((HealthState, Vec<String>), String)> {
     let health = endpoint.service.as_ref()?.health.as_ref()?;
-    let udp = PortFaults::of_health(health).closed_udp.into_iter().map(|port| format!("{port}/udp"));
+    let udp = health.faults.closed_udp.iter().map(|port| format!("{port}/udp"));
     let ports: Vec<_> = health.closed_ports.iter().map(ToString::to_string).chain(udp).collect();
-    let words = match (health.state, &health.error) {
+    let words = match (health.state, health.describe()) {
         (HealthState::Healthy, _) if !ports.is_empty() => {
             format!("is healthy, except on port {}", ports.join(", "))
         }

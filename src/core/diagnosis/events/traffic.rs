@@ -2,11 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{Endpoint, Network, Service};
+use overlay_api::model::Endpoint;
 use overlay_api::{EndVerdict, Event, EventKind};
 
 use super::packet::{Fate, Headers, Origin, PacketEvent, protocol, tcp};
 use crate::bans::BANNED;
+use crate::cluster::model::{Network, Service};
 use crate::containers::attach::ResolvedEndpoint;
 use crate::diagnosis::denial::{DENIED, Party};
 use crate::diagnosis::roster::Roster;

@@ -6,7 +6,7 @@ use overlay_api::{EgressAddress, TraceStage};
 use super::path::{End, Path};
 use super::plan::Plan;
 use super::report::{Fault, Report};
-use crate::addresses::{announced_egress_ip, describe_egress};
+use crate::addresses::{describe_egress, wanted_egress_ip};
 
 /// The name of the reason for which a packet without a usable egress IP is dropped.
 const NO_EXIT: &str = "no_exit";
@@ -18,8 +18,7 @@ impl Report<'_> {
             End::Dropped { reason, .. } => reason == NO_EXIT,
             end => matches!(end, End::ToHolder),
         };
-        let egress =
-            announced_egress_ip(&self.sender.endpoints(), self.roster.intent).filter(|_| needs_one)?;
+        let egress = wanted_egress_ip(&self.sender.endpoints(), self.roster.intent).filter(|_| needs_one)?;
         self.egress = Some(describe_egress(&egress, self.roster.intent, self.roster.view));
         self.egress.clone()
     }

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{Network, NodeId, Protocol, Publish, Service};
+use overlay_api::model::{NodeId, Protocol, Publish};
 use overlay_api::{ApiError, ErrorCode};
 
 use super::evidence::{FIRST_PROBE_PORT, Probe, ProbeSource};
 use super::report::Report;
 use super::sender::Sender;
 use super::target::{Host, Target};
+use crate::cluster::model::{Network, Service};
 use crate::containers::attach::ResolvedEndpoint;
 use crate::services::backends::is_published;
 

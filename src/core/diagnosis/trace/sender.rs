@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::{Endpoint, Network, Node, NodeId};
+use overlay_api::model::{Endpoint, Node, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 
 use super::evidence::{Inspection, InterfaceFault};
 use super::target;
+use crate::cluster::model::Network;
 use crate::containers::attach::{ResolvedEndpoint, resolve_endpoint};
 use crate::diagnosis::doctor::list;
 use crate::diagnosis::events::Roster;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{HealthState, NodeId, Protocol, PublishMode, Service};
+use overlay_api::model::{HealthState, NodeId, Protocol, PublishMode};
 use overlay_api::{Trace, TraceStage, TraceVerdict};
 
 use super::evidence::{Inspections, Outcome, ProbeSource, Sent};
@@ -14,6 +14,7 @@ use super::plan::{Goal, Plan};
 use super::report::{Fault, Report, list};
 use super::sender::Sender;
 use crate::bans::BANNED;
+use crate::cluster::model::Service;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::datapath::direct_routing::Obstacle;
 use crate::diagnosis::denial::DENIED;
@@ -440,12 +441,12 @@ impl Report<'_> {
         } else if plan.arrival_at(backend).is_none() {
             "has no address of this family".to_owned()
         } else if let Some(health) =
-            health.filter(|it| it.state != HealthState::Healthy || it.error.is_some())
+            health.filter(|it| it.state != HealthState::Healthy || it.describe().is_some())
         {
             format!(
                 "is {}{}",
                 health.state,
-                health.error.as_ref().map(|it| format!(": {it}")).unwrap_or_default()
+                health.describe().map(|it| format!(": {it}")).unwrap_or_default()
             )
         } else if let Some(doubt) = pool.standby(*owner, endpoint) {
             format!("is left out: {doubt}")

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use overlay_api::RecoveryReport;
-use overlay_api::model::{Availability, Endpoint, EndpointId, Level, Network, Node, NodeId};
+use overlay_api::model::{Availability, Endpoint, EndpointId, Level, Node, NodeId};
 
 use crate::cluster::codec;
 use crate::cluster::facts::View;
 use crate::cluster::intent::{AbsentNodes, Command, GrantBlock, Intent, NodeChange, Reply, user_labels};
+use crate::cluster::model::Network;
 use crate::fixtures::{
     apply, attachment, cluster, create, create_service, network, node, node_id, service, set_release,
 };

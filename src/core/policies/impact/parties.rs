@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use overlay_api::model::{
-    Attachment, Endpoint, EndpointId, NetworkId, NodeId, Peer, Policy, Ports, Selector, SelectorKey,
+    Endpoint, EndpointId, NetworkId, NodeId, Peer, Policy, Ports, Selector, SelectorKey,
 };
 
 use super::Evidence;
 use super::difference::PolicyDifference;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 use crate::policies::identity::Identity;
 use crate::policies::records::seen;

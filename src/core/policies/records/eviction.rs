@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault};
 
-use overlay_api::model::{Attachment, EndpointId, NodeId, Peer, Selector, SelectorKey};
+use overlay_api::model::{EndpointId, NodeId, Peer, Selector, SelectorKey};
 use siphasher::sip::SipHasher13;
 
 use super::record::{ConnectionRecord, End, Tally};
 use super::table::Table;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 use crate::policies::identity::Identity;
 

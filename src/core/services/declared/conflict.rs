@@ -1,12 +1,13 @@
 //! Tells applications apart. Two of them may well call a service `web`, and neither may get the other's clients.
 
-use overlay_api::model::{Endpoint, NetworkId, NodeId, Service, ServiceDeclaration};
+use overlay_api::model::{Endpoint, NetworkId, NodeId, ServiceDeclaration};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode};
 
 use super::members::{Members, networks_of};
 use super::restrictions::NOBODY;
 use crate::cluster::intent::{Intent, ServiceChange};
+use crate::cluster::model::Service;
 
 /// Why a container cannot be a backend of the service that it declares.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

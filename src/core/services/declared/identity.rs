@@ -1,12 +1,13 @@
 //! The labels that hold for a container whether it declares a service or not: its identity for policies, its limits on bandwidth,
 //! and its egress IP.
 
-use overlay_api::model::{EGRESS_LABEL, IDENTITY_LABEL, Labels, Selector, TAG_LABEL};
+use std::net::IpAddr;
+
+use overlay_api::model::{EGRESS_LABEL, IDENTITY_LABEL, Labels, Name, Selector, TAG_LABEL};
 use overlay_api::text::Hinted;
 
 use super::spelling::{LIMITS, stored_value};
-use crate::cluster::typed::TypedEndpoint;
-use crate::services::labelled::LabelledOption;
+use crate::cluster::model::LabelledFields;
 
 /// The size of a container's tags in bytes. They travel in the record of each of its endpoints.
 const MAX_TAG_BYTES: usize = 400;
@@ -43,12 +44,14 @@ pub(super) fn labels<'a>(
 /// # Errors
 /// One is invalid, or the tags are too large.
 pub fn check_identity(labels: &Labels) -> Result<(), Hinted> {
-    if let Some(invalid) = TypedEndpoint::of(labels).invalid.into_iter().next() {
+    if let Some(invalid) = LabelledFields::of_container(labels).invalid.into_iter().next() {
         return Err(Hinted::new(invalid.cause, invalid.hint));
     }
-    if let Some(text) = labels.get(EGRESS_LABEL) {
+    if let Some(text) =
+        labels.get(EGRESS_LABEL).map(|it| it.trim()).filter(|it| it.parse::<IpAddr>().is_err())
+    {
         let hint = "give it the name of a floating IP, as `overlayctl address ls` shows it";
-        let choice = LabelledOption::EGRESS.choose(text);
+        let choice = text.parse::<Name>();
         choice.map_err(|error| Hinted::new(format!("the label {EGRESS_LABEL}: {error}"), hint))?;
     }
     let tags = || labels.iter().filter_map(|(key, value)| Some((key.strip_prefix(TAG_LABEL)?, value)));

@@ -1,6 +1,6 @@
 //! Explains why a service is not as a running container declares it.
 
-use overlay_api::model::{Endpoint, INHERITED_LABEL, ImageLabels, NodeId, Service, ServiceOptions};
+use overlay_api::model::{Endpoint, INHERITED_LABEL, ImageLabels, NodeId, ServiceOptions};
 use overlay_api::text::Hinted;
 
 use super::empty::{EMPTY_LABEL, empty_restriction};
@@ -10,6 +10,7 @@ use super::operator::leaves_network;
 use super::options::{OPTION_LABELS, wanted_options};
 use super::spelling::{self, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 
 /// Returns what is not as the labels of an endpoint's container declare it, and what to do. The labels of one that a
 /// constraint shuts out on its node `me` count for nothing, and the constraint has a finding of its own.
@@ -81,7 +82,7 @@ fn of_options(service: &Service, wanted: &ServiceOptions) -> Option<Hinted> {
     })?;
     let name = &service.name;
     let key = label.key;
-    let flag = label.flag;
+    let flag = label.flag();
     Some(if label.is_open(service) {
         let cause = format!(
             "the service {name} does not have {key}={value}, because another container has had other labels"

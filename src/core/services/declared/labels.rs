@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use overlay_api::model::{
-    AllowFrom, Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, Prefix, ServiceDeclaration,
+    AllowFrom, Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, Prefix, ResetAfter, ServiceDeclaration,
     ServiceOptions, ServiceOptionsChange,
 };
 use overlay_api::text::{Hinted, items, shorten};
@@ -18,8 +18,8 @@ use super::spelling::{
     self, ALLOW_FROM, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL,
     usual_spelling,
 };
-use crate::cluster::typed::release::{IMAGE_LABEL, RELEASE_LABEL, REVISION_LABEL, Release};
-use crate::services::{families, reset_after};
+use crate::cluster::model::release::{IMAGE_LABEL, RELEASE_LABEL, REVISION_LABEL, Release};
+use crate::services::families;
 
 /// The labels of a container.
 #[derive(Debug, Clone)]
@@ -141,9 +141,9 @@ impl<'a> ContainerLabels<'a> {
         // The declaration has the preference, where nodes of 0.1.0 look for it.
         let prefer = change.prefer.take().unwrap_or_default();
         labels.extend(options::labels_of(&ServiceOptions::default().with(change)));
-        let wait = label(reset_after::LABEL).map(reset_after::parse).transpose();
-        let wait = wait.map_err(|error| invalid(reset_after::LABEL, &error))?;
-        labels.extend(wait.map(|time| (reset_after::LABEL.to_owned(), time.to_string())));
+        let wait = label(ResetAfter::LABEL).map(str::parse::<ResetAfter>).transpose();
+        let wait = wait.map_err(|error| invalid(ResetAfter::LABEL, &error))?;
+        labels.extend(wait.map(|time| (ResetAfter::LABEL.to_owned(), time.to_string())));
         let networks = networks.filter_map(|name| name.parse().ok()).collect();
         let project = compose("project").map(str::to_owned);
         Ok(Declared {
@@ -200,7 +200,7 @@ impl<'a> ContainerLabels<'a> {
 
 /// Whether an endpoint has this label from [`Declared::labels`].
 pub fn is_declared(key: &str) -> bool {
-    [INHERITED_LABEL, EMPTY_LABEL, MISSPELLED_LABEL, IMAGE_LABELS_LABEL, RELEASE_LABEL, reset_after::LABEL]
+    [INHERITED_LABEL, EMPTY_LABEL, MISSPELLED_LABEL, IMAGE_LABELS_LABEL, RELEASE_LABEL, ResetAfter::LABEL]
         .contains(&key)
         || key == HOST_BITS_LABEL
         || identity::is_own(key)

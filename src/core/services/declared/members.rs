@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Endpoint, Name, NetworkId, NodeId, Publish, Service, ServiceDeclaration};
+use overlay_api::model::{self as api, Endpoint, Name, NetworkId, NodeId, Publish, ServiceDeclaration};
 
 use crate::cluster::intent::{Intent, ServiceKey};
+use crate::cluster::model::Service;
 use crate::services::outdated;
 
 /// The endpoints that name a service, as one node knows them.
@@ -61,8 +62,8 @@ impl<'a> Members<'a> {
     }
 
     /// The service as users see it: without the ports that no container declares any more.
-    pub fn as_declared(&self, service: &Service) -> Service {
-        Service { publish: self.open_ports(service), ..service.clone() }
+    pub fn as_declared(&self, service: &Service) -> api::Service {
+        Service { publish: self.open_ports(service), ..service.clone() }.into()
     }
 
     /// Whether any container names the service.

@@ -1,6 +1,6 @@
 //! Services that the labels of containers declare.
 //!
-//! The first container creates its service, marked by [`overlay_api::model::Service::FOLLOWS_LABELS`]. From then on, the service has
+//! The first container creates its service, marked by [`crate::cluster::model::Service::FOLLOWS_LABELS`]. From then on, the service has
 //! the ports and networks of all containers that run. Labels never change a service without the mark, nor what an operator has named.
 //!
 //! The managers learn of a port when a container starts, but not when the last one stops: its host may have failed. So each

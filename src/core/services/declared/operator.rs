@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Labels, Level, NetworkId, Service, ServiceOptions};
+use overlay_api::model::{Labels, Level, NetworkId, ServiceOptions};
 use overlay_api::text::{Hinted, items};
 
 use super::members::Members;
@@ -13,6 +13,7 @@ use super::options::{OPTION_LABELS, OptionLabel, chosen_options, read_options, w
 use super::restrictions::narrowed;
 use super::spelling::LIMITS;
 use crate::cluster::intent::{Intent, IntentError, ServiceChange};
+use crate::cluster::model::Service;
 
 /// The label of a service with the names of the networks that an operator has added or removed.
 pub const OPERATORS_NETWORKS: &str = "overlay.operator.networks";
@@ -81,14 +82,12 @@ pub fn check_obeyed(service: &Service, wanted: &ServiceOptions) -> Result<(), Hi
     };
     let Some(label) = OPTION_LABELS.iter().find(is_ignored) else { return Ok(()) };
     let (name, key, value) = (&service.name, label.key, (label.text)(wanted));
-    let flags = if label.flag == "allow-from" {
-        value.clone()
-    } else {
-        value.replace(',', &format!("' --{} '", label.flag))
-    };
+    let flag = label.flag();
+    let flags =
+        if flag == "allow-from" { value.clone() } else { value.replace(',', &format!("' --{flag} '")) };
     Err(Hinted::new(
         format!("an operator has let the service {name} allow more than the label {key}={value} does"),
-        format!("run `overlayctl service update {name} --{} '{flags}'`, or remove the label", label.flag),
+        format!("run `overlayctl service update {name} --{flag} '{flags}'`, or remove the label"),
     ))
 }
 

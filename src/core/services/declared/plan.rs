@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_api::ApiError;
 use overlay_api::model::{
-    Endpoint, NetworkId, NodeId, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
+    Endpoint, NetworkId, NodeId, Publish, ServiceDeclaration, ServiceId, ServiceOptions,
 };
 
 use super::conflict::{self, Conflict};
@@ -16,6 +16,7 @@ use crate::cluster::intent::{
     Command, Constrained, CreateService, Intent, IntentError, ServiceChange, ServiceError, State,
     UnmetConstraint, apply,
 };
+use crate::cluster::model::Service;
 use crate::services::outdated;
 
 /// What to do before a container starts.
@@ -75,7 +76,7 @@ pub fn plan(
     ports.retain(|port| service.leaves_to_labels(port));
     let open = members.open_ports(service);
     // Whoever replaces the containers of such a service gives a port its new target, once a new container serves.
-    if intent.services.typed(service.id).awaited.is_some() {
+    if service.awaited.is_some() {
         ports.retain(|port| open.contains(port) || !overlaps(port, &open));
     }
     let opens = ports.iter().filter(|port| !overlaps(port, &open)).copied().collect();

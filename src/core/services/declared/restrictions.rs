@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{AllowFrom, Endpoint, Service, ServiceOptions};
+use overlay_api::model::{AllowFrom, Endpoint, ServiceOptions};
 
 use super::options::{self, OptionLabel, wanted_options};
 use crate::cluster::intent::ServiceChange;
+use crate::cluster::model::Service;
 
 /// The list that admits nobody. No packet has this source, and an empty list would admit everybody.
 pub(super) const NOBODY: &str = "255.255.255.255/32";

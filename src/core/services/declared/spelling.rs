@@ -1,12 +1,11 @@
 //! The keys of the labels that Overlay reads on a container, other spellings of keys and values, and mistakes in them.
 
 use overlay_api::model::{
-    Bandwidth, Direction, EGRESS_LABEL, Labels, Prefix, Seconds, ServiceOptions, TAG_LABEL,
+    Bandwidth, Direction, EGRESS_LABEL, Labels, Prefix, ResetAfter, Seconds, ServiceOptions, TAG_LABEL,
 };
 use overlay_api::text::Hinted;
 
 use super::options::{OPTION_LABELS, OptionLabel, read_options};
-use crate::services::reset_after;
 
 /// The service whose backend the container is.
 pub const SERVICE_LABEL: &str = "overlay.service";
@@ -41,7 +40,7 @@ fn keys_of_service() -> impl Iterator<Item = &'static str> {
         SERVICE_LABEL,
         PUBLISH_LABEL,
         IMAGE_LABELS_LABEL,
-        reset_after::LABEL,
+        ResetAfter::LABEL,
     ])
 }
 

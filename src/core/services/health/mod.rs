@@ -5,11 +5,7 @@
 //! | `tracker` | the health that follows from the results of checks |
 //! | `load` | whether a TCP port is busy or dead, and how a check spares it |
 //! | `udp` | which UDP ports are closed |
-//! | `faults` | what the health tells other nodes about single ports |
-//! | `compat` | the sentences in which that travels |
 
-mod compat;
-mod faults;
 mod load;
 mod tracker;
 mod udp;
@@ -17,16 +13,13 @@ mod udp;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_api::model::{ContainerInfo, Health, HealthCheck, HealthState, Protocol, Publish, Service};
+use overlay_api::model::{ContainerInfo, Health, HealthCheck, HealthState, PortFaults, Protocol, Publish};
 
-pub use self::compat::describe_silent;
-pub use self::faults::PortFaults;
 pub use self::load::{AcceptQueue, PortLoad};
 pub use self::tracker::Tracker;
 pub use self::udp::{Knock, UdpChecks, UdpSockets, UdpWatch};
 use self::udp::{served, watched_port};
-use crate::cluster::intent::Intent;
-use crate::services::stand_in::{AWAIT_LABEL, Awaited};
+use crate::cluster::model::{Awaited, Service};
 
 /// The longest time between two checks of a backend that has just started. So it gets traffic soon after it is ready.
 const START_INTERVAL: Duration = Duration::from_millis(250);
@@ -90,7 +83,6 @@ pub enum Failure {
 
 /// The health of a backend that is new, or whose container has changed its state. It gets clients after its first check.
 pub fn before_checks(
-    intent: &Intent,
     service: Option<&Service>,
     container: Option<&ContainerInfo>,
     now: Duration,
@@ -100,7 +92,7 @@ pub fn before_checks(
         Some((state, reason)) => Some(Health { state, error: Some(reason.to_owned()), ..starting }),
         None => {
             let is_checked = Checks::of(service?, container).is_some()
-                || Awaited::of_backend(intent, service?, container).is_some()
+                || Awaited::of_backend(service?, container).is_some()
                 || !awaited_udp_ports(service?, container).is_empty();
             is_checked.then_some(starting)
         }
@@ -117,14 +109,14 @@ pub fn awaited_udp_ports(service: &Service, container: Option<&ContainerInfo>) -
 
 /// The state of a backend for users. One that only UDP ports lead to is not healthy while all of these are closed.
 pub fn shown_state(service: &Service, container: Option<&ContainerInfo>, health: &Health) -> HealthState {
-    let PortFaults { closed_udp, awaited_udp, .. } = PortFaults::of_health(health);
+    let PortFaults { closed_udp, awaited_udp, .. } = &health.faults;
     let are_all_in = |ports: &BTreeSet<u16>| {
         let mut targets = served(service, container).map(watched_port).peekable();
         targets.peek().is_some() && targets.all(|target| target.is_some_and(|it| ports.contains(&it)))
     };
     match health.state {
-        HealthState::Healthy if are_all_in(&awaited_udp) => HealthState::Starting,
-        HealthState::Healthy if are_all_in(&closed_udp) => HealthState::Unhealthy,
+        HealthState::Healthy if are_all_in(awaited_udp) => HealthState::Starting,
+        HealthState::Healthy if are_all_in(closed_udp) => HealthState::Unhealthy,
         state => state,
     }
 }
@@ -139,7 +131,7 @@ pub fn checked_port(port: &Publish) -> Option<u16> {
 /// Returns a port on which a deployment has seen the backends listen, if it has seen none of the `published` ones open. Those
 /// may belong to a feature that is off, and must not close the virtual address for the other ports.
 fn unpublished_port(service: &Service, published: &BTreeSet<u16>) -> Option<u16> {
-    match service.labels.get(AWAIT_LABEL)?.parse().ok()? {
+    match service.awaited.as_ref()? {
         Awaited::Ports(ports) if !published.is_empty() && ports.is_disjoint(published) => {
             ports.first().copied()
         }

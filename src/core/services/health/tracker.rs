@@ -1,11 +1,10 @@
 //! Turns the results of a backend's checks into its health.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_api::model::{Health, HealthState};
+use overlay_api::model::{Health, HealthState, PortFaults};
 
-use super::compat;
-use super::faults::PortFaults;
 use super::{Checks, Failure, Probe, START_INTERVAL};
 
 /// A backend that fails within this time after it became healthy is flapping.
@@ -27,11 +26,11 @@ pub struct Tracker {
 impl Tracker {
     /// Starts with what is known about the backend.
     pub fn new(checks: Checks, health: Option<Health>) -> Self {
-        let silent = health.as_ref().map(PortFaults::of_health).unwrap_or_default().silent;
-        let health = health.map(compat::without_udp);
+        let silent = health.as_ref().map(|health| health.faults.silent.clone()).unwrap_or_default();
+        let health = health.map(|health| Health { faults: of_tcp(silent.clone()), ..health });
         let known = |probe: &Probe| {
             let health = health.as_ref()?;
-            let failing = Health { error: compat::other_cause(health), ..health.clone() };
+            let failing = health.clone();
             Some(match (health.state, probe) {
                 (_, Probe::Published(port)) if silent.contains(port) => {
                     Health { state: HealthState::Unhealthy, error: None, ..failing }
@@ -82,15 +81,27 @@ impl Tracker {
             _ => None,
         });
         let cause = self.probes.iter().find_map(|probe| probe.health.as_ref()?.error.clone());
-        let silent = self.probes.iter().filter(|probe| probe.is_silent).map(|probe| probe.port).collect();
+        let closed_ports = BTreeSet::from_iter(closed);
+        let is_silent = |probe: &&ProbeTracker| probe.is_silent && state != HealthState::Starting;
+        let silent = self
+            .probes
+            .iter()
+            .filter(is_silent)
+            .map(|probe| probe.port)
+            .filter(|it| closed_ports.contains(it));
         let unchanged = self.health.as_ref().filter(|health| health.state == state);
         self.health = Some(Health {
             state,
             since: unchanged.map_or(now.as_secs(), |health| health.since),
-            error: compat::join([cause, compat::describe_silent(&silent, self.checks.timeout)]),
-            closed_ports: closed.collect(),
+            error: cause,
+            faults: of_tcp(silent.take(PortFaults::MAX_PORTS).collect()),
+            closed_ports,
         });
     }
+}
+
+fn of_tcp(silent: BTreeSet<u16>) -> PortFaults {
+    PortFaults { silent, ..PortFaults::default() }
 }
 
 /// Follows the results of one probe.

@@ -10,11 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay_api::model::{ContainerInfo, Health, HealthCheck, HealthState, Protocol, Publish, Service};
+use overlay_api::model::{ContainerInfo, Health, HealthCheck, HealthState, PortFaults, Protocol, Publish};
 
-use super::compat;
-use super::faults::{MAX_PORTS, PortFaults};
 use super::{START_INTERVAL, checked_port};
+use crate::cluster::model::Service;
 use crate::services::stand_in::Awaited;
 
 /// A port that is still closed so long after the backend has passed a check of a TCP port is occasional.
@@ -114,8 +113,8 @@ pub struct UdpWatch {
     /// The latest look, and the number of knocks since then.
     sockets: Option<UdpSockets>,
     knocks: u64,
-    /// The closed ports in words, and since when there are any.
-    verdict: Option<(String, u64)>,
+    /// The closed ports, and since when there are any.
+    verdict: Option<(PortFaults, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -134,7 +133,7 @@ impl UdpWatch {
     /// Starts with what is known about the backend.
     pub fn new(checks: UdpChecks, addresses: Vec<IpAddr>, health: Option<&Health>, now: Duration) -> Self {
         let PortFaults { closed_udp, awaited_udp, .. } =
-            health.map(PortFaults::of_health).unwrap_or_default();
+            health.map(|health| health.faults.clone()).unwrap_or_default();
         let others = closed_udp.iter().filter(|_| checks.watches_others);
         let known = |number: &u16| {
             let is_closed = closed_udp.contains(number);
@@ -156,7 +155,7 @@ impl UdpWatch {
             knocks: 0,
             verdict: None,
         };
-        watch.verdict = watch.describe(now).map(|text| (text, since));
+        watch.verdict = watch.faults(now).map(|faults| (faults, since));
         watch
     }
 
@@ -243,12 +242,12 @@ impl UdpWatch {
 
     /// Adds the closed ports to the health by the TCP ports, which a backend without such ports does not have.
     pub fn add_to(&self, checked: Option<Health>) -> Option<Health> {
-        let Some((text, since)) = &self.verdict else { return checked };
+        let Some((udp, since)) = &self.verdict else { return checked };
         let health = checked.unwrap_or(Health { state: HealthState::Healthy, ..Health::starting(*since) });
         if health.state == HealthState::Starting {
             return Some(health);
         }
-        Some(Health { error: compat::join([health.error.clone(), Some(text.clone())]), ..health })
+        Some(Health { faults: PortFaults { silent: health.faults.silent, ..udp.clone() }, ..health })
     }
 
     /// The ports of those sockets that clients reach.
@@ -260,7 +259,7 @@ impl UdpWatch {
     /// Watches the ports on which the backend listens, too. Those that the kernel has chosen belong to clients.
     fn learn(&mut self, listening: &BTreeSet<u16>) {
         let published = &self.checks.published;
-        let limit = published.len().max(MAX_PORTS);
+        let limit = published.len().max(PortFaults::MAX_PORTS);
         if self.ports.len() >= limit {
             self.ports.retain(|number, port| port.has_socket || port.is_closed || published.contains(number));
         }
@@ -275,17 +274,19 @@ impl UdpWatch {
         !port.had_socket && now < self.started + self.checks.start_period
     }
 
-    fn describe(&self, now: Duration) -> Option<String> {
+    fn faults(&self, now: Duration) -> Option<PortFaults> {
         let closed = |is_awaited| -> BTreeSet<u16> {
             let ports = self.ports.iter();
             let ports = ports.filter(|(_, port)| port.is_closed && self.is_awaited(port, now) == is_awaited);
-            ports.map(|(number, _)| *number).collect()
+            ports.map(|(number, _)| *number).take(PortFaults::MAX_PORTS).collect()
         };
-        compat::describe_udp(&closed(false), &closed(true))
+        let (awaited_udp, silent) = (closed(true), BTreeSet::new());
+        let closed_udp = &closed(false) | &awaited_udp;
+        (!closed_udp.is_empty()).then_some(PortFaults { silent, closed_udp, awaited_udp })
     }
 
     fn conclude(&mut self, now: Duration) {
         let since = self.verdict.as_ref().map_or(now.as_secs(), |(_, since)| *since);
-        self.verdict = self.describe(now).map(|text| (text, since));
+        self.verdict = self.faults(now).map(|faults| (faults, since));
     }
 }

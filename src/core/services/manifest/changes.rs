@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Network, Node, Service};
+use overlay_api::model::Node;
 
 use super::settings::{Settings, network_request, service_request};
 use super::{floating, policies};
 use crate::cluster::intent::{Command, Intent, State, apply};
-use crate::services::reset_after;
+use crate::cluster::model::{Network, Service};
 
 /// An object's keys with their values. A list may have a pair for each item.
 type Pairs = BTreeSet<(String, String)>;
@@ -113,7 +113,6 @@ fn describe([old, new]: [Option<Pairs>; 2]) -> Option<String> {
     let [old, new] = [old, new].map(Option::unwrap_or_default);
     let mut by_key = BTreeMap::<&str, [Vec<&str>; 2]>::new();
     for pair @ (key, value) in old.symmetric_difference(&new) {
-        let key = if key.strip_prefix("labels.") == Some(reset_after::LABEL) { "reset_after" } else { key };
         let shown = if key.starts_with("labels.") { "…" } else { value };
         by_key.entry(key).or_default()[usize::from(new.contains(pair))].push(shown);
     }

@@ -1,10 +1,10 @@
 //! Whether something that exists is as a request would have created it: `--if-not-exists`.
 
-use overlay_api::model::{Network, Service};
 use overlay_api::{ApiError, Difference, ErrorCode, NetworkCreate, ServiceCreate};
 
 use super::settings::{Settings, completed, keep_owner, network_request, service_request};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Network, Service};
 
 /// Checks that a network is as requested.
 ///

@@ -1,12 +1,13 @@
 //! Writes the manifest that a cluster fulfils.
 
 use overlay_api::ServiceCreate;
-use overlay_api::model::{Labels, Name, Service, ServiceOptions};
+use overlay_api::model::{Labels, Name, ServiceOptions};
 
 use super::file::OWNER;
 use super::settings::{Settings, network_request, service_request};
 use super::{floating, policies};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 use crate::services::declared;
 use crate::services::yaml::{self, Map, Value};
 

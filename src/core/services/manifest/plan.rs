@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{
-    FloatingAddress, Labels, Level, Name, Network, NetworkId, Policy, Publish, Service, ServiceId,
-};
+use overlay_api::model::{FloatingAddress, Labels, Level, Name, NetworkId, Policy, Publish, ServiceId};
 use overlay_api::{
     ApiError, AppliedChange, AppliedObject, ApplyResult, Difference, ErrorCode, NetworkCreate, ObjectKind,
     ServiceCreate,
@@ -18,6 +16,7 @@ use super::{floating, policies};
 use crate::cluster::intent::{
     Batch, CreateNetwork, CreateService, Intent, ServiceChange, UpdateNetwork, warning_of_docker_pool,
 };
+use crate::cluster::model::{Network, Service};
 use crate::services::declared::{self, Members, OPERATORS_NETWORKS};
 use crate::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL};
 
@@ -272,9 +271,9 @@ impl<'a> Planner<'a> {
             wanted.networks = service_request(self.intent, present).networks;
         }
         if stays {
-            let kept = present.labels.iter().filter(|(key, _)| KEPT_LABELS.contains(&key.as_str()));
-            wanted.labels =
-                kept.chain(&wanted.labels).map(|(key, value)| (key.clone(), value.clone())).collect();
+            let kept =
+                present.shown_labels().into_iter().filter(|(key, _)| KEPT_LABELS.contains(&key.as_str()));
+            wanted.labels = kept.chain(wanted.labels).collect();
             let networks = self.network_ids(request)?;
             named.networks_add =
                 networks.iter().filter(|id| !present.networks.contains(id)).copied().collect();
@@ -376,7 +375,8 @@ impl<'a> Planner<'a> {
                 put.publish.retain(|port| !after.leaves_to_labels(port) || keeps(port));
                 continue;
             }
-            let Service { id, name, mut networks, mut publish, options, labels, .. } = service.clone();
+            let CreateService { id, name, mut networks, mut publish, options, labels } =
+                service.clone().into();
             publish.retain(keeps);
             networks.retain(|network| !batch.remove_networks.contains(network));
             if batch.remove_services.contains(&id)

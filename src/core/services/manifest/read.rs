@@ -1,8 +1,8 @@
 //! Reads a manifest. Its keys are the fields of the API's requests, and its values are written as for the flags.
 
 use overlay_api::model::{
-    IFNAME_PREFIX_OPTION, Labels, Multicast, Name, NetworkOptions, Prefix, Publish, ServiceOptions,
-    check_ifname_prefix,
+    IFNAME_PREFIX_OPTION, Labels, Multicast, Name, NetworkOptions, Prefix, Publish, ServiceOption,
+    ServiceOptions, ServiceOptionsChange, check_ifname_prefix,
 };
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
 use serde::Serialize;
@@ -14,10 +14,8 @@ use super::file::{Manifest, ManifestSource, invalid, not_yaml};
 use super::policy_reader::{PolicyReader, Strictness};
 use super::settings::fields;
 use super::{floating, kubernetes, misplaced};
-use crate::cluster::typed::TypedService;
+use crate::cluster::model::LabelledFields;
 use crate::services::declared::respell;
-use crate::services::labelled::LabelledOption;
-use crate::services::reset_after;
 use crate::services::yaml::{self, Value};
 
 /// Reads the content of the manifest that users know as `file`.
@@ -123,27 +121,15 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
         labels: Labels::new(),
     };
     let options = fields(&ServiceOptions::default());
-    let own = ["networks", "publish", "labels", "constraints", "prefer", "reset_after"];
-    let own = own.into_iter().chain(LabelledOption::ALL.map(|option| option.key));
-    let known: Vec<&str> = own.chain(options.keys().map(String::as_str)).collect();
-    for (key, entry) in entry.settings(&known)? {
-        if let Some(option) = LabelledOption::ALL.iter().find(|option| option.key == key) {
-            let choice = option.choose(&entry.each(Entry::text)?.join(","));
-            service.labels.extend(choice.map_err(|error| entry.invalid_value(error))?.label());
-            continue;
-        }
+    let names = ServiceOption::ALL.iter().map(|option| option.name);
+    for (key, entry) in
+        entry.settings(&Vec::from_iter(["networks", "publish", "labels"].into_iter().chain(names)))?
+    {
         match key {
             "networks" => service.networks = entry.each(|it| Ok(it.parse::<Name>()?.to_string()))?,
             "publish" => service.publish = entry.each(port)?,
             "labels" => service.labels.extend(labels_of(&entry)?),
-            "reset_after" => {
-                let text = entry.text()?;
-                reset_after::parse(text)
-                    .map_err(|error| entry.error(error, "write it as in `reset_after: 1m`"))?;
-                service.labels.insert(reset_after::LABEL.to_owned(), text.to_owned());
-            }
             "constraints" => service.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
-            "prefer" => service.options.prefer = entry.parse()?,
             "allow_from" => {
                 let list = entry.each(Entry::text)?.join(",");
                 // A manifest may also have spaces inside of a subnet, as in `10.0.0.0 / 8`.
@@ -151,11 +137,19 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
                 service.options.allow_from = entry.parse_text(&list)?;
                 Prefix::check_host_bits(&list).map_err(|slip| entry.refuse(slip))?;
             }
-            _ => set_option(&mut service.options, key, &entry)?,
+            _ if options.contains_key(key) => set_option(&mut service.options, key, &entry)?,
+            _ => {
+                let (text, mut change) =
+                    (entry.each(Entry::text)?.join(","), ServiceOptionsChange::default());
+                for option in ServiceOption::ALL.iter().filter(|it| it.name == key) {
+                    (option.read)(&text, &mut change).map_err(|error| entry.invalid_value(error))?;
+                }
+                service.options = service.options.with(change);
+            }
         }
     }
     respell(&mut service.labels);
-    if let Some(invalid) = TypedService::of(&service.labels).invalid.first() {
+    if let Some(invalid) = LabelledFields::of_service(&service.labels).invalid.first() {
         return Err(entry.error(&invalid.cause, invalid.hint));
     }
     if service.networks.is_empty() {

@@ -1,11 +1,12 @@
 //! Tries the changes of a manifest, and tells which of its lines an obstacle concerns.
 
 use overlay_api::ApiError;
-use overlay_api::model::{Name, Network, Publish};
+use overlay_api::model::{Name, Publish};
 
 use super::file::{Manifest, invalid};
 use crate::cluster::codec;
 use crate::cluster::intent::{Batch, BatchPart, Intent, IntentError, ServiceError};
+use crate::cluster::model::Network;
 
 /// The limit of one batch. The managers execute nothing else meanwhile.
 const MAX_CHANGES: usize = 2000;

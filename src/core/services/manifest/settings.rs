@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use indexmap::IndexMap;
-use overlay_api::model::{Labels, Multicast, Network, Protocol, Publish, PublishMode, Service, Subnet};
+use overlay_api::model::{Labels, Multicast, Protocol, Publish, PublishMode, Subnet};
 use overlay_api::{Difference, NetworkCreate, ServiceCreate};
 use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::file::OWNER;
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::TypedNetwork;
-use crate::services::labelled::{Choice, LabelledOption};
+use crate::cluster::model::{LabelledFields, Network, Service};
 use crate::services::yaml::{Map, Value};
 
 /// The request that makes this network.
@@ -21,7 +20,7 @@ pub(super) fn network_request(network: &Network) -> NetworkCreate {
         subnets: network.subnets.iter().map(|subnet| subnet.net).collect(),
         gateways: network.subnets.iter().map(|subnet| subnet.gateway).collect(),
         options: network.options.clone(),
-        labels: network.labels.clone(),
+        labels: network.shown_labels(),
     }
 }
 
@@ -33,7 +32,7 @@ pub(super) fn service_request(intent: &Intent, service: &Service) -> ServiceCrea
         networks: networks.map(|network| network.name.to_string()).collect(),
         publish: service.publish.clone(),
         options: service.options.clone(),
-        labels: service.labels.clone(),
+        labels: service.shown_labels(),
     }
 }
 
@@ -70,7 +69,7 @@ impl Settings {
     pub(super) fn of_network(network: &NetworkCreate) -> Self {
         let lists = [("subnets", list(&network.subnets)), ("gateways", list(&network.gateways))];
         let mut labels = network.labels.clone();
-        let multicast = TypedNetwork::of(&labels).multicast;
+        let multicast = Multicast::of_labels(&labels).unwrap_or_default();
         if multicast.is_some() {
             Multicast::remove_labels(&mut labels);
         }
@@ -90,20 +89,13 @@ impl Settings {
 
     pub(super) fn of_service(service: &ServiceCreate) -> Self {
         let ports: Vec<String> = service.publish.iter().map(port).collect();
-        let mut labels = service.labels.clone();
-        let mut labelled = Map::new();
-        for option in LabelledOption::ALL {
-            // A stored label with a wrong value stays among the labels, where users see it as it is.
-            if let Some(Ok(Choice(_, Some(value)))) = labels.get(option.label).map(|text| option.choose(text))
-            {
-                labels.remove(option.label);
-                labelled.insert(option.key.to_owned(), value.into());
-            }
+        let (mut options, mut labels) = (service.options.clone(), service.labels.clone());
+        let fields = LabelledFields::of_service(&labels);
+        fields.fill(&mut options);
+        for option in LabelledFields::options().filter(|it| fields.stands_for(it.label)) {
+            labels.remove(option.label);
         }
-        let lists = [("networks", list(&service.networks)), ("publish", list(&ports))];
-        let mut settings = Self::new(lists, &service.options, &labels);
-        settings.all.extend(labelled);
-        settings
+        Self::new([("networks", list(&service.networks)), ("publish", list(&ports))], &options, &labels)
     }
 
     fn new<T: Serialize + Default>(lists: [(&str, Value); 2], options: &T, labels: &Labels) -> Self {

@@ -1,5 +1,5 @@
 use overlay_api::model::IFNAME_PREFIX_OPTION;
-use overlay_api::model::{Level, NetworkOptions, Node, Service, ServiceMembership, ServiceOptions, Weight};
+use overlay_api::model::{Level, NetworkOptions, Node, ServiceMembership, ServiceOptions, Weight};
 use overlay_api::{ApiError, ApplyResult, NetworkCreate, ServiceCreate};
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
@@ -8,6 +8,7 @@ use super::settings::fields;
 use super::*;
 use crate::cluster::intent::{Batch, Command, Intent, State};
 use crate::cluster::intent::{MAX_POLICIES, MAX_RULES};
+use crate::cluster::model::Service;
 use crate::fixtures::{apply, attachment, cluster, create, create_service, network, node, publish, service};
 use crate::services::declared::Members;
 

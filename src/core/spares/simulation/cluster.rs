@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use overlay_api::model::{
-    Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, HealthState, Level, Network,
-    NodeId,
+    Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, HealthState, Level, NodeId,
 };
 
 use crate::cluster::facts::simulation::Observer;
 use crate::cluster::facts::{NodeFact, SpareFacts};
 use crate::cluster::intent::{Command, Intent, NodeChange};
+use crate::cluster::model::Network;
 use crate::cluster::witnesses::{WITNESSES_LABEL, Witnesses};
 use crate::fixtures::{apply, attachment, cluster, create, fact, network, node_id, set_release};
 use crate::membership::simulation::{Manager, make_ephemeral};

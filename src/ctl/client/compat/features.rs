@@ -4,13 +4,13 @@
 
 use overlay_api::ApiError;
 use overlay_api::http::{Call, RouteInfo};
+use overlay_api::model::ResetAfter;
 use overlay_api::model::{
-    Bandwidth, Direction, EGRESS_LABEL, HOST_LABEL, IFNAME_PREFIX_OPTION, Labels, Multicast, Service,
-    TAG_LABEL, VIP_LABEL, WILDCARDS_LABEL,
+    Bandwidth, Direction, EGRESS_LABEL, HOST_LABEL, IFNAME_PREFIX_OPTION, Labels, Multicast, TAG_LABEL,
+    VIP_LABEL, WILDCARDS_LABEL,
 };
 use overlay_api::routes::*;
 use overlay_core::services::manifest;
-use overlay_core::services::reset_after;
 use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL};
 use serde_json::Value;
 
@@ -76,7 +76,7 @@ static FEATURES: &[Feature] = &[
     ]),
     row(BUILD_0B44F1C, "encryption", &[Field(INIT_CLUSTER.info, "/encrypt"), Route(ENCRYPTION_PROGRESS.info)]),
     row(BUILD_0B44F1C, "an interface in place of an address", &[Route(FIND_ADDRESS.info)]),
-    row(BUILD_0B44F1C, "a service that follows labels", &[ServiceLabel(Service::FOLLOWS_LABELS.0)]),
+    row(BUILD_0B44F1C, "a service that follows labels", &[ServiceLabel(overlay_core::cluster::model::Service::FOLLOWS_LABELS.0)]),
     row(BUILD_0B44F1C, "this plugin", &[
         Field(ATTACH_ENDPOINT.info, "/container_info"), Route(ENDPOINT_INTERFACE.info),
     ]),
@@ -117,7 +117,7 @@ static FEATURES: &[Feature] = &[
         Key("services.bandwidth_out"), ServiceLabel(BANDWIDTH_OUT), EndpointLabel(BANDWIDTH_OUT),
     ]),
     row(V0_2_0, "--reset-after", &[
-        Key("services.reset_after"), ServiceLabel(reset_after::LABEL), EndpointLabel(reset_after::LABEL),
+        Key("services.reset_after"), ServiceLabel(ResetAfter::LABEL), EndpointLabel(ResetAfter::LABEL),
     ]).on_all_nodes(),
     row(V0_2_0, "a prefix for interfaces", &[NetworkLabel(IFNAME_PREFIX_OPTION)]).on_all_nodes(),
     row(V0_2_0, "a driver's options", &[Key("networks.driver_opts")]),

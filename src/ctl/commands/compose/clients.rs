@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay_api::model::{Endpoint, Service};
+use overlay_api::model::Endpoint;
 use overlay_api::text::list;
 use overlay_api::{BackendUpdate, EndpointsConfirm, IntentVersion, routes};
+use overlay_core::cluster::model::Service;
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
     ComposeContainer, DRAIN_TIME, HOOK_LABEL, Observation, Progress, ReadinessCriteria, Wait, closed_ports,
@@ -209,7 +210,9 @@ impl<'a> Clients<'a> {
             return Ok(None);
         };
         let inspect = routes::INSPECT_SERVICE.request(membership.service.as_str());
-        let Some(service) = unless_gone(self.manager.call(inspect))?.map(|detail| detail.service) else {
+        let Some(service) =
+            unless_gone(self.manager.call(inspect))?.map(|detail| Service::from(detail.service))
+        else {
             return Ok(None);
         };
         if drained || endpoints.iter().any(|it| service.drained_since(it.id).is_some()) {

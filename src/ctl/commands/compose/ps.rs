@@ -117,6 +117,7 @@ fn row(
     let mut published = Vec::from_iter(container.published());
     // An operator may have added or removed ports.
     if let Some(ServiceDetail { service, .. }) = service.filter(|_| backend.is_some()) {
+        let service = overlay_core::cluster::model::Service::from(service.clone());
         published.retain(|port| service.publish.contains(port) && service.leaves_to_labels(port));
         published.extend(service.publish.iter().filter(|port| !service.leaves_to_labels(port)));
     }

@@ -239,7 +239,7 @@ fn create(
         let Some(network) = found else { return Ok(None) };
         // An older agent may have stored the labels, which mean nothing to it.
         client.check_support(&routes::CREATE_NETWORK.request(&request))?;
-        manifest::check_network(&network, &request)?;
+        manifest::check_network(&network.clone().into(), &request)?;
         Ok(Some(network))
     };
     let network =

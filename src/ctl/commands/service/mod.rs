@@ -151,7 +151,7 @@ fn create(
             constraints: args.constraints.iter().cloned().collect(),
             ..ServiceOptions::default().with(args.options.change())
         },
-        labels: args.labels.iter().cloned().chain(args.options.labels()).collect(),
+        labels: args.labels.iter().cloned().collect(),
     };
     let find = || {
         let intent = objects(client)?;
@@ -159,7 +159,7 @@ fn create(
         // An older agent may have stored the labels, which mean nothing to it.
         client.check_support(&routes::CREATE_SERVICE.request(&request))?;
         manifest::check_service(&intent, service, &request)?;
-        Ok(Some(ServiceChanged { service: service.clone(), warnings: Vec::new() }))
+        Ok(Some(ServiceChanged { service: service.clone().into(), warnings: Vec::new() }))
     };
     let ServiceChanged { service, warnings } =
         create_or_find(args.if_not_exists, || client.call(routes::CREATE_SERVICE.request(&request)), find)?
@@ -234,8 +234,8 @@ fn update(
         options: args.options.change(),
         constraints_add: args.constraints_add.clone(),
         constraints_rm: args.constraints_rm.clone(),
-        labels_add: args.labels_add.iter().cloned().chain(args.options.labels()).collect(),
-        labels_rm: args.labels_rm.iter().cloned().chain(args.options.removed_labels()).collect(),
+        labels_add: args.labels_add.iter().cloned().collect(),
+        labels_rm: args.labels_rm.clone(),
     };
     let changed = client.call(routes::UPDATE_SERVICE.request(&args.service, &request))?;
     warn(&changed.warnings, progress)?;

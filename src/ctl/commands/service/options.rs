@@ -4,11 +4,9 @@ use std::num::NonZeroU32;
 
 use clap::Args;
 use overlay_api::model::{
-    Affinity, AllowFrom, EndpointMode, HealthCheck, Preference, ReturnPath, Seconds, ServiceOptionsChange,
-    SourceIp, Unavailable,
+    Affinity, AllowFrom, Bandwidth, ChosenVips, Egress, EndpointMode, HealthCheck, OrNone, Preference,
+    ResetAfter, ReturnPath, Seconds, ServiceOptionsChange, SourceIp, Unavailable,
 };
-use overlay_core::services::labelled::{Choice, LabelledOption};
-use overlay_core::services::reset_after;
 
 use crate::parse::{self, words};
 
@@ -44,24 +42,21 @@ pub(crate) struct OptionArgs {
     #[arg(long, value_name = "TIME")]
     stop_grace_period: Option<Seconds>,
     /// How long connections wait for a backend whose node does not answer, although other backends could take their clients; by
-    /// default 5s, at most 15m. Without another backend, they wait for 15m. It is stored as the label overlay.reset-after
-    #[arg(long, value_name = "TIME", value_parser = reset_after::parse)]
-    reset_after: Option<Seconds>,
-    /// Most bits per second that each backend receives, such as 500kbit, 10mbit or 1gbit, or "none" (the default). It is stored
-    /// as the label overlay.bandwidth.in
-    #[arg(long, value_name = "RATE", value_parser = |text: &str| LabelledOption::BANDWIDTH_IN.choose(text))]
-    bandwidth_in: Option<Choice>,
-    /// Most bits per second that each backend sends, or "none" (the default). It is stored as the label overlay.bandwidth.out
-    #[arg(long, value_name = "RATE", value_parser = |text: &str| LabelledOption::BANDWIDTH_OUT.choose(text))]
-    bandwidth_out: Option<Choice>,
-    /// Floating IP from which the backends reach the outside, or "none" (the default) for the addresses of their hosts. It is
-    /// stored as the label overlay.egress
-    #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| LabelledOption::EGRESS.choose(text))]
-    egress: Option<Choice>,
-    /// Virtual addresses, at most one for each subnet and separated by commas, or "auto" (the default) for free ones. It is stored
-    /// as the label overlay.vip
-    #[arg(long, value_name = "IPS", value_parser = |text: &str| LabelledOption::VIP.choose(text))]
-    vip: Option<Choice>,
+    /// default 5s, at most 15m. Without another backend, they wait for 15m
+    #[arg(long, value_name = "TIME")]
+    reset_after: Option<OrNone<ResetAfter>>,
+    /// Most bits per second that each backend receives, such as 500kbit, 10mbit or 1gbit, or "none" (the default)
+    #[arg(long, value_name = "RATE")]
+    bandwidth_in: Option<OrNone<Bandwidth>>,
+    /// Most bits per second that each backend sends, or "none" (the default)
+    #[arg(long, value_name = "RATE")]
+    bandwidth_out: Option<OrNone<Bandwidth>>,
+    /// Floating IP from which the backends reach the outside, or "none" (the default) for the addresses of their hosts
+    #[arg(long, value_name = "ADDRESS")]
+    egress: Option<OrNone<Egress>>,
+    /// Virtual addresses, at most one for each subnet and separated by commas, or "auto" (the default) for free ones
+    #[arg(long, value_name = "IPS")]
+    vip: Option<ChosenVips>,
     /// What happens to clients while no backend is healthy: the connection is refused (reject, the default), the packets
     /// are ignored (drop), or they are sent to the unhealthy backends (serve-anyway)
     #[arg(long, value_name = "ANSWER", ignore_case = true, value_parser = words::<Unavailable>(Unavailable::VALUES))]
@@ -87,22 +82,7 @@ pub(crate) struct OptionArgs {
 }
 
 impl OptionArgs {
-    /// The options that are stored as labels.
-    pub(super) fn labels(&self) -> impl Iterator<Item = (String, String)> {
-        let chosen = self.choices().filter_map(Choice::label);
-        chosen.chain(self.reset_after.map(|time| (reset_after::LABEL.to_owned(), time.to_string())))
-    }
-
-    /// The keys of the labels whose options are taken away.
-    pub(super) fn removed_labels(&self) -> impl Iterator<Item = String> {
-        self.choices().filter(|Choice(_, value)| value.is_none()).map(|Choice(key, _)| (*key).to_owned())
-    }
-
-    fn choices(&self) -> impl Iterator<Item = &Choice> {
-        [&self.bandwidth_in, &self.bandwidth_out, &self.egress, &self.vip].into_iter().flatten()
-    }
-
-    /// Returns the other options.
+    /// Returns the options that the flags set.
     pub(super) fn change(&self) -> ServiceOptionsChange {
         ServiceOptionsChange {
             endpoint_mode: self.endpoint_mode,
@@ -119,6 +99,11 @@ impl OptionArgs {
             health_start_period: self.health_start_period,
             prefer: self.prefer,
             constraints: None,
+            bandwidth_in: self.bandwidth_in,
+            bandwidth_out: self.bandwidth_out,
+            egress: self.egress.clone(),
+            vip: self.vip.clone(),
+            reset_after: self.reset_after,
         }
     }
 }

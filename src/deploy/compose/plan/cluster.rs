@@ -2,7 +2,8 @@
 
 use overlay_api::NetworkCreate;
 use overlay_api::model::Multicast;
-use overlay_api::model::{Endpoint, Level, Name, Network, Publish, Service};
+use overlay_api::model::{Endpoint, Level, Name, Publish};
+use overlay_core::cluster::model::{Network, Service};
 use overlay_core::containers::docker_ports::HOST_BINDING;
 use overlay_core::services::declared::{check_obeyed, options_in};
 
@@ -93,7 +94,7 @@ impl<'a> Planner<'a> {
                         );
                     }
                     let multicast = Multicast::of_labels(&wanted.labels);
-                    if multicast != Ok(None) && multicast != Ok(found.multicast()) {
+                    if multicast != Ok(None) && multicast != Ok(found.multicast.clone()) {
                         notes.push(format!("the network {name} keeps its multicast as it is; `overlayctl network update` changes that"));
                     }
                 }

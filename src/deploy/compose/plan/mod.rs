@@ -47,8 +47,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use overlay_api::NetworkCreate;
-use overlay_api::model::{Endpoint, Name, Network, Policy, Publish, Service};
+use overlay_api::model::{Endpoint, Name, Policy, Publish};
 use overlay_core::cluster::awaited::by_cause;
+use overlay_core::cluster::model::{Network, Service};
 use overlay_core::projects::ImageDigests;
 
 pub use self::changes::{Change, DataFolder, HostPlan};

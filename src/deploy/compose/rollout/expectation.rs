@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_api::model::Protocol;
-use overlay_core::services::health::PortFaults;
+use overlay_api::model::{PortFaults, Protocol};
 use overlay_core::services::stand_in::Awaited;
 use serde_json::Value;
 

@@ -1,4 +1,5 @@
-use overlay_api::model::{Service, ServiceId, ServiceOptions};
+use overlay_api::model::{ServiceId, ServiceOptions};
+use overlay_core::cluster::model::Service;
 
 use super::*;
 
@@ -123,6 +124,8 @@ fn a_port_moves_to_another_service_once_its_old_containers_can_go() {
         vips: Vec::new(),
         drained: BTreeMap::new(),
         labels: BTreeMap::from([(key.to_owned(), value.to_owned())]),
+        awaited: None,
+        takes_aliases: false,
     });
     let order = |stage: &Stage| {
         let line = |it: &ServicePlan<'_>| format!("{}{:?}", it.service.name, it.takes_ports_of);

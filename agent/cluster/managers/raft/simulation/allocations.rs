@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Network, NetworkId, Protocol, Service, ServiceId, Vip};
+use overlay_api::model::{NetworkId, Protocol, ServiceId, Vip};
 use overlay_core::cluster::intent::{Block, Command, Intent, Reply};
+use overlay_core::cluster::model::{Network, Service};
 
 /// What the managers have allocated and not released, according to the replies so far.
 #[derive(Debug, Default)]

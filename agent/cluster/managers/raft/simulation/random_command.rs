@@ -1,12 +1,13 @@
 //! Random commands. They use only a few names, ports and addresses, so that they often conflict.
 
 use overlay_api::model::{
-    EndpointMode, Labels, Network, NetworkId, NetworkOptions, PortRange, Protocol, Publish, PublishMode,
-    Service, ServiceId, ServiceOptions, ServiceOptionsChange,
+    EndpointMode, Labels, NetworkId, NetworkOptions, PortRange, Protocol, Publish, PublishMode, ServiceId,
+    ServiceOptions, ServiceOptionsChange,
 };
 use overlay_core::cluster::intent::{
     Command, CreateNetwork, CreateService, GrantBlock, Intent, ReleaseBlock, ServiceChange,
 };
+use overlay_core::cluster::model::{Network, Service};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};

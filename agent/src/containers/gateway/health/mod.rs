@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use overlay_api::model::{Attachment, ContainerInfo, EndpointId, Health, HealthState};
+use overlay_api::model::{ContainerInfo, EndpointId, Health, HealthState};
+use overlay_core::cluster::model::Attachment;
 use overlay_core::services::health::{self, Checks, Tracker, UdpChecks, UdpWatch};
 use overlay_core::services::stand_in::Awaited;
 use overlayd_kernel::process::tasks;
@@ -112,7 +113,7 @@ impl HealthChecks {
             let checks = Checks::of(service, container);
             let udp_ports = health::awaited_udp_ports(service, container);
             // A check knows more than that any port is open.
-            let awaited = Awaited::of_backend(&intent, service, container)
+            let awaited = Awaited::of_backend(service, container)
                 .filter(|it| checks.is_none() || *it != Awaited::AnyPort);
             let backend = Backend {
                 endpoint: id,

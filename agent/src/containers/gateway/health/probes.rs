@@ -5,8 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{MacAddr, NetnsRef, Protocol};
-use overlay_core::services::health::{AcceptQueue, Checks, Failure, Knock, PortLoad, Probe, describe_silent};
+use overlay_api::model::{MacAddr, Protocol};
+use overlay_core::cluster::model::NetnsRef;
+use overlay_core::services::health::{AcceptQueue, Checks, Failure, Knock, PortLoad, Probe};
 use overlayd_kernel::{backend_sockets, clock, netns};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
@@ -138,8 +139,12 @@ impl Target {
 
     /// Connects for a check that the user has chosen. It fails if it times out, however busy the backend is.
     async fn connect_in_time(&self, port: u16, checks: &Checks) -> Result<TcpConnection, Failure> {
-        let too_late =
-            || Failure::Failed(describe_silent(&[port].into(), checks.timeout).unwrap_or_default());
+        let too_late = || {
+            Failure::Failed(format!(
+                "TCP port {port} accepts no connection in {} s",
+                checks.timeout.as_secs()
+            ))
+        };
         self.connect(port, checks).await?.ok_or_else(too_late)
     }
 

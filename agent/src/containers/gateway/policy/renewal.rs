@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::NetnsRef;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::NetnsRef;
 use overlay_core::containers::names::DockerContainers;
 use overlay_core::datapath::reconcile::desired::container_id;
 use overlay_core::policies::{

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use overlay_api::model::NetnsRef;
+use overlay_core::cluster::model::NetnsRef;
 use overlay_core::policies::{Answer, LookupOutcome, Question, ResolvedNames, Upstream};
 use tokio::time::timeout;
 

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use overlay_api::model::{Attachment, CONTAINER_LABEL, DefaultRoute};
+use overlay_api::model::{CONTAINER_LABEL, DefaultRoute};
 use overlay_api::{EndpointRow, routes};
 use overlay_core::cluster::facts::{NodeFact, Report, View};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::cluster::typed::TypedMap;
+use overlay_core::cluster::model::Attachment;
+use overlay_core::cluster::shared::SharedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::names::{DockerContainers, Knowledge};
 use overlayd_docker::{Agent, Inspection};
@@ -71,7 +72,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
         ..Intent::default()
     };
     let mut view = View::default();
-    let mut attachments = TypedMap::default();
+    let mut attachments = SharedMap::default();
     let mut docker = DockerContainers::new();
     for EndpointRow { endpoint, node, local, .. } in agent.call(routes::LIST_ENDPOINTS.request()).await? {
         let Some(local) = local else {

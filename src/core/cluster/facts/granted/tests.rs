@@ -1,15 +1,16 @@
-use overlay_api::model::{Attachment, EndpointId, HELD_LABEL, MacAddr};
+use overlay_api::model::{EndpointId, HELD_LABEL, MacAddr};
 
 use super::*;
 use crate::cluster::intent::{Command, GrantMac, ReleaseBlock};
-use crate::cluster::typed::TypedMap;
+use crate::cluster::model::Attachment;
+use crate::cluster::shared::SharedMap;
 use crate::containers::attach::{AttachDecision, UnusedGrants, plan, reclaim};
 use crate::fixtures::{World, apply, attach_request, attachment, netns, node_id, set_zone, zone_a};
 
 /// Attaches an endpoint on node `n`, applies the grants that this needs, and announces the endpoint.
 fn attach(world: &mut World, n: u8, name: &str) -> Endpoint {
     let here =
-        World { me: node_id(n), attachments: TypedMap::default(), view: View::default(), ..world.clone() };
+        World { me: node_id(n), attachments: SharedMap::default(), view: View::default(), ..world.clone() };
     let mut here = here;
     loop {
         let random = crate::containers::attach::Random { id: [n; 16], mac: [n; 6] };
@@ -53,12 +54,12 @@ fn endpoints_with_claims_of_another_node_are_left_out() {
     ];
     for (theft, claim) in thefts {
         let facts = world.view.node_view_mut(node_id(1));
-        facts.endpoints = TypedMap::from_iter([(theft.id, theft.clone())]);
+        facts.endpoints = SharedMap::from_iter([(theft.id, theft.clone())]);
         assert_eq!(visible_names(&mut view, &world), ["victim"]);
         let ungranted: Vec<_> = view.ungranted_endpoints().collect();
         assert_eq!(ungranted, [(node_id(1), &UngrantedEndpoints { endpoint: theft, claim, endpoints: 1 })]);
     }
-    world.view.node_view_mut(node_id(1)).endpoints = TypedMap::from_iter([(own.id, own)]);
+    world.view.node_view_mut(node_id(1)).endpoints = SharedMap::from_iter([(own.id, own)]);
     assert_eq!(visible_names(&mut view, &world), ["thief", "victim"]);
 }
 
@@ -83,7 +84,7 @@ fn an_ipv6_address_gives_no_claim_on_a_mac_address_derived_from_ipv4() {
     apply(&mut world.intent, &Command::GrantBlock(grant)).unwrap();
     (thief.ip4, thief.ip6, thief.mac) = (None, Some(ipv6), victim.mac);
     thief.id = EndpointId::new([1; 16], victim.network, ipv6.into());
-    world.view.node_view_mut(node_id(1)).endpoints = TypedMap::from_iter([(thief.id, thief)]);
+    world.view.node_view_mut(node_id(1)).endpoints = SharedMap::from_iter([(thief.id, thief)]);
     assert_eq!(visible_names(&mut GrantedView::default(), &world), ["victim"]);
 }
 
@@ -124,7 +125,7 @@ fn a_mac_address_that_a_user_chose_is_granted_to_one_node() {
     the MAC address 02:6f:76:00:10:01 belongs to the gateway of the network mynet
     the MAC address 06:6f:0a:01:00:82 is reserved for the endpoint with the IP address that it is derived from
     ");
-    world.view.node_view_mut(node_id(2)).endpoints = TypedMap::from_iter([(endpoint.id, endpoint)]);
+    world.view.node_view_mut(node_id(2)).endpoints = SharedMap::from_iter([(endpoint.id, endpoint)]);
     assert_eq!(visible_names(&mut GrantedView::default(), &world), ["own"]);
 }
 
@@ -134,7 +135,7 @@ fn facts_that_are_granted_completely_are_shared_with_the_announced_view() {
     attach(&mut world, 2, "honest");
     let thief = attach(&mut world, 1, "thief");
     let stolen = Endpoint { ip4: Some([10, 1, 0, 200].into()), ..thief };
-    world.view.node_view_mut(node_id(1)).endpoints = TypedMap::from_iter([(stolen.id, stolen)]);
+    world.view.node_view_mut(node_id(1)).endpoints = SharedMap::from_iter([(stolen.id, stolen)]);
     let announced = Arc::new(world.view);
     let granted = GrantedView::default().update(&Arc::new(world.intent), &announced);
     let facts = |view: &View| {

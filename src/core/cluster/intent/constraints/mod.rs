@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{Constraint, Endpoint, Name, Network, NetworkId, Node, NodeId, Service};
+use overlay_api::model::{Constraint, Endpoint, Name, NetworkId, Node, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Intent, IntentError};
+use crate::cluster::model::{Network, Service};
 
 /// A node does not meet a constraint of a network or a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]

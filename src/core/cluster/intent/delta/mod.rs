@@ -16,12 +16,13 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use overlay_api::model::{
-    Ban, FloatingAddress, Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, serde_as_text,
+    Ban, FloatingAddress, Name, NetworkId, Node, NodeId, Policy, ServiceId, serde_as_text,
 };
 use serde::{Deserialize, Serialize};
 
 use self::changes::{MapDelta, SetDelta};
 use super::{Block, Cluster, Grants, Intent, Mark};
+use crate::cluster::model::{Network, Service};
 use crate::cluster::projects::{HostProjects, ProjectRecord};
 
 /// The revision of an intent, written `EPOCH.VERSION`. Within a history, intents of the same revision are equal, and

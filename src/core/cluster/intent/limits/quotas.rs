@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
-use overlay_api::model::{NetworkId, NodeId, Service};
+use overlay_api::model::{NetworkId, NodeId};
 
 use super::refusal;
 use crate::cluster::codec;
 use crate::cluster::intent::{Command, GrantBlock, GrantMac, Intent, IntentError, State, apply};
+use crate::cluster::model::Service;
 
 /// The addresses that a worker may have in a subnet of any size. One real host can fill a /24.
 const MIN_ADDRESSES: usize = 256;

@@ -1,4 +1,4 @@
-//! A map of networks or services that keeps their typed options and an index beside them.
+//! A map of networks or services that keeps an index beside them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,10 +8,9 @@ use imbl::OrdSet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SharedMap;
-use crate::cluster::typed::{Labelled, TypedMap};
 
 /// An object that an [`IndexedMap`] finds by other things than its id.
-pub trait Indexed: Labelled + Clone {
+pub trait Indexed: Clone {
     /// Such a thing.
     type Key: Ord + Clone;
 
@@ -19,11 +18,11 @@ pub trait Indexed: Labelled + Clone {
     fn index_keys(&self) -> Vec<Self::Key>;
 }
 
-/// Objects by their ids. It reads, compares and serializes as a [`SharedMap`] of them, and parses and indexes each object that enters
-/// it. No change can leave outdated options or keys behind. The default of `K` must be the lowest id.
+/// Objects by their ids. It reads, compares and serializes as a [`SharedMap`] of them, and indexes each object that enters
+/// it. No change can leave outdated keys behind. The default of `K` must be the lowest id.
 #[derive(Clone)]
 pub struct IndexedMap<K, V: Indexed> {
-    objects: TypedMap<K, V>,
+    objects: SharedMap<K, V>,
     index: OrdSet<(V::Key, K)>,
     /// The objects that were borrowed for a change. They are not in the index until they are inserted again, so each search visits them.
     borrowed: OrdSet<K>,
@@ -114,12 +113,12 @@ impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
 
 impl<K, V: Indexed> Default for IndexedMap<K, V> {
     fn default() -> Self {
-        Self { objects: TypedMap::default(), index: OrdSet::new(), borrowed: OrdSet::new() }
+        Self { objects: SharedMap::default(), index: OrdSet::new(), borrowed: OrdSet::new() }
     }
 }
 
 impl<K, V: Indexed> Deref for IndexedMap<K, V> {
-    type Target = TypedMap<K, V>;
+    type Target = SharedMap<K, V>;
 
     fn deref(&self) -> &Self::Target {
         &self.objects

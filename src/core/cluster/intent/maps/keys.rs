@@ -3,9 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
-use overlay_api::model::{Network, NetworkId, Preference, Protocol, Service};
+use overlay_api::model::{NetworkId, Preference, Protocol};
 
 use super::Indexed;
+use crate::cluster::model::{Network, Service};
 
 /// So many consecutive ports have one key. A service may publish thousands of them.
 const PORTS_PER_KEY: u16 = 32;
@@ -38,6 +39,8 @@ pub enum ServiceKey {
     Drains,
     /// A preference for the nearest backends.
     PrefersNearest,
+    /// An egress IP.
+    Egress,
 }
 
 impl ServiceKey {
@@ -83,6 +86,7 @@ impl Indexed for Service {
             keys.extend(groups.map(|group| ServiceKey::Ports(publish.protocol(), group)));
         }
         keys.extend((!self.options.constraints.is_empty()).then_some(ServiceKey::Constraints));
+        keys.extend(self.options.egress.0.is_some().then_some(ServiceKey::Egress));
         keys.extend((!self.drained.is_empty()).then_some(ServiceKey::Drains));
         keys.extend((self.options.prefer == Preference::Nearest).then_some(ServiceKey::PrefersNearest));
         keys

@@ -2,14 +2,14 @@ use std::cell::Cell;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Service, ServiceId};
+use overlay_api::model::ServiceId;
 use proptest::prelude::*;
 
 use super::*;
 use crate::cluster::codec;
 use crate::cluster::intent::tests::properties::{command, with_existing_block};
 use crate::cluster::intent::{Command, Intent, IntentDelta};
-use crate::cluster::typed::{ALIASES_LABEL, Labelled as _};
+use crate::cluster::model::Service;
 use crate::fixtures::{World, apply, bare_service, cluster, create_service, publish};
 
 thread_local! {
@@ -43,7 +43,6 @@ fn check_searches(intent: &Intent) {
     let all = || intent.services.values();
     for service in all() {
         assert_eq!(intent.service_named(&service.name), all().find(|it| it.name == service.name));
-        assert_eq!(*intent.services.typed(service.id), service.parse_labels());
         for vip in &service.vips {
             assert_eq!(
                 intent.service_with_vip(vip.network, vip.address),
@@ -159,7 +158,6 @@ fn a_borrowed_object_is_found_by_what_it_has_afterwards() {
     let borrowed: &mut Service = world.intent.services.get_mut(&id).unwrap();
     borrowed.name = "other".parse().unwrap();
     borrowed.publish.push(publish("20-90", 80));
-    borrowed.labels.insert(ALIASES_LABEL.0.to_owned(), ALIASES_LABEL.1.to_owned());
     check_searches(&world.intent);
     check_searches(&before);
     assert_eq!(world.intent.service_named(&service.name), None);

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Network, NetworkId, NodeId, Service};
+use overlay_api::model::{NetworkId, NodeId};
 
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Candidate, Sources};
 use crate::cluster::intent::{Block, Grants, Intent};
+use crate::cluster::model::{Network, Service};
 
 /// Why a block is believed, from the best reason to the weakest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Endpoint, Labels, Name, Network, NetworkId, Node, NodeId, Service, Vni};
+use overlay_api::model::{Endpoint, Labels, Name, NetworkId, Node, NodeId, Vni};
 use serde::{Deserialize, Serialize};
 
 use super::Restrictions;
 use super::narrowing::FormerRestrictions;
 use crate::cluster::intent::{
-    Command, CreateNetwork, CreateService, Grants, Intent, NodeChange, Revision, mark_unknown, services,
-    user_labels,
+    Command, CreateNetwork, Grants, Intent, NodeChange, Revision, mark_unknown, services, user_labels,
 };
+use crate::cluster::model::{Network, Service};
 
 /// For this long, in seconds, a node still accepts addresses that other nodes had in the previous epoch. Their nodes ask
 /// for them again as soon as they follow the new one.
@@ -143,14 +143,13 @@ impl Leftovers {
         let mut services = self.services.clone();
         networks.sort_by_key(|network| network.vni);
         services.sort_by(|one, other| other.vips.cmp(&one.vips));
-        let networks = networks.into_iter().map(|Network { id, name, subnets, options, labels, .. }| {
+        let networks = networks.into_iter().map(|network| {
+            let labels = network.shown_labels();
+            let Network { id, name, subnets, options, .. } = network;
             let (subnets, gateways) = subnets.iter().map(|subnet| (subnet.net, subnet.gateway)).unzip();
             Command::CreateNetwork(CreateNetwork { id, name, subnets, gateways, options, labels })
         });
-        let services =
-            services.into_iter().map(|Service { id, name, networks, publish, options, labels, .. }| {
-                Command::CreateService(CreateService { id, name, networks, publish, options, labels })
-            });
+        let services = services.into_iter().map(|service| Command::CreateService(service.into()));
         networks.chain(services).collect()
     }
 

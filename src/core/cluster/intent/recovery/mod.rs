@@ -34,11 +34,12 @@ pub use self::leftovers::Leftovers;
 pub(crate) use self::losses::report_if_unknown;
 pub use self::restrictions::{LostRestrictions, Restrictions};
 pub use self::sources::Witness;
-use overlay_api::model::{Level, Name, Network, NodeId, Service, Subnet};
+use overlay_api::model::{Level, Name, NodeId, Subnet};
 use overlay_api::{RecoveryReport, hex};
 
 use self::sources::{CONFIRMED, Candidate, Sources};
 use super::{AbsentNodes, Encryption, Intent, Revision, SharedMap, services, subnets};
+use crate::cluster::model::{Network, Service};
 
 /// The result of [`recover`].
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -70,7 +70,7 @@ impl FormerRestrictions {
                 &options.constraints,
             ));
             if options != network.options {
-                let update = UpdateNetwork { id: network.id, options, labels: network.labels.clone() };
+                let update = UpdateNetwork { id: network.id, options, labels: network.shown_labels() };
                 commands.push(Command::Batch(Batch { update_networks: vec![update], ..Batch::default() }));
             }
         }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-use overlay_api::model::{Constraint, Policy, Service};
+use overlay_api::model::{Constraint, Policy};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 
 /// For this long, a loss is named unless a user changes the thing.
 const REPORT_TIME: Duration = Duration::from_hours(24);

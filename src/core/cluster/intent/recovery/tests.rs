@@ -303,7 +303,10 @@ fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_con
 #[test]
 fn options_that_are_labels_come_back_with_their_level() {
     let (mut multicast, mut limited) = (later(), later());
-    multicast.networks.values_mut().for_each(|it| Multicast::add_labels(&mut it.labels, true, []));
+    multicast.networks.values_mut().for_each(|it| {
+        Multicast::add_labels(&mut it.labels, true, []);
+        it.multicast = Some(Multicast::default());
+    });
     let limit = [(Bandwidth::label(Direction::Out).to_owned(), "1mbit".to_owned())];
     limited.services.values_mut().for_each(|it| it.labels.extend(limit.clone()));
     for mut later in [multicast, limited] {

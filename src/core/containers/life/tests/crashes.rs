@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{CONNECTION_LABEL, LEASE_LABEL};
+use overlay_api::model::CONNECTION_LABEL;
 use overlay_api::{EndpointLocal, EndpointRow};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -173,9 +173,8 @@ impl Host {
                 || self.containers.iter().any(|c| c.phase > Phase::Stopped && c.connection == it)
         };
         let now = self.agent.world.now;
-        let admitted =
-            self.agent.all().filter(|it| stage::Stage::of(&it.endpoint, now) == stage::Stage::Admitted);
-        if admitted.filter_map(|it| stage::Lease::of(&it.endpoint)?.connection).all(|it| is_known(&it)) {
+        let admitted = self.agent.all().filter(|it| stage::Stage::of(it, now) == stage::Stage::Admitted);
+        if admitted.filter_map(|it| it.lease.as_ref()?.connection.as_deref()).all(is_known) {
             return true;
         }
         let may_wait = !self.any_in(Phase::HasIpv4..=Phase::Joined);
@@ -249,7 +248,7 @@ impl Host {
         self.report_lost_ends(fault)?;
         let known = NAMES.iter().zip(&self.containers).filter(|(_, it)| it.phase != Phase::Absent);
         let known = known.map(|(name, _)| ((*name).to_owned(), ["both".to_owned()].into())).collect();
-        let abandoned = self.agent.all().filter(|it| is_abandoned(&row(it), &known, self.agent.world.now));
+        let abandoned = self.agent.all().filter(|it| is_abandoned(&row(it), &known));
         let endpoints = abandoned.map(|it| it.endpoint.id).collect();
         self.request(&ContainerStep::Forget { endpoints }, fault).map(drop)
     }
@@ -302,9 +301,8 @@ impl Host {
         }
         self.agent.world.now += LEASE;
         self.handle(Event::Sweep(Fault::None));
-        let is_whole = |it: &Attachment| {
-            !it.netns.is_reservation() && !it.awaits_handover && !it.endpoint.labels.contains_key(LEASE_LABEL)
-        };
+        let is_whole =
+            |it: &Attachment| !it.netns.is_reservation() && !it.awaits_handover && it.lease.is_none();
         assert!(self.agent.all().all(is_whole), "{:#?}", self.agent.world.missing);
         let mut names: Vec<_> = self.agent.all().map(|it| it.endpoint.name.as_str()).collect();
         names.sort_unstable();

@@ -5,10 +5,11 @@ mod steps;
 
 use std::net::IpAddr;
 
-use overlay_api::model::{Name, NetnsId};
+use overlay_api::model::Name;
 use overlay_api::{ContainerAdmit, ContainerJoin, ContainerOffer, ContainerSpec};
 
 use super::*;
+use crate::cluster::model::NetnsId;
 use crate::fixtures::{World, apply, create, network};
 
 /// The network `both`, which has IPv4 and IPv6.

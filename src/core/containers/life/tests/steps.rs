@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_api::ErrorCode;
 use overlay_api::model::{
-    Availability, DefaultRoute, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, LEASE_LABEL, MacAddr, Preference,
+    Availability, DefaultRoute, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, MacAddr, Preference,
 };
 
 use super::*;
@@ -166,7 +166,7 @@ fn a_stop_keeps_name_and_addresses_and_frees_the_service_and_the_mac_address() {
     let mut start = Start::named("web", 1).declaring("site");
     start.admit.mac = Some(MacAddr::locally_administered([6; 6]));
     let running = start.run(&mut agent).endpoint;
-    assert!(running.service.is_some() && !running.labels.contains_key(LEASE_LABEL));
+    assert!(running.service.is_some() && agent.all().all(|it| it.lease.is_none()));
     assert_eq!(Some(running.mac), start.admit.mac);
 
     let stopped = agent.step(&disconnect("1")).unwrap().unwrap();

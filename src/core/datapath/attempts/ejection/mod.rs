@@ -22,13 +22,14 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use overlay_api::model::{Affinity, Attachment, EndpointId, NodeId, Protocol, Service};
+use overlay_api::model::{Affinity, EndpointId, NodeId, Protocol};
 
 use self::clients::{Clients, Grade};
 use self::period::{Ejection, Phase};
 use super::{FailingTarget, Sample, Subject, Target};
 use crate::cluster::facts::{MAX_EJECTED, Trouble, Troubles, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, Service};
 use crate::cluster::shared::SharedMap;
 use crate::services::outliers::Siblings;
 

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, EndpointId, Health, Protocol, Service};
+use overlay_api::model::{EndpointId, Health, Protocol};
 
 use super::{Detector, DetectorInput, Verdicts};
 use crate::cluster::facts::{NodeFact, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, Service};
 use crate::cluster::shared::SharedMap;
 use crate::datapath::attempts::{
     Attempt, AttemptLocation, AttemptOutcome, FailingTarget, Ledger, Reading, Way,

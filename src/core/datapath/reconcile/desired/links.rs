@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Attachment, EndpointId, FIRST_LABEL, Network, PortRange, Protocol, Publish};
+use overlay_api::model::{EndpointId, FIRST_LABEL, PortRange, Protocol, Publish};
 
 use super::{Host, effective_mtu};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, Network};
 use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::links::{
     FarEnd, GatewayDevice, USUAL_GSO_MAX_SIZE, Underlay, VethSpec, Vxlan,
@@ -65,7 +66,7 @@ fn count_ways_out(veths: &mut BTreeMap<String, VethSpec>) {
 
 fn veth(host: &Host<'_>, intent: &Intent, network: &Network, mtu: u16, attachment: &Attachment) -> VethSpec {
     let endpoint = &attachment.endpoint;
-    let has_multicast = intent.networks.typed(network.id).multicast.is_some() && !endpoint.is_of_host();
+    let has_multicast = network.multicast.is_some() && !endpoint.is_of_host();
     VethSpec {
         host_ifname: attachment.host_ifname(&host.config.veth_prefix),
         netns: attachment.netns.clone(),

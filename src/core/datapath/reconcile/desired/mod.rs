@@ -17,12 +17,13 @@ pub use tables::DesiredTables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Attachment, Network, NodeId, TunnelStage, UnderlayFamily};
+use overlay_api::model::{NodeId, TunnelStage, UnderlayFamily};
 
 use super::links::{HostDevice, Links, Underlay};
 use super::mesh::Mesh;
 use super::tables::Program;
 use crate::cluster::facts::View;
+use crate::cluster::model::{Attachment, Network};
 use crate::config::Config;
 
 /// The MTU of an endpoint while the underlay is unknown: the MTU of Ethernet less the overhead of VXLAN over IPv4.

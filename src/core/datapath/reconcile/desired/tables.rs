@@ -10,14 +10,14 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use overlay_api::model::{
-    Attachment, Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId, Service, ServiceId, TunnelStage,
-    UnderlayFamily, Vni,
+    Endpoint, EndpointId, MacAddr, NetworkId, NodeId, ServiceId, TunnelStage, UnderlayFamily, Vni,
 };
 
 use super::claims::{Claimant, Claims};
 use super::{Host, NO_DEVICE, effective_mtu};
 use crate::cluster::facts::{NodeFact, NodeView, View};
 use crate::cluster::intent::{IndexedMap, Intent};
+use crate::cluster::model::{Attachment, Network, Service};
 use crate::cluster::shared::SharedMap;
 use crate::datapath::direct_routing::{self, Obstacle};
 use crate::datapath::reconcile::scope::{self, Changed};
@@ -97,7 +97,7 @@ impl DesiredTables {
         let peers = peers(host, view);
         // A node that has been a peer has the same claimants in both roles.
         self.update_peer(host.me, None);
-        let visited = changed.map_or(attachments, |it| &*it.attachments).iter();
+        let visited = changed.map_or(attachments, |it| &it.attachments).iter();
         let new = visited.filter_map(|(id, it)| Some((*id, LocalEndpoint::of(host, intent, it, ifindexes)?)));
         let old = scope::take(&mut self.local, changed.map(|it| &it.endpoints));
         self.replace_local(&old, new.collect());

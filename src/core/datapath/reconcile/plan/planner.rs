@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use overlay_api::model::{Attachment, EndpointId, NodeId};
+use overlay_api::model::{EndpointId, NodeId};
 
 use super::{in_order, steps};
 use crate::cluster::diff::differences;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::desired::{DesiredTables, Host};
 use crate::datapath::reconcile::scope::Changed;

@@ -8,10 +8,11 @@ mod services;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use overlay_api::model::{Attachment, MacAddr, Vip, Vni};
+use overlay_api::model::{MacAddr, Vip, Vni};
 use proptest::prelude::*;
 
 use crate::cluster::facts::NodeView;
+use crate::cluster::model::Attachment;
 use crate::config::{Config, FlowTimeouts};
 use crate::datapath::reconcile::desired::{DesiredLinks, DesiredTables, Host};
 use crate::datapath::reconcile::links::{

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{Attachment, Bandwidth, Direction, EndpointId, Policy, PolicyMode};
+use overlay_api::model::{EndpointId, Policy, PolicyMode};
 use proptest::prelude::*;
 
 use super::policies::{PlainPolicy, plain_policy, real_policy};
 use super::{Visits, two_networks};
+use crate::cluster::model::Attachment;
 use crate::config::Config;
 use crate::datapath::reconcile::desired::{DesiredPolicies, Host, PolicyHost};
 use crate::datapath::reconcile::links::BridgePort;
@@ -91,9 +92,7 @@ impl Node {
             }
             Event::Limit(has_limit) => {
                 let mut service = bare_service(1, &[&world.network("mynet")]);
-                service.labels.extend(
-                    has_limit.then(|| (Bandwidth::label(Direction::In).to_owned(), "1mbit".to_owned())),
-                );
+                service.options.bandwidth_in.0 = has_limit.then(|| "1mbit".parse().unwrap());
                 world.intent.services.insert(service.id, service);
             }
             Event::Devices(without_device, with_bridge) => {

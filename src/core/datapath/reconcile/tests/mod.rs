@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 
-use overlay_api::model::{Attachment, MacAddr, Vni};
+use overlay_api::model::{MacAddr, Vni};
 
+use crate::cluster::model::Attachment;
 use crate::config::Config;
 use crate::datapath::reconcile::desired::{DesiredTables, Host, effective_mtu, hooks, links};
 use crate::datapath::reconcile::links::{

@@ -6,7 +6,7 @@ use overlay_api::model::{Availability, CONTAINER_LABEL, ContainerState, Endpoint
 
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::release::{Mark, Release};
+use crate::cluster::model::release::{Mark, Release};
 use crate::diagnosis::doctor::Examination;
 use crate::diagnosis::doctor::absent::{Absence, Absent};
 use crate::projects::{WantedService, busy};
@@ -131,9 +131,8 @@ fn has_lost_data_path(view: &View, node: NodeId) -> bool {
 /// to its container.
 fn is_drained(intent: &Intent, node: NodeId, endpoint: &Endpoint) -> bool {
     let front = endpoint.service.as_ref().and_then(|it| intent.service_named(&it.service));
-    let options = front.map(|it| intent.services.typed(it.id));
     intent.nodes[&node].availability == Availability::Drain
-        && options.is_some_and(|it| it.takes_aliases && matches!(it.awaited, Some(Awaited::Ports(_))))
+        && front.is_some_and(|it| it.takes_aliases && matches!(it.awaited, Some(Awaited::Ports(_))))
 }
 
 /// How many containers run, and how many of them serve. A container has an endpoint in each of its networks.

@@ -4,16 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use overlay_api::model::{
-    Attachment, ContainerState, Endpoint, EndpointId, Name, NetnsId, NetnsRef, NetworkId, NodeId, Severity,
-    Subnet,
-};
+use overlay_api::model::{ContainerState, Endpoint, EndpointId, Name, NetworkId, NodeId, Severity, Subnet};
 
 use super::Watch;
 use super::conversation::{Conversation, Loss, Side, Stalled};
 use super::reach::Reach;
 use super::serving::{ServerFault, UnservedPort};
 use crate::cluster::facts::{Report, Symptom};
+use crate::cluster::model::{Attachment, NetnsId, NetnsRef};
 use crate::diagnosis::doctor::harm::Scene;
 use crate::diagnosis::doctor::kinds::{FindingKind, is_stall};
 use crate::diagnosis::doctor::probing::Depth;

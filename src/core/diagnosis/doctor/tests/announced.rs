@@ -75,7 +75,7 @@ fn an_endpoint_without_a_grant_is_named_once_whether_its_node_admits_it_or_not()
     assert_eq!(cluster.named(), ["endpoint_ungranted 2"]);
 
     let observed = EndpointObservation::Present { interface: Interface::default(), listeners: Vec::new() };
-    let symptom = observed.symptom(&cluster.intent, node_id(2), &Default::default(), &endpoint, NOW);
+    let symptom = observed.symptom(&cluster.intent, node_id(2), &endpoint, NOW);
     cluster.report(2).symptoms.extend(symptom);
     assert_eq!(cluster.named(), ["endpoint_rejected 2"]);
 }

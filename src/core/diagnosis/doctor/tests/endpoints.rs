@@ -44,13 +44,8 @@ fn symptom(interface: Interface, tcp: &[&str], udp: &[&str], health: Option<Heal
         Vec::from_iter(sockets.map(|socket| Listener { protocol, address: socket.ip(), port: socket.port() }))
     };
     let listeners = [of(Protocol::Tcp, tcp), of(Protocol::Udp, udp)].concat();
-    let found = EndpointObservation::Present { interface, listeners }.symptom(
-        &intent,
-        node_id(1),
-        &Default::default(),
-        &endpoint,
-        NOW,
-    );
+    let found =
+        EndpointObservation::Present { interface, listeners }.symptom(&intent, node_id(1), &endpoint, NOW);
     found.map(|symptom| format!("{}: {}", symptom.kind, symptom.text)).unwrap_or_default()
 }
 
@@ -101,7 +96,7 @@ fn docker_decides_for_how_long_a_container_with_a_health_check_starts() {
         endpoint.container_info = Some(ContainerInfo { health: Some(health), ..ContainerInfo::default() });
         let listeners = vec![Listener { protocol: Protocol::Tcp, address: [0; 4].into(), port: 9000 }];
         let observed = EndpointObservation::Present { interface: intact(), listeners };
-        Some(observed.symptom(&intent, node_id(1), &Default::default(), &endpoint, NOW)?.kind)
+        Some(observed.symptom(&intent, node_id(1), &endpoint, NOW)?.kind)
     };
     assert_eq!(kind(HealthState::Starting), None);
     assert_eq!(kind(HealthState::Unhealthy).unwrap(), "backend_wrong_port");
@@ -109,13 +104,15 @@ fn docker_decides_for_how_long_a_container_with_a_health_check_starts() {
 
 #[test]
 fn a_udp_port_is_a_fault_once_it_has_been_open_or_is_overdue() {
-    let with = |error: &str, age| {
-        let error = Some(error.to_owned());
-        let health = Health { state: HealthState::Healthy, error, ..Health::starting(NOW - age) };
+    let with = |awaited: &[u16], age| {
+        let awaited_udp = awaited.iter().copied().collect();
+        let faults =
+            overlay_api::model::PortFaults { closed_udp: [53].into(), awaited_udp, silent: [].into() };
+        let health = Health { state: HealthState::Healthy, faults, ..Health::starting(NOW - age) };
         symptom(intact(), &["[::]:80"], &[], Some(health))
     };
-    assert_eq!(with("UDP port 53 is not open yet", 40), "");
-    assert!(with("UDP port 53 is closed", 1).ends_with("nothing listens on port 53/udp"));
+    assert_eq!(with(&[53], 40), "");
+    assert!(with(&[], 1).ends_with("nothing listens on port 53/udp"));
 }
 
 #[test]
@@ -133,7 +130,7 @@ fn a_broken_interface_explains_the_failed_checks() {
 /// The kind of the symptom of an endpoint on node 1 in which nothing listens.
 fn kind_without_program(intent: &Intent, endpoint: &Endpoint) -> Option<String> {
     let observed = EndpointObservation::Present { interface: intact(), listeners: Vec::new() };
-    Some(observed.symptom(intent, node_id(1), &Default::default(), endpoint, NOW)?.kind)
+    Some(observed.symptom(intent, node_id(1), endpoint, NOW)?.kind)
 }
 
 #[test]
@@ -171,7 +168,7 @@ fn a_port_that_nat_leads_to_a_sidecar_may_pass_a_check_of_the_user() {
             port,
         });
         let observed = EndpointObservation::Present { interface: intact(), listeners: listeners.into() };
-        let found = observed.symptom(&intent, node_id(1), &Default::default(), &endpoint, NOW);
+        let found = observed.symptom(&intent, node_id(1), &endpoint, NOW);
         assert_eq!(found.is_some(), is_fault, "{check}");
     }
 }

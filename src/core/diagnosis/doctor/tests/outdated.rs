@@ -3,7 +3,7 @@
 use overlay_api::model::ContainerInfo;
 
 use super::Cluster;
-use crate::cluster::typed::release::RELEASE_LABEL;
+use crate::cluster::model::release::RELEASE_LABEL;
 use crate::fixtures::{attachment, create, network, node_id, set_mark, set_release};
 
 #[test]

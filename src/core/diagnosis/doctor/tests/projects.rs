@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{AgentObservation, Cluster, NOW, of_agent};
 use crate::cluster::facts::{Knock, NodeView, Presence, SpareState};
-use crate::cluster::typed::release::RELEASE_LABEL;
+use crate::cluster::model::release::RELEASE_LABEL;
 use crate::fixtures::{attachment, create, network, node_id};
 use crate::projects::tests::{lock, remove, set_footprint, update, wanted};
 use crate::projects::{Lifetime, WantedService, wanted_backends};

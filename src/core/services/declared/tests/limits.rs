@@ -1,9 +1,10 @@
 //! What an operator or a container has shut stays shut.
 
-use overlay_api::model::{Publish, Service};
+use overlay_api::model::Publish;
 
 use super::*;
-use crate::cluster::typed::release::Mark;
+use crate::cluster::model::Service;
+use crate::cluster::model::release::Mark;
 use crate::containers::removal;
 use crate::fixtures::{release_labels, set_mark};
 use crate::services::manifest;

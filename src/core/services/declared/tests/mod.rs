@@ -173,7 +173,7 @@ fn another_application_is_refused_and_told_of_the_first() {
 fn a_project_follows_its_service_into_another_network() {
     let mut cluster = Cluster::new();
     cluster.start(1, declare("web", "shop", "mynet", "8080:80")).unwrap();
-    let (key, value) = overlay_api::model::Service::FOLLOWS_LABELS;
+    let (key, value) = crate::cluster::model::Service::FOLLOWS_LABELS;
     let change = ServiceChange {
         networks_add: vec![cluster.0.intent.network("other").unwrap().id],
         labels_add: [(key.to_owned(), value.to_owned())].into(),

@@ -58,8 +58,8 @@ fn the_published_tcp_ports_are_checked_but_not_ranges() {
 #[test]
 fn a_backend_whose_only_published_port_is_idle_is_judged_by_the_port_that_a_deployment_has_seen() {
     let checks = |awaited: &str| {
-        let labels = [(AWAIT_LABEL.to_owned(), awaited.to_owned())].into();
-        let service = Service { publish: vec![publish("1935", 1935)], labels, ..bare_service(1, &[]) };
+        let awaited = awaited.parse().ok();
+        let service = Service { publish: vec![publish("1935", 1935)], awaited, ..bare_service(1, &[]) };
         Checks::of(&service, None).unwrap()
     };
     for awaited in ["any", "1935,9000"] {
@@ -190,24 +190,25 @@ fn other_nodes_can_tell_silent_ports_from_refusing_ones() {
         tracker.record([Failure::Silent, Failure::Stuck, refused].map(Err), now);
     }
     let health = tracker.health().cloned().unwrap();
-    assert_eq!(health.error.as_deref(), Some("443 refuses; TCP ports 80, 81 accept no connection in 1 s"));
-    assert_eq!((PortFaults::of_health(&health).silent, health.closed_ports.len()), ([80, 81].into(), 3));
+    assert_eq!(health.describe().unwrap(), "443 refuses; TCP ports 80, 81 accept no connection in time");
+    assert_eq!((&health.faults.silent, health.closed_ports.len()), (&[80, 81].into(), 3));
 
     let mut restarted = Tracker::new(checks, Some(health.clone()));
     restarted.record([const { Err(Failure::Unknown) }; 3], now);
     assert_eq!(restarted.health(), Some(&health));
     restarted.record([Ok(()), Err(Failure::Silent), Ok(())], now);
     let health = restarted.health().unwrap();
-    assert_eq!(health.error.as_deref(), Some("TCP port 81 accepts no connection in 1 s"));
-    assert_eq!((health.state, PortFaults::of_health(health).silent), (HealthState::Healthy, [81].into()));
+    assert_eq!(health.describe().unwrap(), "TCP port 81 accepts no connection in time");
+    assert_eq!((health.state, &health.faults.silent), (HealthState::Healthy, &[81].into()));
 }
 
 #[test]
 fn neither_a_users_check_nor_a_backend_that_starts_is_only_suspected() {
-    let error = describe_silent(&[80].into(), Duration::from_secs(1));
-    let by_users_check = Health { state: HealthState::Unhealthy, error, ..Health::starting(0) };
-    assert_eq!(PortFaults::of_health(&by_users_check), PortFaults::default());
+    let mut checked = Backend::new();
+    checked.pass();
+    while checked.check(Err(Failure::Failed("no answer".to_owned()))) == HealthState::Healthy {}
+    assert_eq!(checked.tracker.health().unwrap().faults, PortFaults::default());
     let mut backend = Backend::new();
     assert_eq!(backend.check(Err(Failure::Silent)), HealthState::Starting);
-    assert_eq!(PortFaults::of_health(backend.tracker.health().unwrap()), PortFaults::default());
+    assert_eq!(backend.tracker.health().unwrap().faults, PortFaults::default());
 }

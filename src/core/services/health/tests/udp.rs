@@ -43,7 +43,7 @@ impl Container {
             let results: Vec<_> = ports.into_iter().map(|port| (port, self.knock(port))).collect();
             self.watch.knocked(&results, Some(self.sockets.refusals), self.now);
         }
-        self.watch.add_to(None).and_then(|health| health.error).unwrap_or_default()
+        self.watch.add_to(None).and_then(|health| health.describe()).unwrap_or_default()
     }
 
     fn knock(&mut self, port: u16) -> Knock {
@@ -141,8 +141,8 @@ fn the_verdict_outlasts_a_restart_and_leaves_the_tcp_ports_alone() {
     backend.after(1, 0);
     let checked = Health { state: HealthState::Healthy, ..Health::starting(7) };
     let health = backend.watch.add_to(Some(checked.clone())).unwrap();
-    assert_eq!(health, Health { error: Some(CLOSED.to_owned()), ..checked.clone() });
-    assert_eq!(PortFaults::of_health(&health).closed_udp, [53].into());
+    let faults = PortFaults { closed_udp: [53].into(), ..PortFaults::default() };
+    assert_eq!(health, Health { faults, ..checked.clone() });
 
     let tracker = Tracker::new(Checks::of(&backend.service, None).unwrap(), Some(health.clone()));
     let checks = UdpChecks::of(&backend.service, None).unwrap();

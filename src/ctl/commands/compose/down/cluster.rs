@@ -3,8 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay_api::model::{Name, Network, Service};
+use overlay_api::model::{Name, Network};
 use overlay_api::routes;
+use overlay_core::cluster::model::Service;
 use overlay_core::services::declared::is_disposable;
 use overlay_deploy::compose::{Disposition, Teardown};
 
@@ -31,7 +32,8 @@ impl ClusterTeardown {
             return Ok(Self::default());
         }
         let policies = policies::own(manager, teardown.project)?.into_iter().map(|row| row.policy.name);
-        let services = manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service);
+        let services =
+            manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| Service::from(row.service));
         let mut networks = Vec::new();
         for network in manager.call(routes::LIST_NETWORKS.request())? {
             if teardown.owns(&network.labels) {
@@ -78,8 +80,8 @@ impl ClusterTeardown {
             return Ok(blockers);
         }
         for row in manager.call(routes::LIST_SERVICES.request())? {
-            let Service { id, name, .. } = &row.service;
-            if !is_disposable(&row.service) || self.services.iter().all(|planned| planned.id != *id) {
+            let service @ Service { id, name, .. } = &Service::from(row.service);
+            if !is_disposable(service) || self.services.iter().all(|planned| planned.id != *id) {
                 continue;
             }
             match row.backends {

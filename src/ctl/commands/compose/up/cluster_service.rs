@@ -41,7 +41,7 @@ pub(super) fn retarget(manager: &Host, container: &ComposeContainer) -> Result<(
     else {
         return Ok(());
     };
-    let Some(change) = compose::retarget(&service, container) else { return Ok(()) };
+    let Some(change) = compose::retarget(&service.clone().into(), container) else { return Ok(()) };
     manager.call(routes::UPDATE_SERVICE.request(&service.id.to_string(), &change)).map(drop)
 }
 

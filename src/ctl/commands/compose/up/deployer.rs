@@ -99,9 +99,13 @@ impl<'a> Deployer<'a> {
         let manager = &*self.manager;
         cluster.is_encrypted = project.needs_encryption()
             && manager.call(routes::ENCRYPTION_PROGRESS.request())?.state == overlay_api::EncryptionState::On;
-        cluster.networks = manager.call(routes::LIST_NETWORKS.request())?;
-        cluster.services =
-            manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service).collect();
+        cluster.networks =
+            manager.call(routes::LIST_NETWORKS.request())?.into_iter().map(Into::into).collect();
+        cluster.services = manager
+            .call(routes::LIST_SERVICES.request())?
+            .into_iter()
+            .map(|row| row.service.into())
+            .collect();
         cluster.endpoints =
             manager.call(routes::LIST_ENDPOINTS.request())?.into_iter().map(|row| row.endpoint).collect();
         cluster.policies = policies::all(manager)?.into_iter().map(|row| row.policy).collect();

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use overlay_api::model::{
     CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, Health, HealthState, ImageLabels, Labels, Level,
-    MacAddr, Name, NetworkId, Publish, Service, ServiceId, ServiceMembership, Weight,
+    MacAddr, Name, NetworkId, Publish, ServiceId, ServiceMembership, Weight,
 };
 use overlay_api::{EndpointSockets, NetworkCreate, ServiceDetail, ServiceUpdate};
 use overlay_core::cluster::intent::{
     Cluster, Command, CreateNetwork, CreateService, Intent, ServiceChange, State, apply,
 };
+use overlay_core::cluster::model::Service;
 use overlay_core::services::backends::{Fitness, fitness_for};
 use overlay_core::services::declared::{self, ContainerLabels, Members};
 use overlay_core::services::health::{Checks, Failure, Tracker};
@@ -51,7 +52,8 @@ impl Agents {
     /// Adds what the managers tell a command.
     pub(super) fn describe(&self, cluster: &mut ClusterSurvey) {
         cluster.networks = self.intent().networks.values().cloned().collect();
-        cluster.services = self.intent().services.values().map(|it| self.members().as_declared(it)).collect();
+        cluster.services =
+            self.intent().services.values().map(|it| self.members().as_declared(it).into()).collect();
         cluster.endpoints = self.endpoints.iter().map(|(_, endpoint)| endpoint.clone()).collect();
     }
 
@@ -86,20 +88,21 @@ impl Agents {
                     labels,
                 }))
             }
-            Some(ServiceRequest::Update(change)) => self.update(&found.unwrap().service, change),
+            Some(ServiceRequest::Update(change)) => self.update(&found.unwrap().service.into(), change),
             None => Ok(()),
         }
     }
 
     pub(super) fn admit(&mut self, container: &ComposeContainer) -> Result<(), String> {
         let Some(found) = self.inspect(container.label("overlay.service")) else { return Ok(()) };
-        retarget(&found.service, container).map_or(Ok(()), |change| self.update(&found.service, change))
+        let service = Service::from(found.service);
+        retarget(&service, container).map_or(Ok(()), |change| self.update(&service, change))
     }
 
     /// Gives the services the restrictions of the containers that a rollout has left.
     pub(super) fn settle_restrictions(&mut self) -> Result<(), String> {
-        let services: Vec<_> =
-            self.intent().services.values().map(|it| self.members().as_declared(it)).collect();
+        let services: Vec<Service> =
+            self.intent().services.values().map(|it| self.members().as_declared(it).into()).collect();
         for service in services {
             let endpoints = self.endpoints.iter().map(|(_, endpoint)| endpoint);
             let backends: Vec<_> = endpoints.filter(|it| service.is_backend(it)).collect();
@@ -195,7 +198,7 @@ impl Agents {
                 .map(|it| if it == "healthy" { HealthState::Healthy } else { HealthState::Starting });
             let service = intent.service_named(&membership.service).unwrap();
             let checks = Checks::of(service, Some(info));
-            let awaited = Awaited::of_backend(intent, service, Some(info))
+            let awaited = Awaited::of_backend(service, Some(info))
                 .filter(|it| checks.is_none() || *it != Awaited::AnyPort);
             let is_unchecked = membership.health == Some(Health::starting(0));
             if info.unready().is_some()
@@ -239,7 +242,7 @@ impl Agents {
             format!(
                 "{}: {healthy} healthy, {ports:?}, aliases {}, {:?}",
                 service.name,
-                stand_in::has_aliases(intent, service),
+                stand_in::has_aliases(service),
                 service.options
             )
         };

@@ -26,7 +26,7 @@ use self::batch::JournalBatch;
 pub(super) use self::key::JournalKey;
 use crate::store::format::{LOG, VALUES};
 use crate::store::{
-    LOG_FILE, NewerFormat, StoreError, begin_write, checked_database, migration, open_private, redb_error,
+    LOG_FILE, NewerFormat, StoreError, begin_write, checked_database, migrations, open_private, redb_error,
     redb_open_error, remove_if_exists,
 };
 use crate::version;
@@ -111,7 +111,7 @@ impl Journal {
     /// [`StoreError::Io`].
     pub(crate) fn remove(state_dir: &Path) -> Result<(), StoreError> {
         let path = Self::path(state_dir);
-        migration::remove_leftovers(&path)?;
+        migrations::remove_leftovers(&path)?;
         remove_if_exists(&path)
     }
 

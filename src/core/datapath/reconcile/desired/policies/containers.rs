@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use overlay_api::model::{
-    Attachment, Bandwidth, Direction, EndpointId, Name, NetnsRef, NetworkId, PolicyMode,
-};
+use overlay_api::model::{Bandwidth, Direction, Name, NetworkId, PolicyMode};
 
 use super::PolicyHost;
 use super::security_identities::SecurityIdentityClaim;
 use crate::addresses::EgressIpId;
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::TypedMap;
+use crate::cluster::model::{Attachment, NetnsRef, Traffic};
 use crate::datapath::reconcile::desired::Host;
 use crate::datapath::reconcile::links::BridgePort;
 use crate::policies::{Identity, Selection};
@@ -57,12 +55,7 @@ pub(super) struct Restrictions {
 
 impl Container {
     /// The container with `all` these endpoints. It has no devices before [`Container::find_devices`].
-    pub(super) fn of(
-        host: &Host<'_>,
-        all: &[&Attachment],
-        attachments: &TypedMap<EndpointId, Attachment>,
-        intent: &Intent,
-    ) -> Self {
+    pub(super) fn of(host: &Host<'_>, all: &[&Attachment], intent: &Intent) -> Self {
         // The placeholder of a held endpoint has a security identity, but nothing to guard.
         let indexes =
             (0..all.len()).filter(|at| !all[*at].netns.is_reservation() && !all[*at].endpoint.is_of_host());
@@ -78,8 +71,8 @@ impl Container {
             ),
             modes: DIRECTIONS.map(|way| selection.mode(way)),
             is_watched: selection.is_watched(),
-            rates: limits(&own, attachments, intent),
-            egress_ip: EgressIpId::of_container(&endpoints, attachments, intent),
+            rates: limits(&own, intent),
+            egress_ip: EgressIpId::of_container(&endpoints, intent),
         };
         let needs_guard =
             restrictions.is_watched || restrictions.rates != [0; 2] || restrictions.egress_ip.is_some();
@@ -156,16 +149,15 @@ pub const fn container_id(netns: &NetnsRef) -> u32 {
 }
 
 /// The lowest limits among those of a container's endpoints and of their services.
-pub(super) fn limits(
-    container: &[&Attachment],
-    attachments: &TypedMap<EndpointId, Attachment>,
-    intent: &Intent,
-) -> [u64; 2] {
+pub(super) fn limits(container: &[&Attachment], intent: &Intent) -> [u64; 2] {
     let services =
         container.iter().filter_map(|it| intent.service_named(&it.endpoint.service.as_ref()?.service));
-    let of_services = services.map(|service| &intent.services.typed(service.id).traffic);
-    let own = container.iter().map(|it| &attachments.typed(it.endpoint.id).traffic);
-    let all = Vec::from_iter(own.chain(of_services));
-    DIRECTIONS
-        .map(|direction| all.iter().filter_map(|it| it.bandwidth(direction)).min().map_or(0, Bandwidth::bits))
+    DIRECTIONS.map(|direction| {
+        let own = container.iter().map(|it| Traffic(&it.endpoint).bandwidth(direction));
+        let of_services = services.clone().map(|service| match direction {
+            Direction::In => service.options.bandwidth_in.0,
+            Direction::Out => service.options.bandwidth_out.0,
+        });
+        own.chain(of_services).flatten().min().map_or(0, Bandwidth::bits)
+    })
 }

@@ -16,7 +16,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, EndpointId, Name, NetnsId, PolicyMode};
+use overlay_api::model::{EndpointId, Name, PolicyMode};
 
 use self::containers::{Container, ContainerCounts, DIRECTIONS, InForce, Restrictions, limits};
 pub use self::containers::{GuardedContainer, container_id};
@@ -26,8 +26,8 @@ use crate::addresses::EgressIpId;
 use crate::cluster::diff::differences;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, NetnsId};
 use crate::cluster::shared::SharedMap;
-use crate::cluster::typed::TypedMap;
 use crate::datapath::reconcile::links::BridgePort;
 use crate::datapath::reconcile::scope::Changed;
 use crate::datapath::reconcile::tables::{GuardEntry, Keys, PolicyTables};
@@ -67,11 +67,11 @@ pub struct PolicyHost<'a> {
 
 impl DesiredPolicies {
     /// Whether any container may need a guard.
-    pub fn are_needed(intent: &Intent, attachments: &TypedMap<EndpointId, Attachment>) -> bool {
+    pub fn are_needed(intent: &Intent, attachments: &SharedMap<EndpointId, Attachment>) -> bool {
         let needs_one = |attachment: &Attachment| {
             attachment.endpoint.is_of_host()
-                || limits(&[attachment], attachments, intent) != [0; 2]
-                || EgressIpId::of_container(&[&attachment.endpoint], attachments, intent).is_some()
+                || limits(&[attachment], intent) != [0; 2]
+                || EgressIpId::of_container(&[&attachment.endpoint], intent).is_some()
         };
         !intent.policies.is_empty() || attachments.values().any(needs_one)
     }
@@ -82,7 +82,7 @@ impl DesiredPolicies {
         host: &Host<'_>,
         intent: &Intent,
         view: &View,
-        attachments: &TypedMap<EndpointId, Attachment>,
+        attachments: &SharedMap<EndpointId, Attachment>,
         found: PolicyHost<'_>,
         changed: Option<&Changed>,
     ) {
@@ -93,8 +93,7 @@ impl DesiredPolicies {
         containers.visit(only, |_, container| counts.add(container, -1));
         counts.kinds.retain(|_, (_, count)| *count > 0);
         counts.networks.retain(|_, count| *count > 0);
-        let outdated =
-            containers.update(attachments, intent, |all| Container::of(host, all, attachments, intent));
+        let outdated = containers.update(attachments, intent, |all| Container::of(host, all, intent));
         containers.visit(only, |all, container| {
             container.find_devices(all, &found);
             counts.add(container, 1);

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, Endpoint, EndpointId, Multicast, NetworkId, NodeId, Vni};
+use overlay_api::model::{Endpoint, EndpointId, Multicast, NetworkId, NodeId, Vni};
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Attachment;
 use crate::datapath::reconcile::desired::claims::{Claimant, Claims};
 use crate::policies::{FORWARDED_VNI, Identity, Rulebook, SecurityIdentity, container_key};
 
@@ -50,7 +51,7 @@ impl Scope {
         bridge_subnets: Vec<IpNet>,
     ) -> Self {
         let described = |id: &NetworkId| {
-            Some((*id, (intent.networks.get(id)?.vni, intent.networks.typed(*id).multicast.clone())))
+            intent.networks.get(id).map(|network| (*id, (network.vni, network.multicast.clone())))
         };
         Self { me, networks: networks.iter().filter_map(described).collect(), host_addresses, bridge_subnets }
     }

@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay_api::model::{Endpoint, EndpointId, Name, NodeId, Publish, ReturnPath, Service, ServiceId, Vni};
+use overlay_api::model::{
+    Endpoint, EndpointId, Name, NodeId, Publish, ResetAfter, ReturnPath, ServiceId, Vni,
+};
 
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::{DrainState, Intent};
-use crate::cluster::typed::{TypedEndpoint, TypedService};
+use crate::cluster::model::{Service, Traffic};
 use crate::datapath::reconcile::desired::ServiceInput;
 use crate::datapath::reconcile::desired::tables::{peers, vteps};
 use crate::datapath::reconcile::tables::{BackendEntry, BackendLocation};
 use crate::services::backends::{self, Fitness};
 use crate::services::lb::{Generation, ServiceSlot};
 use crate::services::outliers::Standing;
+use crate::services::stand_in;
 use crate::services::status::{BackendStatus, Pool};
-use crate::services::{reset_after, stand_in};
 
 /// The backends of each service.
 pub(super) type Backends<'a> = BTreeMap<ServiceId, BTreeMap<EndpointId, Candidate<'a>>>;
@@ -137,7 +139,7 @@ pub(super) fn known_backends<'a>(
             endpoint: Some(endpoint),
             status,
             is_published,
-            has_aliases: stand_in::has_aliases(intent, service),
+            has_aliases: stand_in::has_aliases(service),
             node: Some(node),
         };
         backends.entry(service.id).or_default().entry(endpoint.id).or_insert(candidate);
@@ -163,19 +165,21 @@ pub(super) fn known_backends<'a>(
 }
 
 /// Removes the backends on lost nodes whose clients have waited long enough. These get a reset then, and can connect again.
-/// `options_of` finds the options of an endpoint on a node.
+/// `endpoint_of` finds an endpoint on a node. An operator's choice of the time comes before that of the containers.
 pub(super) fn give_up_lost<'a>(
-    service: &TypedService,
+    service: Option<&Service>,
     backends: &mut BTreeMap<EndpointId, Candidate<'_>>,
-    options_of: &impl Fn(NodeId, EndpointId) -> Option<&'a TypedEndpoint>,
+    endpoint_of: &impl Fn(NodeId, EndpointId) -> Option<&'a Endpoint>,
     lost_for: &BTreeMap<IpAddr, Duration>,
 ) {
     if backends.values().all(|it| it.status.presence != Presence::Lost) {
         return;
     }
     let serving = serving_networks(backends, |_| true);
-    let of_backends = backends.values().filter_map(|it| options_of(it.node?, it.entry.endpoint));
-    let chosen = reset_after::of_service(service, of_backends);
+    let of_backends =
+        backends.values().filter_map(|it| Traffic(endpoint_of(it.node?, it.entry.endpoint)?).reset_after());
+    let chosen = service.and_then(|it| it.options.reset_after.0).or_else(|| of_backends.max());
+    let chosen = chosen.map_or(Duration::ZERO, |ResetAfter(time)| time.duration());
     backends.retain(|_, backend| match (backend.status.presence, backend.entry.location) {
         (Presence::Lost, BackendLocation::Remote { vtep, .. }) => {
             // A node that is not in the list has just come back, and its facts follow in a moment.
@@ -183,7 +187,7 @@ pub(super) fn give_up_lost<'a>(
             if serving.contains(&backend.entry.vni) {
                 silence < chosen
             } else {
-                silence < reset_after::LONGEST || !backend.is_unheard()
+                silence < ResetAfter::LONGEST || !backend.is_unheard()
             }
         }
         _ => true,
@@ -281,7 +285,7 @@ pub(super) fn keep_observed_backends(
                     is_outdated: false,
                 },
                 is_published,
-                has_aliases: stand_in::has_aliases(intent, service),
+                has_aliases: stand_in::has_aliases(service),
                 node: None,
             };
             backends.entry(service.id).or_default().entry(entry.endpoint).or_insert(kept);

@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, EndpointId, Network, NetworkId, Node, NodeId, Service, ServiceId};
+use overlay_api::model::{EndpointId, NetworkId, Node, NodeId, ServiceId};
 
 use super::ServiceInput;
 use crate::cluster::diff::differences;
 use crate::cluster::intent::{IndexedMap, Intent, SharedMap};
+use crate::cluster::model::{Attachment, Network, Service};
 use crate::cluster::reachability::RoundTrips;
 use crate::datapath::reconcile::links::Underlay;
 use crate::datapath::reconcile::scope::Changed;

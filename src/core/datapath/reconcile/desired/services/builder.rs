@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{
-    NetworkId, NodeId, Publish, PublishMode, ReturnPath, Service, ServiceId, ServiceOptions, Unavailable,
+    NetworkId, NodeId, Publish, PublishMode, ReturnPath, ServiceId, ServiceOptions, Unavailable,
 };
 
 use super::backends::Candidate;
 use super::{DesiredServices, MaglevInputs, Shortage};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Service;
 use crate::cluster::reachability::RoundTrips;
 use crate::datapath::reconcile::tables::{
     BackendEntry, BackendLocation, PortEntry, PortKey, ServiceEntry, ServiceTables, TablesByFamily, VipEntry,

@@ -3,14 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{HealthCheck, HealthState, Protocol, Publish, PublishMode};
+use overlay_api::model::{HealthCheck, HealthState, PortFaults, Protocol, Publish, PublishMode};
 
 use super::Shortage;
 use super::backends::Candidate;
 use super::builder::{ServiceBuilder, has_family, is_local};
 use crate::datapath::reconcile::tables::{AskedPort, ServiceTables, TablesByFamily};
 use crate::services::backends::Fitness;
-use crate::services::health::PortFaults;
 use crate::services::lb::BackendSlot;
 
 impl ServiceBuilder<'_, '_> {
@@ -54,7 +53,7 @@ impl ServiceBuilder<'_, '_> {
         let closed = closed.filter(|port| !self.standing.is_spared_on(id, *port));
         let tcp = closed.chain(self.standing.ejected_ports(id)).filter(|_| backend.entry.accepts);
         // Datagrams of known flows also go to a backend that accepts no new ones.
-        let mut udp = PortFaults::of(endpoint).closed_udp;
+        let mut udp = PortFaults::of(endpoint).closed_udp.clone();
         if let HealthCheck::Dns(port) = self.service.options.health
             && health.is_some_and(|health| health.state == HealthState::Unhealthy)
         {

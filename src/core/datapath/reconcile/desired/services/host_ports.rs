@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use overlay_api::model::{
-    Attachment, EndpointId, Labels, NodeId, Publish, PublishMode, Service, ServiceId, ServiceMembership,
-    ServiceOptions, Weight,
+    EndpointId, Labels, NodeId, Publish, PublishMode, ServiceId, ServiceMembership, ServiceOptions, Weight,
 };
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::TypedMap;
+use crate::cluster::model::{Attachment, Service};
+use crate::cluster::shared::SharedMap;
 use crate::services::declared::Members;
 
 /// Returns the cluster's state and the attachments with these services, if there are any. A port that a service of the
@@ -19,8 +19,8 @@ pub(super) fn added(
     me: NodeId,
     intent: &Intent,
     view: &View,
-    attachments: &TypedMap<EndpointId, Attachment>,
-) -> Option<(Intent, TypedMap<EndpointId, Attachment>)> {
+    attachments: &SharedMap<EndpointId, Attachment>,
+) -> Option<(Intent, SharedMap<EndpointId, Attachment>)> {
     if attachments.values().all(|attachment| attachment.ports.is_empty()) {
         return None;
     }
@@ -46,6 +46,8 @@ pub(super) fn added(
             vips: Vec::new(),
             drained: BTreeMap::new(),
             labels: Labels::new(),
+            awaited: None,
+            takes_aliases: false,
         };
         // Like Docker's, these ports are open whatever the container does.
         endpoint.service = Some(ServiceMembership::new(service.name.clone(), Weight::default()));

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_api::model::{
-    Attachment, Endpoint, EndpointId, Name, NodeId, Preference, Publish, Service, ServiceId, Vni,
-};
+use overlay_api::model::{Endpoint, EndpointId, Name, NodeId, Preference, Publish, ServiceId, Vni};
 
 use super::basis::Basis;
 use super::{DesiredServices, ObservedHost, Part, Room, ServiceInput, local_backends, of_part};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::TypedMap;
+use crate::cluster::model::{Attachment, Service};
+use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::scope;
 use crate::datapath::reconcile::tables::{BackendLocation, PortKey, ServiceTables};
 use crate::services::lb::{BackendSlot, ServiceSlot, Slot as _};
@@ -182,7 +181,7 @@ fn has_rival(
     service: &Service,
     ids: &BTreeSet<ServiceId>,
     intent: &Intent,
-    attachments: &TypedMap<EndpointId, Attachment>,
+    attachments: &SharedMap<EndpointId, Attachment>,
 ) -> bool {
     let is_rival = |attachment: &Attachment| {
         service_of(&attachment.endpoint) == Some(&service.name)

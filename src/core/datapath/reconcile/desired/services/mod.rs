@@ -16,16 +16,16 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Attachment, Endpoint, EndpointId, MacAddr, NetworkId, NodeId, Publish, PublishMode, Service, ServiceId,
-    Vni,
+    Endpoint, EndpointId, MacAddr, NetworkId, NodeId, Publish, PublishMode, ServiceId, Vni,
 };
 
 use self::builder::ServiceBuilder;
 use super::Host;
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::{Attachment, Service};
 use crate::cluster::reachability::RoundTrips;
-use crate::cluster::typed::TypedMap;
+use crate::cluster::shared::SharedMap;
 use crate::datapath::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Lookups, PortKey, ServiceTables,
 };
@@ -56,7 +56,7 @@ pub struct ServiceInput<'a> {
     /// The facts of the other nodes.
     pub view: &'a View,
     /// The endpoints on the node.
-    pub attachments: &'a TypedMap<EndpointId, Attachment>,
+    pub attachments: &'a SharedMap<EndpointId, Attachment>,
     /// What the node's kernel has now.
     pub found: ObservedHost<'a>,
 }
@@ -166,15 +166,15 @@ fn of_part(
         };
         backends::keep_observed_backends(&mut backends, &reachable, input, presence);
     }
-    let options_of = |node: NodeId, endpoint: EndpointId| {
+    let endpoint_of = |node: NodeId, endpoint: EndpointId| {
         if node == host.me {
-            return Some(attachments.typed(endpoint));
+            return attachments.get(&endpoint).map(|it| &it.endpoint);
         }
-        Some(view.node_view(node)?.endpoints.typed(endpoint))
+        view.node_view(node)?.endpoints.get(&endpoint)
     };
     let mut standings = BTreeMap::new();
     for (id, of_service) in &mut backends {
-        backends::give_up_lost(intent.services.typed(*id), of_service, &options_of, found.lost_for);
+        backends::give_up_lost(intent.services.get(id), of_service, &endpoint_of, found.lost_for);
         standings.insert(*id, backends::compare(intent, view, of_service));
     }
     let used_slots =

@@ -3,11 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay_api::model::{
-    Attachment, Availability, EndpointId, Network, Protocol, Publish, PublishMode, ServiceId, Vip,
-};
+use overlay_api::model::{Availability, EndpointId, Protocol, Publish, PublishMode, ServiceId, Vip};
 use proptest::prelude::*;
 
+use crate::cluster::model::{Attachment, Network};
 use crate::fixtures::{World, attachment, bare_service, create, membership, network, node_id};
 
 /// Something that changes the desired service tables.

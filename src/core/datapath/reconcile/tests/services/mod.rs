@@ -11,11 +11,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Announcement, Attachment, Availability, EndpointId, FloatingAddress, MacAddr, Name, Network, Protocol,
-    Publish, PublishMode, Seconds, Service, ServiceId, ServiceOptions, Vip,
+    Announcement, Availability, EndpointId, FloatingAddress, MacAddr, Name, Protocol, Publish, PublishMode,
+    Seconds, ServiceId, ServiceOptions, Vip,
 };
 
 use super::underlay;
+use crate::cluster::model::{Attachment, Network, Service};
 use crate::config::Config;
 use crate::datapath::reconcile::desired::{DesiredServices, Host, ObservedHost, ServiceInput, services};
 use crate::datapath::reconcile::links::Underlay;

@@ -1,6 +1,6 @@
 //! Who gets clients when backends are ejected on a port, or their checks time out.
 
-use overlay_api::model::{Health, HealthCheck, HealthState, Preference};
+use overlay_api::model::{Health, HealthCheck, HealthState, PortFaults, Preference};
 
 use super::containers::{change, numbers, set_health};
 use super::presence::chosen;
@@ -22,14 +22,20 @@ fn announce(world: &mut World, n: u8, port: u16, trouble: Trouble) {
     fact.troubles.insert((endpoint(n), port), trouble);
 }
 
-fn set_error(world: &mut World, n: u8, state: HealthState, closed: &[u16], error: &str) {
+fn set_faults(world: &mut World, n: u8, state: HealthState, closed: &[u16], faults: PortFaults) {
     let closed_ports = closed.iter().copied().collect();
-    let health = Health { state, closed_ports, error: Some(error.to_owned()), since: 0 };
+    let health = Health { state, closed_ports, faults, error: None, since: 0 };
     change(world, n, |endpoint| endpoint.service.as_mut().unwrap().health = Some(health));
 }
 
 fn silence(world: &mut World, n: u8) {
-    set_error(world, n, HealthState::Unhealthy, &[80], "TCP port 80 accepts no connection in 1 s");
+    set_faults(
+        world,
+        n,
+        HealthState::Unhealthy,
+        &[80],
+        PortFaults { silent: [80].into(), ..PortFaults::default() },
+    );
 }
 
 fn detours(world: &World) -> Vec<String> {
@@ -48,7 +54,13 @@ fn a_backend_that_is_out_on_one_port_keeps_the_others() {
     announce(&mut world, 12, 9100, Trouble::Ejected);
     announce(&mut world, 13, 80, Trouble::Ejected);
     announce(&mut world, 11, 81, Trouble::Strained);
-    set_error(&mut world, 11, HealthState::Healthy, &[], "UDP port 53 is closed");
+    set_faults(
+        &mut world,
+        11,
+        HealthState::Healthy,
+        &[],
+        PortFaults { closed_udp: [53].into(), ..PortFaults::default() },
+    );
     assert_eq!(chosen(&world), [11, 12, 13]);
     let expected = [
         "the virtual port 53/udp: 11 to [12, 13]",
@@ -64,7 +76,7 @@ fn a_backend_that_is_out_on_one_port_keeps_the_others() {
 #[test]
 fn known_udp_clients_leave_a_backend_only_if_its_check_has_asked_their_port() {
     let mut world = world_of(13);
-    set_error(&mut world, 12, HealthState::Unhealthy, &[], "no answer");
+    set_faults(&mut world, 12, HealthState::Unhealthy, &[], PortFaults::default());
     service_mut(&mut world, 1).options.health = HealthCheck::Tcp(81);
     assert!(detours(&world).is_empty());
     service_mut(&mut world, 1).options.health = HealthCheck::Dns(53);

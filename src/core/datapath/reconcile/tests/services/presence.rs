@@ -111,7 +111,7 @@ fn after_silence(world: &mut World, seconds: u64) -> usize {
 fn flows_wait_for_a_node_out_of_reach_as_long_as_that_can_help() {
     let mut world = world();
     assert_eq!(after_silence(&mut world, 6), 1);
-    service_mut(&mut world, 1).labels.insert("overlay.reset-after".to_owned(), "1m".to_owned());
+    service_mut(&mut world, 1).options.reset_after = "1m".parse().unwrap();
     assert_eq!([59, 60].map(|seconds| after_silence(&mut world, seconds)), [2, 1]);
     world.attachments.values_mut().for_each(|it| it.endpoint.service = None);
     assert_eq!([899, 900].map(|seconds| after_silence(&mut world, seconds)), [1, 0]);

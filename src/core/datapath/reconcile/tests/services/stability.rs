@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use overlay_api::model::{EndpointId, Protocol, PublishMode, Service, ServiceId};
+use overlay_api::model::{EndpointId, Protocol, PublishMode, ServiceId};
 
 use super::{after, backend, backends_in, desired, endpoint, only, publish, put, service_mut, world};
+use crate::cluster::model::Service;
 use crate::datapath::reconcile::desired::DesiredServices;
 use crate::datapath::reconcile::plan::plan_services;
 use crate::datapath::reconcile::tables::ServiceTables;

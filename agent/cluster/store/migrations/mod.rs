@@ -7,10 +7,10 @@
 //! | module | is |
 //! |---|---|
 //! | `contents` | reads a file without changing it, and writes a new one |
-//! | `compat` | the reader of format 1 |
+//! | [`format1`] | the reader of format 1 |
 
-pub mod compat;
 mod contents;
+pub mod format1;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +21,6 @@ use std::path::Path;
 use overlay_core::cluster::codec;
 use tracing::{error, info};
 
-use self::compat::format1;
 use self::contents::{Contents, Original};
 use super::edits::EDITED_FORMAT;
 use super::error::StoreError;

@@ -1,12 +1,11 @@
 //! The local part of an endpoint: its network namespace and its interface, which only its own node knows.
 
 use std::ffi::OsStr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
-use schemars::JsonSchema;
+use overlay_api::model::{CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, Endpoint, Publish};
 use serde::{Deserialize, Serialize};
-
-use super::{Endpoint, Publish};
 
 /// A local endpoint and the network namespace that it is attached to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,29 +25,32 @@ pub struct Attachment {
     /// Whether the interface is the namespace's way out.
     #[serde(default)]
     pub default_route: DefaultRoute,
+    /// The start of a container that has its addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<Lease>,
 }
 
-/// How an endpoint's default route ranks among those of its network namespace. An internal network has none.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum DefaultRoute {
-    /// It applies if there is no other.
-    #[default]
-    Fallback,
-    /// The runtime to which the interface is handed over chooses and adds the route.
-    ByRuntime,
-    /// It comes before the route that the runtime has added for the ports which it publishes itself.
-    Preferred {
-        /// The container's UDP ports among those. Their replies keep the runtime's route.
-        runtime_udp_ports: Vec<u16>,
-    },
-}
-
-impl DefaultRoute {
-    /// Whether this is [`DefaultRoute::Fallback`].
-    pub fn is_fallback(&self) -> bool {
-        *self == Self::Fallback
-    }
+/// The claim of one start on an endpoint's addresses, from `Offer` until `HandOver`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lease {
+    /// The time of the latest step, in seconds since the Unix epoch.
+    pub since: u64,
+    /// The name of the container that starts, if Docker has told it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The addresses that the user has chosen.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub chosen: Vec<IpAddr>,
+    /// The connection, since `Admit`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connection: Option<String>,
+    /// The name of the interface, if the user has chosen it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ifname: Option<String>,
+    /// Whether the container has IPv6 turned off on the interface.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub without_ipv6: bool,
 }
 
 impl Attachment {
@@ -100,32 +102,6 @@ pub struct NetnsRef {
     /// The identity of the namespace that the path led to.
     pub id: NetnsId,
 }
-
-/// The label of endpoints that are Docker's containers: the container's id.
-pub const CONTAINER_LABEL: &str = "docker.container";
-
-/// The label of containers that Docker attaches by its network driver: Docker's id of the connection.
-pub const CONNECTION_LABEL: &str = "docker.connection";
-
-/// The label of Docker's containers that lists the addresses which the user has chosen with `--ip` and `--ip6`, separated by
-/// commas.
-pub const STATIC_LABEL: &str = "docker.static-addresses";
-
-/// The label of endpoints whose interface Docker has moved. It says whether the endpoint's network is the first of the container.
-pub const FIRST_LABEL: &str = "docker.first-network";
-
-/// The label of endpoints whose interface Docker shall name with this prefix and a number, and not with `ovl`.
-pub const IFNAME_PREFIX_LABEL: &str = "docker.interface-prefix";
-
-/// The label of endpoints that lists the keys of Overlay's labels which their container has from its image, separated by commas.
-pub const INHERITED_LABEL: &str = "docker.image-labels";
-
-/// The label of Docker's containers that tells policies who they are: `PROJECT/SERVICE` of Compose, or else the container's name.
-/// While an endpoint lacks it, its tags are not known either.
-pub const IDENTITY_LABEL: &str = "docker.identity";
-
-/// The label of endpoints with whose addresses Docker is starting a container. Only the agent reads its value.
-pub const LEASE_LABEL: &str = "docker.lease";
 
 impl Attachment {
     /// Keeps the name and addresses of a container whose namespace is gone. Returns false for other endpoints: nobody would give them

@@ -10,12 +10,12 @@ use serde::de::DeserializeOwned;
 use super::FORMAT;
 use super::types::{Entry, LogId, Snapshot, Vote};
 use crate::store::format::FORMAT_KEY;
-use crate::store::migration::contents::Contents;
+use crate::store::migrations::contents::Contents;
 
 const NEXT_FORMAT: u8 = FORMAT + 1;
 
 /// Converts the contents of `raft.redb`.
-pub(in crate::store::migration) fn convert(old: &Contents) -> Result<Contents> {
+pub(in crate::store::migrations) fn convert(old: &Contents) -> Result<Contents> {
     let mut new = old.clone();
     for (key, bytes) in &mut new.values {
         let converted = match key.as_str() {

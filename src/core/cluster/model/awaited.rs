@@ -4,9 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-/// The label of a service that has an [`Awaited`].
-pub const AWAIT_LABEL: &str = "overlay.await";
-
 /// What a container without a health check of its own must do before it counts as serving.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Awaited {
@@ -39,3 +36,5 @@ impl FromStr for Awaited {
         Ok(Self::Ports(ports))
     }
 }
+
+overlay_api::serde_as_text!(Awaited);

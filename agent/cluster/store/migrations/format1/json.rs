@@ -6,15 +6,15 @@
 use overlay_api::model::EndpointId;
 use serde_json::{Map, Value, json};
 
-use crate::store::migration::contents::Contents;
+use crate::store::migrations::contents::Contents;
 
 const NETWORK_OPTIONS: &[&str] = &["mtu", "internal", "allow_overlap"];
 const SERVICE_OPTIONS: &[&str] =
     &["endpoint_mode", "source_ip", "affinity", "stop_grace_period", "unavailable"];
 
 /// The keys of the values that tell whether a store has format 1.
-pub(in crate::store::migration) const INTENT: &str = "intent-copy";
-pub(in crate::store::migration) const CHANGES: &str = "intent-changes";
+pub(in crate::store::migrations) const INTENT: &str = "intent-copy";
+pub(in crate::store::migrations) const CHANGES: &str = "intent-changes";
 
 /// Converts the state in a backup, if it has format 1.
 pub fn convert_backup(state: &mut Value) {
@@ -22,7 +22,7 @@ pub fn convert_backup(state: &mut Value) {
 }
 
 /// Converts the contents of `overlay.redb`. `None` if they do not have format 1.
-pub(in crate::store::migration) fn convert_store(old: &Contents) -> Option<Contents> {
+pub(in crate::store::migrations) fn convert_store(old: &Contents) -> Option<Contents> {
     let mut new = old.clone();
     edit(&mut new, INTENT, |intent| convert_objects(intent, "/networks", "/services"));
     edit(&mut new, CHANGES, |changes| {

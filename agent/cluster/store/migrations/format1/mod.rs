@@ -12,4 +12,4 @@ pub mod json;
 pub mod log;
 mod types;
 
-pub(in crate::store::migration) const FORMAT: u8 = 1;
+pub(in crate::store::migrations) const FORMAT: u8 = 1;
