@@ -105,13 +105,13 @@ arm64: ## Builds a package for arm64 with little optimization, and lets containe
 fresh: ## Sets up, builds and tries all of it in a minimal Debian of its own, as on a new machine (needs root)
 	@scripts/fresh
 
-# A lab builds the release that it needs, but beside other labs that takes many times as long.
-RELEASES := 3b8f79e 98b5dfd 0b44f1c 173ed4e 9dd4d0e 7b6202d ce2c40d eb28f16
+# A lab builds the last release if it needs it, but beside other labs that takes many times as long.
+LAST_RELEASE := eb28f16
 test-long: export RUST_TEST_THREADS = $(shell echo $$(($$(nproc) * 2)))
 test-long: build ## Runs the tests that take more than half a minute each (ONLY as above; needs root)
 	@scripts/setup long
 	cargo build --features overlayd/next-abi --bin overlayd-next --examples
-	[ -n '$(ONLY)' ] || for release in $(RELEASES); do scripts/build-old-release $$release; done
+	[ -n '$(ONLY)' ] || scripts/build-old-release $(LAST_RELEASE)
 	scripts/test-only '$(ONLY)' long
 	[ -n '$(ONLY)' ] || for example in voting/run "voting/run haproxy" etcd/run; do examples/$$example </dev/null; done
 
@@ -136,7 +136,7 @@ STEPS ?= 300
 SHRINK ?= 20
 storm: build ## Takes five agents through random commands and faults (STEPS=N, SEED=N, REPLAY=FILE, SHRINK=MINUTES, AGENTS=COMMIT; needs root)
 	@scripts/setup labs
-	@scripts/build-old-release $(lastword $(RELEASES)) >/dev/null
+	@scripts/build-old-release $(LAST_RELEASE) >/dev/null
 	$(if $(AGENTS),OVERLAY_BIN_DIR=$$(scripts/build-old-release $(AGENTS))) cargo test --bench storm -- \
 	  --seed $(SEED) --steps $(STEPS) --shrink $(SHRINK) $(if $(REPLAY),--replay '$(abspath $(REPLAY))')
 

@@ -16,7 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # Tests compare with earlier releases.
+          # Tests compare with the last release.
           fetch-depth: 0
       - run: git config --system --add safe.directory "$PWD"
       - run: .ci/run

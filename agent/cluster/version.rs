@@ -11,7 +11,7 @@ pub fn init(build_id: &str) -> &'static str {
     VERSION.get_or_init(|| Level::version_of_build(build_id))
 }
 
-/// The version, like `0.2.0+1a2b3c4.level5`.
+/// The version, like `0.7.0+1a2b3c4.level8`.
 pub fn current() -> &'static str {
     init("unknown")
 }

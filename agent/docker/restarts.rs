@@ -87,7 +87,7 @@ fn verdict(details: &Value) -> Verdict {
     {
         return Verdict::Leave;
     }
-    // Any network will do if the error names none, as those of a driver of 0.1.0.
+    // Any network will do if the error names none.
     let needed = error.split_once(JOINING).and_then(|(_, rest)| rest.get(..SHORT_ID)).unwrap_or_default();
     let networks = details["NetworkSettings"]["Networks"].as_object().into_iter().flat_map(|it| it.values());
     let mut ids = networks.map(|network| network["NetworkID"].as_str().unwrap_or_default());

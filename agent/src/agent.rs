@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use overlay_api::model::Level;
 use overlay_core::config::Config;
 use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::{listen, version};
@@ -19,7 +18,7 @@ use rustix::process::setpriority_process;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::answers;
 use crate::bans::Bans;
@@ -202,9 +201,6 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // Without systemd, nobody waits for it.
     sd_notify::notify(&[NotifyState::Ready])?;
 
-    let bpf_dir = config.bpf_dir.clone();
-    let idle = config.idle;
-    let last_state = state.clone();
     let (end, ended) = oneshot::channel();
     let events = tasks::spawn("event loop", events.run(queue, kernel_events, ended));
     let mut api = tasks::spawn(
@@ -234,12 +230,6 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // A task that returns from `block_in_place` after the end of the runtime would panic at its next timer.
     renewal.abort();
     drop(renewal.await);
-    // From the fifth level on, no node can go back to a release that needs this.
-    if last_state.borrow().member.as_ref().is_some_and(|member| member.intent().level() < Level::FIFTH)
-        && let Err(error) = bpf::leave_flows_for_earlier_release(&bpf_dir, &idle)
-    {
-        warn!(error = format!("{error:#}"), "if this node goes back to 0.1.0 now, its connections may break");
-    }
     Ok(())
 }
 

@@ -59,9 +59,9 @@ enum Command {
         #[arg(long)]
         keep_state: bool,
     },
-    /// Make the state of a killed agent readable for earlier releases.
+    /// Merge the changes that a killed agent has stored one by one.
     ///
-    /// Run this before a downgrade if the agent did not stop cleanly. The systemd unit runs it after a crash.
+    /// The agent does the same when it starts.
     CompactState,
     /// Print as JSON what the other nodes find wrong. Only `overlayctl doctor` runs this, while the agent does not answer.
     #[command(hide = true)]

@@ -76,7 +76,7 @@
 //! Networks and services have some of their `options` also as fields of their own: see [`former`].
 #![forbid(unsafe_code)]
 
-mod compat;
+mod bodies;
 mod error;
 pub mod hex;
 pub mod http;
@@ -89,13 +89,13 @@ pub use error::{ApiError, ErrorCode};
 pub use model::Severity;
 pub use nouns::*;
 
-/// The forms that requests and responses had in 0.1.0. The options of networks and services were fields of the object itself.
-/// Responses have them there and in `options`, and requests may use either place.
+/// The bodies in which some options of networks and services are also fields of the object itself. Responses have them there and
+/// in `options`, and requests may use either place.
 pub mod former {
-    pub use crate::compat::*;
+    pub use crate::bodies::*;
 }
 
-// The names of 3b8f79e.
+// Other names, which programs may use.
 pub use self::{
     ConfirmRequest as Confirm, ConfirmResponse as Confirmed, FailedAction as Failure,
     IntentVersion as Changed, STALE_HEADER as STALE, UnconfirmedNode as Unconfirmed,

@@ -38,7 +38,7 @@ pub(crate) fn node(n: u8) -> Node {
         data_port: 4789,
         manager: n == 1,
         underlay: vec!["192.0.2.0/24".parse().unwrap()],
-        version: "0.1.0".to_owned(),
+        version: "0.6.0+eb28f16.level7".to_owned(),
         facts_key: String::new(),
         availability: Availability::Active,
         drained_at: 0,
@@ -53,7 +53,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
     NodeFact {
         vtep: IpAddr::from([192, 0, 2, n]),
         underlay_mtu,
-        version: "0.1.0".to_owned(),
+        version: "0.6.0+eb28f16.level7".to_owned(),
         unreached: BTreeMap::new(),
         lossy: Default::default(),
         shuts_down: false,

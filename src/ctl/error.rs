@@ -157,7 +157,7 @@ impl Error {
                 return match **error {
                     Self::PermissionDenied { .. } => Some(format!(
                         "run `usermod -aG docker {}` as root on {host}, also with the group of `socket_group` if overlayd.toml sets one. \
-                         An agent of 0.3.0, or one that has started before Docker was installed, needs `socket_group = \"docker\"` \
+                         An agent that has started before Docker was installed needs `socket_group = \"docker\"` \
                          in /etc/overlay/overlayd.toml and `systemctl restart overlayd`",
                         user.as_deref().unwrap_or("USER")
                     )),

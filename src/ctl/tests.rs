@@ -1,7 +1,6 @@
 //! Tests of complete commands, from the command line to the output, with a fake agent that sends prepared responses.
 
 mod filters;
-mod older_agents;
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -308,6 +307,20 @@ fn status_wait_ends_with_a_permanent_error() {
 }
 
 #[test]
+fn a_route_or_a_field_that_the_agent_does_not_know_asks_for_its_upgrade() {
+    let unknown_field =
+        overlay_api::http::parse_body::<overlay_api::ClusterLeave>(br#"{"clear_text":"any"}"#);
+    for (refusal, is_too_old) in [
+        (serde_json::to_string(&unknown_field.unwrap_err()).unwrap().as_str(), true),
+        (r#"{"code":"not_found","error":"the local API has no path POST /v1/cluster/update"}"#, true),
+        (r#"{"code":"invalid","error":"no such choice"}"#, false),
+    ] {
+        let error = run("cluster update --clear-text any", vec![http(400, refusal)]).result.unwrap_err();
+        assert_eq!(error.report().contains("overlayctl node upgrade"), is_too_old, "{}", error.report());
+    }
+}
+
+#[test]
 fn each_option_of_the_cluster_has_its_flags_and_its_line_in_the_status() {
     for &ClusterOption { key, flag, example, shown_as: (subject, words), .. } in ClusterOptions::ALL {
         let json = serde_json::to_string(&ClusterOptions::parse(key, example).unwrap()).unwrap();
@@ -319,9 +332,9 @@ fn each_option_of_the_cluster_has_its_flags_and_its_line_in_the_status() {
             Cli::try_parse_from(format!("overlayctl cluster {refused}").split(' ')).unwrap_err();
         }
 
-        let at_fifth_level = status(true, "").split_once("\r\n\r\n{").unwrap().1.to_owned();
-        let at_fifth_level = http(200, &format!(r#"{{"level":5,{at_fifth_level}"#));
-        let shown = run("status", vec![at_fifth_level, http(200, &json)]).stdout;
+        let of_member = status(true, "").split_once("\r\n\r\n{").unwrap().1.to_owned();
+        let of_member = http(200, &format!(r#"{{"level":8,{of_member}"#));
+        let shown = run("status", vec![of_member, http(200, &json)]).stdout;
         assert!(shown.contains(&format!("{:<11}{words}: {example}\n", format!("{subject}:"))), "{shown}");
     }
 }

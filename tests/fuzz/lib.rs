@@ -127,9 +127,6 @@ fn small_cluster() -> State {
 /// Reads a manifest, applies it to a small cluster, and exports the result.
 pub fn manifest(bytes: &[u8]) {
     let Ok(file) = manifest::decode("", bytes).and_then(|text| manifest::read("", &text)) else { return };
-    if let Ok(again) = manifest::read("", &manifest::of_policies(&file.policies)) {
-        assert_eq!(again.policies, file.policies);
-    }
     let mut intent = small_cluster().intent;
     intent.cluster.iter_mut().for_each(|cluster| cluster.level = Level::SUPPORTED);
     let mut ids = 0_u128;

@@ -4,16 +4,14 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::Result;
-use overlay_harness::{Topology, release};
+use overlay_harness::lab::READY_TIMEOUT;
+use overlay_harness::{LAST_RELEASE, Topology, binaries, release};
 use serde::{Deserialize, Serialize};
 
 use crate::dice::Dice;
 use crate::model::{Config, Host, Member, Model};
 use crate::site::Site;
 use crate::steps::join;
-
-/// The last release, and its level.
-const LAST_RELEASE: (&str, u8) = ("eb28f16", 7);
 
 /// The first line of a history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,9 +54,9 @@ impl Shape {
 
     /// Starts the agents, forms the cluster, and returns its model.
     pub(crate) fn form_cluster(&self, site: &Site<'_>) -> Result<Model> {
-        let (commit, level) = LAST_RELEASE;
-        if let Some(host) = self.older_node {
-            site.node(host).install(release(commit)?.join("overlayd"));
+        // Only the last release creates a cluster of its level.
+        for host in self.older_node.into_iter().chain(self.is_upgraded.then_some(Host::N1)) {
+            site.node(host).install(release(LAST_RELEASE)?.join("overlayd"));
         }
         for host in Host::ALL {
             let node = site.node(host);
@@ -71,12 +69,14 @@ impl Shape {
             node.start()?;
         }
         let encrypt = if self.is_encrypted { "--encrypt" } else { "" };
-        // With `--image-labels warn`, a cluster begins at a low level.
-        let options = if self.is_upgraded { "--image-labels warn" } else { "" };
         let address = site.node(Host::N1).addr();
-        site.ctl(Host::N1, &format!("cluster init --advertise-addr {address} {encrypt} {options}"))?;
+        site.ctl(Host::N1, &format!("cluster init --advertise-addr {address} {encrypt}"))?;
         if self.is_upgraded {
-            site.ctl(Host::N1, &format!("cluster update --level {level}"))?;
+            let first = site.node(Host::N1);
+            first.stop()?;
+            first.install(binaries::overlayd()?);
+            first.start()?;
+            first.wait_ready(READY_TIMEOUT)?;
         }
         let mut config = Config { is_encrypted: self.is_encrypted, ..Config::default() };
         for host in Host::ALL {

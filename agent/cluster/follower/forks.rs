@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::identity::Credentials;
 use crate::peers::client::{ClientError, post};
-use crate::peers::table::{HISTORY, READ};
+use crate::peers::table::HISTORY;
 use crate::peers::wire::HistoryRequest;
 use crate::store::{Key, Store, StoreError};
 
@@ -34,23 +34,14 @@ impl Forks {
         if *revision == Revision::of(own) { managers.clone() } else { BTreeSet::new() }
     }
 
-    /// Asks a manager about the replica `own`. One of an earlier release is judged by the revision that it has `offered`.
-    pub(super) async fn ask(
-        &self,
-        addr: SocketAddr,
-        own: &Intent,
-        offered: Option<Revision>,
-    ) -> Result<Descent, ClientError> {
+    /// Asks a manager about the replica `own`.
+    pub(super) async fn ask(&self, addr: SocketAddr, own: &Intent) -> Result<Descent, ClientError> {
         let tls = self.credentials.client_config();
         let replica = Position::of(own);
         let was_forked = self.managers(own).contains(&addr);
         let descent = match post(addr, &tls, HISTORY, &HistoryRequest { replica, was_forked }).await {
-            Err(ClientError::Status { status: StatusCode::NOT_FOUND, .. }) => {
-                let Some(offered) = offered else { return Ok(Descent::Undecided) };
-                let is_latest = offered < replica.revision
-                    && post(addr, &tls, READ, &()).await.is_ok_and(|it| it.version <= offered.version);
-                Descent::by_revisions(offered, replica.revision, is_latest).after(was_forked)
-            }
+            // The node is no manager.
+            Err(ClientError::Status { status: StatusCode::NOT_FOUND, .. }) => return Ok(Descent::Undecided),
             answer => answer?,
         };
         if was_forked != (descent == Descent::Forked) {

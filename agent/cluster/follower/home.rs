@@ -12,7 +12,7 @@ use crate::store::{Key, Store, StoreError};
 /// Where a node is at home.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Home {
-    /// The node. An earlier release leaves the record behind when the host joins as another one.
+    /// The node. A stored record may be left from a time when the host was another one.
     pub node: NodeId,
     /// The address that it advertises.
     pub addr: IpAddr,

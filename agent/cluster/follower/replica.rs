@@ -25,7 +25,7 @@ pub fn stored_intent(store: &Store) -> Result<Intent, StoreError> {
         for change in changes {
             change.apply_to(&mut intent).map_err(|error| store.damaged(Key::IntentChanges, error))?;
         }
-        // An earlier release may have added changes since the mark was stored.
+        // Up to 0.6.0, the mark is stored beside the changes.
         if let Some((revision, mark)) = store.get::<(Revision, Mark)>(Key::IntentMark)?
             && revision == Revision::of(&intent)
         {
@@ -76,8 +76,7 @@ impl Replica {
     /// # Errors
     /// The store cannot be written. The replica is then the previous intent or the new one.
     pub(super) fn write(&mut self, intent: Arc<Intent>) -> Result<(), StoreError> {
-        let mut change = IntentDelta::between(&self.intent, &intent);
-        let mark = change.split_off_mark();
+        let change = IntentDelta::between(&self.intent, &intent);
         let size = serde_json::to_vec(&change).map_or(MAX_CHANGES_SIZE, |json| json.len());
         let size = self.changes_size.saturating_add(size);
         // If this write fails, the content of the disk is unknown, and the next write must replace all of it.
@@ -89,12 +88,7 @@ impl Replica {
             self.changes_size = 0;
         } else {
             self.changes.push(change);
-            self.store.write(|batch| {
-                if let Some(mark) = mark {
-                    batch.put(Key::IntentMark, &(Revision::of(&intent), mark))?;
-                }
-                batch.put(Key::IntentChanges, &(self.base, &self.changes))
-            })?;
+            self.store.put(Key::IntentChanges, &(self.base, &self.changes))?;
             self.changes_size = size;
         }
         self.intent = intent;
@@ -142,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_is_kept_outside_of_the_changes() {
+    fn the_mark_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         let mut replica = Replica::new(store.clone(), Arc::default());
@@ -154,9 +148,6 @@ mod tests {
             replica.write(Arc::new(intent.clone())).unwrap();
             assert_eq!(stored_intent(&store).unwrap(), intent);
         }
-        let (_, changes): (Revision, Vec<serde_json::Value>) =
-            store.get(Key::IntentChanges).unwrap().unwrap();
-        assert_eq!(Vec::from_iter(changes.iter().map(|change| change.get("mark"))), [None; 3]);
     }
 
     #[test]

@@ -73,7 +73,7 @@ impl ManagerSearch {
         for (addr, answer) in join_all(asked.into_iter().map(|addr| self.ask(addr))).await {
             match answer {
                 Ok(managers) => named.extend(managers.into_iter().take(MAX_MANAGERS)),
-                // It may be a manager itself: of an earlier release, or one that has removed this node.
+                // It may be a manager itself, which has removed this node.
                 Err(ClientError::Status { .. } | ClientError::Excluded(_)) => drop(candidates.insert(addr)),
                 Err(_) => {}
             }

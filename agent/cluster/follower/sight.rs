@@ -19,7 +19,7 @@ use crate::peers::wire::{Sight, SightRequest};
 const LATE_CALL: Duration = Duration::from_millis(200);
 
 /// Returns how the manager that answers at `dialled` sees this host at its advertised address, which the nodes use. `None` if
-/// it does not tell, as those of version 0.1.0.
+/// it does not tell.
 ///
 /// # Errors
 /// The manager cannot be reached at one of the two addresses, or refuses the token.

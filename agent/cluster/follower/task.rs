@@ -178,7 +178,7 @@ impl IntentLog for Follower {
         Box::pin(async {
             let own = Arc::clone(&self.shared.intent.borrow());
             for addr in self.shared.candidates() {
-                if let Ok(descent) = self.shared.forks.ask(addr, &own, None).await {
+                if let Ok(descent) = self.shared.forks.ask(addr, &own).await {
                     return descent;
                 }
             }
@@ -330,7 +330,7 @@ impl Shared {
     /// Asks a manager for the changes since the replica `own`.
     async fn open(&self, addr: SocketAddr, own: Arc<Intent>) -> Result<Stream, FollowFailure> {
         let held = Revision::of(&own);
-        let is_checked = self.may_follow(addr, &own, None).await?;
+        let is_checked = self.may_follow(addr, &own).await?;
         let (path, known) = if self.is_from_disk.load(Ordering::Relaxed) {
             (WATCH.to_string(), Arc::default())
         } else {
@@ -344,11 +344,10 @@ impl Shared {
     /// Passes on a stream's intent, unless it could replace the replica and may be of another history.
     async fn check(&self, stream: &mut Stream, intent: Arc<Intent>) -> Result<Arc<Intent>, FollowFailure> {
         let own = Arc::clone(&self.intent.borrow());
-        let offered = Revision::of(&intent);
-        let is_older = offered < Revision::of(&own);
+        let is_older = Revision::of(&intent) < Revision::of(&own);
         // Only a majority can tell whether an older intent is the latest one.
         if !stream.is_checked && (!is_older || *stream.reader.majority() == Majority::Answers) {
-            stream.is_checked = self.may_follow(stream.addr, &own, Some(offered)).await?;
+            stream.is_checked = self.may_follow(stream.addr, &own).await?;
         }
         if stream.is_checked || is_older {
             return Ok(intent);
@@ -357,13 +356,8 @@ impl Shared {
     }
 
     /// Returns `false` while it is undecided whether this manager has another history, and fails if it has.
-    async fn may_follow(
-        &self,
-        addr: SocketAddr,
-        own: &Intent,
-        offered: Option<Revision>,
-    ) -> Result<bool, FollowFailure> {
-        match self.forks.ask(addr, own, offered).await {
+    async fn may_follow(&self, addr: SocketAddr, own: &Intent) -> Result<bool, FollowFailure> {
+        match self.forks.ask(addr, own).await {
             Ok(Descent::Forked) => Err(ProposeError::Forked(addr).to_string().into()),
             Ok(descent) => Ok(descent != Descent::Undecided),
             Err(error) => Err(FollowFailure::from_client(addr, &error)),

@@ -28,7 +28,7 @@ pub(crate) fn node() -> Node {
         data_port: 4789,
         manager: false,
         underlay: Vec::new(),
-        version: "0".to_owned(),
+        version: crate::version::current().to_owned(),
         facts_key: String::new(),
         availability: Availability::Active,
         drained_at: 0,

@@ -31,7 +31,7 @@ pub struct FleetConfig {
     pub token: Token,
     /// The manager through which they join.
     pub manager: SocketAddr,
-    /// The version that they claim to have. With an earlier release, they announce what that would.
+    /// The version that they claim to have.
     pub version: String,
     /// The address of the first one. The others count up, and all must be local in the network namespace.
     pub first_address: Ipv4Addr,

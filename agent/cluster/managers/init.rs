@@ -25,7 +25,7 @@ pub struct NewCluster {
 
 /// Creates a cluster: generates its keys, and stores its Raft log, its intent and this node's identity. `node`
 /// describes this node, which becomes a manager whatever the description says. If it has a tunnel, the cluster encrypts. Nodes' certificates will be valid for
-/// `cert_lifetime`. The cluster starts at the highest level, unless its options are those of older releases. Blocks.
+/// `cert_lifetime`. The cluster starts at the highest level. Blocks.
 ///
 /// # Errors
 /// This node belongs to a cluster already, or the store cannot be written.
@@ -59,14 +59,10 @@ pub fn init_cluster(
         cert_lifetime,
         worker_ports: None,
         later_options: Default::default(),
-        level: if node.tunnel.is_some() { Level::FOURTH } else { Level::BASE },
+        level: Level::SUPPORTED,
         encryption: if node.tunnel.is_some() { Encryption::ON } else { Encryption::default() },
     };
     cluster.set_options(options);
-    cluster.level = cluster.level.max(cluster.options().level());
-    if cluster.level >= Level::FIFTH {
-        cluster.level = Level::SUPPORTED;
-    }
     let secrets = Secrets {
         ca: Some(authority.keys().clone()),
         next_ca: None,

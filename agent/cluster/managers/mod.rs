@@ -33,7 +33,7 @@ mod tests;
 
 pub use error::{BackupError, ClusterError};
 pub use init::{NewCluster, delete_membership, init_cluster};
-pub use leader_tasks::{AbsenceWatch, CaRotation, GossipKeyRotation};
+pub use leader_tasks::{AbsenceWatch, CaRotation, GossipKeyRotation, raise_to_seventh_level};
 pub use pruning::prune_removed_nodes;
 pub use raft::{ManagerRole, ManagerRoleTask, RaftNodeStatus, RaftRequestError};
 pub use recovery::{

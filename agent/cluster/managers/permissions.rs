@@ -1,7 +1,7 @@
 //! Which commands a node may propose. A manager may propose anything, because it also forwards the commands of users
 //! and of other nodes. A worker may only propose commands about itself.
 
-use overlay_api::model::{EndpointId, NodeId};
+use overlay_api::model::{EndpointId, Level, NodeId};
 use overlay_core::cluster::intent::{Command, Intent};
 use overlay_core::services::declared;
 
@@ -18,6 +18,8 @@ pub(super) fn may_propose(
     let proposer = certificate.node;
     match command {
         _ if is_manager(intent, certificate) => true,
+        // A rise beyond the last release's level ends the way back, so only an operator may cause it.
+        _ if command.level() > intent.level().max(Level::SEVENTH) => false,
         _ if intent.check_within_constraints(proposer, command).is_err() => false,
         Command::PutNode(node) => node.id == proposer && intent.nodes.contains_key(&proposer),
         // The node leaves the cluster.

@@ -44,10 +44,8 @@ pub(super) async fn after_an_hour(me: NodeId, log: &dyn IntentLog, store: &Store
     }
     let expired = hours.expired(&intent);
     let nodes = expired.len();
-    let command = Command::ForgetNodes(expired);
-    // Nobody has asked for this, so it must not raise the level.
-    if nodes > 0 && command.level() <= intent.level() {
-        log.propose(command).await?;
+    if nodes > 0 {
+        log.propose(Command::ForgetNodes(expired)).await?;
         info!(nodes, "forgot removed nodes whose certificates have expired");
     }
     Ok(())

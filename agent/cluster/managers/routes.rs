@@ -9,8 +9,8 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
-use overlay_api::model::{EndpointId, Level, NodeId};
-use overlay_core::cluster::intent::{Command, Descent, Intent, IntentError, Position};
+use overlay_api::model::{EndpointId, NodeId};
+use overlay_core::cluster::intent::{Command, Intent, IntentError};
 
 use super::late_renewal::LateRenewal;
 use super::permissions::may_propose;
@@ -23,7 +23,7 @@ use crate::identity::{Credentials, NodeCertificate};
 use crate::limits::rates::{RateLimits, RejectReason};
 use crate::peers::access::{Gate, is_manager};
 use crate::peers::table::{HISTORY, PROPOSE, READ, RENEW_LATE, WATCH};
-use crate::peers::wire::{HistoryRequest, ProposeResponse, WatchQuery};
+use crate::peers::wire::{ProposeResponse, WatchQuery};
 use crate::peers::{AnswerError, Answers, Asker, HttpError, ListenError, Server, Shutdown};
 
 /// Finds the node on which an endpoint is, if it is known.
@@ -114,12 +114,8 @@ async fn propose(
         Ok(()) => context.role.propose(&command).await?,
     };
     if let Err(IntentError::Limit { cause, hint }) = &outcome {
-        let rejection = asker.reject(&context.limits, RejectReason::OverLimit, format!("{cause}: {hint}"));
-        // Earlier versions cannot decode this error, but show the text of a rejection.
-        if intent.nodes.get(&certificate.node).is_none_or(|it| Level::of_version(&it.version) < Level::FOURTH)
-        {
-            return Err(rejection.into());
-        }
+        // This only logs the refusal. The node gets the error itself.
+        drop(asker.reject(&context.limits, RejectReason::OverLimit, format!("{cause}: {hint}")));
     }
     Ok(outcome.map(|reply| ProposeResponse { version, reply }))
 }
@@ -132,22 +128,9 @@ fn watch(
 ) -> Result<Response, HttpError> {
     let node = asker.id().ok_or((StatusCode::FORBIDDEN, "only members may follow".to_owned()))?;
     let published = role.running()?.published;
-    // A follower of an earlier release asks nothing about the history, and would take this one as soon as it overtakes.
-    let held = query.held;
-    if role.forked_at(node).is_some_and(|forked| held.is_none_or(|held| held == forked)) {
-        return Err((
-            StatusCode::CONFLICT,
-            "the manager lacks changes that this node has applied".to_owned(),
-        ));
-    }
     let writer = StreamWriter::new(published, role.majority(), node, query.held);
     let end = Box::pin(async move {
-        let compared = async {
-            let replica = Position { revision: held?, mark: None };
-            role.compare(node, HistoryRequest { replica, was_forked: false }).await.ok()
-        };
         tokio::select! {
-            Some(Descent::Forked) = compared => {}
             () = shutdown.started() => {}
             // The follower then looks for a manager that may know more.
             () = role.lost_majority() => {}

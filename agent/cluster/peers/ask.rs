@@ -25,8 +25,8 @@ use super::client::{ClientError, Connection, decode, encode};
 use super::error::PeerError;
 use super::route::{Errors, OK_PREFIX, Route, Row};
 use super::server::Server;
-use super::table::{APPLIED, POLICIES};
-use super::wire::{AppliedRequest, PoliciesRequest};
+use super::table::POLICIES;
+use super::wire::PoliciesRequest;
 use crate::gossip::Snapshot;
 use crate::identity::{Credentials, server_name};
 
@@ -99,21 +99,15 @@ impl Peers {
         answers
     }
 
-    /// Asks a node which policies it has, or an older one for its version of the intent. It may `wait` for this node's `revision`.
+    /// Asks a node which policies it has. It may `wait` for this node's `revision`.
     pub async fn ask_for_policies(
         &self,
         node: &Node,
         Position { revision, mark }: Position,
         wait: Duration,
     ) -> Delivery {
-        let answer = match self.ask(node, POLICIES, &PoliciesRequest { revision, mark, wait }).await {
-            Err(PeerError::TooOld) => self
-                .ask(node, APPLIED, &AppliedRequest::new(revision.version, wait))
-                .await
-                .map(Delivery::Version),
-            answer => answer.map(Delivery::Held),
-        };
-        answer.unwrap_or_else(|error| match error {
+        let answer = self.ask(node, POLICIES, &PoliciesRequest { revision, mark, wait }).await;
+        answer.map(Delivery::Held).unwrap_or_else(|error| match error {
             PeerError::Refused(cause) => Delivery::Unknown(cause),
             _ => Delivery::Unknown("its agent does not answer".to_owned()),
         })

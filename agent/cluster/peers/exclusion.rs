@@ -37,8 +37,8 @@ impl Exclusion {
             }
             Self::CertificateExpired => {
                 "check the clocks of this node and of the managers; a member gets a new certificate by itself once most \
-                 managers run; only if `overlayctl node ls` on a manager lacks this node, or the managers are older than \
-                 0.6.0, run `overlayctl cluster leave --force` on this node, and let it join again"
+                 managers run; only if `overlayctl node ls` on a manager lacks this node, \
+                 run `overlayctl cluster leave --force` on this node, and let it join again"
             }
             Self::OtherCa => {
                 "if the managers were restored from a backup older than the last rotation of the CA, restore a newer one; \

@@ -13,7 +13,7 @@ use super::table::TIME;
 use crate::identity::server_name;
 
 impl Peers {
-    /// Tries a node's manager API, and asks for its time since the Unix epoch. Earlier releases do not tell it.
+    /// Tries a node's manager API, and asks for its time since the Unix epoch.
     pub async fn knock_at_api(&self, node: &Node) -> (Knock, Option<Duration>) {
         let mut connection = match self.knock(node, node.api_addr()).await {
             Ok(connection) => connection,

@@ -258,7 +258,7 @@ pub struct Examined {
     pub report: Report,
     /// What it has repaired, as texts for users.
     pub repaired: Vec<String>,
-    /// Whether the clients of published services get in there. A node of 0.5.0 does not say.
+    /// Whether the clients of published services get in there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admissions: Option<overlay_core::datapath::attempts::Admissions>,
 }

@@ -1,7 +1,4 @@
 //! Changes of single items in long lists. They are stored beside the list's value, until that is written whole again.
-//!
-//! Releases up to 0.3.0 would read the value without its edits, and cut off the containers that it lacks. So a file with edits
-//! has a format that they refuse.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +10,7 @@ use serde_json::Value;
 /// The latest [`Edit`] of each item, as JSON.
 pub(super) const EDITS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("edits");
 
-/// This is added to the number of the format while the file has edits.
+/// Releases up to 0.6.0 add this to the number of the format while the file has edits.
 pub(super) const EDITED_FORMAT: u32 = 1000;
 
 /// Adds, replaces or removes one item of a list whose order means nothing.
@@ -26,7 +23,7 @@ pub struct Edit {
 }
 
 impl Edit {
-    /// Lists up to this length should be written whole. That costs little, and every release reads them at any time.
+    /// Lists up to this length should be written whole. That costs little.
     pub const SHORT_LIST: usize = 64;
 
     /// The JSON pointers (RFC 6901) `list` and `id_at` lead to the list in the value, and to the id in an item. Without `item`, the

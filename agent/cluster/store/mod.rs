@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use overlay_api::model::Level;
 use parking_lot::RwLock;
-use redb::{Database, ReadableDatabase as _, ReadableTable, ReadableTableMetadata as _, TableError};
+use redb::{Database, ReadableDatabase as _, ReadableTable, TableError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -148,6 +148,9 @@ pub struct Store {
     path: Arc<Path>,
 }
 
+/// The values whose lists get [edits](Store::edit).
+const EDITED: [Key; 2] = [Key::Attachments, Key::Quarantine];
+
 impl Store {
     /// Opens the store in `state_dir`. The directory and the file are created if they are missing, and only their owner
     /// may read them. Files of an earlier format, the managers' log too, are migrated first.
@@ -192,13 +195,17 @@ impl Store {
         Ok(store)
     }
 
-    /// Writes the lists whole that a killed agent has left with edits, so that an earlier release can read them.
+    /// Writes the lists whole that a killed agent has left with edits.
     ///
     /// # Errors
     /// As [`Store::inspect`] and [`Store::open`].
     pub fn compact(state_dir: &Path) -> Result<(), StoreError> {
-        let format: Option<u32> = Self::inspect(state_dir)?.get(Key::Format)?;
-        if format > Some(EDITED_FORMAT) { Self::open(state_dir).map(drop) } else { Ok(()) }
+        let store = Self::inspect(state_dir)?;
+        if EDITED.into_iter().any(|key| store.has_edits(key)) {
+            Self::open(state_dir).map(drop)
+        } else {
+            Ok(())
+        }
     }
 
     fn open_with(
@@ -209,11 +216,10 @@ impl Store {
         let store = Self { database, open: Arc::new(open), path: path.into() };
         store.write(|batch| {
             let format = batch.get(Key::Format)?.unwrap_or(u32::from(Level::BASE.format()));
-            batch.put(Key::Format, &format)?;
+            batch.put(Key::Format, &(format % EDITED_FORMAT))?;
             batch.put(Key::Writer, &version::current())
         })?;
-        // After a crash, this lets the node go back, even if the rest of this start fails.
-        for key in [Key::Attachments, Key::Quarantine].into_iter().filter(|key| store.has_edits(*key)) {
+        for key in EDITED.into_iter().filter(|key| store.has_edits(*key)) {
             if let Err(error) = store.get::<serde_json::Value>(key).and_then(|whole| store.put(key, &whole)) {
                 tracing::warn!(%error, key = key.name(), "cannot store the whole value");
             }
@@ -312,10 +318,7 @@ impl Store {
         let outcome = {
             let table = transaction.open_table(VALUES).map_err(|error| self.error(error))?;
             let edits = transaction.open_table(EDITS).map_err(|error| self.error(error))?;
-            let mut batch = WriteBatch { store: self, table, edits };
-            let outcome = change(&mut batch)?;
-            batch.mark_format()?;
-            outcome
+            change(&mut WriteBatch { store: self, table, edits })?
         };
         transaction.commit().map_err(|error| self.error(error))?;
         Ok(outcome)
@@ -422,14 +425,6 @@ impl WriteBatch<'_> {
     fn remove_edits(&mut self, key: Key) -> Result<(), StoreError> {
         let rows = edits::rows(key.name());
         self.edits.retain_in(&*rows.start..&*rows.end, |_, _| false).map_err(|error| self.store.error(error))
-    }
-
-    /// Makes the number of the format tell whether the file has edits.
-    fn mark_format(&mut self) -> Result<(), StoreError> {
-        let format: u32 = self.get(Key::Format)?.unwrap_or_default();
-        let is_whole = self.edits.is_empty().map_err(|error| self.store.error(error))?;
-        let marked = format % EDITED_FORMAT + if is_whole { 0 } else { EDITED_FORMAT };
-        if marked == format { Ok(()) } else { self.put(Key::Format, &marked) }
     }
 }
 

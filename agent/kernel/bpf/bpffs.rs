@@ -16,9 +16,7 @@ use tracing::warn;
 use super::links::remove_filters;
 use super::{ALL_PROGRAMS, program_name};
 
-/// The programs that only earlier releases attach.
-const FORMER_PROGRAMS: [&str; 1] = ["tc_local"];
-/// The maps that only they pin.
+/// The maps that only earlier releases pin.
 const FORMER_MAPS: [&str; 2] = [map::FLOWS, "OPENINGS_LOST"];
 
 /// The directory of the links' pins.
@@ -150,7 +148,7 @@ fn abi_of(folder: &str) -> Option<u32> {
 }
 
 fn is_link(pin: &str) -> bool {
-    let mut programs = ALL_PROGRAMS.map(program_name).into_iter().chain(FORMER_PROGRAMS);
+    let mut programs = ALL_PROGRAMS.map(program_name).into_iter();
     pin.split_once(':').is_some_and(|(program, _)| programs.any(|known| known == program))
 }
 

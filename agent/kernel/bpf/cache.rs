@@ -25,7 +25,7 @@ use super::encode::Encode as _;
 use super::mmap::Words;
 use super::{DataPath, object, tables};
 
-/// The value of [`word::ENTRIES`] while the cache is used. It suits the programs of 0.4.0, which run until they are replaced.
+/// The value of [`word::ENTRIES`] while the cache is used.
 const IN_USE: u64 = 1024;
 
 /// The entries that a write may concern.

@@ -34,8 +34,7 @@ pub(super) struct Filter {
 
 /// Returns whether Overlay may have filters on this kernel.
 ///
-/// Up to 0.5.0, agents go by the version alone, and would leave links running beside their filters after a downgrade. So a kernel
-/// before 6.6 that has tcx gets links only [where they are needed](suffice).
+/// A kernel before 6.6 that has tcx keeps the filters of earlier agents, and gets links only [where they are needed](suffice).
 pub(super) fn are_used() -> bool {
     tcx::is_missing() || KernelVersion::current().is_ok_and(|version| version < KernelVersion::new(6, 6, 0))
 }

@@ -74,14 +74,6 @@ impl DataPath {
         unpin(&self.pin(program, ifname))
     }
 
-    /// Detaches the programs that only earlier releases have.
-    ///
-    /// # Errors
-    /// A pin cannot be removed.
-    pub fn detach_former_programs(&self) -> Result<()> {
-        unpin(&self.link_pins.join("tc_local:lo"))
-    }
-
     /// Lists the attached programs, also those whose pinned link has lost its device.
     ///
     /// # Errors

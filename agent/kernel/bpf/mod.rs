@@ -53,7 +53,7 @@ use cache::{Object, Reach};
 pub use echo::{EchoClient, Probes};
 pub use events::{Injector, PacketEvents, PacketKinds, Reported, Steering};
 use handover::Handover;
-pub use handover::{leave_flows_for_earlier_release, set_aside_other_size};
+pub use handover::set_aside_other_size;
 pub use named::NamedAddresses;
 pub use next_hops::NextHops;
 use object::{RUN_BY_AGENT, load_apart};

@@ -1,7 +1,7 @@
 //! The pins that keep programs attached while no agent runs. Each is named `program:device`.
 //!
-//! Version 0.1.0 attaches `xdp_underlay` itself to the card. So that it finds the link after a rollback, the link of `xdp_entry`
-//! has that program's name. The slot's pin looks to it like that of a device which is gone, so it removes the pin.
+//! The link of `xdp_entry` is pinned under the name of `xdp_underlay`, whose own pin has a suffix. Pins outlive an upgrade, so these
+//! names stay.
 
 use std::fs;
 use std::io::ErrorKind;

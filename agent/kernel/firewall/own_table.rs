@@ -479,7 +479,7 @@ pub(super) fn remove(devices: &BTreeSet<String>, file: &Path) -> Result<()> {
     forwarding::forget(file).with_context(|| format!("removing {}", file.display()))
 }
 
-/// What the table with this text and the file say together. An agent of 0.5.0 writes no file.
+/// What the table with this text and the file say together. Either may be missing.
 fn of_earlier_agents(rules: Option<&str>, file: &Path) -> Result<Devices> {
     let set = |name| elements(rules.unwrap_or_default(), name);
     let mut devices = Devices { closed: [set(CLOSED[0])?, set(CLOSED[1])?], raised: set(RAISED)? };

@@ -60,7 +60,7 @@ impl Netlink {
                 former.push(held);
             }
         }
-        // The new address comes first, because a device loses its routes with its last address. Up to 0.5.0, that is 241.0.0.0.
+        // The new address comes first, because a device loses its routes with its last address.
         if let Some(address) = missing {
             self.add_tunnel_address(index, address).await?;
         }

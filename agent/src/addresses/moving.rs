@@ -34,14 +34,10 @@ pub(crate) async fn move_to(
     }
     look(member, address, |overview| overview.check_move(node.id))?;
     let failures = look(member, address, |overview| overview.hook_failures(node.id));
-    let Some(mover) = look(member, address, |overview| overview.mover(node.id).cloned()) else {
-        let cause = "all nodes that could have it have version 0.2.0".to_owned();
-        return Err(unavailable(cause, "upgrade one of them".to_owned()));
-    };
     let request = MoveRequest { address: name.clone(), node: node.id };
-    member.peers.ask(&mover, MOVE_ADDRESS, &request).await.map_err(|error| {
+    member.peers.ask(node, MOVE_ADDRESS, &request).await.map_err(|error| {
         let hint = "`overlayctl doctor` shows whether the nodes reach each other; try again".to_owned();
-        unavailable(format!("asking {}: {error}", mover.hostname), hint)
+        unavailable(format!("asking {}: {error}", node.hostname), hint)
     })?;
 
     let outcome = |overview: &Overview<'_>| {

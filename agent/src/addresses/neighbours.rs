@@ -83,12 +83,12 @@ async fn watch(lan: Lan, neighbour: Neighbour, interval: Duration, answers: Answ
     }
 }
 
-/// Tests whether a neighbour answers, with `mac` if that is known. Another NIC of its host may answer first.
-async fn ask(hop: NextHop, mac: Option<[u8; 6]>) -> TestResult {
+/// Tests whether a neighbour answers, with `mac`. Another NIC of its host may answer first.
+async fn ask(hop: NextHop, mac: [u8; 6]) -> TestResult {
     for is_first in [true, false] {
         let answers = if is_first { hop.first_answer().await } else { hop.all_answers().await };
         let Some(answers) = answers else { return TestResult::Unknown };
-        if answers.iter().any(|it| mac.is_none_or(|mac| it.bytes() == mac)) {
+        if answers.iter().any(|it| it.bytes() == mac) {
             return TestResult::Yes;
         }
     }

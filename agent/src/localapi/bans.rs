@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{Ban, BanTarget, Level, Name, Prefix};
+use overlay_api::model::{Ban, BanTarget, Name, Prefix};
 use overlay_api::text::list as names;
 use overlay_api::{ApiError, BanAdd, BanChange, BanImport, BanRemove, ErrorCode};
 use overlay_core::bans::{Asker, Decision, write_list};
@@ -197,15 +197,10 @@ async fn wait_for_kernel(context: &Context, has_change: impl Fn(&AgentState) -> 
     drop(timeout(WRITE_TIMEOUT, context.state.clone().wait_for(|state| has_change(state))).await);
 }
 
-/// The warnings about the nodes that go on serving a banned client.
-fn absences(member: &MemberHandle) -> impl Iterator<Item = String> {
-    let intent = member.intent();
-    let older = intent.nodes.values().filter(|node| Level::of_version(&node.version) < Level::SEVENTH);
-    let older: Vec<_> = older.map(|node| node.hostname.clone()).collect();
-    [(without_agent(member), "until the agent there is back"), (older, "before its upgrade to 0.6.0")]
-        .into_iter()
-        .filter(|(nodes, _)| !nodes.is_empty())
-        .map(|(nodes, when)| format!("the ban does not hold on {} {when}", names(&nodes, MAX_NAMED)))
+/// The warning about the nodes that go on serving a banned client.
+fn absences(member: &MemberHandle) -> Option<String> {
+    let nodes = names(&without_agent(member), MAX_NAMED);
+    (!nodes.is_empty()).then(|| format!("the ban does not hold on {nodes} until the agent there is back"))
 }
 
 /// The other nodes whose agents are down, or have stopped for a restart.

@@ -21,9 +21,9 @@ pub(super) async fn tell_of_rise(State(context): State<Context>, request: Reques
     response
 }
 
-/// A cluster of 3b8f79e rises to [`Level::BASE`] without a warning: its way back does not depend on the level.
+/// The rise to level 7 needs no warning, because it comes by itself, and the last release supports it.
 pub(super) fn warning_of_rise(present: Level, needed: Level) -> Option<String> {
-    let present = present.max(Level::BASE);
+    let present = present.max(Level::SEVENTH);
     (present < needed).then(|| {
         format!(
             "this raises the cluster to level {needed}: its nodes cannot go back to a version of level {present}"

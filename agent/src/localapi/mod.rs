@@ -6,7 +6,6 @@ mod audit;
 mod audited_log;
 mod bans;
 mod cluster;
-mod compat;
 mod consistency;
 mod containers;
 mod diagnosis;

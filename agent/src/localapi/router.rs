@@ -5,7 +5,7 @@ use std::convert::identity;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{Method, Uri};
-use axum::middleware::{from_fn, from_fn_with_state, map_response_with_state};
+use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::response::{IntoResponse as _, Response};
 use overlay_api::http::RouteInfo;
 use overlay_api::routes::*;
@@ -21,7 +21,7 @@ use super::containers::{deployments, endpoints, exposure, holds, networks, proxy
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
 use super::handler::{ErrorResponse, Routes};
 use super::services::{manage, manifests};
-use super::{Context, addresses as floating, bans, compat, consistency, level, policies};
+use super::{Context, addresses as floating, bans, consistency, level, policies};
 
 pub(super) fn router(context: Context) -> Router {
     let Routes { router, served } = routes(
@@ -48,14 +48,12 @@ fn routes(
     sync_before_read: impl FnOnce(Router<Context>) -> Router<Context>,
     tell_of_rise: impl FnOnce(Router<Context>) -> Router<Context>,
 ) -> Routes {
-    let adapt = |router: Router<Context>| router.route_layer(from_fn(compat::adapt));
     let of_intent = Routes::default()
         .route(LIST_SERVICES, manage::list)
         .route(CREATE_SERVICE, manage::create)
         .route(INSPECT_SERVICE, manage::inspect)
         .route(UPDATE_SERVICE, manage::update)
         .route(REMOVE_SERVICE, manage::remove)
-        .wrap(adapt)
         .route(CA_ROTATION, rotation::ca)
         .route(ROTATE_CA, rotation::rotate_ca)
         .route(GOSSIP_KEY_ROTATION, rotation::key)
@@ -93,7 +91,6 @@ fn routes(
         .wrap(sync_before_read);
     Routes::default()
         .route(LIST_FLOWS, flows::list)
-        .wrap(adapt)
         .route(FLUSH_FLOWS, flows::flush)
         .route(STATUS, status::report)
         .route(DOCTOR, doctor::examine)

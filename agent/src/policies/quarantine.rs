@@ -1,14 +1,13 @@
 //! Asks the other nodes whether they have forgotten the endpoints that have ended here, and answers their questions.
 //! [`overlay_core::containers::quarantine`] decides.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use overlay_api::model::NodeId;
-use overlay_core::containers::quarantine::{Address, Answer, Question, Review};
-use overlayd_cluster::peers::PeerError;
+use overlay_core::containers::quarantine::{Address, Question, Review};
 use overlayd_cluster::peers::table::REMEMBERED;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -48,14 +47,8 @@ async fn carry_out(state: &AgentState, review: &Review) -> bool {
     let Some(member) = state.member.as_ref().filter(|_| !review.questions.is_empty()) else { return false };
     let intent = member.intent();
     let nodes = Vec::from_iter(review.nodes.iter().filter_map(|node| intent.nodes.get(node).cloned()));
-    let mut answers = BTreeMap::new();
-    for (node, answer) in member.peers.ask_each(nodes, REMEMBERED, &review.questions).await {
-        match answer {
-            Ok(addresses) => answers.insert(node.id, Answer::Remembers(addresses)),
-            Err(PeerError::TooOld) => answers.insert(node.id, Answer::TooOld),
-            Err(_) => None,
-        };
-    }
+    let answers = member.peers.ask_each(nodes, REMEMBERED, &review.questions).await;
+    let answers = answers.into_iter().filter_map(|(node, answer)| Some((node.id, answer.ok()?))).collect();
     state.with_quarantine(|quarantine, known| quarantine.settle(known, review, &answers)).unwrap_or(false)
 }
 

@@ -150,7 +150,7 @@ impl NetnsRef {
         self.path.as_os_str().is_empty()
     }
 
-    /// The host's own namespace, whatever identity it has after a boot. To 0.1.0, it is that of a process which has ended.
+    /// The host's own namespace, whatever identity it has after a boot.
     pub fn host() -> Self {
         Self { path: "/proc/host/ns/net".into(), id: NetnsId { dev: 0, ino: 1 } }
     }

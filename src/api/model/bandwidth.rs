@@ -36,7 +36,7 @@ impl Bandwidth {
         self.0
     }
 
-    /// Reads the value of a stored label. All nodes must agree on its meaning, so only the spellings of 0.5.0 count.
+    /// Reads the value of a stored label. Old entries of the log must keep their meaning, so later spellings do not count.
     ///
     /// # Errors
     /// It is no limit, or has a later spelling such as `10Mbps`.

@@ -23,7 +23,7 @@ impl Level {
     pub const FIFTH: Self = Self(5);
     /// The level of the table of Compose projects.
     pub const SIXTH: Self = Self(6);
-    /// The level at which a node's expiry, return or removal is a single command.
+    /// The level of release 0.6.0, and the lowest one at which a cluster stays. The lower ones are for stored data.
     pub const SEVENTH: Self = Self(7);
     /// The level of release 0.7.0.
     pub const EIGHTH: Self = Self(8);
@@ -32,8 +32,7 @@ impl Level {
 
     const IN_VERSION: &str = ".level";
 
-    /// The version of this build, like `0.2.0+1a2b3c4.level5`. The level is part of this text and no field of its own,
-    /// because managers of release 98b5dfd would drop such a field.
+    /// The version of this build, like `0.7.0+1a2b3c4.level8`.
     pub fn version_of_build(build_id: &str) -> String {
         format!("{}+{build_id}{}{}", env!("CARGO_PKG_VERSION"), Self::IN_VERSION, Self::SUPPORTED)
     }

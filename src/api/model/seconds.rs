@@ -29,7 +29,7 @@ impl Seconds {
         Duration::from_secs(self.0 as u64)
     }
 
-    /// Reads the value of a stored label. All nodes must agree on its meaning, so only the spellings of 0.5.0 count.
+    /// Reads the value of a stored label. Old entries of the log must keep their meaning, so later spellings do not count.
     ///
     /// # Errors
     /// It is no time, or has a later spelling such as `2min`.

@@ -34,7 +34,7 @@ pub struct FlowQuery {
 impl FlowQuery {
     /// The largest possible `limit`.
     pub const MAX_LIMIT: usize = 100_000;
-    /// The name of [`FlowQuery::MAX_LIMIT`] in 3b8f79e.
+    /// Another name of [`FlowQuery::MAX_LIMIT`].
     pub const MOST: usize = Self::MAX_LIMIT;
 }
 

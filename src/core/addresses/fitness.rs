@@ -28,22 +28,13 @@ pub struct NodeFitness {
 }
 
 impl NodeFitness {
-    /// Reads a node's fitness from its advertisement. One of 0.2.0 makes no tests, and is taken to have the `presumed` abilities.
-    pub(super) fn advertised(
-        advertisement: Option<&Advertisement>,
-        presumed: impl FnOnce() -> BTreeSet<Ability>,
-    ) -> Self {
-        let Some(Advertisement { obstacle: ineligibility, self_test, .. }) = advertisement else {
+    /// Reads a node's fitness from its advertisement.
+    pub(super) fn advertised(advertisement: Option<&Advertisement>) -> Self {
+        let Some(Advertisement { obstacle, self_test, .. }) = advertisement else {
             return Self { ineligibility: Some(Ineligibility::NotReady), ..Self::default() };
         };
-        let mut abilities = self_test.as_ref().map_or_else(presumed, |test| test.abilities.clone());
-        if *ineligibility == Some(Ineligibility::NoRouter) {
-            abilities.retain(|ability| !ability.is_route());
-        }
-        // All nodes may have these faults at once, so they are no reason to move the address to just any node.
-        let ineligibility =
-            ineligibility.filter(|it| !matches!(it, Ineligibility::NoRouter | Ineligibility::HookFails));
-        Self { ineligibility, abilities }
+        let abilities = self_test.as_ref().map(|test| test.abilities.clone()).unwrap_or_default();
+        Self { ineligibility: *obstacle, abilities }
     }
 
     /// Whether the node may take the address.

@@ -24,8 +24,8 @@ const FIRST_WAIT: Duration = Duration::from_secs(2);
 pub struct Neighbour {
     /// Its IP address.
     pub ip: IpAddr,
-    /// Its MAC address, because another LAN may have a machine with that IP address. Nodes of 0.2.0 do not tell it.
-    pub mac: Option<[u8; 6]>,
+    /// Its MAC address, because another LAN may have a machine with that IP address.
+    pub mac: [u8; 6],
 }
 
 /// The input of one step of a [`LanTest`].
@@ -123,10 +123,7 @@ impl LanTest {
         others.sort_by_key(|it| {
             (!is_anchor(it), Some(it.node.id) != input.holder, !it.node.manager, it.is_dead)
         });
-        let reference = |peer| {
-            let is_anchor = is_anchor(peer);
-            Reference { peer, is_anchor, answer: self.ask(peer, is_anchor, input) }
-        };
+        let reference = |peer| Reference { peer, is_anchor: is_anchor(peer), answer: self.ask(peer, input) };
         let references = Vec::from_iter(others.into_iter().take(MAX_ASKED).map(reference));
         self.place = self.proven(me, &references).unwrap_or_else(|| self.presumed(&references, input));
         let is_silent =
@@ -134,7 +131,7 @@ impl LanTest {
         self.unheard_holder = input.holder.filter(|holder| self.is_inside() && is_silent(*holder));
     }
 
-    fn ask(&mut self, peer: &ElectionPeer<'_>, is_anchor: bool, input: &LanInput<'_>) -> Option<TestResult> {
+    fn ask(&mut self, peer: &ElectionPeer<'_>, input: &LanInput<'_>) -> Option<TestResult> {
         let waits = input.now < *self.waits_until.get_or_insert(input.now + FIRST_WAIT);
         if peer.answers != Some(true) || peer.last.is_none() {
             return (!waits).then_some(TestResult::Unknown);
@@ -144,8 +141,7 @@ impl LanTest {
             Some(card) if card.router.is_some() && card.router == input.card.router => {
                 return Some(TestResult::Yes);
             }
-            Some(card) => Neighbour { ip: card.net.addr(), mac: Some(card.mac) },
-            None if is_anchor && peer.is_older() => Neighbour { ip: peer.node.addr, mac: None },
+            Some(card) => Neighbour { ip: card.net.addr(), mac: card.mac },
             None => return Some(TestResult::Unknown),
         };
         self.neighbours.push(neighbour);

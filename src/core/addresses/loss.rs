@@ -66,7 +66,7 @@ mod tests {
         }
         view.lossy = lossy.iter().copied().map(node_id).collect();
         view.is_self_lossy = view.lossy.remove(&node_id(1));
-        let peers = ElectionPeers::from_view(&address, &intent, &view, None);
+        let peers = ElectionPeers::from_view(&address, &intent, &view);
         test.fails(node_id(1), &peers, &view, Some(node_id(holder)), Duration::from_secs(second))
     }
 

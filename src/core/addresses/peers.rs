@@ -1,17 +1,17 @@
 //! The nodes that take part for one floating address. *Candidates* meet its constraints, and may have it. Its [`Witnesses`]
 //! remember who has it, and confirm that this node has failed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use overlay_api::model::{FloatingAddress, Node, NodeId};
 use siphasher::sip::SipHasher13;
 
 use super::fitness::NodeFitness;
 use super::key;
-use crate::cluster::facts::{Ability, Advertisement, Claim, HookReport, Ineligibility, SelfTest, View};
+use crate::cluster::facts::{Ability, Advertisement, Claim, HookReport, SelfTest, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::Liveness;
-use crate::cluster::witnesses::{self, MAX_WITNESSES, Witnesses};
+use crate::cluster::witnesses::{MAX_WITNESSES, Witnesses};
 use crate::services::host_ports::HostPorts;
 
 /// The nodes of the cluster, with their roles in the election for one address.
@@ -59,32 +59,23 @@ impl<'a> ElectionPeers<'a> {
             Some(Liveness::Unknown) => None,
             liveness => Some(liveness == Some(&Liveness::Answers)),
         };
-        Self::new(address, intent, view, Some(me), answers)
+        Self::new(address, intent, view, answers)
     }
 
     /// Returns the peers from a view alone, without this node's own probes.
-    pub(crate) fn from_view(
-        address: &FloatingAddress,
-        intent: &'a Intent,
-        view: &'a View,
-        model: Option<NodeId>,
-    ) -> Self {
+    pub(crate) fn from_view(address: &FloatingAddress, intent: &'a Intent, view: &'a View) -> Self {
         let answers = |node| Some(view.node(node).is_some() && view.presence(node).answers());
-        Self::new(address, intent, view, model, answers)
+        Self::new(address, intent, view, answers)
     }
 
-    /// Collects the peers. Nodes of 0.2.0 test no routes, and are taken to have those that the node `model` has at its best.
+    /// Collects the peers.
     fn new(
         address: &FloatingAddress,
         intent: &'a Intent,
         view: &'a View,
-        model: Option<NodeId>,
         answers: impl Fn(NodeId) -> Option<bool>,
     ) -> Self {
         let last = |node| view.node(node)?.advertisements.get(&key(address));
-        let model = model.and_then(|node| last(node)?.self_test.as_ref());
-        let routes = model.iter().flat_map(|test| test.abilities.union(&test.lost_routes));
-        let routes = BTreeSet::from_iter(routes.copied().filter(Ability::is_route));
         let host_ports = HostPorts::on(&address.ips, intent);
         let peer = |node: &'a Node| {
             let mut peer = ElectionPeer {
@@ -95,13 +86,13 @@ impl<'a> ElectionPeers<'a> {
                 is_silent: !view.presence(node.id).answers() || view.is_dead(node.id),
                 is_dead: view.is_dead(node.id),
                 last: last(node.id),
-                fitness: NodeFitness::advertised(last(node.id), || routes.clone()),
+                fitness: NodeFitness::advertised(last(node.id)),
                 misses: view.node(node.id).iter().flat_map(|fact| fact.unreached.keys()).copied().collect(),
             };
             let missed = peer.last.filter(|last| last.misses_holder).and_then(|last| last.claim);
             peer.misses.extend(missed.map(|claim| claim.holder));
-            // Its endpoints tell what it does not, or what it has told before the services changed.
-            if peer.is_older() || !peer.is_attended {
+            // The services may have changed since its agent has told its ports.
+            if !peer.is_attended {
                 let ports = host_ports.served_by(node, view.endpoints_of(node.id));
                 peer.fitness.abilities.retain(Ability::is_route);
                 peer.fitness.abilities.extend(ports.into_iter().map(Ability::HostPort));
@@ -193,11 +184,6 @@ impl<'a> ElectionPeer<'a> {
         self.last?.self_test.as_ref()
     }
 
-    /// Whether it has version 0.2.0.
-    pub(super) fn is_older(&self) -> bool {
-        self.last.is_some_and(|it| it.self_test.is_none())
-    }
-
     /// Whether its data path and its agent are there.
     pub(super) fn is_present(&self) -> bool {
         self.answers == Some(true) && self.advertisement().is_some()
@@ -211,12 +197,11 @@ impl<'a> ElectionPeer<'a> {
     /// Whether it is there, and acts as a witness. A former witness does not, so no outdated list counts it.
     pub(super) fn votes(&self) -> bool {
         self.named_witnesses().is_some()
-            || self.is_present() && !witnesses::is_supported_by(&self.node.version)
     }
 
-    /// Whether it says that the holder does not answer. Nodes up to 0.4.0 stop saying so once gossip takes the holder for dead.
+    /// Whether it says that the holder does not answer.
     pub(super) fn confirms_failure_of(&self, holder: &Self) -> bool {
-        self.misses.contains(&holder.node.id) || holder.is_dead && self.named_witnesses().is_none()
+        self.misses.contains(&holder.node.id)
     }
 
     /// Whether it could take the address.
@@ -229,10 +214,6 @@ impl<'a> ElectionPeer<'a> {
     }
 
     pub(super) fn hook(&self) -> HookReport {
-        if self.last.is_some_and(|it| it.obstacle == Some(Ineligibility::HookFails)) {
-            // A node of 0.2.0 says this after three failures.
-            return HookReport { is_claiming: false, failures: 3, needs_help: true };
-        }
         self.self_test().map(|test| test.hook).unwrap_or_default()
     }
 }

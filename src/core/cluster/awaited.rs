@@ -5,6 +5,10 @@ use overlay_api::text::list;
 /// The hint for workers that will not return.
 pub const PRUNE: &str = "`overlayctl node prune` removes the workers that are gone for good";
 
+/// What to do about members that are older than the last release.
+pub const OLD_MEMBER_HINT: &str = "upgrade them to 0.6.0 first, with the overlayctl and the package of 0.6.0; remove a node that \
+    is gone for good with `overlayctl node rm --force NODE`; `overlayctl node ls` shows the versions";
+
 /// The hint of a change that waits for all nodes, also for those that are down.
 pub const WAY_ON: &str = "start the nodes that are down; if they are gone for good, remove workers with \
                           `overlayctl node prune`, and a manager with `overlayctl node rm --force NODE`; \

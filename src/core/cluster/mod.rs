@@ -18,7 +18,6 @@
 pub mod address;
 pub mod awaited;
 pub mod codec;
-pub(crate) mod compat;
 pub(crate) mod diff;
 pub mod facts;
 pub mod intent;

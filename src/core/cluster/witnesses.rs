@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::model::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::compat::predates;
 use super::intent::Intent;
 pub use super::intent::WITNESSES_LABEL;
 use super::reachability::Liveness;
@@ -82,7 +81,7 @@ impl Witnesses {
 
 /// Whether an agent of this version follows the leader's choice of witnesses.
 pub fn is_supported_by(version: &str) -> bool {
-    !predates(version, 5)
+    !["0.1.", "0.2.", "0.3.", "0.4."].iter().any(|old| version.starts_with(old))
 }
 
 /// Whether the node `me` is not the one that is cut off: it reaches most members, or most of the cluster's witnesses. Both

@@ -77,7 +77,7 @@ impl WitnessChoice {
         intent: &Intent,
         view: &View,
     ) -> Witnesses {
-        let peers = ElectionPeers::from_view(address, intent, view, None);
+        let peers = ElectionPeers::from_view(address, intent, view);
         let listed = &peers.listed;
         let choose = |incumbents| self.choose(intent, incumbents, |node| is_candidate(address, node));
         // The former leader has died before it stored a set, and the members that stand in for one cannot consent to another.

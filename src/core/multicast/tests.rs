@@ -17,7 +17,6 @@ fn world(shared: &str) -> (World, Network) {
     let labels = [(Multicast::LABEL, "true"), (Multicast::SHARED_LABEL, shared)]
         .map(|(key, it)| (key.to_owned(), it.to_owned()));
     let request = CreateNetwork { labels: labels.into(), ..create(2, "lan", &["10.2.0.0/24"]) };
-    assert_eq!(Command::CreateNetwork(request.clone()).level(), Level::FIFTH);
     let network = fixtures::network(&mut world.intent, request).unwrap();
     (world, network)
 }

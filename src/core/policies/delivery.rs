@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Attachment, EndpointId, Level, Name, NodeId, Policy};
+use overlay_api::model::{Attachment, EndpointId, Name, NodeId, Policy};
 use overlay_api::text::list;
 use overlay_api::{PendingNode, PendingState};
 use serde::{Deserialize, Serialize};
@@ -39,8 +39,6 @@ struct Held {
 pub enum Delivery {
     /// It has these.
     Held(HeldPolicies),
-    /// Its agent is older, and tells only the version of its intent.
-    Version(u64),
     /// It has not told, for this reason.
     Unknown(String),
 }
@@ -108,11 +106,7 @@ impl Lag {
                 let evidence = format!("{witness} has newer policies: {}", list(&names, MAX_NAMED));
                 (!names.is_empty()).then_some(Self { revision: held.revision, evidence })
             }
-            &Delivery::Version(version) if version > own.version && intent.level() >= Level::FIFTH => {
-                let evidence = format!("{witness} has later changes, and is too old to tell which");
-                Some(Self { revision: Revision { version, ..own }, evidence })
-            }
-            _ => None,
+            Delivery::Held(_) | Delivery::Unknown(_) => None,
         }
     }
 
@@ -152,8 +146,6 @@ impl Placement<'_> {
     pub fn pending(&self, node: NodeId, answer: &Delivery) -> Option<Pending> {
         let cause = match answer {
             Delivery::Held(held) => return self.behind(node, held),
-            Delivery::Version(version) if *version >= self.intent.version => return None,
-            Delivery::Version(_) => "its older agent has not applied the latest changes",
             Delivery::Unknown(cause) => cause,
         };
         let hostname = self.intent.unique_name(node);
@@ -270,8 +262,6 @@ mod tests {
     fn a_node_that_does_not_tell_is_unknown() {
         let intent = with_policy(&world().intent, "db", "name=c2");
         assert_eq!(state(&intent, &Delivery::Unknown("away".to_owned())), Some(PendingState::Unknown));
-        assert_eq!(state(&intent, &Delivery::Version(intent.version - 1)), Some(PendingState::Unknown));
-        assert_eq!(state(&intent, &Delivery::Version(intent.version)), None);
     }
 
     #[test]

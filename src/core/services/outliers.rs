@@ -125,7 +125,7 @@ impl<'a> Siblings<'a> {
         for port in ports {
             self.limit(port, &mut standing);
         }
-        // A node of 0.2.0 names no port, and has not compared its backend with the others.
+        // A node announces only so many ports, so an ejected backend may come without any.
         let is_well = |it: &&Member<'_>| !it.is_ejected && it.troubles.is_empty() && it.silent.is_empty();
         let fare_well = 2 * self.members.values().filter(is_well).count() >= self.members.len();
         for (id, member) in self.members.iter().filter(|(_, member)| member.is_ejected) {

@@ -1,8 +1,7 @@
 //! A service that stands in for containers which others know by an alias, such as the name of a service of Compose.
 //!
 //! On a bridge, an alias leads to the containers themselves, so replacing one breaks its clients. Two labels of the service
-//! hide that: the alias leads to the virtual address, and a new container gets clients only once it listens. Agents of 0.1.0
-//! ignore both.
+//! hide that: the alias leads to the virtual address, and a new container gets clients only once it listens.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -245,8 +245,7 @@ impl Situation<'_> {
             others.partition(|(_, fact)| fact.unreached.contains_key(&node));
         // A full list says nothing about the nodes that it lacks.
         let reaching = rest.iter().filter(|(_, fact)| fact.unreached.len() < MAX_UNREACHED).count();
-        let reporters = Reporters::new(self.view);
-        let is_reported = !reporters.are_all_needed() && reporters.miss(node);
+        let is_reported = Reporters::new(self.view).miss(node);
         self.view.presence(node) == Presence::Lost && (missing.len() >= reaching || is_reported)
     }
 }

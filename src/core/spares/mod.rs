@@ -21,13 +21,7 @@ pub use self::election::{Action, Container, Election, Situation};
 pub use self::needs::{all_needs, uncovered_needs};
 pub use self::overview::{Condition, Spare, is_covered, outlooks};
 pub use self::roster::is_stopping;
-use crate::cluster::compat::predates;
 pub use crate::cluster::projects::Assignment;
 
 /// The label of a spare's container. Its value is the name that the container gets once it has all its files.
 pub const SPARE_LABEL: &str = "overlay.compose.spare";
-
-/// Whether an agent of this version starts spares.
-pub fn can_run_spares(version: &str) -> bool {
-    !predates(version, 3)
-}

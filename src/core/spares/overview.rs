@@ -6,7 +6,7 @@ use overlay_api::model::{Name, NodeId};
 use overlay_api::text::list;
 
 use super::roster::Roster;
-use super::{Assignment, can_run_spares, uncovered_needs};
+use super::{Assignment, uncovered_needs};
 use crate::cluster::facts::{SpareState, View};
 use crate::cluster::intent::Intent;
 use crate::services::outdated::compose_service;
@@ -68,15 +68,14 @@ fn condition(roster: Roster<'_>, node: NodeId, assignment: &Assignment) -> Condi
     const LOGS: &str = "`overlayctl compose logs` in the project's directory shows what it has printed, and the log of \
                         overlayd on its node why it has not started";
     let unusable = |cause, hint| Condition::Unusable { cause, hint };
-    let Some(fact) = roster.view.node(node).filter(|_| roster.view.presence(node).answers()) else {
+    if roster.view.node(node).is_none() || !roster.view.presence(node).answers() {
         return unusable("its host does not answer", UP);
-    };
+    }
     let short = assignment.wanted().filter(|(home, count)| roster.serving(*home) < *count);
     let short = Vec::from_iter(short.map(|(home, _)| home));
     match roster.state(node) {
         Some(SpareState::Starting | SpareState::Serving) if !short.is_empty() => Condition::StandsIn(short),
         _ if roster.view.is_unattended(node) => unusable("its node's agent is away", "start overlayd there"),
-        _ if !can_run_spares(&fact.version) => unusable("its node's agent is older than 0.3.0", UP),
         _ if roster.leaves(node) => unusable("its node is drained, or shuts down", UP),
         Some(SpareState::Ready) => Condition::Ready,
         Some(SpareState::Missing) => unusable("its container is gone, as after `docker system prune`", UP),

@@ -2,9 +2,7 @@
 //!
 //! A full HTTP client library would need an asynchronous runtime, which is too much for a few sequential requests.
 
-mod compat;
 mod lines;
-pub(crate) mod release;
 mod remote;
 mod upgrade;
 
@@ -13,18 +11,16 @@ use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use overlay_api::http::{Call, Json};
+use overlay_api::http::{Call, CallError, Json};
 use overlay_api::{API_VERSION, RISE_HEADER, STALE_HEADER, routes};
 use overlay_core::config::Config;
 use overlay_core::diagnosis::stall;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
-use self::compat::Agent;
-pub(crate) use self::release::V0_2_0;
 pub(crate) use self::remote::dial_stdio;
 use crate::error::Error;
 use crate::ssh::Session;
@@ -40,7 +36,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// After this time without a response, a watchful client checks whether the agent is frozen. The check may take twice as long.
 const WATCH_INTERVAL: Duration = Duration::from_millis(2500);
 
-/// Texts for users, by the header or the option that has brought them.
+/// How the errors for an unknown route and for an unknown field begin.
+const NOT_KNOWN: [&str; 2] =
+    ["the local API has no path ", "the request's body is invalid for this path: unknown field "];
+const UPGRADE_HINT: &str = "the agent is older than this overlayctl: upgrade it with `overlayctl node upgrade`, or use the overlayctl of its version";
+
+/// Texts for users, by the header that has brought them.
 type Warnings = BTreeMap<&'static str, String>;
 
 static DEFAULT_SOCKET: LazyLock<PathBuf> = LazyLock::new(|| Config::default().socket);
@@ -54,20 +55,11 @@ pub(crate) struct Client {
     /// After each such time without a response, the client checks whether the agent is frozen.
     watch_interval: Option<Duration>,
     warnings: Arc<Mutex<Warnings>>,
-    /// The agent's name and version, once a request has needed them.
-    agent: OnceLock<Agent>,
 }
 
 impl Default for Client {
     fn default() -> Self {
-        Self {
-            session: None,
-            socket: None,
-            timeout: TIMEOUT,
-            watch_interval: None,
-            warnings: Arc::default(),
-            agent: OnceLock::new(),
-        }
+        Self { session: None, socket: None, timeout: TIMEOUT, watch_interval: None, warnings: Arc::default() }
     }
 }
 
@@ -143,23 +135,21 @@ impl Client {
     /// Sends a request, and reads its response.
     ///
     /// # Errors
-    /// The connection fails, the response is invalid, or the agent returns an error or is too old for the request.
+    /// The connection fails, the response is invalid, or the agent returns an error.
     #[expect(clippy::needless_pass_by_value, reason = "callers make the request in place")]
     pub(crate) fn call<T: DeserializeOwned, InAgent>(
         &self,
         call: Call<Json<T, InAgent>>,
     ) -> Result<T, Error> {
-        self.check_support(&call)?;
         let response = self.exchange(&encode(call.method.as_str(), &call.target, &call.body));
         let response = response.map_err(|error| self.explain_timeout(error, &call.target))?;
         let (status, body) = self.receive(&response)?;
-        call.read(status, body).map_err(|error| self.explain_refusal(&call, error))
+        call.read(status, body).map_err(|error| self.explain_refusal(error))
     }
 
     /// Sends a request whose response streams, and returns the connection at the start of the response's body. It has the same
     /// errors as [`Client::call`].
     pub(crate) fn stream<Response>(&self, call: &Call<Response>) -> Result<BufReader<UnixStream>, Error> {
-        self.check_support(call)?;
         let request = encode(call.method.as_str(), &call.target, &call.body);
         let failed = |source| self.connection_error(source);
         let mut stream = BufReader::new(self.send(&request)?);
@@ -171,8 +161,18 @@ impl Client {
             head.read_to_end(&mut response).map_err(failed)?;
         }
         let (status, body) = self.receive(&response)?;
-        call.check(status, body).map_err(|error| self.explain_refusal(call, error))?;
+        call.check(status, body).map_err(|error| self.explain_refusal(error))?;
         Ok(stream)
+    }
+
+    /// An agent refuses a route or a field that it does not know, and so ignores no part of a request. The cure is its upgrade.
+    fn explain_refusal(&self, error: CallError) -> Error {
+        match error {
+            CallError::Refused(refusal) if NOT_KNOWN.iter().any(|start| refusal.error.starts_with(start)) => {
+                Error::Api(refusal.hint(UPGRADE_HINT))
+            }
+            error => self.locate(error.into()),
+        }
     }
 
     /// Returns the status and the body of a response, and keeps its warnings.

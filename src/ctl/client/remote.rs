@@ -21,8 +21,7 @@ const MARK: &str = "overlayctl dial-stdio: ";
 /// How long the host may take to start a command. SSH notices a dead connection sooner.
 const START_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// The exit codes of an `overlayctl` that does not know the command, of a shell that finds no `overlayctl`, and of `ssh`.
-const UNKNOWN_COMMAND: i32 = 2;
+/// The exit codes of a shell that finds no `overlayctl`, and of `ssh`.
 const NOT_FOUND: i32 = 127;
 const SSH_FAILED: i32 = 255;
 
@@ -57,15 +56,13 @@ impl Client {
         }
         let last_words = messages.last_words();
         let code = ssh.kill().and_then(|()| ssh.wait()).ok().and_then(|status| status.code());
-        let forward = |why: &str| {
-            self.forward(session).ok_or_else(|| {
-                let socket = self.socket().display();
-                failed(Failure::NoRelay(format!("{why}, and sshd does not connect to {socket} in its place")))
-            })
-        };
         match code {
-            Some(UNKNOWN_COMMAND) => forward("it is older than 0.2.0"),
-            Some(NOT_FOUND) => forward("it is not installed"),
+            Some(NOT_FOUND) => self.forward(session).ok_or_else(|| {
+                let socket = self.socket().display();
+                failed(Failure::NoRelay(format!(
+                    "it is not installed, and sshd does not connect to {socket} in its place"
+                )))
+            }),
             None if greeting.is_err() => Err(failed(Failure::Lost("the host does not answer".to_owned()))),
             Some(SSH_FAILED) | None => Err(failed(Failure::Lost(last_words))),
             Some(_) => Err(failed(Failure::NoRelay(last_words))),

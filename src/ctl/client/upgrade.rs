@@ -36,6 +36,6 @@ impl Client {
         };
         read().map_err(|source| self.connection_error(source))?;
         let HttpResponse { status, body, .. } = decode(&response)?;
-        if status == 101 { Ok(stream) } else { Err(self.explain_refusal(call, call.error(status, body))) }
+        if status == 101 { Ok(stream) } else { Err(self.explain_refusal(call.error(status, body))) }
     }
 }

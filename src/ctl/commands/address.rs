@@ -9,7 +9,6 @@ use clap::{Args, Subcommand};
 use overlay_api::model::{Announcement, Constraint, FloatingAddress, Name};
 use overlay_api::{FloatingMove, FloatingRow, FloatingUpdate, routes};
 
-use super::existing::unless_older;
 use super::for_each;
 use crate::client::Client;
 use crate::error::Error;
@@ -74,7 +73,7 @@ pub(crate) fn run(
 }
 
 pub(super) fn all(client: &Client) -> Result<Vec<FloatingRow>, Error> {
-    unless_older(client.call(routes::LIST_FLOATING.request()))
+    client.call(routes::LIST_FLOATING.request())
 }
 
 #[derive(Debug, Args)]
@@ -133,15 +132,6 @@ fn report(
 }
 
 fn warnings(row: &FloatingRow) -> Vec<String> {
-    // An agent of 0.2.0 gives no warnings.
-    if row.nodes.is_empty() && row.warnings.is_empty() {
-        let first = row.obstacles.iter().next().map(|(node, obstacle)| format!(": {node} {obstacle}"));
-        return vec![printable(&format!(
-            "no node announces {}{}",
-            row.address.name,
-            first.unwrap_or_default()
-        ))];
-    }
     row.warnings.iter().map(|warning| printable(warning)).collect()
 }
 

@@ -7,7 +7,6 @@ use overlay_core::cluster::intent::Intent;
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::list::unless_gone;
 
 /// Whether a command has made something, or has found it.
 pub(super) enum Outcome<T> {
@@ -45,11 +44,6 @@ impl<T> Outcome<T> {
             }
         }
     }
-}
-
-/// A list of a kind of thing that an agent of an earlier release does not know, and so has none of.
-pub(super) fn unless_older<T>(list: Result<Vec<T>, Error>) -> Result<Vec<T>, Error> {
-    unless_gone(list).map(Option::unwrap_or_default)
 }
 
 /// An intent that has only the cluster's networks and services.

@@ -114,7 +114,7 @@ fn ls(
         limit: if args.filters.is_empty() { args.limit } else { FlowQuery::MAX_LIMIT },
     };
     let FlowList { flows, total } = client.call(routes::LIST_FLOWS.request(&request))?;
-    // The request has still checked the other filters. An agent of 98b5dfd would refuse this one.
+    // The request has still checked the other filters.
     if args.protocol == Some(ProtocolFilter::Icmp) {
         writeln!(progress, "warning: the flow table holds no ICMP flows; see `conntrack -L -p icmp`")?;
         return Ok(out.write_all(flow_list(&[], args.shown)?.as_bytes())?);

@@ -74,10 +74,8 @@ pub(crate) fn apply(
     let mut all = client.call(routes::APPLY.request(&request))?;
     let applied = &all.applied;
     warn(&applied.warnings, progress)?;
-    match &mut all.impact {
-        Some(impact) => policy::impact::show(client, impact, args.dry_run, progress)?,
-        None if all.policies.iter().all(|it| it.result == ApplyResult::Unchanged) => {}
-        None => warn(&[policy::impact::UNTOLD.to_owned()], progress)?,
+    if let Some(impact) = &mut all.impact {
+        policy::impact::show(client, impact, args.dry_run, progress)?;
     }
     if !args.dry_run && applied.objects.iter().any(|object| object.result == ApplyResult::Changed) {
         warn_of_ignored(client, progress)?;

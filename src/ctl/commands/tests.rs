@@ -472,46 +472,6 @@ fn json_of_a_network_with_its_endpoints() {
 }
 
 #[test]
-fn status_names_each_fault_once_whether_the_agent_has_made_a_finding_of_it_or_not() {
-    let text = |text: &str| text.to_owned();
-    let of_first_release = Status {
-        version: text("0.1.0+0b44f1c.level4"),
-        firewall: vec![overlay_api::FirewallProblem { cause: text("a rule drops"), hint: text("delete it") }],
-        ignored_labels: vec![overlay_api::IgnoredLabels {
-            container: text("shop"),
-            cause: text("a port is taken"),
-        }],
-        omitted_labels: vec![overlay_api::OmittedLabels {
-            endpoint: text("mynet/big"),
-            hostname: text("db"),
-            bytes: 9000,
-        }],
-        unrecovered: vec![text("the network late")],
-        ..status_with_problems()
-    };
-    let shown = status(&of_first_release);
-    for fault in [
-        "No such device",
-        "mynet/db on web-1",
-        "host-2",
-        "a rule drops",
-        "delete it",
-        "is taken",
-        "9000",
-        "network late",
-    ] {
-        assert_eq!(shown.matches(fault).count(), 1, "{fault}: {shown}");
-    }
-    let with_findings = Status {
-        findings: overlay_core::diagnosis::doctor::findings_in(&of_first_release),
-        ..of_first_release.clone()
-    };
-    assert_eq!(status(&with_findings), shown);
-    // A later agent's findings are the whole diagnosis.
-    assert!(!status(&Status { version: text("0.2.0"), ..of_first_release }).contains("Findings"));
-}
-
-#[test]
 fn status_of_nodes() {
     let in_no_cluster = Status {
         node: None,

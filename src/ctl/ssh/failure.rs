@@ -59,9 +59,7 @@ impl Failure {
             }
             Self::Command { line, .. } => format!("log in with `{login}`, and run `{line}` there"),
             Self::NoRelay(_) => {
-                format!(
-                    "install Overlay 0.2.0 or newer there, and check that `{login} overlayctl version` works"
-                )
+                format!("install Overlay there, and check that `{login} overlayctl version` works")
             }
         }
     }

@@ -14,7 +14,6 @@
 //! | [`upgrade`] | the plan of an upgrade, and the faults that stop it |
 
 mod address;
-mod compat;
 mod enrolment;
 mod firewall;
 mod package;

@@ -1,15 +1,15 @@
 //! Which nodes get a package, and which faults stop the upgrade.
 
-use overlay_api::model::Level;
+use overlay_api::model::{EGRESS_LABEL, Labels, Level, Multicast, VIP_LABEL};
 use overlay_api::text::{Hinted, list};
 use overlay_api::{Diagnosis, Finding, ManagerState, NodeRow, Place, Severity};
+use overlay_core::cluster::awaited::{self, OLD_MEMBER_HINT};
 use overlay_core::config::Destination;
 use overlay_core::diagnosis::doctor::FindingKind;
 
-use super::compat;
 use super::package::{Installed, Packages};
 use super::step::Step;
-use super::survey::Server;
+use super::survey::{Server, numbers};
 use crate::words::{overlayctl_on, quoted};
 
 /// What happens to one node.
@@ -114,25 +114,52 @@ fn plan_one(server: &Server, packages: &Packages, allow_downgrade: bool) -> Resu
     })
 }
 
-/// Refuses a package that is too old for a cluster of this `level`.
+/// Refuses a cluster with members that are older than the last release.
 ///
 /// # Errors
-/// The package's agent would not start.
+/// They could not work beside an upgraded node.
+pub fn check_members(nodes: &[NodeRow]) -> Result<(), Hinted> {
+    let too_old = nodes.iter().filter(|node| Level::of_version(&node.version) < Level::SEVENTH);
+    let too_old = Vec::from_iter(too_old.map(|node| node.hostname.clone()));
+    if too_old.is_empty() {
+        return Ok(());
+    }
+    Err(Hinted::new(
+        format!("these nodes are older than 0.6.0: {}", awaited::names(&too_old)),
+        OLD_MEMBER_HINT,
+    ))
+}
+
+/// Refuses a package that is too old for a cluster of this `level`. A package's version does not name its level.
+///
+/// # Errors
+/// The package's agent would not start, or could not work beside the other nodes.
 pub fn check_level(upgrades: &[NodeUpgrade], level: Level) -> Result<(), Hinted> {
+    let oldest = if level <= Level::SEVENTH { [0, 6] } else { [0, 7] };
     for upgrade in upgrades {
         if let Some(Step::InstallAgent(package)) = &upgrade.step
-            && compat::highest_level(&package.version).is_some_and(|highest| highest < level)
+            && numbers(&package.version)[..] < oldest[..]
         {
             return Err(Hinted::new(
-                format!(
-                    "the cluster has level {level}, at which an agent of {} does not start",
-                    package.version
-                ),
-                "name a newer package with --package; the only way back is a new cluster, from a backup made before the level rose",
+                format!("the cluster has level {level}, and no node can go back to {}", package.version),
+                "name a newer package with --package; the only way back is a new cluster, from an earlier backup",
             ));
         }
     }
     Ok(())
+}
+
+/// The warning for a network or a service of a cluster below level 5, where these labels are the user's own.
+pub fn warning_of_labels(kind: &str, name: &str, labels: &Labels) -> Option<String> {
+    let keys = [VIP_LABEL, EGRESS_LABEL, Multicast::LABEL, Multicast::SHARED_LABEL];
+    let keys = Vec::from_iter(keys.into_iter().filter(|key| labels.contains_key(*key)));
+    (!keys.is_empty()).then(|| {
+        format!(
+            "the upgrade raises the cluster to level 7, at which Overlay obeys {} of the {kind} {name}; \
+             remove the label first if it is meant for another program",
+            list(&keys, keys.len())
+        )
+    })
 }
 
 /// Refuses to restart a manager without which the others have no majority, while that is only so because managers are away. Those
@@ -204,7 +231,7 @@ fn faults(
         .collect()
 }
 
-/// Such faults come and go whatever the agent's version is, and an agent of 0.3.0 could not report them before its upgrade.
+/// Such faults come and go whatever the agent's version is.
 fn comes_from_load(finding: &Finding) -> bool {
     use FindingKind::{ContainersUnexamined, HostStalls, KernelDrops, ResolverSlow};
     match FindingKind::of(&finding.kind) {

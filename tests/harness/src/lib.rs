@@ -82,7 +82,7 @@ pub use machine::{Disk, Machine, System};
 pub use netns::Netns;
 pub use node::Node;
 pub use probe_mesh::ProbeMesh;
-pub use release::release;
+pub use release::{LAST_RELEASE, release};
 pub use server::EchoServer;
 pub use sweep::sweep;
 pub use tunnel::Tunnel;

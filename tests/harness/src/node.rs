@@ -164,7 +164,7 @@ impl Node {
     }
 
     /// Replaces the agent's binary. The next start runs the new one. The lab's own `max_flows` is taken out of the
-    /// configuration, as earlier releases refuse this setting.
+    /// configuration, so that the node has the flow table of a real host.
     ///
     /// # Panics
     /// The configuration cannot be changed, or another thread panicked in this method.
@@ -346,17 +346,14 @@ impl Node {
         self.ctl(&["status", "--wait", "--timeout", &timeout.as_secs().to_string()]).map(drop)
     }
 
-    /// Creates a cluster with this node as its manager, and returns the join token for workers. The cluster has the lowest level,
-    /// so that earlier releases can join it, and labs see the level rise.
+    /// Creates a cluster with this node as its manager, and returns the join token for workers.
     ///
     /// # Errors
     /// `overlayctl` fails.
     pub fn init_cluster(&self) -> Result<String> {
         let addresses = self.address_flags()?;
         let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
-        let is_of_this_build = self.program.lock().is_ok_and(|installed| installed.is_none());
-        let options: &[_] = if is_of_this_build { &["--image-labels", "warn"] } else { &[] };
-        let token = self.ctl(&[&["cluster", "init", "-q"], options, &*addresses].concat())?;
+        let token = self.ctl(&[&["cluster", "init", "-q"], &*addresses].concat())?;
         Ok(token.trim().to_owned())
     }
 

@@ -7,8 +7,11 @@ use anyhow::Result;
 
 use crate::{binaries, command};
 
-/// Builds the release with this commit if necessary, and returns its folder. It has `overlayd` and `overlayctl`, and
-/// `overlayd.deb` if the release has a package.
+/// The commit of the last release, 0.6.0. It is the only one that shares a cluster with this build.
+pub const LAST_RELEASE: &str = "eb28f16";
+
+/// Builds the release with this commit if necessary, and returns its folder. It has `overlayd`, `overlayctl` and
+/// `overlayd.deb`.
 ///
 /// # Errors
 /// The clone lacks the commit, or the build fails. The cause is on stderr, as the build's progress is.

@@ -1,4 +1,4 @@
-//! Addresses on LANs beside the cluster's own, in a cloud whose API fails, and beside nodes of the earlier release.
+//! Addresses on LANs beside the cluster's own, and in a cloud whose API fails.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -8,7 +8,6 @@ use overlay_api::model::Protocol;
 use overlay_api::{DoctorRequest, FloatingRow, routes};
 use overlay_harness::client::is_closed;
 use overlay_harness::conversations::ShortConversations;
-use overlay_harness::release;
 use overlay_harness::{Lab, Netns, Node, Topology, eventually};
 
 use super::egress::{LABEL, Partner};
@@ -161,26 +160,5 @@ fn an_api_that_fails_costs_no_request_even_if_the_holder_is_drained() {
             wait_for_holder(lab, n1, "handed-over", Some(holder))
         })?;
         wait_until_served(site.external.client(), &[IP])
-    });
-}
-
-#[test]
-fn an_address_moves_to_and_from_a_node_of_173ed4e() {
-    Lab::run(Topology::of(2), |lab| {
-        let [new, old] = lab.nodes();
-        old.install(release("173ed4e")?.join("overlayd"));
-        let mut site = Site::start(lab)?;
-        site.add_backend(lab, old)?;
-        new.ctl(&CREATE)?;
-        wait_for_holder(lab, new, "new", None)?;
-        wait_until_sound(new)?;
-        for target in [new, old, new] {
-            new.ctl(&["address", "move", "front", target.name()])?;
-            wait_until_on(old, target)?;
-            wait_until_served(site.external.client(), &IPS)?;
-        }
-        new.netns().ip("route delete default")?;
-        wait_until_on(old, old)?;
-        wait_until_served(site.external.client(), &IPS)
     });
 }

@@ -5,7 +5,6 @@ use std::net::TcpListener;
 
 use anyhow::{Result, ensure};
 use overlay_api::Applied;
-use overlay_api::model::Level;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology, eventually};
 
@@ -101,11 +100,10 @@ fn a_manifest_is_applied(lab: &Lab, n1: &Node, n2: &Node) -> Result<()> {
     let process = n2.netns().run(|| Ok(TcpListener::bind("0.0.0.0:8080")?))?;
     fails(n1, SHOP, &[], "shop.yaml: line 9: services.web.publish: TCP port 8080 is in use")?;
     drop(process);
-    ensure!(n1.ctl(&["export"])? == before && n1.status()?.level == Some(Level::BASE));
+    ensure!(n1.ctl(&["export"])? == before);
 
     ensure!(apply(n1, SHOP, &[])? == "network front: created\nservice web: created\n");
     ensure!(!serde_json::from_str::<Applied>(&apply(n2, SHOP, &["-o", "json"])?)?.changed);
-    ensure!(n2.status()?.level == Some(Level::THIRD));
     let (one, other) = (lab.attach(n1, "front", "one", &[])?, lab.attach(n2, "front", "other", &[])?);
     wait_for_ping(&one, &other)?;
 

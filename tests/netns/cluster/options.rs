@@ -20,7 +20,7 @@ fn each_option_is_given_to_init_survives_a_restart_and_is_reset() {
 
         let defaults = ClusterOptions::default().with_defaults();
         for (option, default) in defaults.given() {
-            let ClusterOption { key, level, example, shown_as: (_, words), .. } = *option;
+            let ClusterOption { key, example, shown_as: (_, words), .. } = *option;
             let flag = format!("--{}", option.flag);
             let others = defaults.given().filter(|(other, _)| other.key != key);
             let others: Vec<_> =
@@ -30,17 +30,11 @@ fn each_option_is_given_to_init_survives_a_restart_and_is_reset() {
                 Vec::from_iter(own.into_iter().chain(others.iter().map(String::as_str)))
             };
 
-            node.ctl(&init(&default))?;
-            ensure!(node.status()?.level == Some(Level::BASE), "the default of {key} has raised the level");
-            node.ctl(&["cluster", "leave", "--force"])?;
-
             node.ctl(&init(example))?;
             node.stop()?;
             node.start()?;
             node.wait_ready(TIMEOUT)?;
-            ensure!(
-                node.status()?.level == Some(if level < Level::FIFTH { level } else { Level::SUPPORTED })
-            );
+            ensure!(node.status()?.level == Some(Level::SUPPORTED));
             ensure!(Ok(changed_options(node)?) == ClusterOptions::parse(key, example));
             let status = node.ctl(&["status"])?;
             ensure!(status.contains(&format!("{words}: {example}")), "{status}");

@@ -269,7 +269,7 @@ fn a_broken_package_stops_at_its_first_node(laptop: &Laptop, servers: &[Server<'
 }
 
 fn a_release_below_the_level_is_refused(laptop: &Laptop, servers: &[Server<'_>]) -> Result<()> {
-    laptop.copy(&release("7b6202d")?.join("overlayd.deb"), "/root/former.deb")?;
+    laptop.copy(&release(overlay_harness::LAST_RELEASE)?.join("overlayd.deb"), "/root/former.deb")?;
     let downgrade = "! overlayctl node upgrade --allow-downgrade --package former.deb n1";
     without_changes(servers, || laptop.expect(downgrade, &["the cluster has level 8"]))?;
     laptop.expect("overlayctl node upgrade --all", &["No server needs a change."]).map(drop)

@@ -4,7 +4,6 @@ use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay_api::model::Level;
 use overlay_core::diagnosis::events::Filter;
 use overlay_harness::{Lab, Node, Topology, eventually};
 use overlayd_cluster::identity::Identity;
@@ -25,10 +24,8 @@ fn a_worker_gets_no_secrets_and_publishes_only_the_allowed_ports() {
         let create = |name, ports| ["service", "create", name, "--network", "blue", "--publish", ports];
 
         allow("all")?;
-        ensure!(manager.status()?.level == Some(Level::BASE), "a change of nothing has raised the level");
         expect_error(manager, &["cluster", "update", "--worker-ports", "80,,90"], &["hint"])?;
-        let warning = manager.ctl_stderr(&["cluster", "update", "--worker-ports", "8000-8099,80"])?;
-        ensure!(warning.contains("raises the cluster to level 4"), "{warning}");
+        allow("8000-8099,80")?;
         eventually("the worker shows the limit", TIMEOUT, || {
             let status = worker.ctl(&["status"])?;
             ensure!(status.contains("may publish these ports: 80,8000-8099"), "{status}");

@@ -7,10 +7,6 @@ use anyhow::{Context as _, Result, ensure};
 use overlay_harness::{Lab, Node, Topology};
 use serde_json::{Value, json};
 
-/// The version and the headers of a script's request, and of one by an earlier `overlayctl`.
-const SCRIPT: &str = "HTTP/1.1\r\nHost: localhost";
-const OVERLAYCTL: &str = "HTTP/1.0\r\nHost: overlayd";
-
 #[test]
 fn the_forms_of_earlier_releases_work() {
     Lab::run(Topology::of(1).config("egress_ports = \"61000-65535\"\n"), |lab| {
@@ -86,11 +82,6 @@ fn services(node: &Node) -> Result<()> {
         responses.iter().all(|it| it["publish"][0].get("address") == Some(&Value::Null)),
         "{responses:?}"
     );
-    let adapted = request(node, "GET /v1/services/db", OVERLAYCTL, &json!({}))?;
-    ensure!(
-        adapted["publish"][0].get("address").is_none() && adapted["unavailable"] == "reject",
-        "{adapted}"
-    );
     Ok(())
 }
 
@@ -113,7 +104,7 @@ fn refusals(node: &Node) -> Result<()> {
         ("networks", json!({"name": "x", "options": {"mut": 1300}}), "error", "unknown field `options.mut`"),
         ("services/web", json!({"sourceip": "snat"}), "error", "unknown field `sourceip`"),
     ] {
-        let error = request(node, &format!("POST /v1/{route}"), SCRIPT, &body)?;
+        let error = request(node, &format!("POST /v1/{route}"), &body)?;
         ensure!(error["code"] == "invalid" && error[field].to_string().contains(words), "{body}: {error}");
     }
     Ok(())
@@ -149,15 +140,19 @@ fn ctl(node: &Node, line: &str) -> Result<Value> {
 }
 
 fn api(node: &Node, route: &str, body: &Value) -> Result<Value> {
-    let response = request(node, route, SCRIPT, body)?;
+    let response = request(node, route, body)?;
     ensure!(response.get("error").is_none(), "{route} {body}: {response}");
     Ok(response)
 }
 
-fn request(node: &Node, route: &str, head: &str, body: &Value) -> Result<Value> {
+fn request(node: &Node, route: &str, body: &Value) -> Result<Value> {
     let (mut stream, body, mut response) =
         (UnixStream::connect(node.socket())?, body.to_string(), String::new());
-    write!(stream, "{route} {head}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
+    write!(
+        stream,
+        "{route} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )?;
     stream.read_to_string(&mut response)?;
     Ok(serde_json::from_str(response.split_once("\r\n\r\n").context("the response has no body")?.1)?)
 }

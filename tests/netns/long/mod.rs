@@ -10,8 +10,6 @@ mod distance;
 mod earlier_programs;
 mod firewalls;
 mod flow_growth;
-mod level3;
-mod level5;
 mod monitoring;
 mod names;
 mod new_addresses;

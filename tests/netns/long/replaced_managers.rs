@@ -4,17 +4,15 @@ use std::fs;
 
 use anyhow::Result;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{Lab, Node, Topology, eventually, release};
+use overlay_harness::{Lab, Node, Topology, eventually};
 
 use crate::cluster::snapshots::wait_for_first_finding;
 use crate::steps::{TIMEOUT, create_network};
 
-/// A manager of 7b6202d calls nobody.
 #[test]
 fn it_finds_the_new_manager_by_its_setting() {
     Lab::run(Topology::of(3), |lab| {
         let [old, worker, new] = lab.nodes();
-        new.install(release("7b6202d")?.join("overlayd"));
         replace(lab, &[old, worker], new)?;
         let setting = format!("join_managers = ['{}']\n", new.addr());
         fs::write(worker.config(), setting + &fs::read_to_string(worker.config())?)?;
@@ -27,7 +25,6 @@ fn it_finds_the_new_manager_by_its_setting() {
 fn it_learns_of_the_new_manager_from_a_member_and_says_if_that_is_out_of_reach() {
     Lab::run(Topology::of(4), |lab| {
         let [old, worker, member, new] = lab.nodes();
-        new.install(release("7b6202d")?.join("overlayd"));
         replace(lab, &[old, worker, member], new)?;
         worker.netns().ip(&format!("route add unreachable {}", new.addr()))?;
         worker.start()?;
@@ -37,12 +34,10 @@ fn it_learns_of_the_new_manager_from_a_member_and_says_if_that_is_out_of_reach()
     });
 }
 
-/// A worker of 7b6202d searches nothing.
 #[test]
 fn the_new_manager_calls_it() {
     Lab::run(Topology::of(3), |lab| {
         let [old, worker, new] = lab.nodes();
-        worker.install(release("7b6202d")?.join("overlayd"));
         replace(lab, &[old, worker], new)?;
         worker.start()?;
         follows(worker, new)

@@ -1,9 +1,9 @@
-//! Managers whose disks go back in time: beside absent or older nodes, and beside other managers.
+//! Managers whose disks go back in time: beside absent nodes, and beside other managers.
 
 use anyhow::{Result, ensure};
 use overlay_harness::Tunnel;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{Lab, Node, ProbeMesh, Topology, eventually, release};
+use overlay_harness::{Lab, Node, ProbeMesh, Topology, eventually};
 
 use crate::cluster::snapshots::{recover, return_to_snapshot, take_snapshot, wait_for_first_finding};
 use crate::steps::{TIMEOUT, attach_each, create_network, expect_error, wait_for_ping, wait_until_told};
@@ -29,28 +29,11 @@ fn workers_keep_their_history_although_the_manager_has_overtaken_it_while_they_w
     });
 }
 
+/// One worker does not stop the manager, so that overtakes it.
 #[test]
 fn the_only_worker_confirms_nothing_of_another_history() {
-    with_one_worker(None);
-}
-
-#[test]
-fn a_worker_of_7b6202d_is_kept_from_another_history() {
-    with_one_worker(Some(1));
-}
-
-#[test]
-fn a_worker_notices_that_a_manager_of_7b6202d_went_back() {
-    with_one_worker(Some(0));
-}
-
-/// One worker does not stop the manager, so that overtakes it. The node with the index `older` runs 0.4.0.
-fn with_one_worker(older: Option<usize>) {
     Lab::run(Topology::of(2), |lab| {
         let nodes @ [manager, worker] = lab.nodes();
-        if let Some(older) = older {
-            nodes[older].install(release("7b6202d")?.join("overlayd"));
-        }
         lab.form_cluster()?;
         create_network(manager, "red", &[], &nodes)?;
         let _db = lab.attach(worker, "red", "db", &["--label", "overlay.tag.role=db"])?;
@@ -67,10 +50,6 @@ fn with_one_worker(older: Option<usize>) {
         overtake(manager)?;
         worker.stop().and_then(|()| worker.start())?;
         wait_until_told(worker, "lacks changes")?;
-        if older == Some(0) {
-            manager.install(overlay_harness::binaries::overlayd()?);
-            manager.stop().and_then(|()| manager.start())?;
-        }
         wait_for_first_finding(manager, "manager_behind")?;
         recover(&nodes, "network blue")?;
         probes.stop_without_loss()

@@ -10,7 +10,7 @@ use overlay_api::EventKind;
 use overlay_api::TraceVerdict::{Failed, Ok as Reached, Unknown};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
-use overlay_harness::{EchoServer, Lab, Node, Topology, eventually, release};
+use overlay_harness::{EchoServer, Lab, Node, Topology, eventually};
 
 use crate::diagnosis::tracing::{Monitor, expect};
 use crate::services::mesh::{Hook, attach_backend, cluster_with_client, create_service};
@@ -229,18 +229,4 @@ fn watched(node: &Node) -> Result<bool> {
         }
     }
     anyhow::bail!("the agent has no such map")
-}
-
-#[test]
-fn an_older_node_is_unknown_to_trace_and_monitor() {
-    Lab::run(Topology::of(2), |lab| {
-        let nodes @ [n1, n2] = lab.nodes();
-        n2.install(release("98b5dfd")?.join("overlayd"));
-        lab.form_cluster()?;
-        create_network(n1, "blue", &[], &nodes)?;
-        let _endpoints = (lab.attach(n1, "blue", "a", &[])?, lab.attach(n2, "blue", "b", &[])?);
-        expect(n1, "a b", Reached, &["is unknown: its agent is older"])?;
-        expect(n1, "b a", Unknown, &["its agent is older"])?;
-        Monitor::start(lab, n1, &[])?.wait_for_notice("the packets of n2 are unknown: its agent is older")
-    });
 }

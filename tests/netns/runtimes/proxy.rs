@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay_harness::{Lab, Machine, System, Topology, eventually, release};
+use overlay_harness::{Lab, Machine, System, Topology, eventually};
 use serde_json::Value;
 
 use super::quick_start::{PAGE, QuickStart, wait_for_network, write};
@@ -74,39 +74,6 @@ fn a_container_of_any_user_and_dockers_group_read_the_socket_but_no_other_user()
         ensure!(refusal.contains("docker_api_group"), "{refusal}");
         Ok(())
     });
-}
-
-/// The containers of a node that has gone back are offered without labels, and its own mounts work again after the upgrade.
-#[test]
-fn a_node_goes_back_to_98b5dfd_and_is_upgraded_again() -> Result<()> {
-    let former = release("98b5dfd")?.join("overlayd.deb");
-    Lab::run(Topology::of(2), |lab| {
-        let machines = Machine::boot_all::<2>(lab, System::Sid)?;
-        let [n1, n2] = &machines;
-        machines.iter().try_for_each(Machine::install_agent)?;
-        Machine::form_cluster_with(&[n1, n2], "--image-labels warn")?;
-        n1.run("overlayctl network create proxy")?;
-        wait_for_network(&machines, "proxy")?;
-        n2.run("docker run -d --name reader --network none -v /run/overlay-docker:/api:ro busybox sleep infinity")?;
-        n2.copy(&former, "/root/former.deb")?;
-        start(n2, "blog", 8000, "")?;
-        for (package, has_labels) in [("overlayd", true), ("former", false), ("overlayd", true)] {
-            n2.run(&format!("apt install --yes --allow-downgrades /root/{package}.deb"))?;
-            n2.wait_ready()?;
-            eventually(&format!("n1 offers the container of {package}.deb"), TIMEOUT, || {
-                let details = n1.run(&format!("docker --host unix://{SOCKET} container inspect blog"))?;
-                ensure!(details.contains("traefik.enable") == has_labels, "{details}");
-                Ok(())
-            })?;
-        }
-        let mounted = "/proc/$(docker inspect --format '{{.State.Pid}}' reader)/root/api/docker.sock";
-        ensure!(n2.run(&format!("docker --host unix://{mounted} ps"))?.contains("blog"));
-
-        n2.run("docker rm --force blog reader; apt purge --yes overlayd; test ! -e /run/overlay-docker")?;
-        ensure!(!n2.run("ss --unix --listening")?.contains(SOCKET));
-        Ok(())
-    });
-    Ok(())
 }
 
 fn prometheus_finds_a_container_by_its_second_network(machines: &[Machine; 2]) -> Result<()> {

@@ -145,17 +145,6 @@ fn a_container_or_a_host_may_reach_a_backend_in_all_ways_from_one_port() {
     });
 }
 
-#[cfg(feature = "long")]
-#[test]
-fn long_the_backends_node_may_have_an_earlier_release() {
-    Lab::run(Topology::of(2), |lab| {
-        let [n1, n2] = lab.nodes();
-        n2.install(overlay_harness::release("173ed4e")?.join("overlayd"));
-        let (web, vips) = Web::start(lab, &[])?;
-        web.check_pairs(&lab.attach(n1, "blue", "client", &[])?.netns, vips)
-    });
-}
-
 /// The only backend of the service `web`. It is on the second node.
 struct Web {
     endpoint: LabEndpoint,

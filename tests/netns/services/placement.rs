@@ -22,7 +22,6 @@ fn other_nodes_ignore_a_worker_outside_the_constraints() {
         lab.form_cluster()?;
         let label = |node: &Node, label| n1.ctl(&["node", "update", node.name(), "--label-add", label]);
         create_network(n1, "blue", &["--constraint", "node.labels.zone==a"], &nodes)?;
-        ensure!(n1.status()?.level == Some(overlay_api::model::Level::FOURTH));
         let netns = lab.namespace("refused")?;
         let attach = ["endpoint", "attach", "--netns", netns.name(), "--network", "blue", "--name", "x"];
         expect_error(n2, &attach, &["node.labels.zone==a of the network blue", "--label-add zone=a"])?;
@@ -170,7 +169,6 @@ fn long_clients_get_the_nearest_healthy_backends_and_keep_their_connections() {
 #[test]
 fn long_the_label_of_a_container_on_a_worker_chooses_the_preference() {
     use overlay_api::ServiceRow;
-    use overlay_api::model::Level;
 
     Lab::run(Topology::of(2), |lab| {
         let nodes @ [n1, n2] = lab.nodes();
@@ -198,9 +196,7 @@ fn long_the_label_of_a_container_on_a_worker_chooses_the_preference() {
         };
         declare("none", "none")?;
         update("none")?;
-        ensure!(n1.status()?.level == Some(Level::BASE));
         declare("local", "local")?;
-        ensure!(n1.status()?.level == Some(Level::FOURTH));
         declare("nearest", "nearest")?;
         update("nearest")?;
         declare("local", "nearest")?;

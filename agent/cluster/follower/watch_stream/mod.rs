@@ -85,7 +85,7 @@ impl PublishedIntent {
     }
 
     fn next(&self, intent: Arc<Intent>) -> Self {
-        let change = IntentDelta::between(&self.intent, &intent).readable_by_members(&intent);
+        let change = IntentDelta::between(&self.intent, &intent);
         let line = LineRef::Change(&change).serialize_line();
         let mut changes = self.changes.clone();
         changes.push_back(PublishedChange { from: self.revision, line });
@@ -196,9 +196,7 @@ impl StreamWriter {
 pub(super) enum StreamError {
     #[error("the manager's intent is larger than {MAX_RESPONSE} bytes")]
     TooLarge,
-    #[error(
-        "the manager's intent is malformed: {0}; if it runs the release 3b8f79e, upgrade all nodes together"
-    )]
+    #[error("the manager's intent is malformed: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error("the manager sent a change to another intent than the one that it sent before: {0}")]
     Gap(#[from] WrongBase),

@@ -1,5 +1,5 @@
-use overlay_api::model::{Level, Node};
-use overlay_core::cluster::intent::{Command, State, Trail, apply};
+use overlay_api::model::Node;
+use overlay_core::cluster::intent::{Command, State, apply};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -217,20 +217,4 @@ fn an_intent_of_an_unsupported_level_is_refused() {
     intent.cluster.as_mut().unwrap().level.0 = u8::MAX;
     let outcome = StreamReader::new(Arc::default()).receive(&LineRef::Whole(&intent).serialize_line());
     assert!(matches!(outcome, Err(StreamError::Level(_))), "{outcome:?}");
-}
-
-#[test]
-fn a_change_has_no_mark_while_a_member_would_refuse_it() {
-    for (version, has_mark) in [("0.1.0", false), ("0.1.0+0b44f1c.level4", true)] {
-        let mut intent = initial().intent;
-        intent.cluster.as_mut().unwrap().level = Level::BASE;
-        let member = Node { version: version.to_owned(), ..intent.nodes.values().next().unwrap().clone() };
-        intent.nodes.insert(member.id, member);
-        let first = PublishedIntent::first(Arc::new(intent.clone()));
-        intent.version += 1;
-        Trail::default().extend(&mut intent, &network("one"));
-        let lines = first.next(Arc::new(intent)).lines_since(Some(first.revision));
-        let line: serde_json::Value = serde_json::from_slice(&lines[0]).unwrap();
-        assert_eq!(line["change"].get("mark").is_some(), has_mark, "{line}");
-    }
 }

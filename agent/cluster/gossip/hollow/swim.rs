@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use foca::{Header, Member, Message, State};
 use overlay_api::model::NodeId;
-use overlay_core::cluster::witnesses::is_supported_by;
 use rand::seq::IteratorRandom as _;
 
 use super::crowd::{Crowd, Timer};
@@ -36,12 +35,7 @@ impl Crowd {
         }
         self.swim.states.insert(node, state);
         let nodes = self.members.len() + self.agents.len();
-        let transmissions = if self.members.values().take(1).all(|it| is_supported_by(&it.fact.version)) {
-            usize::from(config(nodes).max_transmissions.get())
-        } else {
-            // The number of 0.4.0.
-            4 * (4.0 * (nodes as f64).log10()) as usize
-        };
+        let transmissions = usize::from(config(nodes).max_transmissions.get());
         // The other agents send their share themselves.
         let copies = (transmissions * self.members.len()).div_ceil(nodes).max(1);
         for agent in self.agents.keys() {

@@ -127,7 +127,7 @@ pub(super) struct Node {
     /// The other nodes that the intent lists.
     intent: BTreeMap<NodeId, GossipPeer>,
     signer: Signer,
-    /// Whether it signs its datagrams. Otherwise they have the same size, but count as those of an earlier version.
+    /// Whether it signs its datagrams. Otherwise they have the same size, but count as unsigned.
     #[cfg(test)]
     pub(super) signs: bool,
     /// The signatures of the facts in `store`. Exchanges pass them on.

@@ -34,7 +34,7 @@
 //! very high boot or counter, after which that one's own datagrams would count as replayed. Therefore a sender appends
 //! its signature of header and payload to the payload, and signed datagrams have replay windows of their own.
 //!
-//! Earlier versions do not sign, so the other windows stay. They ignore what follows a payload, and take any counter.
+//! The other windows are for datagrams whose signatures cannot be verified, because the intent lacks their sender's key yet.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -133,7 +133,7 @@ impl Sealer {
         self.datagram(payload, Some(signer))
     }
 
-    /// Makes a datagram without a signature, as earlier versions do.
+    /// Makes a datagram without a signature.
     #[cfg(test)]
     pub(super) fn seal(&mut self, payload: &[u8]) -> Vec<u8> {
         self.datagram(payload, None)

@@ -7,13 +7,16 @@
 //! | `absent` | replaces witnesses that are gone, and removes silent ephemeral workers |
 //! | `ca` | completes a rotation of the cluster's CA |
 //! | `keys` | rotates the gossip keys |
+//! | `level` | raises the cluster to level 7 |
 //! | `confirmation` | asks nodes whether they have applied a version of the intent |
 
 mod absent;
 mod ca;
 mod confirmation;
 mod keys;
+mod level;
 
 pub use absent::AbsenceWatch;
 pub use ca::CaRotation;
 pub use keys::GossipKeyRotation;
+pub use level::raise_to_seventh_level;

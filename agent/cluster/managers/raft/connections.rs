@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::StatusCode;
 use overlay_api::model::{Node, NodeId};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::leadership::ProbeAnswer;
@@ -172,11 +171,8 @@ impl ManagerConnections {
 }
 
 impl Prober for ManagerConnections {
-    async fn ask(&self, to: NodeId) -> Option<Option<ProbeAnswer>> {
-        match self.post(to, RAFT_PROBE, &()).await {
-            Err(ClientError::Status { status: StatusCode::NOT_FOUND, .. }) => Some(None),
-            answer => answer.ok().map(Some),
-        }
+    async fn ask(&self, to: NodeId) -> Option<ProbeAnswer> {
+        self.post(to, RAFT_PROBE, &()).await.ok()
     }
 
     async fn knock(&self, to: NodeId) -> bool {

@@ -32,8 +32,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The way to the other managers.
 pub(super) trait Prober: Clone + Send + Sync + 'static {
-    /// Sends a probe. The inner `None` is the answer of a release without probes.
-    fn ask(&self, to: NodeId) -> impl Future<Output = Option<Option<ProbeAnswer>>> + Send;
+    /// Sends a probe.
+    fn ask(&self, to: NodeId) -> impl Future<Output = Option<ProbeAnswer>> + Send;
 
     /// Tries whether a new connection can be opened.
     fn knock(&self, to: NodeId) -> impl Future<Output = bool> + Send;
@@ -124,8 +124,7 @@ pub(super) async fn run<C: IntentTypeConfig<NodeId = NodeId>>(
 
 async fn probe(prober: &impl Prober, to: NodeId) -> Option<Probe> {
     let answer = timeout(MIN_REQUEST_TIMEOUT, prober.ask(to)).await.ok()??;
-    // An earlier release would log the knock as a failed handshake.
-    let is_open = answer.is_none() || timeout(MIN_REQUEST_TIMEOUT, prober.knock(to)).await == Ok(true);
+    let is_open = timeout(MIN_REQUEST_TIMEOUT, prober.knock(to)).await == Ok(true);
     Some(Probe { answer, is_open })
 }
 

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_millis(1200);
 
 impl ManagerRole {
     /// Lets another manager lead if this one does. The node's server must still run, because its vote is needed. If it
-    /// fails, as with managers of an earlier release, the others elect a leader when they miss this one.
+    /// fails, the others elect a leader when they miss this one.
     pub async fn hand_over(&self) {
         let Ok(running) = self.running() else { return };
         if leader(&running.raft.metrics().borrow(), &running.contact.borrow()) == Some(self.me)

@@ -342,9 +342,7 @@ impl RunningRaft {
         } else if contact.is_left_out {
             return format!("the managers have a leader, but it cannot connect to {me}");
         }
-        let (voters, mut reachable) = self.voters();
-        // An earlier release answers probes with an error.
-        reachable.extend(contact.probes.iter().filter(|(_, probe)| probe.answer.is_none()).map(|(id, _)| id));
+        let (voters, reachable) = self.voters();
         let silent: Vec<String> =
             voters.difference(&reachable).map(|id| self.connections.display_name(*id)).collect();
         let silent = match silent.split_last() {

@@ -24,7 +24,7 @@ pub(in crate::managers) fn add_answers(answers: &mut Answers, role: &ManagerRole
     });
     answers.add(table::RAFT_ELECT, role, |role, (), asker| async move { Ok(role.elect(asker.id()).await?) });
     answers.add(table::RAFT_PROBE, role, |role, (), asker| async move {
-        // The usual 404 of a node that is no manager would look like an earlier release.
+        // A manager of 0.6.0 would take the usual 404 of a node that is no manager for a release without probes.
         let running = role.running().map_err(anyhow::Error::new)?;
         let answer = elections::answer(&running.raft, &running.contact, asker.node()?.id).await;
         Ok(answer.map_err(anyhow::Error::new)?)

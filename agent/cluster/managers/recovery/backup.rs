@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use overlay_api::model::{Ban, Level, Name};
+use overlay_api::model::{Ban, Name};
 use overlay_api::{Backup, hex};
 use overlay_core::cluster::intent::State;
 use overlayd_kernel::clock::unix_seconds;
@@ -45,8 +45,7 @@ pub async fn backup(role: &ManagerRole, state_dir: &Path) -> Result<Backup, Raft
     let level = state.intent.level();
     let cluster = state.intent.cluster.map(|cluster| cluster.id).unwrap_or_default();
     Ok(Backup {
-        // Release 98b5dfd restores no backup with another number than its own.
-        format: if level <= Level::BASE { Backup::FORMAT } else { level.format().into() },
+        format: level.format().into(),
         version: version::current().to_owned(),
         taken_at: unix_seconds(),
         cluster,

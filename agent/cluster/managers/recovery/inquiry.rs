@@ -113,7 +113,7 @@ impl Inquiry {
         witnesses
     }
 
-    /// Adds what this manager knows of forks. A node of an earlier release cannot tell that itself.
+    /// Adds what this manager knows of forks. A node may not have noticed its own.
     pub fn note_forks(&mut self, role: &ManagerRole) {
         for witness in &mut self.witnesses {
             witness.is_forked |= role.forked_at(witness.node) == Some(Revision::of(&witness.intent));

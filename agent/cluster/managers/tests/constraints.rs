@@ -1,6 +1,6 @@
 //! The managers keep a worker from getting around constraints.
 
-use overlay_api::model::{Level, ServiceId};
+use overlay_api::model::ServiceId;
 use overlay_core::cluster::intent::{CreateService, GrantBlock, IntentError, NodeChange};
 
 use super::*;
@@ -10,11 +10,6 @@ async fn a_worker_gets_neither_labels_nor_addresses_nor_a_service_against_a_cons
     let manager = Manager::start().await;
     let worker = manager.worker().await;
     let me = worker.membership.identity.node;
-    let nodes = manager.log.watch().borrow().nodes.clone();
-    for node in nodes.values().cloned() {
-        let upgraded = Node { version: Level::version_of_build("a"), ..node };
-        manager.log.propose(Command::PutNode(upgraded)).await.unwrap();
-    }
     let Command::CreateNetwork(mut closed) = network("closed") else { unreachable!() };
     closed.options.constraints.insert("node.labels.zone==a".parse().unwrap());
     manager.log.propose(Command::CreateNetwork(closed.clone())).await.unwrap();

@@ -51,13 +51,8 @@ async fn ask_late(manager: &Manager, request: &ProvenRequest) -> Result<String, 
     post(manager.addr(), &manager.credentials.anonymous_client_config().unwrap(), RENEW_LATE, request).await
 }
 
-/// Forgets a removed node. That needs a level, which all nodes must support.
+/// Forgets a removed node.
 async fn forget(manager: &Manager, id: NodeId) {
-    let intent = Arc::clone(&manager.log.watch().borrow());
-    for known in intent.nodes.values() {
-        let node = Node { version: crate::version::current().to_owned(), ..known.clone() };
-        manager.log.propose(Command::PutNode(node)).await.unwrap();
-    }
     manager.log.propose(Command::ForgetNodes([id].into())).await.unwrap();
 }
 

@@ -1,7 +1,7 @@
 //! The limits on a node's id and address, a worker's quotas, and the pruning of removed nodes.
 
 use futures_util::future::join_all;
-use overlay_api::model::{Labels, Level, Publish, ServiceId, ServiceOptions};
+use overlay_api::model::{Labels, Publish, ServiceId, ServiceOptions};
 use overlay_core::cluster::intent::{CreateNetwork, CreateService, IntentError, Reply, ServiceChange};
 
 use super::*;
@@ -10,17 +10,6 @@ use crate::managers::pruning::after_an_hour;
 use crate::peers::client::post;
 use crate::peers::table::{JOIN, PROPOSE};
 use crate::peers::wire::{JoinRefusal, JoinRequest, JoinResponse};
-use crate::version;
-
-fn current(node: Node) -> Node {
-    Node { version: version::current().to_owned(), ..node }
-}
-
-/// Makes the intent say that the node runs this version.
-async fn upgrade(log: &Follower, node: NodeId) {
-    let known = log.watch().borrow().nodes[&node].clone();
-    log.propose(Command::PutNode(current(known))).await.unwrap();
-}
 
 async fn create_network(manager: &Manager, subnet: &str) -> Network {
     let Command::CreateNetwork(request) = network("net") else { unreachable!() };
@@ -43,7 +32,7 @@ fn service(name: &str, network: &Network, publish: Vec<Publish>) -> Command {
 }
 
 #[tokio::test]
-async fn a_node_cannot_join_with_an_id_of_its_choice_unless_it_is_older() {
+async fn a_node_cannot_join_with_an_id_of_its_choice() {
     let manager = Manager::start().await;
     let stranger = joining_client_config(manager.cluster.token.ca).unwrap();
     let ask = async |node: Node| -> Result<JoinResponse, JoinRefusal> {
@@ -51,17 +40,16 @@ async fn a_node_cannot_join_with_an_id_of_its_choice_unless_it_is_older() {
         let query = JoinRequest { secret: manager.cluster.token.secret.to_string(), csr, node };
         post(manager.addr(), &stranger, JOIN, &query).await.unwrap()
     };
-    assert!(matches!(ask(current(node())).await, Err(JoinRefusal::Refused(IntentError::Limit { .. }))));
+    assert!(matches!(ask(node()).await, Err(JoinRefusal::Refused(IntentError::Limit { .. }))));
     let member = manager.cluster.identity.node;
     assert!(matches!(ask(Node { id: member, ..node() }).await, Err(JoinRefusal::AlreadyMember)));
-    assert!(ask(node()).await.is_ok());
-    let reserved = Node { addr: [224, 0, 0, 1].into(), ..node() };
-    assert!(matches!(ask(reserved).await, Err(JoinRefusal::BadRequest(_))), "an older node can decode it");
-    manager.join(current(node())).await.unwrap();
+    let old = manager.join(Node { version: "0.5.0+ce2c40d.level6".to_owned(), ..node() }).await;
+    assert!(old.is_err_and(|error| error.to_string().contains("older than 0.6.0")));
+    manager.join(node()).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_worker_cannot_take_another_nodes_address_and_each_version_is_told_why() {
+async fn a_worker_cannot_take_another_nodes_address() {
     let manager = Manager::start().await;
     let worker = manager.worker().await;
     let me = worker.membership.identity.node;
@@ -75,13 +63,6 @@ async fn a_worker_cannot_take_another_nodes_address_and_each_version_is_told_why
     assert!(matches!(error, JoinError::Refused(IntentError::NodeAddressTaken { .. })), "{error}");
 
     let multicast = [224, 0, 0, 1].into();
-    let error = refusal(multicast).await;
-    assert!(
-        matches!(&error, ProposeError::NotAllowed { cause, .. } if cause.contains("multicast")),
-        "{error}"
-    );
-    upgrade(&worker.log, me).await;
-    wait_until(manager.log.watch(), |intent| intent.nodes[&me].version == version::current()).await;
     let error = refusal(multicast).await;
     assert!(matches!(error, ProposeError::Refused(IntentError::Limit { .. })), "{error}");
 }
@@ -141,10 +122,9 @@ async fn a_worker_cannot_change_the_operators_services_or_what_limits_it() {
 }
 
 #[tokio::test]
-async fn a_removed_node_is_forgotten_after_its_certificates_lifetime_but_no_level_rises_for_that() {
+async fn a_removed_node_is_forgotten_after_its_certificates_lifetime() {
     let manager = Manager::start().await;
     let me = manager.cluster.identity.node;
-    upgrade(&manager.log, me).await;
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let mut removed = Vec::new();
@@ -162,9 +142,7 @@ async fn a_removed_node_is_forgotten_after_its_certificates_lifetime_but_no_leve
         manager.log.read().await.unwrap();
         Arc::clone(&manager.log.watch().borrow())
     };
-    let intent = an_hour_later().await;
-    assert_eq!((intent.removed.len(), intent.level()), (2, Level::BASE));
-    manager.log.propose(Command::RaiseLevel(Level::FOURTH)).await.unwrap();
+    assert_eq!(an_hour_later().await.removed, BTreeSet::from([removed[1]]));
     assert_eq!(an_hour_later().await.removed, BTreeSet::from([removed[1]]));
     assert_eq!(an_hour_later().await.removed, BTreeSet::new());
 }

@@ -9,7 +9,7 @@ use aya::maps::MapData;
 use aya::{Ebpf, Pod};
 use overlay_abi::flow_table::{FlowTable, Stamp, flows_in};
 use overlay_abi::layout::Described;
-use overlay_abi::map::{AFFINITY, BACKENDS, FLOW_ENTRIES, FLOWS, FRAGMENTS, LAYOUT};
+use overlay_abi::map::{AFFINITY, BACKENDS, FLOW_ENTRIES, FRAGMENTS, LAYOUT};
 use overlay_abi::policies::map::NAMED;
 use overlay_abi::services::{
     Affinity, AffinityKey, Backend, Flow, FlowKey, FragmentKey, FragmentPorts, state,
@@ -19,10 +19,8 @@ use overlay_core::config::FlowTimeouts;
 use overlay_core::datapath::flows::is_live;
 use tracing::{info, warn};
 
-use super::compat::{hash_map, releases};
 use super::layout::Layout;
 use super::{find_flow, store_flow};
-use crate::bpf::bpffs::SET_ASIDE;
 use crate::bpf::encode::liveness;
 use crate::bpf::{NamedAddresses, batch, flow_table, mmap, pod, tables};
 use crate::clock;
@@ -36,7 +34,6 @@ const BATCH: usize = 1 << 14;
 /// Pinned maps of another version or size.
 pub(super) struct FormerMaps {
     folder: PathBuf,
-    version: u32,
     layout: Layout,
     /// The present backends with their slots, by their former slots and generations.
     backends: HashMap<(u32, u32), (u32, Backend)>,
@@ -45,23 +42,16 @@ pub(super) struct FormerMaps {
 }
 
 impl FormerMaps {
-    pub(super) fn open(folder: PathBuf, version: u32) -> Result<Self> {
-        let described = MapData::from_pin(folder.join(LAYOUT)).ok().map(Layout::read).transpose()?.flatten();
-        let layout = match (described, version) {
-            (Some(layout), _) => layout,
-            (None, 3) => releases::layout_3(),
-            (None, 10 | SET_ASIDE..) => releases::layout_10(),
-            (None, _) => anyhow::bail!("no release has maps of version {version}"),
-        };
-        Ok(Self { folder, version, layout, backends: HashMap::new(), copied: HashMap::new() })
+    pub(super) fn open(folder: PathBuf) -> Result<Self> {
+        let layout = Layout::read(MapData::from_pin(folder.join(LAYOUT))?)?;
+        let layout = layout.context("the maps do not describe their layout")?;
+        Ok(Self { folder, layout, backends: HashMap::new(), copied: HashMap::new() })
     }
 
-    /// Lets the former programs store new flows, or keeps them from it. Those of version 3 always do.
+    /// Lets the former programs store new flows, or keeps them from it.
     pub(super) fn admit_new_flows(&self, admit: bool) -> Result<()> {
         if self.layout.has_own::<FlowTable>() {
             flow_table::admit_new_flows(&self.folder, admit)
-        } else if self.layout.has(releases::FLOW_TABLE) {
-            hash_map::admit_new_flows(&self.folder, admit)
         } else {
             Ok(())
         }
@@ -69,10 +59,7 @@ impl FormerMaps {
 
     /// Finds the slots that the backends have in the present maps.
     pub(super) fn match_backends(&mut self, ebpf: &Ebpf) -> Result<()> {
-        let identity = match self.version {
-            3 => releases::backend_identity_3,
-            _ => |backend: &Backend| (backend.endpoint, backend.generation),
-        };
+        let identity = |backend: &Backend| (backend.endpoint, backend.generation);
         let present = mmap::read::<Backend>(tables::data(tables::map(ebpf, BACKENDS)?)?)?;
         let present: HashMap<_, _> = present
             .into_iter()
@@ -129,12 +116,8 @@ impl FormerMaps {
         mut visit: impl FnMut(FlowKey, Flow) -> Result<()>,
     ) -> Result<()> {
         let now = clock::since_boot();
-        self.for_each_flow(|mut key, mut flow| {
+        self.for_each_flow(|key, mut flow| {
             flow.seen = Stamp::round(flow.seen);
-            if self.version == 3 {
-                let Some(scope) = releases::scope_3(key.scope) else { return Ok(()) };
-                key.scope = scope;
-            }
             // If the backend is gone, no slot has the flow's generation, and the client gets its reset.
             if let Some((slot, backend)) = self.backends.get(&(flow.backend, flow.generation)) {
                 flow.backend = *slot;
@@ -180,9 +163,6 @@ impl FormerMaps {
     }
 
     fn for_each_flow(&self, mut visit: impl FnMut(FlowKey, Flow) -> Result<()>) -> Result<()> {
-        if !self.folder.join(FLOW_ENTRIES).exists() {
-            return self.for_each(FLOWS, visit);
-        }
         let read_key = self.layout.reader();
         let read_flow = self.layout.reader();
         flow_table::for_each_entry(&self.map(FLOW_ENTRIES)?, |entry| {

@@ -10,11 +10,11 @@ use overlay_abi::services::{Affinity, AffinityKey, Backend, Flow, FlowKey, Fragm
 use crate::bpf::pod;
 
 /// The name of a struct, and the names and sizes of its fields.
-pub(super) type Struct = (&'static str, &'static [(&'static str, usize)]);
+type Struct = (&'static str, &'static [(&'static str, usize)]);
 
 /// The fields of all structs that a handover reads.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Layout(pub(super) Vec<Field>);
+pub(super) struct Layout(Vec<Field>);
 
 const fn describe<T: Described>() -> Struct {
     (T::NAME, T::FIELDS)
@@ -35,7 +35,7 @@ impl Layout {
         ])
     }
 
-    pub(super) fn of(structs: &[Struct]) -> Self {
+    fn of(structs: &[Struct]) -> Self {
         let mut all = Vec::new();
         for (parent, fields) in structs {
             let mut offset = 0;
@@ -67,16 +67,11 @@ impl Layout {
 
     /// Whether `T` is laid out as in this build.
     pub(super) fn has_own<T: Described>(&self) -> bool {
-        self.has(describe::<T>())
-    }
-
-    /// Whether a struct has these fields.
-    pub(super) fn has(&self, wanted: Struct) -> bool {
-        self.0.iter().filter(|field| field.parent == padded(wanted.0)).eq(&Self::of(&[wanted]).0)
+        self.0.iter().filter(|field| field.parent == padded(T::NAME)).eq(&Self::of(&[describe::<T>()]).0)
     }
 
     /// The field with the same name and size.
-    pub(super) fn find(&self, other: &Field) -> Option<&Field> {
+    fn find(&self, other: &Field) -> Option<&Field> {
         self.0.iter().find(|field| Field { offset: other.offset, ..**field } == *other)
     }
 
@@ -97,6 +92,6 @@ impl Layout {
     }
 }
 
-pub(super) fn padded(name: &str) -> [u8; 32] {
+fn padded(name: &str) -> [u8; 32] {
     std::array::from_fn(|index| name.as_bytes().get(index).copied().unwrap_or(0))
 }

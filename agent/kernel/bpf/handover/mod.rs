@@ -10,7 +10,6 @@
 //!
 //! The former maps stay pinned until the end, so an agent that is killed leaves all that the next one needs.
 
-mod compat;
 mod former;
 mod layout;
 
@@ -26,9 +25,7 @@ use overlay_abi::{ABI_VERSION, map, program};
 use overlay_core::config::FlowTimeouts;
 use tracing::{info, warn};
 
-use super::{DataPath, bpffs, flow_table, pod, sizes, tables};
-use compat::hash_map;
-pub use compat::hash_map::leave_flows_for_earlier_release;
+use super::{DataPath, bpffs, flow_table, pins, pod, sizes, tables};
 use former::FormerMaps;
 use layout::Layout;
 
@@ -49,13 +46,10 @@ pub fn set_aside_other_size(dir: &Path, sizes: &RangeInclusive<u32>) -> Result<u
             bpffs::set_aside(dir)?;
         }
     }
-    let former = bpffs::versions(dir)?.into_iter().filter_map(|version| size(&bpffs::map_pins(dir, version)));
+    let former = bpffs::versions(dir)?
+        .into_iter()
+        .filter_map(|version| flow_table::pinned_size(&bpffs::map_pins(dir, version)));
     Ok(former.max().unwrap_or(0).clamp(*sizes.start(), *sizes.end()))
-}
-
-/// The size of the flow table in `maps`, of any version.
-fn size(maps: &Path) -> Option<u32> {
-    flow_table::pinned_size(maps).or_else(|| hash_map::pinned_size(maps))
 }
 
 /// The former maps whose programs may still run.
@@ -68,12 +62,13 @@ impl Handover {
         Layout::own()
             .write(tables::duplicate(ebpf, map::LAYOUT)?)
             .context("writing to the BPF map LAYOUT")?;
-        hash_map::remove(&bpffs::map_pins(dir, ABI_VERSION))?;
+        // Below level 5, an agent of 0.6.0 leaves a copy of its flows when it stops.
+        pins::unpin(&bpffs::map_pins(dir, ABI_VERSION).join(map::FLOWS))?;
         let mut handover = Self::default();
         for version in bpffs::versions(dir)? {
             let maps = bpffs::map_pins(dir, version);
-            if version != ABI_VERSION && size(&maps).is_some() {
-                handover.0.extend(FormerMaps::open(maps, version).inspect_err(report).ok());
+            if version != ABI_VERSION && flow_table::pinned_size(&maps).is_some() {
+                handover.0.extend(FormerMaps::open(maps).inspect_err(report).ok());
             }
         }
         // An agent may have been killed in the middle.

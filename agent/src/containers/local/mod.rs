@@ -87,7 +87,7 @@ impl LocalContainers {
         member.handle().with_knowledge(|known| self.quarantine.current.lock().expire(known));
     }
 
-    /// Writes the lists whole that were edited, so that an earlier release can read them.
+    /// Writes the lists whole that were edited, so that the edits do not pile up.
     pub(crate) fn compact(&mut self) {
         self.attachments.compact();
         self.quarantine.compact();

@@ -84,9 +84,6 @@ impl Hooks {
         if earlier_programs_run? {
             return Ok(());
         }
-        if pass.is_resync {
-            kernel.data_path.detach_former_programs()?;
-        }
         for version in kernel.data_path.remove_other_versions()? {
             info!(version, "removed the pinned maps of another version, which no program reads any more");
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{Level, NodeId, Tunnel};
+use overlay_api::model::{NodeId, Tunnel};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, ErrorCode, TunnelStatus};
 use overlay_core::cluster::awaited;
@@ -50,7 +50,6 @@ pub(crate) async fn change(
     consistency::sync_replica(&member).await?;
     let intent = member.intent();
     if on && !intent.encryption().needs_tunnel() && intent.is_manager(member.node) {
-        intent.check_level(Level::FOURTH)?;
         check_hosts(&member).await?;
     }
     for command in intent.commands_for_encryption(on) {

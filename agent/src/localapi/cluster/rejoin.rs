@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use overlay_api::model::{Level, Node};
+use overlay_api::model::Node;
 use overlay_core::cluster::intent::{EncryptionError, IntentError};
 use overlay_core::membership::ephemeral_timeout;
-use overlayd_cluster::peers::table::{REJOIN, RETURN, TICKET};
+use overlayd_cluster::peers::Exclusion;
+use overlayd_cluster::peers::table::{RETURN, TICKET};
 use overlayd_cluster::peers::wire::RejoinRequest;
-use overlayd_cluster::peers::{Exclusion, PeerError, Route};
 use overlayd_cluster::store::Key;
 use overlayd_cluster::version;
 use tokio::time::{Instant, sleep};
@@ -90,25 +90,13 @@ async fn rejoin(context: &Context, member: &MemberHandle, own: Node) -> Result<(
     let mut causes = Vec::new();
     for ticket in context.store.get(Key::Ticket)?.into_iter().chain(of_token) {
         let mut request = RejoinRequest { ticket, node: node.clone() };
-        // A manager of 0.5.0 would admit the worker without its labels, so it is asked only if all managers are that old.
-        let mut are_all_older = true;
-        for route in [RETURN, REJOIN] {
-            for manager in intent.managers() {
-                let Err(error) = ask(context, member, manager, route, &mut request).await else {
-                    info!("this ephemeral worker had been removed, and has joined again");
-                    member.log.recall(manager.api_addr());
-                    return Ok(());
-                };
-                are_all_older &= match error.downcast_ref() {
-                    Some(PeerError::TooOld) => true,
-                    Some(PeerError::Refused(_)) | None => false,
-                    Some(_) => Level::of_version(&manager.version) < Level::SEVENTH,
-                };
-                causes.push(format!("{}: {error:#}", manager.hostname));
-            }
-            if !are_all_older {
-                break;
-            }
+        for manager in intent.managers() {
+            let Err(error) = ask(context, member, manager, &mut request).await else {
+                info!("this ephemeral worker had been removed, and has joined again");
+                member.log.recall(manager.api_addr());
+                return Ok(());
+            };
+            causes.push(format!("{}: {error:#}", manager.hostname));
         }
     }
     causes
@@ -120,14 +108,13 @@ async fn ask(
     context: &Context,
     member: &MemberHandle,
     manager: &Node,
-    route: Route<RejoinRequest, Result<(), IntentError>>,
     request: &mut RejoinRequest,
 ) -> Result<()> {
-    match member.peers.ask(manager, route, request).await? {
+    match member.peers.ask(manager, RETURN, request).await? {
         // The cluster has begun to encrypt meanwhile.
         Err(IntentError::Encryption(EncryptionError::NoTunnel { .. })) => {
             request.node.tunnel = Some(first_tunnel(&context.config, &context.store).await?);
-            Ok(member.peers.ask(manager, route, request).await??)
+            Ok(member.peers.ask(manager, RETURN, request).await??)
         }
         outcome => Ok(outcome?),
     }

@@ -10,7 +10,6 @@ use overlay_api::{
 use overlay_core::cluster::intent::Command;
 use overlay_core::diagnosis::doctor::NO_AGREEMENT_HINT;
 use overlay_core::projects::{after_former_client, busy};
-use overlayd_cluster::peers::PeerError;
 use overlayd_cluster::peers::table::{KNOWS_ENDPOINTS, LOCK};
 use overlayd_kernel::{clock, netns};
 use tokio::time::{Instant, timeout_at};
@@ -55,7 +54,6 @@ pub(crate) async fn confirm(
                     .missing
                     .push(UnconfirmedNode { hostname, cause: "it has not heard yet".to_owned() });
             }
-            Err(PeerError::TooOld) => confirmed.older.push(hostname),
             Err(error) => confirmed.missing.push(UnconfirmedNode { hostname, cause: error.to_string() }),
         }
     }
@@ -70,8 +68,8 @@ pub(crate) async fn change_lock(context: Context, request: LockRequest) -> Resul
     let mut managers = live_nodes(&member);
     managers.retain(|node| node.manager);
     let answers = member.peers.ask_each(managers.clone(), LOCK, &request).await;
-    // Any two majorities have a manager in common. An older one keeps no locks, and no client can ask it.
-    let answered = answers.iter().filter(|(_, answer)| matches!(answer, Ok(_) | Err(PeerError::TooOld)));
+    // Any two majorities have a manager in common.
+    let answered = answers.iter().filter(|(_, answer)| answer.is_ok());
     let has_majority = answered.count() * 2 > member.intent().managers().count();
     let mut response = LockResponse::default();
     response.held_by = answers.into_iter().find_map(|(_, answer)| answer.ok()?);

@@ -1,6 +1,6 @@
 //! Attaches and detaches endpoints of this node, and lists the endpoints of all nodes.
 
-use overlay_api::model::{Attachment, Endpoint, Level, NetnsRef, NodeId, WILDCARDS_LABEL};
+use overlay_api::model::{Attachment, Endpoint, NetnsRef, NodeId};
 use overlay_api::{
     ApiError, EndpointAttach, EndpointInterface, EndpointLocal, EndpointRow, EndpointUpdate, ErrorCode,
 };
@@ -39,10 +39,6 @@ pub(crate) async fn attach(context: Context, mut request: EndpointAttach) -> Res
     respell(&mut request.labels);
     check_identity(&request.labels)
         .map_err(|it| ApiError::new(ErrorCode::Invalid, it.cause).hint(it.hint))?;
-    if request.labels.contains_key(WILDCARDS_LABEL) {
-        // Older nodes would not find the names.
-        member.intent().check_level(Level::FIFTH)?;
-    }
     // The node may have got a label just now. A reservation is checked later.
     let network = consistency::find_local_first(&member, |intent| {
         let network = intent.network(&request.network)?;

@@ -86,7 +86,7 @@ fn backend_health(endpoint: &Endpoint, service: &Service) -> Option<BackendHealt
 }
 
 fn backend_state(intent: &Intent, row: &EndpointRow, service: &Service) -> BackendState {
-    // Earlier versions of overlayctl could not read another state.
+    // Programs know only the released states, and this is the nearest.
     if row.ignored.is_some() {
         return BackendState::Drained;
     }

@@ -106,7 +106,6 @@ pub(crate) async fn update(
         labels_add: request.labels_add,
     };
     declared::with_members(&context, &member, None, |members| take_over(members, &service, &mut change))?;
-    change.drop_needless(&service);
     let publish = change.publish_add.clone();
     declared::release(&context, &member, &publish, id).await?;
     declared::drop_closed_ports(&context, &member, &service, &mut change);
@@ -189,7 +188,7 @@ pub(crate) async fn confirm(
     let mut outcome = ConfirmResponse { down, ..ConfirmResponse::default() };
     for (Node { id, hostname, .. }, answer) in answers {
         match answer {
-            // A node of an earlier release does not know that itself.
+            // The node may not have noticed that itself.
             Ok(_) if member.role.forked_at(id).is_some() => {
                 outcome.missing.push(UnconfirmedNode { hostname, cause: OTHER_HISTORY.to_owned() });
             }
@@ -228,7 +227,7 @@ fn check_host_bits(body: &[u8]) -> Result<(), ApiError> {
         .map_err(|slip| ApiError::new(ErrorCode::Invalid, slip.cause).hint(slip.hint))
 }
 
-/// Respells the labels for older nodes, and checks them.
+/// Gives the labels their stored spelling, and checks them.
 fn accept_labels(labels: &mut Labels) -> Result<(), ApiError> {
     respell(labels);
     match TypedService::of(labels).invalid.into_iter().next() {

@@ -181,6 +181,10 @@ impl Member {
             peers: Arc::clone(&peers),
             lag: watch::Sender::new(None),
         };
+        let raise_level = {
+            let log = Arc::clone(&log);
+            move || managers::raise_to_seventh_level(Arc::clone(&log))
+        };
         let lag = lag_watch.lag.subscribe();
         let lockout_watch = LockoutWatch::new(node, &renewal, gossip.watch())?;
         let lockout = lockout_watch.intent();
@@ -206,6 +210,7 @@ impl Member {
                 "removed nodes",
                 managers::prune_removed_nodes(node, Arc::clone(&log), store.clone()),
             ),
+            tasks::spawn_finite("level", role.clone().while_leading(raise_level)),
             tasks::spawn("certificate", renewal.run()),
             tasks::spawn_finite(
                 "gossip keys",

@@ -18,7 +18,7 @@ cluster_options! {
     pub struct ClusterOptions {
         /// The ports that workers may publish, for TCP and UDP. The range `1-65535` means that there is no limit.
         worker_ports: AllowedPorts = AllowedPorts::all(), ClusterOption {
-            level: Level::FOURTH,
+            level: Level::SEVENTH,
             flag: "worker-ports",
             value_name: "PORTS",
             help: "Ports that workers may publish, for TCP and UDP: ports and ranges with commas, \"all\" or \"none\". Ports that \
@@ -29,7 +29,7 @@ cluster_options! {
         };
         /// What the labels of a Docker container's image count for.
         image_labels: ImageLabels = ImageLabels::Warn, ClusterOption {
-            level: Level::FIFTH,
+            level: Level::SEVENTH,
             flag: "image-labels",
             value_name: "WHAT",
             help: "Whether labels such as overlay.publish count if a container has them from its image: \"ignore\", as in a new \

@@ -78,7 +78,7 @@ macro_rules! cluster_options {
 
             /// The level that a cluster needs for the options that are given.
             $visibility fn level(&self) -> Level {
-                self.given().map(|(option, _)| option.level).fold(Level::BASE, Level::max)
+                self.given().map(|(option, _)| option.level).fold(Level::SEVENTH, Level::max)
             }
 
             /// Takes the options that are not given here from `others`.

@@ -6,10 +6,10 @@ use crate::ClusterUpdate;
 cluster_options! {
     /// A table with options of two levels.
     struct TwoLevels {
-        /// An option of 0b44f1c.
+        /// An option of the lower level.
         ports: AllowedPorts = AllowedPorts::all(), ClusterOption { ..ClusterOptions::ALL[0] };
         /// A later one.
-        image_labels: bool = true, ClusterOption { level: Level::FIFTH, ..ClusterOptions::ALL[0] };
+        image_labels: bool = true, ClusterOption { level: Level::EIGHTH, ..ClusterOptions::ALL[0] };
     }
 }
 
@@ -18,7 +18,6 @@ fn each_row_has_a_level_of_this_build_and_an_example_that_users_can_write() {
     for option in ClusterOptions::ALL {
         let ClusterOption { key, level, flag, example, shown_as: (label, _), .. } = *option;
         assert!(level <= Level::SUPPORTED, "{key}: raise Level::SUPPORTED");
-        assert!(level >= Level::FIFTH || key == "worker_ports", "{key}: nodes of 0b44f1c do not know it");
         assert_eq!(flag, key.replace('_', "-"));
         assert!(label.len() <= 9, "{key}");
         let options = ClusterOptions::parse(key, example).unwrap().differing_from(&ClusterOptions::default());
@@ -36,14 +35,14 @@ fn only_an_option_that_changes_is_written_and_needs_its_level() {
     let parse = |key, text| TwoLevels::parse(key, text).unwrap();
     let wanted = parse("ports", "80").or(parse("image_labels", "true"));
     let change = wanted.clone().differing_from(&TwoLevels::default());
-    assert_eq!((json!(change), change.level()), (json!({"ports": ["80"]}), Level::FOURTH));
+    assert_eq!((json!(change), change.level()), (json!({"ports": ["80"]}), Level::SEVENTH));
 
     let present = parse("ports", "80").or(parse("image_labels", "false"));
     let change = wanted.differing_from(&present);
-    assert_eq!((json!(change), change.level()), (json!({"image_labels": true}), Level::FIFTH));
+    assert_eq!((json!(change), change.level()), (json!({"image_labels": true}), Level::EIGHTH));
     assert!(!change.is_empty() && change.or(present).image_labels());
 
-    assert_eq!(TwoLevels::default().level(), Level::BASE);
+    assert_eq!(TwoLevels::default().level(), Level::SEVENTH);
     assert_eq!(
         json!(TwoLevels::default().with_defaults()),
         json!({"ports": ["1-65535"], "image_labels": true})

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{Announcement, MoveReason, NodeId};
+use overlay_api::model::{Announcement, MoveReason};
 
 use super::{Election, ElectionContext, GRACE, track};
 use crate::cluster::facts::{Claim, Ineligibility};
@@ -16,13 +16,6 @@ const INTERRUPTION: Duration = Duration::from_millis(200);
 impl Election {
     pub(super) fn hold(&mut self, context: &ElectionContext<'_>) {
         self.announces = !self.is_shut_out(context) && self.keeps_announcing(context);
-        // Fitter nodes that can take the address themselves come first.
-        let successor = self.older_successor(context);
-        if self.is_uneven_for(2 * GRACE, successor.is_some(), context.now)
-            && let Some(successor) = successor
-        {
-            self.claim_for(successor, MoveReason::HandedOver, context);
-        }
     }
 
     /// Whether the holder no longer meets the constraints, and has no handover to wait for.
@@ -80,15 +73,5 @@ impl Election {
             claim.reason != MoveReason::HandedOver && claimant.self_test().is_some_and(|it| it.guesses_lan);
         let is_fitter = fitness.exceeds(&claimant.fitness) || may_be_astray && fitness.is_fit();
         announce == Announcement::Arp && is_settled && serves && is_backed && is_fitter
-    }
-
-    /// A node of 0.2.0 to which the address should move. Such a node takes it by itself only from an ineligible holder.
-    fn older_successor(&self, context: &ElectionContext<'_>) -> Option<NodeId> {
-        if !context.is_settled || !context.fitness.is_fit() {
-            return None;
-        }
-        let is_unrouted = self.hook.report().needs_help && !self.hook.leads_here();
-        let mut older = context.able_others().filter(|it| it.is_older() && it.hook().failures == 0);
-        older.find(|it| is_unrouted || it.fitness.exceeds(context.fitness)).map(|it| it.node.id)
     }
 }

@@ -166,11 +166,12 @@ impl Election {
             self.adopt(heard, context);
             self.doubt_self_if_mute(heard.holder, context);
             if stays {
-                self.claim_for(context.me, MoveReason::HandedOver, context);
+                self.make_claim(MoveReason::HandedOver, context);
             }
         }
-        if let Some(node) = context.moved_to.filter(|node| !self.is_holder(*node)) {
-            self.move_on_request(node, context);
+        let is_asked = context.moved_to == Some(context.me) && !self.is_holder(context.me);
+        if is_asked && context.fitness.is_fit() && context.is_settled {
+            self.take(MoveReason::HandedOver, context);
         }
         if self.is_holder(context.me) {
             self.hold(context);
@@ -195,30 +196,21 @@ impl Election {
         context.fitness.is_fit() && (!is_outdone || self.announces && !is_outdone_for_long)
     }
 
-    /// Moves the address for a user. A node of 0.2.0 cannot be asked to claim, but accepts a claim that another node has made for it.
-    fn move_on_request(&mut self, node: NodeId, context: &ElectionContext<'_>) {
-        if node != context.me {
-            self.claim_for(node, MoveReason::HandedOver, context);
-        } else if context.fitness.is_fit() && context.is_settled {
-            self.take(MoveReason::HandedOver, context);
-        }
-    }
-
     /// Takes the address from a holder that may still serve it.
     fn take(&mut self, reason: MoveReason, context: &ElectionContext<'_>) {
         if context.announce == Announcement::Hook {
             self.seen.tried_for = Some(reason);
             self.hook.try_claim(context.now);
         } else {
-            self.claim_for(context.me, reason, context);
+            self.make_claim(reason, context);
         }
     }
 
-    fn claim_for(&mut self, holder: NodeId, reason: MoveReason, context: &ElectionContext<'_>) {
+    fn make_claim(&mut self, reason: MoveReason, context: &ElectionContext<'_>) {
         let term = self.claim.map_or(1, |claim| claim.term.saturating_add(1));
-        self.adopt(Claim { term, holder, reason, since: context.unix_time }, context);
+        self.adopt(Claim { term, holder: context.me, reason, since: context.unix_time }, context);
         self.seen.claimed_at = Some(context.now);
-        self.announces = holder == context.me;
+        self.announces = true;
         self.needs_probe = false;
     }
 

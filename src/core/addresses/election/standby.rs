@@ -18,11 +18,11 @@ const MAX_FAILED_HOOKS: usize = 5;
 
 impl Election {
     pub(super) fn stand_by(&mut self, context: &ElectionContext<'_>) {
-        let ElectionContext { me, peers, fitness, announce, now, .. } = *context;
+        let ElectionContext { peers, fitness, announce, now, .. } = *context;
         let holder = self.claim.and_then(|claim| peers.get(claim.holder));
         if announce == Announcement::Hook && self.is_routed_here(holder, context) {
             self.hook.presume_here();
-            return self.claim_for(me, self.seen.tried_for.unwrap_or(MoveReason::HandedOver), context);
+            return self.make_claim(self.seen.tried_for.unwrap_or(MoveReason::HandedOver), context);
         }
         let vacancy = match holder {
             Some(holder) => self.reason_to_replace(holder, context),
@@ -42,7 +42,7 @@ impl Election {
         if !self.has_come(since + STAGGER * rank as u32, now) {
             return;
         }
-        if holder_serves { self.take(reason, context) } else { self.claim_for(me, reason, context) }
+        if holder_serves { self.take(reason, context) } else { self.make_claim(reason, context) }
     }
 
     /// Notes a new claim of a `holder` that does not answer. If most witnesses have just been there too, this node probably cannot
@@ -131,9 +131,8 @@ impl Election {
     /// Whether this node should try its hook, because the holder's fails. If the address still leads to the holder, the cloud's API
     /// may well fail for all nodes. Then a second try would only move the address when the API is back.
     fn may_help(&mut self, holder: &ElectionPeer<'_>, context: &ElectionContext<'_>) -> bool {
-        let is_unrouted = !holder.announces() && !holder.is_older();
         holder.hook().needs_help
-            && (is_unrouted || context.fitness.covers(&holder.fitness))
+            && (!holder.announces() || context.fitness.covers(&holder.fitness))
             && (!holder.announces() || self.has_come(self.hook.next_help(), context.now))
     }
 

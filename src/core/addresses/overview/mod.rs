@@ -39,14 +39,12 @@ pub fn overview(address: &FloatingAddress, intent: &Intent, view: &View) -> Floa
 impl<'a> Overview<'a> {
     /// Gathers what the nodes say about an address.
     pub fn of(address: &'a FloatingAddress, intent: &'a Intent, view: &'a View) -> Self {
-        let all = || {
-            let nodes = intent.nodes.keys();
-            nodes.filter_map(|node| Some((*node, view.node(*node)?.advertisements.get(&key(address))?)))
-        };
-        let claim = all().filter_map(|(_, it)| it.claim).max();
-        let tested = all().filter(|(_, it)| it.self_test.is_some());
-        let model = tested.max_by_key(|(_, it)| (it.obstacle.is_none(), it.announces)).map(|(node, _)| node);
-        Self { address, intent, view, peers: ElectionPeers::from_view(address, intent, view, model), claim }
+        let claim = intent
+            .nodes
+            .keys()
+            .filter_map(|node| view.node(*node)?.advertisements.get(&key(address))?.claim)
+            .max();
+        Self { address, intent, view, peers: ElectionPeers::from_view(address, intent, view), claim }
     }
 
     /// Returns the address's row for the local API.

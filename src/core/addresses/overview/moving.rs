@@ -1,12 +1,12 @@
 //! Whether a user can move a floating address to a node, and whether that has happened.
 
-use overlay_api::model::{Announcement, Node, NodeId};
+use overlay_api::model::{Announcement, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 
 use super::Overview;
 use crate::cluster::facts::Ineligibility;
 
-impl<'a> Overview<'a> {
+impl Overview<'_> {
     /// Whether this node alone announces the address.
     pub fn is_on(&self, node: NodeId) -> bool {
         self.announcers().map(|it| it.node.id).eq([node])
@@ -15,12 +15,6 @@ impl<'a> Overview<'a> {
     /// How often the hook of a node has failed in a row.
     pub fn hook_failures(&self, node: NodeId) -> u32 {
         self.peers.get(node).map_or(0, |it| it.hook().failures)
-    }
-
-    /// The node to ask for a move to `node`: itself or, if it has version 0.2.0, a newer one whose claims count.
-    pub fn mover(&self, node: NodeId) -> Option<&'a Node> {
-        let newer = self.peers.claimants().filter(|it| it.is_present() && !it.is_older());
-        newer.min_by_key(|it| it.node.id != node).map(|it| it.node)
     }
 
     /// Checks that the address can move to a node, and would stay there.

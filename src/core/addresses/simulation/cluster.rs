@@ -10,7 +10,7 @@ use super::cloud::Cloud;
 use super::world::{Fault, Faults, World, card};
 use crate::addresses::{ElectionContext, ElectionPeers, Neighbour, NodeFitness, TestResult, key};
 use crate::cluster::facts::simulation::Observer;
-use crate::cluster::facts::{Ability, Advertisement, Claim, NodeFact};
+use crate::cluster::facts::{Advertisement, Claim, NodeFact};
 use crate::cluster::intent::Intent;
 use crate::cluster::witnesses;
 use crate::fixtures::{cluster, fact, node_id};
@@ -81,7 +81,7 @@ impl Cluster {
         }
         intent.floating.insert(address.name.clone(), address.clone());
         let host = |n| Host {
-            agent: Agent::start(world.is_older(n), None, false, false),
+            agent: Agent::start(None, false, false),
             answers: false,
             silenced_by: None,
             has_news: true,
@@ -126,11 +126,7 @@ impl Cluster {
     /// The witnesses that the manager has stored.
     pub(super) fn witnesses(&self) -> Vec<usize> {
         let Host { intent, observer, .. } = &self.hosts[0];
-        ElectionPeers::from_view(&self.address, intent, &observer.view, None)
-            .listed
-            .all()
-            .map(number)
-            .collect()
+        ElectionPeers::from_view(&self.address, intent, &observer.view).listed.all().map(number).collect()
     }
 
     /// Whether the address would work on a node.
@@ -197,7 +193,7 @@ impl Cluster {
         let is_hook = self.world.announce == Announcement::Hook;
         let is_routed = is_hook && claim.is_some_and(|claim| claim.holder == node_id(me as u8));
         let announces = host.answers && host.silenced_by.is_none() && !is_hook;
-        host.agent = Agent::start(self.world.is_older(me), claim, announces, is_routed);
+        host.agent = Agent::start(claim, announces, is_routed);
         host.ticks_running = 0;
         host.ticks_unanswered.clear();
     }
@@ -209,7 +205,7 @@ impl Cluster {
         self.follow_manager(me, now);
         let host = &mut self.hosts[me];
         if host.is_locked_out {
-            host.agent = Agent::start(false, None, false, false);
+            host.agent = Agent::start(None, false, false);
             host.ticks_running += 1;
             self.cloud.forget_answers(me);
             return self.publish(me, None);
@@ -246,7 +242,7 @@ impl Cluster {
         let Observer { view, report, is_settled, .. } = &host.observer;
         let mut peers =
             ElectionPeers::of(&self.address, node_id(me as u8), &host.intent, view, &report.liveness);
-        arrange(&mut peers, &self.world, &self.faults);
+        arrange(&mut peers, &self.world);
         let context = ElectionContext {
             me: node_id(me as u8),
             peers: &peers,
@@ -295,9 +291,7 @@ impl Cluster {
         let host = &self.hosts[me];
         let count = |neighbour: &Neighbour| {
             let before = host.ticks_unanswered.get(neighbour).copied().unwrap_or_default();
-            let other = neighbour.mac.map_or(me, |mac| mac[0].into());
-            let is_heard =
-                self.shares_lan(me, other) && (neighbour.mac.is_some() || !self.world.is_at_home(me));
+            let is_heard = self.shares_lan(me, neighbour.mac[0].into());
             (*neighbour, if is_heard { 0 } else { before + 1 })
         };
         self.hosts[me].ticks_unanswered = host.agent.neighbours().iter().map(count).collect();
@@ -368,11 +362,9 @@ fn number(node: NodeId) -> usize {
 }
 
 /// Gives the peers the world's order, and the backends that endpoints would show: the simulation has none.
-fn arrange(peers: &mut ElectionPeers<'_>, world: &World, faults: &Faults) {
+fn arrange(peers: &mut ElectionPeers<'_>, world: &World) {
     peers.nodes.sort_by_key(|it| (number(it.node.id) + world.size - world.first) % world.size);
     for peer in &mut peers.nodes {
-        let presumed =
-            || faults.abilities(number(peer.node.id)).into_iter().chain([Ability::RouteV4]).collect();
-        peer.fitness = NodeFitness::advertised(peer.last, presumed);
+        peer.fitness = NodeFitness::advertised(peer.last);
     }
 }

@@ -3,7 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `world`, `cloud` | the hosts, their LANs, the cloud's API, and their faults |
-//! | `agent`, `earlier` | the agents of this version and of 0.2.0 |
+//! | `agent` | the agent of one node |
 //! | `cluster` | runs them, and notes each move that does harm |
 //! | `past` | histories after which nodes stay dead, or split |
 //! | `ephemeral` | histories in which workers expire, and return |
@@ -12,7 +12,6 @@
 mod agent;
 mod cloud;
 mod cluster;
-mod earlier;
 mod ephemeral;
 mod past;
 mod situations;
@@ -21,8 +20,7 @@ mod world;
 use overlay_api::model::Announcement;
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::strategy::ValueTree as _;
-use proptest::test_runner::{RngSeed, TestRunner};
+use proptest::test_runner::RngSeed;
 
 use self::cloud::Service;
 use self::cluster::Cluster;
@@ -137,15 +135,14 @@ proptest! {
     }
 
     #[test]
-    fn after_any_faults_one_node_of_either_version_has_the_address_and_keeps_it(
+    fn after_any_faults_one_node_has_the_address_and_keeps_it(
         (size, history) in (2..8_usize).prop_flat_map(|size| {
             (Just(size), prop::collection::vec((prop::collection::vec(fault(size), 0..4), 1..250_u32), 1..8))
         }),
         announce in announce(),
-        older in prop_oneof![Just(0), any::<u8>()],
         chance: u64,
     ) {
-        let mut cluster = Cluster::new(World { older, ..World::of(size, announce, chance) });
+        let mut cluster = Cluster::new(World::of(size, announce, chance));
         for (faults, ticks) in history {
             cluster.run_with(&faults, ticks);
         }
@@ -166,23 +163,4 @@ proptest! {
         prop_assert_eq!(cluster.claims.len(), claims, "it keeps moving");
         prop_assert!(cluster.harms.is_empty(), "{:?}", cluster.harms);
     }
-}
-
-/// The control: the simulation finds what it looks for.
-#[test]
-fn the_election_of_the_earlier_version_does_harm_in_such_histories() {
-    let mut runner = TestRunner::deterministic();
-    let mut harmful = 0;
-    let mut stuck = 0;
-    let count = (histories() / 4).max(10);
-    for _ in 0..count {
-        let (world, lacks, history) = story().new_tree(&mut runner).unwrap().current();
-        let cluster = live_through(World { older: u8::MAX, ..world }, &lacks, &history);
-        harmful += u32::from(!cluster.harms.is_empty());
-        stuck += u32::from(is_stuck(&cluster, world));
-    }
-    println!(
-        "of {count} histories, {harmful} have a harmful move, and {stuck} end where the address does not work"
-    );
-    assert!(harmful > 0 && stuck > 0);
 }

@@ -16,12 +16,10 @@ fn power_cuts(nodes: impl IntoIterator<Item = usize>) -> Vec<Fault> {
 #[test]
 fn two_of_three_lose_power_and_the_other_one_returns() {
     for announce in [Arp, Hook] {
-        for older in [0b000, 0b010, 0b100] {
-            let mut cluster = Cluster::new(World { older, ..World::of(3, announce, 1) });
-            cluster.run_with(&power_cuts([0, 1]), 200);
-            cluster.run_with(&power_cuts([0]), 220);
-            assert!(cluster.works(), "{announce}, {older:b}");
-        }
+        let mut cluster = Cluster::new(World::of(3, announce, 1));
+        cluster.run_with(&power_cuts([0, 1]), 200);
+        cluster.run_with(&power_cuts([0]), 220);
+        assert!(cluster.works(), "{announce}");
     }
 }
 

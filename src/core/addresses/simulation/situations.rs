@@ -8,8 +8,6 @@ use super::cluster::Cluster;
 use super::world::{Fault, World};
 use crate::addresses::TestResult;
 
-const ALL_OLDER: u8 = u8::MAX;
-
 #[test]
 fn the_last_node_takes_an_address_only_by_the_word_of_the_lan() {
     for (size, announce, expected) in [(2, Arp, 1), (3, Arp, 1), (2, Hook, 0)] {
@@ -75,16 +73,11 @@ fn an_agent_that_returns_but_never_advertises_loses_the_address_after_a_new_wait
 #[test]
 fn an_api_that_fails_for_all_moves_nothing_and_gets_few_calls() {
     for answer in [TestResult::No, TestResult::Unknown] {
-        let outage = |older| {
-            let mut cluster = Cluster::new(World { older, ..World::of(3, Hook, 1) });
-            cluster.run_with(&[Fault::Api(Service::Fails(answer))], 1800);
-            cluster.run_with(&[], 900);
-            cluster
-        };
-        let cluster = outage(0);
+        let mut cluster = Cluster::new(World::of(3, Hook, 1));
+        cluster.run_with(&[Fault::Api(Service::Fails(answer))], 1800);
+        cluster.run_with(&[], 900);
         assert!(cluster.claims.len() == 1 && cluster.works(), "{:?}", cluster.claims);
         assert!(cluster.cloud.calls < 80, "{} calls", cluster.cloud.calls);
-        assert!(!outage(ALL_OLDER).harms.is_empty());
     }
 }
 
@@ -134,22 +127,16 @@ fn a_failover_passes_a_node_whose_hook_is_broken() {
 }
 
 #[test]
-fn an_address_goes_to_the_fittest_node_of_either_version_and_stays() {
+fn an_address_goes_to_the_fittest_node_and_stays() {
     for announce in [Arp, Hook] {
-        for older in [0b000, 0b001, 0b100, 0b110] {
-            let mut cluster = Cluster::new(World { older, ..World::of(3, announce, 1) });
-            let claims = cluster.claims.len();
-            cluster.run_with(&[Fault::NoBackend(0), Fault::NoBackend(1)], 20);
-            assert_eq!(cluster.announcers(), [0], "a short fault moves it");
-            cluster.run(60);
-            cluster.run_with(&[], 200);
-            assert!(cluster.works(), "{announce}, {older:b}");
-            assert_eq!(
-                (cluster.announcers(), cluster.claims.len()),
-                (vec![2], claims + 1),
-                "{announce}, {older:b}"
-            );
-        }
+        let mut cluster = Cluster::new(World::of(3, announce, 1));
+        let claims = cluster.claims.len();
+        cluster.run_with(&[Fault::NoBackend(0), Fault::NoBackend(1)], 20);
+        assert_eq!(cluster.announcers(), [0], "a short fault moves it");
+        cluster.run(60);
+        cluster.run_with(&[], 200);
+        assert!(cluster.works(), "{announce}");
+        assert_eq!((cluster.announcers(), cluster.claims.len()), (vec![2], claims + 1), "{announce}");
     }
 }
 
@@ -172,14 +159,12 @@ fn a_rolling_update_of_a_proxy_moves_the_address_only_to_where_the_proxy_answers
 }
 
 #[test]
-fn a_user_moves_an_address_to_a_node_of_either_version() {
+fn a_user_moves_an_address_to_a_node() {
     for announce in [Arp, Hook] {
-        for (older, asked) in [(0b000, 2), (0b001, 2), (0b101, 1)] {
-            let mut cluster = Cluster::new(World { older, ..World::of(3, announce, 1) });
-            cluster.user_moves = Some((asked, 2));
-            cluster.run(300);
-            assert!(cluster.works() && cluster.announcers() == [2], "{announce}, {older:b}");
-        }
+        let mut cluster = Cluster::new(World::of(3, announce, 1));
+        cluster.user_moves = Some((2, 2));
+        cluster.run(300);
+        assert!(cluster.works() && cluster.announcers() == [2], "{announce}");
     }
 }
 
@@ -205,7 +190,6 @@ fn nodes_at_home_get_no_address_of_the_office_even_if_that_fails() {
             let is_at_home = |n: u8| world.is_at_home(n.into());
             assert!(cluster.works(), "{world:?}");
             assert!(!cluster.claims.iter().any(|claim| is_at_home(claim.holder.as_bytes()[0])), "{world:?}");
-            assert!(!Cluster::new(World { older: ALL_OLDER, ..world }).works());
         }
     }
 }

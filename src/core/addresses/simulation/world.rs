@@ -43,8 +43,6 @@ pub(super) struct World {
     pub(super) at_home: usize,
     /// Whether the other nodes have their own addresses in that subnet.
     pub(super) is_anchored: bool,
-    /// A bit for each node that has version 0.2.0.
-    pub(super) older: u8,
     /// A bit for each worker that expires after 10 seconds.
     pub(super) ephemeral: u8,
     /// The first node of the address's election.
@@ -58,11 +56,7 @@ pub(super) struct Faults(pub(super) Vec<Fault>);
 
 impl World {
     pub(super) const fn of(size: usize, announce: Announcement, chance: u64) -> Self {
-        Self { size, announce, at_home: 0, is_anchored: true, older: 0, ephemeral: 0, first: 0, chance }
-    }
-
-    pub(super) const fn is_older(&self, n: usize) -> bool {
-        n < 8 && self.older & (1 << n) != 0
+        Self { size, announce, at_home: 0, is_anchored: true, ephemeral: 0, first: 0, chance }
     }
 
     pub(super) const fn is_ephemeral(&self, n: usize) -> bool {
@@ -79,8 +73,7 @@ impl World {
         } else {
             [203, 0, 113, n as u8]
         };
-        let version = if self.is_older(n) { "0.2.0" } else { "0.5.0" }.to_owned();
-        Node { addr: addr.into(), manager: n == 0, version, ..node(n as u8) }
+        Node { addr: addr.into(), manager: n == 0, ..node(n as u8) }
     }
 }
 

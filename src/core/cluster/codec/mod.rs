@@ -3,7 +3,6 @@
 //! A reader skips fields that it does not know, and `#[serde(default)]` fills in those that are missing. So a release can
 //! add a field to a fact or a response. Commands are read with [`decode_exact`].
 
-pub mod compat;
 mod reader;
 #[cfg(test)]
 mod tests;

@@ -27,14 +27,6 @@ fn fields_can_be_added() {
     assert_eq!(decode::<Old>(&new).unwrap(), Old { id: [1, 255] });
 }
 
-#[test]
-fn the_released_decoders_read_a_struct_in_an_array() {
-    let bytes = rmp_serde::to_vec(&Old { id: [1, 255] }).unwrap();
-    assert_eq!(compat::decode::<Old>(&bytes).unwrap(), Old { id: [1, 255] });
-    assert_eq!(compat::decode_exact::<Old>(&bytes).unwrap(), Old { id: [1, 255] });
-    compat::decode_exact::<Old>(&encode(&New { id: [1, 255], note: None }).unwrap()).unwrap_err();
-}
-
 /// It has every shape of serde's data model.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Any {

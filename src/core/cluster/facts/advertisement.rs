@@ -9,10 +9,10 @@ use super::SelfTest;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Advertisement {
-    /// Why it should not have the address. Nodes of 0.2.0 take the address from a holder with any obstacle.
+    /// Why it should not have the address.
     #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Ineligibility>,
-    /// The highest claim that it knows, if it is a witness, or the claim's holder or author.
+    /// The highest claim that it knows, if it is a witness, or the claim's holder.
     #[serde(rename = "c", skip_serializing_if = "Option::is_none")]
     pub claim: Option<Claim>,
     /// Whether it is a witness, and the holder of that claim does not answer it. The node's list of unreached peers may be full,
@@ -28,12 +28,12 @@ pub struct Advertisement {
     /// Whether one of its containers leaves from the address, if that is announced by BGP.
     #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
     pub is_egress_ip: bool,
-    /// The results of its tests. Nodes of 0.2.0 make none.
+    /// The results of its tests.
     #[serde(skip)]
     pub self_test: Option<SelfTest>,
 }
 
-/// A node's claim to an address. The highest wins. Nodes of 0.2.0 repeat and compare claims, so a claim gets no further field.
+/// A node's claim to an address. The highest wins. Nodes repeat and compare claims, so a claim gets no further field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Claim {
     /// One more than that of the claim before.
@@ -66,14 +66,11 @@ pub enum Ineligibility {
     NoLink,
     #[error("is cut off from the address's LAN, or is on another LAN with the same subnet")]
     OtherLan,
-    /// Only nodes of 0.2.0 announce this.
-    #[error("gets no answer from its router")]
-    NoRouter,
     #[error("has the address on a device of its own")]
     HostHasIt,
     #[error("lacks the setting address_hook")]
     NoHook,
-    /// Only nodes of 0.2.0 announce this.
+    /// No node announces this. It follows from the report of its hook.
     #[error("has an address_hook that fails; its log has the error")]
     HookFails,
     #[error("knows no healthy backend of a published port")]
@@ -85,12 +82,9 @@ pub enum Ineligibility {
     NotReady,
 }
 
-/// The released name of [`Ineligibility`].
-pub use Ineligibility as Obstacle;
-
 impl Ineligibility {
     /// Whether the node could still announce the address, if no other one can.
     pub const fn is_mild(self) -> bool {
-        matches!(self, Self::Drained | Self::ShuttingDown | Self::Lossy | Self::NoRouter | Self::HookFails)
+        matches!(self, Self::Drained | Self::ShuttingDown | Self::Lossy)
     }
 }

@@ -85,7 +85,7 @@ mod tests;
 mod view;
 mod vteps;
 
-pub use advertisement::{Advertisement, Claim, Ineligibility, Obstacle};
+pub use advertisement::{Advertisement, Claim, Ineligibility};
 pub use ban::MAX_LOCAL_BANS;
 pub use contact::{AgentContact, Contact};
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};

@@ -35,8 +35,7 @@ pub struct NodeFact {
     pub direct_routing: bool,
     /// Its addresses in private networks, through which the tunnel may lead. Only the first [`MAX_PRIVATE`] count.
     pub private: Vec<IpAddr>,
-    /// Its backends that are ejected on all ports on which they listen. Only the first 16 count. Nodes of 0.2.0 announce and
-    /// read only this, and names follow only this.
+    /// Its backends that are ejected on all ports on which they listen. Only the first 16 count. Names follow only this.
     pub ejected: BTreeSet<EndpointId>,
     /// The ports on which its backends fail clients. Only 32 are announced, the ejections first.
     pub troubles: Troubles,

@@ -7,7 +7,6 @@ use std::time::Duration;
 use overlay_api::model::NodeId;
 
 use super::{NodeFact, Path, View};
-use crate::cluster::witnesses::is_supported_by;
 
 /// How many reporters a node has, if the cluster is large enough.
 pub const REPORTERS: usize = 5;
@@ -50,22 +49,16 @@ impl<'a> Reporters<'a> {
         self.most(subject, |fact| fact.unreached.contains_key(&subject))
     }
 
-    /// Whether all nodes must announce whom they miss. Up to 0.4.0, a node counts them before it starts a spare.
-    pub fn are_all_needed(&self) -> bool {
-        self.ring.iter().any(|(_, fact)| !is_supported_by(&fact.version))
-    }
-
     /// Whether `node` can leave a faulty path to `subject` to the reporters.
     pub fn cover_path(&self, node: NodeId, subject: NodeId) -> bool {
         let has_fault = |fact: &NodeFact| fact.report.paths.iter().any(|path| path.to == subject);
         !self.reports_on(node, subject) && (self.view.is_dead(subject) || self.most(subject, has_fault))
     }
 
-    /// Whether at least two reporters, and most of those that measure loss, find a node lossy.
+    /// Whether at least two reporters, and most of them, find a node lossy.
     pub fn find_lossy(&self, subject: NodeId) -> bool {
-        let measuring = || self.of(subject).filter(|(_, fact)| is_supported_by(&fact.version));
-        let votes = measuring().filter(|(_, fact)| fact.lossy.contains(&subject)).count();
-        votes >= 2 && 2 * votes > measuring().count()
+        let votes = self.of(subject).filter(|(_, fact)| fact.lossy.contains(&subject)).count();
+        votes >= 2 && 2 * votes > self.of(subject).count()
     }
 
     fn most(&self, subject: NodeId, agrees: impl Fn(&NodeFact) -> bool) -> bool {
@@ -89,7 +82,7 @@ impl Suppression {
         let view = reporters.view;
         let before = std::mem::take(self);
         self.missed = fact.unreached.keys().copied().chain(view.departed().map(|(node, _)| node)).collect();
-        if !fact.unreached.is_empty() && !reporters.are_all_needed() {
+        if !fact.unreached.is_empty() {
             fact.unreached.retain(|peer, _| {
                 let grace = if before.missed.contains(peer) { RECOVERY_GRACE } else { FAILURE_GRACE };
                 let due = before.unreached.get(peer).copied().unwrap_or(now + grace);
@@ -123,7 +116,7 @@ mod tests {
     fn view() -> View {
         let mut view = View::default();
         for n in 1..=20 {
-            view.node_view_mut(node_id(n)).fact = Some(NodeFact { version: "0.5.0".into(), ..fact(n, 1500) });
+            view.node_view_mut(node_id(n)).fact = Some(fact(n, 1500));
         }
         view
     }
@@ -140,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_attended_nodes_report_and_all_do_beside_an_older_node() {
+    fn the_nearest_attended_nodes_report() {
         let mut view = view();
         let speakers = |view: &View| {
             Vec::from_iter((1..=20).filter(|n| speaks(&mut Suppression::default(), *n, view, 0)))
@@ -148,8 +141,6 @@ mod tests {
         assert_eq!(speakers(&view), [5, 6, 7, 8, 9]);
         (2..=7).for_each(|n| view.set_presence(node_id(n), Presence::Silent));
         assert_eq!(speakers(&view), [1, 8, 9, 19, 20]);
-        fact_of(&mut view, 15).version = "0.4.0".into();
-        assert_eq!(speakers(&view).len(), 20);
     }
 
     #[test]

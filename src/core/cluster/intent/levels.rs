@@ -1,10 +1,9 @@
-//! The cluster's level. It rises when a command first needs that, and only if all nodes support the new level. The rise
-//! is an entry of the log, so the entries before it keep their meaning.
+//! The cluster's level. It rises only if all nodes support the new level: to 7 by itself, and beyond that when an operator's
+//! command needs it. The rise is an entry of the log, so the entries before it keep their meaning.
 
-use overlay_api::model::{Labels, Level, Network, NetworkOptions, Node, Preference, Service, ServiceOptions};
+use overlay_api::model::{Level, Node};
 
-use super::{Batch, Command, CreateService, Intent, IntentError, ServiceChange};
-use crate::cluster::typed::{TypedNetwork, TypedService};
+use super::{Batch, Command, Intent, IntentError};
 
 impl Command {
     /// The level that a cluster needs for this command. A new command, field or value needs a new level, because older
@@ -12,23 +11,28 @@ impl Command {
     pub fn level(&self) -> Level {
         match self {
             Self::RaiseLevel(level) => *level,
-            Self::SetEncryption { .. }
-            | Self::AdvanceEncryption { .. }
-            | Self::SetTunnel(_)
-            | Self::LocateNode { .. } => Level::FOURTH,
-            Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
-            Self::SetOptions(change) => change.level().max(Level::FIFTH),
-            Self::Policy(_) | Self::Floating(_) | Self::UpdateNetwork { .. } => Level::FIFTH,
-            Self::Membership(_) | Self::Ban(_) => Level::SEVENTH,
+            Self::SetOptions(change) => change.level(),
             Self::Batch(batch) => batch.level(),
-            Self::CreateNetwork(request) => of_network(&request.options, &request.labels),
-            Self::CreateService(request) => request.level(),
-            Self::UpdateService { change, .. } => change.level(),
+            Self::Membership(_)
+            | Self::SetEncryption { .. }
+            | Self::SetWorkerPorts(_)
+            | Self::CreateNetwork(_)
+            | Self::UpdateNetwork { .. }
+            | Self::CreateService(_)
+            | Self::UpdateService { .. }
+            | Self::Policy(_)
+            | Self::Floating(_)
+            | Self::Ban(_) => Level::SEVENTH,
+            // These keep the nodes and their containers going while a member of an old release holds the level down, and remove it.
             Self::InitCluster { .. }
             | Self::Restore { .. }
             | Self::ForceNewCluster { .. }
             | Self::PutNode(_)
             | Self::AdmitNode(_)
+            | Self::ForgetNodes(_)
+            | Self::LocateNode { .. }
+            | Self::SetTunnel(_)
+            | Self::AdvanceEncryption { .. }
             | Self::RemoveNode { .. }
             | Self::SetRole { .. }
             | Self::UpdateNode { .. }
@@ -53,69 +57,8 @@ impl Command {
 
 impl Batch {
     /// The level that a cluster needs for this batch.
-    pub fn level(&self) -> Level {
-        let updated = self.update_networks.iter().map(|it| of_network(&it.options, &it.labels));
-        let created = self.create_networks.iter().map(|it| of_network(&it.options, &it.labels));
-        let services = self.put_services.iter().map(CreateService::level);
-        let has_policies = !self.put_policies.is_empty() || !self.remove_policies.is_empty();
-        let has_floating = !self.put_floating.is_empty() || !self.remove_floating.is_empty();
-        updated
-            .chain(created)
-            .chain(services)
-            .chain((has_policies || has_floating).then_some(Level::FIFTH))
-            .fold(Level::THIRD, Level::max)
-    }
-}
-
-/// What may use something that only a higher level has.
-pub(super) trait NeedsLevel {
-    /// The level that a cluster needs for it.
-    fn level(&self) -> Level;
-}
-
-impl NeedsLevel for Network {
-    fn level(&self) -> Level {
-        of_network(&self.options, &self.labels)
-    }
-}
-
-impl NeedsLevel for Service {
-    fn level(&self) -> Level {
-        of_service(&self.options, &self.labels)
-    }
-}
-
-impl NeedsLevel for CreateService {
-    fn level(&self) -> Level {
-        of_service(&self.options, &self.labels)
-    }
-}
-
-fn of_network(options: &NetworkOptions, labels: &Labels) -> Level {
-    let is_of_base = options.constraints.is_empty();
-    TypedNetwork::of(labels).level().max(if is_of_base { Level::BASE } else { Level::FOURTH })
-}
-
-fn of_service(options: &ServiceOptions, labels: &Labels) -> Level {
-    let is_of_base = options.constraints.is_empty() && options.prefer == Preference::None;
-    TypedService::of(labels).level.max(if is_of_base { Level::BASE } else { Level::FOURTH })
-}
-
-impl ServiceChange {
-    /// Leaves out what would only take from `service` what it does not have. That must not raise the level.
-    pub fn drop_needless(&mut self, service: &Service) {
-        let ServiceOptions { prefer, constraints, .. } = &service.options;
-        self.options.prefer.take_if(|new| *new == Preference::None && new == prefer);
-        self.options.constraints.take_if(|new| new.is_empty() && constraints.is_empty());
-        self.constraints_rm.retain(|constraint| constraints.contains(constraint));
-    }
-
-    fn level(&self) -> Level {
-        let is_of_base = self.options.prefer.is_none()
-            && self.options.constraints.is_none()
-            && self.constraints_rm.is_empty()
-            && self.constraints_add.is_empty();
-        TypedService::of(&self.labels_add).level.max(if is_of_base { Level::BASE } else { Level::FOURTH })
+    pub const fn level(&self) -> Level {
+        Level::SEVENTH
     }
 }
 
@@ -123,6 +66,11 @@ impl Intent {
     /// The cluster's level.
     pub fn level(&self) -> Level {
         self.cluster.as_ref().map_or(Level::BASE, |cluster| cluster.level)
+    }
+
+    /// The members that do not support a level.
+    pub fn nodes_below(&self, level: Level) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(move |node| Level::of_version(&node.version) < level)
     }
 
     /// Checks that the cluster has this level, or can rise to it.
@@ -133,8 +81,7 @@ impl Intent {
         if level <= self.level() {
             return Ok(());
         }
-        let older = self.nodes.values().filter(|node| Level::of_version(&node.version) < level);
-        let mut hostnames: Vec<String> = older.map(|node| node.hostname.clone()).collect();
+        let mut hostnames: Vec<String> = self.nodes_below(level).map(|node| node.hostname.clone()).collect();
         hostnames.sort_unstable();
         if hostnames.is_empty() { Ok(()) } else { Err(IntentError::NodesNeedUpgrade { level, hostnames }) }
     }
@@ -205,12 +152,28 @@ mod tests {
     }
 
     #[test]
+    fn an_old_member_holds_changes_up_until_it_is_removed() {
+        let mut intent = cluster(2);
+        let old = Node { version: "0.5.0+ce2c40d.level6".to_owned(), ..node(3) };
+        apply(&mut intent, &Command::PutNode(old.clone())).unwrap();
+        let change = Command::CreateNetwork(create(1, "net", &["10.1.0.0/24"]));
+        let hostnames = vec![old.hostname];
+        let refusal = IntentError::NodesNeedUpgrade { level: Level::SEVENTH, hostnames };
+        assert_eq!(intent.check_level(change.level()), Err(refusal));
+
+        let removal = Command::RemoveNode { id: old.id, force: true };
+        intent.check_level(removal.level()).unwrap();
+        apply(&mut intent, &removal).unwrap();
+        intent.check_level(change.level()).unwrap();
+    }
+
+    #[test]
     fn a_command_that_is_refused_causes_no_rise() {
         let rise_for = |subnet| {
             let command = Command::CreateNetwork(create(1, "net", &[subnet]));
             State::without_secrets(at_first_level()).rise_for(&command)
         };
-        assert_eq!(rise_for("10.1.0.0/24"), Ok(Command::RaiseLevel(Level::BASE)));
+        assert_eq!(rise_for("10.1.0.0/24"), Ok(Command::RaiseLevel(Level::SEVENTH)));
         assert!(matches!(rise_for("192.0.2.0/24"), Err(IntentError::UnderlayOverlap { .. })));
     }
 

@@ -1,7 +1,7 @@
-//! How the [options of the cluster](ClusterOptions) are stored and changed. Nothing here names an option but `worker_ports`: it
-//! has the field and the command that 0b44f1c knows. All others share [`Cluster::later_options`] and [`Command::SetOptions`].
+//! How the [options of the cluster](ClusterOptions) are stored and changed. `worker_ports` has a field of its own, and all others
+//! share [`Cluster::later_options`].
 
-use overlay_api::model::{AllowedPorts, ClusterOptions, Level};
+use overlay_api::model::{AllowedPorts, ClusterOptions};
 
 use super::{Cluster, Command, Intent, IntentError};
 
@@ -27,14 +27,11 @@ impl Intent {
         self.cluster.as_ref().map(Cluster::options).unwrap_or_default()
     }
 
-    /// The command of the lowest level that gives the cluster these options. There is none if the cluster has them: a command
+    /// The command that gives the cluster these options. There is none if the cluster has them: a command
     /// that changes nothing would still raise the level.
     pub fn command_for(&self, wanted: ClusterOptions) -> Option<Command> {
         let change = wanted.differing_from(&self.options());
-        if change.level() >= Level::FIFTH {
-            return Some(Command::SetOptions(change));
-        }
-        change.worker_ports.map(|ports| Command::SetWorkerPorts(ports.into_limit()))
+        (!change.is_empty()).then_some(Command::SetOptions(change))
     }
 }
 
@@ -47,13 +44,11 @@ pub(super) fn set(intent: &mut Intent, change: &ClusterOptions) -> Result<bool, 
 
 #[cfg(test)]
 mod tests {
-    use overlay_api::model::Node;
     use serde_json::json;
 
     use super::*;
     use crate::cluster::codec;
-    use crate::cluster::intent::State;
-    use crate::fixtures::{apply, cluster, node};
+    use crate::fixtures::{apply, cluster};
 
     fn ports(text: &str) -> ClusterOptions {
         ClusterOptions::parse("worker_ports", text).unwrap()
@@ -78,10 +73,10 @@ mod tests {
     }
 
     #[test]
-    fn the_ports_of_workers_keep_the_command_and_the_field_of_0b44f1c() {
+    fn both_commands_for_the_ports_of_workers_store_the_same() {
         let (mut by_own, mut by_general) = (cluster(1), cluster(1));
         for (text, sent) in [("80,81", json!(["80-81"])), ("none", json!([])), ("all", json!(null))] {
-            let command = by_own.command_for(ports(text)).unwrap();
+            let command = Command::SetWorkerPorts(ports(text).worker_ports().into_limit());
             assert_eq!(json!(command), json!({ "SetWorkerPorts": sent }));
             apply(&mut by_own, &command).unwrap();
             let stored = json!(by_own.cluster);
@@ -92,18 +87,6 @@ mod tests {
                 assert_eq!(by_general, by_own);
             }
         }
-    }
-
-    #[test]
-    fn the_general_command_waits_for_all_nodes_to_have_the_fifth_level() {
-        let (mut intent, command) = (cluster(2), Command::SetOptions(ports("80")));
-        let upgraded = |n| Command::PutNode(Node { version: "0.2.0+1a2b3c4.level5".to_owned(), ..node(n) });
-        let rise = |intent: &Intent| State::without_secrets(intent.clone()).rise_for(&command);
-        apply(&mut intent, &upgraded(1)).unwrap();
-        let hostnames = vec!["host-2".to_owned()];
-        assert_eq!(rise(&intent), Err(IntentError::NodesNeedUpgrade { level: Level::FIFTH, hostnames }));
-        apply(&mut intent, &upgraded(2)).unwrap();
-        assert_eq!(rise(&intent), Ok(Command::RaiseLevel(Level::FIFTH)));
     }
 
     #[test]

@@ -37,19 +37,15 @@ pub struct ProbeAnswer {
 /// The result of a probe that was answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
-    /// `None` from a release without probes. Such a manager counts as linked, and as ready to vote.
-    pub answer: Option<ProbeAnswer>,
+    /// What the manager has said.
+    pub answer: ProbeAnswer,
     /// Whether the manager accepts new connections. A firewall may let only established ones pass.
     pub is_open: bool,
 }
 
 impl Probe {
-    fn is_link(&self) -> bool {
-        self.is_open && self.answer.as_ref().is_none_or(|answer| answer.reaches_you)
-    }
-
-    fn has_leader(&self) -> bool {
-        self.answer.as_ref().is_some_and(|answer| answer.has_leader)
+    const fn is_link(&self) -> bool {
+        self.is_open && self.answer.reaches_you
     }
 }
 
@@ -101,9 +97,9 @@ impl Leadership {
             return LeadDecision { may_campaign: voters == 1, ..LeadDecision::default() };
         }
         // Nobody can outrank a leader that has all links, so its followers need not probe each other.
-        let follows_the_best = leader.and_then(|leader| self.probes.get(&leader)).is_some_and(|probe| {
-            probe.is_link() && probe.answer.as_ref().is_none_or(|answer| answer.links >= voters)
-        });
+        let follows_the_best = leader
+            .and_then(|leader| self.probes.get(&leader))
+            .is_some_and(|probe| probe.is_link() && probe.answer.links >= voters);
         // Such a leader does not step down. If it falls silent, it has failed, and its link must not count until a probe times out.
         let best = if follows_the_best { leader } else { None };
         if let (Some(failed), None) = (std::mem::replace(&mut self.best_leader, best), leader) {
@@ -113,15 +109,15 @@ impl Leadership {
         self.probes.retain(|id, _| targets.contains(id));
 
         let would_vote =
-            |id: &&NodeId| **id == me || self.probes.get(id).is_some_and(|probe| !probe.has_leader());
+            |id: &&NodeId| **id == me || self.probes.get(id).is_some_and(|probe| !probe.answer.has_leader);
         let is_electable = leader.is_none()
             && configs.iter().all(|config| config.iter().filter(would_vote).count() > config.len() / 2);
-        let mut answers = self.probes.values().filter_map(|probe| probe.answer.as_ref());
+        let mut answers = self.probes.values().map(|probe| &probe.answer);
         let is_outranked = answers.any(|answer| answer.links > self.links().max(voters / 2));
         let should_yield = is_outranked && leader == Some(me);
         let lacks_links = !follows_the_best && self.links() <= voters / 2;
         let grace_period = if lacks_links { SHORT_GRACE_PERIOD } else { LONG_GRACE_PERIOD };
-        let is_left_out = leader.is_none() && self.probes.values().any(Probe::has_leader);
+        let is_left_out = leader.is_none() && self.probes.values().any(|probe| probe.answer.has_leader);
         let has_deferred = lasted(&mut self.electable_since, is_electable, now) >= DEFER_TIMEOUT;
         LeadDecision {
             may_campaign: is_electable && (!is_outranked || has_deferred),

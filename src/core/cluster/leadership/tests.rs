@@ -4,10 +4,8 @@ const fn id(number: u8) -> NodeId {
     NodeId::from_bytes([number; 16])
 }
 
-const OLDER: Probe = Probe { answer: None, is_open: true };
-
 const fn probe(has_leader: bool, reaches_you: bool, links: usize) -> Probe {
-    Probe { answer: Some(ProbeAnswer { has_leader, reaches_you, links }), is_open: true }
+    Probe { answer: ProbeAnswer { has_leader, reaches_you, links }, is_open: true }
 }
 
 /// Manager 1, with the probes of the managers from 2 on.
@@ -23,7 +21,6 @@ fn decide(manager: &mut Leadership, leader: Option<u8>, seconds: u64) -> LeadDec
 fn a_manager_campaigns_only_if_a_majority_has_no_leader() {
     let may_campaign = |probes: &[Probe]| decide(&mut manager(probes), None, 0).may_campaign;
     assert!(may_campaign(&[probe(false, true, 2)]));
-    assert!(may_campaign(&[OLDER]));
     assert!(!may_campaign(&[]));
     assert!(!may_campaign(&[probe(true, true, 3), probe(true, true, 3)]));
 }
@@ -51,7 +48,6 @@ fn a_leader_steps_down_only_for_a_manager_with_more_links() {
     assert_eq!(steps_down_at(&[probe(true, false, 2), probe(true, true, 3)]), Some(6));
     assert_eq!(steps_down_at(&[probe(true, true, 2)]), None, "the third is dead");
     assert_eq!(steps_down_at(&[probe(true, false, 1)]), None, "nobody else could be elected");
-    assert_eq!(steps_down_at(&[OLDER, OLDER]), None);
 }
 
 #[test]

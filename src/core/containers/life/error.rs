@@ -29,7 +29,7 @@ pub enum StepError {
     /// Docker still has a network that the cluster has removed.
     #[error("the cluster does not have this network")]
     NetworkRemoved,
-    /// The steps before this one are missing, as when a driver of 0.1.0 has begun the start.
+    /// The steps before this one are missing.
     #[error("the agent has reserved no address for this start of the container")]
     NotReserved,
     /// The step is of a later version.

@@ -1,4 +1,4 @@
-//! How an endpoint stores its stage. All of it is in labels, which agents and drivers of 0.1.0 keep and ignore.
+//! How an endpoint stores its stage. All of it is in labels.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -69,8 +69,8 @@ struct NodeNames {
 }
 
 impl Knowledge {
-    /// The update for somebody who has `before`, unless nothing has changed. Up to 0.3.0, a receiver takes no partial update.
-    pub fn update_since(&self, before: Option<&Self>, takes_partial: bool) -> Option<Update> {
+    /// The update for somebody who has `before`, unless nothing has changed.
+    pub fn update_since(&self, before: Option<&Self>) -> Option<Update> {
         fn changed<'a, T>(now: &'a Arc<T>, before: Option<&Arc<T>>) -> Option<&'a T> {
             before.is_none_or(|before| !Arc::ptr_eq(before, now)).then_some(&**now)
         }
@@ -80,7 +80,7 @@ impl Knowledge {
         if has_other_networks {
             nodes.extend(self.view.node_views().map(|(node, _)| node));
         }
-        let base = before.filter(|_| takes_partial && !has_other_networks);
+        let base = before.filter(|_| !has_other_networks);
         let names = |node| {
             let [old, new] = [base, Some(self)]
                 .map(|it| it.and_then(|it| it.view.node_view(node)).cloned().unwrap_or_default());
@@ -243,10 +243,10 @@ mod tests {
         let mut copy = None;
         let mut resolves = |world: &World| {
             let now = knowledge(world);
-            let bytes = codec::encode(&now.update_since(before.as_ref(), true).unwrap()).unwrap();
+            let bytes = codec::encode(&now.update_since(before.as_ref()).unwrap()).unwrap();
             let updated = codec::decode::<Update>(&bytes).unwrap().apply(copy.take());
             let Knowledge { intent, view, .. } = &*copy.insert(updated);
-            assert!(now.update_since(Some(&now), true).is_none() && intent.cluster.is_none());
+            assert!(now.update_since(Some(&now)).is_none() && intent.cluster.is_none());
             before = Some(now);
             let mut directory = Directory::default();
             directory.update(intent, view, world.me, &Arc::default());
@@ -275,14 +275,11 @@ mod tests {
         add(&mut world, 51);
         world.attachments.pop_first();
         world.view.node_view_mut(node_id(2)).endpoints.pop_first();
-        for (takes_partial, sent) in [(true, 1), (false, 50)] {
-            let update = knowledge(&world).update_since(Some(&before), takes_partial).unwrap();
-            assert_eq!(update.attachments.as_ref().unwrap().len(), sent);
-            assert_eq!(update.nodes[0].endpoints.len(), sent);
-            let copy = update.apply(Some(before.clone()));
-            assert_eq!(*copy.attachments, world.attachments);
-            assert!(copy.view.endpoints().eq(world.view.endpoints()));
-        }
+        let update = knowledge(&world).update_since(Some(&before)).unwrap();
+        assert_eq!((update.attachments.as_ref().unwrap().len(), update.nodes[0].endpoints.len()), (1, 1));
+        let copy = update.apply(Some(before));
+        assert_eq!(*copy.attachments, world.attachments);
+        assert!(copy.view.endpoints().eq(world.view.endpoints()));
     }
 
     #[test]
@@ -293,7 +290,7 @@ mod tests {
         let mut known = knowledge(&world);
         let mut sent_after = |world: &World| {
             let before = std::mem::replace(&mut known, knowledge(world));
-            known.update_since(Some(&before), true).unwrap().intent.map(|intent| intent.services.len())
+            known.update_since(Some(&before)).unwrap().intent.map(|intent| intent.services.len())
         };
         for (n, network, sent) in [(1, 1, None), (2, 0, Some(1))] {
             let service = bare_service(n, &[&networks[network]]);

@@ -26,7 +26,7 @@ use ipnet::IpNet;
 use overlay_api::model::{Attachment, Endpoint, EndpointId, NetworkId, NodeId, PolicyMode, SelectorKey};
 use serde::{Deserialize, Serialize};
 
-pub use self::review::{Answer, Question, Review};
+pub use self::review::{Question, Review};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::shared::SharedMap;

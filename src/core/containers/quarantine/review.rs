@@ -14,9 +14,6 @@ use crate::policies::{Identity, Selection};
 /// How many addresses one review has.
 const MAX_QUESTIONS: usize = 4096;
 
-/// An agent of 0.2.0 cannot be asked. If it takes part in gossip after this time, it has heard of an endpoint's end.
-const GOSSIP_TIME: Duration = Duration::from_secs(10);
-
 /// Asks a node whether its kernel knows a container under an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
@@ -24,15 +21,6 @@ pub struct Question {
     pub address: Address,
     /// The asker's endpoint that has the address now, and that the node may know.
     pub successor: Option<EndpointId>,
-}
-
-/// What a node has answered.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
-    /// It still knows former containers under these addresses.
-    Remembers(BTreeSet<Address>),
-    /// Its agent is there, but does not know the question.
-    TooOld,
 }
 
 /// One round of questions.
@@ -73,26 +61,22 @@ impl Quarantine {
         self.entries.is_empty()
     }
 
-    /// Takes the answers to a review; a node that has given none is left out. Returns whether any address is released.
+    /// Takes the addresses under which each node still knows former containers. A node that has not answered is left out. Returns
+    /// whether any address is released.
     pub fn settle(
         &mut self,
         known: &Knowledge<'_>,
         review: &Review,
-        answers: &BTreeMap<NodeId, Answer>,
+        answers: &BTreeMap<NodeId, BTreeSet<Address>>,
     ) -> bool {
         let holders = block_holders(known);
         let count = self.entries.len();
         let mut enforcers = BTreeMap::new();
-        let has_older_agent = answers.values().any(|answer| *answer == Answer::TooOld);
         for (Question { address, .. }, left) in review.questions.iter().zip(&review.left) {
             let Some(entry) = self.entries.get(address).filter(|entry| entry.left == *left) else { continue };
-            if has_older_agent && known.now.abs_diff(*left) < GOSSIP_TIME {
-                continue;
-            }
             let network = address.0;
             let may_remember = |node: &NodeId| match answers.get(node) {
-                Some(Answer::Remembers(addresses)) => addresses.contains(address),
-                Some(Answer::TooOld) => false,
+                Some(addresses) => addresses.contains(address),
                 None if self.has_missed(*node, entry) => false,
                 None => *enforcers
                     .entry((*node, network))

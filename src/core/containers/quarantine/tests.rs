@@ -73,7 +73,7 @@ impl Scene {
     }
 
     /// Each live node answers this.
-    fn review(&mut self, answer: &Answer) -> bool {
+    fn review(&mut self, answer: &BTreeSet<Address>) -> bool {
         let answers = self.alive.iter().map(|node| (*node, answer.clone())).collect();
         self.with(|quarantine, known| {
             let review = quarantine.review(known, Duration::ZERO);
@@ -100,7 +100,7 @@ impl Scene {
     }
 }
 
-const FORGOTTEN: Answer = Answer::Remembers(BTreeSet::new());
+const FORGOTTEN: BTreeSet<Address> = BTreeSet::new();
 
 #[test]
 fn an_address_returns_when_the_nodes_have_forgotten_its_endpoint() {
@@ -108,7 +108,7 @@ fn an_address_returns_when_the_nodes_have_forgotten_its_endpoint() {
     scene.start(11, 11);
     scene.end(11);
     assert_eq!(scene.offered(), [12, 13]);
-    assert!(!scene.review(&Answer::Remembers([scene.address(11)].into())));
+    assert!(!scene.review(&[scene.address(11)].into()));
     assert!(scene.review(&FORGOTTEN));
     assert_eq!(scene.offered(), [11, 12, 13]);
 }
@@ -191,16 +191,6 @@ fn an_address_of_a_removed_node_stays_in_quarantine_on_the_next_one() {
     scene.grant(1, 3);
     assert!(!scene.review(&FORGOTTEN));
     assert_eq!(scene.offered(), [11, 12, 13]);
-}
-
-#[test]
-fn an_older_agent_counts_after_gossip_has_had_its_time() {
-    let mut scene = Scene::new();
-    scene.start(11, 11);
-    scene.end(11);
-    assert!(!scene.review(&Answer::TooOld));
-    scene.world.now += Duration::from_secs(10);
-    assert!(scene.review(&Answer::TooOld));
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub use packet::{Arrival, Family, Route, TunnelInput};
 pub use tunnel::TunnelChange;
 pub use walk::Blocker;
 
-/// The comment of the agent's rule for the tunnel. Agents of 0.1.0 would remove a rule with the comment of their own rules.
+/// The comment of the agent's rule for the tunnel.
 const TUNNEL_COMMENT: &str = "overlayd-tunnel";
 
 /// One table of iptables or nftables.

@@ -120,7 +120,7 @@ kinds! {
         NodeCutOff = "node_cut_off", Error, "The host that examines reaches no other host.";
         AgentAway = "agent_away", Error, "The host answers, and its agent does not run or is not heard.";
         AgentFrozen = "agent_frozen", Error, "The agent runs, but does not answer.";
-        AgentTooOld = "agent_too_old", Error, "The node has gone back to a version below the cluster's level.";
+        AgentTooOld = "agent_too_old", Error, "A member is older than 0.6.0, and holds most changes up.";
         NotMember = "not_member", Error, "The host has not joined, was removed, is a clone, or lacks its address.",
             hides [NoManager, NoMajority];
         NodeUnknown = "node_unknown", Error,

@@ -36,7 +36,6 @@
 //! | `spares` | finds the spares that stand in, and those that could not |
 //! | `versions` | finds agents that do not support the cluster's level |
 //! | `clear_text` | finds public addresses in a cluster that does not encrypt |
-//! | `compat` | completes the findings in the status of an agent of version 0.1.0 |
 //! | `text` | names, lists and limits for texts |
 //!
 //! [`Report`]: crate::cluster::facts::Report
@@ -47,7 +46,6 @@ mod announced;
 mod bandwidth;
 mod blame;
 mod clear_text;
-mod compat;
 mod constraints;
 mod counters;
 mod drops;
@@ -92,7 +90,6 @@ use self::absent::{Absence, Absent};
 pub use self::agent::{AgentObservation, Certificate, ManagerContact};
 pub use self::announced::AnnouncedFaults;
 pub use self::bandwidth::{Policer, Saturation};
-pub use self::compat::findings_in;
 pub use self::counters::{AGENT_STALLED, Counters, Trend, UPTIME};
 pub use self::drops::drop_symptoms;
 pub use self::egress_ports::{PortPool, lack_of_ports, may_lack_ports};

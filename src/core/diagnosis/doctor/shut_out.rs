@@ -15,7 +15,7 @@ use crate::datapath::attempts::{Admission, Admissions};
 const MIN_EXCLUDED: u64 = 5;
 const MIN_DENIED: u64 = 3;
 
-/// Returns the symptoms, each with a node that drops the clients. A node of 0.5.0 does not say what it has seen, and may serve some.
+/// Returns the symptoms, each with a node that drops the clients. A node that does not say what it has seen may serve some.
 pub fn shut_out_symptoms(
     intent: &Intent,
     seen: &BTreeMap<NodeId, Option<Admissions>>,

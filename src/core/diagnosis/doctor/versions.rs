@@ -1,4 +1,4 @@
-//! Agents that do not support the cluster's level. Those of release 98b5dfd start all the same, and call themselves ready.
+//! Members that are older than the last release. They keep the cluster below level 7.
 
 use overlay_api::Finding;
 use overlay_api::model::Level;
@@ -6,24 +6,16 @@ use overlay_api::model::Level;
 use super::Examination;
 use super::kinds::FindingKind;
 use super::text::list;
+use crate::cluster::awaited::OLD_MEMBER_HINT;
 
 pub(super) fn finding(examination: &Examination<'_>) -> Option<Finding> {
-    let Examination { intent, view, alive, .. } = examination;
-    let level = intent.level();
-    // The managers do not accept such a version, so only the facts have it.
-    let too_old =
-        view.nodes().filter(|(node, fact)| alive.contains(node) && Level::of_version(&fact.version) < level);
-    let too_old = Vec::from_iter(too_old);
-    let place = examination.place(too_old.iter().map(|(node, _)| *node));
-    let evidence = too_old.iter().map(|(node, fact)| {
-        format!("{} supports only level {}", intent.hostname(*node), Level::of_version(&fact.version))
-    });
+    let too_old = Vec::from_iter(examination.intent.nodes_below(Level::SEVENTH));
+    let place = examination.place(too_old.iter().map(|node| node.id));
     (!too_old.is_empty()).then(|| Finding {
-        summary: format!("On {}, the agent does not support the cluster's level {level}", list(&place.nodes)),
-        evidence: evidence.collect(),
-        affected: "the node ignores the settings that need this level, and cannot work as a manager"
-            .to_owned(),
-        hint: "upgrade Overlay there again; nothing is lost".to_owned(),
+        summary: format!("On {}, the agent is older than 0.6.0", list(&place.nodes)),
+        evidence: too_old.iter().map(|node| format!("{} has {}", node.hostname, node.version)).collect(),
+        affected: "networks, services and policies cannot change".to_owned(),
+        hint: OLD_MEMBER_HINT.to_owned(),
         ..FindingKind::AgentTooOld.finding(place)
     })
 }

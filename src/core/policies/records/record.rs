@@ -1,4 +1,4 @@
-//! The records that nodes store and send. Nodes of 0.2.0 read them too, and write them without the fields that have a default.
+//! The records that nodes store and send. Old stored ones lack the fields that have a default.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,7 +33,7 @@ pub struct ConnectionReport {
 pub(in crate::policies) struct Watched {
     pub(in crate::policies) identity: Arc<Identity>,
     pub(in crate::policies) since: u64,
-    /// A record may come several times. What has passed comes last, because 0.2.0 keeps only the last.
+    /// A record may come several times. What has passed comes last.
     #[serde(rename = "talks")]
     pub(in crate::policies) records: Records,
     /// The names that it has looked up and that no rule can spell, such as `*.example.com` itself, each with the last time.

@@ -138,7 +138,7 @@ impl<'a> ContainerLabels<'a> {
         }
         let host_bits = label(ALLOW_FROM).and_then(|list| Prefix::warnings(list).into_iter().next());
         labels.extend(host_bits.map(|warning| (HOST_BITS_LABEL.to_owned(), warning)));
-        // The declaration has the preference, where nodes of 0.1.0 look for it.
+        // The preference is a field of the declaration.
         let prefer = change.prefer.take().unwrap_or_default();
         labels.extend(options::labels_of(&ServiceOptions::default().with(change)));
         let wait = label(reset_after::LABEL).map(reset_after::parse).transpose();

@@ -49,7 +49,7 @@ pub(super) fn usual_spelling(key: &str) -> String {
     ALIASES.iter().find(|(alias, _)| *alias == key).map_or(key, |(_, key)| key).replace('_', "-")
 }
 
-/// Returns the value of a label in a spelling that nodes of 0.5.0 read, such as `2m` for `2min`. Other values stay as they are.
+/// Returns the value of a label in the spelling that stored labels have, such as `2m` for `2min`. Other values stay as they are.
 pub fn stored_value(key: &str, value: &str) -> String {
     let time = |text: &str| Seconds::from_stored(text.trim()).err().and(text.parse::<Seconds>().ok());
     let rate = |text: &str| Bandwidth::from_stored(text).err().and(text.parse::<Bandwidth>().ok());

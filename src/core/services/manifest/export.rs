@@ -48,7 +48,6 @@ pub fn export(intent: &Intent, name: Option<&Name>) -> String {
                 .then(|| (policy.name.to_string(), Value::Map(policies::write(&policy)))),
         );
     }
-    // Earlier releases refuse the key.
     file.extend((!section.is_empty()).then(|| ("policies".to_owned(), Value::Map(section))));
     let mut section = Map::new();
     for mut address in intent.floating.values().cloned() {

@@ -27,7 +27,6 @@ pub struct Manifest {
 pub(super) struct ManifestSource {
     pub(super) file: String,
     pub(super) lines: Lines,
-    pub(super) text: String,
 }
 
 impl ManifestSource {

@@ -4,7 +4,6 @@
 //! | module | does |
 //! |---|---|
 //! | `file` | holds a manifest, and makes the errors that name its file, line and key |
-//! | `contents` | tells a client what a manifest asks for |
 //! | `entry` | reads one value |
 //! | `read` | reads the file, its networks and its services |
 //! | `policy_reader` | reads policies, also those of Compose files |
@@ -21,7 +20,6 @@
 //! | `existing` | compares a request to create something with what exists |
 
 mod changes;
-mod contents;
 mod embedded;
 mod entry;
 mod existing;
@@ -48,6 +46,6 @@ pub use export::export;
 pub use file::{Manifest, OWNER, decode};
 pub use misplaced::{COMPOSE_KEY, resembles_compose_key};
 pub use plan::{Plan, plan};
-pub use policies::{differences as policy_differences, of_policies};
+pub use policies::differences as policy_differences;
 pub use policy_reader::{PolicyReader, Strictness};
 pub use read::read;

@@ -7,15 +7,9 @@ use overlay_api::model::{Direction, Policy, PolicyMode, Rule};
 
 use super::policy_reader::AS_WRITTEN;
 use super::settings::item_differences;
-use crate::services::yaml::{self, Map, Value};
+use crate::services::yaml::{Map, Value};
 
 const DIRECTIONS: [Direction; 2] = [Direction::In, Direction::Out];
-
-/// Writes a manifest that has only these policies.
-pub fn of_policies(policies: &[Policy]) -> String {
-    let all = policies.iter().map(|policy| (policy.name.to_string(), Value::Map(write(policy))));
-    yaml::write(&Map::from_iter([("policies".to_owned(), Value::Map(all.collect()))]))
-}
 
 /// What must change, so that a policy is as wanted.
 pub fn differences(present: Option<&Policy>, wanted: &Policy) -> Vec<Difference> {

@@ -32,7 +32,7 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
     if value == Value::Null {
         return Err(invalid(format!("{file}: the file is empty"), EXAMPLE));
     }
-    let mut source = ManifestSource { file: file.to_owned(), lines, text: content.to_owned() };
+    let mut source = ManifestSource { file: file.to_owned(), lines };
     let mut name = None;
     let mut networks = Vec::new();
     let mut services = Vec::new();

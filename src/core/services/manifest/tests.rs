@@ -6,7 +6,7 @@ use proptest::sample::{select, subsequence};
 
 use super::settings::fields;
 use super::*;
-use crate::cluster::intent::{Batch, Command, Intent, State};
+use crate::cluster::intent::{Batch, Command, Intent};
 use crate::cluster::intent::{MAX_POLICIES, MAX_RULES};
 use crate::fixtures::{apply, attachment, cluster, create, create_service, network, node, publish, service};
 use crate::services::declared::Members;
@@ -94,9 +94,7 @@ impl Cluster {
     /// Returns what has changed, as `NAME RESULT`.
     fn run(&mut self, file: &str, prune: bool) -> Result<String, String> {
         let Plan { batch, objects, policies, .. } = self.plan(file, prune)?;
-        if batch.level() > Level::THIRD {
-            apply(&mut self.intent, &Command::RaiseLevel(batch.level())).unwrap();
-        }
+        apply(&mut self.intent, &Command::RaiseLevel(batch.level())).unwrap();
         let version = self.intent.version + u64::from(batch != Batch::default());
         // A proposal may arrive twice.
         for _ in 0..2 {
@@ -248,7 +246,6 @@ fn policies_are_applied_exported_and_pruned() {
                 - {from: [service=api, 'project=shop,tag.tier!=test'], ports: [5432, 8000-8999/udp]}\n  \
                 api: {for: service=api, mode: audit, out: [{to: 'dns:*.example.com'}, {to: 10.0.0.0/8 except 10.1.0.0/16}]}\n";
     let mut cluster = Cluster::new();
-    assert_eq!(cluster.plan(file, false).unwrap().batch.level(), Level::FIFTH);
     assert_eq!(cluster.apply(file).unwrap(), "db created, api created");
     assert_eq!(cluster.intent.policy("db").unwrap().all_rules().count(), 3);
     assert_eq!(Cluster::with(&export(&cluster.intent, None)).intent.policies, cluster.intent.policies);
@@ -424,15 +421,12 @@ fn a_batch_that_fails_at_its_end_changes_nothing() {
 }
 
 #[test]
-fn only_a_change_needs_level_3() {
+fn only_a_change_is_refused_beside_an_old_member() {
     let mut cluster = Cluster::with(SHOP);
-    let batch = Command::Batch(cluster.plan("networks: {b: }", false).unwrap().batch);
-    assert_eq!(
-        State::without_secrets(cluster.intent.clone()).rise_for(&batch),
-        Ok(Command::RaiseLevel(Level::THIRD))
-    );
-    apply(&mut cluster.intent, &Command::PutNode(node(2))).unwrap();
-    assert_eq!(cluster.apply(SHOP).unwrap(), "");
+    cluster.intent.cluster.as_mut().unwrap().level = Level::SIXTH;
+    let old = Node { version: "0.5.0+ce2c40d.level6".to_owned(), ..node(2) };
+    apply(&mut cluster.intent, &Command::PutNode(old)).unwrap();
+    assert_eq!(cluster.plan(SHOP, false).unwrap().batch, Batch::default());
     assert!(cluster.apply("networks: {b: }").unwrap_err().ends_with("do not support: host-2"));
 }
 

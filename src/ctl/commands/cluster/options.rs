@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clap::{Arg, ArgGroup, ArgMatches, Args, Command, FromArgMatches};
 use overlay_api::http::Extended;
-use overlay_api::model::{AllowedPorts, ClusterOption, ClusterOptions, Level};
+use overlay_api::model::{ClusterOption, ClusterOptions, Level};
 use overlay_api::{ClusterLevel, ClusterUpdate, Status, routes};
 
 use crate::client::Client;
@@ -57,7 +57,7 @@ Examples:
   overlayctl cluster update --worker-ports 80,443,8000-8999
   overlayctl cluster update --worker-ports none
   overlayctl cluster update --worker-ports all
-  overlayctl cluster update --level 7";
+  overlayctl cluster update --level 8";
 
 pub(super) fn update(
     client: &Client,
@@ -76,12 +76,10 @@ pub(super) fn update(
     Ok(())
 }
 
-/// The options that do not have their defaults. Up to level 4, they are in the status, and the agent may lack their route.
+/// The options that do not have their defaults.
 pub(in crate::commands) fn changed(client: &Client, status: &Status) -> Result<ClusterOptions, Error> {
-    if status.level >= Some(Level::FIFTH) {
-        return client.call(routes::CLUSTER_OPTIONS.request());
+    match status.level {
+        Some(_) => client.call(routes::CLUSTER_OPTIONS.request()),
+        None => Ok(ClusterOptions::default()),
     }
-    let mut options = ClusterOptions::default();
-    options.worker_ports = status.worker_ports.clone().map(AllowedPorts::from);
-    Ok(options)
 }

@@ -140,14 +140,6 @@ impl<'a> Clients<'a> {
             let answer =
                 self.manager.call(routes::CONFIRM_ENDPOINTS.request(&EndpointsConfirm::new(ids, serving)))?;
             if answer.missing.is_empty() {
-                if !answer.older.is_empty() {
-                    let nodes = list(&answer.older, 5);
-                    self.reporter.warn(format!(
-                        "the agent of {nodes} is older than 0.2.0, and may send clients to {} too early",
-                        container.name()
-                    ));
-                    thread::sleep(PROPAGATION_TIME);
-                }
                 return Ok(());
             }
             if Instant::now() > deadline {

@@ -5,24 +5,22 @@ use std::io::Write;
 use std::time::Duration;
 
 use overlay_api::model::{Name, Policy};
-use overlay_api::{Apply, PendingNode, PolicyEdits, PolicyRow, routes};
-use overlay_core::services::manifest;
-use overlay_deploy::compose::{POLICIES_KEY, PROJECT_LABEL, PolicyPlan};
+use overlay_api::{PendingNode, PolicyEdits, PolicyRow, routes};
+use overlay_deploy::compose::{PROJECT_LABEL, PolicyPlan};
 
 use super::hosts::Host;
 use crate::commands::policy::impact;
 use crate::commands::wait::confirm_latest;
 use crate::error::Error;
-use crate::list::unless_gone;
 use crate::output::warn;
 use crate::steps::Reporter;
 
 /// How long all nodes may take to enforce a change.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// All policies of the cluster. An older agent has none.
+/// All policies of the cluster.
 pub(super) fn all(manager: &Host) -> Result<Vec<PolicyRow>, Error> {
-    Ok(unless_gone(manager.call(routes::LIST_POLICIES.request()))?.unwrap_or_default())
+    manager.call(routes::LIST_POLICIES.request())
 }
 
 /// Checks that the managers will accept the policies, before anything changes.
@@ -53,11 +51,10 @@ pub(super) fn preview<'a>(
             None => edits.remove.push(name.clone()),
         }
     }
-    match unless_gone(manager.call(routes::EDIT_POLICIES.request(&edits))) {
-        Ok(Some(edited)) => edited
+    match manager.call(routes::EDIT_POLICIES.request(&edits)) {
+        Ok(edited) => edited
             .impact
             .map_or(Ok(()), |mut it| impact::show(manager.agent(), &mut it, is_dry_run, progress)),
-        Ok(None) => warn(&[impact::UNTOLD.to_owned()], progress),
         Err(error) => warn(&[format!("it is unknown what the change of policies does: {error}")], progress),
     }
 }
@@ -124,17 +121,6 @@ fn send(manager: &Host, put: &[Policy], remove: &[Name], dry_run: bool) -> Resul
     edits.remove = remove.to_vec();
     edits.dry_run = dry_run;
     edits.without_impact = true;
-    if let Some(edited) = unless_gone(manager.call(routes::EDIT_POLICIES.request(&edits)))? {
-        return Ok(edited.policies.into_iter().next().map(|row| row.pending_nodes).unwrap_or_default());
-    }
-    // An agent of 0.2.0 needs several requests.
-    if !put.is_empty() {
-        let content = manifest::of_policies(put);
-        let file = POLICIES_KEY.to_owned();
-        manager.call(routes::APPLY.request(&Apply { file, content, name: None, prune: false, dry_run }))?;
-    }
-    for name in remove {
-        unless_gone(manager.call(routes::REMOVE_POLICY.request(name.as_str())))?;
-    }
-    Ok(Vec::new())
+    let edited = manager.call(routes::EDIT_POLICIES.request(&edits))?;
+    Ok(edited.policies.into_iter().next().map(|row| row.pending_nodes).unwrap_or_default())
 }

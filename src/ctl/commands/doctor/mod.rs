@@ -106,7 +106,6 @@ pub(crate) fn outcome(diagnosis: &Diagnosis) -> Result<(), Error> {
 
 /// Names the services that depend on one host. That is no fault, so it changes no exit code.
 fn single_hosts(client: &Client) -> String {
-    // An agent of 0.1.0 lacks the route, and has no projects.
     let nodes = client.call(routes::LIST_NODE_DETAILS.request()).unwrap_or_default();
     let nodes = Vec::from_iter(nodes.into_iter().map(node_of));
     let services = without_failover(&Vec::from_iter(&nodes));

@@ -237,8 +237,6 @@ fn create(
     let find = || {
         let found = client.call(routes::LIST_NETWORKS.request())?.into_iter().find(|it| it.name == args.name);
         let Some(network) = found else { return Ok(None) };
-        // An older agent may have stored the labels, which mean nothing to it.
-        client.check_support(&routes::CREATE_NETWORK.request(&request))?;
         manifest::check_network(&network, &request)?;
         Ok(Some(network))
     };

@@ -10,7 +10,7 @@ use overlay_api::{ApiError, DirectedRule, ErrorCode, PolicyEdits, routes};
 use overlay_core::config::SizeLimit;
 use overlay_core::policies::check_spelling;
 
-use super::edit::{EditArgs, untold};
+use super::edit::EditArgs;
 use crate::client::Client;
 use crate::commands::for_each;
 use crate::error::Error;
@@ -184,22 +184,11 @@ pub(super) fn rm(
 ) -> Result<(), Error> {
     let mut edits = PolicyEdits::default();
     edits.remove = args.policies.iter().filter_map(|name| name.parse().ok()).collect();
-    let (mut edited, result) = match args.edit.send(client, edits) {
-        Err(error) if args.edit.may_fall_back(&error) => {
-            let (rows, result) =
-                for_each(&args.policies, |name| client.call(routes::REMOVE_POLICY.request(name)));
-            (untold(rows), result)
-        }
-        edited => {
-            let edited = edited?;
-            let is_missing =
-                |name: &&String| edited.policies.iter().all(|row| row.policy.name.as_str() != *name);
-            let missing = Vec::from_iter(args.policies.iter().filter(is_missing).cloned());
-            // The agent has the error for each of them.
-            let (_, result) = for_each(&missing, |name| client.call(routes::INSPECT_POLICY.request(name)));
-            (edited, result)
-        }
-    };
+    let mut edited = args.edit.send(client, edits)?;
+    let is_missing = |name: &&String| edited.policies.iter().all(|row| row.policy.name.as_str() != *name);
+    let missing = Vec::from_iter(args.policies.iter().filter(is_missing).cloned());
+    // The agent has the error for each of them.
+    let (_, result) = for_each(&missing, |name| client.call(routes::INSPECT_POLICY.request(name)));
     args.edit.explain(client, &mut edited, progress)?;
     args.edit.print(&edited, out)?;
     result.and_then(|()| args.edit.wait(client, progress))

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use clap::Args;
-use overlay_api::text::Hinted;
-use overlay_api::{ApiError, EditedPolicies, ErrorCode, PolicyEdits, PolicyImpact, PolicyRow, routes};
+use overlay_api::{EditedPolicies, PolicyEdits, PolicyImpact, PolicyRow, routes};
 use serde::Serialize;
 
 use super::impact;
@@ -43,31 +42,10 @@ struct Outcome<'a> {
 }
 
 impl EditArgs {
-    /// Makes the change. An agent of 0.2.0 can make only one change at a time, and no dry run.
+    /// Makes the change.
     pub(super) fn send(&self, client: &Client, mut edits: PolicyEdits) -> Result<EditedPolicies, Error> {
         edits.dry_run = self.dry_run;
-        let refusal = match client.call(routes::EDIT_POLICIES.request(&edits)) {
-            Err(error) if self.may_fall_back(&error) => error,
-            edited => return edited,
-        };
-        let row = match (&edits.create, &edits.update[..]) {
-            (Some(policy), _) => {
-                // That agent would take a slip.
-                let slip = |it: Hinted| ApiError::new(ErrorCode::Invalid, it.cause).hint(it.hint);
-                policy.check_slips(None).map_err(slip)?;
-                client.call(routes::CREATE_POLICY.request(policy))?
-            }
-            (None, [name]) if edits.open.is_empty() => {
-                client.call(routes::UPDATE_POLICY.request(name, &edits.change))?
-            }
-            _ => return Err(refusal),
-        };
-        Ok(untold(vec![row]))
-    }
-
-    /// Whether the agent may lack the route. If a policy is missing instead, the route of 0.2.0 says that again.
-    pub(super) fn may_fall_back(&self, error: &Error) -> bool {
-        !self.dry_run && matches!(error, Error::Api(error) if error.code == ErrorCode::NotFound)
+        client.call(routes::EDIT_POLICIES.request(&edits))
     }
 
     /// Prints the warnings and the impact, waits, and prints the result.
@@ -137,12 +115,4 @@ impl EditArgs {
     ) -> Result<(), Error> {
         self.show(client, self.send(client, edits)?, out, progress)
     }
-}
-
-/// The outcome of changes that an agent of 0.2.0 has made.
-pub(super) fn untold(policies: Vec<PolicyRow>) -> EditedPolicies {
-    let mut edited = EditedPolicies::default();
-    edited.warnings.extend((!policies.is_empty()).then(|| impact::UNTOLD.to_owned()));
-    edited.policies = policies;
-    edited
 }

@@ -14,10 +14,6 @@ use crate::output::{self, ago, printable};
 /// How many lines a list has at most.
 const MAX_LINES: usize = 20;
 
-/// The warning for a change of which the agent has told no impact.
-pub(crate) const UNTOLD: &str =
-    "it is unknown which connections this change denies or allows, because the agent is older than 0.3.0";
-
 /// Fills in the command that takes the change back, and prints all.
 pub(crate) fn show(
     client: &Client,

@@ -17,7 +17,6 @@ use overlay_api::model::Direction;
 use overlay_api::{PolicyCheck, PolicyRow, TraceQuery, Verdict, routes};
 use overlay_core::diagnosis::denial::fix_command;
 
-use super::existing::unless_older;
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Label, Part, Selector, Word};
@@ -92,7 +91,7 @@ pub(crate) fn run(
 }
 
 pub(super) fn all(client: &Client) -> Result<Vec<PolicyRow>, Error> {
-    unless_older(client.call(routes::LIST_POLICIES.request()))
+    client.call(routes::LIST_POLICIES.request())
 }
 
 const LS_EXAMPLES: &str = "\

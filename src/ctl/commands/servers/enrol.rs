@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use overlay_api::http::Extended;
-use overlay_api::model::{ClearText, ClusterOptions, HostAddress, Name, NodeId, Role};
+use overlay_api::model::{ClearText, ClusterOptions, HostAddress, Level, Name, NodeId, Role};
 use overlay_api::{ClusterInit, ClusterJoin, Diagnosis, JoinTokenQuery, ManagerState, NodeRole, routes};
 use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_deploy::servers::{Admission, Enrolment, NodeAddress, Prospect, ServerPlan, upgrade};
@@ -15,7 +15,6 @@ use super::packages::Candidates;
 use super::plan::{PlanArgs, refused};
 use super::watch::{await_health, diagnose, patiently};
 use crate::client::Client;
-use crate::client::release::V0_7_0;
 use crate::commands::cluster::options;
 use crate::commands::{context, doctor};
 use crate::context::{Contexts, KnownNode};
@@ -142,8 +141,8 @@ pub(in crate::commands) fn add(
     let rows = Vec::from_iter(details.iter().map(|node| node.row.clone()));
     let status = entry.call(routes::STATUS.request())?;
     let cluster = Prospect::of_nodes(rows, status.encryption).map_err(Error::Step)?;
-    let clear_text =
-        Some(options::changed(entry, &status)?.clear_text()).filter(|_| V0_7_0.is_in(&status.version));
+    let clear_text = Some(options::changed(entry, &status)?.clear_text())
+        .filter(|_| Level::of_version(&status.version) >= Level::EIGHTH);
     if !cluster.nodes.iter().any(|node| node.manager == Some(ManagerState::Leader)) {
         return Err(failure(
             "the managers have no leader, so no node can join",

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use overlay_api::model::Level;
 use overlay_api::text::{Hinted, list};
-use overlay_api::{ManagerState, NodeDetail, routes};
+use overlay_api::{ClusterLevel, ManagerState, NodeDetail, routes};
 use overlay_core::cluster::awaited;
 use overlay_core::cluster::intent::CLEAR_TEXT_HINT;
 use overlay_core::config::Config;
@@ -20,7 +21,6 @@ use super::packages::Candidates;
 use super::plan::{PlanArgs, refused};
 use super::watch::{await_health, diagnose};
 use crate::client::Client;
-use crate::client::release::V0_7_0;
 use crate::commands::cluster::encryption;
 use crate::commands::consent;
 use crate::error::{Error, failure};
@@ -65,6 +65,8 @@ pub(in crate::commands) fn upgrade(
             return Ok(());
         }
     }
+    upgrade::check_members(&entry.watchful().call(routes::LIST_NODES.request())?)
+        .map_err(|refusal| refused(vec![refusal], progress))?;
     let mut fleet = Fleet::default();
     let Unreached { mut dead_workers, others: mut unreached } =
         fleet.add_nodes(entry, &select(entry, args)?, progress);
@@ -98,6 +100,9 @@ pub(in crate::commands) fn upgrade(
         .iter()
         .map(|it| printable(&format!("this fault does not stop the upgrade: {}", it.summary)));
     warn(&Vec::from_iter(known), progress)?;
+    if level < Level::FIFTH {
+        warn_of_labels(entry, progress)?;
+    }
     let left_out = dead_workers.map(|dead| printable(&dead.to_string()));
     if let Some(dead) = &left_out {
         writeln!(progress, "warning: {dead}, and is left out")?;
@@ -124,7 +129,48 @@ pub(in crate::commands) fn upgrade(
     if let Some(dead) = &left_out {
         writeln!(out, "Left out: {dead}.")?;
     }
-    ask_about_clear_text(entry, args.plan.yes, out, progress)
+    let choice = ask_about_clear_text(entry, args.plan.yes, out, progress);
+    if args.all {
+        offer_level(entry, args.plan.yes, out, progress)?;
+    }
+    choice
+}
+
+fn warn_of_labels(entry: &Client, progress: &mut dyn Write) -> Result<(), Error> {
+    let networks = entry.call(routes::LIST_NETWORKS.request())?;
+    let services = entry.call(routes::LIST_SERVICES.request())?;
+    let networks = networks.iter().map(|it| ("network", &it.name, &it.labels));
+    let all = networks.chain(services.iter().map(|row| ("service", &row.service.name, &row.service.labels)));
+    let warnings =
+        all.filter_map(|(kind, name, labels)| upgrade::warning_of_labels(kind, name.as_str(), labels));
+    warn(&Vec::from_iter(warnings), progress)
+}
+
+/// Whether all members support the highest level.
+fn are_all_upgraded(entry: &Client) -> Result<bool, Error> {
+    let nodes = entry.call(routes::LIST_NODES.request())?;
+    Ok(nodes.iter().all(|node| Level::of_version(&node.version) >= Level::SUPPORTED))
+}
+
+/// Offers the rise to the highest level. It ends the way back, so `--yes` does not agree to it.
+fn offer_level(
+    entry: &Client,
+    yes: bool,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let level = Level::SUPPORTED;
+    if entry.call(routes::STATUS.request())?.level >= Some(level) || !are_all_upgraded(entry)? {
+        return Ok(());
+    }
+    out.flush()?;
+    let question = format!("Raise the cluster to level {level}? No node can go back to 0.6.0 then. [y/N] ");
+    if !yes && matches!(consent::answer(&question, progress)?.as_deref(), Some("y" | "yes")) {
+        entry.call(routes::RAISE_LEVEL.request(&ClusterLevel { level }))?;
+        return Ok(writeln!(out, "The cluster has level {level}.")?);
+    }
+    let command = format!("overlayctl cluster update --level {level}");
+    Ok(writeln!(out, "Each node can still go back. To complete the upgrade, run `{command}`.")?)
 }
 
 /// Lets the operator of a public cluster in clear choose. Neither `--yes` nor silence is a choice.
@@ -138,7 +184,7 @@ fn ask_about_clear_text(
     let Some(finding) = findings.find(|it| FindingKind::ClearText.is(&it.kind)) else { return Ok(()) };
     let fault = printable(&format!("{}: {}", finding.summary, finding.affected));
     // Only a cluster without earlier agents can store the choice of clear text.
-    if !entry.call(routes::LIST_NODES.request())?.iter().all(|node| V0_7_0.is_in(&node.version)) {
+    if !are_all_upgraded(entry)? {
         return warn(&[format!("{fault}; this command asks about it when all nodes are upgraded")], progress);
     }
     out.flush()?;
@@ -215,7 +261,6 @@ fn revive(
 fn select(entry: &Client, args: &UpgradeArgs) -> Result<Vec<NodeDetail>, Error> {
     let mut nodes = Vec::<NodeDetail>::new();
     let references = match args.all {
-        // An agent of the first release has no list of details.
         true => entry
             .watchful()
             .call(routes::LIST_NODES.request())?
@@ -252,21 +297,42 @@ mod tests {
     use crate::client::tests::{FakeAgent, http};
     use crate::tests::status_json;
 
+    fn nodes(version: &str) -> serde_json::Value {
+        json!([{
+            "id": "2b".repeat(16), "hostname": "n1", "this": true, "status": "ready", "availability": "active",
+            "manager": "leader", "addr": "198.18.0.1", "version": version,
+        }])
+    }
+
     /// The outcome of the question with `--yes`, and its warnings, if the only node has this version.
     fn with_yes(is_exposed: bool, version: &str) -> (Result<(), Error>, String) {
         let mut status: Status = serde_json::from_str(&status_json(true, "")).unwrap();
         status.findings.extend(is_exposed.then(|| FindingKind::ClearText.finding(Place::default())));
-        let nodes = json!([{
-            "id": "2b".repeat(16), "hostname": "n1", "this": true, "status": "ready", "availability": "active",
-            "manager": "leader", "addr": "198.18.0.1", "version": version,
-        }]);
-        let answers = [json!(status)].into_iter().chain(is_exposed.then_some(nodes));
+        let answers = [json!(status)].into_iter().chain(is_exposed.then(|| nodes(version)));
         let agent = FakeAgent::with_responses(answers.map(|it| http(200, &it.to_string())).collect());
         let mut progress = Vec::new();
         let outcome =
             ask_about_clear_text(&Client::new(&agent.socket()), true, &mut Vec::new(), &mut progress);
         assert!(agent.requests().iter().all(|request| request.starts_with("GET")));
         (outcome, String::from_utf8(progress).unwrap())
+    }
+
+    #[test]
+    fn the_rise_is_offered_when_all_nodes_are_upgraded_and_yes_does_not_take_it() {
+        for (level, version, is_offered) in [
+            (Level::SEVENTH, "0.7.0+1a2b3c4.level8", true),
+            (Level::SEVENTH, "0.6.0+eb28f16.level7", false),
+            (Level::EIGHTH, "0.7.0+1a2b3c4.level8", false),
+        ] {
+            let status =
+                Status { level: Some(level), ..serde_json::from_str(&status_json(true, "")).unwrap() };
+            let answers = [json!(status)].into_iter().chain((level < Level::EIGHTH).then(|| nodes(version)));
+            let agent = FakeAgent::with_responses(answers.map(|it| http(200, &it.to_string())).collect());
+            let mut out = Vec::new();
+            offer_level(&Client::new(&agent.socket()), true, &mut out, &mut Vec::new()).unwrap();
+            assert_eq!(String::from_utf8(out).unwrap().contains("cluster update --level 8"), is_offered);
+            assert!(agent.requests().iter().all(|request| request.starts_with("GET")));
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use overlay_api::{ConnectionStats, ErrorCode, NodeConnections, Outcomes, ServiceStats, routes};
+use overlay_api::{ConnectionStats, NodeConnections, Outcomes, ServiceStats, routes};
 use serde::Serialize;
 
 use crate::client::Client;
@@ -36,12 +36,8 @@ struct OfService<'a> {
 type Place = [String; 3];
 
 impl Connections {
-    /// An agent of version 0.1.0 has no such figures.
     pub(super) fn request(client: &Client) -> Result<Self, Error> {
-        match client.call(routes::CONNECTION_STATS.request()) {
-            Err(Error::Api(error)) if error.code == ErrorCode::NotFound => Ok(Self::default()),
-            stats => Ok(Self { stats: stats? }),
-        }
+        Ok(Self { stats: client.call(routes::CONNECTION_STATS.request())? })
     }
 
     pub(super) fn json<'a>(&'a self, service: &'a ServiceStats) -> ServiceJson<'a> {

@@ -156,8 +156,6 @@ fn create(
     let find = || {
         let intent = objects(client)?;
         let Some(service) = intent.service_named(&request.name) else { return Ok(None) };
-        // An older agent may have stored the labels, which mean nothing to it.
-        client.check_support(&routes::CREATE_SERVICE.request(&request))?;
         manifest::check_service(&intent, service, &request)?;
         Ok(Some(ServiceChanged { service: service.clone(), warnings: Vec::new() }))
     };

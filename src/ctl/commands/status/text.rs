@@ -8,7 +8,6 @@ use overlay_api::{
     CardStatus, DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, Offload,
     PeerWay, RoleStatus, Status, StatusReport, UnreachablePair,
 };
-use overlay_core::diagnosis::doctor::findings_in;
 
 use crate::commands::cluster::encryption;
 use crate::commands::doctor::findings;
@@ -26,7 +25,7 @@ pub(crate) fn status(
         .into_iter()
         .map(|(what, value)| format!("{:<11}{value}\n", format!("{what}:")))
         .collect();
-    text.push_str(&findings::section(&findings_in(status)));
+    text.push_str(&findings::section(&status.findings));
     if !status.evicted_flows.is_empty() {
         text.push_str("\nFlows in use that this node had to forget, because its flow table was full:\n");
         let rows =

@@ -3,7 +3,6 @@
 use overlay_api::EndpointAttach;
 
 use super::*;
-use crate::client::tests::{FakeAgent, http};
 
 const ENVIRONMENT: [(&str, &str); 5] = [
     ("CNI_COMMAND", "ADD"),
@@ -179,17 +178,6 @@ fn garbage_collection_keeps_what_the_runtime_names() {
     );
     assert_eq!(is_valid("cni.dev/valid-attachments", Value::Null), Some(false));
     assert_eq!(is_valid("other", Value::Null), None);
-}
-
-#[test]
-fn a_wildcard_alias_is_not_sent_to_an_agent_that_would_ignore_it() {
-    let agent = FakeAgent::with_responses(vec![http(200, &crate::tests::status_json(true, ""))]);
-    let config = json!({
-        "cniVersion": "1.0.0", "name": "mynet", "socket": agent.socket(), "runtimeConfig": { "aliases": ["*.app.test"] },
-    });
-    let failure = failure(&[], &config.to_string());
-    assert_eq!(failure.code, Code::Config);
-    assert!(failure.cause.contains("*.app.test") && failure.cause.contains("needs 0.2.0"), "{failure:?}");
 }
 
 #[test]

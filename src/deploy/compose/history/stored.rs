@@ -13,7 +13,7 @@ use crate::compose::{ProjectPlan, SurveyedHost, is_trusted, record_of, sha256};
 /// The content of a host's file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredHistory {
-    /// All that an `overlayctl` up to 0.4.0 reads and writes. Later ones fill it only on a host that may have all settings.
+    /// The whole history, in a file that an `overlayctl` up to 0.4.0 has written.
     #[serde(flatten)]
     plain: History,
     /// The history without any service's settings, as the text whose digest the managers keep.
@@ -134,13 +134,7 @@ impl History {
         let all = parts.flat_map(|part| part.settings.iter().filter(|(name, _)| part.has(name)));
         let settings: BTreeSet<String> =
             all.filter(|(name, text)| may_have(name, text)).map(|(_, text)| text.clone()).collect();
-        let mut plain = self.outline();
-        let outline = json!(plain).to_string();
-        plain.open(settings.iter());
-        if plain.parts_mut().any(|part| part.settings.len() < part.services.len()) {
-            plain = Self::default();
-        }
-        StoredHistory { plain, outline, settings }
+        StoredHistory { plain: Self::default(), outline: json!(self.outline()).to_string(), settings }
     }
 
     fn outline(&self) -> Self {

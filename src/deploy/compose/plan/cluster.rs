@@ -2,7 +2,7 @@
 
 use overlay_api::NetworkCreate;
 use overlay_api::model::Multicast;
-use overlay_api::model::{Endpoint, Level, Name, Network, Publish, Service};
+use overlay_api::model::{Endpoint, Name, Network, Publish, Service};
 use overlay_core::containers::docker_ports::HOST_BINDING;
 use overlay_core::services::declared::{check_obeyed, options_in};
 
@@ -218,10 +218,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Notes that a service leaves all of its networks, as when its only one gets another name.
-    ///
-    /// # Errors
-    /// An agent before 0.6.0 would take a new container for another application's, because an old one still runs.
-    pub(super) fn change_networks(self, plan: &mut ServicePlan<'a>) -> Result<(), ComposeError> {
+    pub(super) fn change_networks(self, plan: &mut ServicePlan<'a>) {
         let name = &plan.service.name;
         let is_left = |container: &ComposeContainer| {
             let mut declarations = self.cluster.endpoints_of(container).filter_map(Endpoint::declaration);
@@ -230,24 +227,10 @@ impl<'a> Planner<'a> {
                     && !it.networks.iter().any(|it| plan.networks.contains(it))
             })
         };
-        let hosts = self.hosts().filter(|(_, host)| host.containers_of(name).any(is_left)).count();
-        let Some(cluster_service) = plan.cluster_service.as_mut().filter(|_| hosts > 0) else {
-            return Ok(());
-        };
-        cluster_service.changes_networks = true;
-        let older = plan.hosts.iter().filter(|(host, it)| {
-            it.starts() && Level::of_version(&self.cluster.hosts[**host].node.version) < Level::SEVENTH
-        });
-        let older = Vec::from_iter(older.map(|(host, _)| *host));
-        if older.is_empty() || hosts == 1 && plan.stops_first.is_some() {
-            return Ok(());
+        let leaves_all = self.hosts().any(|(_, host)| host.containers_of(name).any(is_left));
+        if let Some(cluster_service) = plan.cluster_service.as_mut().filter(|_| leaves_all) {
+            cluster_service.changes_networks = true;
         }
-        let cause = format!(
-            "the agent of {} is older than 0.6.0, and cannot move it while it runs",
-            self.names(older)
-        );
-        let hint = format!("run `overlayctl compose down {name}` first, or `overlayctl node upgrade`");
-        Err(ComposeError::of_service(name, "networks", cause, hint))
     }
 
     /// Whether a service wants a port that another one of the project has.

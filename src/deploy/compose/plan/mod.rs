@@ -421,7 +421,7 @@ impl<'a> Planner<'a> {
         self.check_volumes(&mut plan)?;
         self.add_ports(&mut plan, earlier)?;
         self.take_claims(&mut plan, earlier)?;
-        self.change_networks(&mut plan)?;
+        self.change_networks(&mut plan);
         self.add_spares(&mut plan);
         Ok(plan)
     }

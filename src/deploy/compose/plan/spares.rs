@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use overlay_core::spares::{Assignment, can_run_spares};
+use overlay_core::spares::Assignment;
 
 use super::{ImageSource, Planner, ServicePlan};
 use crate::compose::project::Scale;
@@ -67,7 +67,7 @@ impl<'a> Planner<'a> {
                         .take(wanted),
                 );
             }
-            let lack = "no further host suits it, takes containers, and has Overlay 0.3.0 or newer";
+            let lack = "no further host suits it and takes containers";
             plan.spare_note = match chosen.len() {
                 0 => Some(format!("it gets no spare, because {}", blocker.as_deref().unwrap_or(lack))),
                 count if count < wanted => {
@@ -119,7 +119,6 @@ impl<'a> Planner<'a> {
             let host = &all[*index];
             !plan.runs_on(*index)
                 && host.takes_containers()
-                && can_run_spares(&host.node.version)
                 && (host.survey().is_none() || paths.iter().all(|path| self.has(host, path)))
         });
         let others = |host: &SurveyedHost| host.projects().assignments().count();

@@ -61,7 +61,7 @@ pub(super) fn misplaced(labels: &Value) -> Option<String> {
     Some(format!("{key} restricts nothing here"))
 }
 
-/// Respells the labels of all services, so that older hosts start the containers too.
+/// Respells the labels of all services, because another spelling would replace the containers.
 pub(super) fn respell(services: &mut Value) {
     for settings in services.as_object_mut().into_iter().flat_map(|all| all.values_mut()) {
         for (key, value) in settings.get_mut("labels").and_then(Value::as_object_mut).into_iter().flatten() {

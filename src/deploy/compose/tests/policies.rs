@@ -3,7 +3,6 @@
 use overlay_api::model::{Policy, PolicyMode};
 
 use super::*;
-use overlay_core::services::manifest;
 
 fn stage(policies: Value) -> Stage {
     let mut stage = Stage::new(json!({"web": {}, "db": {}}));
@@ -15,11 +14,10 @@ fn planned(stage: &Stage) -> PolicyPlan {
     stage.with_plan(|_, plan| plan.policies.clone()).unwrap()
 }
 
-/// Gives the cluster what the plan says, by way of a manifest.
+/// Gives the cluster what the plan says.
 fn carry_out(stage: &mut Stage) {
     let PolicyPlan { before, after, removed, .. } = planned(stage);
-    for step in [before, after] {
-        let policies = manifest::read("", &manifest::of_policies(&step)).unwrap().policies;
+    for policies in [before, after] {
         let stays =
             |it: &Policy| !removed.contains(&it.name) && policies.iter().all(|new| new.name != it.name);
         stage.cluster.policies.retain(stays);
@@ -124,8 +122,7 @@ fn a_slip_is_refused_but_not_in_an_earlier_release() {
     document["services"] = json!({"db": {"image": "app"}});
     let stored: ReleasePart =
         serde_json::from_value(json!({"outputs": [document.to_string(), ""], "folder": "/p"})).unwrap();
-    let policies = Vec::from_iter(stored.project().unwrap().policies.into_values());
-    assert_eq!(manifest::read("", &manifest::of_policies(&policies)).unwrap().policies, policies);
+    assert_eq!(stored.project().unwrap().policies.len(), 1);
 }
 
 #[test]

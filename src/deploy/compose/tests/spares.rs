@@ -131,7 +131,7 @@ fn the_plan_says_why_a_service_gets_no_spare() {
         assert!(told.starts_with(&format!("it gets no spare, because {cause}")), "{told}");
     }
     let mut stage = web("1");
-    "0.2.0+173ed4e".clone_into(&mut stage.cluster.hosts[1].node.version);
+    stage.cluster.hosts[1].node.availability = Availability::Drain;
     assert_eq!(stage.up_with_spares(), "+3");
     stage.cluster.hosts.remove(1);
     assert!(stage.up_with_spares().starts_with("-2 it gets no spare, because spares need three hosts"));

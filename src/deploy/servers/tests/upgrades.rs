@@ -6,7 +6,8 @@ use overlay_core::diagnosis::doctor::FindingKind;
 
 use super::*;
 use crate::servers::upgrade::{
-    NodeUpgrade, check_level, check_majority, faults_of_upgraded, new_faults, plan,
+    NodeUpgrade, check_level, check_majority, check_members, faults_of_upgraded, new_faults, plan,
+    warning_of_labels,
 };
 
 const OLD: &str = "0.3.0+20261201090000.99.gfffffff";
@@ -142,15 +143,40 @@ fn fewer_dead_nodes_are_no_new_fault() {
 #[test]
 fn no_node_goes_back_to_a_release_below_the_clusters_level() {
     for (version, level, is_allowed) in [
-        ("0.4.0-1", 5, true),
-        ("0.4.0-1", 6, false),
-        ("0.1.0", 5, false),
-        ("0.5.0", 6, true),
-        ("0.5.0", 7, false),
+        ("0.5.0", 6, false),
+        ("0.6.0-1", 2, true),
         ("0.6.0", 7, true),
         ("0.6.0", 8, false),
+        ("0.7.0", 8, true),
+        ("1.0.0", 8, true),
     ] {
         let upgrades = upgrade(&["deb 0.5.1 installed".to_owned()], version, true).unwrap();
         assert_eq!(check_level(&upgrades, Level(level)).is_ok(), is_allowed, "{version} at {level}");
     }
+}
+
+#[test]
+fn a_member_that_is_older_than_the_last_release_stops_the_upgrade() {
+    let row = |hostname: &str, version: &str| {
+        serde_json::from_value(serde_json::json!({
+            "id": "2b".repeat(16), "hostname": hostname, "this": false, "status": "down", "availability": "active",
+            "manager": null, "addr": "192.0.2.1", "version": version,
+        }))
+        .unwrap()
+    };
+    let nodes = [
+        row("n1", "0.7.0+1a2b3c4.level8"),
+        row("n2", "0.6.0+eb28f16.level7"),
+        row("n3", "0.5.0+ce2c40d.level6"),
+    ];
+    check_members(&nodes[..2]).unwrap();
+    let refusal = check_members(&nodes).unwrap_err();
+    assert!(refusal.cause.ends_with(": n3") && refusal.hint.contains("to 0.6.0 first"), "{refusal:#}");
+}
+
+#[test]
+fn labels_that_begin_to_count_are_named() {
+    let warning = |key: &str| warning_of_labels("service", "web", &[(key.to_owned(), "x".to_owned())].into());
+    assert!(warning("overlay.vip").unwrap().contains("overlay.vip of the service web"));
+    assert_eq!(warning("overlay.colour"), None);
 }

@@ -47,7 +47,7 @@ fn files_and_pins_of_others_stay_and_are_named() {
         let map = MapData::from_pin(pinned_maps(&bpf).join("FDB"))?;
         let beside_ours = format!("v{ABI_VERSION}/maps/THEIRS");
         let foreign = ["links/theirs:eth0", "pin", "tc/globals/FDB", "v2/maps/THEIRS", &beside_ours];
-        let earlier_release = ["links/tc_local:lo", "v3/maps/FDB", "v3/maps/VTEPS", "v3/maps/SOURCES"];
+        let earlier_release = ["v3/maps/FDB", "v3/maps/VTEPS", "v3/maps/SOURCES"];
         for pin in foreign.iter().chain(&earlier_release).map(|name| bpf.join(name)) {
             fs::create_dir_all(pin.parent().context("no parent")?)?;
             map.pin(pin)?;

@@ -50,7 +50,6 @@ fn a_leader_that_rejects_connections_is_replaced() {
 
 #[cfg(feature = "long")]
 mod long {
-    use overlay_harness::release;
 
     use super::*;
 
@@ -98,25 +97,5 @@ mod long {
             ensure!(changes_of_leader(n1) == before, "{}", n1.log());
             Ok(())
         });
-    }
-
-    /// The older manager has missed a change, so only the newer one can win.
-    #[test]
-    fn a_manager_is_elected_by_one_that_knows_no_probes() -> Result<()> {
-        let old = release("7b6202d")?.join("overlayd");
-        Lab::run(Topology::of(3), |lab| {
-            let [n1, n2, n3] = lab.nodes();
-            n1.install(old.clone());
-            n3.install(old);
-            form_voters(lab)?;
-            n3.kill()?;
-            create_network_eventually(n2, "missed")?;
-            n1.kill()?;
-            n3.start()?;
-            create_network_eventually(n3, "after")?;
-            ensure!(!n3.log().contains("handshake eof"), "{}", n3.log());
-            Ok(())
-        });
-        Ok(())
     }
 }

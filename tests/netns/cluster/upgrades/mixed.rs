@@ -1,4 +1,4 @@
-//! Nodes of a release share a cluster with today's. Each build has a manager and a worker, and each manager asks both nodes of the
+//! Nodes of the last release share a cluster with today's. Each build has a manager and a worker, and each manager asks both nodes of the
 //! other build. So every request between nodes, and every feature of level 5, crosses between the builds in both directions.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,7 +13,8 @@ use overlay_api::{
 use overlay_harness::client::{Conversation, ExpectedSource, is_closed};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{
-    EchoServer, ExternalNetwork, Lab, LabEndpoint, Node, Topology, Tunnel, eventually, goodput, release,
+    EchoServer, ExternalNetwork, LAST_RELEASE, Lab, LabEndpoint, Node, Topology, Tunnel, eventually, goodput,
+    release,
 };
 use serde_json::Value;
 
@@ -33,55 +34,11 @@ const BANDWIDTH: f64 = 4e6;
 const PARTNER_PORT: u16 = 443;
 
 #[test]
-fn nodes_of_eb28f16_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("eb28f16", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_ce2c40d_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("ce2c40d", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_ce2c40d_share_a_cluster_that_they_have_joined() {
-    share_a_cluster("ce2c40d", ["n2", "n4"]);
-}
-
-#[test]
-fn nodes_of_7b6202d_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("7b6202d", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_7b6202d_share_a_cluster_that_they_have_joined() {
-    share_a_cluster("7b6202d", ["n2", "n4"]);
-}
-
-#[test]
-fn nodes_of_9dd4d0e_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("9dd4d0e", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_9dd4d0e_share_a_cluster_that_they_have_joined() {
-    share_a_cluster("9dd4d0e", ["n2", "n4"]);
-}
-
-#[test]
-fn nodes_of_173ed4e_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("173ed4e", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_173ed4e_share_a_cluster_that_they_have_joined() {
-    share_a_cluster("173ed4e", ["n2", "n4"]);
-}
-
-fn share_a_cluster(commit: &str, former: [&str; 2]) {
+fn nodes_of_the_last_release_share_a_cluster() {
     Lab::run(Topology::of(4).without_capture(), |lab| {
-        let nodes @ [n1, n2, n3, n4] = lab.nodes();
-        let program = release(commit)?.join("overlayd");
-        for node in nodes.iter().filter(|node| former.contains(&node.name())) {
+        let [n1, n2, n3, n4] = lab.nodes();
+        let program = release(LAST_RELEASE)?.join("overlayd");
+        for node in [n1, n3] {
             node.install(program.clone());
         }
         let _tunnels = Tunnel::on_all(lab)?;
@@ -253,7 +210,7 @@ impl Crossing<'_> {
         let request = EndpointsConfirm::new(vec![backend.row.endpoint.id], true);
         eventually("all nodes know the backend", TIMEOUT, || {
             let confirmed = self.manager.ask(&routes::CONFIRM_ENDPOINTS.request(&request))?;
-            ensure!(confirmed.missing.is_empty() && confirmed.older.is_empty(), "{confirmed:?}");
+            ensure!(confirmed.missing.is_empty(), "{confirmed:?}");
             Ok(())
         })
     }

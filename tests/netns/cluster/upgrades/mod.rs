@@ -11,38 +11,99 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use overlay_api::model::Level;
 use overlay_api::{Backup, EndpointRow, NodeRow};
 use overlay_core::cluster::intent::State;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
-use overlay_harness::{EchoServer, ExternalNetwork, Lab, Node, Topology, binaries, command, eventually};
+use overlay_harness::{
+    EchoServer, ExternalNetwork, Lab, Netns, Node, Topology, binaries, command, eventually,
+};
 use serde_json::Value;
 
 use crate::services::mesh::{TARGET_PORT, targets, wait_for_backends};
-use crate::steps::TIMEOUT;
+use crate::steps::{TIMEOUT, create_network, expect_error, wait_for_finding};
 
 #[test]
 fn a_cluster_of_3b8f79e_comes_up_whole() {
-    Lab::run(Topology::of(4), |lab| comes_up_whole(lab, "3b8f79e", 2));
+    Lab::run(Topology::of(4), |lab| comes_up_whole(lab, "3b8f79e", Level::SEVENTH));
 }
 
 #[test]
 fn a_cluster_of_98b5dfd_comes_up_whole() {
-    Lab::run(Topology::of(4), |lab| comes_up_whole(lab, "98b5dfd", 2));
+    Lab::run(Topology::of(4), |lab| comes_up_whole(lab, "98b5dfd", Level::SEVENTH));
 }
 
-fn comes_up_whole(lab: &Lab, release: &str, level: u8) -> Result<()> {
+#[test]
+fn a_dead_member_of_an_old_release_holds_up_only_changes_and_the_level() {
+    Lab::run(Topology::of(4), |lab| {
+        let [n1, n2, n3, _] = lab.nodes();
+        let (upgraded, external) = ([n1, n2, n3], ExternalNetwork::of(lab)?);
+        unpack(lab, "98b5dfd")?;
+        let _containers = start_containers(lab)?;
+        upgraded.iter().try_for_each(|node| node.start())?;
+        upgraded.iter().try_for_each(|node| node.wait_ready(READY_TIMEOUT))?;
+        wait_for_backends(&external, &targets(&[n3], 8080), &["web2"])?;
+        lab.attach(n3, "back", "new", &[])?;
+        wait_for_finding(n2, "agent_too_old", "n4")?;
+        expect_error(n1, &["network", "create", "red"], &["n4", "to 0.6.0 first", "node rm --force"])?;
+        wait_for_level(&upgraded, Level::BASE)?;
+
+        n1.ctl(&["node", "rm", "--force", "n4"])?;
+        wait_for_level(&upgraded, Level::SEVENTH)?;
+        create_network(n1, "red", &[], &upgraded)
+    });
+}
+
+#[test]
+fn an_old_backup_rises_to_level_7_once_its_other_nodes_are_removed() {
+    Lab::run(Topology::of(1), |lab| {
+        let [node] = lab.nodes();
+        unpack(lab, "98b5dfd")?;
+        fs::remove_dir_all(node.state_dir())?;
+        node.start()?;
+        let backup = lab.folder().join("backup.json").display().to_string();
+        node.ctl(&["cluster", "restore", &backup, "--advertise-addr", &node.addr().to_string()])?;
+        node.wait_ready(READY_TIMEOUT)?;
+        for row in node.node_rows()?.iter().filter(|row| !row.this) {
+            node.ctl(&["node", "rm", "--force", &row.id.to_string()])?;
+        }
+        wait_for_level(&[node], Level::SEVENTH)
+    });
+}
+
+fn wait_for_level(nodes: &[&Node], level: Level) -> Result<()> {
+    nodes.iter().try_for_each(|node| {
+        eventually(&format!("{} has level {level}", node.name()), READY_TIMEOUT, || {
+            let found = node.status()?.level;
+            ensure!(found == Some(level), "{found:?}");
+            Ok(())
+        })
+    })
+}
+
+/// Makes the namespaces of a fixture's endpoints, each with a server.
+fn start_containers(lab: &Lab) -> Result<Vec<(EchoServer, Netns)>> {
+    let mut containers = Vec::new();
+    for (node, name) in
+        [("n2", "db2"), ("n4", "db4"), ("n1", "old1"), ("n2", "web2"), ("n3", "old3"), ("n4", "web4")]
+    {
+        let netns = lab.namespace(name)?;
+        symlink(format!("/run/netns/{}", netns.name()), lab.folder().join(node).join(name))?;
+        containers.push((EchoServer::start(&netns, name, TARGET_PORT)?, netns));
+    }
+    Ok(containers)
+}
+
+/// Starts a fixture's cluster, which must end at `level` without a command that needs it.
+fn comes_up_whole(lab: &Lab, release: &str, level: Level) -> Result<()> {
     let nodes @ [n1, n2, n3, n4] = lab.nodes();
     let external = ExternalNetwork::of(lab)?;
     unpack(lab, release)?;
-    let mut containers = Vec::new();
-    for (node, name) in [(n2, "db2"), (n4, "db4"), (n1, "old1"), (n2, "web2"), (n3, "old3"), (n4, "web4")] {
-        let netns = lab.namespace(name)?;
-        symlink(format!("/run/netns/{}", netns.name()), lab.folder().join(node.name()).join(name))?;
-        containers.push((EchoServer::start(&netns, name, TARGET_PORT)?, netns));
-    }
+    let containers = start_containers(lab)?;
     nodes.iter().try_for_each(|node| node.start())?;
     nodes.iter().try_for_each(|node| node.wait_ready(READY_TIMEOUT))?;
+    wait_for_level(&nodes, level)?;
 
     for node in nodes {
         for kind in ["node", "network", "service", "endpoint"] {
@@ -74,10 +135,7 @@ fn comes_up_whole(lab: &Lab, release: &str, level: u8) -> Result<()> {
     wait_for_backends(&external, &targets(&[n4], 8080), &["old1", "web2", "web4"])?;
 
     lab.attach(n3, "back", "new", &[])?;
-    agreed_state(lab, &[n1, n2, n3])?;
-    let status = n4.ctl(&["status"])?;
-    ensure!(status.contains(&format!("in a cluster of level {level}")), "{status}");
-    Ok(())
+    agreed_state(lab, &[n1, n2, n3]).map(drop)
 }
 
 /// Puts the nodes' state directories and the other files of a fixture into the lab's folder.

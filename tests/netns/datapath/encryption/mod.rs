@@ -19,8 +19,6 @@ mod long_nat;
 mod long_shortcuts;
 #[cfg(any(feature = "long", feature = "kernels"))]
 mod long_translation;
-#[cfg(feature = "long")]
-mod long_upgrade;
 mod public;
 mod tap;
 mod translation;
@@ -183,10 +181,7 @@ fn turn_on_and_off(lab: &Lab) -> Result<()> {
     if !tunnels[1].is_in_kernel() {
         expect_error(n1, &["cluster", "encryption", "on"], &["n2 cannot encrypt", "wireguard-go"])?;
         let status = n1.status()?;
-        ensure!(
-            status.encryption == EncryptionState::Off && status.level.is_some_and(|it| it.is_base()),
-            "{status:?}"
-        );
+        ensure!(status.encryption == EncryptionState::Off, "{status:?}");
     }
     tunnels[1].start()?;
     application.keeps_connections(|| {

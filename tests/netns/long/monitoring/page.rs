@@ -7,12 +7,12 @@ use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
 use overlay_harness::client::is_closed;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{EchoServer, Lab, Node, Topology, eventually, release};
+use overlay_harness::{EchoServer, Lab, Node, Topology, eventually};
 
 use super::Application;
 use super::browser::Browser;
 use crate::datapath::reachability::filter;
-use crate::diagnosis::dashboard::{get, open_dashboard};
+use crate::diagnosis::dashboard::open_dashboard;
 use crate::services::mesh::TARGET_PORT;
 
 /// A host name that must stay text.
@@ -198,27 +198,6 @@ fn a_wide_map_can_be_read_on_a_phone() {
         browser.click("#map [name=fit]")?;
         ensure!(smallest_text()? < 9.9);
         browser.expect_no_errors()
-    });
-}
-
-#[test]
-fn the_page_says_that_a_node_is_too_old_to_report() {
-    Lab::run(Topology::of(2), |lab| {
-        let [old, new] = lab.nodes();
-        old.install(release("98b5dfd")?.join("overlayd"));
-        new.start()?;
-        let desk = lab.namespace("desk")?;
-        let (_command, url) = open_dashboard(&desk, new, &[])?;
-        let metrics = get(&desk, &format!("{url}metrics"), &[])?;
-        ensure!(metrics.contains(r#"overlay_ready{node="n2"} 0"#), "outside a cluster: {metrics}");
-        get(&desk, &format!("{url}overview.json"), &[])?;
-        new.stop()?;
-        lab.form_cluster()?;
-        eventually("the page names the reason", READY_TIMEOUT, || {
-            let overview = get(&desk, &format!("{url}overview.json"), &[])?;
-            ensure!(overview.contains("its agent is older"), "{overview}");
-            Ok(())
-        })
     });
 }
 

@@ -6,12 +6,12 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{
-    ExternalNetwork, Lab, Machine, System, Topology, Tunnel, binaries, command, eventually, release,
+    ExternalNetwork, LAST_RELEASE, Lab, Machine, System, Topology, Tunnel, binaries, command, eventually,
+    release,
 };
 
 use super::{PATIENCE, Stage, page, under_load, while_asking};
 
-const FORMER_RELEASE: &str = "eb28f16";
 const FLOATING_IP: &str = "198.51.100.50";
 
 const FILE: &str = r#"
@@ -137,7 +137,7 @@ fn an_encrypted_cluster_with_dead_workers_is_upgraded_under_load_and_the_former_
 #[test]
 #[ignore = "it writes the fixture of a new release"]
 fn write_the_fixture_of_a_project() {
-    let file = binaries::workspace().join(format!("tests/fixtures/{FORMER_RELEASE}-project.tar.gz"));
+    let file = binaries::workspace().join(format!("tests/fixtures/{LAST_RELEASE}-project.tar.gz"));
     assert!(!file.exists(), "{} belongs to a release, and never changes", file.display());
     with_project(Cluster::Plain, |lab, stage| {
         let folder = lab.folder().join("fixture");
@@ -160,7 +160,7 @@ fn write_the_fixture_of_a_project() {
 
 /// Gives the laptop this build's `overlayctl`, the former one as `/root/former`, and both packages.
 fn equip_laptop(stage: &Stage<3>) -> Result<()> {
-    let former = release(FORMER_RELEASE)?;
+    let former = release(LAST_RELEASE)?;
     stage.laptop.become_laptop_for(&stage.hosts)?;
     stage.laptop.copy(&former.join("overlayctl"), "/root/former")?;
     stage.laptop.copy(&former.join("overlayd.deb"), "/root/former.deb")?;
@@ -186,7 +186,7 @@ fn add_dead_workers(lab: &Lab, stage: &Stage<3>) -> Result<()> {
     let mut tunnels = workers.iter().map(Tunnel::configure).collect::<Result<Vec<_>>>()?;
     tunnels.iter_mut().try_for_each(Tunnel::start)?;
     for worker in workers {
-        worker.install(release(FORMER_RELEASE)?.join("overlayd"));
+        worker.install(release(LAST_RELEASE)?.join("overlayd"));
         worker.start()?;
         worker.join_cluster(token.trim(), manager)?;
         worker.wait_ready(READY_TIMEOUT)?;
@@ -210,7 +210,7 @@ enum Cluster {
 /// A spare needs three hosts. The fourth node is the laptop, and two more are free for workers.
 fn with_project(cluster: Cluster, test: impl FnOnce(&Lab, &mut Stage<3>) -> Result<()>) {
     Lab::run(Topology::of(6).without_capture(), |lab| {
-        let (former, external) = (release(FORMER_RELEASE)?, ExternalNetwork::of(lab)?);
+        let (former, external) = (release(LAST_RELEASE)?, ExternalNetwork::of(lab)?);
         let [hosts @ .., laptop]: [_; 4] = Machine::boot_all(lab, System::Sid)?;
         let mut stage = Stage { laptop, hosts, external };
         for host in &stage.hosts {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use overlay_api::Diagnosis;
-use overlay_harness::{eventually, release};
+use overlay_harness::eventually;
 
 use crate::steps::TIMEOUT;
 
@@ -19,9 +19,6 @@ services:
 volumes: {data: }
 "#;
 
-/// The last release that keeps no record.
-const WITHOUT_RECORD: &str = "9dd4d0e";
-
 const DB_IS_DOWN: &str = "The service db of the project shop is down";
 
 #[test]
@@ -36,9 +33,6 @@ fn doctor_names_what_should_run_and_no_removal_loses_data_silently() {
         lose_the_host(stage)?;
         remove_the_host(stage)?;
 
-        stage.laptop.copy(&release(WITHOUT_RECORD)?.join("overlayctl"), "/root/former")?;
-        stage.sh("/root/former compose up --scale web=2")?;
-        await_findings(stage, &[])?;
         let left = stage.sh("compose down --volumes >/dev/null 2>&1; overlayctl node inspect n1 n3")?;
         ensure!(!left.contains("shop"), "{left}");
         Ok(())

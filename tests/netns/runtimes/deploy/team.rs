@@ -1,7 +1,6 @@
 //! Root, a colleague and a CI job work on the same projects.
 
 use anyhow::{Context as _, Result, ensure};
-use overlay_harness::release;
 
 use super::{Stage, write};
 
@@ -29,13 +28,9 @@ services:
 secrets: {token: {file: token}}
 "#;
 
-/// The last release that keeps a project's files for one account.
-const WITHOUT_SHARING: &str = "9dd4d0e";
-
 #[test]
 fn accounts_share_projects_and_a_failed_login_changes_nothing() {
     Stage::run(|stage| {
-        stage.laptop.copy(&release(WITHOUT_SHARING)?.join("overlayctl"), "/usr/local/bin/former")?;
         stage.laptop.add_account("ann", &stage.hosts)?;
         stage.laptop.add_account("ci", &[])?;
         write(&stage.laptop, "/srv/compose.yaml", FILE)?;
@@ -66,10 +61,8 @@ fn a_job_deploys_after_root(stage: &Stage) -> Result<()> {
     let page = page.replace("192.0.2.2", &n2).replace("192.0.2.1 ", &format!("{n1} "));
     let page = page.replace("useradd --create-home --groups docker ci", ADD_CI);
     let blocks = Vec::from_iter(page.split("```sh\n").skip(1).filter_map(|it| it.split("```").next()));
-    stage.sh(&format!(
-        "former compose up; {} install -o ci ci-key ci-known-hosts ~ci; rm -r ~ci/.ssh",
-        blocks[0]
-    ))?;
+    stage
+        .sh(&format!("compose up; {} install -o ci ci-key ci-known-hosts ~ci; rm -r ~ci/.ssh", blocks[0]))?;
     let job = format!(
         "SSH_KEY=$(cat ~/ci-key) KNOWN_HOSTS=$(cat ~/ci-known-hosts); echo edit >rows/row; {}",
         blocks[1]
@@ -118,11 +111,13 @@ fn a_hanging_inspection_hides_no_writer(stage: &Stage) -> Result<()> {
 }
 
 fn all_deploy_after_a_colleague(stage: &Stage) -> Result<()> {
-    let first = "overlayctl context create production n2; former compose -p blog up; compose -p wiki up db";
+    // Version 0.3.0 has kept a project's files there.
+    let home = "umask 077; mkdir -p ~/.local/state/overlay-compose/blog";
+    stage.hosts.iter().try_for_each(|host| host.run_as("ann", home).map(drop))?;
+    let first = "overlayctl context create production n2; compose -p blog up; compose -p wiki up db";
     expect(stage, "ann", first, &["blog is deployed", "wiki is deployed"])?;
-    expect(stage, "ann", "former compose -p wiki up db", &["is up to date"])?;
     stage.hosts[0].run("ls -d ~ann/.local/state/overlay-compose/blog /var/lib/overlay-compose/wiki")?;
-    stage.sh("former compose -p blog up")?;
+    stage.sh("compose -p blog up")?;
     let back = "compose -p blog rollback; compose -p blog exec web cat /run/secrets/token";
     expect(stage, "ann", back, &["secret-of-ann"])?;
     expect(stage, "ci", back, &["secret-of-root"])?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::{FlowRow, FlowScope, FlowState};
-use overlay_harness::{ExternalNetwork, Lab, Node, Topology, Tunnel, binaries, eventually, release};
+use overlay_harness::{ExternalNetwork, Lab, Node, Tunnel, eventually};
 use socket2::{Domain, SockRef, Socket, Type};
 
 use super::vanish;
@@ -152,23 +152,4 @@ fn dead_clients_keep_nobody_out_in_xdp() {
 #[test]
 fn dead_clients_keep_nobody_out_of_an_encrypted_cluster() {
     ten_tables_of_clients_pass(Hook::Tc, true);
-}
-
-#[test]
-fn a_full_table_of_9dd4d0e_recovers_by_the_upgrade() {
-    Lab::run(Topology::of(3).without_capture(), |lab| {
-        let former = release("9dd4d0e")?.join("overlayd");
-        lab.all_nodes().iter().for_each(|node| node.install(former.clone()));
-        let mut site = Site::start(lab)?;
-        let refusal = site.serve(10 * FLOWS).err().context("the former release has served all clients")?;
-        println!("the former release has failed: {refusal:#}");
-        for node in site.nodes {
-            node.stop()?;
-            node.install(binaries::overlayd()?);
-            node.start()?;
-            node.wait_ready(3 * TIMEOUT)?;
-        }
-        site.serve(2 * FLOWS)?;
-        site.expect_only_the_living()
-    });
 }

@@ -102,12 +102,12 @@ impl RaftNetworkFactory<SimulatedTypeConfig> for NetworkPort {
 }
 
 impl Prober for NetworkPort {
-    async fn ask(&self, to: NodeId) -> Option<Option<ProbeAnswer>> {
+    async fn ask(&self, to: NodeId) -> Option<ProbeAnswer> {
         let (from, contact) = (self.me, self.network.0.lock().unwrap().contacts.get(&to)?.clone());
         let answer = async move |raft: Raft<SimulatedTypeConfig>| {
             elections::answer(&raft, &contact, from).await.map_err(RaftError::<NodeId>::Fatal)
         };
-        SimulatedRaftClient { port: self.clone(), to }.call(answer).await.ok().map(Some)
+        SimulatedRaftClient { port: self.clone(), to }.call(answer).await.ok()
     }
 
     async fn knock(&self, to: NodeId) -> bool {

@@ -38,8 +38,7 @@ const REST: u32 = 20;
 /// The number of frames that may wait for the gateway.
 const QUEUE_SIZE: usize = 256;
 
-/// The socket on which the agent waits for the standby. It must be open whenever the local API is: otherwise the standby takes the
-/// agent for one of version 0.1.0, and lets the device go.
+/// The socket on which the agent waits for the standby.
 #[derive(Clone)]
 pub struct Port(Option<Arc<UnixListener>>);
 
@@ -257,7 +256,7 @@ impl Task {
             bail!("it has another version");
         }
         let mut sent = None;
-        self.update(&mut writer, hello, &mut sent).await?;
+        self.update(&mut writer, &mut sent).await?;
         info!(version = hello.version, "a standby for DNS has the names");
         serving.mark_changed();
         let mut due = Instant::now();
@@ -266,22 +265,17 @@ impl Task {
                 Ok(()) = serving.changed() => link::send(&mut writer, &ToStandby::Serving).await?,
                 () = async { sleep_until(due).await; live.changed().await } => {
                     let start = Instant::now();
-                    self.update(&mut writer, hello, &mut sent).await?;
+                    self.update(&mut writer, &mut sent).await?;
                     due = start + (start.elapsed() * REST).min(TIMEOUT);
                 }
-                _ = stop.clone() => return self.update(&mut writer, hello, &mut sent).await,
+                _ = stop.clone() => return self.update(&mut writer, &mut sent).await,
             }
         }
     }
 
-    async fn update(
-        &self,
-        writer: &mut WriteHalf<'_>,
-        hello: &Hello,
-        sent: &mut Option<Knowledge>,
-    ) -> Result<()> {
+    async fn update(&self, writer: &mut WriteHalf<'_>, sent: &mut Option<Knowledge>) -> Result<()> {
         let Some(now) = self.live.knowledge().filter(|it| !it.lacks_facts) else { return Ok(()) };
-        if let Some(update) = now.update_since(sent.as_ref(), hello.takes_partial) {
+        if let Some(update) = now.update_since(sent.as_ref()) {
             link::send(writer, &ToStandby::Names(Box::new(update))).await?;
         }
         *sent = Some(now);

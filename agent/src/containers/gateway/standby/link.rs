@@ -27,9 +27,6 @@ pub(super) struct Hello {
     pub(super) netns: u64,
     /// Whether an agent has started it, and no supervisor.
     pub(super) is_spawned: bool,
-    /// Whether it understands an [`Update`] with only the changed endpoints.
-    #[serde(default)]
-    pub(super) takes_partial: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -54,7 +51,7 @@ pub(super) enum ToStandby {
 impl Hello {
     pub(super) fn of_this_process(is_spawned: bool) -> Self {
         let netns = std::fs::metadata("/proc/self/ns/net").map_or(0, |file| file.ino());
-        Self { version: version::current().to_owned(), netns, is_spawned, takes_partial: true }
+        Self { version: version::current().to_owned(), netns, is_spawned }
     }
 }
 

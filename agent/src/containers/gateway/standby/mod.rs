@@ -8,11 +8,9 @@
 //! |---|---|
 //! | `link` | the messages between the two |
 //! | `keeper` | the agent's side: it keeps one standby informed, and starts one if nobody else does |
-//! | `compat` | takes the device and the names from an agent of version 0.1.0, which knows no standby |
 //! | `process` | the standby's side |
 //! | `replies` | adds the routing rules of a container that gets a second interface while the agent is away |
 
-mod compat;
 mod keeper;
 mod link;
 mod process;

@@ -15,16 +15,15 @@ use overlay_core::config::Config;
 use overlay_core::containers::names::Knowledge;
 use overlayd_kernel::process::descriptors;
 use overlayd_kernel::tap::Tap;
-use rustix::process::Pid;
 use sd_notify::NotifyState;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::link::{self, Hello, ToAgent, ToStandby};
-use super::{compat, replies};
+use super::replies;
 use crate::containers::gateway::resolver::{Resolver, Settings, Source};
 use crate::containers::gateway::server::{MAX_FRAME, Server};
 
@@ -38,8 +37,6 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const CONFIRMATIONS: u32 = 3;
 /// The pause after a dismissal.
 const DISMISSED_PAUSE: Duration = Duration::from_secs(5);
-/// How often it reads the names of an agent of version 0.1.0.
-const BORROW_INTERVAL: Duration = Duration::from_secs(10);
 /// How long it waits for other resolvers before it lets the device go. Further queries wait meanwhile.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the standby waits for the agent to answer a ping before it takes over. That and the pause between two pings is the longest
@@ -63,8 +60,6 @@ struct Standby {
 enum Release {
     /// The agent has said why.
     Dismissed(String),
-    /// An agent runs that knows no standby, and wants the device for itself.
-    EarlierAgent,
     /// No agent has left its socket, as after `overlayd cleanup`.
     NoAgent,
 }
@@ -106,63 +101,25 @@ pub async fn run(config: Config, is_spawned: bool) -> Result<()> {
 
 impl Standby {
     async fn run(&mut self) -> Result<()> {
-        // An upgrade waits for this before it stops the agent.
-        let mut lender = self.borrow().await;
         sd_notify::notify(&[NotifyState::Ready])?;
         loop {
-            while let Some(agent) = lender {
-                let is_gone = timeout(BORROW_INTERVAL, async {
-                    while compat::find(&self.config).await == Some(agent) {
-                        sleep(CONNECT_INTERVAL).await;
-                    }
-                });
-                lender = if is_gone.await.is_ok() { None } else { self.borrow().await };
-            }
             let release = self.stand_by().await;
-            let config = self.config.clone();
-            if matches!(release, Release::EarlierAgent) && self.server.is_some() {
-                self.serve_alone(compat::wait_until_ready(&config)).await;
-                info!("the agent is of a version without a standby, and gets the device");
-            }
             if let Some(mut server) = self.server.take() {
                 drop(timeout(DRAIN_TIMEOUT, server.finish()).await);
             }
             self.names.send_replace(None);
-            if matches!(release, Release::EarlierAgent) {
-                // The tasks that had the device end when this one waits.
-                tokio::task::yield_now().await;
-                compat::nudge(&config).await;
+            if self.is_spawned {
+                return Ok(());
             }
-            match release {
-                _ if self.is_spawned => return Ok(()),
-                Release::Dismissed(why) => {
-                    warn!(
-                        why,
-                        hint = "run one standby, in the host's network",
-                        "the agent has dismissed this standby"
-                    );
-                    sleep(DISMISSED_PAUSE).await;
-                }
-                // After a rollback, nothing would ever stop it.
-                Release::EarlierAgent if is_replaced(&self.program) => return Ok(()),
-                Release::EarlierAgent => lender = self.borrow().await,
-                Release::NoAgent => {}
+            if let Release::Dismissed(why) = release {
+                warn!(
+                    why,
+                    hint = "run one standby, in the host's network",
+                    "the agent has dismissed this standby"
+                );
+                sleep(DISMISSED_PAUSE).await;
             }
         }
-    }
-
-    /// Prepares to stand in for an agent of version 0.1.0, if one runs, and returns its process.
-    async fn borrow(&mut self) -> Option<Pid> {
-        let agent = compat::find(&self.config).await?;
-        let borrowed = compat::borrow(&self.config, agent).await.and_then(|(tap, names)| {
-            let resolver = Resolver::new((&self.config).into(), Source::Copy(self.names.subscribe()))?;
-            self.server = Some(Server::new(Arc::new(tap), Arc::new(resolver)));
-            Ok(self.names.send_replace(Some(names)))
-        });
-        if let Err(error) = borrowed {
-            debug!("cannot stand by for the agent: {error:#}");
-        }
-        Some(agent)
     }
 
     /// Serves one agent after the other.
@@ -295,21 +252,15 @@ async fn connect(
     hello: &Hello,
 ) -> Result<(UnixStream, Tap, Settings), Release> {
     let mut without_socket = 0;
-    let mut with_earlier_agent = 0;
     loop {
         match UnixStream::connect(config.standby_path()).await {
             Ok(socket) => match greet(socket, device, hello).await {
                 Ok(answer) => return answer,
-                Err(_) => (without_socket, with_earlier_agent) = (0, 0),
+                Err(_) => without_socket = 0,
             },
             Err(error) => {
                 without_socket = if error.kind() == ErrorKind::NotFound { without_socket + 1 } else { 0 };
-                let has_agent = compat::find(config).await.is_some();
-                with_earlier_agent = if has_agent { with_earlier_agent + 1 } else { 0 };
             }
-        }
-        if with_earlier_agent == CONFIRMATIONS {
-            return Err(Release::EarlierAgent);
         }
         if without_socket == CONFIRMATIONS && hello.is_spawned {
             return Err(Release::NoAgent);

@@ -1,8 +1,7 @@
-use overlay_api::model::{Level, Preference, ServiceId};
+use overlay_api::model::ServiceId;
 
 use super::*;
-use crate::cluster::codec;
-use crate::cluster::intent::{Batch, CreateService, GrantBlock, GrantMac, ServiceChange, UpdateNetwork};
+use crate::cluster::intent::{GrantBlock, GrantMac, ServiceChange};
 use crate::containers::attach::{self, Random};
 use crate::fixtures::{
     World, apply, attach_request, create, create_service, netns, network, node_id, service, set_zone, zone_a,
@@ -101,45 +100,4 @@ fn constraints_are_added_and_removed_up_to_a_limit() {
         update(WEB, |it| (it.constraints_rm, it.constraints_add) = (Vec::from_iter(zone_a()), many.clone()));
     apply(&mut intent, &swap).unwrap();
     assert_eq!(intent.services[&WEB].options.constraints, many.into_iter().collect());
-}
-
-#[test]
-fn only_commands_that_use_the_new_options_need_level_4_and_mention_them() {
-    let (mut network, plain) = (create(2, "closed", &[]), create_service(1, "web", &[1], &[]));
-    let unused =
-        [Command::CreateNetwork(network.clone()), Command::CreateService(plain.clone()), update(WEB, |_| {})];
-    let (mut near, mut constrained): (CreateService, CreateService) = (plain.clone(), plain);
-    (network.options.constraints, constrained.options.constraints) = (zone_a(), zone_a());
-    near.options.prefer = Preference::Nearest;
-    let updated = UpdateNetwork { id: CLOSED, options: network.options.clone(), labels: [].into() };
-    let used = [
-        Command::CreateNetwork(network.clone()),
-        Command::CreateService(near.clone()),
-        Command::CreateService(constrained),
-        update(WEB, |change| change.options.prefer = Some(Preference::None)),
-        update(WEB, |change| change.options.constraints = Some(zone_a())),
-        update(WEB, |change| change.constraints_add.extend(zone_a())),
-        update(WEB, |change| change.constraints_rm.extend(zone_a())),
-        Command::Batch(Batch { create_networks: vec![network], ..Batch::default() }),
-        Command::Batch(Batch { update_networks: vec![updated], ..Batch::default() }),
-        Command::Batch(Batch { put_services: vec![near], ..Batch::default() }),
-    ];
-    for (commands, level) in [(&unused[..], Level::BASE), (&used, Level::FOURTH)] {
-        for command in commands {
-            let text = String::from_utf8_lossy(&codec::encode(command).unwrap()).into_owned();
-            let mentions = text.contains("constraints") || text.contains("prefer");
-            assert_eq!((command.level(), mentions), (level, level == Level::FOURTH), "{command:?}");
-        }
-    }
-}
-
-#[test]
-fn taking_away_what_a_service_does_not_have_raises_no_level() {
-    let plain = service(&mut World::new().intent, create_service(1, "web", &[1], &[])).unwrap();
-    let command = update(WEB, |change| {
-        (change.options.prefer, change.options.constraints) = (Some(Preference::None), Some([].into()));
-        change.constraints_rm.extend(zone_a());
-        change.drop_needless(&plain);
-    });
-    assert_eq!(command.level(), Level::BASE);
 }

@@ -5,7 +5,6 @@
 //! backup was restored.
 
 mod changes;
-mod compat;
 
 #[cfg(test)]
 mod tests;

@@ -260,6 +260,7 @@ impl IntentError {
             Self::NodeRemoved { .. } => {
                 "run `overlayctl cluster leave --force` on it; it can then join again, under a new id"
             }
+            Self::NodesNeedUpgrade { level: Level::SEVENTH, .. } => awaited::OLD_MEMBER_HINT,
             Self::NodesNeedUpgrade { .. } => {
                 "upgrade them; if they are gone for good, remove workers with `overlayctl node prune`, and a manager \
                  with `overlayctl node rm --force NODE`; `overlayctl node ls` shows the versions"

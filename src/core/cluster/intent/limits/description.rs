@@ -24,9 +24,15 @@ impl Intent {
             // `apply` tells a repeated request from a stolen id, and changes nothing for either.
             return Ok(());
         }
+        if Level::of_version(&node.version) < Level::SEVENTH {
+            let cause = format!("overlayd {} on {} is older than 0.6.0", node.version, node.hostname);
+            return Err(refusal(
+                cause,
+                "install the version that `overlayctl node ls` shows for the managers",
+            ));
+        }
         let hint = "join again; each attempt uses a new id";
-        // Earlier versions draw their ids. They cannot join a cluster of this level.
-        if Level::of_version(&node.version) >= Level::FOURTH && !node.key.starts_with(&node.id.to_string()) {
+        if !node.key.starts_with(&node.id.to_string()) {
             return Err(refusal(format!("the id {} is not derived from the node's key", node.id), hint));
         }
         if let Some(other) = self.nodes.values().find(|other| other.id.has_short_form_of(node.id)) {

@@ -12,7 +12,11 @@ use crate::fixtures::{
 };
 
 const NETWORK: NetworkId = NetworkId::from_bytes([1; 16]);
-const CURRENT: &str = "0.1.0+1a2b3c4.level4";
+
+/// A node whose id is derived from its key.
+fn newcomer(n: u8) -> Node {
+    Node { key: node_id(n).to_string(), ..node(n) }
+}
 
 fn with_network(subnets: &[&str]) -> Intent {
     let mut intent = cluster(3);
@@ -49,7 +53,7 @@ fn a_node_cannot_take_another_ones_address_or_a_reserved_one() {
     let check = |addr: &str| {
         let addr: IpAddr = addr.parse().unwrap();
         let moved = intent.check_description(&Node { addr, gossip_port: 1, ..node(3) });
-        assert_eq!(intent.check_newcomer(&Node { addr, gossip_port: 1, ..node(4) }, None), moved);
+        assert_eq!(intent.check_newcomer(&Node { addr, gossip_port: 1, ..newcomer(4) }, None), moved);
         moved
     };
     assert_refused(check("192.0.2.2"), "host-2 already uses");
@@ -57,7 +61,7 @@ fn a_node_cannot_take_another_ones_address_or_a_reserved_one() {
     let v6 = ["::", "::1", "::ffff:192.0.2.2", "fe80::1", "ff02::1", "fd6f:7665:726c:6179::7", "fd00:1::9"];
     v4.into_iter().chain(v6).for_each(|addr| assert_refused(check(addr), "no node can have the address"));
     ["198.51.100.7", "241.0.0.7", "2001:db8::7"].into_iter().for_each(|addr| check(addr).unwrap());
-    intent.check_newcomer(&Node { addr: node(2).addr, ..node(4) }, Some(node_id(2))).unwrap();
+    intent.check_newcomer(&Node { addr: node(2).addr, ..newcomer(4) }, Some(node_id(2))).unwrap();
 }
 
 #[test]
@@ -69,7 +73,7 @@ fn a_node_of_an_encrypted_cluster_cannot_move_to_an_address_that_is_granted_behi
 #[test]
 fn the_private_address_of_a_node_behind_nat_may_be_that_of_a_member() {
     let (intent, addr) = (encrypted(2), node(2).addr);
-    let joining = |tunnel| intent.check_newcomer(&Node { addr, tunnel, ..node(3) }, None);
+    let joining = |tunnel| intent.check_newcomer(&Node { addr, tunnel, ..newcomer(3) }, None);
     joining(None).unwrap();
     joining(Some(Tunnel { nat: Some(Nat::default()), ..tunnel(3) })).unwrap();
     assert_refused(joining(Some(tunnel(3))), "already uses");
@@ -78,8 +82,7 @@ fn the_private_address_of_a_node_behind_nat_may_be_that_of_a_member() {
 #[test]
 fn from_level_4_on_the_log_itself_keeps_addresses_apart() {
     let mut intent = cluster(3);
-    let beside =
-        |gossip_port| Node { addr: node(2).addr, gossip_port, version: CURRENT.to_owned(), ..node(3) };
+    let beside = |gossip_port| Node { addr: node(2).addr, gossip_port, ..node(3) };
     let mut fourth = intent.clone();
     fourth.cluster.as_mut().unwrap().level = Level::FOURTH;
     assert_refused(apply(&mut fourth, &Command::PutNode(beside(1))).map(drop), "already uses");
@@ -94,12 +97,16 @@ fn from_level_4_on_the_log_itself_keeps_addresses_apart() {
 #[test]
 fn a_node_cannot_choose_its_id_or_pass_for_another_one() {
     let intent = cluster(3);
-    let current = |key: String| Node { version: CURRENT.to_owned(), key, ..node(4) };
+    let current = |key: String| Node { key, ..node(4) };
     intent.check_newcomer(&current("04".repeat(32)), None).unwrap();
+    let old = Node { version: "0.5.0+ce2c40d.level6".to_owned(), ..newcomer(4) };
+    assert_refused(intent.check_newcomer(&old, None), "older than 0.6.0");
     assert_refused(intent.check_newcomer(&current("05".repeat(32)), None), "not derived");
-    intent.check_newcomer(&node(4), None).unwrap();
     let id = NodeId::from_bytes([2, 2, 2, 2, 2, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-    assert_refused(intent.check_newcomer(&Node { id, ..node(4) }, None), "starts like that of host-2");
+    assert_refused(
+        intent.check_newcomer(&Node { id, key: id.to_string(), ..node(4) }, None),
+        "starts like that of host-2",
+    );
     for hostname in [node(2).hostname, node_id(2).short(), node_id(2).to_string()] {
         assert_refused(intent.check_description(&Node { hostname, ..node(3) }), "stands for the node host-2");
     }

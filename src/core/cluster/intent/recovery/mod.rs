@@ -7,7 +7,6 @@
 //! |---|---|
 //! | `sources` | which witnesses count, and which version of a thing wins |
 //! | `nodes` | who is a member |
-//! | `constraints` | the level that constraints depend on |
 //! | `labels` | the nodes' labels, and with them the projects |
 //! | `grants` | which node has which addresses |
 //! | `restrictions` | what one witness cannot widen, and what late nodes had of it |
@@ -15,7 +14,6 @@
 //! | `losses` | what users are told that the recovery takes back |
 //! | `leftovers` | what a node keeps for its endpoints although the new epoch lacks it |
 
-mod constraints;
 mod grants;
 mod labels;
 mod leftovers;
@@ -79,14 +77,14 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     recover_whole(&mut intent.floating, |it| &it.floating, "floating IPs", &sources, &mut report);
     recover_whole(&mut intent.bans, |it| &it.bans, "bans", &sources, &mut report);
     recover_whole(&mut intent.lifted_bans, |it| &it.lifted_bans, "bans", &sources, &mut report);
-    constraints::raise_level(&mut intent, &sources);
+    recover_level(&mut intent, &sources);
     labels::recover(&mut intent, me, &sources, &mut report);
     nodes::recover_availability(&mut intent, &sources);
     nodes::recover_tunnels(&mut intent, &sources);
     intent.move_projects_to_table();
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
-    if intent.level() > old.level().max(Level::BASE) {
+    if intent.level() > old.level().max(Level::SEVENTH) {
         report.recovered.push(format!("level {}, which older versions do not support", intent.level()));
     }
     // An option may need a higher level than the old intent has, and a worker may have invented it.
@@ -111,6 +109,15 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     Recovered { intent, epoch: now.max(newest.epoch + 1), newest, vouched, absent, report }
 }
 
+/// Takes the highest level that the witnesses confirm. One word alone must not lock out the nodes that lack a level.
+fn recover_level(intent: &mut Intent, sources: &Sources<'_>) {
+    let mut levels = (Level::BASE.0..=Level::SUPPORTED.0).map(Level);
+    let confirmed = levels.rfind(|level| sources.confirm(|it| it.level() >= *level));
+    if let (Some(cluster), Some(confirmed)) = (&mut intent.cluster, confirmed) {
+        cluster.level = cluster.level.max(confirmed);
+    }
+}
+
 fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
     intent.networks.clear();
     for candidate in sources.candidates(|intent| &intent.networks) {
@@ -118,9 +125,8 @@ fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut Rec
         if intent.networks.contains_key(&network.id) {
             continue;
         }
-        let has_level = constraints::check_level(intent, &candidate, sources.level_of(network));
         let old = sources.old().networks.get(&network.id);
-        match has_level.and_then(|()| check_network(intent, old, network)) {
+        match check_network(intent, old, network) {
             Ok(()) => {
                 let mut network = network.clone();
                 if let Some(old) = old.filter(|_| candidate.weight < CONFIRMED) {
@@ -177,8 +183,7 @@ fn recover_services(
             restrictions::keep_narrower(&mut service, old);
         }
         if !intent.services.contains_key(&service.id)
-            && let Err(cause) = constraints::check_level(intent, candidate, sources.level_of(candidate.item))
-                .and_then(|()| services::put_back(intent, service.clone()).map_err(|error| error.to_string()))
+            && let Err(cause) = services::put_back(intent, service.clone()).map_err(|error| error.to_string())
         {
             add_conflict(report, intent, "service", &service.name, candidate, &cause);
         }
@@ -237,7 +242,6 @@ fn recover_encryption(intent: &mut Intent, sources: &Sources<'_>, report: &mut R
     } else if is_news {
         // Some nodes may not have reached the stage yet.
         cluster.encryption = Encryption { wanted: true, stage: theirs.stage, step: Some(0) };
-        cluster.level = cluster.level.max(Level::FOURTH);
         report.recovered.push("encryption".to_owned());
     }
     if !cluster.encryption.needs_tunnel() {

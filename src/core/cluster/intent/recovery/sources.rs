@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{Level, NodeId};
+use overlay_api::model::NodeId;
 
-use crate::cluster::intent::levels::NeedsLevel;
 use crate::cluster::intent::{Intent, Revision, SharedMap};
 
 /// The weight from which a statement counts as confirmed.
@@ -123,11 +122,6 @@ impl<'a> Sources<'a> {
     /// The newest intent, even if only one witness has it.
     pub(super) fn newest(&self) -> &WitnessedIntent<'a> {
         self.all().max_by_key(|source| Revision::of(source.intent)).unwrap_or(&self.0[0])
-    }
-
-    /// The level that a network or a service needs. In a cluster that has never had the fifth, its labels are a user's own.
-    pub(super) fn level_of(&self, thing: &impl NeedsLevel) -> Level {
-        thing.level().min(self.all().map(|source| source.intent.level()).fold(Level::FOURTH, Level::max))
     }
 
     /// Whether this holds for two witnesses, or for the only one.

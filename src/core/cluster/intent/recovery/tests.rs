@@ -1,9 +1,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{
-    Bandwidth, ClusterOptions, Direction, Endpoint, Multicast, NetworkId, Node, ServiceId, TunnelKey,
-};
+use overlay_api::model::{ClusterOptions, Endpoint, NetworkId, Node, ServiceId, TunnelKey};
 
 use super::*;
 use crate::cluster::intent::{
@@ -280,8 +278,9 @@ fn a_node_that_is_down_stays_drained_if_two_others_know_it() {
 }
 
 #[test]
-fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_confirm() {
+fn constraints_come_back_with_the_level_and_the_labels_that_two_nodes_confirm() {
     let mut later = later();
+    later.cluster.as_mut().unwrap().level = Level::EIGHTH;
     later.networks.values_mut().for_each(|it| it.options.constraints = crate::fixtures::zone_a());
     crate::fixtures::set_zone(&mut later, 2, "a");
     let mut forged = later.clone();
@@ -290,28 +289,13 @@ fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_con
     let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &later), (3, &later), (4, &forged)]);
     let mut expected = later.nodes.clone();
     mark_unknown(&mut expected.get_mut(&node_id(4)).unwrap().labels, labels::UNCONFIRMED_LABELS);
-    assert_eq!((intent.level(), &intent.nodes), (Level::FOURTH, &expected));
-    assert!(report.recovered.iter().any(|it| it.starts_with("level 4")), "{report:?}");
+    assert_eq!((intent.level(), &intent.nodes), (Level::EIGHTH, &expected));
+    assert!(report.recovered.iter().any(|it| it.starts_with("level 8")), "{report:?}");
     assert!(report.unrecovered.iter().any(|it| it.starts_with("the labels of node host-4")), "{report:?}");
 
     // One word does not lock out the nodes that do not support the level.
-    let intent = recover_from(&backup(), &[(4, &forged)]).intent;
+    let intent = recover_from(&backup(), &[(2, &backup()), (4, &forged)]).intent;
     assert_eq!(intent.level(), backup().level());
-    assert!(intent.networks.values().all(|it| it.options.constraints.is_empty()));
-}
-
-#[test]
-fn options_that_are_labels_come_back_with_their_level() {
-    let (mut multicast, mut limited) = (later(), later());
-    multicast.networks.values_mut().for_each(|it| Multicast::add_labels(&mut it.labels, true, []));
-    let limit = [(Bandwidth::label(Direction::Out).to_owned(), "1mbit".to_owned())];
-    limited.services.values_mut().for_each(|it| it.labels.extend(limit.clone()));
-    for mut later in [multicast, limited] {
-        let level_after = |later: &Intent| recover_from(&backup(), &[(2, later), (3, later)]).intent.level();
-        assert!(level_after(&later) < Level::FIFTH, "the labels were a user's own");
-        later.cluster.as_mut().unwrap().level = Level::FIFTH;
-        assert_eq!(level_after(&later), Level::FIFTH);
-    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{Level, Severity};
+use overlay_api::model::Severity;
 use overlay_api::{DockerStatus, FirewallProblem};
 
 use super::{Cluster, NOW, of_agent};
@@ -142,16 +142,11 @@ fn a_lost_manager_is_one_finding_and_not_one_for_each_worker() {
 }
 
 #[test]
-fn an_agent_below_the_clusters_level_is_named_while_it_runs() {
+fn a_member_of_an_old_release_is_named_with_the_way_out() {
     let mut cluster = Cluster::healthy(3);
-    cluster.intent.cluster.as_mut().unwrap().level = Level::THIRD;
-    for upgraded in [1, 3] {
-        let fact = cluster.view.node_view_mut(node_id(upgraded)).fact.as_mut().unwrap();
-        fact.version = Level::version_of_build("1a2b3c4");
-    }
+    "0.5.0+ce2c40d.level6".clone_into(&mut cluster.intent.nodes.get_mut(&node_id(2)).unwrap().version);
     assert_eq!(cluster.named(), ["agent_too_old 2"]);
-    cluster.alive.remove(&node_id(2));
-    assert_eq!(cluster.named(), [""; 0]);
+    assert!(cluster.findings()[0].hint.contains("node rm --force"));
 }
 
 #[test]

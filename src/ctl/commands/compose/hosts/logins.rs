@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::Host;
 use super::watch::LIMITS;
-use crate::client::{Client, V0_2_0};
+use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::node_login;
 use crate::ssh::{Destination, Session, is_refusal};
@@ -107,7 +107,6 @@ impl<'a> Logins<'a> {
             NodeStatus::Down => {
                 return Err(failure("its agent is down", format!("bring {name} back, or start its agent")));
             }
-            _ if !V0_2_0.is_in(&row.version) => return Err(too_old(name)),
             _ => self.log_in_once(node)?,
         };
         Ok(Arc::clone(self.hosts.lock().entry(row.id).or_insert_with(|| Arc::new(Host::new(name, &agent)))))
@@ -189,8 +188,4 @@ impl<'a> Logins<'a> {
         };
         node_login::log_in(self.entry, node, &self.terminal, attempt)
     }
-}
-
-fn too_old(node: &str) -> Error {
-    failure(format!("the agent of {node} is older than 0.2.0"), format!("upgrade Overlay on {node}"))
 }

@@ -1,4 +1,4 @@
-//! A release that serves and then crashes does not win, and what a plan says about other projects and older agents.
+//! A release that serves and then crashes does not win, and what a plan says about other projects.
 
 use std::time::Duration;
 
@@ -155,19 +155,4 @@ fn a_renamed_service_gets_its_fixed_address_only_from_an_orphan_that_goes() {
     assert!(plan(&project, &cluster, &options).unwrap_err().hint().contains("--remove-orphans"));
     options.removed.insert("old".to_owned());
     assert_eq!(plan(&project, &cluster, &options).unwrap().services[0].takes_ports_of, ["old"].into());
-}
-
-#[test]
-fn an_older_agent_makes_the_plan_refuse_another_network() {
-    let mut file = web(&json!({}), &json!({}));
-    let model = deployed(&file);
-    file["networks"] = json!({"default": {"name": "other"}});
-    let project = super::read(&file).unwrap();
-    let mut cluster = model.survey(&project);
-    cluster.hosts[1].node.version = "0.5.0+0.level6".to_owned();
-    let options = UpOptions { services: ["web".to_owned()].into(), ..UpOptions::default() };
-    let error = plan(&project, &cluster, &options).unwrap_err();
-    assert!(
-        error.to_string().contains("n2 is older than 0.6.0") && error.hint().contains("compose down web")
-    );
 }

@@ -4,9 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use overlay_api::Backup;
 use overlay_api::model::{Availability, Protocol, Service};
-use overlay_core::cluster::intent::State;
 use overlay_harness::client::is_closed;
 use overlay_harness::{ExternalNetwork, Lab, Node, Topology, eventually, release};
 
@@ -88,33 +86,9 @@ fn a_worker_returns_with_all_that_was_said_of_it_also_after_a_restart_of_the_man
 }
 
 #[test]
-fn workers_of_ce2c40d_that_its_manager_has_removed_return_to_the_upgraded_manager_as_they_left() {
-    Lab::run(Topology::of(3), |lab| {
-        let former = release("ce2c40d")?.join("overlayd");
-        lab.all_nodes().iter().for_each(|node| node.install(former.clone()));
-        let n1 = &lab.all_nodes()[0];
-        expire_and_return(lab, &init_cluster(n1)?, || {
-            // That release takes two commands for an expiry, and nobody completes them.
-            eventually("the manager has forgotten both removals", TIMEOUT, || {
-                let file = lab.folder().join("backup");
-                n1.ctl(&["cluster", "backup", &file.display().to_string()])?;
-                let backup: Backup = serde_json::from_slice(&std::fs::read(&file)?)?;
-                std::fs::remove_file(file)?;
-                ensure!(serde_json::from_str::<State>(&backup.state)?.intent.removed.is_empty());
-                Ok(())
-            })?;
-            n1.stop()?;
-            n1.install(overlay_harness::binaries::overlayd()?);
-            n1.start()?;
-            n1.wait_ready(TIMEOUT)
-        })
-    });
-}
-
-#[test]
 fn a_worker_that_has_missed_the_new_level_returns_once_it_is_upgraded() {
     Lab::run(Topology::of(2), |lab| {
-        let ([n1, n2], former) = (lab.nodes(), release("ce2c40d")?.join("overlayd"));
+        let ([n1, n2], former) = (lab.nodes(), release(overlay_harness::LAST_RELEASE)?.join("overlayd"));
         lab.all_nodes().iter().for_each(|node| node.install(former.clone()));
         let upgrade = |node: &Node| {
             node.stop()?;
@@ -127,29 +101,12 @@ fn a_worker_that_has_missed_the_new_level_returns_once_it_is_upgraded() {
         upgrade(n1)?;
         lab.disconnect(n2)?;
         wait_for_members(n1, &["n1"])?;
-        n1.ctl(&["cluster", "update", "--level", "7"])?;
+        n1.ctl(&["cluster", "update", "--level", "8"])?;
         lab.reconnect(n2)?;
-        wait_for_log(n2, "the cluster has level 7", 1)?;
+        wait_for_log(n2, "the cluster has level 8", 1)?;
         upgrade(n2)?;
         wait_for_members(n1, &["n1", "n2"])?;
         n2.wait_ready(6 * TIMEOUT)
-    });
-}
-
-#[test]
-fn a_worker_does_not_return_through_a_manager_of_ce2c40d() {
-    Lab::run(Topology::of(5), |lab| {
-        let [n1, _, _, older, current] = lab.nodes();
-        [n1, older]
-            .into_iter()
-            .try_for_each(|node| release("ce2c40d").map(|it| node.install(it.join("overlayd"))))?;
-        let token = init_cluster(n1)?;
-        for manager in [older, current] {
-            manager.start()?;
-            manager.join_cluster(&token, n1)?;
-            n1.ctl(&["node", "promote", manager.name()])?;
-        }
-        expire_and_return(lab, &token, || Ok(()))
     });
 }
 

@@ -4,8 +4,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value, json};
 
-use super::*;
-use crate::model::Service;
 use crate::{NetworkCreate, ServiceCreate, ServiceUpdate};
 
 /// Tries each of `options` in both places of a request. Each has a value, and its default or another value.
@@ -44,34 +42,4 @@ fn requests_take_an_option_in_either_place_and_refuse_a_contradiction() {
     });
     check_both_forms::<ServiceCreate>(&json!({"name": "web", "networks": ["blue"]}), &options);
     check_both_forms::<ServiceUpdate>(&json!({}), &options);
-}
-
-#[test]
-fn a_service_that_is_adapted_for_overlayctl_stays_the_same_service() {
-    let port = json!({"published": "80", "target": 80, "protocol": "tcp", "mode": "ingress"});
-    let service: Service = from_value(json!({
-        "id": "01".repeat(16), "name": "web", "networks": [], "vips": [], "drained": {}, "labels": {},
-        "publish": [port, {"published": "81", "target": 80, "address": "192.0.2.1"}],
-        "options": {"unavailable": "serve-anyway"},
-    }))
-    .unwrap();
-    let mut list = json!([ServiceBody::from(service.clone())]);
-    assert_eq!(list[0]["unavailable"], "serve-anyway");
-    adapt_services_for_overlayctl(&mut list);
-    assert_eq!((&list[0]["publish"][0], &list[0]["unavailable"]), (&port, &json!("reject")));
-    assert_eq!(from_value::<Vec<Service>>(list).unwrap(), [service]);
-}
-
-#[test]
-fn the_overlayctl_of_3b8f79e_gets_the_nearest_values_that_it_knows() {
-    let mut json = json!([
-        {"publish": [{"target": 80, "address": "192.0.2.1"}], "backends": [{"state": "unhealthy"}, {"state": "active"}]},
-        {"flows": [{"scope": "ingress"}, {"scope": "vip"}]},
-    ]);
-    approximate_for_3b8f79e(&mut json);
-    let expected = json!([
-        {"publish": [{"target": 80}], "backends": [{"state": "draining"}, {"state": "active"}]},
-        {"flows": [{"scope": "mesh"}, {"scope": "vip"}]},
-    ]);
-    assert_eq!(json, expected);
 }
