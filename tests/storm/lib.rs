@@ -62,6 +62,8 @@ impl Report {
 pub fn draw(seed: u64, steps: usize, ending: Ending, progress: &dyn Fn(&str)) -> Report {
     let mut dice = Dice::new(seed);
     let shape = Shape::draw(&mut dice);
+    // A quick storm runs in CI, which has no build of the last release.
+    let shape = if ending == Ending::Quick { shape.new_if_possible() } else { shape };
     let mut generator = Generator::new(dice);
     let (mut drawn, mut burst_end) = (0, generator.burst_length());
     let next = |model: &Model| {

@@ -47,6 +47,11 @@ impl Shape {
         }
     }
 
+    /// Makes it a new cluster, unless it has a node of the last release.
+    pub(crate) fn new_if_possible(self) -> Self {
+        Self { is_upgraded: self.older_node.is_some(), ..self }
+    }
+
     pub(crate) fn topology(&self) -> Topology {
         let topology = Topology::of(Host::ALL.len() as u8).without_capture();
         if self.over_ipv6 { topology.over_ipv6() } else { topology }
