@@ -54,7 +54,7 @@ impl LocalBans {
     }
 
     /// Takes what these other nodes announce now, and returns whether anything has changed. A node that announces nothing keeps its
-    /// bans until they end, unless a user has removed it.
+    /// bans until they end, as long as it is a member.
     pub fn follow(
         &mut self,
         nodes: impl Iterator<Item = NodeId>,
@@ -63,10 +63,7 @@ impl LocalBans {
         now: u64,
     ) -> bool {
         let before = self.0.len();
-        self.0.retain(|node, bans| {
-            intent.nodes.contains_key(node)
-                || !intent.removed.contains(node) && !bans.iter().all(|ban| ban.has_ended(now))
-        });
+        self.0.retain(|node, _| intent.nodes.contains_key(node));
         let mut is_changed = self.0.len() != before;
         let addresses = std::cell::LazyCell::new(|| intent.nodes.values().map(|node| node.addr).collect());
         for node in nodes.filter(|node| intent.nodes.contains_key(node)) {

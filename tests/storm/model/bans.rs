@@ -33,7 +33,8 @@ impl Model {
                 Ban::Single(banned, service) => (banned, service, true),
                 Ban::List(service) => (Visitor::Stranger, service, true),
                 Ban::OfWorker(worker, service) => {
-                    (Visitor::Stranger, Some(service), is_member && config.may_serve(worker, service))
+                    let holds = config.may_serve(worker, service) && !self.may_have_expired(worker);
+                    (Visitor::Stranger, Some(service), is_member && holds)
                 }
                 Ban::Orphaned(service) => (Visitor::Stranger, Some(service), false),
             };

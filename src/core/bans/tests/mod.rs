@@ -233,10 +233,9 @@ fn a_workers_ban_outlasts_its_absence_and_ends_when_a_manager_says_so() {
     assert_eq!(count(&mut local, &intent, &view, NOW), 1);
     let mut expired = intent.clone();
     expired.nodes.remove(&node_id(2));
-    for intent in [&intent, &expired] {
-        assert_eq!(count(&mut local, intent, &View::default(), NOW), 1);
-    }
-    assert_eq!(count(&mut local.clone(), &expired, &View::default(), NOW + 600), 0);
+    assert_eq!(count(&mut local, &intent, &View::default(), NOW), 1);
+    assert_eq!(count(&mut local.clone(), &intent, &View::default(), NOW + 600), 0);
+    assert_eq!(count(&mut local.clone(), &expired, &view, NOW), 0, "the worker has expired");
     expired.removed.insert(node_id(2));
     assert_eq!(count(&mut local.clone(), &expired, &view, NOW), 0);
 
