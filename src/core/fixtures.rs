@@ -21,7 +21,7 @@ use crate::cluster::typed::TypedMap;
 use crate::cluster::typed::release::RELEASE_LABEL;
 use crate::containers::attach::AttachContext;
 use crate::containers::quarantine::Quarantine;
-use crate::projects::{Assignment, HostChange, compat};
+use crate::projects::{Assignment, HostChange, ProjectChange};
 
 pub(crate) fn node_id(n: u8) -> NodeId {
     NodeId::from_bytes([n; 16])
@@ -46,6 +46,8 @@ pub(crate) fn node(n: u8) -> Node {
         ca_generation: 1,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 
@@ -102,6 +104,13 @@ pub(crate) fn apply(intent: &mut Intent, command: &Command) -> Result<Reply, Int
     let reply = intent::apply(&mut state, command);
     *intent = state.intent;
     reply
+}
+
+/// Applies a command in the form in which an agent proposes it at the intent's level.
+pub(crate) fn propose(intent: &mut Intent, command: Command) {
+    for command in crate::cluster::upgrade::nodes::commands(intent, command) {
+        apply(intent, &command).unwrap();
+    }
 }
 
 /// A cluster with the nodes 1 to `nodes`.
@@ -329,9 +338,8 @@ impl World {
 }
 
 /// Gives a node a spare of `PROJECT/SERVICE`.
-pub(crate) fn assign(node: &mut Node, service: &str, assignment: Assignment) {
+pub(crate) fn assign(intent: &mut Intent, node: NodeId, service: &str, assignment: Assignment) {
     let (project, service) = service.split_once('/').unwrap();
-    node.labels.extend(
-        compat::update(project, [HostChange::Spare(service.to_owned(), Some(assignment))]).labels_add,
-    );
+    let change = ProjectChange::Host(node, vec![HostChange::Spare(service.to_owned(), Some(assignment))]);
+    propose(intent, Command::ChangeProject { project: project.to_owned(), change });
 }

@@ -13,6 +13,7 @@ mod node_login;
 mod output;
 mod parse;
 mod plugin;
+mod projects;
 mod shell;
 mod ssh;
 mod steps;

@@ -489,6 +489,8 @@ pub(crate) fn description(number: u32) -> Node {
         ca_generation: 1,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 

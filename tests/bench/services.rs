@@ -221,6 +221,8 @@ fn other_node() -> Node {
         ca_generation: 1,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 

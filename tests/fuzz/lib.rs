@@ -191,6 +191,8 @@ pub fn compose(bytes: &[u8]) {
     let access = compose::Access::Answered(Box::default());
     let host = compose::SurveyedHost {
         node: node(),
+        projects: Default::default(),
+        records: Default::default(),
         footprint: Default::default(),
         record: Default::default(),
         access,

@@ -16,7 +16,9 @@ use overlay_core::cluster::facts::{Delta, FactStore, NodeFact, Pull};
 use overlay_core::cluster::intent::{
     AdmitNode, BanCommand, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, FloatingCommand,
     GossipKeys, GrantBlock, GrantMac, PolicyCommand, ReleaseBlock, ServiceChange, SetTunnel, Transition,
+    WitnessSets,
 };
+use overlay_core::projects::{HostChange, ProjectChange};
 use overlay_packet::{Address, arp, ip};
 use overlayd::containers::gateway;
 use overlayd_cluster::gossip::fuzzing;
@@ -182,6 +184,8 @@ pub(crate) fn node() -> Node {
         ca_generation: 1,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 
@@ -247,6 +251,12 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::SetWorkerPorts(Some(vec![publish().published()])),
         Command::ForgetNodes([id].into()),
         Command::Membership(Transition::Expire(id).into()),
+        Command::SetWitnesses(WitnessSets { cluster: Some(Default::default()), ..WitnessSets::default() }),
+        Command::ChangeProject {
+            project: text("shop"),
+            change: ProjectChange::Host(id, vec![HostChange::Attempt(Some(1))]),
+        },
+        Command::SetLockDeadlines { node: id, deadlines: [(text("compose.shop"), Some(7))].into() },
         Command::SetOptions(options.fold(ClusterOptions::default(), ClusterOptions::or)),
     ]
     .into_iter()

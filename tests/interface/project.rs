@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use overlay_api::NodeDetail;
+use overlay_core::projects::ProjectTable;
 use overlay_deploy::compose::{
     Access, ClusterSurvey, History, HostSurvey, Release, StoredHistory, SurveyedHost, UpOptions, plan,
 };
@@ -41,8 +42,10 @@ fn check(release: &str) -> Result<()> {
     let archive = binaries::workspace().join(format!("tests/fixtures/{release}-project.tar.gz"));
     command::output(Command::new("tar").arg("-xzf").arg(archive).current_dir(folder))?;
     let nodes: Vec<NodeDetail> = read(folder, "node-details.json")?;
+    let mut table = ProjectTable::default();
+    nodes.iter().for_each(|node| table.absorb(node.row.id, &node.labels));
     let cluster = ClusterSurvey {
-        hosts: nodes.into_iter().map(|node| host(folder, node)).collect::<Result<_>>()?,
+        hosts: nodes.into_iter().map(|node| host(folder, node, &table)).collect::<Result<_>>()?,
         networks: read(folder, "networks.json")?,
         services: read(folder, "services.json")?,
         policies: read(folder, "policies.json")?,
@@ -75,8 +78,8 @@ fn changes(release: &Release, cluster: &ClusterSurvey) -> Result<Option<Vec<Stri
     Ok(plan.has_changes().then(|| changed.collect()))
 }
 
-fn host(fixture: &Path, node: NodeDetail) -> Result<SurveyedHost> {
-    let host = SurveyedHost::new("shop", node);
+fn host(fixture: &Path, node: NodeDetail, table: &ProjectTable) -> Result<SurveyedHost> {
+    let host = SurveyedHost::new("shop", node, table);
     let mut label = json!(host.footprint);
     if !host.project("shop").outdates_record {
         label["recorded"] = true.into();

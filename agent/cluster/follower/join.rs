@@ -7,13 +7,12 @@ use hyper::StatusCode;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::{Intent, IntentError};
-use overlay_core::membership::EPHEMERAL_LABEL;
 
 use super::error::CLOCKS_HINT;
 use super::replica;
 use crate::identity::{CertificateRequest, Identity, IdentityError, Token, joining_client_config};
 use crate::peers::client::{ClientError, post};
-use crate::peers::table::{JOIN, JOIN_EPHEMERAL};
+use crate::peers::table::JOIN;
 use crate::peers::wire::{JoinRefusal, JoinRequest, JoinResponse};
 use crate::store::{Key, Store, StoreError};
 
@@ -51,20 +50,14 @@ pub async fn join(token: &Token, manager: SocketAddr, node: Node) -> Result<NewM
     let id = request.node();
     let node = Node { id, ..node };
     let tls = joining_client_config(token.ca)?;
-    let is_ephemeral = node.labels.contains_key(EPHEMERAL_LABEL);
-    let route = if is_ephemeral { JOIN_EPHEMERAL } else { JOIN };
     let query = JoinRequest { secret: token.secret.to_string(), csr: request.csr().to_owned(), node };
-    let mut response = post(manager, &tls, route, &query).await;
+    let mut response = post(manager, &tls, JOIN, &query).await;
     if matches!(response, Err(ClientError::NoResponse(_))) {
         // The node may be a member already. The managers answer the same request again in the same way.
-        response = post(manager, &tls, route, &query).await;
+        response = post(manager, &tls, JOIN, &query).await;
     }
-    let response: Result<JoinResponse, JoinRefusal> = response.map_err(|error| match error {
-        ClientError::Status { status: StatusCode::NOT_FOUND, .. } if is_ephemeral => {
-            JoinError::NoEphemeral { addr: manager }
-        }
-        error => JoinError::from_client(manager, error),
-    })?;
+    let response: Result<JoinResponse, JoinRefusal> =
+        response.map_err(|error| JoinError::from_client(manager, error))?;
     let response = response.map_err(|refusal| match refusal {
         JoinRefusal::WrongSecret => JoinError::WrongSecret { addr: manager },
         JoinRefusal::AlreadyMember => JoinError::AlreadyMember(id),
@@ -103,12 +96,6 @@ pub enum JoinError {
     /// The node at the address is not a manager.
     #[error("the node at {addr} is not a manager")]
     NoManager {
-        /// The address.
-        addr: SocketAddr,
-    },
-    /// The manager is too old for an ephemeral worker.
-    #[error("the node at {addr} admits no ephemeral worker, which needs a manager of version 0.5.0")]
-    NoEphemeral {
         /// The address.
         addr: SocketAddr,
     },
@@ -200,7 +187,6 @@ impl JoinError {
             Self::NoManager { .. } => {
                 "name a manager; on a node of the cluster, `overlayctl node ls` lists them".to_owned()
             }
-            Self::NoEphemeral { .. } => "upgrade the managers with `overlayctl node upgrade`".to_owned(),
             Self::WrongCluster { .. } => {
                 "the token and the address must be of one cluster; compare both with the output of `overlayctl cluster \
                  init`"
@@ -228,7 +214,7 @@ impl From<JoinError> for ApiError {
             JoinError::NoManager { .. } | JoinError::WrongCluster { .. } | JoinError::WrongSecret { .. } => {
                 ErrorCode::Invalid
             }
-            JoinError::AlreadyMember(_) | JoinError::NoEphemeral { .. } => ErrorCode::Conflict,
+            JoinError::AlreadyMember(_) => ErrorCode::Conflict,
             JoinError::Refused(error) => error.code(),
             JoinError::OutOfDate { .. } | JoinError::Failed { .. } | JoinError::Identity(_) => {
                 ErrorCode::Internal

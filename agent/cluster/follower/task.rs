@@ -14,6 +14,7 @@ use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use overlay_core::cluster::intent::{Command, Descent, Intent, Leftovers, Reply, Revision};
+use overlay_core::cluster::upgrade;
 use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -198,6 +199,15 @@ impl IntentLog for Follower {
 
 impl Shared {
     async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
+        let commands = upgrade::nodes::commands(&self.intent.borrow(), command);
+        let mut reply = Reply::Done;
+        for command in commands {
+            reply = self.propose_as_it_is(command).await?;
+        }
+        Ok(reply)
+    }
+
+    async fn propose_as_it_is(&self, command: Command) -> Result<Reply, ProposeError> {
         // The managers check this too, but an older one would not understand the command.
         self.intent.borrow().check_level(command.level())?;
         let outcome = self.ask(PROPOSE, &command).await?;

@@ -36,6 +36,8 @@ pub(crate) fn node() -> Node {
         ca_generation: 0,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 

@@ -146,6 +146,8 @@ async fn ask_to_join(config: &FleetConfig, number: usize) -> Result<(NewMembersh
         ca_generation: 0,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     };
     Ok((retry(|| join(&config.token, config.manager, node.clone())).await?, signer))
 }

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
-use overlay_api::model::{Level, Node, NodeId, Seconds};
-use overlay_core::cluster::intent::{Cluster, Command, EncryptionError, Intent, IntentError, Reply, Secrets};
-use overlay_core::membership::{Applicant, Transition, ephemeral_timeout};
+use overlay_api::model::{Node, NodeId, Seconds};
+use overlay_core::cluster::intent::{Cluster, EncryptionError, Intent, IntentError, Reply, Secrets};
+use overlay_core::cluster::upgrade;
+use overlay_core::membership::{Applicant, Transition};
 use overlayd_kernel::clock::unix_seconds;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -21,7 +22,7 @@ use super::raft::{CommandResult, ManagerRole, RaftRequestError};
 use crate::identity::{Authority, Secret, SignedCertificate};
 use crate::limits::rates::{RateLimits, RejectReason};
 use crate::peers::access::too_many_guesses;
-use crate::peers::table::{JOIN, JOIN_EPHEMERAL, REJOIN, RENEW, RETURN, SIGHT, TICKET};
+use crate::peers::table::{JOIN, JOIN_EPHEMERAL, RENEW, RETURN, SIGHT, TICKET};
 use crate::peers::wire::{
     JoinRefusal, JoinRequest, JoinResponse, RejoinRequest, RenewRequest, Sight, SightRequest,
 };
@@ -48,7 +49,6 @@ pub(super) fn add_answers(
     let context = JoinContext { role: role.clone(), limits, listen };
     answers.add(JOIN, &context, join);
     answers.add(JOIN_EPHEMERAL, &context, join);
-    answers.add(REJOIN, &context, rejoin);
     answers.add(RETURN, &context, rejoin);
     answers.add(TICKET, role, ticket);
     answers.add(SIGHT, &context, sight);
@@ -129,12 +129,12 @@ async fn admit(
         Err(error) => return Ok(Err(JoinRefusal::BadRequest(error.to_string()))),
     };
     let node = Node { manager, ca_generation: 0, key, ..request.node };
-    let applicant = Applicant { node: node.clone(), from, issuer: authority.cert().to_owned() };
+    let applicant = Applicant { node, from, issuer: authority.cert().to_owned() };
     let CommandResult { version, outcome } = enrol(&context.role, &intent, applicant.join(&intent)).await?;
     match outcome {
         Ok(_) => {}
         Err(IntentError::NodeExists { .. }) => return Ok(Err(JoinRefusal::AlreadyMember)),
-        Err(error) => return Ok(Err(refusal_for(&node, error))),
+        Err(error) => return Ok(Err(JoinRefusal::Refused(error))),
     }
     // The leader has applied the command. This manager applies it a moment later.
     let mut intent = running.intent;
@@ -145,38 +145,22 @@ async fn admit(
     Ok(Ok(JoinResponse { chain, ca: authority.cert().to_owned(), intent }))
 }
 
-/// Proposes the transition that adds a node, unless the node was refused. The leader completes the steps after the admission if
-/// they fail.
+/// Proposes the transition that adds a node, unless the node was refused.
 async fn enrol(
     role: &ManagerRole,
     intent: &Intent,
     transition: Result<Transition, IntentError>,
 ) -> Result<CommandResult, HttpError> {
-    let mut result = CommandResult { version: intent.version, outcome: Ok(Reply::Done) };
-    let commands = match transition {
-        Ok(transition) => transition.commands(intent),
-        Err(refusal) => return Ok(CommandResult { outcome: Err(refusal), ..result }),
-    };
-    let mut is_admitted = false;
-    for command in commands {
-        if !is_admitted {
-            result = role.propose(&command).await?;
-            is_admitted = matches!(command, Command::AdmitNode(_));
-        } else if let Err(error) = role.propose(&command).await {
-            tracing::warn!(%error, ?command, "cannot complete the admission of a node");
-            break;
-        }
-        if result.outcome.is_err() {
-            break;
-        }
+    match transition.map(|transition| upgrade::nodes::commands(intent, transition.into()).pop()) {
+        Ok(Some(command)) => Ok(role.propose(&command).await?),
+        outcome => Ok(CommandResult { version: intent.version, outcome: outcome.map(|_| Reply::Done) }),
     }
-    Ok(result)
 }
 
 async fn ticket(role: ManagerRole, (): (), asker: Asker) -> Result<Option<String>, AnswerError> {
     let node = asker.node()?;
     let ticket = ticket_for(&role.running()?.secrets.borrow(), node.id);
-    Ok(ephemeral_timeout(node).and(ticket).map(|ticket| ticket.to_string()))
+    Ok(ticket.map(|ticket| ticket.to_string()))
 }
 
 fn ticket_for(secrets: &Secrets, node: NodeId) -> Option<Secret> {
@@ -204,16 +188,6 @@ async fn rejoin(
         enrol(&context.role, &state.intent, applicant.rejoin(&state, unix_seconds())).await?.outcome;
     let is_known = state.absent.get(id).is_some();
     Ok(outcome.map(|_| tracing::info!(node = %id, is_known, "an ephemeral worker joined again")))
-}
-
-/// The error in a form that this node can decode.
-fn refusal_for(node: &Node, error: IntentError) -> JoinRefusal {
-    match error {
-        IntentError::Limit { cause, hint } if Level::of_version(&node.version) < Level::FOURTH => {
-            JoinRefusal::BadRequest(format!("{cause}: {hint}"))
-        }
-        error => JoinRefusal::Refused(error),
-    }
 }
 
 /// Signs a member's new key. It becomes a manager's certificate if the intent has the node as a manager, or if the Raft

@@ -2,7 +2,8 @@
 //! and of other nodes. A worker may only propose commands about itself.
 
 use overlay_api::model::{EndpointId, NodeId};
-use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::cluster::intent::{Command, Intent, NodeChange, Transition};
+use overlay_core::cluster::upgrade;
 use overlay_core::services::declared;
 
 use crate::identity::NodeCertificate;
@@ -19,12 +20,16 @@ pub(super) fn may_propose(
     match command {
         _ if is_manager(intent, certificate) => true,
         _ if intent.check_within_constraints(proposer, command).is_err() => false,
+        // A worker must not raise the level by a newer form of a command, nor stop the managers that cannot read it.
+        _ if upgrade::nodes::commands(intent, command.clone()) != [command.clone()] => false,
         Command::PutNode(node) => node.id == proposer && intent.nodes.contains_key(&proposer),
         // The node leaves the cluster.
         Command::RemoveNode { id, .. } => *id == proposer,
+        Command::Membership(transition) => **transition == Transition::Leave(proposer),
         // The node drains itself, or ends that. Its labels are the operator's word about it.
         Command::UpdateNode { node, change, .. } => {
-            *node == proposer && change.labels_rm.is_empty() && change.labels_add.is_empty()
+            *node == proposer
+                && *change == NodeChange { availability: change.availability, ..NodeChange::default() }
         }
         Command::SetTunnel(tunnel) => tunnel.node == proposer,
         Command::GrantBlock(grant) => grant.node == proposer,

@@ -65,15 +65,12 @@ requests! {
         max_body(MAX_JOIN_REQUEST);
     /// How the manager sees a host that is about to join. `None` for a wrong secret.
     pub(crate) SIGHT: "/v1/join/sight", SightRequest => Option<Sight>, Anybody, 10 s;
-    /// As [`JOIN`], for a worker whose description has the label of an ephemeral one. An older manager would drop that label.
+    /// As [`JOIN`], at the path that an ephemeral worker of 0.6.0 asks.
     pub(crate) JOIN_EPHEMERAL: "/v1/join/ephemeral", JoinRequest => Result<JoinResponse, JoinRefusal>, Anybody, 10 s,
         max_body(MAX_JOIN_REQUEST);
-    /// The ticket for [`REJOIN`], if an ephemeral worker asks.
+    /// The ticket for [`RETURN`]. Each worker has one, because it may be made ephemeral while it is cut off.
     pub TICKET: "/v1/join/ticket", () => Option<String>, Member, 3 s, ignoring_body(), even_if_away();
     /// Admits an ephemeral worker again, under the id in its certificate.
-    pub REJOIN: "/v1/join/again", RejoinRequest => Result<(), IntentError>, Anybody, 10 s,
-        max_body(MAX_JOIN_REQUEST), even_if_away();
-    /// As [`REJOIN`]. A manager of 0.5.0 lacks this request, and would admit the worker without its labels.
     pub RETURN: "/v1/join/return", RejoinRequest => Result<(), IntentError>, Anybody, 10 s,
         max_body(MAX_JOIN_REQUEST), even_if_away();
     /// A new certificate and its CA's, PEM.

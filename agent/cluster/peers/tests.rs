@@ -56,7 +56,6 @@ const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/held-policies", MEMBERS, 3, IN_BODY),
     ("/v1/history", MEMBERS, 10, AS_503),
     ("/v1/join", ANYBODY, 10, AS_503),
-    ("/v1/join/again", ANYBODY, 10, AS_503),
     ("/v1/join/ephemeral", ANYBODY, 10, AS_503),
     ("/v1/join/return", ANYBODY, 10, AS_503),
     ("/v1/join/sight", ANYBODY, 10, AS_503),

@@ -133,6 +133,8 @@ fn routes(
         .route(CONFIRM_ENDPOINTS, deployments::confirm)
         .route(ENDPOINT_SOCKETS, deployments::sockets)
         .route(CHECK_PORTS, deployments::check_ports)
+        .route(LIST_PROJECTS, deployments::list_projects)
+        .route(CHANGE_PROJECT, deployments::change_project)
         .route(CHANGE_LOCK, deployments::change_lock)
         .route(CHANGE_HOLD, holds::change)
         .route(INSPECT_HOLD, holds::inspect)

@@ -43,7 +43,10 @@ impl Constraint {
             NodeAttribute::Id => is(&node.id.to_string()),
             NodeAttribute::Hostname => is(&node.hostname),
             NodeAttribute::Role => is(if node.manager { Role::Manager } else { Role::Worker }.as_str()),
-            NodeAttribute::Label(key) => node.labels.get(key).is_some_and(|label| is(label)),
+            NodeAttribute::Label(key) => match (node.labels.get(key), node.ephemeral) {
+                (None, Some(timeout)) if key == Node::EPHEMERAL_LABEL => self.value.parse() == Ok(timeout),
+                (label, _) => label.is_some_and(|label| is(label)),
+            },
         };
         is_equal != self.is_negated && !node.is_unknown()
     }
@@ -158,6 +161,8 @@ mod tests {
             ca_generation: 1,
             key: String::new(),
             tunnel: None,
+            ephemeral: None,
+            unknown: None,
         };
         for (text, is_met) in [
             ("node.labels.Zone==eu WEST", true),
@@ -175,8 +180,7 @@ mod tests {
         ] {
             let constraint: Constraint = text.parse().unwrap();
             assert_eq!(constraint.is_met_by(&worker), is_met, "{text}");
-            let mut unknown = worker.clone();
-            unknown.labels.insert(Node::UNKNOWN_LABEL.to_owned(), String::new());
+            let unknown = Node { unknown: Some(String::new()), ..worker.clone() };
             assert!(!constraint.is_met_by(&unknown), "{text}");
             assert_eq!(constraint.to_string().parse(), Ok(constraint));
         }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{Labels, Nat, NodeId, Tunnel, text_enum};
+use super::{Labels, Nat, NodeId, Seconds, Tunnel, text_enum};
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,15 +45,23 @@ pub struct Node {
     /// Its end of the tunnel, while the cluster has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel: Option<Tunnel>,
+    /// The time of silence after which the managers remove the node, if it is an ephemeral worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ephemeral: Option<Seconds>,
+    /// Why the managers may have lost the node's labels, in users' words, if it is [unknown](Node::is_unknown).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown: Option<String>,
 }
 
 impl Node {
-    /// The label of a node whose labels the managers may have lost. Its value is the cause.
+    /// The label by which users read and write [`Node::ephemeral`].
+    pub const EPHEMERAL_LABEL: &str = "overlay.ephemeral";
+    /// The label by which users read and write [`Node::unknown`].
     pub const UNKNOWN_LABEL: &str = "overlay.unknown";
 
     /// Whether the managers may have lost this node's labels. Such a node meets no constraint until a user confirms it.
     pub fn is_unknown(&self) -> bool {
-        self.labels.contains_key(Self::UNKNOWN_LABEL)
+        self.unknown.is_some()
     }
 
     /// Returns the host name and the address, for messages.
@@ -91,6 +99,8 @@ impl Node {
             ca_generation: known.ca_generation,
             key: known.key.clone(),
             tunnel: known.tunnel.clone(),
+            ephemeral: known.ephemeral,
+            unknown: known.unknown.clone(),
             ..self
         }
     }

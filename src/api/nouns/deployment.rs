@@ -4,14 +4,20 @@ use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::http::routes;
 use crate::model::{EndpointId, Name, Publish, Seconds};
-use crate::{NodeDetail, UnconfirmedNode};
+use crate::{IntentVersion, NodeDetail, UnconfirmedNode};
 
 routes! {
     /// Lists the nodes with their details.
     LIST_NODE_DETAILS: GET "/v1/node-details", gives Json<Vec<NodeDetail>>;
+    /// Returns this node's copy of the table of Compose projects, which is as new as its last list of nodes. The content is for
+    /// `overlayctl compose`, and may change with each release.
+    LIST_PROJECTS: GET "/v1/projects", gives Json<Value>;
+    /// Changes the record of a Compose project, or what it has on a node. The body may change with each release.
+    CHANGE_PROJECT: POST "/v1/projects/{reference}", takes Json<Value>, gives Json<IntentVersion>;
     /// Checks that no process of any node uses these ports. Returns warnings for the nodes that could not be asked.
     CHECK_PORTS: POST "/v1/check-ports", takes Json<Vec<Publish>>, gives Json<Vec<String>>, only_reads;
     /// Takes, renews or releases a lock that the managers keep for a short time. Only a manager can ask for one.

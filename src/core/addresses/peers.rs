@@ -116,7 +116,7 @@ impl<'a> ElectionPeers<'a> {
                 hasher.hash(&[peer.node.id.as_bytes(), address.name.as_str().as_bytes()].concat()),
             )
         });
-        let listed = Witnesses::stored(intent, &Witnesses::key(&address.name)).unwrap_or_else(|| Witnesses {
+        let listed = intent.witnesses_of(Some(&address.name)).unwrap_or_else(|| Witnesses {
             current: all.iter().take(MAX_WITNESSES).map(|peer| peer.node.id).collect(),
             ..Witnesses::default()
         });

@@ -13,6 +13,8 @@
 //! | [`address`] | whether a host is its node, a clone, or has a new address |
 //! | [`underlay`] | which addresses are public, and which ones last |
 //! | [`awaited`] | how messages name the nodes that something waits for |
+//! | [`migrations`] | what reads the stored data of earlier levels |
+//! | [`upgrade`] | what is needed only while the cluster may have nodes of 0.6.0 |
 //! | [`codec`] | the encoding of what nodes store and send to each other |
 
 pub mod address;
@@ -23,9 +25,11 @@ pub(crate) mod diff;
 pub mod facts;
 pub mod intent;
 pub mod leadership;
+pub mod migrations;
 pub mod projects;
 pub mod reachability;
 pub mod shared;
 pub mod typed;
 pub mod underlay;
+pub mod upgrade;
 pub mod witnesses;

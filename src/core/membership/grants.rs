@@ -7,7 +7,7 @@ use overlay_api::model::{Endpoint, EndpointId, Name, NodeId};
 use overlay_api::text::{Hinted, list};
 
 use crate::cluster::facts::View;
-use crate::cluster::intent::{Claim, Intent, ephemeral_timeout};
+use crate::cluster::intent::{Claim, Intent};
 
 /// Says how many addresses of a subnet dead nodes hold, and how to get them back.
 pub fn held_by_dead_nodes(intent: &Intent, view: &View, network: &Name, subnet: IpNet) -> Option<Hinted> {
@@ -30,7 +30,7 @@ pub fn displaced<'a>(
     intent: &Intent,
     endpoints: impl Iterator<Item = &'a Endpoint>,
 ) -> Vec<EndpointId> {
-    if intent.nodes.get(&me).and_then(ephemeral_timeout).is_none() {
+    if intent.nodes.get(&me).is_none_or(|node| node.ephemeral.is_none()) {
         return Vec::new();
     }
     let is_taken = |network, claim| match claim {

@@ -4,7 +4,7 @@
 use overlay_api::model::NodeId;
 
 use crate::cluster::facts::View;
-use crate::cluster::intent::{Intent, ephemeral_timeout};
+use crate::cluster::intent::Intent;
 
 /// Why a manager rejects a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,7 @@ impl Rejection {
     ///
     /// A manager may be wrong, as after a snapshot of its disk or with a wrong clock. Then the other members still answer the node.
     pub fn locks_out(self, me: NodeId, intent: &Intent, view: &View) -> bool {
-        let is_ephemeral = intent.nodes.get(&me).and_then(ephemeral_timeout).is_some();
+        let is_ephemeral = intent.nodes.get(&me).is_some_and(|node| node.ephemeral.is_some());
         let answers = |node: &&NodeId| **node == me || !view.is_dead(**node);
         let is_left_alone = 2 * intent.nodes.keys().filter(answers).count() <= intent.nodes.len();
         match self {

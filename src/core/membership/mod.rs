@@ -22,8 +22,8 @@ mod tests;
 mod witnesses;
 
 pub use self::entry::{Applicant, as_restorer, recovered};
-pub use self::ephemeral::{Expiry, check_ephemeral};
+pub use self::ephemeral::{Expiry, node_change};
 pub use self::grants::{displaced, held_by_dead_nodes};
 pub use self::lockout::{Rejection, without_clients};
 pub use self::witnesses::WitnessChoice;
-pub use crate::cluster::intent::{EPHEMERAL_LABEL, Transition, ephemeral_timeout};
+pub use crate::cluster::intent::Transition;

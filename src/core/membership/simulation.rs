@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{Level, Node, NodeId};
+use overlay_api::model::{Level, Node, NodeId, Seconds};
 
-use super::{Applicant, EPHEMERAL_LABEL, Expiry, Transition, WitnessChoice};
+use super::{Applicant, Expiry, Transition, WitnessChoice};
 use crate::cluster::facts::View;
-use crate::cluster::intent::{AbsentNodes, Command, Intent, IntentError, State, apply};
+use crate::cluster::intent::{
+    AbsentNodes, Command, Intent, IntentError, NodeChange, NodeSetting, State, apply, labels_with_fields,
+};
+use crate::cluster::upgrade;
 use crate::projects::before_removal;
 
 /// What a manager has beside the intent.
@@ -26,13 +29,19 @@ pub(crate) fn make_ephemeral(intent: &mut Intent, level: Level, workers: impl In
     intent.nodes.values_mut().for_each(|node| *node = upgraded(node.clone()));
     crate::fixtures::apply(intent, &Command::RaiseLevel(level)).unwrap();
     for worker in workers {
-        intent.nodes.get_mut(&worker).unwrap().labels.insert(EPHEMERAL_LABEL.to_owned(), "10s".to_owned());
+        let change =
+            NodeChange { settings: vec![NodeSetting::Ephemeral(Some(Seconds(10)))], ..NodeChange::default() };
+        crate::fixtures::propose(intent, Command::UpdateNode { node: worker, change, at: 0 });
     }
 }
 
 /// Returns the request of a node that asks from its own address.
 pub(crate) fn applicant(node: &Node) -> Applicant {
-    Applicant { node: node.clone(), from: node.addr, issuer: "certificate".to_owned() }
+    Applicant {
+        node: Node { labels: labels_with_fields(node), ..node.clone() },
+        from: node.addr,
+        issuer: "certificate".to_owned(),
+    }
 }
 
 impl Manager {
@@ -50,7 +59,7 @@ impl Manager {
         let unfinished = self.state(intent).unfinished_steps();
         self.propose(intent, &unfinished);
         let witnesses = self.choice.step(intent, view, now);
-        self.propose(intent, &witnesses);
+        self.propose(intent, witnesses.as_slice());
         let due: Vec<NodeId> = self.expiry.step(me, intent, view, now).iter().map(|node| node.id).collect();
         for node in due {
             self.execute(intent, Transition::Expire(node));
@@ -65,13 +74,13 @@ impl Manager {
     }
 
     pub(crate) fn execute(&mut self, intent: &mut Intent, transition: Transition) {
-        let commands = transition.commands(intent);
-        self.propose(intent, &commands);
+        self.propose(intent, &[transition.into()]);
     }
 
     pub(crate) fn propose(&mut self, intent: &mut Intent, commands: &[Command]) {
         let mut state = self.state(intent);
-        for command in commands {
+        for command in commands.iter().flat_map(|command| upgrade::nodes::commands(intent, command.clone())) {
+            let command = &command;
             assert!(command.level() <= state.intent.level(), "{command:?} would raise the level");
             for command in before_removal(&state.intent, command).iter().chain([command]) {
                 apply(&mut state, command).unwrap();

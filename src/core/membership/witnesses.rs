@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_api::model::{FloatingAddress, Labels, Name, Node, NodeId};
+use overlay_api::model::{FloatingAddress, Level, Name, Node, NodeId};
 
 use super::absence::Absences;
 use crate::addresses::{ElectionPeers, is_candidate};
 use crate::cluster::facts::View;
-use crate::cluster::intent::{Command, Intent, NodeChange, ephemeral_timeout};
-use crate::cluster::witnesses::{MAX_WITNESSES, WITNESSES_LABEL, Witnesses, is_supported_by};
+use crate::cluster::intent::{Command, Intent, WitnessSets};
+use crate::cluster::upgrade;
+use crate::cluster::witnesses::{MAX_WITNESSES, Witnesses};
 
 /// How long a witness may be away before another node takes its place.
 const MAX_ABSENCE: Duration = Duration::from_secs(10);
@@ -34,40 +35,31 @@ impl WitnessChoice {
         Self { absences: Absences::default(), known: intent.floating.keys().cloned().collect() }
     }
 
-    /// Returns the commands that store the next step. Call it each second, with a settled view.
-    pub fn step(&mut self, intent: &Intent, view: &View, now: Duration) -> Vec<Command> {
+    /// Returns the command that stores the next step, if one is due. Call it each second, with a settled view.
+    pub fn step(&mut self, intent: &Intent, view: &View, now: Duration) -> Option<Command> {
         self.absences.observe(intent.nodes.keys().copied().filter(|node| !view.is_attended(*node)), now);
-        let labels = self.labels(intent, view);
+        let sets = self.sets(intent, view);
         self.known = intent.floating.keys().cloned().collect();
-        let keeps_copy = |node: &&Node| node.manager && is_supported_by(&node.version);
-        // The new copies come first, so that there is always one.
-        let (keepers, others): (Vec<_>, Vec<_>) = intent.nodes.values().partition(keeps_copy);
-        if keepers.is_empty() {
-            return Vec::new();
-        }
-        let written = keepers.into_iter().filter_map(|node| relabel(node, &labels));
-        written.chain(others.into_iter().filter_map(|node| relabel(node, &Labels::new()))).collect()
+        let lacks_copies =
+            intent.level() < Level::EIGHTH && !upgrade::nodes::missing_copies(intent, &sets).is_empty();
+        (sets != intent.witnesses || lacks_copies).then_some(Command::SetWitnesses(sets))
     }
 
-    fn labels(&self, intent: &Intent, view: &View) -> Labels {
+    fn sets(&self, intent: &Intent, view: &View) -> WitnessSets {
         let has_spares =
             || intent.nodes.values().any(|node| intent.projects_on(node.id).assignments().next().is_some());
         if intent.floating.is_empty() && !has_spares() {
-            return Labels::new();
+            return WitnessSets::default();
         }
         // Spares may run on both sides of a split, so these witnesses need not consent.
-        let before = Witnesses::stored(intent, WITNESSES_LABEL).unwrap_or_default();
-        let chosen = self.choose(intent, &before, |_| true);
-        let of_cluster = successor(&before, chosen, BTreeSet::new(), intent);
-        let mut labels = Labels::from([(WITNESSES_LABEL.to_owned(), of_cluster.label())]);
-        // Older nodes derive the witnesses of an address from the list of members. While one runs, all nodes must.
-        if view.nodes().all(|(_, fact)| is_supported_by(&fact.version)) {
-            for address in intent.floating.values() {
-                let witnesses = self.of_address(address, &of_cluster, intent, view);
-                labels.insert(Witnesses::key(&address.name), witnesses.label());
-            }
+        let before = intent.witnesses_of(None).unwrap_or_default();
+        let of_cluster = successor(&before, self.choose(intent, &before, |_| true), BTreeSet::new(), intent);
+        let of_address =
+            |it: &FloatingAddress| (it.name.clone(), self.of_address(it, &of_cluster, intent, view));
+        WitnessSets {
+            addresses: intent.floating.values().map(of_address).collect(),
+            cluster: Some(of_cluster),
         }
-        labels
     }
 
     fn of_address(
@@ -81,9 +73,7 @@ impl WitnessChoice {
         let listed = &peers.listed;
         let choose = |incumbents| self.choose(intent, incumbents, |node| is_candidate(address, node));
         // The former leader has died before it stored a set, and the members that stand in for one cannot consent to another.
-        let is_orphan = listed.serial == 0
-            && !listed.most(|node| view.is_attended(node))
-            && intent.nodes.values().all(|node| is_supported_by(&node.version));
+        let is_orphan = listed.serial == 0 && !listed.most(|node| view.is_attended(node));
         if is_orphan || !self.known.contains(&address.name) {
             return successor(listed, choose(of_cluster), BTreeSet::new(), intent);
         }
@@ -109,8 +99,7 @@ impl WitnessChoice {
                 .length(node.id)
                 .filter(|length| *length >= MAX_ABSENCE || !incumbents.contains(node.id))
         };
-        let mut nodes: Vec<&Node> =
-            intent.nodes.values().filter(|node| ephemeral_timeout(node).is_none()).collect();
+        let mut nodes: Vec<&Node> = intent.nodes.values().filter(|node| node.ephemeral.is_none()).collect();
         nodes.sort_by_cached_key(|node| {
             let has_project = intent.projects_on(node.id).footprints().next().is_some();
             let merits = [
@@ -137,17 +126,7 @@ fn successor(
     intent: &Intent,
 ) -> Witnesses {
     let is_same = before.serial > 0 && before.current == current && before.next == next;
-    // The version is also above the numbers of labels that have been deleted.
+    // The version is also above the numbers of sets that have been deleted.
     let serial = if is_same { before.serial } else { before.serial.max(intent.version).saturating_add(1) };
     Witnesses { serial, current, next }
-}
-
-/// The command that leaves a node with exactly these labels of witnesses, unless it has them.
-fn relabel(node: &Node, wanted: &Labels) -> Option<Command> {
-    let outdated =
-        node.labels.keys().filter(|key| key.starts_with(WITNESSES_LABEL) && !wanted.contains_key(*key));
-    let mut labels_add = wanted.clone();
-    labels_add.retain(|key, value| node.labels.get(key) != Some(value));
-    let change = NodeChange { availability: None, labels_rm: outdated.cloned().collect(), labels_add };
-    (change != NodeChange::default()).then_some(Command::UpdateNode { node: node.id, change, at: 0 })
 }

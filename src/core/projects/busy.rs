@@ -3,12 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use overlay_api::model::Name;
+use overlay_api::model::{Name, NodeId};
 use overlay_api::{LockAction, LockRequest};
 
 use super::HostProjects;
-use crate::cluster::intent::{Intent, NodeChange};
-use crate::cluster::projects::compat;
+use crate::cluster::intent::{Command, Intent};
 
 /// The seconds by which a deadline outlives a command that was killed.
 const LEASE: u64 = 40;
@@ -24,17 +23,17 @@ pub fn is_busy(intent: &Intent, project: &str, now: u64) -> bool {
     intent.managers().any(|node| seconds_left(intent.projects_on(node.id), lock.as_str(), now) > 0)
 }
 
-/// The change of a manager's deadlines after it has granted a request, if one is due.
-pub fn after_request(manager: &HostProjects, request: &LockRequest, now: u64) -> Option<NodeChange> {
-    let lock = request.name.as_str();
+/// The change of the deadlines of the manager `node` after it has granted a request, if one is due.
+pub fn after_request(intent: &Intent, node: NodeId, request: &LockRequest, now: u64) -> Option<Command> {
+    let (manager, lock) = (intent.projects_on(node), request.name.as_str());
     let is_released = request.action == LockAction::Release;
     let has_ended = |other: &&str| seconds_left(manager, other, now) == 0 || is_released && *other == lock;
     let ended = manager.locks.keys().map(String::as_str).filter(has_ended);
-    let mut deadlines: BTreeMap<_, _> = ended.map(|lock| (lock, None)).collect();
+    let mut deadlines: BTreeMap<_, _> = ended.map(|lock| (lock.to_owned(), None)).collect();
     if !is_released && seconds_left(manager, lock, now) < LEASE / 2 {
-        deadlines.insert(lock, Some(now + LEASE));
+        deadlines.insert(lock.to_owned(), Some(now + LEASE));
     }
-    (!deadlines.is_empty()).then(|| compat::update_locks(deadlines).into())
+    (!deadlines.is_empty()).then_some(Command::SetLockDeadlines { node, deadlines })
 }
 
 /// A deadline far ahead is from a wrong clock, and must not hide faults until then.

@@ -6,18 +6,15 @@
 //! | `wanted` | how many containers a service should run |
 //! | `removal` | what must be said and stored before a node is removed |
 //! | `superseded` | which outdated containers a node stops |
-//! | [`compat`] | the labels of earlier releases, and what the record no longer knows after a command of 0.3.0 |
 //! | [`busy`] | whether a command is changing a project |
 
 pub mod busy;
-pub mod compat;
 mod removal;
 mod superseded;
 #[cfg(test)]
 pub(crate) mod tests;
 mod wanted;
 
-pub use self::compat::after_former_client;
 pub use self::removal::{before_removal, before_replacement, data_on};
 pub use self::superseded::superseded;
 pub use self::wanted::wanted_backends;

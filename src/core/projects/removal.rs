@@ -1,13 +1,14 @@
 //! What must be said and stored before a node is removed, because its footprints go with it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use overlay_api::RecoveryReport;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::text::{Hinted, list};
 
-use super::Projects;
-use crate::cluster::intent::{Command, Intent, NodeChange, State, apply, report_projects_of};
+use super::{ProjectChange, Projects};
+use crate::cluster::intent::{Command, Intent, State, apply, report_projects_of};
+use crate::cluster::{migrations, upgrade};
 
 /// Names the current data of all projects on a node, and how to take it off. The old copy of a move does not
 /// count, and neither does data without which the user has started its service elsewhere.
@@ -41,8 +42,8 @@ pub fn data_on(projects: &Projects<'_>, node: NodeId) -> Option<Hinted> {
     Some(Hinted::new(format!("{} has the data of {}", host?, list(&data, 10)), list(&cures, 10)))
 }
 
-/// The commands that the leader writes before one that removes a node. They hand the node's records on, with the data that its
-/// footprints name. They do no harm if the removal is then refused.
+/// The commands that the leader writes before one that removes a node. They add the data that the node's footprints name to the
+/// records. They do no harm if the removal is then refused.
 pub fn before_removal(intent: &Intent, command: &Command) -> Vec<Command> {
     let leaving = match command {
         Command::RemoveNode { id, .. } => Some(*id),
@@ -50,23 +51,20 @@ pub fn before_removal(intent: &Intent, command: &Command) -> Vec<Command> {
         Command::Membership(transition) => transition.leaving(),
         _ => None,
     };
-    let Some(id) = &leaving else { return Vec::new() };
+    let Some(node) = leaving.and_then(|id| intent.nodes.get(&id)) else { return Vec::new() };
     let projects = intent.projects();
-    let mut concerned: BTreeSet<String> =
-        Projects::from_labels(intent.nodes.get(id)).records().into_keys().collect();
-    concerned.extend(intent.projects_on(*id).footprints().map(|(project, _)| project.to_owned()));
-    let mut changes = BTreeMap::<NodeId, NodeChange>::new();
-    for project in &concerned {
-        for (node, change) in projects.store(project, projects.record(project), Some(*id)) {
-            let all = changes.entry(node).or_default();
-            all.labels_rm.extend(change.labels_rm);
-            all.labels_add.extend(change.labels_add);
-        }
-    }
-    changes.into_iter().map(|(node, change)| Command::UpdateNode { node, change, at: 0 }).collect()
+    // Below level 6, the node may have a copy of a record.
+    let mut concerned: BTreeSet<_> =
+        node.labels.keys().filter_map(|key| migrations::projects::project_of(key)).collect();
+    concerned.extend(intent.projects_on(node.id).footprints().map(|(project, _)| project.to_owned()));
+    let store = |project: String| {
+        let change = ProjectChange::Record(projects.record(&project).into());
+        upgrade::nodes::commands(intent, Command::ChangeProject { project, change })
+    };
+    concerned.into_iter().flat_map(store).collect()
 }
 
-/// Hands on the records of the member whose address the restoring `node` takes, because its labels go with it.
+/// Hands on the records of the member whose address the restoring `node` takes, because its footprints go with it.
 pub fn before_replacement(intent: Intent, node: &Node, report: &mut RecoveryReport) -> Intent {
     let mut state = State::without_secrets(intent.clone());
     for replaced in intent.nodes.into_values().filter(|other| other.id != node.id && other.addr == node.addr)

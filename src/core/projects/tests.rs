@@ -1,4 +1,4 @@
-//! The record through removals, moves, and commands of 0.3.0.
+//! The record through removals, moves and levels.
 
 use overlay_api::model::{Level, Node};
 use overlay_api::{LockAction, LockRequest};
@@ -7,25 +7,21 @@ use serde_json::{Value, json};
 use super::*;
 use crate::cluster::codec;
 use crate::cluster::intent::{Command, Intent, IntentDelta, NodeChange, Recovered, Witness, recover};
-use crate::fixtures::{apply, cluster, node, node_id};
+use crate::fixtures::{apply, assign, cluster, node, node_id, propose};
 
 /// Changes the record of shop, as a command does.
 pub(crate) fn update(intent: &mut Intent, change: impl FnOnce(&mut ProjectRecord)) {
     let mut record = read(intent);
     change(&mut record);
-    for (node, change) in Projects::from_labels(&for_clients(intent)).store("shop", record, None) {
-        apply(intent, &Command::UpdateNode { node, change: change.into(), at: 0 }).unwrap();
-    }
+    propose(
+        intent,
+        Command::ChangeProject { project: "shop".to_owned(), change: ProjectChange::Record(record.into()) },
+    );
 }
 
-/// Without the field `recorded`, this is what 0.3.0 does.
+/// Without the field `recorded`, this is what 0.3.0 has stored.
 pub(crate) fn set_footprint(intent: &mut Intent, n: u8, footprint: &Value) {
-    intent
-        .nodes
-        .get_mut(&node_id(n))
-        .unwrap()
-        .labels
-        .insert("overlay.compose.shop".to_owned(), footprint.to_string());
+    label(intent, n, "overlay.compose.shop", &footprint.to_string());
 }
 
 pub(crate) fn remove(intent: &mut Intent, n: u8) {
@@ -37,9 +33,7 @@ pub(crate) fn remove(intent: &mut Intent, n: u8) {
 
 pub(crate) fn lock(intent: &mut Intent, action: LockAction, now: u64) -> bool {
     let request = LockRequest::new(busy::lock_name("shop"), "ann".to_owned(), action);
-    let change = busy::after_request(intent.projects_on(node_id(1)), &request, now);
-    change
-        .is_some_and(|change| apply(intent, &Command::UpdateNode { node: node_id(1), change, at: 0 }).is_ok())
+    busy::after_request(intent, node_id(1), &request, now).map(|command| propose(intent, command)).is_some()
 }
 
 pub(crate) fn wanted(homes: &[(u8, u16)]) -> WantedService {
@@ -110,27 +104,6 @@ fn the_numbers_follow_a_move_and_lapse_with_a_client_that_keeps_no_record() {
 }
 
 #[test]
-fn after_a_former_client_only_what_is_stopped_is_unknown() {
-    let after = |intent: &Intent, project: &str, holder: &str| {
-        let request = LockRequest::new(busy::lock_name(project), holder.to_owned(), LockAction::Take);
-        after_former_client(intent, &request)
-    };
-    let former = "process 7 on laptop, since 12:00:00.000 UTC";
-    for stopped in [false, true] {
-        let mut intent = deployed();
-        update(&mut intent, |it| it.services.get_mut("db").unwrap().stopped = stopped);
-        assert!(after(&intent, "blog", former).is_none() && after(&intent, "shop", "ann").is_none());
-        let (node, change) = after(&intent, "shop", former).unwrap();
-        apply(&mut intent, &Command::UpdateNode { node, change, at: 0 }).unwrap();
-        let db = WantedService { may_be_stopped: true, ..wanted(&[(2, 2)]) };
-        assert_eq!(read(&intent).services["db"], db);
-        assert!(after(&intent, "shop", former).is_none(), "a renewal writes again");
-        set_footprint(&mut intent, 2, &with_db(false));
-        assert!(after(&intent, "shop", former).is_none(), "the client's footprint is overwritten");
-    }
-}
-
-#[test]
 fn only_current_data_of_the_host_keeps_a_node() {
     let mut intent = deployed();
     let on = |intent: &Intent, n| data_on(&intent.projects(), node_id(n));
@@ -145,18 +118,6 @@ fn only_current_data_of_the_host_keeps_a_node() {
     assert!(on(&intent, 1).is_some() && on(&intent, 2).is_none());
     update(&mut intent, |it| it.shared = ["shop_data".to_owned()].into());
     assert!(on(&intent, 1).is_none());
-}
-
-#[test]
-fn the_records_of_many_projects_spread_over_the_nodes() {
-    let intent = cluster(50);
-    let mut record = ProjectRecord::default();
-    record.services.insert("db".to_owned(), wanted(&[(99, 1)]));
-    let nodes = Vec::from_iter(intent.nodes.values());
-    let copies =
-        Vec::from_iter((0..50).flat_map(|n| intent.projects().store(&format!("p{n}"), record.clone(), None)));
-    assert_eq!(copies.len(), 150);
-    assert!(nodes.iter().all(|node| copies.iter().filter(|(id, _)| *id == node.id).count() < 15));
 }
 
 #[test]
@@ -183,8 +144,7 @@ fn recovered(replicas: &[(u8, &Intent)]) -> Recovered {
 #[test]
 fn a_recovery_brings_back_a_project_that_two_nodes_or_the_only_one_know() {
     let mut later = deployed();
-    let spare = "overlay.spare.shop.db".to_owned();
-    later.nodes.get_mut(&node_id(3)).unwrap().labels.insert(spare, "{}".to_owned());
+    assign(&mut later, node_id(3), "shop/db", Assignment::default());
     for replicas in [&[(2, &later), (3, &later)][..], &[(4, &later)]] {
         let Recovered { intent, report, .. } = recovered(replicas);
         assert_eq!(intent.nodes, later.nodes);
@@ -204,7 +164,7 @@ fn a_host_that_restores_in_the_place_of_a_member_names_its_projects_and_keeps_th
     set_footprint(&mut intent, 2, &with_db(false));
     let mut report = overlay_api::RecoveryReport::default();
     let mut intent = before_replacement(intent, &Node { id: node_id(9), ..node(2) }, &mut report);
-    intent.nodes.remove(&node_id(2));
+    apply(&mut intent, &Command::RemoveNode { id: node_id(2), force: true }).unwrap();
     assert_eq!(hosts_with_data(&intent), ["host-2"]);
     assert!(report.unrecovered.concat().contains("project shop had on the former node host-2"), "{report:?}");
 }
@@ -225,9 +185,13 @@ fn label(intent: &mut Intent, n: u8, key: &str, value: &str) {
 }
 
 fn raised(intent: &Intent) -> Intent {
+    raised_to(intent, Level::SIXTH)
+}
+
+fn raised_to(intent: &Intent, level: Level) -> Intent {
     let mut intent = intent.clone();
     intent.nodes.values_mut().for_each(|node| node.version = Level::version_of_build("1a2b3c4"));
-    apply(&mut intent, &Command::RaiseLevel(Level::SIXTH)).unwrap();
+    apply(&mut intent, &Command::RaiseLevel(level)).unwrap();
     intent
 }
 
@@ -254,7 +218,9 @@ fn the_sixth_level_moves_all_labels_of_projects_into_the_table_and_clients_still
     assert_eq!(after.project_table, before.projects().table);
     let shown = for_clients(&after);
     assert!(labels.iter().all(|(key, value)| shown[1].labels[*key] == *value));
-    assert_eq!(Projects::from_labels(&shown).table, after.project_table);
+    let mut read_back = ProjectTable::default();
+    shown.iter().for_each(|node| read_back.absorb(node.id, &node.labels));
+    assert_eq!(read_back, after.project_table);
 
     assert_eq!(codec::decode::<Intent>(&codec::encode(&after).unwrap()).unwrap(), after);
     let delta: IntentDelta = serde_json::from_value(json!(IntentDelta::between(&before, &after))).unwrap();
@@ -284,8 +250,62 @@ fn what_cannot_be_read_does_not_count_as_none() {
 
 #[test]
 fn a_recovery_from_a_backup_of_a_lower_level_brings_the_table_back() {
-    let later = raised(&deployed());
-    let Recovered { intent, report, .. } = recovered(&[(2, &later), (3, &later)]);
-    assert_eq!((intent.level(), &intent.project_table), (Level::SIXTH, &later.project_table));
-    assert_eq!(report.unrecovered, [""; 0]);
+    for level in [Level::SIXTH, Level::EIGHTH] {
+        let mut later = raised_to(&deployed(), level);
+        let witnesses = crate::cluster::intent::Witnesses {
+            serial: 1,
+            current: [node_id(2)].into(),
+            ..Default::default()
+        };
+        let sets = crate::cluster::intent::WitnessSets { cluster: Some(witnesses), ..Default::default() };
+        propose(&mut later, Command::SetWitnesses(sets.clone()));
+        crate::membership::simulation::make_ephemeral(&mut later, level, [node_id(3)]);
+        let Recovered { intent, report, .. } = recovered(&[(2, &later), (3, &later)]);
+        assert_eq!((intent.level(), &intent.project_table), (level, &later.project_table));
+        assert_eq!((&intent.witnesses, &intent.nodes[&node_id(3)]), (&sets, &later.nodes[&node_id(3)]));
+        assert_eq!(report.unrecovered, [""; 0]);
+    }
+}
+
+#[test]
+fn a_typed_change_makes_the_same_table_as_its_labels() {
+    let footprint = |value| Box::new(serde_json::from_value::<Footprint>(value).unwrap());
+    let on_host = |changes| ProjectChange::Host(node_id(2), changes);
+    let mut record = ProjectRecord::default();
+    record.services.insert("db".to_owned(), wanted(&[(3, 2)]));
+    let changes = [
+        ProjectChange::Record(record.into()),
+        on_host(vec![HostChange::Footprint(footprint(with_db(true)), 7), HostChange::Attempt(Some(3))]),
+        on_host(vec![
+            HostChange::Spare("web".into(), Some(Assignment::default())),
+            HostChange::Current("web".into(), Some("r".into())),
+        ]),
+        on_host(vec![
+            HostChange::Spare("web".into(), None),
+            HostChange::Current("web".into(), None),
+            HostChange::Attempt(None),
+        ]),
+        on_host(vec![HostChange::Footprint(Box::default(), 8)]),
+        ProjectChange::Host(node_id(3), vec![HostChange::Footprint(Box::default(), 9)]),
+        ProjectChange::Record(Box::default()),
+    ];
+    let mut before = cluster(4);
+    set_footprint(&mut before, 3, &with_db(false));
+    let mut intents = [Level::FIFTH, Level::SEVENTH, Level::EIGHTH].map(|level| raised_to(&before, level));
+    for (now, change) in (1000..).step_by(30).zip(changes) {
+        let command = Command::ChangeProject { project: "shop".to_owned(), change };
+        let former = intents[2].project_table.clone();
+        for intent in &mut intents {
+            propose(intent, codec::decode_exact(&codec::encode(&command).unwrap()).unwrap());
+        }
+        assert_ne!(intents[2].project_table, former, "{command:?}");
+        for action in [LockAction::Take, LockAction::Release] {
+            intents.iter_mut().for_each(|intent| assert!(lock(intent, action, now)));
+            assert!(
+                intents.iter().all(|it| *it.table_of_projects() == intents[2].project_table),
+                "{command:?}"
+            );
+        }
+    }
+    assert!(intents[2].project_table.is_empty());
 }

@@ -18,8 +18,7 @@ pub fn marks_before(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'
     let widened = |(index, _): (&usize, &HostPlan<'_>)| {
         let host = &cluster.hosts[*index];
         let images = images(host.survey()?, plan, &plan.hosts[index]);
-        let rows = host.projects();
-        let mut mark = Mark::of(&rows, project, service)?;
+        let mut mark = Mark::of(&host.projects, project, service)?;
         for release in images.iter().filter_map(|image| image.release(plan)) {
             if mark.outdates(Some(release)) {
                 mark.releases.insert(release);
@@ -55,8 +54,7 @@ pub fn marks_after(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'_
     }
     let of_host = |(index, host): (usize, &SurveyedHost)| {
         let is_left_out = host.survey().is_none() && host.footprint.services.contains(service);
-        let rows = host.projects();
-        let former = Mark::of(&rows, project, service).unwrap_or_default();
+        let former = Mark::of(&host.projects, project, service).unwrap_or_default();
         let ports = plan.service.ports.everywhere.iter().copied().collect();
         let value = is_left_out
             .then(|| Mark { ports, ..renewed(&former, &current, &replaced, &plan.revision) }.to_string());
@@ -94,7 +92,7 @@ pub fn obsolete_marks(project: &str, host: &SurveyedHost, footprint: &Footprint)
 
 /// Whether a node has a mark for the service of a container. If not, the container is current.
 pub fn is_marked(host: &SurveyedHost, project: &str, container: &ComposeContainer) -> bool {
-    Mark::of(&host.projects(), project, container.service()).is_some()
+    Mark::of(&host.projects, project, container.service()).is_some()
 }
 
 /// Whether the mark of its node outdates a container. `image_architecture` is empty if it is unknown.
@@ -105,7 +103,7 @@ pub fn is_outdated(
     image_architecture: &str,
 ) -> bool {
     let release = Release::new(container.revision(), image_architecture, container.image_fingerprint());
-    Mark::of(&host.projects(), project, container.service()).is_some_and(|mark| mark.outdates(release))
+    Mark::of(&host.projects, project, container.service()).is_some_and(|mark| mark.outdates(release))
 }
 
 /// Whether a healthy container on a node without a mark has the same release. It is current then, whatever its own node's mark

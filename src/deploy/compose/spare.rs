@@ -114,11 +114,10 @@ impl Failover {
 
 /// The services of all projects that run on one host and have no spare, or need such a one there, as in
 /// `shop/db on n1`. A single node has no choice.
-pub fn without_failover(nodes: &[&Node]) -> Vec<String> {
+pub fn without_failover(projects: &Projects<'_>) -> Vec<String> {
     let mut hosts = BTreeMap::<String, Vec<&str>>::new();
-    let has_choice = nodes.len() > 1;
+    let has_choice = projects.members.len() > 1;
     let mut covered = BTreeSet::new();
-    let projects = Projects::from_labels(nodes.iter().copied());
     for (Node { hostname, .. }, host) in projects.hosts() {
         covered.extend(host.assignments().map(|(service, _)| service));
         for (project, Footprint { services, completed, .. }) in host.footprints() {
@@ -127,7 +126,7 @@ pub fn without_failover(nodes: &[&Node]) -> Vec<String> {
             }
         }
     }
-    let uncovered = uncovered_needs(&projects);
+    let uncovered = uncovered_needs(projects);
     hosts.retain(|service, hosts| {
         let needs_host = uncovered.get(service).into_iter().flatten().any(|(_, host)| hosts.contains(host));
         has_choice && hosts.len() == 1 && (needs_host || !covered.contains(service))

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use overlay_api::NodeDetail;
 use overlay_api::model::{Availability, Labels, Node, Protocol, Publish};
-use overlay_core::projects::{HostProjects, ProjectOnHost, ProjectRecord, Projects};
+use overlay_core::cluster::migrations::nodes::fields_in_labels;
+use overlay_core::cluster::shared::SharedMap;
+use overlay_core::projects::{HostProjects, ProjectOnHost, ProjectRecord, ProjectTable, Projects};
 use overlay_core::services::declared::PUBLISH_LABEL;
 use overlay_core::services::families;
 use overlay_core::spares::SPARE_LABEL;
@@ -25,6 +27,10 @@ pub const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
 pub struct SurveyedHost {
     /// The node, as far as constraints ask for it.
     pub node: Node,
+    /// What the managers know of all projects on the host.
+    pub projects: HostProjects,
+    /// The managers' records of all projects. They are the same for each host.
+    pub records: SharedMap<String, ProjectRecord>,
     /// What the cluster remembers of the project on this host.
     pub footprint: Footprint,
     /// The state of the footprint's two copies.
@@ -145,12 +151,20 @@ impl HostSurvey {
 
 /// The record of a project in the cluster of these hosts.
 pub fn record_of(project: &str, hosts: &[SurveyedHost]) -> ProjectRecord {
-    Projects::from_labels(hosts.iter().map(|host| &host.node)).record(project)
+    projects_of(hosts).record(project)
+}
+
+pub(super) fn projects_of(hosts: &[SurveyedHost]) -> Projects<'_> {
+    let table = ProjectTable {
+        records: hosts.first().map(|host| host.records.clone()).unwrap_or_default(),
+        hosts: hosts.iter().map(|host| (host.node.id, host.projects.clone())).collect(),
+    };
+    Projects::new(table, hosts.iter().map(|host| &host.node))
 }
 
 /// A node, as far as constraints and records ask for it.
 pub fn node_of(NodeDetail { row, labels, underlay, tunnel, .. }: NodeDetail) -> Node {
-    Node {
+    let node = Node {
         id: row.id,
         hostname: row.hostname,
         addr: row.addr,
@@ -167,13 +181,19 @@ pub fn node_of(NodeDetail { row, labels, underlay, tunnel, .. }: NodeDetail) -> 
         drained_at: 0,
         ca_generation: 0,
         key: String::new(),
-    }
+        ephemeral: None,
+        unknown: None,
+    };
+    let (ephemeral, unknown) = fields_in_labels(&node);
+    Node { ephemeral, unknown, ..node }
 }
 
 impl SurveyedHost {
     /// A node whose host has not been asked.
-    pub fn new(project: &str, node: NodeDetail) -> Self {
+    pub fn new(project: &str, node: NodeDetail, table: &ProjectTable) -> Self {
         let mut host = Self {
+            projects: table.hosts.get(&node.row.id).cloned().unwrap_or_default(),
+            records: table.records.clone(),
             node: node_of(node),
             footprint: Footprint::default(),
             record: RecordState::default(),
@@ -183,14 +203,9 @@ impl SurveyedHost {
         host
     }
 
-    /// What the managers know of all projects on the host.
-    pub fn projects(&self) -> HostProjects {
-        HostProjects::from_labels(&self.node.labels)
-    }
-
     /// What the managers know of one project on the host.
     pub fn project(&self, name: &str) -> ProjectOnHost {
-        self.projects().projects.remove(name).unwrap_or_default()
+        self.projects.projects.get(name).cloned().unwrap_or_default()
     }
 
     /// The node's host name.

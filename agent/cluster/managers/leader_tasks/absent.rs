@@ -1,4 +1,4 @@
-//! Deals with members that are gone: replaces witnesses, removes ephemeral workers, and completes interrupted changes of membership.
+//! Deals with members that are gone: replaces witnesses, removes ephemeral workers, and completes interrupted expiries.
 //! [`overlay_core::membership`] decides.
 
 use std::sync::Arc;
@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
-use overlay_core::membership::{Expiry, Transition, WitnessChoice, ephemeral_timeout};
+use overlay_core::membership::{Expiry, Transition, WitnessChoice};
 use overlayd_kernel::clock::since_boot;
-use overlayd_kernel::process::tasks;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
@@ -48,7 +47,7 @@ impl AbsenceWatch {
         }
         let choice = WitnessChoice::new(&self.state().0);
         drop(self.facts.wait_for(|facts| facts.settled).await);
-        tokio::join!(self.choose_witnesses(choice), self.expire_workers());
+        tokio::join!(self.choose_witnesses(choice), self.expire_workers(), self.finish_expiries());
     }
 
     fn state(&self) -> (Arc<Intent>, Arc<Snapshot>) {
@@ -59,11 +58,10 @@ impl AbsenceWatch {
         let mut intents = self.log.watch();
         loop {
             let (intent, facts) = self.state();
-            for command in choice.step(&intent, &facts.view, since_boot()) {
-                if let Err(error) = self.log.propose(command).await {
-                    debug!(%error, "cannot store the witnesses yet");
-                    break;
-                }
+            if let Some(command) = choice.step(&intent, &facts.view, since_boot())
+                && let Err(error) = self.log.propose(command).await
+            {
+                debug!(%error, "cannot store the witnesses yet");
             }
             if timeout(INTERVAL, intents.changed()).await.is_ok() {
                 sleep(MIN_INTERVAL).await;
@@ -76,7 +74,6 @@ impl AbsenceWatch {
         let mut intents = self.log.watch();
         loop {
             intents.mark_unchanged();
-            let is_finished = self.finish_transitions().await;
             let (intent, facts) = self.state();
             let due = expiry.step(self.me, &intent, &facts.view, since_boot()).into_iter().cloned().collect();
             // A firewall may block only gossip and the data port.
@@ -87,47 +84,34 @@ impl AbsenceWatch {
                 if answer.is_ok() {
                     expiry.heard(node.id);
                 } else if expiry.is_due(&intent, &facts.view, node.id) {
-                    // Below level 7, the removal has several steps, which must not end with this node's lead.
-                    drop(tasks::detach(remove(Arc::clone(&self.log), intent, node.id)).await);
+                    let (hostname, id) = (node.hostname, node.id.short());
+                    match self.log.propose(Transition::Expire(node.id).into()).await {
+                        Ok(_) => info!(node = %id, hostname, "removed a silent ephemeral worker"),
+                        Err(error) => {
+                            warn!(node = %id, hostname, %error, "cannot remove a silent ephemeral worker");
+                        }
+                    }
                 }
             }
-            if is_finished && intent.nodes.values().all(|node| ephemeral_timeout(node).is_none()) {
+            if intent.nodes.values().all(|node| node.ephemeral.is_none()) {
                 drop(intents.changed().await);
             }
             sleep(INTERVAL).await;
         }
     }
 
-    /// Proposes the steps that a manager has left undone when it died. Returns whether none is left.
-    async fn finish_transitions(&self) -> bool {
-        if self.role.state().await.is_ok_and(|state| state.unfinished_steps().is_empty()) {
-            return true;
-        }
-        // The manager that is taking these steps may be alive.
-        sleep(INTERVAL).await;
-        let finish = async {
+    /// Completes the expiries that a former leader has left undone below level 7.
+    async fn finish_expiries(&self) {
+        let finish = || async {
             for command in self.role.latest_state().await?.unfinished_steps() {
                 self.log.propose(command.clone()).await?;
                 info!(?command, "completed an interrupted change of membership");
             }
             anyhow::Ok(())
         };
-        finish.await.inspect_err(|error| warn!(%error, "cannot complete a change of membership yet")).is_ok()
-    }
-}
-
-/// Removes a worker, which may return.
-async fn remove(log: Arc<dyn IntentLog>, intent: Arc<Intent>, id: NodeId) {
-    let hostname = intent.hostname(id);
-    let mut commands = Transition::Expire(id).commands(&intent).into_iter();
-    let Some(removal) = commands.next() else { return };
-    if let Err(error) = log.propose(removal).await {
-        return warn!(node = %id.short(), hostname, %error, "cannot remove a silent ephemeral worker");
-    }
-    info!(node = %id.short(), hostname, "removed a silent ephemeral worker");
-    for command in commands {
-        if let Err(error) = log.propose(command.clone()).await {
-            warn!(node = %id.short(), hostname, %error, ?command, "cannot complete the removal of an ephemeral worker");
+        while let Err(error) = finish().await {
+            warn!(%error, "cannot complete a change of membership yet");
+            sleep(INTERVAL).await;
         }
     }
 }

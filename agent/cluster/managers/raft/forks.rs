@@ -53,7 +53,7 @@ impl ManagerRole {
 
     /// The nodes that contradict this manager can always be removed, because they may lie.
     pub(super) fn refuse_if_behind(&self, command: &Command) -> Option<CommandResult> {
-        if matches!(command, Command::RemoveNode { id, .. } if self.forked_at(*id).is_some()) {
+        if command.removal().is_some_and(|(id, _)| self.forked_at(id).is_some()) {
             return None;
         }
         let Hinted { cause, hint, .. } = self.behind()?;

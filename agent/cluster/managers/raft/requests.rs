@@ -204,8 +204,8 @@ impl RunningRaft {
         for record in records.iter().chain(&revocation) {
             self.write(record, deadline).await?;
         }
-        if let Command::RemoveNode { id, force: true } = command {
-            self.remove_from_group(*id, deadline).await?;
+        if let Some((id, true)) = command.removal() {
+            self.remove_from_group(id, deadline).await?;
         }
         self.write(command, deadline).await
     }
@@ -362,11 +362,9 @@ impl RunningRaft {
 }
 
 /// The manager that the command demotes or removes, if the node is a manager.
-const fn leaving_manager(command: &Command) -> Option<NodeId> {
+fn leaving_manager(command: &Command) -> Option<NodeId> {
     match command {
-        Command::SetRole { node: leaving, manager: false } | Command::RemoveNode { id: leaving, .. } => {
-            Some(*leaving)
-        }
-        _ => None,
+        Command::SetRole { node, manager: false } => Some(*node),
+        _ => command.removal().map(|(node, _)| node),
     }
 }

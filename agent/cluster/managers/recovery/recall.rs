@@ -197,9 +197,7 @@ impl RecallTask {
         let own = own.ok_or_else(|| anyhow::anyhow!("another node answers there"))?;
         let node = Node { id, addr: named.addr, ..own.clone() };
         let state = self.role.latest_state().await?;
-        for command in membership::recovered(&state, node, unix_seconds()).commands(&state.intent) {
-            self.log.propose(command).await?;
-        }
+        self.log.propose(membership::recovered(&state, node, unix_seconds()).into()).await?;
         let node = self.log.watch().borrow().nodes.get(&id).cloned();
         let node = node.ok_or_else(|| anyhow::anyhow!("this node's replica does not have it yet"))?;
         info!(node = node.hostname, "recovered a node that had joined after the backup");

@@ -56,7 +56,7 @@ async fn a_node_cannot_join_with_an_id_of_its_choice_unless_it_is_older() {
     assert!(matches!(ask(Node { id: member, ..node() }).await, Err(JoinRefusal::AlreadyMember)));
     assert!(ask(node()).await.is_ok());
     let reserved = Node { addr: [224, 0, 0, 1].into(), ..node() };
-    assert!(matches!(ask(reserved).await, Err(JoinRefusal::BadRequest(_))), "an older node can decode it");
+    assert!(matches!(ask(reserved).await, Err(JoinRefusal::Refused(IntentError::Limit { .. }))));
     manager.join(current(node())).await.unwrap();
 }
 

@@ -10,9 +10,9 @@ use overlay_api::{
     EphemeralJoin, ErrorCode,
 };
 use overlay_core::cluster::address::Standing;
-use overlay_core::cluster::intent::{Cluster, Command, EncryptionError, IntentError};
+use overlay_core::cluster::intent::{Cluster, EncryptionError, IntentError};
 use overlay_core::cluster::underlay::is_public;
-use overlay_core::membership::EPHEMERAL_LABEL;
+use overlay_core::membership::Transition;
 use overlay_core::projects::data_on;
 use overlayd_cluster::follower::{self, JoinError, NewMembership, ProposeError};
 use overlayd_cluster::identity::Token;
@@ -108,7 +108,7 @@ async fn join_with(
     let Approach { manager, addresses, .. } = approach;
     let addr = store_listen_addr(context, addresses)?;
     let mut node = describe_this_node(context, NodeId::default(), addr, false).await?;
-    node.labels.extend(timeout.map(|timeout| (EPHEMERAL_LABEL.to_owned(), timeout.to_string())));
+    node.labels.extend(timeout.map(|timeout| (Node::EPHEMERAL_LABEL.to_owned(), timeout.to_string())));
     let joined = match follower::join(&token, manager, node.clone()).await {
         Err(JoinError::Refused(IntentError::Encryption(EncryptionError::NoTunnel { .. }))) => {
             let tunnel = first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {
@@ -213,7 +213,7 @@ async fn remove_this_node(member: &MemberHandle) -> Result<(), ProposeError> {
     if intent.managers().all(|node| node.id == id) {
         return Ok(());
     }
-    let remove = async || match member.log.propose(Command::RemoveNode { id, force: true }).await {
+    let remove = async || match member.log.propose(Transition::Leave(id).into()).await {
         Ok(_) | Err(ProposeError::Excluded(Exclusion::Removed | Exclusion::Unknown)) => Ok(()),
         Err(error) => Err(error),
     };

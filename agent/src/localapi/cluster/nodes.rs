@@ -9,10 +9,9 @@ use overlay_api::{
     ApiError, ErrorCode, Finding, IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow,
     NodeStatus, NodeUpdate, ShutdownPrepared,
 };
-use overlay_core::cluster::intent::{Command, Intent, NodeChange};
-use overlay_core::membership::{EPHEMERAL_LABEL, Transition, check_ephemeral};
+use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::membership::{Transition, node_change};
 use overlay_core::projects::data_on;
-use overlay_core::services::declared::respell;
 use overlayd_cluster::gossip::Snapshot;
 use overlayd_cluster::peers::RaftGroupStatus;
 use overlayd_kernel::clock;
@@ -75,24 +74,20 @@ fn detail(rows: &Rows<'_>, node: &Node) -> NodeDetail {
 pub(crate) async fn update(
     context: Context,
     reference: String,
-    NodeUpdate { availability, labels_rm, mut labels_add }: NodeUpdate,
+    update: NodeUpdate,
 ) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let found = node_to_change(&member.intent(), &member, &reference)?.clone();
     let node = found.id;
-    respell(&mut labels_add);
-    if let Some(timeout) = labels_add.get(EPHEMERAL_LABEL) {
-        check_ephemeral(&member.intent(), found.manager, timeout)
-            .map_err(|refusal| ApiError::new(ErrorCode::Invalid, refusal.cause).hint(refusal.hint))?;
-    }
-    if availability == Some(Availability::Drain) && found.availability != Availability::Drain {
+    let change = node_change(&found, update)
+        .map_err(|refusal| ApiError::new(ErrorCode::Invalid, refusal.cause).hint(refusal.hint))?;
+    if change.availability == Some(Availability::Drain) && found.availability != Availability::Drain {
         match node == member.node {
             true => cover::of_this_node(&context.requests, context.state.clone()).await,
             false => cover::of_other_node(&member, &found).await,
         }
     }
-    let change = NodeChange { availability, labels_rm, labels_add };
     let at = clock::unix_seconds();
     member.log.propose(Command::UpdateNode { node, change: change.clone(), at }).await?;
     version_after(&member, |intent| intent.has_applied(node, &change)).await
@@ -116,13 +111,8 @@ pub(crate) async fn set_role(
     consistency::sync_replica(&member).await?;
     let node = consistency::find_node(&member.intent(), &member, &reference)?.id;
     let manager = role == Role::Manager;
-    let commands = match role {
-        Role::Manager => Transition::Promote(node).commands(&member.intent()),
-        Role::Worker => vec![Command::SetRole { node, manager }],
-    };
-    for command in commands {
-        member.log.propose(command).await?;
-    }
+    let command = if manager { Transition::Promote(node).into() } else { Command::SetRole { node, manager } };
+    member.log.propose(command).await?;
     wait_for_role(&member, node, manager).await?;
     let is_applied = |intent: &Intent| intent.nodes.get(&node).is_some_and(|node| node.manager == manager);
     version_after(&member, is_applied).await
@@ -173,16 +163,7 @@ pub(crate) async fn remove(
         return Err(conflict(format!("the node {} is alive", row.hostname))
             .hint("run `overlayctl cluster leave` on it, or use --force to exclude it at once"));
     }
-    let mut commands = Transition::Remove { id: row.id, force }.commands(&rows.intent).into_iter();
-    if let Some(removal) = commands.next() {
-        member.log.propose(removal).await?;
-    }
-    for command in commands {
-        if let Err(error) = member.log.propose(command).await {
-            tracing::warn!(%error, "cannot forget that a backend of the removed node was drained");
-            break;
-        }
-    }
+    member.log.propose(Transition::Remove { id: row.id, force }.into()).await?;
     // The removed manager knows both tokens, and learns nothing more.
     for role in [Role::Manager, Role::Worker].into_iter().filter(|_| row.manager.is_some()) {
         managers::rotate_token(&member, role).await.map_err(|error| {

@@ -1,17 +1,17 @@
 //! Lets an ephemeral worker join again after the managers have removed it for its silence. It keeps its id and its containers.
 //!
 //! While it is a member, it fetches a ticket that is derived from the workers' join token. So a rotation of that token locks out
-//! the workers that are gone, and no others.
+//! the workers that are gone, and no others. A permanent worker does the same, because it may be made ephemeral while it is cut off.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use overlay_api::model::{Level, Node};
-use overlay_core::cluster::intent::{EncryptionError, IntentError};
-use overlay_core::membership::ephemeral_timeout;
-use overlayd_cluster::peers::table::{REJOIN, RETURN, TICKET};
+use overlay_api::model::Node;
+use overlay_core::cluster::intent::{EncryptionError, IntentError, labels_with_fields};
+use overlay_core::cluster::upgrade::nodes::gives_ticket;
+use overlayd_cluster::peers::Exclusion;
+use overlayd_cluster::peers::table::{RETURN, TICKET};
 use overlayd_cluster::peers::wire::RejoinRequest;
-use overlayd_cluster::peers::{Exclusion, PeerError, Route};
 use overlayd_cluster::store::Key;
 use overlayd_cluster::version;
 use tokio::time::{Instant, sleep};
@@ -33,8 +33,8 @@ pub(crate) async fn run(context: Context) {
     // For which node and version of the intent the ticket was fetched, and when.
     let mut fetched = None;
     let mut last_error = None;
-    while states.wait_for(|state| as_ephemeral(state).is_some()).await.is_ok() {
-        let Some((member, own)) = as_ephemeral(&context.state()) else { continue };
+    while states.wait_for(|state| as_worker(state).is_some()).await.is_ok() {
+        let Some((member, own)) = as_worker(&context.state()) else { continue };
         let link = member.manager.borrow().clone();
         let version = member.intent().version;
         let is_fresh = |(node, known, at): (_, _, Instant)| {
@@ -43,11 +43,11 @@ pub(crate) async fn run(context: Context) {
         if link.excluded == Some(Exclusion::Unknown) {
             let error = rejoin(&context, &member, own).await.err().map(|error| format!("{error:#}"));
             if error.is_some() && error != last_error {
-                warn!(error, "this ephemeral worker cannot join again yet");
+                warn!(error, "this worker cannot join again yet");
             }
             last_error = error;
         } else if link.excluded.is_none() && !fetched.is_some_and(is_fresh) {
-            match fetch_ticket(&context, &member).await {
+            match fetch_ticket(&context, &member, &own).await {
                 Ok(()) => fetched = Some((own.id, version, Instant::now())),
                 Err(error) => debug!(error = format!("{error:#}"), "cannot fetch a ticket yet"),
             }
@@ -57,24 +57,24 @@ pub(crate) async fn run(context: Context) {
     }
 }
 
-/// The membership and this node's entry, if it is an ephemeral worker.
-fn as_ephemeral(state: &AgentState) -> Option<(MemberHandle, Node)> {
+/// The membership and this node's entry, if it is a worker.
+fn as_worker(state: &AgentState) -> Option<(MemberHandle, Node)> {
     let member = state.member.as_ref()?;
     let intent = member.intent();
-    let own = intent.nodes.get(&member.node).filter(|own| ephemeral_timeout(own).is_some())?;
+    let own = intent.nodes.get(&member.node).filter(|own| !own.manager)?;
     Some((member.clone(), own.clone()))
 }
 
-async fn fetch_ticket(context: &Context, member: &MemberHandle) -> Result<()> {
+async fn fetch_ticket(context: &Context, member: &MemberHandle, own: &Node) -> Result<()> {
     let followed = member.manager.borrow().addr;
     let intent = member.intent();
-    let manager =
-        intent.managers().max_by_key(|node| node.api_addr() == followed).context("no manager is known")?;
+    let managers = intent.managers().filter(|manager| gives_ticket(manager, own));
+    let manager = managers.max_by_key(|node| node.api_addr() == followed).context("no manager gives one")?;
     let ticket = member.peers.ask(manager, TICKET, &()).await?.context("the manager is behind")?;
     if context.store.get::<String>(Key::Ticket)?.as_ref() != Some(&ticket) {
         let store = context.store.clone();
         tokio::task::spawn_blocking(move || store.put(Key::Ticket, &ticket)).await??;
-        info!("stored the ticket with which this ephemeral worker can join again");
+        info!("stored the ticket with which this worker can join again");
     }
     Ok(())
 }
@@ -85,30 +85,18 @@ async fn rejoin(context: &Context, member: &MemberHandle, own: Node) -> Result<(
     let of_token = token.map(|token| token.secret.ticket_for(own.id).to_string());
     // The host may have got another address or another release while it was away.
     let addr = member.address.borrow().addresses.advertised;
-    let node = Node { addr, version: version::current().to_owned(), ..own };
+    let node = Node { addr, version: version::current().to_owned(), labels: labels_with_fields(&own), ..own };
     let intent = member.intent();
     let mut causes = Vec::new();
     for ticket in context.store.get(Key::Ticket)?.into_iter().chain(of_token) {
         let mut request = RejoinRequest { ticket, node: node.clone() };
-        // A manager of 0.5.0 would admit the worker without its labels, so it is asked only if all managers are that old.
-        let mut are_all_older = true;
-        for route in [RETURN, REJOIN] {
-            for manager in intent.managers() {
-                let Err(error) = ask(context, member, manager, route, &mut request).await else {
-                    info!("this ephemeral worker had been removed, and has joined again");
-                    member.log.recall(manager.api_addr());
-                    return Ok(());
-                };
-                are_all_older &= match error.downcast_ref() {
-                    Some(PeerError::TooOld) => true,
-                    Some(PeerError::Refused(_)) | None => false,
-                    Some(_) => Level::of_version(&manager.version) < Level::SEVENTH,
-                };
-                causes.push(format!("{}: {error:#}", manager.hostname));
-            }
-            if !are_all_older {
-                break;
-            }
+        for manager in intent.managers() {
+            let Err(error) = ask(context, member, manager, &mut request).await else {
+                info!("this ephemeral worker had been removed, and has joined again");
+                member.log.recall(manager.api_addr());
+                return Ok(());
+            };
+            causes.push(format!("{}: {error:#}", manager.hostname));
         }
     }
     causes
@@ -120,14 +108,13 @@ async fn ask(
     context: &Context,
     member: &MemberHandle,
     manager: &Node,
-    route: Route<RejoinRequest, Result<(), IntentError>>,
     request: &mut RejoinRequest,
 ) -> Result<()> {
-    match member.peers.ask(manager, route, request).await? {
+    match member.peers.ask(manager, RETURN, request).await? {
         // The cluster has begun to encrypt meanwhile.
         Err(IntentError::Encryption(EncryptionError::NoTunnel { .. })) => {
             request.node.tunnel = Some(first_tunnel(&context.config, &context.store).await?);
-            Ok(member.peers.ask(manager, route, request).await??)
+            Ok(member.peers.ask(manager, RETURN, request).await??)
         }
         outcome => Ok(outcome?),
     }

@@ -4,24 +4,47 @@ use std::time::Duration;
 
 use overlay_api::model::{Node, Publish};
 use overlay_api::{
-    ApiError, EndpointSockets, EndpointsConfirm, EndpointsConfirmed, ErrorCode, LockAction, LockRequest,
-    LockResponse, UnconfirmedNode,
+    ApiError, EndpointSockets, EndpointsConfirm, EndpointsConfirmed, ErrorCode, IntentVersion, LockAction,
+    LockRequest, LockResponse, UnconfirmedNode,
 };
 use overlay_core::cluster::intent::Command;
 use overlay_core::diagnosis::doctor::NO_AGREEMENT_HINT;
-use overlay_core::projects::{after_former_client, busy};
+use overlay_core::projects::busy;
 use overlayd_cluster::peers::PeerError;
 use overlayd_cluster::peers::table::{KNOWS_ENDPOINTS, LOCK};
 use overlayd_kernel::{clock, netns};
-use tokio::time::{Instant, timeout_at};
+use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::{endpoints, ports};
 use crate::error::{internal, not_local};
-use crate::localapi::Context;
+use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
 /// A slow leader must not delay the renewal of a lock for longer than this.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) async fn list_projects(context: Context) -> Result<Value, ApiError> {
+    Ok(json!(context.member()?.intent().table_of_projects()))
+}
+
+pub(crate) async fn change_project(
+    context: Context,
+    project: String,
+    change: Value,
+) -> Result<IntentVersion, ApiError> {
+    let invalid = |cause: String| {
+        ApiError::new(ErrorCode::Invalid, cause).hint("use the overlayctl of the agent's release")
+    };
+    if project.contains('.') {
+        return Err(invalid(format!("{project:?} is no name of a Compose project")));
+    }
+    let change = serde_json::from_value(change)
+        .map_err(|error| invalid(format!("this is no change of a project: {error}")))?;
+    let member = context.member()?;
+    member.log.propose(Command::ChangeProject { project, change }).await?;
+    Ok(IntentVersion { version: consistency::sync_replica(&member).await?.version })
+}
 
 pub(crate) async fn check_ports(context: Context, publish: Vec<Publish>) -> Result<Vec<String>, ApiError> {
     ports::check_ingress_ports(&context.member()?, &publish).await
@@ -91,12 +114,9 @@ pub(crate) async fn change_lock(context: Context, request: LockRequest) -> Resul
 
 /// Tells all nodes that containers may come and go. If that fails, the lock still holds, and its next renewal tries again.
 async fn announce_lock(member: &MemberHandle, request: &LockRequest) {
-    let (node, at) = (member.node, clock::unix_seconds());
-    let change = busy::after_request(member.intent().projects_on(node), request, at);
-    let changes = [change.map(|it| (node, it)), after_former_client(&member.intent(), request)];
-    let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
-    for (node, change) in changes.into_iter().flatten() {
-        drop(timeout_at(deadline, member.log.propose(Command::UpdateNode { node, change, at })).await);
+    if let Some(command) = busy::after_request(&member.intent(), member.node, request, clock::unix_seconds())
+    {
+        drop(timeout(ANNOUNCE_TIMEOUT, member.log.propose(command)).await);
     }
 }
 

@@ -44,5 +44,7 @@ pub async fn describe_node(
         ca_generation: 0,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     })
 }

@@ -6,7 +6,6 @@ use overlay_api::model::{Announcement, MoveReason, NodeId};
 
 use super::{Election, ElectionContext, GRACE, track};
 use crate::addresses::peers::ElectionPeer;
-use crate::cluster::intent::ephemeral_timeout;
 
 /// How long a candidate waits for each better one. Those after the last rank wait as long as that.
 const STAGGER: Duration = Duration::from_millis(400);
@@ -59,7 +58,7 @@ impl Election {
     /// How many candidates come before this one: those whose hooks have not failed, then those with more abilities, and then
     /// the permanent ones, because an autoscaler destroys its workers.
     fn rank(&self, context: &ElectionContext<'_>) -> usize {
-        let is_permanent = |peer: &ElectionPeer<'_>| ephemeral_timeout(peer.node).is_none();
+        let is_permanent = |peer: &ElectionPeer<'_>| peer.node.ephemeral.is_none();
         let is_own_permanent = context.peers.get(context.me).is_some_and(is_permanent);
         let own = (self.hook.report().failures == 0, context.fitness.abilities.len(), is_own_permanent);
         let mut is_earlier = true;

@@ -75,7 +75,7 @@ impl Cluster {
         let mut intent = cluster(1);
         intent.nodes = (0..world.size).map(|n| (node_id(n as u8), world.member(n))).collect();
         if world.ephemeral != 0 {
-            let level = if world.chance.is_multiple_of(2) { Level::SIXTH } else { Level::SEVENTH };
+            let level = if world.chance.is_multiple_of(2) { Level::EIGHTH } else { Level::SEVENTH };
             let workers = (0..world.size).filter(|n| world.is_ephemeral(*n));
             make_ephemeral(&mut intent, level, workers.map(|n| node_id(n as u8)));
         }

@@ -8,8 +8,10 @@ use overlay_api::model::{Network, NetworkId, Node, NodeId};
 use super::membership::RecordChange;
 use super::{
     Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State, Transition, batch,
-    encryption, floating, levels, limits, members, multicast, networks, options, policies, services, trust,
+    encryption, floating, levels, limits, members, multicast, networks, options, policies, projects,
+    services, trust,
 };
+use crate::cluster::migrations;
 
 /// Applies a command to the managers' state.
 ///
@@ -71,8 +73,12 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
         Command::SetTunnel(request) => encryption::set_tunnel(intent, request),
         Command::LocateNode { node, public } => Ok(encryption::locate(intent, *node, *public)),
         Command::RaiseLevel(level) => levels::raise(intent, *level),
+        Command::SetWitnesses(sets) => Ok(intent.witnesses.replace(sets)),
+        Command::ChangeProject { project, change } => projects::change(intent, project, change),
+        Command::SetLockDeadlines { node, deadlines } => projects::set_deadlines(intent, *node, deadlines),
     };
     intent.version += u64::from(changed?);
+    migrations::nodes::derive_fields(intent);
     if let Some(change) = records {
         absent.follow(change, intent);
     }
@@ -83,6 +89,9 @@ fn change_membership(state: &mut State, transition: &Transition) -> Result<Reply
     let mut next = state.clone();
     for step in transition.steps(&state.intent) {
         apply(&mut next, &step)?;
+    }
+    if let Some((id, rows)) = transition.returning_rows(&state.intent) {
+        next.intent.project_table.change_host(id, |host| host.projects.extend(rows.clone()));
     }
     next.intent.version = next.intent.version.min(state.intent.version + 1);
     *state = next;
@@ -148,7 +157,8 @@ fn network_for_grant(intent: &Intent, network: NetworkId, node: NodeId) -> Resul
     let unknown = || IntentError::NoSuchNetwork { reference: network.to_string() };
     let network = intent.networks.get(&network).ok_or_else(unknown)?;
     let mut node = intent.nodes.get(&node).ok_or(IntentError::NoSuchNode { node })?.clone();
-    // Managers of 0.5.0 know no unknown nodes. So the manager that takes the request refuses those, and not this rule.
+    // Old entries grant addresses to unknown nodes. So the manager that takes the request refuses those, and not this rule.
+    node.unknown = None;
     node.labels.remove(Node::UNKNOWN_LABEL);
     if network.options.constraints.iter().any(|constraint| !constraint.is_met_by(&node)) {
         intent.check_in_network(node.id, network)?;

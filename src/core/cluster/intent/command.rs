@@ -1,21 +1,22 @@
 //! Commands. Intent changes only through them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
+use overlay_api::NetworkUpdate;
 use overlay_api::model::{
     Availability, ClusterOptions, Constraint, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId,
-    NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions,
+    NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, Seconds, Service, ServiceId, ServiceOptions,
     ServiceOptionsChange,
 };
-use overlay_api::{NetworkUpdate, NodeUpdate};
 use serde::{Deserialize, Serialize};
 
 use super::{
     BanCommand, Batch, Block, CaKeys, Cluster, FloatingCommand, PolicyCommand, SecretString, Secrets,
-    SetTunnel, State, Transition,
+    SetTunnel, State, Transition, WitnessSets,
 };
+use crate::cluster::projects::ProjectChange;
 
 /// A requested change of the managers' state. The proposer draws all random values in it, such as ids, because `apply`
 /// must be deterministic.
@@ -199,10 +200,41 @@ pub enum Command {
         /// The changes. It is no error if an address to remove is not shared.
         change: NetworkUpdate,
     },
-    /// Executes all steps of a change of membership, or none. [`Transition::commands`] makes this command.
+    /// Executes all steps of a change of membership, or none.
     Membership(Box<Transition>),
     /// Makes and ends bans.
     Ban(BanCommand),
+    /// Replaces the witnesses. A set stays as it is if its serial number is the higher one.
+    SetWitnesses(WitnessSets),
+    /// Changes a Compose project.
+    ChangeProject {
+        /// The project's name.
+        project: String,
+        /// The change.
+        change: ProjectChange,
+    },
+    /// Sets or removes deadlines of the locks that a manager has granted.
+    SetLockDeadlines {
+        /// The manager.
+        node: NodeId,
+        /// The deadlines by the locks' names, in seconds since the Unix epoch.
+        deadlines: BTreeMap<String, Option<u64>>,
+    },
+}
+
+impl Command {
+    /// Returns the node that this command removes for good, and whether it may be a manager.
+    pub fn removal(&self) -> Option<(NodeId, bool)> {
+        match self {
+            Self::RemoveNode { id, force } => Some((*id, *force)),
+            Self::Membership(transition) => match **transition {
+                Transition::Remove { id, force } => Some((id, force)),
+                Transition::Leave(id) => Some((id, true)),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
 }
 
 /// The arguments of [`Command::AdmitNode`].
@@ -226,12 +258,18 @@ pub struct NodeChange {
     pub labels_rm: Vec<String>,
     /// The labels to set.
     pub labels_add: Labels,
+    /// The fields to set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<NodeSetting>,
 }
 
-impl From<NodeUpdate> for NodeChange {
-    fn from(NodeUpdate { availability, labels_rm, labels_add }: NodeUpdate) -> Self {
-        Self { availability, labels_rm, labels_add }
-    }
+/// The new value of a node's field.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeSetting {
+    /// See [`Node::ephemeral`].
+    Ephemeral(Option<Seconds>),
+    /// See [`Node::unknown`].
+    Unknown(Option<String>),
 }
 
 impl NodeChange {
@@ -244,6 +282,12 @@ impl NodeChange {
         node.availability = availability;
         node.labels.retain(|key, _| !self.labels_rm.contains(key));
         node.labels.extend(self.labels_add.clone());
+        for setting in &self.settings {
+            match setting {
+                NodeSetting::Ephemeral(timeout) => node.ephemeral = timeout.filter(|_| !node.manager),
+                NodeSetting::Unknown(cause) => node.unknown.clone_from(cause),
+            }
+        }
     }
 }
 

@@ -41,7 +41,7 @@ impl BackendDrain {
     }
 
     /// Returns the command that makes the service forget the drain.
-    pub(super) const fn end(&self) -> Command {
+    pub const fn end(&self) -> Command {
         Command::DrainBackend { service: self.service, endpoint: self.endpoint, since: None }
     }
 }

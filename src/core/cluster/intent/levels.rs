@@ -19,6 +19,13 @@ impl Command {
             Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
             Self::SetOptions(change) => change.level().max(Level::FIFTH),
             Self::Policy(_) | Self::Floating(_) | Self::UpdateNetwork { .. } => Level::FIFTH,
+            Self::SetWitnesses(_) | Self::ChangeProject { .. } | Self::SetLockDeadlines { .. } => {
+                Level::EIGHTH
+            }
+            Self::UpdateNode { change, .. } if !change.settings.is_empty() => Level::EIGHTH,
+            Self::Membership(transition) if matches!(**transition, super::Transition::Leave(_)) => {
+                Level::EIGHTH
+            }
             Self::Membership(_) | Self::Ban(_) => Level::SEVENTH,
             Self::Batch(batch) => batch.level(),
             Self::CreateNetwork(request) => of_network(&request.options, &request.labels),
@@ -146,7 +153,7 @@ pub(super) fn raise(intent: &mut Intent, level: Level) -> Result<bool, IntentErr
     let rises = cluster.level < level;
     cluster.level = cluster.level.max(level);
     if rises {
-        intent.move_projects_to_table();
+        crate::cluster::migrations::projects::move_to_table(intent);
     }
     Ok(rises)
 }

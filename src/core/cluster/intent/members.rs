@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use overlay_api::model::{Level, Node, NodeId, UnderlayFamily};
 
 use super::subnets::underlay_overlap;
-use super::{AdmitNode, Intent, IntentError, NodeChange, TrustError, encryption, levels, services};
-use crate::cluster::projects::compat;
+use super::{
+    AdmitNode, Intent, IntentError, MemberState, NodeChange, TrustError, encryption, levels, services,
+};
+use crate::cluster::migrations::projects::is_of_table;
 
 /// The largest number of managers in a cluster. More managers would slow down every change and add little resilience.
 pub const MAX_MANAGERS: usize = 5;
@@ -56,7 +58,7 @@ pub(super) fn admit(intent: &mut Intent, request: &AdmitNode) -> Result<bool, In
 /// because `node` replaces it.
 pub(super) fn check_node(intent: &Intent, node: &Node, except: Option<NodeId>) -> Result<(), IntentError> {
     let known = intent.nodes.get(&node.id);
-    if known.is_none() && intent.removed.contains(&node.id) {
+    if intent.member_state(node.id) == MemberState::Removed {
         return Err(IntentError::NodeRemoved { node: node.id });
     }
     levels::check_node(intent, node)?;
@@ -142,7 +144,7 @@ pub(super) fn set_role(intent: &mut Intent, id: NodeId, manager: bool) -> Result
         }
         (false, false) | (true, true) => return Ok(false),
     }
-    intent.nodes.insert(id, Node { manager, ..node.clone() });
+    intent.nodes.insert(id, Node { manager, ephemeral: None, ..node.clone() });
     Ok(true)
 }
 
@@ -157,10 +159,17 @@ pub(super) fn update(
     let (before, table) = (node.clone(), intent.project_table.clone());
     change.apply_to(node, at);
     if has_table {
-        node.labels.retain(|key, _| !compat::is_of_table(key));
+        node.labels.retain(|key, _| !is_of_table(key));
         intent.project_table.relabel(id, &change.labels_rm, &change.labels_add);
     }
     Ok(*node != before || intent.project_table != table)
+}
+
+impl Intent {
+    /// Whether a change of a node would leave the intent as it is.
+    pub fn has_applied(&self, node: NodeId, change: &NodeChange) -> bool {
+        update(&mut self.clone(), node, change, 0) == Ok(false)
+    }
 }
 
 pub(super) fn set_certificate_issuer(

@@ -21,7 +21,7 @@
 //! | `levels` | the cluster's level, and which one a command needs |
 //! | `limits` | what a node may ask for: its address, a worker's ports and quotas |
 //! | `options` | the options of the whole cluster |
-//! | `projects` | the table of Compose projects at each level |
+//! | `projects` | the table of Compose projects |
 //! | `recovery` | what the nodes' replicas add to a backup |
 //! | `history` | whether an intent continues another one |
 //! | `delta` | the difference between two intents |
@@ -72,8 +72,8 @@ pub use blocks::{Block, Grants};
 pub use claims::Claim;
 pub use cluster::{Cluster, GossipKeys};
 pub use command::{
-    AdmitNode, Command, CreateNetwork, CreateService, GrantBlock, GrantMac, NodeChange, ReleaseBlock, Reply,
-    ServiceChange,
+    AdmitNode, Command, CreateNetwork, CreateService, GrantBlock, GrantMac, NodeChange, NodeSetting,
+    ReleaseBlock, Reply, ServiceChange,
 };
 pub use constraints::{Constrained, UnmetConstraint, confirmation_hint};
 pub use delta::{IntentDelta, InvalidRevision, Revision, WrongBase};
@@ -92,8 +92,7 @@ pub use limits::{CLEAR_TEXT_HINT, check_all_private};
 pub use maps::{Change, Indexed, IndexedMap, NetworkKey, ServiceKey, SharedMap};
 pub use members::MAX_MANAGERS;
 pub use membership::{
-    AbsentNode, AbsentNodes, EPHEMERAL_LABEL, Transition, WITNESSES_LABEL, ephemeral_timeout, mark_unknown,
-    user_labels,
+    AbsentNode, AbsentNodes, MemberState, Transition, WitnessSets, Witnesses, labels_with_fields, user_labels,
 };
 pub use policies::{MAX_POLICIES, MAX_RULES, PolicyCommand};
 pub use recovery::{Leftovers, LostRestrictions, Recovered, Restrictions, Witness, recover};
@@ -103,10 +102,10 @@ pub use state::{CaKeys, SecretString, Secrets, State};
 pub use subnets::warning_of_docker_pool;
 
 use super::projects::ProjectTable;
-use super::typed::TypedMap;
 
 /// Everything that users asked for, as of one version. A copy is cheap, because it shares its objects with the original.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Intent {
     /// The version. Each command that changes something raises it by one.
     pub version: u64,
@@ -116,7 +115,7 @@ pub struct Intent {
     /// The cluster's id, CA certificates and gossip keys; `None` before [`Command::InitCluster`].
     pub cluster: Option<Cluster>,
     /// The nodes that are members of the cluster.
-    pub nodes: TypedMap<NodeId, Node>,
+    pub nodes: SharedMap<NodeId, Node>,
     /// The ids of removed nodes. Such an id cannot become a member again, until its certificates have expired and the
     /// managers [forget](Command::ForgetNodes) it.
     pub removed: BTreeSet<NodeId>,
@@ -141,6 +140,12 @@ pub struct Intent {
     /// The Compose projects, from level 6 on. [`Intent::projects`] reads them at any level.
     #[serde(default, skip_serializing_if = "ProjectTable::is_empty")]
     pub project_table: ProjectTable,
+    /// The same with the rows that labels store, if there are any. It is [derived](super::migrations::nodes), and never stored.
+    #[serde(skip)]
+    pub labelled_projects: Option<ProjectTable>,
+    /// The witnesses of the cluster, and of each floating address.
+    #[serde(default, skip_serializing_if = "WitnessSets::is_empty")]
+    pub witnesses: WitnessSets,
 }
 
 impl Intent {

@@ -1,68 +1,53 @@
-//! Reads and moves the [table of projects](crate::cluster::projects), whose storage depends on the cluster's level.
+//! Reads and changes the [table of projects](crate::cluster::projects).
 
-use overlay_api::model::{Labels, Level, Node, NodeId};
+use std::collections::BTreeMap;
 
-use super::{Intent, NodeChange, members};
-use crate::cluster::projects::compat::{self, ProjectLabels};
-use crate::cluster::projects::{HostProjects, ProjectTable, Projects};
-use crate::cluster::typed::Labelled;
+use overlay_api::model::NodeId;
 
-impl Labelled for Node {
-    type Typed = ProjectLabels;
+use super::{Intent, IntentError};
+use crate::cluster::projects::{HostProjects, ProjectChange, ProjectTable, Projects};
 
-    const UNSET: &'static ProjectLabels = &ProjectLabels::NONE;
-
-    fn parse_labels(&self) -> ProjectLabels {
-        ProjectLabels::parse(&self.labels)
-    }
-}
+static NONE: HostProjects = HostProjects::NONE;
 
 impl Intent {
+    /// The table of projects, at any level.
+    pub fn table_of_projects(&self) -> &ProjectTable {
+        self.labelled_projects.as_ref().unwrap_or(&self.project_table)
+    }
+
     /// All projects.
     pub fn projects(&self) -> Projects<'_> {
-        Projects {
-            table: self.whole_table(),
-            members: self.nodes.iter().map(|(id, node)| (*id, node)).collect(),
-        }
+        Projects::new(self.table_of_projects().clone(), self.nodes.values())
     }
 
     /// What the projects have on one node.
     pub fn projects_on(&self, node: NodeId) -> &HostProjects {
-        self.project_table.hosts.get(&node).unwrap_or(&self.nodes.typed(node).host)
+        self.table_of_projects().hosts.get(&node).unwrap_or(&NONE)
     }
+}
 
-    /// The labels of a node as clients know them: with those that stand for the table.
-    pub fn labels_for_clients(&self, node: &Node) -> Labels {
-        let mut labels = self.project_table.labels(node.id, self.nodes.keys());
-        labels.extend(node.labels.clone());
-        labels
+pub(super) fn change(
+    intent: &mut Intent,
+    project: &str,
+    change: &ProjectChange,
+) -> Result<bool, IntentError> {
+    if let ProjectChange::Host(node, _) = *change {
+        intent.nodes.get(&node).ok_or(IntentError::NoSuchNode { node })?;
     }
+    let table = intent.projects().changed(project, change);
+    Ok(std::mem::replace(&mut intent.project_table, table) != intent.project_table)
+}
 
-    /// Whether a change of a node would leave the intent as it is.
-    pub fn has_applied(&self, node: NodeId, change: &NodeChange) -> bool {
-        members::update(&mut self.clone(), node, change, 0) == Ok(false)
-    }
-
-    /// Moves the projects from the nodes' labels into the table, if the level has it.
-    pub(super) fn move_projects_to_table(&mut self) {
-        if self.level() >= Level::SIXTH {
-            self.project_table = self.whole_table();
-            self.nodes.values_mut().for_each(|node| node.labels.retain(|key, _| !compat::is_of_table(key)));
-        }
-    }
-
-    /// Moves the projects from the table into the nodes' labels, so that intents of different levels can be compared.
-    pub(super) fn move_projects_to_labels(&mut self) {
-        let relabel = |node: &Node| (node.id, Node { labels: self.labels_for_clients(node), ..node.clone() });
-        self.nodes = self.nodes.values().map(relabel).collect();
-        self.project_table = ProjectTable::default();
-    }
-
-    fn whole_table(&self) -> ProjectTable {
-        let mut table = self.project_table.clone();
-        for (node, labels) in self.nodes.with_options().filter(|(_, labels)| *labels != Node::UNSET) {
-            table.absorb(node.id, labels.clone());
-        }
-        table
-    }
+pub(super) fn set_deadlines(
+    intent: &mut Intent,
+    node: NodeId,
+    deadlines: &BTreeMap<String, Option<u64>>,
+) -> Result<bool, IntentError> {
+    intent.nodes.get(&node).ok_or(IntentError::NoSuchNode { node })?;
+    let before = intent.project_table.clone();
+    intent.project_table.change_host(node, |host| {
+        host.locks.retain(|lock, _| !deadlines.contains_key(lock));
+        host.locks.extend(deadlines.iter().filter_map(|(lock, deadline)| Some((lock.clone(), (*deadline)?))));
+    });
+    Ok(intent.project_table != before)
 }

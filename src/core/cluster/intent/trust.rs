@@ -85,12 +85,11 @@ impl Intent {
     /// The command that ends the managers' join token before `command` takes a manager's role away. That manager still gets this entry
     /// of the log, so the secret stays empty, which admits nobody, until a user asks for the token.
     pub fn revocation_before(&self, command: &Command) -> Option<Command> {
-        let (Command::SetRole { node, manager: false } | Command::RemoveNode { id: node, force: true }) =
-            command
-        else {
-            return None;
+        let node = match command {
+            Command::SetRole { node, manager: false } => *node,
+            _ => command.removal().filter(|(_, force)| *force)?.0,
         };
-        (self.is_manager(*node) && self.managers().count() > 1)
+        (self.is_manager(node) && self.managers().count() > 1)
             .then(|| Command::RotateToken { manager: true, secret: SecretString::default() })
     }
 }

@@ -1,37 +1,36 @@
-//! Translates between the table of projects and the labels of nodes that releases up to 0.4.0 use. No other module knows them.
-//!
-//! Below level 6, the labels are what is stored. At every level they are what the local API gives and takes, so that any
-//! `overlayctl` works with any agent.
+//! The table of projects as labels of nodes. Below level 6 these labels are stored, and below level 8 commands change the table
+//! by them. The local API shows and takes them at every level, so the `overlayctl compose` of 0.6.0 works.
 
 use std::collections::BTreeMap;
 
-use overlay_api::NodeUpdate;
-use overlay_api::model::{Labels, Node, NodeId};
+use overlay_api::model::{Labels, Level, Node, NodeId};
 use overlay_api::text::Hinted;
 use serde::{Deserialize, Serialize};
-use siphasher::sip::SipHasher13;
 
-use super::{Footprint, HostChange, HostProjects, ProjectOnHost, ProjectRecord, ProjectTable, Projects};
+use crate::cluster::intent::Intent;
+use crate::cluster::projects::{
+    Footprint, HostProjects, ProjectOnHost, ProjectRecord, ProjectTable, Projects,
+};
 
 /// The prefixes of the keys. A project's name follows, which has no dot.
-const FOOTPRINT: &str = "overlay.compose.";
-const SERIAL: &str = "overlay.record.";
-const RECORD: &str = "overlay.project.";
-const ATTEMPT: &str = "overlay.attempt.";
+pub(crate) const FOOTPRINT: &str = "overlay.compose.";
+pub(crate) const SERIAL: &str = "overlay.record.";
+pub(crate) const RECORD: &str = "overlay.project.";
+pub(crate) const ATTEMPT: &str = "overlay.attempt.";
 /// The prefixes of the labels whose keys end with `PROJECT.SERVICE`.
-const SPARE: &str = "overlay.spare.";
-const CURRENT: &str = "overlay.current.";
+pub(crate) const SPARE: &str = "overlay.spare.";
+pub(crate) const CURRENT: &str = "overlay.current.";
 /// A lock's name follows.
-const LOCK: &str = "overlay.busy.";
+pub(crate) const LOCK: &str = "overlay.busy.";
 
-/// The number of nodes with a copy of a record. A leader of 0.3.0 removes a node without handing its labels on.
-const COPIES: usize = 3;
+/// The number of nodes with a copy of a record.
+pub(crate) const COPIES: usize = 3;
 
 /// What the labels of one node say about projects.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ProjectLabels {
+#[derive(Default)]
+struct ProjectLabels {
     /// The node's own rows.
-    pub host: HostProjects,
+    host: HostProjects,
     /// Its copies of records.
     records: BTreeMap<String, ProjectRecord>,
 }
@@ -47,10 +46,7 @@ struct FootprintLabel {
 }
 
 impl ProjectLabels {
-    pub(crate) const NONE: Self = Self { host: HostProjects::NONE, records: BTreeMap::new() };
-
-    /// Reads the labels of a node.
-    pub fn parse(labels: &Labels) -> Self {
+    fn parse(labels: &Labels) -> Self {
         let mut parsed = Self::default();
         for (key, value) in labels {
             if let Some(lock) = key.strip_prefix(LOCK) {
@@ -58,7 +54,7 @@ impl ProjectLabels {
             } else if let Some((prefix, project, service)) = split(key)
                 && parsed.add(prefix, project, service, value).is_none()
             {
-                parsed.row(project).unreadable.insert(key.clone(), value.clone());
+                parsed.host.row(project).unreadable.insert(key.clone(), value.clone());
             }
         }
         parsed
@@ -69,36 +65,28 @@ impl ProjectLabels {
             (RECORD, None) => _ = self.records.insert(project.to_owned(), serde_json::from_str(value).ok()?),
             (FOOTPRINT, None) => {
                 let FootprintLabel { footprint, recorded } = serde_json::from_str(value).ok()?;
-                let row = self.row(project);
+                let row = self.host.row(project);
                 (row.footprint, row.outdates_record) = (Some(footprint), !recorded);
             }
-            (SERIAL, None) => self.row(project).serial = Some(value.parse().ok()?),
-            (ATTEMPT, None) => self.row(project).attempt = Some(value.parse().ok()?),
+            (SERIAL, None) => self.host.row(project).serial = Some(value.parse().ok()?),
+            (ATTEMPT, None) => self.host.row(project).attempt = Some(value.parse().ok()?),
             (SPARE, Some(service)) => {
-                _ = self.row(project).spares.insert(service, serde_json::from_str(value).ok()?);
+                _ = self.host.row(project).spares.insert(service, serde_json::from_str(value).ok()?);
             }
-            (CURRENT, Some(service)) => _ = self.row(project).current.insert(service, value.to_owned()),
+            (CURRENT, Some(service)) => _ = self.host.row(project).current.insert(service, value.to_owned()),
             _ => return None,
         }
         Some(())
     }
-
-    fn row(&mut self, project: &str) -> &mut ProjectOnHost {
-        self.host.projects.entry(project.to_owned()).or_default()
-    }
 }
 
 impl HostProjects {
-    /// The rows of a node that the local API has described.
-    pub fn from_labels(labels: &Labels) -> Self {
-        ProjectLabels::parse(labels).host
-    }
-
     /// The labels that stand for these rows.
     pub(crate) fn to_labels(&self) -> Labels {
         let mut labels: Labels =
-            self.locks.iter().map(|(lock, end)| (lock_key(lock), end.to_string())).collect();
+            self.locks.iter().map(|(lock, end)| (format!("{LOCK}{lock}"), end.to_string())).collect();
         for (project, row) in &self.projects {
+            labels.extend(row.unreadable.clone());
             let footprint = row
                 .footprint
                 .clone()
@@ -112,7 +100,6 @@ impl HostProjects {
             labels.extend(
                 row.current.iter().map(|(name, mark)| (format!("{CURRENT}{project}.{name}"), mark.clone())),
             );
-            labels.extend(row.unreadable.clone());
         }
         labels
     }
@@ -137,13 +124,10 @@ impl ProjectOnHost {
 }
 
 impl ProjectTable {
-    /// Replaces the rows of a node. Of two copies of a record, the one with the higher serial number counts.
-    pub(crate) fn absorb(&mut self, node: NodeId, ProjectLabels { host, records }: ProjectLabels) {
-        if host == HostProjects::NONE {
-            self.hosts.remove(&node);
-        } else {
-            self.hosts.insert(node, host);
-        }
+    /// Replaces the rows of a node with those in its labels. Of two copies of a record, the one with the higher serial number counts.
+    pub fn absorb(&mut self, node: NodeId, labels: &Labels) {
+        let ProjectLabels { host, records } = ProjectLabels::parse(labels);
+        self.change_host(node, |rows| *rows = host);
         for (project, record) in records {
             if self.records.get(&project).is_none_or(|stored| stored.serial <= record.serial) {
                 self.records.insert(project, record);
@@ -160,7 +144,7 @@ impl ProjectTable {
             }
         }
         labels.extend(added.clone());
-        self.absorb(node, ProjectLabels::parse(&labels));
+        self.absorb(node, &labels);
     }
 
     /// The labels that stand for the table on one of the `members`. The first of these have the records.
@@ -176,15 +160,7 @@ impl ProjectTable {
     }
 }
 
-impl<'a> Projects<'a> {
-    /// The projects of all nodes that the local API has described.
-    pub fn from_labels(nodes: impl IntoIterator<Item = &'a Node>) -> Self {
-        let members: BTreeMap<NodeId, &Node> = nodes.into_iter().map(|node| (node.id, node)).collect();
-        let mut table = ProjectTable::default();
-        members.values().for_each(|node| table.absorb(node.id, ProjectLabels::parse(&node.labels)));
-        Self { table, members }
-    }
-
+impl Projects<'_> {
     /// The error for a project of whose record no copy can be read.
     pub fn damage(&self, project: &str) -> Option<Hinted> {
         if self.table.records.contains_key(&project.to_owned()) {
@@ -192,71 +168,41 @@ impl<'a> Projects<'a> {
         }
         self.hosts_of(project).find_map(|(node, row)| row.damage_of(RECORD, project, &node.hostname))
     }
+}
 
-    /// The updates that store a record, in this order. There are none if the nodes have it already. An empty record is removed. A
-    /// node that is `leaving` gets no copy.
-    pub fn store(
-        &self,
-        project: &str,
-        mut record: ProjectRecord,
-        leaving: Option<NodeId>,
-    ) -> Vec<(NodeId, NodeUpdate)> {
-        self.follow(project, &mut record);
-        let stored = self.stored(project);
-        record.serial = stored.serial;
-        if record != stored {
-            record.serial = stored.serial.saturating_add(1);
-        }
-        let label = (!record.services.is_empty() || !record.data.is_empty()).then(|| json(&record));
-        let key = format!("{RECORD}{project}");
-        let mut keepers: Vec<_> = self.members.values().filter(|node| Some(node.id) != leaving).collect();
-        // Each change of a node sends all its labels to all nodes, so the projects use different ones.
-        let rank = |node: &Node| SipHasher13::new_with_key(node.id.as_bytes()).hash(project.as_bytes());
-        keepers.sort_by_cached_key(|node| (!node.labels.contains_key(&key), rank(node)));
-        let mut updates = Vec::new();
-        for (rank, node) in keepers.into_iter().enumerate() {
-            let wanted = if rank < COPIES { label.clone() } else { None };
-            if node.labels.get(&key) != wanted.as_ref() {
-                updates.push((node.id, set([(key.clone(), wanted)])));
-            }
-        }
-        // The footprints come last, or they would vouch for the record before this one.
-        for (node, row) in self.hosts_of(project).filter(|(_, row)| row.outdates_record && leaving.is_none())
-        {
-            let label =
-                row.footprint.clone().map(|footprint| json(&FootprintLabel { footprint, recorded: true }));
-            updates.push((node.id, set([(format!("{FOOTPRINT}{project}"), label)])));
-        }
-        updates
+/// Returns the table with what the labels of the nodes add, if any node has such a label.
+pub(super) fn table_with_labels(intent: &Intent) -> Option<ProjectTable> {
+    let mut table = None;
+    for node in intent.nodes.values().filter(|node| node.labels.keys().any(|key| is_of_table(key))) {
+        table.get_or_insert_with(|| intent.project_table.clone()).absorb(node.id, &node.labels);
+    }
+    table
+}
+
+/// Moves the projects from the nodes' labels into the table, if the level has it.
+pub(crate) fn move_to_table(intent: &mut Intent) {
+    if let Some(table) = table_with_labels(intent).filter(|_| intent.level() >= Level::SIXTH) {
+        intent.project_table = table;
+        intent.nodes.values_mut().for_each(|node| node.labels.retain(|key, _| !is_of_table(key)));
     }
 }
 
-/// The update of a node that makes these changes to a project there.
-pub fn update(project: &str, changes: impl IntoIterator<Item = HostChange>) -> NodeUpdate {
-    set(changes.into_iter().flat_map(|change| match change {
-        HostChange::Footprint(footprint, serial) => {
-            let is_kept = footprint.is_worth_keeping();
-            let label = FootprintLabel { footprint: *footprint, recorded: true };
-            vec![
-                (format!("{FOOTPRINT}{project}"), is_kept.then(|| json(&label))),
-                (format!("{SERIAL}{project}"), is_kept.then(|| json(&serial))),
-            ]
-        }
-        HostChange::Spare(service, spare) => {
-            vec![(format!("{SPARE}{project}.{service}"), spare.as_ref().map(json))]
-        }
-        HostChange::Current(service, mark) => vec![(format!("{CURRENT}{project}.{service}"), mark)],
-        HostChange::Attempt(serial) => vec![(format!("{ATTEMPT}{project}"), serial.as_ref().map(json))],
-    }))
+/// Returns the value of the label for a footprint whose writer keeps the record.
+pub(crate) fn footprint_label(footprint: Footprint) -> String {
+    json(&FootprintLabel { footprint, recorded: true })
 }
 
-/// The update of a manager that sets or removes the deadlines of these locks.
-pub(crate) fn update_locks(deadlines: BTreeMap<&str, Option<u64>>) -> NodeUpdate {
-    set(deadlines.into_iter().map(|(lock, deadline)| (lock_key(lock), deadline.as_ref().map(json))))
+/// Returns the labels of a node that stand for a part of the table.
+pub(crate) fn labels_of_table(node: &Node) -> Labels {
+    node.labels
+        .iter()
+        .filter(|(key, _)| is_of_table(key))
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
 }
 
 /// Whether a label stands for a part of the table.
-pub fn is_of_table(key: &str) -> bool {
+pub(crate) fn is_of_table(key: &str) -> bool {
     key.starts_with(LOCK) || split(key).is_some()
 }
 
@@ -273,21 +219,6 @@ fn split(key: &str) -> Option<(&'static str, &str, Option<&str>)> {
     })
 }
 
-fn lock_key(lock: &str) -> String {
-    format!("{LOCK}{lock}")
-}
-
-fn set(labels: impl IntoIterator<Item = (String, Option<String>)>) -> NodeUpdate {
-    let mut update = NodeUpdate::default();
-    for (key, value) in labels {
-        match value {
-            Some(value) => _ = update.labels_add.insert(key, value),
-            None => update.labels_rm.push(key),
-        }
-    }
-    update
-}
-
-fn json(value: &impl Serialize) -> String {
+pub(crate) fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }

@@ -55,7 +55,7 @@ pub struct Assignment {
 }
 
 /// A change of a [`ProjectOnHost`]. `None` removes the value.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostChange {
     /// Sets the footprint and its serial number. An empty footprint is removed.
     Footprint(Box<Footprint>, u64),
@@ -70,6 +70,11 @@ pub enum HostChange {
 impl HostProjects {
     /// The rows of a node without projects.
     pub const NONE: Self = Self { projects: BTreeMap::new(), locks: BTreeMap::new() };
+
+    /// Returns the row of a project, which is added if it is missing.
+    pub fn row(&mut self, project: &str) -> &mut ProjectOnHost {
+        self.projects.entry(project.to_owned()).or_default()
+    }
 
     /// The footprints by their projects.
     pub fn footprints(&self) -> impl Iterator<Item = (&str, &Footprint)> {
@@ -87,6 +92,23 @@ impl HostProjects {
         self.projects.iter().flat_map(|(name, project)| {
             project.spares.iter().map(move |(service, assignment)| (format!("{name}/{service}"), assignment))
         })
+    }
+}
+
+impl ProjectOnHost {
+    pub(super) fn change(&mut self, change: HostChange) {
+        match change {
+            HostChange::Footprint(footprint, serial) => {
+                self.footprint = footprint.is_worth_keeping().then_some(*footprint);
+                self.serial = self.footprint.as_ref().map(|_| serial);
+                (self.outdates_record, self.unreadable) = (false, Labels::new());
+            }
+            HostChange::Spare(service, Some(spare)) => _ = self.spares.insert(service, spare),
+            HostChange::Spare(service, None) => _ = self.spares.remove(&service),
+            HostChange::Current(service, Some(mark)) => _ = self.current.insert(service, mark),
+            HostChange::Current(service, None) => _ = self.current.remove(&service),
+            HostChange::Attempt(serial) => self.attempt = serial,
+        }
     }
 }
 

@@ -1,13 +1,11 @@
-//! The table of Compose projects. From level 6 on it is a part of the intent, and below that it is read from the nodes' labels.
+//! The intent's table of Compose projects.
 //!
 //! | module | content |
 //! |---|---|
 //! | `record` | what a project should run, and its digests; it outlives the project's nodes |
 //! | `host` | what projects have on one node |
 //! | `footprint`, `moves` | a project's containers and data on a node, and the copies that moves have left there |
-//! | [`compat`] | the table as labels, for lower levels and for clients |
 
-pub mod compat;
 mod footprint;
 mod host;
 mod moves;
@@ -40,16 +38,72 @@ impl ProjectTable {
     pub fn is_empty(&self) -> bool {
         self.records.is_empty() && self.hosts.is_empty()
     }
+
+    /// Changes the rows of a node, and drops those that are empty then.
+    pub fn change_host(&mut self, node: NodeId, change: impl FnOnce(&mut HostProjects)) {
+        let mut host = self.hosts.remove(&node).unwrap_or_default();
+        change(&mut host);
+        host.projects.retain(|_, row| *row != ProjectOnHost::default());
+        if host != HostProjects::NONE {
+            self.hosts.insert(node, host);
+        }
+    }
+}
+
+/// A change of one project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProjectChange {
+    /// Stores the record, corrected by the footprints. An empty record is removed.
+    Record(Box<ProjectRecord>),
+    /// Changes what the project has on a member.
+    Host(NodeId, Vec<HostChange>),
 }
 
 /// The table, joined with the cluster's members.
 #[derive(Debug, Clone)]
 pub struct Projects<'a> {
     pub(crate) table: ProjectTable,
-    pub(crate) members: BTreeMap<NodeId, &'a Node>,
+    /// The members by their ids.
+    pub members: BTreeMap<NodeId, &'a Node>,
 }
 
 impl<'a> Projects<'a> {
+    /// Joins a table with the members.
+    pub fn new(table: ProjectTable, members: impl IntoIterator<Item = &'a Node>) -> Self {
+        Self { table, members: members.into_iter().map(|node| (node.id, node)).collect() }
+    }
+
+    /// Returns the table after a change of a project.
+    pub fn changed(&self, project: &str, change: &ProjectChange) -> ProjectTable {
+        let (mut table, name) = (self.table.clone(), project.to_owned());
+        match change {
+            ProjectChange::Record(record) => {
+                for (node, _) in self.hosts_of(project).filter(|(_, row)| row.outdates_record) {
+                    table.change_host(node.id, |host| host.row(project).outdates_record = false);
+                }
+                match self.stored_form(project, ProjectRecord::clone(record)) {
+                    Some(record) => table.records.insert(name, record),
+                    None => table.records.remove(&name),
+                };
+            }
+            ProjectChange::Host(node, changes) => {
+                table.change_host(*node, |host| {
+                    changes.iter().for_each(|it| host.row(project).change(it.clone()));
+                });
+            }
+        }
+        table
+    }
+
+    /// Returns a record as the table stores it, with its serial number, unless it is empty.
+    pub(super) fn stored_form(&self, project: &str, mut record: ProjectRecord) -> Option<ProjectRecord> {
+        self.follow(project, &mut record);
+        let stored = self.stored(project);
+        record.serial = stored.serial;
+        record.serial = stored.serial.saturating_add((record != stored).into());
+        (!record.services.is_empty() || !record.data.is_empty()).then_some(record)
+    }
+
     /// The members on which any project has something.
     pub fn hosts(&self) -> impl Iterator<Item = (&'a Node, &HostProjects)> {
         self.table.hosts.iter().filter_map(|(id, host)| Some((*self.members.get(id)?, host)))
@@ -81,7 +135,7 @@ impl<'a> Projects<'a> {
         SipHasher13::new().hash(&codec::encode(&(histories, images, stopped)).unwrap_or_default())
     }
 
-    fn hosts_of(&self, project: &str) -> impl Iterator<Item = (&'a Node, &ProjectOnHost)> {
+    pub(super) fn hosts_of(&self, project: &str) -> impl Iterator<Item = (&'a Node, &ProjectOnHost)> {
         self.hosts().filter_map(move |(node, host)| Some((node, host.projects.get(project)?)))
     }
 

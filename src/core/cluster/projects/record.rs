@@ -16,7 +16,7 @@ use super::Footprint;
 #[serde(default)]
 pub struct ProjectRecord {
     /// Of several copies, the one with the highest number counts.
-    pub(super) serial: u64,
+    pub(in crate::cluster) serial: u64,
     /// The services that are deployed.
     pub services: BTreeMap<String, WantedService>,
     /// The data on members, and on nodes that have been removed.
@@ -45,7 +45,7 @@ pub struct WantedService {
     pub homes: BTreeMap<NodeId, u16>,
     /// How many more the file asks for, which no longer fit on the hosts.
     pub unplaced: u16,
-    /// Whether it runs on each host, so that a removed node leaves no gap. It is recorded from level 7 on.
+    /// Whether it runs on each host, so that a removed node leaves no gap.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_global: bool,
     /// The nodes that did not answer, and in whose place a deployment has started it elsewhere.

@@ -463,8 +463,11 @@ fn the_drains_of_a_removed_node_are_forgotten() {
     let service = service(&mut world.intent, create_service(1, "shop", &[1], &[])).unwrap().id;
     let drain = |since| Command::DrainBackend { service, endpoint, since };
     apply(&mut world.intent, &drain(Some(1))).unwrap();
-    let after_removal =
-        |n| crate::membership::Transition::Remove { id: node_id(n), force: true }.commands(&world.intent);
-    assert_eq!(after_removal(1)[1..], [drain(None)]);
-    assert_eq!(after_removal(2)[1..], []);
+    let ends = |n| {
+        Vec::from_iter(
+            world.intent.drains_on(node_id(n)).iter().map(crate::cluster::intent::BackendDrain::end),
+        )
+    };
+    assert_eq!(ends(1), [drain(None)]);
+    assert_eq!(ends(2), []);
 }

@@ -10,7 +10,6 @@ use super::kinds::FindingKind;
 use super::text::list;
 use crate::cluster::facts::{Knock, NodeFact, Path};
 use crate::datapath::tunnel::public_address;
-use crate::membership::ephemeral_timeout;
 
 /// The fix for a node whose handshakes WireGuard takes for replays, unless the node has found it by itself.
 pub(super) const AFTER_CLOCK_STEP: &str =
@@ -129,7 +128,7 @@ fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
     let intent = examination.intent;
     let records = intent.projects().records();
     let has_data = records.values().flat_map(|it| &it.data).any(|it| nodes.contains(&it.node));
-    let expires = |node| !has_data && ephemeral_timeout(&intent.nodes[node]).is_some();
+    let expires = |node| !has_data && intent.nodes[node].ephemeral.is_some();
     let force = if has_data || nodes.iter().any(|node| intent.is_manager(*node)) { "--force " } else { "" };
     // Names of hosts need not be unique, or safe in a shell.
     let removal = if nodes.len() <= 5 {

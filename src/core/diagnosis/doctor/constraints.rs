@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Name, Node, NodeId};
+use overlay_api::model::{Name, NodeId};
 use overlay_api::{Finding, Place};
 
 use super::Examination;
@@ -38,7 +38,7 @@ pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
 fn unknown_nodes(examination: &Examination<'_>) -> Vec<Finding> {
     let mut causes = BTreeMap::<&String, Vec<NodeId>>::new();
     for node in examination.intent.nodes.values() {
-        if let Some(cause) = node.labels.get(Node::UNKNOWN_LABEL) {
+        if let Some(cause) = &node.unknown {
             causes.entry(cause).or_default().push(node.id);
         }
     }

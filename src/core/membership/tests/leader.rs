@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{Announcement, FloatingAddress, Level, Name};
+use overlay_api::model::{Announcement, FloatingAddress, Level, Name, Seconds};
 
 use crate::cluster::facts::{NodeFact, Presence, View};
-use crate::cluster::intent::{Command, Intent, NodeChange};
-use crate::cluster::witnesses::{WITNESSES_LABEL, Witnesses};
-use crate::fixtures::{apply, cluster, fact, node_id};
+use crate::cluster::intent::{Command, Intent, IntentDelta, NodeChange};
+use crate::fixtures::{apply, cluster, fact, node_id, propose};
+use crate::membership::simulation::make_ephemeral;
 use crate::membership::*;
 
-const FRONT: &str = "overlay.witnesses.front";
+const FRONT: Option<&str> = Some("front");
 
 /// The leader is node 1.
 struct Leader {
@@ -22,17 +22,16 @@ struct Leader {
 
 impl Leader {
     fn of(nodes: u8, ephemeral: &[u8]) -> Self {
-        let mut intent = cluster(nodes);
-        intent.cluster.as_mut().unwrap().level = Level::SIXTH;
-        intent.nodes.values_mut().for_each(|node| "0.5.0".clone_into(&mut node.version));
-        let choice = WitnessChoice::new(&intent);
-        let mut leader = Self { intent, choice, expiry: Expiry::default(), now: Duration::ZERO };
-        ephemeral.iter().for_each(|n| leader.label(*n, EPHEMERAL_LABEL, "1m"));
-        leader
+        Self::at(Level::EIGHTH, nodes, ephemeral)
     }
 
-    fn label(&mut self, n: u8, key: &str, value: &str) {
-        self.intent.nodes.get_mut(&node_id(n)).unwrap().labels.insert(key.to_owned(), value.to_owned());
+    fn at(level: Level, nodes: u8, ephemeral: &[u8]) -> Self {
+        let mut intent = cluster(nodes);
+        make_ephemeral(&mut intent, level, []);
+        for n in ephemeral {
+            intent.nodes.get_mut(&node_id(*n)).unwrap().ephemeral = Some(Seconds(60));
+        }
+        Self { choice: WitnessChoice::new(&intent), intent, expiry: Expiry::default(), now: Duration::ZERO }
     }
 
     fn create_address(&mut self) {
@@ -59,9 +58,8 @@ impl Leader {
         let mut due = Vec::new();
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
-            for command in self.choice.step(&self.intent, view, self.now) {
-                assert_eq!(command.level(), Level::BASE);
-                apply(&mut self.intent, &command).unwrap();
+            if let Some(command) = self.choice.step(&self.intent, view, self.now) {
+                propose(&mut self.intent, command);
             }
             let nodes = self.expiry.step(node_id(1), &self.intent, view, self.now);
             due = nodes.iter().map(|node| node.id.as_bytes()[0]).collect();
@@ -73,8 +71,13 @@ impl Leader {
         self.watch(&self.view(dead), seconds)
     }
 
-    fn witnesses(&self, key: &str) -> Vec<u8> {
-        Witnesses::stored(&self.intent, key).unwrap_or_default().all().map(|it| it.as_bytes()[0]).collect()
+    fn witnesses(&self, address: Option<&str>) -> Vec<u8> {
+        self.intent
+            .witnesses_of(address.map(Name::fit).as_ref())
+            .unwrap_or_default()
+            .all()
+            .map(|it| it.as_bytes()[0])
+            .collect()
     }
 }
 
@@ -85,7 +88,7 @@ fn only_an_ephemeral_worker_without_data_expires_and_only_after_unbroken_silence
     let labels_add = [("overlay.compose.shop".to_owned(), footprint.to_owned())].into();
     let change = NodeChange { labels_add, ..NodeChange::default() };
     apply(&mut leader.intent, &Command::UpdateNode { node: node_id(5), change, at: 0 }).unwrap();
-    leader.intent.nodes.get_mut(&node_id(6)).unwrap().manager = true;
+    propose(&mut leader.intent, Transition::Promote(node_id(6)).into());
     assert!(leader.run(&[3, 4, 5, 6], 59).is_empty());
     leader.run(&[3, 5, 6], 1);
     assert!(leader.run(&[3, 4, 5, 6], 60).is_empty());
@@ -122,7 +125,7 @@ fn a_new_address_gets_living_witnesses_that_stay_and_the_managers_first() {
     assert_eq!(leader.intent.version, version);
     leader.intent.floating.remove(&Name::fit("front"));
     leader.run(&dead, 1);
-    assert!(leader.intent.managers().all(|node| node.labels.is_empty()));
+    assert!(leader.intent.witnesses.is_empty());
 }
 
 #[test]
@@ -132,7 +135,7 @@ fn only_a_removal_takes_the_votes_of_most_witnesses() {
     leader.run(&[], 1);
     leader.run(&[3, 4, 5], 100);
     assert_eq!(leader.witnesses(FRONT), [1, 2, 3, 4, 5]);
-    assert_eq!(leader.witnesses(WITNESSES_LABEL), [1, 2, 6, 7, 8]);
+    assert_eq!(leader.witnesses(None), [1, 2, 6, 7, 8]);
     for n in [3, 4, 5] {
         apply(&mut leader.intent, &Command::RemoveNode { id: node_id(n), force: false }).unwrap();
     }
@@ -141,15 +144,30 @@ fn only_a_removal_takes_the_votes_of_most_witnesses() {
 }
 
 #[test]
-fn an_address_has_no_chosen_witnesses_while_an_older_node_runs() {
-    let mut leader = Leader::of(4, &[]);
-    "0.4.0".clone_into(&mut leader.intent.nodes.get_mut(&node_id(4)).unwrap().version);
+fn each_manager_has_a_copy_of_the_witnesses_until_level_8_moves_them_out_of_the_labels() {
+    let mut leader = Leader::at(Level::SEVENTH, 4, &[]);
+    let keepers = |intent: &Intent| {
+        let keepers =
+            intent.nodes.values().filter(|node| node.labels.contains_key("overlay.witnesses.front"));
+        Vec::from_iter(keepers.map(|node| node.id.as_bytes()[0]))
+    };
     leader.create_address();
     leader.run(&[4], 1);
-    assert_eq!(leader.witnesses(FRONT), [1, 2, 3]);
-    leader.run(&[], 1);
-    assert!(leader.witnesses(FRONT).is_empty());
-    assert_eq!(leader.witnesses(WITNESSES_LABEL), [1, 2, 3]);
+    let (chosen, before) = (leader.intent.witnesses.clone(), leader.intent.clone());
+    assert_eq!((leader.witnesses(FRONT), keepers(&leader.intent)), (vec![1, 2, 3], vec![1]));
+    for (n, manager) in [(2, true), (3, true), (1, false)] {
+        propose(&mut leader.intent, Command::SetRole { node: node_id(n), manager });
+    }
+    leader.run(&[4], 1);
+    assert_eq!(keepers(&leader.intent), [2, 3]);
+
+    propose(&mut leader.intent, Command::RaiseLevel(Level::EIGHTH));
+    assert!(leader.intent.nodes.values().all(|node| node.labels.is_empty()));
+    assert_eq!(leader.intent.witnesses, chosen);
+    assert_eq!(leader.choice.step(&leader.intent, &leader.view(&[4]), leader.now), None);
+    let mut replica = before.clone();
+    IntentDelta::between(&before, &leader.intent).apply_to(&mut replica).unwrap();
+    assert_eq!(replica, leader.intent);
 }
 
 #[test]

@@ -1,22 +1,26 @@
-//! A node that returns is the node that left, or is unknown: at each level, and wherever a transition is interrupted.
+//! A node that returns is the node that left, or is unknown: at both levels, and across the rise.
 
 use std::time::Duration;
 
-use overlay_api::RecoveryReport;
-use overlay_api::model::{Availability, Endpoint, EndpointId, Level, Network, Node, NodeId};
+use overlay_api::model::{Availability, Endpoint, EndpointId, Level, Network, Node, NodeId, Seconds};
+use overlay_api::{NodeUpdate, RecoveryReport};
 
 use crate::cluster::codec;
 use crate::cluster::facts::View;
-use crate::cluster::intent::{AbsentNodes, Command, GrantBlock, Intent, NodeChange, Reply, user_labels};
+use crate::cluster::intent::{
+    AbsentNodes, Command, GrantBlock, Intent, IntentDelta, MemberState, Reply, user_labels,
+};
+use crate::cluster::upgrade;
 use crate::fixtures::{
-    apply, attachment, cluster, create, create_service, network, node, node_id, service, set_release,
+    apply, assign, attachment, cluster, create, create_service, network, node, node_id, propose, service,
+    set_release,
 };
 use crate::membership::simulation::{Manager, applicant, make_ephemeral, upgraded};
 use crate::membership::*;
-use crate::projects::{Assignment, HostChange, compat};
+use crate::projects::Assignment;
 use crate::services::outdated;
 
-const LEVELS: [Level; 3] = [Level::FIFTH, Level::SIXTH, Level::SEVENTH];
+const LEVELS: [Level; 2] = [Level::SEVENTH, Level::EIGHTH];
 const PERMANENT: NodeId = NodeId::from_bytes([2; 16]);
 const WORKER: NodeId = NodeId::from_bytes([3; 16]);
 const PLAIN: NodeId = NodeId::from_bytes([4; 16]);
@@ -54,11 +58,8 @@ impl World {
             "overlay.compose.shop",
             r#"{"services":["web"],"spares":["db"],"recorded":true}"#,
         );
-        world.update(
-            WORKER,
-            compat::update("shop", [HostChange::Spare("db".into(), Some(Assignment::default()))]).into(),
-        );
-        world.update(WORKER, NodeChange { availability: Some(Availability::Drain), ..NodeChange::default() });
+        assign(&mut world.intent, WORKER, "shop/db", Assignment::default());
+        world.update(WORKER, NodeUpdate { availability: Some(Availability::Drain), ..NodeUpdate::default() });
         world.label(PERMANENT, "overlay.compose.shop", r#"{"services":["web"],"recorded":true}"#);
         world.deploy(1);
         world
@@ -70,14 +71,15 @@ impl World {
         });
     }
 
-    fn update(&mut self, node: NodeId, change: NodeChange) {
-        apply(&mut self.intent, &Command::UpdateNode { node, change, at: 9 }).unwrap();
+    fn update(&mut self, node: NodeId, update: NodeUpdate) {
+        let change = node_change(&self.intent.nodes[&node], update).unwrap();
+        propose(&mut self.intent, Command::UpdateNode { node, change, at: 9 });
     }
 
     fn label(&mut self, node: NodeId, key: &str, value: &str) {
         self.update(
             node,
-            NodeChange { labels_add: [(key.into(), value.into())].into(), ..NodeChange::default() },
+            NodeUpdate { labels_add: [(key.into(), value.into())].into(), ..NodeUpdate::default() },
         );
     }
 
@@ -102,7 +104,7 @@ impl World {
     fn said(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let node = &self.intent.nodes[&WORKER];
         let rows = self.intent.projects_on(WORKER).clone();
-        (user_labels(node), ephemeral_timeout(node), node.availability, node.drained_at, rows, self.drains())
+        (user_labels(node), node.ephemeral, node.availability, node.drained_at, rows, self.drains())
     }
 
     fn drains(&self) -> Vec<u64> {
@@ -124,7 +126,7 @@ impl World {
     fn churn(&mut self, numbers: std::ops::Range<u32>, label: Option<&str>) {
         for number in numbers {
             let id = NodeId::from_bytes((u128::from(number) << 88 | 1).to_be_bytes());
-            let labels = [(EPHEMERAL_LABEL.to_owned(), "5m".to_owned())].into();
+            let labels = [(Node::EPHEMERAL_LABEL.to_owned(), "5m".to_owned())].into();
             let join = applicant(&upgraded(Node { id, labels, ..node(9) })).join(&self.intent).unwrap();
             self.execute(join);
             label.into_iter().for_each(|key| self.label(id, key, "batch"));
@@ -166,73 +168,121 @@ fn a_worker_returns_with_all_that_was_said_of_it_and_a_plain_one_still_meets_a_n
 
 #[test]
 fn a_worker_gives_itself_no_label_and_sheds_none() {
-    let mut world = World::at(Level::SEVENTH);
-    world.label(WORKER, "zone", "dmz");
-    world.execute(Transition::Expire(WORKER));
-    world.own.nodes.get_mut(&WORKER).unwrap().labels =
-        [("zone".into(), "a".into()), ("disk".into(), "ssd".into())].into();
-    world.readmit(WORKER);
-    assert_eq!(
-        world.intent.nodes[&WORKER].labels,
-        [("zone".into(), "dmz".into()), (EPHEMERAL_LABEL.into(), "10s".into())].into()
-    );
-}
-
-#[test]
-fn each_transition_is_one_command_and_one_version_at_level_7() {
-    let mut world = World::with_all_said(Level::SEVENTH);
-    let check = |world: &World, transition: Transition| {
-        let [command] = &transition.commands(&world.intent)[..] else { panic!("several commands") };
-        let mut intent = world.intent.clone();
-        apply(&mut intent, &codec::decode_exact(&codec::encode(command).unwrap()).unwrap()).unwrap();
-        assert_eq!(intent.version, world.intent.version + 1);
-    };
-    let heir = upgraded(Node { addr: node(3).addr, ..node(9) });
-    check(&world, applicant(&heir).join(&world.intent).unwrap());
-    check(&world, Transition::Promote(WORKER));
-    check(&world, Transition::Remove { id: WORKER, force: false });
-    check(&world, Transition::Expire(WORKER));
-    world.execute(Transition::Expire(WORKER));
-    let (state, own) = (world.manager.state(&world.intent), &world.own.nodes[&WORKER]);
-    check(&world, applicant(own).rejoin(&state, 0).unwrap());
-    check(&world, recovered(&state, own.clone(), 0));
-}
-
-#[test]
-fn the_leader_may_die_after_any_step_of_an_expiry_a_replacement_or_a_return() {
-    for (is_replaced, expiry_steps, return_steps) in [false, true]
-        .into_iter()
-        .flat_map(|is_replaced| (1..=3).flat_map(move |a| (1..=3).map(move |b| (is_replaced, a, b))))
-    {
-        let mut world = World::with_all_said(Level::SIXTH);
-        let said = world.said();
-        let heir = applicant(&upgraded(Node { addr: node(3).addr, ..node(9) })).join(&world.intent).unwrap();
-        let expiry = if is_replaced { heir } else { Transition::Expire(WORKER) }.commands(&world.intent);
-        world.manager.propose(&mut world.intent, &expiry[..expiry_steps]);
-        world.elect_new_leader();
-        assert!(world.intent.removed.is_empty() && world.drains().is_empty());
-
-        world.own.nodes.get_mut(&WORKER).unwrap().addr = node(8).addr;
-        let transition =
-            applicant(&world.own.nodes[&WORKER]).rejoin(&world.manager.state(&world.intent), 0).unwrap();
-        let steps = transition.commands(&world.intent);
-        world.manager.propose(&mut world.intent, &steps[..return_steps]);
-        if world.intent.nodes.contains_key(&WORKER) {
-            assert_eq!(world.said(), said);
-        } else {
-            world.readmit(WORKER);
-        }
-        world.elect_new_leader();
-        world.update(WORKER, NodeChange::default());
-        assert_eq!(world.said(), said);
+    for level in LEVELS {
+        let mut world = World::at(level);
+        world.label(WORKER, "zone", "dmz");
+        world.execute(Transition::Expire(WORKER));
+        let own = world.own.nodes.get_mut(&WORKER).unwrap();
+        (own.labels, own.ephemeral) =
+            ([("zone".into(), "a".into()), ("disk".into(), "ssd".into())].into(), None);
+        world.readmit(WORKER);
+        assert_eq!(
+            world.intent.labels_for_clients(&world.intent.nodes[&WORKER]),
+            [("zone".into(), "dmz".into()), (Node::EPHEMERAL_LABEL.into(), "10s".into())].into()
+        );
     }
 }
 
 #[test]
-fn a_worker_that_a_user_has_removed_stays_removed() {
+fn each_transition_is_one_command_and_one_version_and_has_no_new_field_at_level_7() {
     for level in LEVELS {
         let mut world = World::with_all_said(level);
-        world.execute(Transition::Remove { id: WORKER, force: false });
+        world.label(WORKER, Node::UNKNOWN_LABEL, "why");
+        let check = |world: &World, command: Command| {
+            let [command] = &upgrade::nodes::commands(&world.intent, command)[..] else {
+                panic!("several commands")
+            };
+            let text = serde_json::to_string(command).unwrap();
+            let is_new = ["ephemeral", "unknown", "projects", "settings", "Leave"]
+                .iter()
+                .any(|it| text.contains(&format!("\"{it}\":")));
+            assert!(command.level() <= level && (level == Level::EIGHTH || !is_new), "{text}");
+            let mut intent = world.intent.clone();
+            apply(&mut intent, &codec::decode_exact(&codec::encode(command).unwrap()).unwrap()).unwrap();
+            assert_eq!(intent.version, world.intent.version + 1);
+        };
+        let heir = upgraded(Node { addr: node(3).addr, ephemeral: Some(Seconds(60)), ..node(9) });
+        check(&world, applicant(&heir).join(&world.intent).unwrap().into());
+        check(&world, Command::PutNode(Node { data_port: 1, ..world.intent.nodes[&WORKER].clone() }));
+        check(&world, Transition::Promote(WORKER).into());
+        check(&world, Transition::Remove { id: WORKER, force: false }.into());
+        check(&world, Transition::Leave(WORKER).into());
+        check(&world, Transition::Expire(WORKER).into());
+        world.execute(Transition::Expire(WORKER));
+        let (state, own) = (world.manager.state(&world.intent), &world.own.nodes[&WORKER]);
+        check(&world, applicant(own).rejoin(&state, 0).unwrap().into());
+        check(&world, recovered(&state, own.clone(), 0).into());
+    }
+}
+
+#[test]
+fn the_rise_to_level_8_moves_labels_into_fields_and_users_see_no_difference() {
+    let mut world = World::with_all_said(Level::SEVENTH);
+    [WORKER, PLAIN].into_iter().for_each(|node| world.label(node, Node::UNKNOWN_LABEL, "why"));
+    world.label(PERMANENT, Node::EPHEMERAL_LABEL, "2min");
+    let (said, before) = (world.said(), world.intent.clone());
+    world.execute(Transition::Expire(WORKER));
+    propose(&mut world.intent, Command::RaiseLevel(Level::EIGHTH));
+    world.readmit(WORKER);
+    assert_eq!(world.said(), said);
+    let shown = |intent: &Intent, node| intent.labels_for_clients(&intent.nodes[&node]);
+    assert_eq!(shown(&world.intent, PLAIN), shown(&before, PLAIN));
+    assert_eq!(Vec::from_iter(world.intent.nodes.values().flat_map(|node| node.labels.keys())), ["zone"]);
+    assert_eq!(world.intent.member_state(PLAIN), MemberState::Unknown(&world.intent.nodes[&PLAIN]));
+    let constraint: overlay_api::model::Constraint = "node.labels.overlay.ephemeral!=2m".parse().unwrap();
+    assert!([&before, &world.intent].iter().all(|intent| !constraint.is_met_by(&intent.nodes[&PERMANENT])));
+
+    let labels_rm = vec![Node::EPHEMERAL_LABEL.into(), Node::UNKNOWN_LABEL.into()];
+    world.update(PLAIN, NodeUpdate { labels_rm, ..NodeUpdate::default() });
+    assert!(shown(&world.intent, PLAIN).is_empty() && world.admits(PLAIN));
+}
+
+#[test]
+fn the_fields_follow_the_labels_in_what_0_6_0_sends() {
+    let world = World::with_all_said(Level::SEVENTH);
+    let mut sent = world.intent.clone();
+    sent.nodes.values_mut().for_each(|node| node.ephemeral = None);
+    assert_eq!(codec::decode::<Intent>(&codec::encode(&sent).unwrap()).unwrap(), world.intent);
+    let mut replica = Intent::default();
+    IntentDelta::between(&replica, &sent).apply_to(&mut replica).unwrap();
+    assert_eq!(replica, world.intent);
+}
+
+#[test]
+fn a_worker_that_was_made_ephemeral_while_it_was_cut_off_returns_and_no_other_permanent_one() {
+    for level in LEVELS {
+        let mut world = World::at(level);
+        world.label(PERMANENT, Node::EPHEMERAL_LABEL, "1m");
+        world.execute(Transition::Expire(PERMANENT));
+        let (mut intent, own) = (world.intent.clone(), world.own.nodes[&PERMANENT].clone());
+        Manager::new(&intent).readmit(&mut intent, &own).unwrap_err();
+        world.readmit(PERMANENT);
+        assert!(world.intent.nodes[&PERMANENT].ephemeral == Some(Seconds(60)) && world.admits(PERMANENT));
+    }
+}
+
+#[test]
+fn an_expiry_that_was_interrupted_below_level_7_is_completed() {
+    let mut world = World::with_all_said(Level::SIXTH);
+    let said = world.said();
+    let removal = Command::RemoveNode { id: WORKER, force: false };
+    world.manager.propose(&mut world.intent, &[removal, Command::RaiseLevel(Level::SEVENTH)]);
+    world.elect_new_leader();
+    assert!(world.intent.removed.is_empty() && world.drains().is_empty());
+    world.readmit(WORKER);
+    assert_eq!(world.said(), said);
+}
+
+#[test]
+fn a_worker_that_has_left_or_that_a_user_has_removed_stays_removed() {
+    let removal = Transition::Remove { id: WORKER, force: false };
+    for (level, transition) in [
+        (Level::SEVENTH, removal.clone()),
+        (Level::EIGHTH, removal),
+        (Level::EIGHTH, Transition::Leave(WORKER)),
+    ] {
+        let mut world = World::with_all_said(level);
+        world.execute(transition);
         world.elect_new_leader();
         assert!(world.intent.removed.contains(&WORKER) && world.drains().is_empty());
         assert!(world.manager.readmit(&mut world.intent, &world.own.nodes[&WORKER]).is_err());
@@ -242,17 +292,6 @@ fn a_worker_that_a_user_has_removed_stays_removed() {
     world.manager.propose(&mut world.intent, &[Command::RemoveNode { id: WORKER, force: false }]);
     world.elect_new_leader();
     assert!(world.intent.removed.contains(&WORKER), "that may have been `node rm` on a manager of 0.5.0");
-}
-
-#[test]
-fn a_worker_that_an_older_leader_has_expired_has_a_record_too() {
-    let mut world = World::with_all_said(Level::SIXTH);
-    let said = world.said();
-    "0.5.0+ce2c40d.level6".clone_into(&mut world.intent.nodes.get_mut(&node_id(1)).unwrap().version);
-    let commands = [Command::RemoveNode { id: WORKER, force: false }, Command::ForgetNodes([WORKER].into())];
-    world.manager.propose(&mut world.intent, &commands);
-    world.readmit(WORKER);
-    assert_eq!(world.said(), said);
 }
 
 #[test]
@@ -270,10 +309,10 @@ fn a_worker_without_a_record_is_unknown_until_a_user_confirms_it() {
 
         let request = grant(&world.inner, WORKER);
         assert!(world.intent.check_quotas(WORKER, &request).is_err());
-        assert!(apply(&mut world.intent.clone(), &request).is_ok(), "managers of 0.5.0 apply the same log");
+        assert!(apply(&mut world.intent.clone(), &request).is_ok(), "old entries keep their meaning");
         world.update(
             WORKER,
-            NodeChange { labels_rm: vec![Node::UNKNOWN_LABEL.into()], ..NodeChange::default() },
+            NodeUpdate { labels_rm: vec![Node::UNKNOWN_LABEL.into()], ..NodeUpdate::default() },
         );
         assert!(world.admits(WORKER));
     }
@@ -299,7 +338,7 @@ fn containers_that_have_missed_a_deployment_are_outdated_unless_they_have_its_re
 
 #[test]
 fn ten_thousand_destroyed_workers_leave_a_bounded_state_and_open_nothing() {
-    let mut world = World::with_all_said(Level::SEVENTH);
+    let mut world = World::with_all_said(Level::EIGHTH);
     let said = world.said();
     world.execute(Transition::Expire(WORKER));
     let size = codec::encode(&world.intent).unwrap().len();
@@ -318,7 +357,7 @@ fn ten_thousand_destroyed_workers_leave_a_bounded_state_and_open_nothing() {
 #[test]
 fn a_new_node_is_unknown_only_in_the_place_of_a_permanent_one_whose_labels_kept_it_out() {
     for (former, zone, is_unknown) in [(2, "dmz", true), (2, "a", false), (3, "dmz", false)] {
-        let mut world = World::at(Level::SIXTH);
+        let mut world = World::at(Level::EIGHTH);
         world.label(node_id(former), "zone", zone);
         let heir = upgraded(Node { addr: node(former).addr, ..node(9) });
         if former == 2 {
@@ -334,12 +373,12 @@ fn a_new_node_is_unknown_only_in_the_place_of_a_permanent_one_whose_labels_kept_
 
 #[test]
 fn an_ephemeral_worker_that_restores_a_backup_becomes_permanent() {
-    let World { mut intent, own, .. } = World::at(Level::SIXTH);
+    let World { mut intent, own, .. } = World::at(Level::EIGHTH);
     for is_in_backup in [true, false] {
         if !is_in_backup {
             intent.nodes.remove(&WORKER);
         }
         let restorer = as_restorer(&intent, own.nodes[&WORKER].clone(), &mut RecoveryReport::default());
-        assert_eq!(restorer.labels.get(EPHEMERAL_LABEL), None);
+        assert!(restorer.ephemeral.is_none() && restorer.labels.is_empty());
     }
 }

@@ -9,11 +9,9 @@ use overlay_api::model::{
 
 use crate::cluster::facts::simulation::Observer;
 use crate::cluster::facts::{NodeFact, SpareFacts};
-use crate::cluster::intent::{Command, Intent, NodeChange};
-use crate::cluster::witnesses::{WITNESSES_LABEL, Witnesses};
-use crate::fixtures::{apply, attachment, cluster, create, fact, network, node_id, set_release};
+use crate::cluster::intent::Intent;
+use crate::fixtures::{assign, attachment, cluster, create, fact, network, node_id, set_release};
 use crate::membership::simulation::{Manager, make_ephemeral};
-use crate::projects::{HostChange, compat};
 use crate::spares::{Action, Assignment, Container, Election, Situation, is_covered};
 
 const SERVICE: &str = "shop/web";
@@ -138,13 +136,8 @@ impl Cluster {
             self.hosts.iter().enumerate().filter(|(_, it)| it.regular > 0).map(|(n, it)| (id(n), it.regular));
         let assignment = Assignment { homes: homes.collect(), stopped: faults.contains(&Fault::ComposeStop) };
         if self.assignment.replace(assignment.clone()).as_ref() != Some(&assignment) {
-            let change = NodeChange::from(compat::update(
-                "shop",
-                [HostChange::Spare("web".to_owned(), Some(assignment))],
-            ));
             for n in (0..self.hosts.len()).filter(|n| self.hosts[*n].has_spare) {
-                apply(&mut self.intent, &Command::UpdateNode { node: id(n), change: change.clone(), at: 0 })
-                    .unwrap();
+                assign(&mut self.intent, id(n), SERVICE, assignment.clone());
             }
         }
         for _ in 0..2 * seconds {
@@ -343,7 +336,7 @@ impl Cluster {
         };
         match agent.election.step(&situation, SERVICE, container) {
             Some(Action::Start) => {
-                let witnesses = Witnesses::stored(intent, WITNESSES_LABEL).unwrap_or_default();
+                let witnesses = intent.witnesses_of(None).unwrap_or_default();
                 let has_witnesses =
                     witnesses.most(|node| node == id(n) || report.answers(node) == Some(true));
                 let is_most = 2 * (report.reached + 1) > intent.nodes.len();

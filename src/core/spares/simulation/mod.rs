@@ -199,7 +199,7 @@ fn a_cluster_that_is_left_alone_with_a_dead_home_ends_with_its_spares_running() 
 
 #[test]
 fn a_worker_that_has_expired_and_returned_still_has_its_spare() {
-    for level in [Level::SIXTH, Level::SEVENTH] {
+    for level in [Level::SEVENTH, Level::EIGHTH] {
         let mut cluster = Cluster::new(&[1, 1], 1, 1).with_ephemeral_workers(level);
         cluster.run(&[Fault::Split(2, 2)], 30);
         cluster.run(&[], 10);
@@ -214,7 +214,7 @@ fn a_worker_that_has_expired_and_returned_still_has_its_spare() {
 #[test]
 fn a_healed_cluster_of_ephemeral_workers_ends_with_exactly_the_containers_of_the_file() {
     let (mut runner, mut returns) = (runner(), 0);
-    let levels = [Level::SIXTH, Level::SEVENTH].into_iter().cycle();
+    let levels = [Level::SEVENTH, Level::EIGHTH].into_iter().cycle();
     for ((homes, spares, others), level) in LAYOUTS.into_iter().cycle().zip(levels).take(histories() / 2) {
         let history = history(homes.len() + spares + others).new_tree(&mut runner).unwrap().current();
         let mut cluster = Cluster::new(homes, spares, others).with_ephemeral_workers(level);

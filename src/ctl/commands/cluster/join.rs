@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use overlay_api::model::{HostAddress, ManagerHost, Nat, Seconds};
+use overlay_api::model::{HostAddress, ManagerHost, Nat, Node, Seconds};
 use overlay_api::text::Hinted;
 use overlay_api::{
     ApiError, ClusterJoin, ClusterJoined, EncryptionState, EphemeralJoin, ErrorCode, Status, routes,
 };
 use overlay_core::config::{Config, SizeLimit};
-use overlay_core::membership::EPHEMERAL_LABEL;
 
 use super::encryption;
 use super::membership::{addresses, is_member, manager_address};
@@ -96,13 +95,17 @@ pub(super) fn join(
 
 fn check_is_ephemeral(client: &Client, wanted: Option<Seconds>) -> Result<(), Error> {
     let own = client.call(routes::INSPECT_NODE.request("self"))?;
-    let difference = match own.labels.get(EPHEMERAL_LABEL).and_then(|text| text.parse::<Seconds>().ok()) {
+    let difference = match own.labels.get(Node::EPHEMERAL_LABEL).and_then(|text| text.parse::<Seconds>().ok())
+    {
         Some(timeout) if wanted.is_none_or(|wanted| wanted == timeout) => return Ok(()),
         Some(timeout) => format!("with the timeout {timeout}"),
         None => "and is not ephemeral".to_owned(),
     };
-    let label =
-        format!("{EPHEMERAL_LABEL}={}", wanted.unwrap_or(Seconds(Config::default().ephemeral_timeout)));
+    let label = format!(
+        "{}={}",
+        Node::EPHEMERAL_LABEL,
+        wanted.unwrap_or(Seconds(Config::default().ephemeral_timeout))
+    );
     let hint =
         format!("run `overlayctl node update {} --label-add {label}` on a manager", own.row.id.short());
     Err(ApiError::new(ErrorCode::Conflict, format!("this node is in the cluster already, {difference}"))

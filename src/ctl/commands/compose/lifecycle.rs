@@ -53,7 +53,8 @@ fn read(
 ) -> Result<Vec<Hook>, Error> {
     let doing = format!("read the {key} of {}", container.name());
     let node = clients.manager.call(routes::INSPECT_NODE.request(host.name.as_str()))?;
-    let folder = SurveyedHost::new(container.label(PROJECT_LABEL), node).footprint.folder;
+    let table = clients.manager.members()?.table;
+    let folder = SurveyedHost::new(container.label(PROJECT_LABEL), node, &table).footprint.folder;
     // Version 0.2.0 has kept the file only for a service that stops before its successor starts.
     let missing =
         |cause: &str| Hook::is_in(container).map_or(Ok(Vec::new()), |_| Err(host.error(&doing, cause)));

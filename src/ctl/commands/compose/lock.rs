@@ -35,7 +35,6 @@ impl ProjectLock {
         let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let time = chrono::DateTime::from_timestamp_millis(since.as_millis().try_into().unwrap_or_default())
             .unwrap_or_default();
-        // By the first word, `after_former_client` tells this client from one that keeps no record.
         let holder = format!(
             "the process {} on {}, since {}",
             std::process::id(),

@@ -4,10 +4,9 @@ use std::io::Write;
 
 use clap::Args;
 use overlay_api::model::NodeId;
-use overlay_api::routes;
 use overlay_api::text::list;
-use overlay_core::projects::{ProjectRecord, Projects};
-use overlay_deploy::compose::{Attempt, SurveyedHost, node_of};
+use overlay_core::projects::ProjectRecord;
+use overlay_deploy::compose::Attempt;
 use serde::Serialize;
 
 use crate::client::Client;
@@ -15,6 +14,7 @@ use crate::error::Error;
 use crate::list::Comparison::{Part, Whole};
 use crate::list::{self, Filtered, Key, texts};
 use crate::output::{Columns, listing};
+use crate::projects::Members;
 
 #[derive(Debug, Args)]
 pub(super) struct ProjectLsArgs {
@@ -52,10 +52,9 @@ pub(super) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     args.ls.show(client, out, progress, || {
-        let details = client.call(routes::LIST_NODE_DETAILS.request())?;
-        let nodes = Vec::from_iter(details.iter().cloned().map(node_of));
+        let members = Members::ask(client)?;
         let row = |(name, record): (String, ProjectRecord)| {
-            let hosts = Vec::from_iter(details.iter().map(|node| SurveyedHost::new(&name, node.clone())));
+            let hosts = members.hosts(&name);
             let mut services = record.services;
             services.retain(|_, it| it.homes.values().any(|count| *count > 0));
             // A first deployment records no attempt, because it has no release to go back to.
@@ -67,7 +66,7 @@ pub(super) fn run(
                 false if is_unfinished => "unfinished",
                 false => "deployed",
             };
-            let is_member = |id: &NodeId| nodes.iter().any(|node| node.id == *id);
+            let is_member = |id: &NodeId| members.nodes.iter().any(|node| node.id == *id);
             ProjectRow {
                 status,
                 containers: services.values().map(|it| it.among(is_member).count()).sum(),
@@ -80,7 +79,7 @@ pub(super) fn run(
                 name,
             }
         };
-        let rows = Vec::from_iter(Projects::from_labels(&nodes).records().into_iter().map(row));
+        let rows = Vec::from_iter(members.projects().records().into_iter().map(row));
         let columns = Columns {
             titles: ["NAME", "STATUS", "CONTAINERS", "SERVICES", "NODES"],
             optional: &["SERVICES"],

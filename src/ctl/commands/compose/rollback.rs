@@ -5,7 +5,6 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
-use overlay_api::routes;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
     ClusterSurvey, ComposeError, EditedFiles, Project, ProjectPlan, ReleasePart, RollbackTarget,
@@ -155,8 +154,7 @@ impl Replay<'_> {
     /// Repeats the survey, and rereads the footprints, after another part was deployed.
     fn survey_again(&mut self, reporter: &Reporter) -> Result<(), Error> {
         self.survey(reporter)?;
-        for node in self.deployer.manager.call(routes::LIST_NODE_DETAILS.request())? {
-            let now = SurveyedHost::new(&self.project.name, node);
+        for now in self.deployer.manager.members()?.hosts(&self.project.name) {
             if let Some(host) = self.cluster.hosts.iter_mut().find(|host| host.node.id == now.node.id) {
                 host.footprint = now.footprint;
             }

@@ -13,12 +13,13 @@ use overlay_api::text::list;
 use overlay_api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode, routes};
 use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_core::diagnosis::redact;
-use overlay_deploy::compose::{node_of, without_failover};
+use overlay_deploy::compose::without_failover;
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::output::{StatusFormat, json, printable};
 use crate::parse;
+use crate::projects::Members;
 use crate::shell::process;
 
 #[derive(Debug, Default, Args)]
@@ -106,10 +107,7 @@ pub(crate) fn outcome(diagnosis: &Diagnosis) -> Result<(), Error> {
 
 /// Names the services that depend on one host. That is no fault, so it changes no exit code.
 fn single_hosts(client: &Client) -> String {
-    // An agent of 0.1.0 lacks the route, and has no projects.
-    let nodes = client.call(routes::LIST_NODE_DETAILS.request()).unwrap_or_default();
-    let nodes = Vec::from_iter(nodes.into_iter().map(node_of));
-    let services = without_failover(&Vec::from_iter(&nodes));
+    let services = Members::ask(client).map(|it| without_failover(&it.projects())).unwrap_or_default();
     if services.is_empty() {
         return String::new();
     }

@@ -13,8 +13,7 @@ use overlay_api::{
     ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity,
     ShutdownPrepared, routes,
 };
-use overlay_core::projects::{Projects, data_on};
-use overlay_deploy::compose::node_of;
+use overlay_core::projects::data_on;
 
 use super::wait::{WaitArgs, wait_for_handover, wait_for_nodes};
 use super::{for_each, servers, warn_of_ignored};
@@ -24,6 +23,7 @@ use crate::list::Comparison::{Address, Label, Part, Start, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts, unless_gone};
 use crate::output::{Columns, ListArgs, listing, warn};
 use crate::parse::{self, words};
+use crate::projects::Members;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -309,9 +309,7 @@ fn update(
 fn warn_of_data(client: &Client, node: &str, progress: &mut dyn Write) -> Result<(), Error> {
     // The change has been made, whatever happens here.
     let Ok(node) = client.call(routes::INSPECT_NODE.request(node)) else { return Ok(()) };
-    let nodes = client.call(routes::LIST_NODE_DETAILS.request()).unwrap_or_default();
-    let nodes: Vec<_> = nodes.into_iter().map(node_of).collect();
-    let Some(data) = data_on(&Projects::from_labels(&nodes), node.row.id) else {
+    let Some(data) = Members::ask(client).ok().and_then(|it| data_on(&it.projects(), node.row.id)) else {
         return Ok(());
     };
     warn(

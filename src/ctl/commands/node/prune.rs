@@ -3,10 +3,8 @@
 use std::io::Write;
 
 use clap::Args;
-use overlay_api::model::Node;
 use overlay_api::{NodeRemove, NodeRow, NodeStatus, routes};
-use overlay_core::projects::{Projects, data_on};
-use overlay_deploy::compose::node_of;
+use overlay_core::projects::data_on;
 
 use super::LabelledNode;
 use crate::client::Client;
@@ -14,6 +12,7 @@ use crate::commands::{consent, for_each};
 use crate::error::{Error, failure};
 use crate::list::{Filters, unless_gone};
 use crate::output::{list, printable};
+use crate::projects::Members;
 
 #[derive(Debug, Args)]
 pub(crate) struct PruneArgs {
@@ -38,10 +37,9 @@ pub(super) fn run(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let details = client.call(routes::LIST_NODE_DETAILS.request())?;
-    let members: Vec<Node> = details.iter().cloned().map(node_of).collect();
-    let is_manager = details.iter().any(|node| node.row.this && node.row.manager.is_some());
-    let down = details.into_iter().filter(|node| node.row.status == NodeStatus::Down);
+    let members = Members::ask(client)?;
+    let is_manager = members.details.iter().any(|node| node.row.this && node.row.manager.is_some());
+    let down = members.details.iter().filter(|node| node.row.status == NodeStatus::Down).cloned();
     let mut down = args.filters.select(down.map(|node| LabelledNode { row: node.row, labels: node.labels }));
     down.sort_by(|one, other| one.row.hostname.cmp(&other.row.hostname));
     let (mut ids, mut removed, mut kept) = (Vec::new(), Vec::new(), Vec::new());
@@ -74,7 +72,7 @@ pub(super) fn run(
 }
 
 /// Removes a node unless it has come back, or has gone, since the plan.
-fn remove(client: &Client, id: &str, members: &[Node], out: &mut dyn Write) -> Result<(), Error> {
+fn remove(client: &Client, id: &str, members: &Members, out: &mut dyn Write) -> Result<(), Error> {
     let Some(node) = unless_gone(client.call(routes::INSPECT_NODE.request(id)))? else { return Ok(()) };
     if let Some(reason) = reason_to_keep(&node.row, members) {
         return Ok(writeln!(out, "kept {}: {}", name(&node.row), printable(&reason))?);
@@ -83,7 +81,7 @@ fn remove(client: &Client, id: &str, members: &[Node], out: &mut dyn Write) -> R
     Ok(writeln!(out, "removed {}", name(&node.row))?)
 }
 
-fn reason_to_keep(node: &NodeRow, members: &[Node]) -> Option<String> {
+fn reason_to_keep(node: &NodeRow, members: &Members) -> Option<String> {
     let by_force = |cause: &str| {
         format!("{cause}; if it is gone for good, run `overlayctl node rm --force {}`", node.id.short())
     };
@@ -92,7 +90,7 @@ fn reason_to_keep(node: &NodeRow, members: &[Node]) -> Option<String> {
         Some(true) => Some("it still forwards packets, so only its agent is away".to_owned()),
         None => Some("it is not known yet whether it still forwards packets".to_owned()),
         Some(false) if node.manager.is_some() => Some(by_force("it is a manager")),
-        Some(false) => data_on(&Projects::from_labels(members), node.id).map(|data| by_force(&data.cause)),
+        Some(false) => data_on(&members.projects(), node.id).map(|data| by_force(&data.cause)),
     }
 }
 

@@ -39,7 +39,7 @@ impl SurveyedHost {
             let (path, json) = line.split_once('\t')?;
             Some((path.rsplit('/').next()?.strip_suffix(".json")?, path, json))
         }));
-        let rows = self.projects().projects;
+        let rows = &self.projects.projects;
         let read = |project: &str| {
             let own =
                 files.iter().filter(|(name, ..)| *name == project).map(|(_, path, json)| (*path, *json));

@@ -122,7 +122,7 @@ impl<'a> Planner<'a> {
                 && can_run_spares(&host.node.version)
                 && (host.survey().is_none() || paths.iter().all(|path| self.has(host, path)))
         });
-        let others = |host: &SurveyedHost| host.projects().assignments().count();
+        let others = |host: &SurveyedHost| host.projects.assignments().count();
         hosts.sort_by_key(|index| {
             (!all[*index].footprint.spares.contains(&service.name), others(&all[*index]))
         });

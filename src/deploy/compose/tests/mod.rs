@@ -26,10 +26,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use overlay_api::model::{Availability, Node, NodeId};
-use overlay_core::cluster::intent::NodeChange;
-use overlay_core::projects::{HostChange, ProjectRecord, Projects, compat};
+use overlay_core::projects::{HostChange, ProjectChange, ProjectRecord, ProjectTable};
 use serde_json::{Value, json};
 
+use super::survey::projects_of;
 use super::*;
 
 const FOLDER: &str = "/var/lib/overlay-compose/shop";
@@ -48,6 +48,8 @@ impl Stage {
         let survey = HostSurvey { engine, folder: FOLDER.into(), ..HostSurvey::default() };
         let host = |n| SurveyedHost {
             node: node(n),
+            projects: Default::default(),
+            records: Default::default(),
             footprint: Footprint::default(),
             record: RecordState::default(),
             access: Access::Answered(survey.clone().into()),
@@ -211,6 +213,8 @@ fn node(n: u8) -> Node {
         ca_generation: 1,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 
@@ -264,7 +268,21 @@ fn on(host: usize) -> Value {
 impl SurveyedHost {
     /// Changes what the managers know of shop.
     fn change(&mut self, change: HostChange) {
-        NodeChange::from(compat::update("shop", [change])).apply_to(&mut self.node, 0);
+        let table = projects_of(std::slice::from_ref(self))
+            .changed("shop", &ProjectChange::Host(self.node.id, vec![change]));
+        self.take_from(&table);
+    }
+
+    fn take_from(&mut self, table: &ProjectTable) {
+        self.projects = table.hosts.get(&self.node.id).cloned().unwrap_or_default();
+        self.records = table.records.clone();
+    }
+
+    /// Gives the host the rows that an earlier release has stored in these labels.
+    fn take_labels(&mut self, labels: &overlay_api::model::Labels) {
+        let mut table = ProjectTable::default();
+        table.absorb(self.node.id, labels);
+        self.take_from(&table);
     }
 
     fn store_footprint(&mut self) {
@@ -275,8 +293,6 @@ impl SurveyedHost {
 /// Gives the managers the footprints and a record of shop.
 fn store_record(hosts: &mut [SurveyedHost], record: ProjectRecord) {
     hosts.iter_mut().for_each(SurveyedHost::store_footprint);
-    for (node, update) in Projects::from_labels(hosts.iter().map(|it| &it.node)).store("shop", record, None) {
-        NodeChange::from(update)
-            .apply_to(&mut hosts.iter_mut().find(|it| it.node.id == node).unwrap().node, 0);
-    }
+    let table = projects_of(hosts).changed("shop", &ProjectChange::Record(record.into()));
+    hosts.iter_mut().for_each(|host| host.take_from(&table));
 }

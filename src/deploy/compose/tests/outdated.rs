@@ -97,7 +97,7 @@ fn a_host_that_is_back_has_current_new_containers_at_once_and_no_mark_in_the_end
     stage.up_until(5);
     assert_eq!(outdated(&stage), [true, false]);
     succeed(&mut stage);
-    assert!(stage.cluster.hosts.iter().all(|host| host.node.labels.is_empty()));
+    assert!(stage.cluster.hosts.iter().all(|host| host.projects.projects.is_empty()));
 }
 
 #[test]

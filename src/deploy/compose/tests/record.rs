@@ -4,7 +4,7 @@ use overlay_core::projects::Lifetime;
 
 use super::*;
 
-/// Deploys, and stores the footprints and the record in the nodes' labels.
+/// Deploys, and stores the footprints and the record.
 pub(super) fn deploy(stage: &mut Stage) -> ProjectRecord {
     let read = |stage: &Stage| record_of("shop", &stage.cluster.hosts);
     let mut record = read(stage);

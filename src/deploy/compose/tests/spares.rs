@@ -199,7 +199,7 @@ fn a_service_on_one_host_without_a_spare_is_named() {
     for host in &mut stage.cluster.hosts {
         host.store_footprint();
     }
-    let named = |hosts: &[SurveyedHost]| without_failover(&Vec::from_iter(hosts.iter().map(|it| &it.node)));
+    let named = |hosts: &[SurveyedHost]| without_failover(&projects_of(hosts));
     assert_eq!(named(&stage.cluster.hosts), ["shop/db on host-1"]);
     assert_eq!(named(&stage.cluster.hosts[..1]), [""; 0]);
 }

@@ -4,8 +4,9 @@
 mod long;
 
 use anyhow::{Result, ensure};
-use overlay_api::NodeStatus;
+use overlay_api::{NodeStatus, routes};
 use overlay_harness::{Lab, Node, Topology, eventually};
+use serde_json::json;
 
 use crate::steps::{
     TIMEOUT, attach_each, create_network, expect_error, wait_for_finding, wait_for_log, wait_for_node_status,
@@ -99,12 +100,38 @@ fn an_ephemeral_worker_that_was_cut_off_returns_with_its_labels_and_the_addresse
 }
 
 #[test]
+fn a_worker_that_is_labelled_ephemeral_while_it_is_cut_off_returns() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, n2] = lab.nodes();
+        let token = init_cluster(n1)?;
+        n2.start()?;
+        n2.join_cluster(&token, n1)?;
+        wait_for_log(n2, "stored the ticket", 1)?;
+        lab.disconnect(n2)?;
+        n1.ctl(&["node", "update", "n2", "--label-add", "overlay.ephemeral=10s"])?;
+        wait_for_members(n1, &["n1"])?;
+        lab.reconnect(n2)?;
+        wait_for_members(n1, &["n1", "n2"])?;
+        n2.wait_ready(3 * TIMEOUT)?;
+        let listed = |label: &str| n1.ctl(&["node", "ls", "-q", "--filter", &format!("label={label}")]);
+        ensure!(
+            listed("overlay.ephemeral=10s")?.lines().count() == 1
+                && listed("overlay.unknown")?.trim().is_empty()
+        );
+        n1.ctl(&["node", "update", "n2", "--label-rm", "overlay.ephemeral"])?;
+        ensure!(listed("overlay.ephemeral")?.trim().is_empty());
+        Ok(())
+    });
+}
+
+#[test]
 fn prune_frees_the_addresses_of_dead_workers_and_keeps_those_with_data_or_traffic() {
     Lab::run(Topology::of(4), |lab| {
         let [n1, dead, with_data, forwarding] = lab.nodes();
         lab.form_cluster()?;
-        let footprint = r#"overlay.compose.shop={"services":["db"],"data":{"db":["shop_data"]}}"#;
-        n1.ctl(&["node", "update", with_data.name(), "--label-add", footprint])?;
+        let footprint = json!({"services": ["db"], "data": {"db": ["shop_data"]}});
+        let change = json!({"Host": [with_data.status()?.node, [{"Footprint": [footprint, 1]}]]});
+        n1.ask(&routes::CHANGE_PROJECT.request("shop", &change))?;
         n1.ctl(&["network", "create", "small", "--subnet", "10.9.0.0/29"])?;
         eventually("the worker knows the network", TIMEOUT, || dead.network("small"))?;
         for number in 0..5 {

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::cluster::intent::{Block, Change, Grants, Indexed, IndexedMap, SharedMap};
-use crate::cluster::typed::{Labelled, TypedMap};
 
 /// The difference between two maps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,15 +60,6 @@ impl<K: Ord + Clone, V: Eq + Clone> MapDelta<K, V> {
 
 impl<K: Ord + Copy + Default, V: Indexed> MapDelta<K, V> {
     pub(super) fn apply_to_indexed(self, map: &mut IndexedMap<K, V>) {
-        for key in &self.gone {
-            map.remove(key);
-        }
-        map.extend(self.put);
-    }
-}
-
-impl<K: Ord + Copy, V: Labelled> MapDelta<K, V> {
-    pub(super) fn apply_to_typed(self, map: &mut TypedMap<K, V>) {
         for key in &self.gone {
             map.remove(key);
         }

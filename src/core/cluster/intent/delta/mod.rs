@@ -21,7 +21,8 @@ use overlay_api::model::{
 use serde::{Deserialize, Serialize};
 
 use self::changes::{MapDelta, SetDelta};
-use super::{Block, Cluster, Grants, Intent, Mark};
+use super::{Block, Cluster, Grants, Intent, Mark, WitnessSets};
+use crate::cluster::migrations;
 use crate::cluster::projects::{HostProjects, ProjectRecord};
 
 /// The revision of an intent, written `EPOCH.VERSION`. Within a history, intents of the same revision are equal, and
@@ -112,6 +113,8 @@ pub struct IntentDelta {
     project_records: MapDelta<String, ProjectRecord>,
     #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
     project_hosts: MapDelta<NodeId, HostProjects>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    witnesses: Option<WitnessSets>,
 }
 
 impl IntentDelta {
@@ -138,6 +141,7 @@ impl IntentDelta {
             lifted_bans: MapDelta::between(&old.lifted_bans, &new.lifted_bans),
             project_records: MapDelta::between(&old.project_table.records, &new.project_table.records),
             project_hosts: MapDelta::between(&old.project_table.hosts, &new.project_table.hosts),
+            witnesses: (old.witnesses != new.witnesses).then(|| new.witnesses.clone()),
         }
     }
 
@@ -160,7 +164,8 @@ impl IntentDelta {
         if let Some(cluster) = self.cluster {
             intent.cluster = cluster;
         }
-        self.nodes.apply_to_typed(&mut intent.nodes);
+        let has_new_nodes = !self.nodes.is_empty();
+        self.nodes.apply_to(&mut intent.nodes);
         self.removed.apply_to(&mut intent.removed);
         self.networks.apply_to_indexed(&mut intent.networks);
         for id in self.grants_gone {
@@ -176,6 +181,12 @@ impl IntentDelta {
         self.lifted_bans.apply_to(&mut intent.lifted_bans);
         self.project_records.apply_to(&mut intent.project_table.records);
         self.project_hosts.apply_to(&mut intent.project_table.hosts);
+        if let Some(witnesses) = self.witnesses {
+            intent.witnesses = witnesses;
+        }
+        if has_new_nodes || intent.labelled_projects.is_some() {
+            migrations::nodes::derive_fields(intent);
+        }
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use overlay_api::model::{Availability, Labels, Level, Node, NodeId, Seconds};
 use serde::{Deserialize, Serialize};
 
-use super::labels::{ephemeral_timeout, user_labels};
+use super::labels::user_labels;
 use crate::cluster::intent::{AdmitNode, BackendDrain, Command, Intent, SharedMap};
 use crate::cluster::projects::ProjectOnHost;
 
@@ -17,7 +17,7 @@ use crate::cluster::projects::ProjectOnHost;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AbsentNode {
-    /// The users' labels.
+    /// Its [`user_labels`], which also say whether it was unknown.
     pub labels: Labels,
     /// Its timeout, if it is ephemeral.
     pub timeout: Option<Seconds>,
@@ -30,7 +30,7 @@ pub struct AbsentNode {
     /// What each project had on it, and the project's [deployment](crate::cluster::projects::Projects::deployment) then.
     pub projects: BTreeMap<String, (ProjectOnHost, u64)>,
     /// Whether it is certain that no user has removed it.
-    pub(super) has_expired: bool,
+    pub(in crate::cluster) has_expired: bool,
     /// The version of the intent with which the record was made.
     version: u64,
 }
@@ -43,7 +43,7 @@ impl AbsentNode {
         };
         Self {
             labels: user_labels(node),
-            timeout: ephemeral_timeout(node),
+            timeout: node.ephemeral,
             availability: node.availability,
             drained_at: node.drained_at,
             drains: intent.drains_on(node.id),
@@ -122,7 +122,7 @@ impl RecordChange {
         let (entering, leaving, has_expired) = match command {
             Command::PutNode(node) => (Some(node.id), None, false),
             Command::AdmitNode(AdmitNode { node, replaces, .. }) => (Some(node.id), *replaces, true),
-            // A manager of 0.5.0 proposes the same command for a user's `node rm`.
+            // A manager of 0.5.0 has written the same entry for a user's `node rm`.
             Command::RemoveNode { id, force: false } => (
                 None,
                 Some(*id),
@@ -130,8 +130,7 @@ impl RecordChange {
             ),
             _ => return None,
         };
-        let worker =
-            leaving.and_then(|id| intent.nodes.get(&id)).filter(|node| ephemeral_timeout(node).is_some());
+        let worker = leaving.and_then(|id| intent.nodes.get(&id)).filter(|node| node.ephemeral.is_some());
         let leaving =
             worker.map(|node| (node.id, AbsentNode { has_expired, ..AbsentNode::of(intent, node) }));
         Some(Self { entering, leaving })

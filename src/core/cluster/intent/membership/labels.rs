@@ -1,30 +1,32 @@
-//! The labels of a node that Overlay itself reads, and those that are the users' own.
+//! The labels of a node as users see them: their own, and those that stand for its fields.
 
-use overlay_api::model::{Labels, Node, Seconds};
+use overlay_api::model::{Labels, Node};
 
-use crate::cluster::projects::compat::is_of_table;
-use crate::config::Config;
+use crate::cluster::intent::Intent;
+use crate::cluster::migrations::nodes::WITNESSES_LABEL;
+use crate::cluster::migrations::projects::is_of_table;
 
-/// The label of an ephemeral worker. Its value is the time of silence after which the worker is removed.
-pub const EPHEMERAL_LABEL: &str = "overlay.ephemeral";
-
-/// The key of the label with the cluster's witnesses. For those of an address, a dot and its name follow.
-pub const WITNESSES_LABEL: &str = "overlay.witnesses";
-
-/// The time of silence after which a node is removed, if it is an ephemeral worker.
-pub fn ephemeral_timeout(node: &Node) -> Option<Seconds> {
-    let timeout = Seconds::from_stored(node.labels.get(EPHEMERAL_LABEL)?).ok()?;
-    (!node.manager && timeout >= Config::MIN_EPHEMERAL_TIMEOUT).then_some(timeout)
+/// Returns the labels of a node, with those that stand for [`Node::ephemeral`] and [`Node::unknown`].
+pub fn labels_with_fields(node: &Node) -> Labels {
+    let ephemeral = node.ephemeral.map(|timeout| (Node::EPHEMERAL_LABEL.to_owned(), timeout.to_string()));
+    let unknown = node.unknown.clone().map(|cause| (Node::UNKNOWN_LABEL.to_owned(), cause));
+    ephemeral.into_iter().chain(unknown).chain(node.labels.clone()).collect()
 }
 
 /// Returns the labels of a node that users have set for constraints, and the one that says that these are unknown.
 pub fn user_labels(node: &Node) -> Labels {
-    let mut labels = node.labels.clone();
-    labels.retain(|key, _| key != EPHEMERAL_LABEL && !key.starts_with(WITNESSES_LABEL) && !is_of_table(key));
+    let mut labels = labels_with_fields(node);
+    labels.retain(|key, _| {
+        key != Node::EPHEMERAL_LABEL && !key.starts_with(WITNESSES_LABEL) && !is_of_table(key)
+    });
     labels
 }
 
-/// Makes the node with these labels [unknown](Node::is_unknown). `cause` says in users' words why.
-pub fn mark_unknown(labels: &mut Labels, cause: &str) {
-    labels.insert(Node::UNKNOWN_LABEL.to_owned(), cause.to_owned());
+impl Intent {
+    /// The labels of a node in the local API. Some stand for its fields, and some for the table of projects.
+    pub fn labels_for_clients(&self, node: &Node) -> Labels {
+        let mut labels = self.project_table.labels(node.id, self.nodes.keys());
+        labels.extend(labels_with_fields(node));
+        labels
+    }
 }

@@ -1,5 +1,7 @@
 //! Recovers the labels of the nodes. Constraints depend on the operator's labels. Those of `overlayctl compose` say what a project
 //! should run, where its spares are, and which host has its data.
+//!
+//! The sources may have different levels. So their fields and tables are compared as labels, which every level can be written as.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +9,8 @@ use overlay_api::model::{Labels, Node, NodeId};
 
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Sources};
-use crate::cluster::intent::{Intent, Revision, mark_unknown, user_labels};
-use crate::cluster::projects::compat::{is_of_table, project_of};
+use crate::cluster::intent::{Intent, Revision, user_labels};
+use crate::cluster::migrations::projects::{is_of_table, project_of};
 
 /// The cause for which a node is unknown if too few witnesses have its last labels.
 pub(super) const UNCONFIRMED_LABELS: &str = "a recovery could not confirm the last change of its labels";
@@ -27,7 +29,7 @@ pub(super) fn recover(intent: &mut Intent, me: NodeId, sources: &Sources<'_>, re
             report.recovered.push(format!("labels of node {}", node.hostname));
         }
         if let Some(cause) = cause_of_doubt(node, sources).filter(|_| node.id != me) {
-            mark_unknown(&mut node.labels, cause);
+            node.labels.insert(Node::UNKNOWN_LABEL.to_owned(), cause.to_owned());
         } else if !unconfirmed.is_empty() {
             report.unrecovered.push(format!(
                 "the labels of node {0}: it takes two nodes to confirm their change; constraints may depend on them, so \

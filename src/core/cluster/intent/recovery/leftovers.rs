@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Restrictions;
 use super::narrowing::FormerRestrictions;
 use crate::cluster::intent::{
-    Command, CreateNetwork, CreateService, Grants, Intent, NodeChange, Revision, mark_unknown, services,
+    Command, CreateNetwork, CreateService, Grants, Intent, NodeChange, NodeSetting, Revision, services,
     user_labels,
 };
 
@@ -157,8 +157,8 @@ impl Leftovers {
     /// The command that makes `node` unknown, if these are its leftovers and it has had other labels than it has now.
     pub fn doubt(&self, node: &Node) -> Option<Command> {
         self.labels.get(&node.id).filter(|labels| **labels != user_labels(node))?;
-        let mut change = NodeChange::default();
-        mark_unknown(&mut change.labels_add, super::labels::UNCONFIRMED_LABELS);
+        let settings = vec![NodeSetting::Unknown(Some(super::labels::UNCONFIRMED_LABELS.to_owned()))];
+        let change = NodeChange { settings, ..NodeChange::default() };
         Some(Command::UpdateNode { node: node.id, change, at: 0 })
     }
 

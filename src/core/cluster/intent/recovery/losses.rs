@@ -65,7 +65,7 @@ pub(super) fn report(intent: &Intent, me: NodeId, sources: &Sources<'_>, report:
 
 /// Names a node if it is unknown, with the cause.
 pub(crate) fn report_if_unknown(node: &Node, report: &mut RecoveryReport) {
-    if let Some(cause) = node.labels.get(Node::UNKNOWN_LABEL) {
+    if let Some(cause) = &node.unknown {
         let (name, hint) = (&node.hostname, confirmation_hint(&node.id.short()));
         report.unrecovered.push(format!(
             "the labels of node {name}: {cause}, so it is unknown, and meets no constraint; {hint}"

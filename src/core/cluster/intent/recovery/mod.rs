@@ -39,6 +39,7 @@ use overlay_api::{RecoveryReport, hex};
 
 use self::sources::{CONFIRMED, Candidate, Sources};
 use super::{AbsentNodes, Encryption, Intent, Revision, SharedMap, services, subnets};
+use crate::cluster::migrations;
 
 /// The result of [`recover`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +62,7 @@ pub struct Recovered {
 /// second witness. `now` is in seconds since the Unix epoch.
 pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Recovered {
     let mut intent = Intent { mark: None, ..old.clone() };
-    intent.move_projects_to_labels();
+    migrations::nodes::move_fields_to_labels(&mut intent);
     let witnesses = sources::rank_lost_history_first(old, witnesses);
     let mut report = RecoveryReport::default();
     let mut witnesses: Vec<&Witness> = witnesses.iter().filter(|it| it.is_usable(old, now)).collect();
@@ -83,7 +84,16 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     labels::recover(&mut intent, me, &sources, &mut report);
     nodes::recover_availability(&mut intent, &sources);
     nodes::recover_tunnels(&mut intent, &sources);
-    intent.move_projects_to_table();
+    // The leader chooses again, so users need not hear of a change that is lost.
+    recover_whole(
+        &mut intent.witnesses,
+        |it| &it.witnesses,
+        "witnesses",
+        &sources,
+        &mut RecoveryReport::default(),
+    );
+    migrations::projects::move_to_table(&mut intent);
+    migrations::nodes::derive_fields(&mut intent);
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
     if intent.level() > old.level().max(Level::BASE) {

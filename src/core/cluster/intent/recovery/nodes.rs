@@ -168,6 +168,8 @@ impl Witness {
             addr: self.addr,
             manager: intent.is_manager(self.node),
             labels: intent.nodes.get(&self.node).map(|known| known.labels.clone()).unwrap_or_default(),
+            ephemeral: None,
+            unknown: None,
             ca_generation: own.ca_generation.min(intent.cluster.as_ref()?.ca_generation),
             ..own.clone()
         })

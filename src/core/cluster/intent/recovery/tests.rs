@@ -6,9 +6,7 @@ use overlay_api::model::{
 };
 
 use super::*;
-use crate::cluster::intent::{
-    Block, Command, GrantBlock, NodeChange, ReleaseBlock, Reply, State, mark_unknown,
-};
+use crate::cluster::intent::{Block, Command, GrantBlock, NodeChange, ReleaseBlock, Reply, State};
 use crate::fixtures::{
     apply, attachment, cluster, create, create_service, encrypted, network, node, node_id, publish, service,
 };
@@ -289,7 +287,9 @@ fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_con
     forged.version += 1;
     let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &later), (3, &later), (4, &forged)]);
     let mut expected = later.nodes.clone();
-    mark_unknown(&mut expected.get_mut(&node_id(4)).unwrap().labels, labels::UNCONFIRMED_LABELS);
+    let doubted = expected.get_mut(&node_id(4)).unwrap();
+    doubted.unknown = Some(labels::UNCONFIRMED_LABELS.to_owned());
+    doubted.labels = crate::cluster::intent::labels_with_fields(doubted);
     assert_eq!((intent.level(), &intent.nodes), (Level::FOURTH, &expected));
     assert!(report.recovered.iter().any(|it| it.starts_with("level 4")), "{report:?}");
     assert!(report.unrecovered.iter().any(|it| it.starts_with("the labels of node host-4")), "{report:?}");
@@ -395,9 +395,7 @@ fn a_node_that_has_joined_since_and_is_away_gets_the_labels_that_two_nodes_know_
     let returned = |witnesses: &[_]| {
         let Recovered { mut intent, absent, .. } = recover_from(&backup(), witnesses);
         let state = State { absent, ..State::without_secrets(intent.clone()) };
-        for command in crate::membership::recovered(&state, node(5), NOW).commands(&state.intent) {
-            apply(&mut intent, &command).unwrap();
-        }
+        crate::fixtures::propose(&mut intent, crate::membership::recovered(&state, node(5), NOW).into());
         intent.nodes[&node_id(5)].clone()
     };
     assert_eq!(
@@ -436,7 +434,7 @@ fn a_member_that_was_away_with_the_only_copy_of_its_labels_becomes_unknown() {
     let mut restored = backup();
     assert_eq!(leftovers(&later(), &restored, &[]).doubt(&node(2)), None);
     let command = leftovers(&in_dmz(backup(), 2), &restored, &[]).doubt(&node(2)).unwrap();
-    apply(&mut restored, &command).unwrap();
+    crate::fixtures::propose(&mut restored, command);
     assert!(restored.nodes[&node_id(2)].is_unknown());
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         4 => batch(),
         1 => (1u8..5, prop::option::of(availability()), any::<bool>(), any::<u64>()).prop_map(|(n, availability, on, at)| {
             let labels_add = on.then(|| ("rack".to_owned(), n.to_string())).into_iter().collect();
-            let change = NodeChange { availability, labels_rm: vec!["rack".to_owned()], labels_add };
+            let change = NodeChange { availability, labels_rm: vec!["rack".to_owned()], labels_add, settings: Vec::new() };
             Command::UpdateNode { node: node_id(n), change, at }
         }),
         12 => grant(0..6, &[&NETS[..], &["10.0.0.0/20", "10.0.16.0/20"]].concat()),
@@ -121,17 +121,18 @@ fn set_options() -> impl Strategy<Value = Command> {
 }
 
 fn membership() -> impl Strategy<Value = Command> {
-    (admit(), 0..6_usize, any::<bool>()).prop_map(|(command, kind, force)| {
+    (admit(), 0..7_usize, any::<bool>()).prop_map(|(command, kind, force)| {
         let Command::AdmitNode(mut admission) = command else { unreachable!() };
-        admission.node.labels.insert(EPHEMERAL_LABEL.to_owned(), "5m".to_owned());
+        admission.node.labels.insert(Node::EPHEMERAL_LABEL.to_owned(), "5m".to_owned());
         let (id, node) = (admission.node.id, admission.node.clone());
         let transitions = [
             Transition::Join(admission.clone()),
-            Transition::Return { admission, drains: Vec::new() },
-            Transition::Recover { node, drains: Vec::new() },
+            Transition::Return { admission, drains: Vec::new(), projects: Default::default() },
+            Transition::Recover { node, drains: Vec::new(), projects: Default::default() },
             Transition::Expire(id),
             Transition::Promote(id),
             Transition::Remove { id, force },
+            Transition::Leave(id),
         ];
         Command::Membership(transitions[kind].clone().into())
     })

@@ -104,7 +104,7 @@ fn spares_count_and_are_one_finding() {
     run(&mut cluster, 3, &["web", "worker"]);
     for service in ["shop/web", "shop/worker"] {
         let assignment = Assignment { homes: [(node_id(2), 1)].into(), ..Assignment::default() };
-        crate::fixtures::assign(cluster.intent.nodes.get_mut(&node_id(3)).unwrap(), service, assignment);
+        crate::fixtures::assign(&mut cluster.intent, node_id(3), service, assignment);
         let fact = cluster.view.node_view_mut(node_id(3)).fact.as_mut().unwrap();
         fact.spares.states.insert(service.to_owned(), SpareState::Serving);
     }

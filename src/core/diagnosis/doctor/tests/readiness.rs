@@ -27,6 +27,8 @@ fn node(number: u8) -> Node {
         ca_generation: 0,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 

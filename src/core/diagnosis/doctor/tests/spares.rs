@@ -19,7 +19,7 @@ fn a_spare_is_a_finding_while_it_stands_in_or_could_not() {
 
     let set = |cluster: &mut Cluster, state, stopped| {
         let assignment = Assignment { homes: [(node_id(1), 1)].into(), stopped };
-        crate::fixtures::assign(cluster.intent.nodes.get_mut(&node_id(2)).unwrap(), "shop/web", assignment);
+        crate::fixtures::assign(&mut cluster.intent, node_id(2), "shop/web", assignment);
         let spares = SpareFacts { states: [("shop/web".to_owned(), state)].into(), ..SpareFacts::default() };
         cluster.view.node_view_mut(node_id(2)).fact =
             Some(NodeFact { version: "0.3.0".to_owned(), spares, ..fact(2, 1500) });

@@ -70,8 +70,7 @@ fn set(manager: &Host, project: &str, is_open: bool) -> Result<(), Error> {
 
 /// Returns the nodes with only what the managers know of them. After a restore, the hosts have other numbers.
 fn nodes(manager: &Host, project: &str) -> Result<Vec<SurveyedHost>, Error> {
-    let nodes = manager.call(routes::LIST_NODE_DETAILS.request())?;
-    Ok(nodes.into_iter().map(|node| SurveyedHost::new(project, node)).collect())
+    Ok(manager.members()?.hosts(project))
 }
 
 fn note_paths(project: &str, hosts: &[SurveyedHost]) -> impl Iterator<Item = PathBuf> {

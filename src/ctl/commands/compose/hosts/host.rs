@@ -40,6 +40,8 @@ const PROBE: &[&str] = &[DOCKER, "version", "--format={{.Server.Version}}"];
 
 pub(in crate::commands::compose) struct Host {
     pub(in crate::commands::compose) name: String,
+    /// The version of its agent.
+    pub(super) version: String,
     agent: Client,
     /// When and how the agent has last kept a request waiting in vain.
     agent_silence: Mutex<Option<(Instant, Hinted)>>,
@@ -53,12 +55,13 @@ pub(in crate::commands::compose) struct Host {
 }
 
 impl Host {
-    pub(super) fn new(name: &str, agent: &Client) -> Self {
+    pub(super) fn new(name: &str, version: &str, agent: &Client) -> Self {
         let shell = Shell::of(agent.session().as_ref());
         let agent = agent.with_silence_limit(LIMITS.later_answer);
         let watch = Watch::start(name, shell.clone(), PROBE, LIMITS);
         Self {
             name: name.to_owned(),
+            version: version.to_owned(),
             agent,
             agent_silence: Mutex::default(),
             shell,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use overlay_api::model::NodeId;
 use overlay_api::text::Hinted;
 use overlay_api::{NodeDetail, NodeRow, NodeStatus, routes};
+use overlay_core::projects::ProjectTable;
 use overlay_deploy::compose::Absence;
 use parking_lot::Mutex;
 
@@ -17,6 +18,7 @@ use super::watch::LIMITS;
 use crate::client::{Client, V0_2_0};
 use crate::error::{Error, failure};
 use crate::node_login;
+use crate::projects::Members;
 use crate::ssh::{Destination, Session, is_refusal};
 use crate::steps;
 
@@ -32,6 +34,7 @@ pub(in crate::commands::compose) struct Logins<'a> {
     entry: &'a Client,
     /// All nodes, with that agent's first.
     pub(super) nodes: Vec<NodeDetail>,
+    pub(super) table: ProjectTable,
     hosts: Mutex<BTreeMap<NodeId, Arc<Host>>>,
     /// When and why logins have failed, so that each step of a command does not wait for the same host again.
     failures: Mutex<BTreeMap<NodeId, (Instant, Hinted, Absence)>>,
@@ -44,6 +47,7 @@ impl<'a> Logins<'a> {
         let mut logins = Self {
             entry,
             nodes: Vec::new(),
+            table: ProjectTable::default(),
             hosts: Mutex::default(),
             failures: Mutex::default(),
             terminal: Mutex::default(),
@@ -54,7 +58,8 @@ impl<'a> Logins<'a> {
     /// Reads the nodes again, and forgets the logins that have ended.
     pub(crate) fn refresh(&mut self) -> Result<(), Error> {
         let limit = if self.nodes.is_empty() { LIMITS.first_answer } else { LIMITS.later_answer };
-        self.nodes = self.entry.with_silence_limit(limit).call(routes::LIST_NODE_DETAILS.request())?;
+        Members { details: self.nodes, table: self.table, .. } =
+            Members::ask(&self.entry.with_silence_limit(limit))?;
         self.hosts.get_mut().retain(|_, host| !host.agent().session().is_some_and(|it| it.has_ended()));
         self.nodes.sort_by_key(|node| (!node.row.this, node.row.hostname.len(), node.row.hostname.clone()));
         Ok(())
@@ -110,7 +115,12 @@ impl<'a> Logins<'a> {
             _ if !V0_2_0.is_in(&row.version) => return Err(too_old(name)),
             _ => self.log_in_once(node)?,
         };
-        Ok(Arc::clone(self.hosts.lock().entry(row.id).or_insert_with(|| Arc::new(Host::new(name, &agent)))))
+        Ok(Arc::clone(
+            self.hosts
+                .lock()
+                .entry(row.id)
+                .or_insert_with(|| Arc::new(Host::new(name, &row.version, &agent))),
+        ))
     }
 
     /// Why [`Logins::host`] has failed.

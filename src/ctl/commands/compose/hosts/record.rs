@@ -3,14 +3,17 @@
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use overlay_api::{IntentVersion, routes};
-use overlay_core::projects::{HostChange, compat};
+use overlay_api::{IntentVersion, NodeUpdate, routes};
+use overlay_core::cluster::intent::NodeChange;
+use overlay_core::cluster::upgrade;
+use overlay_core::projects::{HostChange, ProjectChange};
 use overlay_deploy::compose::{Footprint, HostRecord, SurveyedHost, obsolete_marks};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{Host, Logins};
 use crate::error::{Error, failure};
+use crate::projects::Members;
 use crate::steps::Reporter;
 
 const SCRIPT: &str = include_str!("record.sh");
@@ -39,7 +42,30 @@ impl Host {
         host: &SurveyedHost,
         changes: Vec<HostChange>,
     ) -> Result<IntentVersion, Error> {
-        self.call(routes::UPDATE_NODE.request(&host.node.id.to_string(), &compat::update(project, changes)))
+        self.change_table(project, ProjectChange::Host(host.node.id, changes))
+    }
+
+    /// Lets this manager change a project. One of 0.6.0 takes the change only as labels.
+    pub(crate) fn change_table(&self, project: &str, change: ProjectChange) -> Result<IntentVersion, Error> {
+        if upgrade::projects::has_routes(&self.version) {
+            return self.call(routes::CHANGE_PROJECT.request(project, &json!(change)));
+        }
+        let mut version = IntentVersion { version: 0 };
+        for (node, change) in upgrade::projects::changes(&self.members()?.projects(), project, change) {
+            let NodeChange { availability, labels_rm, labels_add, .. } = change;
+            version = self.call(
+                routes::UPDATE_NODE
+                    .request(&node.to_string(), &NodeUpdate { availability, labels_rm, labels_add }),
+            )?;
+        }
+        Ok(version)
+    }
+
+    /// Asks this host's agent for the members and the projects.
+    pub(crate) fn members(&self) -> Result<Members, Error> {
+        Members::new(self.call(routes::LIST_NODE_DETAILS.request())?, || {
+            self.call(routes::LIST_PROJECTS.request())
+        })
     }
 }
 

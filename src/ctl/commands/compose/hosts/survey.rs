@@ -38,7 +38,8 @@ impl Logins<'_> {
     }
 
     fn ask_relevant(&self, name: &str, project: Option<&Project>) -> Result<Vec<SurveyedHost>, Error> {
-        let mut hosts: Vec<_> = self.nodes.iter().map(|node| SurveyedHost::new(name, node.clone())).collect();
+        let mut hosts: Vec<_> =
+            self.nodes.iter().map(|node| SurveyedHost::new(name, node.clone(), &self.table)).collect();
         let endpoints = self.host(0)?.call(routes::LIST_ENDPOINTS.request())?;
         let with_containers: BTreeSet<_> = (endpoints.iter())
             .filter_map(|row| Some((row.node, &row.endpoint.container_info.as_ref()?.labels)))
@@ -86,7 +87,7 @@ impl Logins<'_> {
         if hosts.iter().any(|host| !host.footprint.is_empty() || !host.containers().is_empty()) {
             return Ok(());
         }
-        let known = BTreeSet::from_iter(hosts.iter().flat_map(|host| host.projects().projects.into_keys()));
+        let known = BTreeSet::from_iter(hosts.iter().flat_map(|host| host.projects.projects.keys()));
         let others = if known.is_empty() { "none".to_owned() } else { list(&Vec::from_iter(known), 20) };
         warn(&[format!("the cluster has no project {name}; it has {others}")], progress)
     }

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay_api::routes;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
     ClusterSurvey, ComposeContainer, Footprint, HOOK_LABEL, MoveEvent, MoveOutcome, MovePlan, MoveState,
-    MoveStep, PolicyPlan, ProjectPlan, SurveyedHost, UpOptions, placeholder, plan,
+    MoveStep, PolicyPlan, ProjectPlan, UpOptions, placeholder, plan,
 };
 
 use super::data;
@@ -198,10 +197,9 @@ impl<'a> Transfer<'a> {
             }
             (MoveStep::Close, _) => {
                 // The deployment may have changed the footprint.
-                let nodes = clients.manager.call(routes::LIST_NODE_DETAILS.request())?;
+                let nodes = clients.manager.members()?.hosts(&moving.project.name);
                 let id = self.before.hosts[moving.source].node.id;
-                if let Some(node) = nodes.into_iter().find(|node| node.row.id == id) {
-                    let latest = SurveyedHost::new(&moving.project.name, node);
+                if let Some(latest) = nodes.into_iter().find(|host| host.node.id == id) {
                     latest.record.damage.map_or(Ok(()), |damage| Err(Error::Step(damage)))?;
                     self.footprints.insert(moving.source, latest.footprint);
                 }

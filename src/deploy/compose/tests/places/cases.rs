@@ -155,8 +155,9 @@ fn a_service_that_borrows_volumes_gets_only_its_own_again() {
 /// A host with this label, which was written with the serial number 5, and with this file.
 fn with_records(label: &str, file: Option<Value>) -> SurveyedHost {
     let mut host = Stage::new(json!({})).cluster.hosts.remove(0);
-    host.node.labels =
-        [("overlay.compose.shop".into(), label.into()), ("overlay.record.shop".into(), "5".into())].into();
+    host.take_labels(
+        &[("overlay.compose.shop".into(), label.into()), ("overlay.record.shop".into(), "5".into())].into(),
+    );
     host.read_records("shop", &file.map(|it| format!("/shop.json\t{it}")).unwrap_or_default());
     host
 }

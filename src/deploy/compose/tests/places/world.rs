@@ -49,7 +49,7 @@ impl World {
     pub(crate) fn survey(&self, project: &str) -> ClusterSurvey {
         let mut cluster = Stage::new(json!({})).cluster;
         for ((host, machine), labels) in cluster.hosts.iter_mut().zip(&self.hosts).zip(&self.labels) {
-            host.node.labels = labels.clone();
+            host.take_labels(labels);
             let files = machine.records.iter().filter(|_| !machine.is_off);
             host.read_records(
                 project,

@@ -2,6 +2,7 @@
 
 mod restores;
 mod returns;
+mod upgrade;
 
 use std::fs;
 

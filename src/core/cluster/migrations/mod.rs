@@ -1,0 +1,11 @@
+//! Reads what any release has stored. A log replays its old entries for ever, so nothing here ends with an upgrade.
+//!
+//! | module | reads |
+//! |---|---|
+//! | [`nodes`] | witnesses, `ephemeral` and `unknown` in the labels of nodes |
+//! | [`projects`] | the table of projects in the labels of nodes |
+//! | `expiry` | an expiry that was interrupted between its commands |
+
+mod expiry;
+pub mod nodes;
+pub mod projects;
