@@ -258,12 +258,9 @@ pub(crate) fn set_release(endpoint: &mut Endpoint, release: &str) {
 
 /// Gives node `n` a mark for the service of [`release_labels`].
 pub(crate) fn set_mark(intent: &mut Intent, n: u8, mark: &str) {
-    intent
-        .nodes
-        .get_mut(&node_id(n))
-        .unwrap()
-        .labels
-        .insert("overlay.current.shop.web".to_owned(), mark.to_owned());
+    intent.project_table.change_host(node_id(n), |host| {
+        host.row("shop").current.insert("web".to_owned(), mark.to_owned());
+    });
 }
 
 /// The state that one node knows.

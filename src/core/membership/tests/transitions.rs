@@ -266,7 +266,8 @@ fn an_expiry_that_was_interrupted_below_level_7_is_completed() {
     let mut world = World::with_all_said(Level::SIXTH);
     let said = world.said();
     let removal = Command::RemoveNode { id: WORKER, force: false };
-    world.manager.propose(&mut world.intent, &[removal, Command::RaiseLevel(Level::SEVENTH)]);
+    world.manager.propose(&mut world.intent, &[removal]);
+    propose(&mut world.intent, Command::RaiseLevel(Level::SEVENTH));
     world.elect_new_leader();
     assert!(world.intent.removed.is_empty() && world.drains().is_empty());
     world.readmit(WORKER);
