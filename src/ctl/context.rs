@@ -1,8 +1,9 @@
 //! The clusters that this machine remembers. A context is a list of logins on a cluster's nodes, so it has no secret.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::path::PathBuf;
-use std::{env, fs, io, process};
+use std::{env, fs, io};
 
 use overlay_api::model::NodeId;
 use overlay_core::config::SizeLimit;
@@ -32,7 +33,7 @@ impl Contexts {
         use io::ErrorKind::{NotADirectory, NotFound};
         let Some(path) = path() else { return Ok(Self::default()) };
         match files::open(&path, SizeLimit::CONTEXTS).and_then(io::read_to_string) {
-            Ok(text) => serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
+            Ok(text) => serde_json::from_str(&text).map_err(|error| {
                 let hint =
                     "delete the file, and run `overlayctl context create NAME USER@HOST` for each cluster";
                 failure(format!("{} is not valid: {error}", path.display()), hint)
@@ -47,10 +48,9 @@ impl Contexts {
         let path =
             path().ok_or_else(|| failure("there is no directory for the cluster's context", "set HOME"))?;
         let write = || {
-            let temporary = path.with_extension(process::id().to_string());
             fs::create_dir_all(path.parent().unwrap_or(&path))?;
-            fs::write(&temporary, serde_json::to_string_pretty(self)? + "\n")?;
-            fs::rename(temporary, &path)
+            let text = serde_json::to_string_pretty(self)? + "\n";
+            overlay_files::replace(&path, 0o666, |file| file.write_all(text.as_bytes()))
         };
         write().map_err(|error| files::write_error(&path, error))
     }

@@ -49,12 +49,8 @@ pub(crate) fn begin_write(database: &Database) -> Result<WriteTransaction, Trans
 
 /// Removes a file, if there is one.
 pub(crate) fn remove_if_exists(path: &Path) -> Result<(), StoreError> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(StoreError::Io { path: path.to_owned(), cause: error.to_string() })
-        }
-        _ => Ok(()),
-    }
+    overlay_files::remove(path)
+        .map_err(|error| StoreError::Io { path: path.to_owned(), cause: error.to_string() })
 }
 
 /// Opens a database and verifies the checksums of all its pages, so that later reads meet sound pages only.

@@ -3,8 +3,6 @@
 //! Version 0.1.0 attaches `xdp_underlay` itself to the card. So that it finds the link after a rollback, the link of `xdp_entry`
 //! has that program's name. The slot's pin looks to it like that of a device which is gone, so it removes the pin.
 
-use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -39,12 +37,7 @@ impl DataPath {
 }
 
 pub(super) fn unpin(pin: &Path) -> Result<()> {
-    match fs::remove_file(pin) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("removing {}", pin.display()))
-        }
-        _ => Ok(()),
-    }
+    overlay_files::remove(pin).with_context(|| format!("removing {}", pin.display()))
 }
 
 /// Returns whether the kernel refused a link because its device is gone.

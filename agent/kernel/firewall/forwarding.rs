@@ -2,7 +2,7 @@
 //! removes the table, and leaves forwarding on. So a file has it too, for the next agent.
 
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::{fs, iter};
@@ -39,19 +39,9 @@ impl Devices {
     /// Writes a line for each set. No device has white space in its name.
     pub(super) fn save(&self, file: &Path) -> io::Result<()> {
         let sets = self.closed.iter().chain([&self.raised]).map(|set| Vec::from_iter(set.clone()).join(" "));
-        let draft = file.with_added_extension("new");
-        fs::write(
-            &draft,
-            String::from_iter(iter::once(network_stack()?).chain(sets).map(|line| line + "\n")),
-        )?;
-        fs::rename(draft, file)
+        let text: String = iter::once(network_stack()?).chain(sets).map(|line| line + "\n").collect();
+        overlay_files::replace(file, 0o666, |file| file.write_all(text.as_bytes()))
     }
-}
-
-/// Removes the file, if there is one.
-pub(super) fn forget(file: &Path) -> io::Result<()> {
-    fs::remove_file(file)
-        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// Names this boot and this network namespace, which is as long as a setting lasts.

@@ -17,7 +17,7 @@ use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tracing::warn;
 
 use super::features::{self, CONNECTION_COUNT, Feature, RATE, REVERSE_PATH, ZONES};
-use super::forwarding::{self, Devices};
+use super::forwarding::Devices;
 use super::{Egress, nfnetlink, nft};
 use crate::repairs;
 
@@ -476,7 +476,7 @@ pub(super) fn remove(devices: &BTreeSet<String>, file: &Path) -> Result<()> {
     if rules.is_some() {
         nft::apply(&format!("delete table inet {TABLE}"))?;
     }
-    forwarding::forget(file).with_context(|| format!("removing {}", file.display()))
+    overlay_files::remove(file).with_context(|| format!("removing {}", file.display()))
 }
 
 /// What the table with this text and the file say together. An agent of 0.5.0 writes no file.

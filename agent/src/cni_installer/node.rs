@@ -1,9 +1,9 @@
 //! Reads and writes the files of a Kubernetes node.
 
 use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -76,17 +76,10 @@ pub(super) fn unreadable(path: &Path, error: &io::Error) -> Hinted {
 
 /// Replaces a file atomically, so that containerd never finds a part of it.
 pub(super) fn replace(path: &Path, mut content: impl Read, mode: u32) -> Result<()> {
-    let draft = path.with_extension(format!("{}.tmp", std::process::id()));
-    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&draft);
-    file.and_then(|mut file| io::copy(&mut content, &mut file).and_then(|_| file.sync_all()))
-        .and_then(|()| fs::rename(&draft, path))
-        .inspect_err(|_| drop(fs::remove_file(&draft)))
+    overlay_files::replace(path, mode, |file| io::copy(&mut content, file).map(drop))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
 pub(super) fn remove(path: &Path) -> Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        result => result.with_context(|| format!("cannot remove {}", path.display())),
-    }
+    overlay_files::remove(path).with_context(|| format!("cannot remove {}", path.display()))
 }

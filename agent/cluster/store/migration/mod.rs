@@ -14,18 +14,19 @@ mod contents;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use overlay_core::cluster::codec;
+use overlay_files::replace_private;
 use tracing::{error, info};
 
 use self::compat::format1;
 use self::contents::{Contents, Original};
 use super::edits::EDITED_FORMAT;
 use super::error::StoreError;
-use super::file::{open_private, remove_if_exists};
+use super::file::remove_if_exists;
 use super::format::{FILE, FORMAT_KEY, LOG_FILE, NewerFormat, WRITER_KEY};
 use super::names::{copy_of, partial};
 
@@ -99,29 +100,14 @@ fn check_format(
 fn replace(old: &Original, format: u8, new: &Contents) -> Result<(), StoreError> {
     let (path, copy, partial) = (&old.path, copy_of(&old.path, format), partial(&old.path));
     remove_if_exists(&partial)?;
-    let replaced =
-        write_atomically(&copy, &partial, |mut file| io::copy(&mut File::open(path)?, &mut file).map(drop))
-            .and_then(|()| {
-                write_atomically(path, &partial, |file| new.write(file).map_err(io::Error::other))
-            });
+    let replaced = replace_private(&copy, &partial, |file| io::copy(&mut File::open(path)?, file).map(drop))
+        .and_then(|()| {
+            replace_private(path, &partial, |file| new.write(file.try_clone()?).map_err(io::Error::other))
+        });
     if let Err(error) = replaced {
-        remove_if_exists(&partial)?;
         let cause = format!("cannot migrate it from format {format}: {error}");
         return Err(StoreError::Io { path: path.clone(), cause });
     }
     info!(file = %path.display(), copy = %copy.display(), "migrated a file of format {format}");
     Ok(())
-}
-
-fn write_atomically(
-    path: &Path,
-    partial: &Path,
-    write: impl FnOnce(File) -> io::Result<()>,
-) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(path);
-    let file = open_private(dir, partial, true)?;
-    write(file.try_clone()?)?;
-    file.sync_all()?;
-    fs::rename(partial, path)?;
-    File::open(dir)?.sync_all()
 }

@@ -1,6 +1,7 @@
 //! What a migration does to the files. `managers::tests::releases` checks what they mean afterwards.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;

@@ -103,22 +103,35 @@ proptest! {
     }
 
     #[test]
-    fn damaged_bytes_are_refused_or_read_as_the_library_does(value in any_value(), at: prop::sample::Index, byte: u8) {
-        let mut bytes = encode(&value).unwrap();
-        let at = at.index(bytes.len());
-        prop_assert!(decode::<Any>(&bytes[..at]).is_err());
-        bytes[at] = byte;
-        if let (Ok(ours), Ok(theirs)) = (decode::<Any>(&bytes), rmp_serde::from_slice::<Any>(&bytes)) {
-            // Unlike the values, their texts are equal if a number is NaN.
-            prop_assert_eq!(format!("{ours:?}"), format!("{theirs:?}"));
-        }
+    fn bytes_that_end_early_are_refused(value in any_value(), at: prop::sample::Index) {
+        let bytes = encode(&value).unwrap();
+        prop_assert!(decode::<Any>(&bytes[..at.index(bytes.len())]).is_err());
     }
 }
 
 #[test]
 fn endless_nesting_does_not_overflow_the_stack() {
     let lists = [&[0x81, 0xa4][..], b"List", &[0x91]].concat().repeat(100_000);
-    assert!(matches!(decode::<Any>(&lists), Err(DecodeError::DepthLimitExceeded)));
     let unknown = [&[0x81, 0xa1, b'x'][..], &[0x91; 100_000]].concat();
-    assert!(matches!(decode::<Old>(&unknown), Err(DecodeError::InvalidDataRead(_))));
+    let check = move || {
+        let errors =
+            [decode::<Any>(&lists).err(), decode_exact::<Any>(&lists).err(), decode::<Old>(&unknown).err()];
+        for error in errors {
+            assert_eq!(error.unwrap().to_string(), DecodeError::DepthLimitExceeded.to_string());
+        }
+        decode_exact::<Old>(&unknown).unwrap_err();
+    };
+    // The agent's threads have twice as much.
+    std::thread::Builder::new().stack_size(1 << 20).spawn(check).unwrap().join().unwrap();
+}
+
+#[test]
+fn a_length_alone_takes_no_memory() {
+    // To reserve room for four billion of these would abort the process.
+    type Large = [[u128; 32]; 32];
+    let claim = |marker: u8| [marker, 0xff, 0xff, 0xff, 0xff];
+    decode::<Vec<Large>>(&claim(0xdd)).unwrap_err();
+    decode::<std::collections::HashMap<u8, Large>>(&claim(0xdf)).unwrap_err();
+    decode::<String>(&claim(0xdb)).unwrap_err();
+    decode::<Vec<u8>>(&claim(0xc6)).unwrap_err();
 }

@@ -1,12 +1,11 @@
 //! Copies an image to hosts, without the layers that they have.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::hash::{BuildHasher as _, RandomState};
+use std::fs::File;
 use std::io::{self, Seek as _, Write};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -52,7 +51,7 @@ impl SavedImage {
         // Without a tag, Docker saves all images of the repository.
         let has_tag = reference.rsplit('/').next().is_some_and(|last| last.contains(':'));
         let reference = format!("{reference}{}", if has_tag { "" } else { ":latest" });
-        let saved = unnamed_file(&folder).and_then(|file| {
+        let saved = tempfile::tempfile_in(&folder).and_then(|file| {
             let output = docker.args(["save", "--", &reference]).stdout(file.try_clone()?).output()?;
             if !output.status.success() {
                 return Err(io::Error::other(format!(
@@ -168,11 +167,4 @@ fn entries(mut file: &File) -> io::Result<Vec<Entry>> {
         entries.push(Entry { name: entry.path()?.to_string_lossy().into_owned(), content, blocks });
     }
     Ok(entries)
-}
-
-/// A file that goes with this process, however that ends.
-fn unnamed_file(folder: &Path) -> io::Result<File> {
-    let path = folder.join(format!("overlayctl-{:016x}", RandomState::new().hash_one(std::process::id())));
-    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    fs::remove_file(&path).map(|()| file)
 }
