@@ -2,15 +2,11 @@
 
 use std::io::{self, BufRead as _};
 
-use overlay_api::model::Ports;
+use netlink_packet_sock_diag::{TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_LISTEN};
+use overlay_api::model::{Ports, Protocol};
 use overlay_core::services::health::{AcceptQueue, UdpSockets};
 
-use crate::ports::{open_table, parse_socket};
-
-/// The states `TCP_ESTABLISHED`, `TCP_CLOSE_WAIT` and `TCP_LISTEN`, as the tables write them.
-const ESTABLISHED: &str = "01";
-const CLOSE_WAIT: &str = "08";
-const LISTEN: &str = "0A";
+use crate::ports::{all_sockets, open_table};
 
 /// The protocols of the packet sockets that get datagrams: `ETH_P_ALL`, `ETH_P_IP` and `ETH_P_IPV6`.
 const IP_FRAMES: [&str; 3] = ["0003", "0800", "86dd"];
@@ -21,22 +17,16 @@ const IP_FRAMES: [&str; 3] = ["0003", "0800", "86dd"];
 /// The kernel's tables cannot be read.
 pub fn accept_queue(port: u16) -> io::Result<AcceptQueue> {
     let mut queue = AcceptQueue::default();
-    read_tables(&["tcp", "tcp6"], |fields| {
-        let [_, local, remote, state, queues, _, _, _, _, inode, ..] = *fields else { return };
-        if parse_socket(local).is_none_or(|local| local.port() != port) {
-            return;
-        }
-        match state {
-            // For a listener, the kernel writes the length of the accept queue in place of the received bytes.
-            LISTEN => {
-                let length = queues.split_once(':').and_then(|(_, it)| usize::from_str_radix(it, 16).ok());
-                queue.length += length.unwrap_or_default();
-            }
+    for socket in all_sockets(Protocol::Tcp)? {
+        let socket = socket?;
+        match socket.state {
+            _ if socket.port != port => {}
+            TCP_LISTEN => queue.length += socket.queued,
             // A connection gets its inode when it is accepted.
-            ESTABLISHED | CLOSE_WAIT if inode == "0" => queue.clients.extend(parse_socket(remote)),
+            TCP_ESTABLISHED | TCP_CLOSE_WAIT if socket.inode == 0 => queue.clients.extend([socket.other]),
             _ => {}
         }
-    })?;
+    }
     Ok(queue)
 }
 
@@ -46,11 +36,12 @@ pub fn accept_queue(port: u16) -> io::Result<AcceptQueue> {
 /// The kernel's tables cannot be read.
 pub fn udp_sockets() -> io::Result<UdpSockets> {
     let mut found = UdpSockets { refusals: udp_refusals()?, ..UdpSockets::default() };
-    read_tables(&["udp", "udp6"], |fields| {
-        let [_, local, _, state, ..] = *fields else { return };
-        let sockets = if state == ESTABLISHED { &mut found.connected } else { &mut found.unconnected };
-        sockets.extend(parse_socket(local).map(|local| (local.ip(), local.port())));
-    })?;
+    for socket in all_sockets(Protocol::Udp)? {
+        let socket = socket?;
+        let sockets =
+            if socket.state == TCP_ESTABLISHED { &mut found.connected } else { &mut found.unconnected };
+        sockets.extend([(socket.address, socket.port)]);
+    }
     found.has_raw_socket = has_raw_sockets(Ports::UDP)?.contains(&true) || has_packet_socket()?;
     Ok(found)
 }

@@ -1,7 +1,6 @@
 //! The connections that the host translates for endpoints and egress clients, or a container for itself, from the kernel's connection tracking
 //! (linux/netfilter/nfnetlink_conntrack.h).
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -97,31 +96,25 @@ fn change_each(
 /// # Errors
 /// As for [`forget`].
 pub fn ports_in_use() -> io::Result<BTreeMap<PortPool, u64>> {
-    let counts = RefCell::new(BTreeMap::new());
-    // The table may be large, so the filter counts and keeps nothing.
-    let count = |body: &[u8]| {
+    let mut counts = BTreeMap::new();
+    Exchange::open(NETLINK_NETFILTER)?.for_each(GET, &ALL_FAMILIES, |body| {
         if let Some(pool) = Translated::read(body).and_then(|it| it.pool()) {
-            *counts.borrow_mut().entry(pool).or_default() += 1;
+            *counts.entry(pool).or_default() += 1;
         }
-        false
-    };
-    Exchange::open(NETLINK_NETFILTER)?.dump_where(GET, &ALL_FAMILIES, &count)?;
-    Ok(counts.into_inner())
+    })?;
+    Ok(counts)
 }
 
 /// Calls `found` with the source and destination of both directions, for each connection with ports that the calling thread's namespace
 /// translates.
-pub(crate) fn for_each_translated(found: impl FnMut([SocketAddr; 2], [SocketAddr; 2])) -> io::Result<()> {
-    let found = RefCell::new(found);
-    let visit = |body: &[u8]| {
+pub(crate) fn for_each_translated(mut found: impl FnMut([SocketAddr; 2], [SocketAddr; 2])) -> io::Result<()> {
+    Exchange::open(NETLINK_NETFILTER)?.for_each(GET, &ALL_FAMILIES, |body| {
         if let Some(([from, to], reply)) = ends(body, TUPLE_ORIG).zip(ends(body, TUPLE_REPLY))
             && reply != [to, from]
         {
-            found.borrow_mut()([from, to], reply);
+            found([from, to], reply);
         }
-        false
-    };
-    Exchange::open(NETLINK_NETFILTER)?.dump_where(GET, &ALL_FAMILIES, &visit).map(drop)
+    })
 }
 
 fn ends(body: &[u8], direction: u16) -> Option<[SocketAddr; 2]> {

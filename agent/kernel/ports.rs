@@ -6,18 +6,13 @@ use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
+use netlink_packet_sock_diag::{TCP_ESTABLISHED, TCP_LISTEN, TCP_SYN_SENT, TCP_TIME_WAIT};
 use overlay_abi::policies::FIRST_CLIENT_PORT;
 use overlay_api::EndpointSockets;
 use overlay_api::model::{Direction, Ports, Protocol, Publish};
 use overlay_core::diagnosis::doctor::Listener;
 
 use crate::sock_diag::{self, Sums};
-
-/// The states `TCP_ESTABLISHED`, `TCP_SYN_SENT`, `TCP_TIME_WAIT` and `TCP_LISTEN`.
-const ESTABLISHED: u8 = 1;
-const SYN_SENT: u8 = 2;
-const TIME_WAIT: u8 = 6;
-const LISTEN: u8 = 10;
 
 /// The process that uses a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +68,7 @@ pub fn bound_udp_ports() -> io::Result<BTreeSet<u16>> {
 pub fn listeners() -> io::Result<Vec<Listener>> {
     let mut listeners = Vec::new();
     for protocol in [Protocol::Tcp, Protocol::Udp] {
-        let unconnected = sockets(protocol)?.into_iter().filter(|socket| !socket.is_connected);
+        let unconnected = sockets(protocol)?.into_iter().filter(|socket| socket.state != TCP_ESTABLISHED);
         listeners.extend(unconnected.map(|Socket { address, port, .. }| Listener {
             protocol,
             address,
@@ -93,10 +88,10 @@ pub fn open_ports() -> io::Result<EndpointSockets> {
         let ports = if protocol == Protocol::Tcp { &mut open.tcp } else { &mut open.udp };
         ports.extend((!address.is_loopback()).then_some(port));
     }
-    for entry in tables(Protocol::Tcp)?.flat_map(entries) {
-        let (state, Socket { address, port, .. }) = entry?;
+    for socket in all_sockets(Protocol::Tcp)? {
+        let Socket { address, port, state, .. } = socket?;
         open.connections +=
-            usize::from(state == ESTABLISHED && open.tcp.contains(&port) && !address.is_loopback());
+            usize::from(state == TCP_ESTABLISHED && open.tcp.contains(&port) && !address.is_loopback());
     }
     Ok(open)
 }
@@ -126,27 +121,22 @@ pub struct Connected {
 /// The kernel's tables cannot be read.
 pub fn connections() -> io::Result<Vec<Connected>> {
     let listening: BTreeSet<_> = listeners()?.into_iter().map(|it| (it.protocol, it.port)).collect();
-    let read = |protocol, number, line: String| {
-        let [_, local, remote, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-            return None;
-        };
-        let own = parse_socket(local)?;
-        let other = parse_socket(remote)?;
-        let is_accepted = listening.contains(&(protocol, own.port()))
-            || own.port() < FIRST_CLIENT_PORT && other.port() >= FIRST_CLIENT_PORT;
-        let direction = if is_accepted { Direction::In } else { Direction::Out };
-        let is_open = other.port() != 0 && !matches!(u8::from_str_radix(state, 16), Ok(SYN_SENT | TIME_WAIT));
-        (is_open && own.ip() != other.ip() && !other.ip().is_loopback()).then_some(Connected {
-            protocol: number,
-            own,
-            other,
-            direction,
-        })
-    };
     let mut connections = Vec::new();
     for (protocol, number) in [(Protocol::Tcp, Ports::TCP), (Protocol::Udp, Ports::UDP)] {
-        for line in tables(protocol)?.flat_map(BufRead::lines) {
-            connections.extend(read(protocol, number, line?));
+        for socket in all_sockets(protocol)? {
+            let Socket { address, port, other, state, .. } = socket?;
+            let is_accepted = listening.contains(&(protocol, port))
+                || port < FIRST_CLIENT_PORT && other.port() >= FIRST_CLIENT_PORT;
+            let direction = if is_accepted { Direction::In } else { Direction::Out };
+            let is_open = other.port() != 0 && !matches!(state, TCP_SYN_SENT | TCP_TIME_WAIT);
+            if is_open && address != other.ip() && !other.ip().is_loopback() {
+                connections.push(Connected {
+                    protocol: number,
+                    own: (address, port).into(),
+                    other,
+                    direction,
+                });
+            }
         }
     }
     Ok(connections)
@@ -157,8 +147,9 @@ pub fn connections() -> io::Result<Vec<Connected>> {
 /// # Errors
 /// The kernel's tables cannot be read.
 pub fn unconnected_udp() -> io::Result<Vec<Connected>> {
-    let unconnected =
-        sockets(Protocol::Udp)?.into_iter().filter(|it| !it.is_connected && !it.address.is_loopback());
+    let unconnected = sockets(Protocol::Udp)?
+        .into_iter()
+        .filter(|it| it.state != TCP_ESTABLISHED && !it.address.is_loopback());
     let socket = |Socket { address, port, .. }| Connected {
         protocol: Ports::UDP,
         own: SocketAddr::new(address, port),
@@ -185,13 +176,10 @@ fn are_exhausted_towards_one_server() -> Option<()> {
     // Reading the table walks the connections of all namespaces.
     (Sums::read().total() >= ports.len()).then_some(())?;
     let mut by_server = BTreeMap::<SocketAddr, usize>::new();
-    for line in tables(Protocol::Tcp).ok()?.flat_map(|table| table.lines().map_while(Result::ok)) {
-        if let [_, local, remote, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
-            && parse_socket(local).is_some_and(|local| ports.contains(&local.port()))
-            && let Some(server) = parse_socket(remote).filter(|it| it.port() != 0 && !it.ip().is_loopback())
-            && !(reuses && u8::from_str_radix(state, 16) == Ok(TIME_WAIT))
-        {
-            *by_server.entry(server).or_default() += 1;
+    for Socket { port, other, state, .. } in all_sockets(Protocol::Tcp).ok()?.map_while(Result::ok) {
+        let is_reused = reuses && state == TCP_TIME_WAIT;
+        if ports.contains(&port) && other.port() != 0 && !other.ip().is_loopback() && !is_reused {
+            *by_server.entry(other).or_default() += 1;
         }
     }
     by_server.into_values().any(|count| count >= ports.len()).then_some(())
@@ -210,14 +198,17 @@ pub fn program_of(process: i32) -> Option<String> {
     Some(fs::read_to_string(format!("/proc/{process}/comm")).ok()?.trim().to_owned())
 }
 
-/// A socket that keeps others from binding its port.
+/// A row of a table of sockets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Socket {
-    address: IpAddr,
-    port: u16,
-    inode: u64,
-    /// Whether it is a UDP socket with a fixed peer, as clients have.
-    is_connected: bool,
+pub(super) struct Socket {
+    pub(super) address: IpAddr,
+    pub(super) port: u16,
+    pub(super) other: SocketAddr,
+    /// A state of TCP. A UDP socket with a fixed peer is established.
+    pub(super) state: u8,
+    /// The received bytes that are not read yet, or the length of a listener's accept queue.
+    pub(super) queued: usize,
+    pub(super) inode: u64,
 }
 
 impl Socket {
@@ -234,6 +225,10 @@ impl Socket {
 
 fn sockets(protocol: Protocol) -> io::Result<Vec<Socket>> {
     tables(protocol)?.flat_map(|table| parse(table, protocol)).collect()
+}
+
+pub(super) fn all_sockets(protocol: Protocol) -> io::Result<impl Iterator<Item = io::Result<Socket>>> {
+    Ok(tables(protocol)?.flat_map(entries))
 }
 
 fn tables(protocol: Protocol) -> io::Result<impl Iterator<Item = impl BufRead>> {
@@ -257,33 +252,30 @@ pub(super) fn open_table(name: &str) -> io::Result<Option<BufReader<fs::File>>> 
 /// Reads the sockets that keep others from binding their port. A TCP connection does not.
 fn parse(table: impl BufRead, protocol: Protocol) -> impl Iterator<Item = io::Result<Socket>> {
     // The kernel lists the listeners first. It takes long to list the connections of a busy host.
-    entries(table).map_while(move |entry| match entry {
-        Ok((state, _)) if protocol == Protocol::Tcp && state != LISTEN => None,
-        entry => Some(entry.map(|(_, socket)| socket)),
+    entries(table).take_while(move |entry| {
+        protocol != Protocol::Tcp || !entry.as_ref().is_ok_and(|it| it.state != TCP_LISTEN)
     })
 }
 
-/// Reads the sockets and their states from a table in the format of proc_net_tcp(5).
-fn entries(table: impl BufRead) -> impl Iterator<Item = io::Result<(u8, Socket)>> {
+/// Reads the sockets from a table in the format of proc_net_tcp(5).
+fn entries(table: impl BufRead) -> impl Iterator<Item = io::Result<Socket>> {
     let entry = |line: String| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else {
-            return None;
-        };
+        let [_, local, remote, state, queues, _, _, _, _, inode, ..] = fields[..] else { return None };
         let local = parse_socket(local)?;
-        let state = u8::from_str_radix(state, 16).ok()?;
-        let socket = Socket {
+        Some(Socket {
             address: local.ip(),
             port: local.port(),
+            other: parse_socket(remote)?,
+            state: u8::from_str_radix(state, 16).ok()?,
+            queued: usize::from_str_radix(queues.split_once(':')?.1, 16).ok()?,
             inode: inode.parse().ok()?,
-            is_connected: state == ESTABLISHED,
-        };
-        Some((state, socket))
+        })
     };
     table.lines().filter_map(move |line| line.map(entry).transpose())
 }
 
-pub(super) fn parse_socket(text: &str) -> Option<SocketAddr> {
+fn parse_socket(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.rsplit_once(':')?;
     Some(SocketAddr::new(parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
 }

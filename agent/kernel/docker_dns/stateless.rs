@@ -7,14 +7,14 @@
 use std::fs;
 
 use anyhow::{Result, bail};
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use netlink_packet_sock_diag::inet::StateFlags;
+use netlink_packet_sock_diag::{AF_INET, IPPROTO_TCP, IPPROTO_UDP};
 use overlay_abi::gateway_port;
 use overlay_api::model::NetnsId;
 
 use super::{ADDRESS, Route, TABLE};
 use crate::firewall::nft;
-use crate::netlink::exchange::{Exchange, Message};
-use crate::netns;
+use crate::{netns, sock_diag};
 
 /// The table that replaces Docker's rules. It stays as long as the namespace, so Docker's resolver answers also after a detach and
 /// under an earlier release. If Docker makes its rules again, these come first.
@@ -22,13 +22,6 @@ const RESOLVER_TABLE: &str = "overlay_docker_dns";
 
 /// The bit of `CAP_NET_ADMIN` (capabilities(7)).
 const NET_ADMIN: u64 = 1 << 12;
-
-/// The request for a list of sockets, and the length of its `struct inet_diag_req_v2`.
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
-const REQUEST_LENGTH: usize = 56;
-/// States of sockets: `TCP_CLOSE`, which UDP uses too, and `TCP_LISTEN`.
-const UNCONNECTED: u8 = 7;
-const LISTENING: u8 = 10;
 
 /// Whether no process in the namespace may change its rules. Programs that may, such as kind, copy and edit those of Docker.
 pub(super) fn suits(namespace: NetnsId) -> bool {
@@ -48,27 +41,24 @@ pub(super) fn suits(namespace: NetnsId) -> bool {
 /// # Errors
 /// Docker's resolver does not run, or its rules are not those of iptables-nft. Nothing has changed then.
 pub(super) fn apply(route: &Route) -> Result<()> {
+    // A UDP socket without a peer has the state `CLOSE`.
     let ports =
-        [resolver_port(libc::IPPROTO_UDP, UNCONNECTED)?, resolver_port(libc::IPPROTO_TCP, LISTENING)?];
+        [resolver_port(IPPROTO_UDP, StateFlags::CLOSE)?, resolver_port(IPPROTO_TCP, StateFlags::LISTEN)?];
     nft::apply(&(to_resolver(ports) + &to_gateway(route, ports)))
 }
 
 /// The port of the only socket at Docker's address with this protocol and state (sock_diag(7)). `/proc/net/tcp` would walk all
 /// connections of the machine, while the container waits.
-fn resolver_port(protocol: i32, state: u8) -> Result<u16> {
-    let mut request = vec![libc::AF_INET.try_into()?, protocol.try_into()?, 0, 0];
-    request.extend((1u32 << state).to_ne_bytes());
-    request.resize(REQUEST_LENGTH, 0);
-    let sockets = Exchange::open(NETLINK_SOCK_DIAG)?.dump(SOCK_DIAG_BY_FAMILY, &request)?;
-    let port = |socket: &Message| match *socket.body() {
-        [_, _, _, _, high, low, _, _, a, b, c, d, ..] if [a, b, c, d] == ADDRESS.octets() => {
-            Some(u16::from_be_bytes([high, low]))
+fn resolver_port(protocol: u8, state: StateFlags) -> Result<u16> {
+    let mut ports = Vec::new();
+    sock_diag::dump(AF_INET, protocol, state, |socket| {
+        if socket.own().ip() == ADDRESS {
+            ports.push(socket.own().port());
         }
-        _ => None,
-    };
-    match sockets.iter().filter_map(port).collect::<Vec<_>>()[..] {
+    })?;
+    match ports[..] {
         [port] => Ok(port),
-        ref ports => bail!("Docker's resolver has the ports {ports:?} for protocol {protocol}"),
+        _ => bail!("Docker's resolver has the ports {ports:?} for protocol {protocol}"),
     }
 }
 

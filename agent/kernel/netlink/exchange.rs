@@ -17,7 +17,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use super::device::Device;
 
 /// The length of a message's header.
-pub(super) const HEADER: usize = 16;
+pub(crate) const HEADER: usize = 16;
 /// The size of the buffer for one part. The kernel's parts have at most 32 KiB, unless one message is longer.
 const PART: usize = 1 << 16;
 /// How often a dump is tried.
@@ -31,6 +31,14 @@ pub(crate) struct Exchange(Socket);
 
 /// One message of an answer, with its header.
 pub(crate) struct Message(Vec<u8>);
+
+/// How an answer has ended.
+#[derive(Default)]
+struct End {
+    is_interrupted: bool,
+    /// The kernel has no such list. A routing table exists only from its first route on.
+    is_missing: bool,
+}
 
 impl Message {
     /// What follows the header.
@@ -52,14 +60,15 @@ impl Exchange {
     /// Asks for one thing.
     pub(crate) fn get(&self, kind: u16, body: &[u8]) -> io::Result<Message> {
         self.send(kind, 0, body)?;
-        let answer = self.receive(false, &|_| true)?.and_then(|mut messages| messages.pop());
+        let mut answer = None;
+        self.receive(false, &mut |message| answer = Some(Message(message.to_vec())))?;
         answer.ok_or_else(|| ErrorKind::InvalidData.into())
     }
 
     /// Asks for a change.
     pub(crate) fn command(&self, kind: u16, body: &[u8]) -> io::Result<()> {
         self.send(kind, NLM_F_ACK, body)?;
-        self.receive(false, &|_| true).map(drop)
+        self.receive(false, &mut |_| {}).map(drop)
     }
 
     /// Asks for a list.
@@ -70,6 +79,14 @@ impl Exchange {
     /// Asks for a list, and keeps only the messages whose bodies are `wanted`.
     pub(crate) fn dump_where(&self, kind: u16, body: &[u8], wanted: Filter<'_>) -> io::Result<Vec<Message>> {
         self.repeat(wanted, || self.send(kind, NLM_F_DUMP, body))
+    }
+
+    /// Asks for a list, and calls `found` with each body, so the list is never in memory as a whole. Unlike [`Self::dump`], this
+    /// does not take a missing list for an empty one, and does not ask again if the list changes.
+    pub(crate) fn for_each(&self, kind: u16, body: &[u8], mut found: impl FnMut(&[u8])) -> io::Result<()> {
+        self.send(kind, NLM_F_DUMP, body)?;
+        let end = self.receive(true, &mut |message| found(&message[HEADER..]))?;
+        if end.is_missing { Err(io::Error::from_raw_os_error(libc::ENOENT)) } else { Ok(()) }
     }
 
     /// Asks rtnetlink for a list.
@@ -97,7 +114,13 @@ impl Exchange {
     ) -> io::Result<Vec<Message>> {
         for _ in 0..MAX_ATTEMPTS {
             send()?;
-            if let Some(messages) = self.receive(true, wanted)? {
+            let mut messages = Vec::new();
+            let mut keep = |message: &[u8]| {
+                if wanted(&message[HEADER..]) {
+                    messages.push(Message(message.to_vec()));
+                }
+            };
+            if !self.receive(true, &mut keep)?.is_interrupted {
                 return Ok(messages);
             }
         }
@@ -111,10 +134,9 @@ impl Exchange {
         self.0.send(&request.concat(), 0).map(drop)
     }
 
-    /// Reads an answer to its end. `None` if it was interrupted.
-    fn receive(&self, is_dump: bool, wanted: Filter<'_>) -> io::Result<Option<Vec<Message>>> {
-        let mut messages = Vec::new();
-        let mut interrupted = false;
+    /// Reads an answer to its end, and calls `found` with each message.
+    fn receive(&self, is_dump: bool, found: &mut dyn FnMut(&[u8])) -> io::Result<End> {
+        let mut end = End::default();
         let mut part = Vec::with_capacity(PART);
         loop {
             part.clear();
@@ -126,22 +148,20 @@ impl Exchange {
             while let [a, b, c, d, e, f, g, h, ..] = *rest {
                 let length = u32::from_ne_bytes([a, b, c, d]) as usize;
                 let body = rest.get(HEADER..length).ok_or(ErrorKind::InvalidData)?;
-                interrupted |= u16::from_ne_bytes([g, h]) & NLM_F_DUMP_INTR != 0;
+                end.is_interrupted |= u16::from_ne_bytes([g, h]) & NLM_F_DUMP_INTR != 0;
                 let kind = u16::from_ne_bytes([e, f]);
                 if [NLMSG_DONE, NLMSG_ERROR].contains(&kind) {
                     let errno =
                         body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code).saturating_neg());
-                    // A routing table exists only from its first route on.
-                    if errno > 0 && (kind, errno) != (NLMSG_DONE, libc::ENOENT) {
+                    end.is_missing = (kind, errno) == (NLMSG_DONE, libc::ENOENT);
+                    if errno > 0 && !end.is_missing {
                         return Err(io::Error::from_raw_os_error(errno));
                     }
-                    return Ok((!interrupted).then_some(messages));
+                    return Ok(end);
                 }
-                if wanted(body) {
-                    messages.push(Message(rest[..length].to_vec()));
-                }
+                found(&rest[..length]);
                 if !is_dump {
-                    return Ok(Some(messages));
+                    return Ok(end);
                 }
                 rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
             }

@@ -5,13 +5,12 @@
 
 use std::{fs, io};
 
+use netlink_packet_sock_diag::inet::StateFlags;
+use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_SYN_SENT};
 use overlay_api::model::Ports;
 use overlay_core::datapath::flows::sweep::{Client, Sockets};
 
-use super::message::{
-    self, CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, LAST_ACK, SYN_RECV, SYN_SENT,
-};
-use super::{dump, read};
+use super::{CONNECTED, dump, read};
 use crate::{backend_sockets, conntrack, counters};
 
 /// The connections that have not ended. `None` if there may be others.
@@ -32,14 +31,12 @@ pub fn connections() -> io::Result<Option<Sockets>> {
     let segments = counters.sum(&["TcpInSegs"]).zip(column(&read("dev"), "lo:", 2));
     let mut gets_packets = segments.is_some_and(|(all, by_loopback)| all > by_loopback);
     let mut sockets = Sockets::default();
-    let states = [SYN_SENT, SYN_RECV, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, CLOSE_WAIT, LAST_ACK, CLOSING];
-    for family in [libc::AF_INET, libc::AF_INET6] {
-        dump(family, &states, |message| {
-            if let Some((own, other)) = message::ends(message) {
-                gets_packets |=
-                    !message::is_opening(message) && !other.ip().is_loopback() && other.ip() != own.ip();
-                sockets.insert(own, other);
-            }
+    for family in [AF_INET, AF_INET6] {
+        dump(family, IPPROTO_TCP, CONNECTED | StateFlags::SYN_SENT | StateFlags::SYN_RECV, |message| {
+            let (own, other) = (message.own(), message.other());
+            let has_heard = message.header.state != TCP_SYN_SENT;
+            gets_packets |= has_heard && !other.ip().is_loopback() && other.ip() != own.ip();
+            sockets.insert(own, other);
         })?;
     }
     // With SNAT in the namespace, a socket has another client than its packets.

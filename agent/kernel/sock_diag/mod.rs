@@ -10,25 +10,24 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
+use netlink_packet_core::Emitable as _;
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY};
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use netlink_sys::{Socket, SocketAddr};
 use overlay_core::diagnosis::doctor::{AcceptQueue, TcpSocket};
 
-use self::message::{
-    ATTRIBUTES, CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, LAST_ACK, LISTEN, SYN_SENT,
-};
+use self::message::Message;
 use crate::clock;
+use crate::netlink::exchange::{Exchange, HEADER};
 
-/// `SOCK_DIAG_BY_FAMILY` and `SOCK_DESTROY`.
-const BY_FAMILY: u16 = 20;
-const DESTROY: u16 = 21;
-
-/// The lengths of `struct nlmsghdr` and `struct inet_diag_req_v2`.
-const HEADER_LEN: usize = 16;
-const REQUEST_LEN: usize = 56;
-
-/// The kernel's datagrams have at most 32 KiB.
-const BUFFER_LEN: usize = 1 << 16;
+/// The states of a connection that is past its handshake, and that not both ends are done with.
+const CONNECTED: StateFlags = StateFlags::ESTABLISHED
+    .union(StateFlags::FIN_WAIT1)
+    .union(StateFlags::FIN_WAIT2)
+    .union(StateFlags::CLOSE_WAIT)
+    .union(StateFlags::LAST_ACK)
+    .union(StateFlags::CLOSING);
 
 /// The bits of the groups `SKNLGRP_INET_TCP_DESTROY` and `SKNLGRP_INET6_TCP_DESTROY`.
 const TCP_DESTROY: u32 = 0b101;
@@ -40,7 +39,7 @@ const MAX_ENDED: usize = 512;
 pub struct Tables {
     /// The listening sockets.
     pub queues: Vec<AcceptQueue>,
-    families: Vec<i32>,
+    families: Vec<u8>,
 }
 
 impl Tables {
@@ -52,10 +51,10 @@ impl Tables {
         let mut queues = Vec::new();
         let mut families = Vec::new();
         let sums = Sums::read();
-        for (family, in_use) in [libc::AF_INET, libc::AF_INET6].into_iter().zip(sums.in_use) {
+        for (family, in_use) in [AF_INET, AF_INET6].into_iter().zip(sums.in_use) {
             let before = queues.len();
             if in_use > 0 {
-                dump(family, &[LISTEN], |message| queues.extend(message::queue(message)))?;
+                dump(family, IPPROTO_TCP, StateFlags::LISTEN, |message| queues.push(message.queue()))?;
             }
             families.extend((in_use > queues.len() - before || sums.closed > 0).then_some(family));
         }
@@ -67,8 +66,7 @@ impl Tables {
     /// # Errors
     /// The kernel refuses.
     pub fn connections(&self, mut found: impl FnMut(&TcpSocket)) -> io::Result<()> {
-        let states = [ESTABLISHED, FIN_WAIT1, FIN_WAIT2, CLOSE_WAIT, LAST_ACK, CLOSING];
-        self.families.iter().try_for_each(|family| sockets(*family, &states, &mut found))
+        self.families.iter().try_for_each(|family| sockets(*family, CONNECTED, &mut found))
     }
 }
 
@@ -79,7 +77,7 @@ impl Tables {
 pub(crate) fn opening() -> io::Result<Vec<TcpSocket>> {
     let mut found = Vec::new();
     for family in Tables::read()?.families {
-        sockets(family, &[SYN_SENT], |socket| found.push(*socket))?;
+        sockets(family, StateFlags::SYN_SENT, |socket| found.push(*socket))?;
     }
     Ok(found)
 }
@@ -89,19 +87,17 @@ pub(crate) fn opening() -> io::Result<Vec<TcpSocket>> {
 /// # Errors
 /// The kernel lacks `CONFIG_INET_DIAG_DESTROY`.
 pub fn reset_from(addresses: &[IpAddr]) -> io::Result<()> {
-    let is_from = |socket: TcpSocket| addresses.contains(&socket.own.ip().to_canonical());
     let mut requests = Vec::new();
     for family in Tables::read()?.families {
-        dump(family, &[SYN_SENT, ESTABLISHED, CLOSE_WAIT], |message| {
-            if message::socket(message, clock::since_boot()).is_some_and(is_from) {
-                let mut request = request(DESTROY, libc::NLM_F_ACK, family, &[]);
-                // Both have a `struct inet_diag_sockid`.
-                request[24..].copy_from_slice(&message[4..52]);
-                requests.push(request);
+        let states = StateFlags::SYN_SENT | StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT;
+        dump(family, IPPROTO_TCP, states, |message| {
+            if addresses.contains(&message.own().ip()) {
+                requests.push(request(family, IPPROTO_TCP, StateFlags::empty(), message.header.socket_id));
             }
         })?;
     }
-    let outcomes = requests.iter().map(|request| exchange(request, |_| {}));
+    let exchange = Exchange::open(NETLINK_SOCK_DIAG)?;
+    let outcomes = requests.iter().map(|request| exchange.command(SOCK_DESTROY, request));
     // A connection may have ended meanwhile.
     outcomes.filter(|it| !it.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)).collect()
 }
@@ -128,11 +124,10 @@ impl Endings {
         for _ in 0..MAX_ENDED {
             datagram.clear();
             match self.0.recv(&mut datagram, 0) {
-                Ok(_) => datagram
-                    .get(HEADER_LEN..)
-                    .and_then(|it| message::socket(it, now))
-                    .iter()
-                    .for_each(&mut found),
+                Ok(_) => {
+                    let message = datagram.get(HEADER..).and_then(|body| Message::parse(body).ok());
+                    message.and_then(|message| message.socket(now)).iter().for_each(&mut found);
+                }
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {}
                 Err(_) => return,
             }
@@ -170,46 +165,39 @@ fn read(name: &str) -> String {
     fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
 }
 
-fn sockets(family: i32, states: &[u8], mut found: impl FnMut(&TcpSocket)) -> io::Result<()> {
-    dump(family, states, |message| message::socket(message, clock::since_boot()).iter().for_each(&mut found))
+fn sockets(family: u8, states: StateFlags, mut found: impl FnMut(&TcpSocket)) -> io::Result<()> {
+    dump(family, IPPROTO_TCP, states, |message| {
+        message.socket(clock::since_boot()).iter().for_each(&mut found);
+    })
 }
 
-/// Calls `found` with the message about each socket of an address family in one of these states. The list is never in memory
-/// as a whole.
-fn dump(family: i32, states: &[u8], found: impl FnMut(&[u8])) -> io::Result<()> {
-    exchange(&request(BY_FAMILY, libc::NLM_F_DUMP, family, states), found)
+/// Calls `found` with the message about each socket of an address family in one of these states.
+pub(crate) fn dump(
+    family: u8,
+    protocol: u8,
+    states: StateFlags,
+    mut found: impl FnMut(Message),
+) -> io::Result<()> {
+    // An id of zeros selects all sockets, in both families.
+    let request = request(family, protocol, states, SocketId::new_v4());
+    let mut parsed = Ok(());
+    Exchange::open(NETLINK_SOCK_DIAG)?.for_each(
+        SOCK_DIAG_BY_FAMILY,
+        &request,
+        |body| match Message::parse(body) {
+            Ok(message) => found(message),
+            Err(error) => parsed = Err(io::Error::other(error)),
+        },
+    )?;
+    parsed
 }
 
-fn request(kind: u16, flags: i32, family: i32, states: &[u8]) -> [u8; HEADER_LEN + REQUEST_LEN] {
-    let mut request = [0; HEADER_LEN + REQUEST_LEN];
-    request[..4].copy_from_slice(&((HEADER_LEN + REQUEST_LEN) as u32).to_ne_bytes());
-    request[4..6].copy_from_slice(&kind.to_ne_bytes());
-    request[6..8].copy_from_slice(&((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes());
-    request[16..19].copy_from_slice(&[family as u8, libc::IPPROTO_TCP as u8, ATTRIBUTES]);
-    request[20..24].copy_from_slice(&states.iter().fold(0_u32, |all, state| all | 1 << state).to_ne_bytes());
-    request
-}
-
-fn exchange(request: &[u8], mut found: impl FnMut(&[u8])) -> io::Result<()> {
-    let socket = Socket::new(NETLINK_SOCK_DIAG)?;
-    socket.send(request, 0)?;
-    let mut datagram = Vec::with_capacity(BUFFER_LEN);
-    loop {
-        datagram.clear();
-        socket.recv(&mut datagram, 0)?;
-        let mut rest = datagram.as_slice();
-        while let [a, b, c, d, e, f, ..] = *rest {
-            let length = u32::from_ne_bytes([a, b, c, d]) as usize;
-            let body = rest.get(HEADER_LEN..length).ok_or(ErrorKind::InvalidData)?;
-            if u16::from_ne_bytes([e, f]) != BY_FAMILY {
-                // `NLMSG_DONE` and `NLMSG_ERROR` both begin with a negative error number, or 0.
-                let error = body.first_chunk().map(|it| i32::from_ne_bytes(*it)).filter(|error| *error < 0);
-                return error.map_or(Ok(()), |error| Err(io::Error::from_raw_os_error(-error)));
-            }
-            found(body);
-            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-        }
-    }
+fn request(family: u8, protocol: u8, states: StateFlags, socket_id: SocketId) -> Vec<u8> {
+    let extensions = ExtensionFlags::MEMINFO | ExtensionFlags::INFO;
+    let request = InetRequest { family, protocol, extensions, states, socket_id };
+    let mut bytes = vec![0; request.buffer_len()];
+    request.emit(&mut bytes);
+    bytes
 }
 
 #[cfg(test)]
@@ -222,6 +210,29 @@ mod tests {
 
     use super::*;
     use crate::testing::in_own_netns;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_connection_that_only_its_peer_keeps_has_an_age() {
+        in_own_netns(async || {
+            let _listener = TcpListener::bind("127.0.0.1:80").unwrap();
+            drop(TcpStream::connect("127.0.0.1:80").unwrap());
+            let mut ages = Vec::new();
+            while ages.is_empty() {
+                tokio::task::yield_now().await;
+                let age = |it: &TcpSocket| (it.phase == Phase::Unclosed).then_some(it.since_heard);
+                Tables::read().unwrap().connections(|it| ages.extend(age(it))).unwrap();
+            }
+            assert!(ages[0] < Duration::from_secs(30), "{ages:?}");
+        });
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_protocol_that_the_kernel_cannot_list_is_an_error_and_no_empty_list() {
+        let error = dump(AF_INET, 253, StateFlags::all(), drop).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::NotFound);
+    }
 
     #[test]
     #[ignore = "needs root"]
