@@ -7,6 +7,7 @@ mod commands;
 mod context;
 mod error;
 mod files;
+mod http;
 mod list;
 mod membership;
 mod node_login;

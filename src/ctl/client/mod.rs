@@ -1,22 +1,19 @@
-//! A client for the agent's local API: HTTP/1.0 over a Unix socket, with one connection for each request.
-//!
-//! A full HTTP client library would need an asynchronous runtime, which is too much for a few sequential requests.
+//! A client for the agent's local API: HTTP over a Unix socket, with one connection for each request.
 
 mod compat;
 mod lines;
 pub(crate) mod release;
 mod remote;
-mod upgrade;
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _, BufReader, Read, Write};
+use std::io::{self, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
-use overlay_api::http::{Call, Json};
+use overlay_api::http::{Call, Json, Upgrade};
 use overlay_api::{API_VERSION, RISE_HEADER, STALE_HEADER, routes};
 use overlay_core::config::Config;
 use overlay_core::diagnosis::stall;
@@ -27,15 +24,15 @@ use self::compat::Agent;
 pub(crate) use self::release::V0_2_0;
 pub(crate) use self::remote::dial_stdio;
 use crate::error::Error;
+use crate::http::{self, Response};
 use crate::ssh::Session;
 use crate::system;
 
-/// The maximum length of a response in bytes. No agent sends more, so the limit protects from other servers on the
-/// socket.
-const MAX_RESPONSE: u64 = 64 << 20;
-
 /// How long a read or write may take. The agent needs some seconds to join a cluster or to attach an endpoint.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Longer than the agent keeps an idle connection of another protocol, so it only ends the wait for one that is frozen.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// After this time without a response, a watchful client checks whether the agent is frozen. The check may take twice as long.
 const WATCH_INTERVAL: Duration = Duration::from_millis(2500);
@@ -150,36 +147,29 @@ impl Client {
         call: Call<Json<T, InAgent>>,
     ) -> Result<T, Error> {
         self.check_support(&call)?;
-        let response = self.exchange(&encode(call.method.as_str(), &call.target, &call.body));
-        let response = response.map_err(|error| self.explain_timeout(error, &call.target))?;
-        let (status, body) = self.receive(&response)?;
-        call.read(status, body).map_err(|error| self.explain_refusal(&call, error))
+        let response = self.exchange(&http::request(call.method.as_str(), &call.target, &call.body), None);
+        let (Response { status, body, .. }, _) =
+            response.map_err(|error| self.explain_timeout(error, &call.target))?;
+        call.read(status, &body).map_err(|error| self.explain_refusal(&call, error))
     }
 
     /// Sends a request whose response streams, and returns the connection at the start of the response's body. It has the same
     /// errors as [`Client::call`].
-    pub(crate) fn stream<Response>(&self, call: &Call<Response>) -> Result<BufReader<UnixStream>, Error> {
+    pub(crate) fn stream<T>(&self, call: &Call<T>) -> Result<BufReader<UnixStream>, Error> {
         self.check_support(call)?;
-        let request = encode(call.method.as_str(), &call.target, &call.body);
-        let failed = |source| self.connection_error(source);
-        let mut stream = BufReader::new(self.send(&request)?);
-        let mut response = Vec::new();
-        let mut head = (&mut stream).take(MAX_RESPONSE);
-        while !response.ends_with(b"\r\n\r\n") && head.read_until(b'\n', &mut response).map_err(failed)? > 0 {
-        }
-        if response.split(|byte| *byte == b' ').nth(1) != Some(b"200") {
-            head.read_to_end(&mut response).map_err(failed)?;
-        }
-        let (status, body) = self.receive(&response)?;
-        call.check(status, body).map_err(|error| self.explain_refusal(call, error))?;
-        Ok(stream)
+        let request = http::request(call.method.as_str(), &call.target, &call.body);
+        let (Response { status, body, .. }, stream) = self.exchange(&request, Some(200))?;
+        call.check(status, &body).map_err(|error| self.explain_refusal(call, error))?;
+        Ok(BufReader::new(stream))
     }
 
-    /// Returns the status and the body of a response, and keeps its warnings.
-    fn receive<'a>(&self, response: &'a [u8]) -> Result<(u16, &'a [u8]), Error> {
-        let HttpResponse { status, body, warnings } = decode(response).map_err(|error| self.locate(error))?;
-        self.warnings.lock().extend(warnings);
-        Ok((status, body))
+    /// Opens a connection on which the agent speaks `protocol`. It has the same errors as [`Client::call`].
+    pub(crate) fn upgrade(&self, call: &Call<Upgrade>, protocol: &str) -> Result<UnixStream, Error> {
+        let request = http::upgrade_request(call.method.as_str(), &call.target, protocol);
+        let (Response { status, body, .. }, stream) = self.exchange(&request, Some(101))?;
+        system::set_read_timeout(&stream, Some(IDLE_TIMEOUT))
+            .map_err(|source| self.connection_error(source))?;
+        if status == 101 { Ok(stream) } else { Err(self.explain_refusal(call, call.error(status, &body))) }
     }
 
     fn send(&self, request: &[u8]) -> Result<UnixStream, Error> {
@@ -192,32 +182,30 @@ impl Client {
         stream.set_write_timeout(Some(self.timeout)).map_err(failed)?;
         match stream.write_all(request) {
             // The agent refuses a request that is too large without reading it, and its response says so.
-            Err(error) if !is_closed(&error) => Err(failed(error)),
+            Err(error) if !http::is_closed(&error) => Err(failed(error)),
             _ => Ok(stream),
         }
     }
 
-    fn exchange(&self, request: &[u8]) -> Result<Vec<u8>, Error> {
-        let interval = self.watch_interval.unwrap_or(self.timeout);
+    /// Sends a request, reads its response as [`Response::read`] does, and keeps the warnings in it.
+    fn exchange(&self, request: &[u8], streaming: Option<u16>) -> Result<(Response, UnixStream), Error> {
+        let interval = self.watch_interval.filter(|_| streaming.is_none()).unwrap_or(self.timeout);
         let stream = self.send(request)?;
         system::set_read_timeout(&stream, Some(interval)).map_err(|source| self.connection_error(source))?;
-        let mut stream = stream.take(MAX_RESPONSE + 1);
-        let mut response = Vec::new();
-        let mut waited = interval;
-        loop {
-            match stream.read_to_end(&mut response) {
-                Ok(_) if response.len() as u64 > MAX_RESPONSE => {
-                    return Err(self.locate(Error::TooLong { limit: MAX_RESPONSE }));
-                }
-                Ok(_) => return Ok(response),
-                Err(error) if is_closed(&error) && !response.is_empty() => return Ok(response),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && waited < self.timeout => {
-                    self.check_not_frozen(interval * 2)?;
-                }
-                Err(error) => return Err(self.connection_error(error)),
-            }
+        let mut waited = Duration::ZERO;
+        let failed = |error: io::Error| {
             waited += interval;
+            if error.kind() == io::ErrorKind::WouldBlock && waited < self.timeout {
+                self.check_not_frozen(interval * 2)
+            } else {
+                Err(self.connection_error(error))
+            }
+        };
+        let response = Response::read(&stream, streaming, failed).map_err(|error| self.locate(error))?;
+        for (name, start) in [(STALE_HEADER, "this data may be outdated: "), (RISE_HEADER, "")] {
+            self.warnings.lock().extend(response.header(name).map(|text| (name, format!("{start}{text}"))));
         }
+        Ok((response, stream))
     }
 
     /// Replaces a timeout by an error that says which part is late, if the agent still gives its status.
@@ -234,7 +222,10 @@ impl Client {
 
     /// Asks for a path that does not exist. An agent that is only busy refuses that at once.
     fn check_not_frozen(&self, timeout: Duration) -> Result<(), Error> {
-        match self.with_timeout(timeout).exchange(&encode("GET", &format!("/{API_VERSION}"), &[])) {
+        match self
+            .with_timeout(timeout)
+            .exchange(&http::request("GET", &format!("/{API_VERSION}"), &[]), None)
+        {
             Err(error) if matches!(error.on_any_host(), Error::TimedOut { .. }) => {
                 Err(self.locate(Error::Frozen { socket: self.socket().to_owned() }))
             }
@@ -275,55 +266,6 @@ impl Client {
             error: error.into(),
         })
     }
-}
-
-fn is_closed(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
-}
-
-fn encode(method: &str, target: &str, body: &[u8]) -> Vec<u8> {
-    let mut request = format!(
-        "{method} {target} HTTP/1.0\r\nHost: overlayd\r\nUser-Agent: overlayctl\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
-        body.len()
-    )
-    .into_bytes();
-    request.extend_from_slice(body);
-    request
-}
-
-/// A complete HTTP response.
-struct HttpResponse<'a> {
-    status: u16,
-    body: &'a [u8],
-    warnings: Warnings,
-}
-
-fn decode(response: &[u8]) -> Result<HttpResponse<'_>, Error> {
-    let mut headers = [httparse::EMPTY_HEADER; 64];
-    let mut head = httparse::Response::new(&mut headers);
-    let parsed = head
-        .parse(response)
-        .map_err(|error| Error::InvalidResponse { cause: format!("not HTTP: {error}") })?;
-    let truncated = Error::Truncated { received: response.len() };
-    let httparse::Status::Complete(length) = parsed else {
-        return Err(truncated);
-    };
-    let Some(status) = head.code else {
-        return Err(truncated);
-    };
-    let body = response.get(length..).unwrap_or_default();
-    let header = |name: &str| {
-        let header = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
-        Some(String::from_utf8_lossy(header.value).trim().to_owned())
-    };
-    let content_length = header("content-length").and_then(|length| length.parse::<usize>().ok());
-    if content_length.is_some_and(|expected| body.len() < expected) {
-        return Err(truncated);
-    }
-    let warnings = [(STALE_HEADER, "this data may be outdated: "), (RISE_HEADER, "")]
-        .into_iter()
-        .filter_map(|(name, start)| Some((name, format!("{start}{}", header(name)?))));
-    Ok(HttpResponse { status, body, warnings: warnings.collect() })
 }
 
 #[cfg(test)]

@@ -11,10 +11,10 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use super::{Client, TIMEOUT, encode};
+use super::{Client, TIMEOUT};
 use crate::error::Error;
 use crate::ssh::{Failure, Messages, Session, read_marked_line};
-use crate::system;
+use crate::{http, system};
 
 const MARK: &str = "overlayctl dial-stdio: ";
 
@@ -77,7 +77,7 @@ impl Client {
         let local = session.forward(self.socket())?;
         let mut probe = UnixStream::connect(&local).ok()?;
         probe.set_read_timeout(Some(START_TIMEOUT)).ok()?;
-        probe.write_all(&encode("GET", "/", &[])).and_then(|()| probe.read_exact(&mut [0])).ok()?;
+        probe.write_all(&http::request("GET", "/", &[])).and_then(|()| probe.read_exact(&mut [0])).ok()?;
         UnixStream::connect(local).ok()
     }
 }

@@ -3,7 +3,7 @@
 //! sshd passes any number of connections on to Docker's socket, within one login. If it forbids that, each connection runs
 //! `docker system dial-stdio` there, as with `docker -H ssh://…`. Those count as sessions, so many of them need further logins.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -13,6 +13,8 @@ use std::{fs, thread};
 use parking_lot::Mutex;
 
 use super::watch::{LIMITS, Watch};
+use crate::error::Error;
+use crate::http::{self, Response};
 use crate::shell::{Job, RunError, Shell, hang_up, pass_on};
 use crate::ssh::{self, Session};
 
@@ -23,9 +25,6 @@ pub(in crate::commands::compose) const DOCKER: &str = "docker";
 /// default for `MaxSessions` is ten.
 const IN_FIRST_LOGIN: usize = 2;
 const IN_FURTHER_LOGIN: usize = 8;
-
-/// The most bytes of a response of Docker that are read.
-const MAX_RESPONSE: u64 = 64 << 20;
 
 /// A local socket that leads to a host's Docker. It ends on drop, with its further logins.
 pub(super) struct DockerSocket {
@@ -79,22 +78,21 @@ impl Drop for DockerSocket {
 
 /// Asks the Docker behind a socket for a path of its API. Returns `None` only if Docker says that there is no such thing.
 pub(super) fn get(socket: &Path, path: &str, job: &Job) -> io::Result<Option<String>> {
-    let mut socket = UnixStream::connect(socket)?;
-    job.own(&socket)?;
-    // A response to HTTP/1.0 has no chunks.
-    socket.write_all(format!("GET {path} HTTP/1.0\r\nHost: docker\r\n\r\n").as_bytes())?;
-    let response = io::read_to_string(socket.take(MAX_RESPONSE));
+    let mut stream = UnixStream::connect(socket)?;
+    job.own(&stream)?;
+    stream.write_all(&http::request("GET", path, &[]))?;
+    let response =
+        Response::read(stream, None, |source| Err(Error::Connection { socket: socket.into(), source }));
     job.check().map_err(io::Error::other)?;
-    let response = response?;
-    let mut headers = [httparse::EMPTY_HEADER; 64];
-    let mut head = httparse::Response::new(&mut headers);
-    let Ok(httparse::Status::Complete(length)) = head.parse(response.as_bytes()) else {
-        return Err(io::Error::other("docker.sock has given no response"));
-    };
-    let body = response[length..].trim();
-    match head.code {
-        Some(200) => Ok(Some(body.to_owned())),
-        Some(404) => Ok(None),
+    let response = response.map_err(|error| match error {
+        Error::Connection { source, .. } => source,
+        _ => io::Error::other("docker.sock has given no response"),
+    })?;
+    let body = String::from_utf8_lossy(&response.body);
+    let body = body.trim();
+    match response.status {
+        200 => Ok(Some(body.to_owned())),
+        404 => Ok(None),
         _ => Err(io::Error::other(format!("Docker has answered {body}"))),
     }
 }
@@ -107,11 +105,7 @@ fn find_direct(shell: &Shell, job: &Job) -> Result<Option<PathBuf>, RunError> {
         let there = Path::new(address.trim().strip_prefix("unix://")?);
         let here = shell.session().ok()?.map_or(Some(there.to_owned()), |session| session.forward(there))?;
         // sshd refuses only when a connection comes.
-        let mut socket = UnixStream::connect(&here).ok()?;
-        let mut start = [0; 5];
-        job.own(&socket).ok()?;
-        socket.write_all(b"GET /_ping HTTP/1.0\r\n\r\n").and_then(|()| socket.read_exact(&mut start)).ok()?;
-        (start == *b"HTTP/").then_some(here)
+        get(&here, "/_ping", job).is_ok().then_some(here)
     };
     let direct = find();
     job.check().map(|()| direct)
