@@ -6,6 +6,7 @@
 //!
 //! | module | content |
 //! |---|---|
+//! | [`backoff`], [`text`] | the pauses between attempts, and the encodings of users' files |
 //! | [`config`] | the agent's settings: keys, defaults and validation |
 //! | [`cluster`] | what the nodes share: the intent, the facts, and who reaches whom |
 //! | [`services`] | which services there are, and which backends get clients |
@@ -22,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 pub mod addresses;
+pub mod backoff;
 pub mod bans;
 pub mod cluster;
 pub mod config;
@@ -35,6 +37,7 @@ pub mod projects;
 pub mod services;
 mod similar;
 pub mod spares;
+pub mod text;
 
 #[cfg(test)]
 mod fixtures;

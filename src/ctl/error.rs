@@ -217,9 +217,7 @@ impl Error {
             }
             Self::EventsEnded => "run the command again when it is back",
             Self::Terminal(_) => "name a file, or send the output through a pipe",
-            Self::InvalidBackup { .. } => {
-                "use a file that `overlayctl cluster backup` wrote; it must be in UTF-8"
-            }
+            Self::InvalidBackup { .. } => "use a file that `overlayctl cluster backup` wrote",
             Self::InvalidStack { cause, .. } => cause.hint(),
             Self::Several(_) | Self::Unhealthy(_) | Self::Exit(_) | Self::Output(_) | Self::File { .. } => {
                 return None;

@@ -6,6 +6,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal as _, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use overlay_core::config::SizeLimit;
 
 use crate::error::Error;
@@ -39,12 +40,20 @@ pub(crate) fn read(file: &Path, limit: usize) -> Result<Vec<u8>, Error> {
     read.map(|_| content).map_err(|source| read_error(file, source))
 }
 
-/// Opens a file or the standard input for a parser that reads bit by bit. A file that is known to exceed `limit` is refused
-/// at once, and any other when it does.
+/// Reads a file or the standard input in which only ASCII counts, as [`open`] does.
+pub(crate) fn read_text(file: &Path, limit: SizeLimit) -> Result<String, Error> {
+    let mut content = Vec::new();
+    let read = open(file, limit).and_then(|mut source| source.read_to_end(&mut content));
+    read.map(|_| String::from_utf8_lossy(&content).into_owned()).map_err(|source| read_error(file, source))
+}
+
+/// Opens a text file or the standard input, and yields UTF-8 without a byte order mark, also for UTF-16. A file that is
+/// known to exceed `limit` is refused at once, and any other when it does.
 pub(crate) fn open(file: &Path, limit: SizeLimit) -> io::Result<impl BufRead> {
     let metadata = if is_stdin(file) { system::metadata(io::stdin()) } else { fs::metadata(file) };
     limit.check(metadata.ok().filter(Metadata::is_file).map_or(0, |metadata| metadata.len()))?;
-    Ok(BufReader::new(limit.guard(source(file)?)))
+    let bytes = limit.guard(source(file)?);
+    Ok(BufReader::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(bytes)))
 }
 
 fn source(file: &Path) -> io::Result<Box<dyn Read>> {

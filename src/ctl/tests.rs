@@ -388,7 +388,9 @@ fn a_backup_is_private_and_overwrites_no_file() {
         r#"{"node":"2b2b2b2b2b2b2b2b2b2b2b2b2b2b2b2b","join_token":"T","manager":"10.0.0.1:2377"}"#,
     );
     let written = std::fs::read_to_string(&file).unwrap();
-    for text in [format!("\u{feff}{}", written.replace('\n', "\r\n")), written] {
+    let of_windows = format!("\u{feff}{}", written.replace('\n', "\r\n"));
+    let of_powershell: Vec<u8> = of_windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for text in [of_windows.into(), of_powershell, written.into()] {
         std::fs::write(&file, text).unwrap();
         let outcome = run(&format!("cluster restore {}", file.display()), vec![restored.clone()]);
         outcome.result.unwrap();

@@ -64,8 +64,8 @@ pub const TARGETS: [(&str, Target); 18] = [
 
 /// Reads a list of bans, and stores it as a node does.
 pub fn ban_list(bytes: &[u8]) {
-    use overlay_core::bans::{BanList, ListFile, decode_list, read_list, write_list};
-    if let Ok(ListFile { prefixes, .. }) = read_list(&decode_list(bytes)) {
+    use overlay_core::bans::{BanList, ListFile, read_list, write_list};
+    if let Ok(ListFile { prefixes, .. }) = read_list(&overlay_core::text::decode_lossy(bytes)) {
         let stored = BanList::from_stored(String::new(), &write_list(&prefixes));
         assert_eq!(stored.map(|list| list.prefixes), Some(prefixes));
     }

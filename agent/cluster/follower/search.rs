@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use overlay_api::model::{ManagerHost, Node};
+use overlay_core::backoff::Backoff;
 use overlay_core::cluster::intent::MAX_MANAGERS;
 use overlayd_kernel::process::host_names;
 use rand::seq::SliceRandom as _;
@@ -21,9 +22,8 @@ use crate::peers::Exclusion;
 use crate::peers::client::{ClientError, Connection, post};
 use crate::peers::table::{MANAGERS, READ};
 
-/// The pause before a round. It doubles from the shortest to the longest, because all nodes search while the managers are away.
-const MIN_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause before a round. It grows, because all nodes search while the managers are away.
+const ROUNDS: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(30) };
 /// The number of members in a round.
 const ASKED: usize = 8;
 
@@ -47,12 +47,12 @@ impl ManagerSearch {
         };
         let mut link = self.log.status();
         while link.wait_for(is_lost).await.is_ok() {
-            let mut pause = MIN_INTERVAL;
+            let mut pause = ROUNDS.min;
             while timeout(pause, link.wait_for(|link| !is_lost(link))).await.is_err() {
                 if self.credentials.suspension().is_none() {
                     self.unreached.send_replace(self.search().await);
                 }
-                pause = MAX_INTERVAL.min(pause * 2);
+                pause = ROUNDS.after(pause);
             }
             self.unreached.send_replace(Vec::new());
         }

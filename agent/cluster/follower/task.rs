@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
+use overlay_core::backoff::Backoff;
 use overlay_core::cluster::intent::{Command, Descent, Intent, Leftovers, Reply, Revision};
 use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
@@ -38,12 +39,10 @@ use crate::peers::wire::KEEPALIVE_TIMEOUT;
 use crate::peers::{Exclusion, RaftGroupStatus, Route};
 use crate::store::Store;
 
-/// The pause after all managers have failed. It doubles from the shortest to the longest.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause before a worker tries the managers that it prefers to the one that it follows. It doubles, too.
-const MIN_RETURN_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_RETURN_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause after all managers have failed.
+const RETRY: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(5) };
+/// The pause before a worker tries the managers that it prefers to the one that it follows.
+const RETURN: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(30) };
 /// How long a request that succeeded waits until this node's replica contains its result.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request keeps trying other managers after one did not answer.
@@ -266,7 +265,7 @@ impl Shared {
         let mut reports = ExclusionReports::default();
         loop {
             while self.credentials.suspension().is_some() {
-                sleep(MIN_RETRY_INTERVAL).await;
+                sleep(RETRY.min).await;
                 failures = 0;
             }
             let mut candidates = self.candidates().into_iter();
@@ -374,11 +373,11 @@ impl Shared {
     /// majority and is not behind. The other stream stays open meanwhile, so the node is never without a manager.
     async fn open_preferred(&self, followed: SocketAddr) -> (Stream, Arc<Intent>) {
         let mut intents = self.intent.subscribe();
-        let mut pause = MIN_RETURN_INTERVAL;
+        let mut pause = RETURN.min;
         loop {
             drop(intents.wait_for(|intent| !preferred_to(&self.own, intent, followed).is_empty()).await);
             sleep(rand::random_range(pause / 2..=pause)).await;
-            pause = MAX_RETURN_INTERVAL.min(pause * 2);
+            pause = RETURN.after(pause);
             let preferred = preferred_to(&self.own, &intents.borrow(), followed);
             for addr in preferred {
                 // This future is not polled during an update, so the update must never queue behind it for the lock.
@@ -547,6 +546,5 @@ const fn priority(error: &ProposeError) -> u8 {
 
 /// A random time from a range that doubles with every failure, so that not all followers return at the same time.
 fn retry_interval(failures: u32) -> Duration {
-    let longest = MIN_RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(failures.saturating_add(1)));
-    rand::random_range(MIN_RETRY_INTERVAL..=longest.min(MAX_RETRY_INTERVAL))
+    rand::random_range(RETRY.min..=RETRY.pause(failures.saturating_add(1)))
 }

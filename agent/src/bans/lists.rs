@@ -10,6 +10,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use overlay_api::model::{Ban, Name, Node};
 use overlay_api::{ApiError, ErrorCode};
+use overlay_core::backoff::Backoff;
 use overlay_core::bans::BanList;
 use overlay_core::cluster::intent::Intent;
 use overlayd_cluster::peers::table::{BAN_LIST, STORE_BAN_LIST};
@@ -22,9 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Bans;
 use crate::node::state::{AgentState, MemberHandle};
 
-/// The pause between two rounds of requests for a list. It doubles from the shortest to the longest.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause between two rounds of requests for a list.
+const RETRY: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(10) };
 /// The workers that are asked in a round, after the managers.
 const ASKED_WORKERS: usize = 3;
 /// How long a node may take to get a list, until that is reported.
@@ -88,7 +88,7 @@ pub(crate) async fn wait_until_enforced(mut states: watch::Receiver<Arc<AgentSta
 /// Runs until the event loop ends.
 pub(super) async fn keep_current(bans: Bans, mut states: watch::Receiver<Arc<AgentState>>) {
     // The node and the bans for which nothing is left to do, and since when it lacks a list. A node that leaves loses its lists.
-    let (mut done, mut lacking_since, mut pause) = (None, None, MIN_RETRY_INTERVAL);
+    let (mut done, mut lacking_since, mut pause) = (None, None, RETRY.min);
     loop {
         let member = states.borrow_and_update().member.clone();
         if let Some(member) =
@@ -104,10 +104,10 @@ pub(super) async fn keep_current(bans: Bans, mut states: watch::Receiver<Arc<Age
             if lacking_since.is_some() {
                 drop(member);
                 sleep(pause).await;
-                pause = MAX_RETRY_INTERVAL.min(2 * pause);
+                pause = RETRY.after(pause);
                 continue;
             }
-            pause = MIN_RETRY_INTERVAL;
+            pause = RETRY.min;
             done = remove_others(bans.store.dir(), &member).await.then(|| (member.node, intent.bans.clone()));
         }
         if states.changed().await.is_err() {

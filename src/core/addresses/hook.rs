@@ -8,6 +8,7 @@ use std::time::Duration;
 use overlay_api::model::Announcement;
 
 use super::fitness::TestResult;
+use crate::backoff::Backoff;
 use crate::cluster::facts::HookReport;
 use crate::cluster::intent::Intent;
 
@@ -278,5 +279,5 @@ impl Hook {
 
 /// Returns the pause after `failures` failures: 1 s after the first, then doubling up to 256 s.
 fn backoff(failures: u32) -> Duration {
-    Duration::from_secs(1 << (failures.clamp(1, 9) - 1))
+    Backoff { min: Duration::from_secs(1), max: Duration::from_secs(256) }.pause(failures.saturating_sub(1))
 }

@@ -10,6 +10,7 @@ use overlay_api::text::{Hinted, items, shorten};
 
 use super::crowdsec;
 use crate::cluster::intent::MAX_LISTED;
+use crate::text::decode_lossy;
 
 const HINT: &str =
     "write one address, subnet or range such as 192.0.2.1-192.0.2.9 on each line; # and ; begin a comment";
@@ -59,26 +60,15 @@ pub fn write_list(prefixes: &[IpNet]) -> String {
     text
 }
 
-/// Decodes a user's file. PowerShell writes UTF-16, and comments may have any encoding.
-pub fn decode_list(file: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
-    };
-    match file {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(file).into_owned(),
-    }
-}
-
-/// Reads a user's file.
+/// Reads a user's file. A client of the API may have left its byte order mark in the text.
 ///
 /// # Errors
 /// A line is not understood as a whole, or the file is cut off, or has no prefix or too many.
 pub fn read_list(text: &str) -> Result<ListFile, Hinted> {
     let (mut file, mut may_be_header) = (ListFile::default(), true);
     let (mut has_crowdsec_header, mut lacks_trailer, mut has_sentence) = (false, false, false);
-    let lines = text.trim_start_matches('\u{feff}').lines().flat_map(|line| line.split('\r'));
+    let text = decode_lossy(text.as_bytes());
+    let lines = text.lines().flat_map(|line| line.split('\r'));
     for (number, line) in (1..).zip(lines) {
         let content = line.split(['#', ';']).next().unwrap_or_default().trim();
         lacks_trailer |= content.starts_with(SPAMHAUS_ENTRY);

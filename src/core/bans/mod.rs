@@ -21,7 +21,7 @@ mod table;
 mod tests;
 
 pub use self::hosts::Hosts;
-pub use self::list::{BanList, ListFile, decode_list, read_list, write_list};
+pub use self::list::{BanList, ListFile, read_list, write_list};
 pub use self::local::LocalBans;
 pub use self::protected::Protected;
 pub use self::request::{Asker, Decision};

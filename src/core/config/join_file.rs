@@ -14,7 +14,7 @@ impl<'a> JoinFile<'a> {
     /// Parses the file. A text without the command is taken for a token.
     pub fn parse(text: &'a str) -> Self {
         let Some((_, arguments)) = text.split_once("overlayctl cluster join --token ") else {
-            return Self { token: text.trim_start_matches('\u{feff}'), manager: None };
+            return Self { token: text, manager: None };
         };
         let mut words = arguments.lines().next().unwrap_or_default().split_whitespace();
         let token = words.next().unwrap_or_default();
@@ -29,7 +29,7 @@ mod tests {
     #[test]
     fn a_file_has_a_token_or_the_printed_command() {
         for (text, manager) in [
-            ("\u{feff}OVL1-a", None),
+            ("OVL1-a", None),
             (
                 "Run:\r\n\r\n    overlayctl cluster join --token OVL1-a 10.0.0.1:2377\r\n",
                 Some("10.0.0.1:2377"),

@@ -10,6 +10,7 @@ use overlay_api::model::{Endpoint, NodeId};
 
 use super::Assignment;
 use super::roster::{Roster, is_stopping};
+use crate::backoff::Backoff;
 use crate::cluster::facts::{MAX_UNREACHED, Presence, Reporters, SpareState, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::Liveness;
@@ -29,9 +30,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a spare's connections get to end, before it is stopped.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
-/// The pause after a failure doubles from the first to the last. It begins anew once the spare has run for the last.
-const FIRST_BACKOFF: Duration = Duration::from_secs(2);
-const LAST_BACKOFF: Duration = Duration::from_secs(120);
+/// The pause after a failure. It begins anew once the spare has run for the longest pause.
+const RETRY: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(120) };
 
 /// What a node knows at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -141,8 +141,7 @@ impl Election {
     ) -> Option<Action> {
         let Situation { me, now, .. } = *situation;
         if let Phase::Up { since, .. } = std::mem::take(&mut self.phase) {
-            let doubled = if now < since + LAST_BACKOFF { self.backoff * 2 } else { Duration::ZERO };
-            self.backoff = doubled.clamp(FIRST_BACKOFF, LAST_BACKOFF);
+            self.backoff = if now < since + RETRY.max { RETRY.after(self.backoff) } else { RETRY.min };
             self.retry_at = now + self.backoff;
         }
         self.surplus_since = None;

@@ -1,6 +1,6 @@
 //! `overlayctl ban …`
 
-use std::io::{Read as _, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -8,7 +8,6 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::model::{Ban, BanTarget, Name, Seconds};
 use overlay_api::{BanAdd, BanChange, BanImport, BanRemove, routes};
-use overlay_core::bans::decode_list;
 use overlay_core::config::SizeLimit;
 
 use super::for_each;
@@ -115,12 +114,8 @@ fn import(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let mut file = Vec::new();
-    let read =
-        files::open(&args.file, SizeLimit::BAN_LIST).and_then(|mut source| source.read_to_end(&mut file));
-    read.map_err(|error| files::read_error(&args.file, error))?;
     let mut request = BanImport::default();
-    request.text = decode_list(&file);
+    request.text = files::read_text(&args.file, SizeLimit::BAN_LIST)?;
     request.services.clone_from(&args.services);
     report(
         &client.call(routes::IMPORT_BANS.request(args.name.as_str(), &request))?,

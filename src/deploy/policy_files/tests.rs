@@ -116,6 +116,12 @@ fn a_converted_stack_has_the_policies_of_all_its_files() {
 }
 
 #[test]
+fn a_file_that_only_compose_reads_does_not_pass_unchecked() {
+    let file = "services:\n  db:\n    ports: [\"${UNSET}:80:80\"]#private\n";
+    assert!(refusal(&[file], &[]).contains("0.yaml: line 3: "));
+}
+
+#[test]
 fn a_port_whose_restriction_is_empty_is_refused_if_compose_opens_it() {
     let file = |port: &str| format!("services:\n  web:\n    ports: [{port}]");
     for port in [

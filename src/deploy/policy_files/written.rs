@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use overlay_api::text::Hinted;
 use overlay_core::services::manifest::{self, COMPOSE_KEY};
 use overlay_core::services::yaml::{self, Document, Lines, Value};
+use overlay_core::text::decode_lossy;
 
 use crate::variables::{self, Variable};
 
@@ -64,8 +65,11 @@ impl<'a> FileReader<'a> {
     pub(super) fn read(&self, file: &str, content: &[u8]) -> Result<Vec<Document>, Hinted> {
         let documents = match yaml::read_documents(content) {
             Ok(documents) => documents,
-            // Whether a file without policies is valid is not decided here.
-            Err(_) if !String::from_utf8_lossy(content).contains("x-overlay") => return Ok(Vec::new()),
+            // Whether a file without policies is valid is not decided here. But if Compose reads it, its ports and the files
+            // that it names must not go unchecked.
+            Err(error) if !error.docker_may_read && !decode_lossy(content).contains("x-overlay") => {
+                return Ok(Vec::new());
+            }
             Err(error) => {
                 let cause = if file.is_empty() { error.cause } else { format!("{file}: {}", error.cause) };
                 return Err(Hinted::new(cause, error.hint.unwrap_or("the file must be YAML")));

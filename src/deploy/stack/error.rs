@@ -43,7 +43,7 @@ impl StackError {
 }
 
 impl From<YamlError> for StackError {
-    fn from(YamlError { cause, hint }: YamlError) -> Self {
+    fn from(YamlError { cause, hint, .. }: YamlError) -> Self {
         Self::new(cause, hint.unwrap_or(SAME_FILE))
     }
 }

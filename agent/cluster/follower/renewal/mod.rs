@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use hyper::StatusCode;
 use overlay_api::model::Node;
+use overlay_core::backoff::Backoff;
 use overlay_core::cluster::intent::{Cluster, Command, Intent};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -26,9 +27,8 @@ use crate::peers::table::{RENEW, RENEW_LATE};
 use crate::peers::wire::RenewRequest;
 use crate::store::{Key, Store};
 
-/// The pause after a failure. It doubles from the shortest to the longest.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after a failure.
+const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(60) };
 /// The certificate is checked at least this often, because the host's clock may jump.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -89,7 +89,7 @@ impl Renewal {
                 }
                 Err(cause) => {
                     self.set_last_error(Some(cause));
-                    self.back_off(&intent, jitter, retry_interval(failures)).await;
+                    self.back_off(&intent, jitter, RETRY.pause(failures)).await;
                     failures += 1;
                 }
             }
@@ -128,7 +128,7 @@ impl Renewal {
                 }
                 // The reason may persist while the manager that signed has another version of the intent than this
                 // node.
-                Ok(MIN_RETRY_INTERVAL)
+                Ok(RETRY.min)
             }
             DueAction::ReportIssuer(issuer) => {
                 let node = self.credentials.current().identity.node;
@@ -281,10 +281,6 @@ fn is_valid_now(chain: &str) -> bool {
         .as_ref()
         .and_then(NodeCertificate::parse)
         .is_some_and(|new| new.is_valid_at(SystemTime::now()))
-}
-
-fn retry_interval(failures: u32) -> Duration {
-    MIN_RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(failures)).min(MAX_RETRY_INTERVAL)
 }
 
 #[cfg(test)]

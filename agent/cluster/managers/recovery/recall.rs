@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use overlay_api::model::{Node, NodeId};
+use overlay_core::backoff::Backoff;
 use overlay_core::cluster::intent::{Command, Intent, Leftovers, LostRestrictions, Restrictions, Revision};
 use overlay_core::membership;
 use overlayd_kernel::clock::unix_seconds;
@@ -25,9 +26,8 @@ use crate::peers::table::RECALL;
 use crate::peers::wire::RecallRequest;
 use crate::store::{Key, Store, StoreError};
 
-/// The pause between two calls. It doubles from the shortest to the longest.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between two calls.
+const RETRY: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(5) };
 /// How many seconds the manager keeps calling a node that only witnesses know. `node rm` ends the calls to a member.
 const STRANGER_TIMEOUT: u64 = 7 * 24 * 60 * 60;
 
@@ -137,7 +137,7 @@ impl RecallTask {
     pub async fn run(self) {
         let mut recall = Recall::load(&self.store).unwrap_or_default();
         let me = self.credentials.current().identity.node;
-        let mut pause = MIN_RETRY_INTERVAL;
+        let mut pause = RETRY.min;
         while !recall.nodes.is_empty() {
             let intent = Arc::clone(&self.log.watch().borrow());
             let before = recall.nodes.len();
@@ -159,7 +159,7 @@ impl RecallTask {
                 warn!(%error, "cannot store which nodes follow this manager");
             }
             sleep(pause).await;
-            pause = MAX_RETRY_INTERVAL.min(pause * 2);
+            pause = RETRY.after(pause);
         }
     }
 

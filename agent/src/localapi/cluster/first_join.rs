@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use overlay_api::model::ManagerHost;
 use overlay_api::{ApiError, ClusterJoin, ErrorCode};
+use overlay_core::backoff::Backoff;
 use overlay_core::config::{JoinFile, SizeLimit};
+use overlay_core::text::decode_lossy;
 use overlayd_cluster::identity::{Token, TokenError};
 use overlayd_cluster::store::Key;
 use overlayd_kernel::netlink::Netlink;
@@ -18,9 +20,8 @@ use crate::error::internal;
 use crate::files;
 use crate::localapi::Context;
 
-/// The pause after the first failure. It doubles up to the maximum.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(8);
+/// The pause after a failure.
+const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(8) };
 /// The pause before a token is shown again to a manager that has refused it. Managers count wrong tokens, and would lock other
 /// nodes out too.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(60);
@@ -65,12 +66,12 @@ fn managers(context: &Context) -> Vec<ManagerHost> {
         return context.config.join_managers.clone();
     }
     let content = files::read(&context.config.join_token_file, SizeLimit::TOKEN).unwrap_or_default();
-    JoinFile::parse(&String::from_utf8_lossy(&content)).manager.into_iter().collect()
+    JoinFile::parse(&decode_lossy(&content)).manager.into_iter().collect()
 }
 
 async fn join(context: &Context) {
     let mut attempts = Vec::<Attempt>::new();
-    let (mut pause, mut state) = (RETRY_INTERVAL, context.state.clone());
+    let (mut pause, mut state) = (RETRY.min, context.state.clone());
     while context.member().is_err() {
         // The file may arrive later, as a secret of Kubernetes does.
         let managers = managers(context);
@@ -93,7 +94,7 @@ async fn join(context: &Context) {
             }
         }
         tokio::select! {
-            () = sleep(pause) => pause = MAX_RETRY_INTERVAL.min(pause * 2),
+            () = sleep(pause) => pause = RETRY.after(pause),
             _ = state.wait_for(|state| state.member.is_some()) => return,
         }
     }
@@ -162,6 +163,6 @@ pub(super) fn read_token(file: &Path) -> Result<Token, ApiError> {
             .hint("save the output of `overlayctl cluster join-token -q worker` there")
     };
     let content = files::read(file, SizeLimit::TOKEN).map_err(|error| invalid(&error))?;
-    let text = String::from_utf8_lossy(&content);
+    let text = decode_lossy(&content);
     JoinFile::parse(&text).token.parse().map_err(|error: TokenError| invalid(&error))
 }

@@ -42,9 +42,12 @@ fn lists_are_read_as_they_are_published() {
         assert_eq!(import(text, 3).unwrap(), expected, "{text:?}");
         let utf16: Vec<u8> =
             "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
-        assert_eq!(read_list(&decode_list(&utf16)).unwrap().prefixes, expected);
+        assert_eq!(read_list(&crate::text::decode_lossy(&utf16)).unwrap().prefixes, expected);
     }
-    assert_eq!(read_list(&decode_list(b"# caf\xe9\n192.0.2.7")).unwrap().prefixes, expected[..1]);
+    assert_eq!(
+        read_list(&crate::text::decode_lossy(b"# caf\xe9\n192.0.2.7")).unwrap().prefixes,
+        expected[..1]
+    );
     assert_eq!(BanList::from_stored(String::new(), &write_list(&expected)).unwrap().prefixes, expected);
 }
 

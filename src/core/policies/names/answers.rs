@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::backoff::Backoff;
+
 /// The bounds of the time for which an answer counts, whatever its time to live is.
 const MIN_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
-/// The pause after a failure. It doubles with each further one.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a failure.
+const RETRY: Backoff = Backoff { min: Duration::from_secs(2), max: MAX_INTERVAL };
 /// The pause between two questions. Only the first question for a rule's name does not wait for it.
 const PACE: Duration = Duration::from_millis(500);
 /// How many questions are under way at most.
@@ -118,8 +120,7 @@ impl Answers {
         let Some(state) = self.questions.get_mut(question) else { return false };
         let Some(Answer { addresses, ttl }) = answer else {
             let was_urgent = state.is_urgent();
-            state.due =
-                now + RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(state.failures)).min(MAX_INTERVAL);
+            state.due = now + RETRY.pause(state.failures);
             state.failures = state.failures.saturating_add(1);
             return was_urgent;
         };

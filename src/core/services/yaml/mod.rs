@@ -1,7 +1,7 @@
 //! Reads and writes YAML, for stack files and for manifests. Both have the same limits.
 //!
-//! The syntax is Docker's. Docker and Compose use the same parser, so a value of a stack file keeps its meaning if it keeps
-//! its spelling: `2024_01` is a number for both, and `"2024_01"` is a text.
+//! Values mean what they mean to Docker. Docker and Compose use the same parser, so a value of a stack file keeps its meaning
+//! if it keeps its spelling: `2024_01` is a number for both, and `"2024_01"` is a text.
 
 mod error;
 mod lines;

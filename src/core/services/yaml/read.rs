@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, StrInput, StructureStyle, Tag};
+use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, StrInput, StructureStyle, Tag};
 
 use super::error::YamlError;
 use super::lines::{Comma, Lines};
@@ -16,9 +16,6 @@ const MAX_DEPTH: usize = 64;
 const MAX_VALUES: usize = 200_000;
 const MAX_TEXT_BYTES: usize = 4 << 20;
 const MAX_KEY_BYTES: usize = 1024;
-
-/// After each repair, the file is read again. This is how many bytes are read in all.
-const MAX_REREAD_BYTES: usize = 16 << 20;
 
 /// The value of a document, and where its parts stand.
 pub type Document = (Value, Lines);
@@ -54,24 +51,7 @@ enum Dialect {
 }
 
 fn read_as(file: &[u8], dialect: Dialect) -> Result<Vec<Document>, YamlError> {
-    let mut text = source::decode(file)?;
-    let mut reread = 0;
-    loop {
-        let error = match Reader::new(&text, dialect).documents() {
-            Ok(documents) => return Ok(documents),
-            Err(Failure::Content(error)) => return Err(error),
-            Err(Failure::Syntax(error)) => error,
-        };
-        reread += text.len();
-        if reread > MAX_REREAD_BYTES || !source::repair(&mut text, &error) {
-            return Err(YamlError::syntax(error.marker().line(), error.info()));
-        }
-    }
-}
-
-enum Failure {
-    Syntax(ScanError),
-    Content(YamlError),
+    Reader::new(&source::decode(file)?, dialect).documents()
 }
 
 struct Reader<'a> {
@@ -94,7 +74,7 @@ impl<'a> Reader<'a> {
         Self { parser, dialect, line: 1, span: 0..0, anchors: BTreeMap::new(), values: 0, bytes: 0 }
     }
 
-    fn documents(mut self) -> Result<Vec<Document>, Failure> {
+    fn documents(mut self) -> Result<Vec<Document>, YamlError> {
         let mut documents = Vec::new();
         while let Some(event) = self.next_document()? {
             let mut lines = Lines::at(self.line);
@@ -110,7 +90,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the first event of the next document's value.
-    fn next_document(&mut self) -> Result<Option<Event<'a>>, Failure> {
+    fn next_document(&mut self) -> Result<Option<Event<'a>>, YamlError> {
         loop {
             match self.next()? {
                 Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. } => {}
@@ -120,12 +100,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn next(&mut self) -> Result<Event<'a>, Failure> {
+    fn next(&mut self) -> Result<Event<'a>, YamlError> {
         let next = self.parser.next_event().ok_or_else(|| self.invalid("the file ends too early"))?;
         let (event, span) = next.map_err(|error| match error.kind() {
             // The parser looks ahead, so it may reach its own limit before this one is checked.
             ErrorKind::RecursionLimitExceeded => self.too_deep(),
-            _ => Failure::Syntax(error),
+            _ => YamlError::from_parser(&error),
         })?;
         self.line = span.start.line();
         self.span = span.start.index()..span.end.index();
@@ -133,7 +113,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the value that starts with `event`, inside of `depth` lists and mappings.
-    fn value(&mut self, event: Event<'a>, depth: usize, lines: &mut Lines) -> Result<Value, Failure> {
+    fn value(&mut self, event: Event<'a>, depth: usize, lines: &mut Lines) -> Result<Value, YamlError> {
         self.count(event.scalar().map_or(0, |(text, _)| text.len()), depth)?;
         let anchor = event.anchor_id();
         lines.has_anchor = anchor.is_some();
@@ -171,7 +151,7 @@ impl<'a> Reader<'a> {
         style: StructureStyle,
         depth: usize,
         lines: &mut Lines,
-    ) -> Result<Vec<Value>, Failure> {
+    ) -> Result<Vec<Value>, YamlError> {
         let mut items = Vec::new();
         // Where the item before ends, if a comma has ended it.
         let mut former_end = None;
@@ -190,7 +170,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn mapping(&mut self, depth: usize, lines: &mut Lines) -> Result<Map, Failure> {
+    fn mapping(&mut self, depth: usize, lines: &mut Lines) -> Result<Map, YamlError> {
         let mut map = Map::new();
         let mut merged = Map::new();
         let mut merged_lines = Lines::default();
@@ -223,7 +203,7 @@ impl<'a> Reader<'a> {
         Ok(merged)
     }
 
-    fn key(&mut self, event: Event<'a>, depth: usize) -> Result<String, Failure> {
+    fn key(&mut self, event: Event<'a>, depth: usize) -> Result<String, YamlError> {
         match self.value(event, depth, &mut Lines::default())? {
             Value::Text(key) | Value::Literal(key) if key.len() <= MAX_KEY_BYTES => Ok(key),
             _ => Err(self.invalid(&format!("a key must be a text of at most {MAX_KEY_BYTES} bytes"))),
@@ -231,7 +211,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds the entries that follow `<<`. Of several mappings, the first one wins.
-    fn merge(&self, sources: Value, merged: &mut Map) -> Result<(), Failure> {
+    fn merge(&self, sources: Value, merged: &mut Map) -> Result<(), YamlError> {
         let sources = if let Value::List(sources) = sources { sources } else { vec![sources] };
         for source in sources {
             let Value::Map(source) = source else { return Err(self.invalid("<< merges only mappings")) };
@@ -242,7 +222,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn count_copy(&mut self, value: &Value, depth: usize) -> Result<(), Failure> {
+    fn count_copy(&mut self, value: &Value, depth: usize) -> Result<(), YamlError> {
         match value {
             Value::Null => self.count(0, depth),
             Value::Literal(text) | Value::Text(text) => self.count(text.len(), depth),
@@ -261,7 +241,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Counts one value with so many bytes of text.
-    fn count(&mut self, bytes: usize, depth: usize) -> Result<(), Failure> {
+    fn count(&mut self, bytes: usize, depth: usize) -> Result<(), YamlError> {
         self.values += 1;
         self.bytes += bytes;
         if depth > MAX_DEPTH {
@@ -275,19 +255,19 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn too_deep(&self) -> Failure {
+    fn too_deep(&self) -> YamlError {
         self.too_much(&format!("{MAX_DEPTH} levels of lists and mappings"))
     }
 
-    fn too_much(&self, limit: &str) -> Failure {
+    fn too_much(&self, limit: &str) -> YamlError {
         let cause = format!("line {}: the file has more than {limit}", self.line);
         let hint =
             "an alias counts with all that it stands for; remove what is not needed, or split the file";
-        Failure::Content(YamlError::new(cause, hint))
+        YamlError::new(cause, hint)
     }
 
-    fn invalid(&self, cause: &str) -> Failure {
-        Failure::Content(YamlError::syntax(self.line, cause))
+    fn invalid(&self, cause: &str) -> YamlError {
+        YamlError::syntax(self.line, cause)
     }
 }
 

@@ -26,17 +26,25 @@ fn the_way_an_editor_saves_a_file_changes_nothing() {
 
 #[test]
 fn what_only_docker_reads_is_read() {
-    for (lax, strict) in [
-        ("a: 'b'#c\nd: [e]#f", "{a: b, d: [e]}"),
-        ("a: [-, b, -]", "a: ['-', b, '-']"),
-        ("a:\n  b: [\n\tc, # d\n\te\n\t]", "a: {b: [c, e]}"),
-        ("a:\n  b: [c,\nd]\n  e: 'f\ng'", "a: {b: [c, d], e: f g}"),
-        ("a: |\n  b", "a: b"),
-    ] {
+    for (lax, strict) in [("a:\n  b: [c,\nd]\n  e: 'f\ng'", "a: {b: [c, d], e: f g}"), ("a: |\n  b", "a: b")]
+    {
         assert_eq!(value(lax), value(strict), "{lax}");
     }
     for wrong in ["a:\n\tb: c", "a: b\na: c", "a: *b", "a: &b [*b]", "<<: a", "[a]: b"] {
         assert!(read(wrong.as_bytes()).unwrap_err().to_string().starts_with("line "), "{wrong}");
+    }
+}
+
+#[test]
+fn a_slip_that_docker_overlooks_is_refused_with_its_line_and_a_hint_that_works() {
+    for (slip, hint, mended) in [
+        ("a:\n  b: 'c'#d", "space before the #", "a:\n  b: 'c' #d"),
+        ("a:\n  b: [cat, -]", "dash in quotes", "a:\n  b: [cat, \"-\"]"),
+        ("a: [\n\tb]", "with spaces", "a: [\n  b]"),
+    ] {
+        let error = read(slip.as_bytes()).unwrap_err();
+        assert!(error.cause.starts_with("line 2: ") && error.hint.unwrap().contains(hint), "{error:?}");
+        value(mended);
     }
 }
 

@@ -1,7 +1,7 @@
 //! `overlayctl cluster backup` and `restore`
 
 use std::fs::{File, Permissions};
-use std::io::{Read as _, Write};
+use std::io::Write;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -18,9 +18,6 @@ use crate::error::{Error, failure};
 use crate::files;
 use crate::output::json;
 use crate::system;
-
-/// Editors on Windows add this.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
@@ -92,11 +89,8 @@ pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) 
 /// Another kind of file is refused at its first wrong byte.
 fn read(file: &Path) -> Result<Backup, Error> {
     let unreadable = |source| files::read_error(file, source);
-    let mut source = files::open(file, SizeLimit::BACKUP).map_err(unreadable)?;
-    let mut start = Vec::new();
-    (&mut source).take(BYTE_ORDER_MARK.len() as u64).read_to_end(&mut start).map_err(unreadable)?;
-    let start = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start);
-    serde_json::from_reader(start.chain(source)).map_err(|error| match error.is_io() {
+    let source = files::open(file, SizeLimit::BACKUP).map_err(unreadable)?;
+    serde_json::from_reader(source).map_err(|error| match error.is_io() {
         true => unreadable(error.into()),
         false => Error::InvalidBackup { file: files::name(file), cause: shorten(&error.to_string(), 200) },
     })

@@ -1,6 +1,6 @@
 //! `overlayctl cluster join`
 
-use std::io::{Read as _, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -155,15 +155,7 @@ fn token(args: &JoinArgs) -> Result<String, Error> {
         (Some(token), _) if token != "-" => return Ok(token.clone()),
         (_, file) => file.as_deref().unwrap_or(Path::new("-")),
     };
-    let mut content = Vec::new();
-    files::open(file, SizeLimit::TOKEN)
-        .and_then(|mut source| source.read_to_end(&mut content))
-        .map_err(|source| files::read_error(file, source))?;
-    match String::from_utf8_lossy(&content)
-        .trim_start_matches('\u{feff}')
-        .split_whitespace()
-        .collect::<Vec<_>>()[..]
-    {
+    match files::read_text(file, SizeLimit::TOKEN)?.split_whitespace().collect::<Vec<_>>()[..] {
         [token] => Ok(token.to_owned()),
         _ => Err(ApiError::new(
             ErrorCode::Invalid,

@@ -71,7 +71,7 @@ fn in_files(
             unread.push(file);
             continue;
         };
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim_start);
+        let lines = text.lines().map(str::trim_start);
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (name, value) = line.split_once('=').unwrap_or((line, ""));
             variables.insert(name.to_owned(), !value.is_empty() || conversion.has_value(name));

@@ -32,7 +32,7 @@ services:
 
           echo '#' "a: b"
         fi
-    command: [cat, -]#no space
+    command: [cat, '-'] # a comment
   words:
     image: busybox
     entrypoint: sh -c 'a; b' "c\"d" e\ f "" # a comment of YAML
