@@ -17,17 +17,19 @@ pub fn replace(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Resu
     persist(&mut Builder::new(), path, mode, write)
 }
 
-/// As [`replace`], for a file with secrets. The temporary file gets the name of `partial`, so that the caller can find
-/// and remove what a crash has left.
+/// As [`replace`], for a file that has one writer. The temporary file is `partial`, in the same directory. So the next
+/// call removes what a crash has left, and a caller can find it if it has secrets.
 ///
 /// # Errors
-/// As [`replace`], or `partial` exists.
-pub fn replace_private(
-    path: &Path,
+/// As for [`replace`].
+pub fn replace_via(
     partial: &Path,
+    path: &Path,
+    mode: u32,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    persist(Builder::new().prefix(partial.file_name().unwrap_or_default()).rand_bytes(0), path, 0o600, write)
+    remove(partial)?;
+    persist(Builder::new().prefix(partial.file_name().unwrap_or_default()).rand_bytes(0), path, mode, write)
 }
 
 fn persist(
@@ -100,7 +102,8 @@ mod tests {
             assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o600);
             Ok(())
         };
-        replace_private(&path, &partial, write).unwrap();
+        fs::write(&partial, "left by a crash").unwrap();
+        replace_via(&partial, &path, 0o600, write).unwrap();
         assert_eq!(names(dir.path()), ["keys.copy"]);
     }
 }

@@ -40,7 +40,9 @@ impl Devices {
     pub(super) fn save(&self, file: &Path) -> io::Result<()> {
         let sets = self.closed.iter().chain([&self.raised]).map(|set| Vec::from_iter(set.clone()).join(" "));
         let text: String = iter::once(network_stack()?).chain(sets).map(|line| line + "\n").collect();
-        overlay_files::replace(file, 0o666, |file| file.write_all(text.as_bytes()))
+        overlay_files::replace_via(&file.with_added_extension("new"), file, 0o666, |file| {
+            file.write_all(text.as_bytes())
+        })
     }
 }
 

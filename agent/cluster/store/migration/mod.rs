@@ -19,7 +19,7 @@ use std::io;
 use std::path::Path;
 
 use overlay_core::cluster::codec;
-use overlay_files::replace_private;
+use overlay_files::replace_via;
 use tracing::{error, info};
 
 use self::compat::format1;
@@ -99,11 +99,13 @@ fn check_format(
 
 fn replace(old: &Original, format: u8, new: &Contents) -> Result<(), StoreError> {
     let (path, copy, partial) = (&old.path, copy_of(&old.path, format), partial(&old.path));
-    remove_if_exists(&partial)?;
-    let replaced = replace_private(&copy, &partial, |file| io::copy(&mut File::open(path)?, file).map(drop))
-        .and_then(|()| {
-            replace_private(path, &partial, |file| new.write(file.try_clone()?).map_err(io::Error::other))
-        });
+    let replaced =
+        replace_via(&partial, &copy, 0o600, |file| io::copy(&mut File::open(path)?, file).map(drop))
+            .and_then(|()| {
+                replace_via(&partial, path, 0o600, |file| {
+                    new.write(file.try_clone()?).map_err(io::Error::other)
+                })
+            });
     if let Err(error) = replaced {
         let cause = format!("cannot migrate it from format {format}: {error}");
         return Err(StoreError::Io { path: path.clone(), cause });
