@@ -7,6 +7,7 @@
 //! | `site` | the lab, its servers and its clients |
 //! | `steps` | the commands and faults, with one file for each feature |
 //! | `checks` | the comparison of the two |
+//! | `tally` | how much the model has demanded |
 //! | `shape`, `history` | the cluster at the start; a failure's steps, and how they are shrunk |
 
 mod checks;
@@ -16,6 +17,7 @@ mod model;
 mod shape;
 mod site;
 mod steps;
+mod tally;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +26,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 pub use history::History;
 use overlay_harness::Lab;
+pub use tally::Tally;
 
 use self::checks::{Broken, Watch};
 use self::dice::Dice;
@@ -45,6 +48,8 @@ pub enum Ending {
 pub struct Report {
     /// The steps that have run, including one that has failed.
     pub history: History,
+    /// What the model has demanded.
+    pub tally: Tally,
     /// The first fault that was found.
     pub result: Result<()>,
 }
@@ -76,10 +81,10 @@ pub fn draw(seed: u64, steps: usize, ending: Ending, progress: &dyn Fn(&str)) ->
 }
 
 /// Runs a history again, and skips the steps that are not possible. It calls `progress` with each line that it runs.
-pub fn replay(history: &History, progress: &dyn Fn(&str)) -> Report {
+pub fn replay(history: &History, ending: Ending, progress: &dyn Fn(&str)) -> Report {
     let mut lines = history.lines.iter().cloned();
     let next = |model: &Model| lines.find(|line| line.as_ref().is_none_or(|step| step.is_possible(model)));
-    run(history.shape.clone(), next, Ending::Silent, progress)
+    run(history.shape.clone(), next, ending, progress)
 }
 
 /// Runs the lines that `next` returns, in a new lab.
@@ -91,26 +96,27 @@ fn run(
 ) -> Report {
     let mut history = History { shape, lines: Vec::new() };
     progress(history.to_string().trim_end());
-    let began = Instant::now();
+    let (began, mut tally) = (Instant::now(), Tally::default());
     let note = |line: &str| progress(&format!("{:5.0} s  {line}", began.elapsed().as_secs_f32()));
     let result = Lab::try_run(history.shape.topology(), |lab| {
-        let site = Site::new(lab)?;
-        let model = history.shape.form_cluster(&site).context("the cluster cannot be formed")?;
+        let mut site = Site::new(lab)?;
+        let model = history.shape.form_cluster(&mut site).context("the cluster cannot be formed")?;
         let mut cluster = Cluster { site, model };
-        let mut result = run_bursts(&mut cluster, next, &mut history.lines, &note);
+        let mut result = run_bursts(&mut cluster, next, &mut history.lines, &mut tally, &note);
         if result.is_ok() && ending == Ending::Silent {
             note("# waiting until doctor has forgotten the storm");
             result = checks::wait_for_silence(&cluster.site, &cluster.model);
         }
         result.inspect_err(|_| lab.save_evidence())
     });
-    Report { history, result }
+    Report { history, tally, result }
 }
 
 fn run_bursts(
     cluster: &mut Cluster<'_>,
     mut next: impl FnMut(&Model) -> Option<Option<Step>>,
     lines: &mut Vec<Option<Step>>,
+    tally: &mut Tally,
     progress: &dyn Fn(&str),
 ) -> Result<()> {
     // The samples of the checks have dice of their own, so that they do not change which steps a seed draws.
@@ -123,14 +129,19 @@ fn run_bursts(
         progress(&history::line(step));
         lines.push(step.cloned());
         if let Some(step) = step {
+            cluster.note_time();
             step.run(cluster)?;
             watch.judge(cluster)?;
             watch.update(cluster, cluster.model.probes())?;
+            cluster.model.note_harm();
+            tally.count_step(&cluster.model);
             continue;
         }
         cluster.heal()?;
         checks::wait_until_whole(cluster, &watch, &mut dice, progress)?;
+        let sessions = watch.fates(&cluster.model);
         cluster.model.settle();
+        tally.count_burst(&cluster.model, sessions);
         drop(watch);
         if line.is_none() {
             return Ok(());

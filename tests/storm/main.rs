@@ -8,10 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use overlay_harness::binaries;
-use overlay_storm::{Ending, History, Report};
+use overlay_storm::{Ending, History, Report, Tally};
 
 /// A cluster gets about so many steps. A longer run takes further seeds, and so further shapes.
 const STEPS_OF_A_SEED: usize = 100;
+
+/// The floors hold for a seed with at least so many steps. A shorter one may end before its cluster has anything to check.
+const STEPS_FOR_FLOORS: usize = 60;
 
 #[derive(Parser)]
 struct Options {
@@ -51,15 +54,21 @@ fn run(options: &Options) -> Result<bool> {
             )
         })?;
         let name = format!("replay-{}", file.file_stem().unwrap_or_default().display());
-        return conclude(&name, &named(&name, || overlay_storm::replay(&history, &print))?, options);
+        return conclude(
+            &name,
+            &named(&name, || overlay_storm::replay(&history, Ending::Silent, &print))?,
+            options,
+        );
     }
     let (began, mut steps, mut failed) = (Instant::now(), 0, Vec::new());
+    let mut tally = Tally::default();
     for seed in (0..).map(|offset| options.seed.wrapping_add(offset)) {
         println!("seed {seed}, after {steps} of {} steps", options.steps);
         let (name, length) = (format!("seed-{seed}"), STEPS_OF_A_SEED.min(options.steps - steps));
         let report = named(&name, || overlay_storm::draw(seed, length, Ending::Silent, &print))?;
         steps += report.history.steps().max(1);
-        if !conclude(&name, &report, options)? {
+        tally += report.tally;
+        if !conclude(&name, &report, options)? || !has_checked_enough(&name, &report) {
             failed.push(seed);
         }
         if steps >= options.steps {
@@ -71,8 +80,15 @@ fn run(options: &Options) -> Result<bool> {
     } else {
         format!("these seeds have failed: {failed:?}")
     };
+    print!("all seeds together:\n{tally}");
     println!("{steps} steps in {} minutes; {verdict}", began.elapsed().as_secs() / 60);
     Ok(failed.is_empty())
+}
+
+/// Returns whether a seed has reached the floors. A history that has not is of no use for a replay, and is not shrunk.
+fn has_checked_enough(name: &str, report: &Report) -> bool {
+    report.history.steps() < STEPS_FOR_FLOORS
+        || report.tally.check_floors().inspect_err(|error| println!("error: {name}: {error}")).is_ok()
 }
 
 fn read(file: &Path) -> Result<History> {
@@ -89,6 +105,7 @@ fn named(name: &str, storm: impl FnOnce() -> Report + Send) -> Result<Report> {
 
 /// Returns whether the storm has passed. Otherwise it saves, shrinks and prints the history.
 fn conclude(name: &str, report: &Report, options: &Options) -> Result<bool> {
+    print!("{}", report.tally);
     let Err(error) = &report.result else { return Ok(true) };
     let folder = binaries::target()?.join("storm");
     fs::create_dir_all(&folder)?;
@@ -102,7 +119,7 @@ fn conclude(name: &str, report: &Report, options: &Options) -> Result<bool> {
         Instant::now() + Duration::from_secs(options.shrink.saturating_mul(60).min(u32::MAX.into()));
     let shrunk = report.history.clone().shrink(|shorter| {
         (Instant::now() < deadline).then(|| {
-            let again = named("shrinking", || overlay_storm::replay(shorter, &|_| ()));
+            let again = named("shrinking", || overlay_storm::replay(shorter, Ending::Silent, &|_| ()));
             let fails = again.is_ok_and(|again| again.fails_like(report));
             println!(
                 "shrinking: {} steps {}",

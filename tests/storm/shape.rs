@@ -2,18 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::time::Instant;
 
 use anyhow::Result;
+use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Topology, release};
 use serde::{Deserialize, Serialize};
 
 use crate::dice::Dice;
-use crate::model::{Config, Host, Member, Model};
+use crate::model::{Config, Host, LEVEL, Member, Model};
 use crate::site::Site;
 use crate::steps::join;
 
-/// The last release, and its level.
-const LAST_RELEASE: (&str, u8) = ("eb28f16", 7);
+/// The commit of the last release.
+const LAST_RELEASE: &str = "eb28f16";
 
 /// The first line of a history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +26,7 @@ pub(crate) struct Shape {
     /// Whether the nodes advertise IPv6 addresses. Containers and clients always use both families.
     over_ipv6: bool,
     is_encrypted: bool,
-    /// Whether the cluster has the level of the last release, as after an upgrade.
+    /// Whether the last release has created the cluster, which keeps that release's level until a step raises it.
     is_upgraded: bool,
     /// A permanent worker with the agent of the last release.
     older_node: Option<Host>,
@@ -43,22 +45,30 @@ impl Shape {
             ephemeral: workers.filter(|_| !dice.one_in(3)).collect(),
             over_ipv6: dice.one_in(3),
             is_encrypted: dice.one_in(3),
-            is_upgraded: older_node.is_some() || dice.one_in(2),
+            is_upgraded: dice.one_in(4) || older_node.is_some(),
             older_node,
             routes_directly: dice.one_in(2),
         }
     }
 
+    /// Whether the storm needs the programs of the last release.
+    const fn needs_last_release(&self) -> bool {
+        self.is_upgraded || self.older_node.is_some()
+    }
+
     pub(crate) fn topology(&self) -> Topology {
-        let topology = Topology::of(Host::ALL.len() as u8).without_capture();
+        let topology = Topology::of(Host::ALL.len() as u8 + 1).without_capture();
         if self.over_ipv6 { topology.over_ipv6() } else { topology }
     }
 
     /// Starts the agents, forms the cluster, and returns its model.
-    pub(crate) fn form_cluster(&self, site: &Site<'_>) -> Result<Model> {
-        let (commit, level) = LAST_RELEASE;
-        if let Some(host) = self.older_node {
-            site.node(host).install(release(commit)?.join("overlayd"));
+    pub(crate) fn form_cluster(&self, site: &mut Site<'_>) -> Result<Model> {
+        if self.needs_last_release() {
+            let folder = release(LAST_RELEASE)?;
+            self.older_node
+                .into_iter()
+                .chain([Host::N1])
+                .try_for_each(|host| site.install(host, Some(&folder)))?;
         }
         for host in Host::ALL {
             let node = site.node(host);
@@ -71,23 +81,28 @@ impl Shape {
             node.start()?;
         }
         let encrypt = if self.is_encrypted { "--encrypt" } else { "" };
-        // With `--image-labels warn`, a cluster begins at a low level.
-        let options = if self.is_upgraded { "--image-labels warn" } else { "" };
-        let address = site.node(Host::N1).addr();
-        site.ctl(Host::N1, &format!("cluster init --advertise-addr {address} {encrypt} {options}"))?;
-        if self.is_upgraded {
-            site.ctl(Host::N1, &format!("cluster update --level {level}"))?;
+        let first = site.node(Host::N1);
+        site.ctl(Host::N1, &format!("cluster init --advertise-addr {} {encrypt}", first.addr()))?;
+        let member = |host| Member::new((host as usize) < self.managers, self.ephemeral.contains(&host));
+        if let Some(host) = self.older_node {
+            join(site, host, member(host), Host::N1)?;
         }
-        let mut config = Config { is_encrypted: self.is_encrypted, ..Config::default() };
-        for host in Host::ALL {
-            let member = Member::new((host as usize) < self.managers, self.ephemeral.contains(&host));
-            if host != Host::N1 {
-                join(site, host, member, Host::N1)?;
-            }
-            config.members.insert(host, member);
+        // With `AGENTS`, today's programs are those of a release too.
+        let is_raised = first.status()?.level.is_some_and(|level| level.0 == LEVEL);
+        if self.needs_last_release() {
+            first.stop()?;
+            site.install(Host::N1, None)?;
+            first.start()?;
+            first.wait_ready(READY_TIMEOUT)?;
         }
-        let mut model = Model::new(config, self.older_node);
+        for host in Host::ALL.into_iter().skip(1).filter(|host| Some(*host) != self.older_node) {
+            join(site, host, member(host), Host::N1)?;
+        }
+        let members = Host::ALL.map(|host| (host, member(host))).into();
+        let config = Config { members, is_encrypted: self.is_encrypted, ..Config::default() };
+        let mut model = Model::new(config, self.older_node, Instant::now());
         model.is_over_ipv6 = self.over_ipv6;
+        model.is_raised = is_raised.into();
         Ok(model)
     }
 }

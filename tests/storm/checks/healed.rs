@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use overlay_harness::dns::DnsClient;
 
-use super::watch::judge_arrivals;
-use super::{Broken, Watch, doctor, leftovers, members, report};
+use super::watch::{judge_arrivals, read_holders};
+use super::{Broken, Watch, doctor, leftovers, members, options, report};
 use crate::dice::Dice;
-use crate::model::{Answer, Client, Family, Floating, Host, Model, Target};
+use crate::model::{Answer, Client, Family, Floating, Model, Target};
 use crate::site::{Site, router};
 use crate::steps::Cluster;
 
@@ -32,6 +32,7 @@ pub(crate) fn wait_until_whole(
 ) -> Result<()> {
     let (deadline, mut reported) = (Instant::now() + HEAL_TIMEOUT, Instant::now());
     loop {
+        cluster.note_time();
         let result = members::check(cluster).and_then(|()| compare(cluster, watch, dice));
         watch.judge(cluster)?;
         match result {
@@ -57,6 +58,7 @@ fn compare(cluster: &Cluster<'_>, watch: &Watch, dice: &mut Dice) -> Result<()> 
     check_packets(site, model)?;
     watch.check_sessions(&cluster.model)?;
     check_names(site, model).context(Broken::Name)?;
+    options::check(site, model)?;
     leftovers::check(site, model)?;
     check_verdicts(site, model, dice).context(Broken::PolicyCheck)?;
     doctor::check(site, model)
@@ -81,19 +83,15 @@ fn check_packets(site: &Site<'_>, model: &Model) -> Result<()> {
 /// Checks that all members name the same holders, that these may have the address, and that the router has been told.
 fn check_holders(site: &Site<'_>, model: &Model) -> Result<()> {
     let config = model.config();
-    let lists: Vec<_> = model.members().map(|host| site.json(host, "address ls")).collect::<Result<_>>()?;
+    let lists: Vec<_> = model.members().map(|host| read_holders(site, host)).collect::<Result<_>>()?;
     for address in Floating::ALL {
         let mut views = BTreeSet::new();
-        for rows in &lists {
-            let row =
-                rows.as_array().into_iter().flatten().find(|row| row["name"] == address.to_string().as_str());
+        for holders in lists.iter().map(|list| list.get(&address)) {
             ensure!(
-                row.is_some() == config.addresses.contains_key(&address),
-                "a node lists {address} as {row:?}"
+                holders.is_some() == config.addresses.contains_key(&address),
+                "a node lists {address} on {holders:?}"
             );
-            views.insert(
-                row.map_or(Ok(BTreeSet::<Host>::new()), |row| serde_json::from_value(row["nodes"].clone()))?,
-            );
+            views.insert(holders.cloned().unwrap_or_default());
         }
         ensure!(views.len() == 1, "the nodes disagree about {address}: {views:?}");
         let (holders, eligible) = (views.pop_first().unwrap_or_default(), config.eligible_holders(address));
@@ -159,11 +157,14 @@ fn check_verdicts(site: &Site<'_>, model: &Model, dice: &mut Dice) -> Result<()>
     for (probe, is_allowed) in
         [to_ports, inside].into_iter().flat_map(|all| dice.sample(all, POLICY_CHECKS)).collect::<Vec<_>>()
     {
-        let host = dice.choose(model.members()).context("no member")?;
+        let host = dice
+            .choose(model.members().filter(|host| model.older_node != Some(*host)))
+            .context("no member")?;
         let from = match probe.client {
             Client::Container(id) => id.to_string(),
             Client::Host(_) => "host".to_owned(),
             Client::Visitor(visitor) => visitor.addresses().get(probe.family).to_string(),
+            Client::Bridged | Client::Forger => continue,
         };
         let to = format!("{}/{}", model.destination(probe), probe.protocol);
         let output = site.node(host).ctl_output(&["policy", "check", &from, &to, "--format", "json"])?;

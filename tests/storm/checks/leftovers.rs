@@ -11,15 +11,15 @@ use serde_json::Value;
 
 use super::{Broken, report};
 use crate::model::{Addresses, Family, Floating, Host, Model, NetworkName, ServiceName};
-use crate::site::Site;
+use crate::site::{BRIDGE_PORT, Site};
 
 /// The hash maps that the agent fills with the addresses of endpoints, services and floating IPs.
 const MAPS_WITH_ADDRESSES: [&str; 4] = ["ENDPOINTS", "NEIGHBOURS", "VIPS", "FLOATING"];
 
-/// Checks all members.
+/// Checks all members of this release. An upgrade does not promise that the last release cleans up.
 pub(super) fn check(site: &Site<'_>, model: &Model) -> Result<()> {
     let mut faults = Vec::new();
-    for host in model.members() {
+    for host in model.members().filter(|host| model.older_node != Some(*host)) {
         let node = site.node(host);
         let found = in_host(node, model, host)?.into_iter().chain(in_maps(node, model, host)?);
         faults.extend(found.map(|fault| format!("{host} {fault}")));
@@ -41,8 +41,9 @@ fn in_host(node: &Node, model: &Model, host: Host) -> Result<Vec<String>> {
     let lines = state.lines().filter(|line| traces.iter().any(|trace| line.contains(trace)));
     let mut faults: Vec<_> = lines.map(|line| format!("has `{}`", line.trim())).collect();
     let veths = node.netns().ip("-oneline link show type veth")?;
-    let to_containers =
-        veths.lines().filter(|line| line.contains("link-netns") && !line.contains(" eth0@")).count();
+    let is_own =
+        |line: &str| ["eth0", BRIDGE_PORT].iter().any(|device| line.contains(&format!(" {device}@")));
+    let to_containers = veths.lines().filter(|line| line.contains("link-netns") && !is_own(line)).count();
     let containers = model.present().filter(|container| container.host == host).count();
     if to_containers != containers {
         faults.push(format!("has {to_containers} devices for {containers} containers"));

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::Broken;
-use crate::model::{Host, LockedOut, Member};
+use crate::model::{Answer, Host, LEVEL, LockedOut, Member};
 use crate::steps::Cluster;
 
 /// What an ephemeral worker logs when no manager lets it return, and when one has.
@@ -40,6 +40,12 @@ fn compare(cluster: &mut Cluster<'_>) -> Result<()> {
             "encryption is {:?} on {host}\n{}",
             status.encryption,
             cluster.site.ctl(manager, "cluster encryption")?
+        );
+        let level = status.level.map_or(0, |level| level.0);
+        let is_raised = cluster.model.is_raised;
+        ensure!(
+            level == LEVEL && is_raised != Answer::No || level == LEVEL - 1 && is_raised != Answer::Yes,
+            "{host} is at level {level}"
         );
         versions.insert(status.intent_version);
     }

@@ -5,6 +5,7 @@
 //! | [`watch`] | at all times | that nothing passes that is denied or in clear, that sessions go on, and who announces by BGP |
 //! | [`healed`] | after each burst | reachability, source addresses, names, holders and `policy check` |
 //! | [`members`] | after each burst | what the managers say of each node |
+//! | [`options`] | after each burst | that services have their options |
 //! | [`leftovers`] | after each burst | that the kernels have nothing of what was removed |
 //! | [`doctor`] | after each burst | that `doctor` finds only what the operator has caused |
 
@@ -12,10 +13,13 @@ mod doctor;
 mod healed;
 mod leftovers;
 mod members;
+mod options;
 mod watch;
 
 use std::fmt;
 
+#[cfg(test)]
+pub(crate) use doctor::is_explained;
 pub(crate) use doctor::wait_for_silence;
 pub(crate) use healed::wait_until_whole;
 pub(crate) use watch::Watch;
@@ -31,6 +35,7 @@ pub(crate) enum Broken {
     Membership,
     Reachability,
     Name,
+    Option,
     PolicyCheck,
     Leftover,
     Doctor,
@@ -47,6 +52,7 @@ impl fmt::Display for Broken {
             Self::Membership => "the nodes are not as the operator has left them",
             Self::Reachability => "something does not pass that is allowed",
             Self::Name => "a name leads to wrong addresses",
+            Self::Option => "a service has other options than it was given",
             Self::PolicyCheck => "`policy check` disagrees with the packets",
             Self::Leftover => "a kernel has something that was removed",
             Self::Doctor => "`doctor` has a finding",

@@ -1,17 +1,18 @@
 //! What must hold at all times. A thread keeps sending probes, and each step ends with a judgement of what has arrived.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use overlay_harness::{Netns, eventually};
+use serde::Deserialize;
 
 use super::{Broken, report};
 use crate::dice::Dice;
-use crate::model::{Answer, Family, Fate, Floating, Host, Model, Probe, Protocol, Server, Target};
-use crate::site::{Arrival, Route, Session, Traffic, router};
+use crate::model::{Answer, Client, Family, Fate, Floating, Host, Model, Probe, Protocol, Server, Target};
+use crate::site::{Arrival, Route, Session, Site, Traffic, router};
 use crate::steps::Cluster;
 
 /// The sessions of a burst, for each kind of target.
@@ -54,8 +55,9 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Opens sessions in a whole cluster, and starts the thread.
-    pub(crate) fn start(cluster: &Cluster<'_>, dice: &mut Dice) -> Result<Self> {
+    pub(crate) fn start(cluster: &mut Cluster<'_>, dice: &mut Dice) -> Result<Self> {
         let site = &cluster.site;
+        cluster.model.holders = read_holders(site, cluster.model.config().managers()[0])?;
         let ((orders, received), (seen, sightings)) = (mpsc::channel(), mpsc::channel());
         let (traffic, hosts, router) = (site.traffic.clone(), site.hosts(), site.external.router().clone());
         let announcers = router::bgp_announcers(&hosts);
@@ -79,7 +81,9 @@ impl Watch {
     }
 
     /// Judges all that has happened since the last call.
-    pub(crate) fn judge(&self, Cluster { site, model }: &Cluster<'_>) -> Result<()> {
+    pub(crate) fn judge(&self, cluster: &mut Cluster<'_>) -> Result<()> {
+        cluster.note_time();
+        let Cluster { site, model } = &*cluster;
         if Host::ALL.into_iter().all(|host| model.at(host, |config| config.is_encrypted) == Answer::Yes) {
             let packets = site.packets_in_clear()? - self.in_clear;
             report(Broken::Encryption, (packets > 0).then(|| format!("{packets} have passed the switch")))?;
@@ -94,10 +98,13 @@ impl Watch {
         judge_arrivals(model, &arrivals)?;
         let fault = |(session, server): &(Session, Server)| {
             let fate = model.fate(session.probe, *server);
-            let arrival = session.arrival().filter(|_| fate != Fate::MayEnd)?;
-            let what = match session.error() {
-                Some(error) => format!("has ended: {error}"),
-                None if arrival.server != *server => format!("has moved to {}", arrival.server),
+            // The model does not know yet how long a fault has lasted beyond its own time.
+            let what = match session.end().filter(|(_, at)| *at <= model.now) {
+                Some((how, _)) if fate != Fate::MayEnd => how,
+                Some((how, at)) => {
+                    let left = model.end_of_grace(session.probe, *server)?.checked_duration_since(at)?;
+                    format!("{how}, with {left:.1?} of its grace period left")
+                }
                 None if fate == Fate::Flows && session.longest_gap() > MAX_GAP => {
                     format!("has stalled for {:.0?}", session.longest_gap())
                 }
@@ -106,6 +113,14 @@ impl Watch {
             Some(format!("{} to {server} {what}", session.probe))
         };
         report(Broken::Session, self.sessions.iter().filter_map(fault))
+    }
+
+    /// The fate of each session, and whether a load balancer has led it.
+    pub(crate) fn fates(&self, model: &Model) -> Vec<(Fate, bool)> {
+        let fate = |(Session { probe, .. }, server): &(Session, Server)| {
+            (model.fate(*probe, *server), !matches!(probe.target, Target::Container(_) | Target::Partner))
+        };
+        self.sessions.iter().map(fate).collect()
     }
 
     /// Checks that the sessions have continued that must, and that those have ended which are denied by now.
@@ -119,6 +134,14 @@ impl Watch {
             is_denied.then(|| format!("the open session {} still reaches {}", session.probe, arrival.server))
         };
         report(Broken::Denial, self.sessions.iter().filter_map(is_heard))?;
+        let is_left_open = |(session, server): &&(Session, Server)| {
+            burst.is_reset(session.probe, *server) && session.end().is_none()
+        };
+        let open = self.sessions.iter().filter(is_left_open);
+        report(
+            Broken::Denial,
+            open.map(|(session, _)| format!("`unexpose` has left {} open", session.probe)),
+        )?;
         let is_silent = |(session, server): &&(Session, Server)| {
             burst.fate(session.probe, *server) != Fate::MayEnd
                 && session.silence().is_none_or(|silence| silence > RECENT)
@@ -148,6 +171,17 @@ impl Watch {
     }
 }
 
+/// Asks a node which hosts have each floating IP.
+pub(super) fn read_holders(site: &Site<'_>, host: Host) -> Result<BTreeMap<Floating, BTreeSet<Host>>> {
+    #[derive(Deserialize)]
+    struct Row {
+        name: Floating,
+        nodes: BTreeSet<Host>,
+    }
+    let rows: Vec<Row> = serde_json::from_value(site.json(host, "address ls")?)?;
+    Ok(rows.into_iter().map(|row| (row.name, row.nodes)).collect())
+}
+
 /// Checks that each packet that has arrived was allowed to, and has had the right source address.
 pub(super) fn judge_arrivals(model: &Model, arrivals: &[(Probe, Arrival)]) -> Result<()> {
     let denied =
@@ -166,6 +200,7 @@ fn open_sessions(cluster: &Cluster<'_>, dice: &mut Dice) -> Result<Vec<(Session,
     let Cluster { site, model } = cluster;
     let mut working: Vec<_> = model.probes().into_iter().filter(|probe| model.must_answer(*probe)).collect();
     let kind = |probe: &Probe| match probe.target {
+        Target::Container(_) | Target::Vip(..) if !matches!(probe.client, Client::Container(_)) => 5,
         Target::Container(_) => 0,
         Target::Vip(..) => 1,
         Target::Port(..) => 2,

@@ -59,6 +59,15 @@ pub(crate) struct Service {
     pub(crate) affinity: bool,
     pub(crate) egress: Option<Floating>,
     pub(crate) constraint: Option<Constraint>,
+    /// Whether it has limits on its bandwidth, which the probes stay far below.
+    #[serde(default)]
+    pub(crate) is_limited: bool,
+    /// Whether it has a long `--reset-after`. That stays as it was when the service was created.
+    #[serde(default)]
+    pub(crate) is_patient: bool,
+    /// Whether commands set its bandwidth, its egress IP and its virtual addresses by their labels, and not by their flags.
+    #[serde(default)]
+    pub(crate) by_label: bool,
 }
 
 /// Whether all nodes open a published port, or only those with a backend.

@@ -34,7 +34,7 @@ impl Model {
             let vip = (name.vip(asker.network).get(Family::V4), is_served & exists);
             let is_listed = |backend: &Container| {
                 self.selects_backend(asker.host, name, backend)
-                    & Answer::promised_if(!self.once_lossy.contains(&backend.host))
+                    & Answer::promised_if(!self.may_be_avoided(backend.host))
             };
             let backends = self.present().map(|backend| address(backend, is_listed(backend))).collect();
             lookups.push(Lookup { name: name.to_string(), addresses: vec![vip] });

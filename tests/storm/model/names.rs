@@ -83,6 +83,13 @@ names! {
 /// The port of all servers, for both protocols.
 pub(crate) const PORT: u16 = 80;
 
+/// The level of this release. The last release has the one below.
+pub(crate) const LEVEL: u8 = 8;
+
+/// The host that has Docker's bridge, and the addresses of the only container on that bridge.
+pub(crate) const BRIDGE_HOST: Host = Host::N5;
+pub(crate) const BRIDGED: Addresses = Addresses::new([172, 17, 0], [0xfd17, 0, 0], 2);
+
 /// The number of a container. No number is used twice in a storm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ContainerId(pub(crate) u32);
@@ -99,10 +106,10 @@ pub(crate) struct Addresses(pub(crate) [IpAddr; 2]);
 
 impl Addresses {
     /// The host with this number in an IPv4 prefix of 24 bits and an IPv6 prefix of 48 bits.
-    fn new([a, b, c]: [u8; 3], [d, e, f]: [u16; 3], number: u8) -> Self {
+    const fn new([a, b, c]: [u8; 3], [d, e, f]: [u16; 3], number: u8) -> Self {
         Self([
-            Ipv4Addr::new(a, b, c, number).into(),
-            Ipv6Addr::new(d, e, f, 0, 0, 0, 0, number.into()).into(),
+            IpAddr::V4(Ipv4Addr::new(a, b, c, number)),
+            IpAddr::V6(Ipv6Addr::new(d, e, f, 0, 0, 0, 0, number as u16)),
         ])
     }
 

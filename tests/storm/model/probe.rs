@@ -3,7 +3,9 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use super::names::{ContainerId, Family, Floating, Host, NetworkName, PORT, Protocol, ServiceName, Visitor};
+use super::names::{
+    BRIDGE_HOST, ContainerId, Family, Floating, Host, NetworkName, PORT, Protocol, ServiceName, Visitor,
+};
 use super::state::Model;
 
 /// One way of connecting.
@@ -22,6 +24,10 @@ pub(crate) enum Client {
     /// A program of the host itself.
     Host(Host),
     Visitor(Visitor),
+    /// The container on Docker's bridge, which is in no network of the cluster.
+    Bridged,
+    /// The same container, with the partner's address as its source. It gets no reply, so it sends only datagrams.
+    Forger,
 }
 
 /// What a client asks for.
@@ -68,6 +74,8 @@ impl Model {
                 Host::ALL.into_iter().flat_map(ports).chain(Floating::ALL.into_iter().flat_map(floating));
             add(Client::Visitor(visitor), containers().chain(published).collect());
         }
+        add(Client::Bridged, ports(BRIDGE_HOST).into());
+        add(Client::Forger, containers().collect());
         let mut probes = Vec::new();
         for family in Family::ALL {
             for protocol in Protocol::ALL {
@@ -79,6 +87,7 @@ impl Model {
                 }));
             }
         }
+        probes.retain(|probe| (probe.client, probe.protocol) != (Client::Forger, Protocol::Tcp));
         probes
     }
 
@@ -101,6 +110,8 @@ impl fmt::Display for Probe {
             Client::Container(id) => write!(f, "{id}"),
             Client::Host(host) => write!(f, "the host {host}"),
             Client::Visitor(visitor) => write!(f, "the {visitor}"),
+            Client::Bridged => write!(f, "the container on docker0 of {BRIDGE_HOST}"),
+            Client::Forger => write!(f, "the partner's address, forged on docker0 of {BRIDGE_HOST},"),
         }?;
         match self.target {
             Target::Container(id) => write!(f, " -> {id}"),

@@ -5,7 +5,9 @@
 
 use super::answer::Answer;
 use super::config::{Config, PortMode};
-use super::names::{Availability, Family, Floating, Host, NetworkName, Protocol, ServiceName, Visitor};
+use super::names::{
+    Availability, BRIDGE_HOST, Family, Floating, Host, NetworkName, Protocol, ServiceName, Visitor,
+};
 use super::policies::Other;
 use super::probe::{Client, Probe, Server, Target};
 use super::state::{Container, Model};
@@ -16,13 +18,25 @@ impl Model {
         self.leads_to(probe, server) & self.is_permitted(probe, server)
     }
 
-    /// Whether a new connection must get an answer, to whichever backend it is led.
-    pub(crate) fn must_answer(&self, probe: Probe) -> bool {
-        let servers: Vec<_> = match probe.target {
+    /// Returns `Yes` if a new connection must get an answer, and `No` if it must reach nobody.
+    pub(crate) fn answer(&self, probe: Probe) -> Answer {
+        if self.servers(probe).into_iter().all(|server| self.passes(probe, server) == Answer::No) {
+            return Answer::No;
+        }
+        Answer::promised_if(self.must_answer(probe))
+    }
+
+    fn servers(&self, probe: Probe) -> Vec<Server> {
+        match probe.target {
             Target::Container(id) => vec![Server::Container(id)],
             Target::Partner => vec![Server::Partner],
             _ => self.present().map(|container| Server::Container(container.id)).collect(),
-        };
+        }
+    }
+
+    /// Whether a new connection must get an answer, to whichever backend it is led.
+    pub(crate) fn must_answer(&self, probe: Probe) -> bool {
+        let servers = self.servers(probe);
         let mut candidates = servers.iter().filter(|server| self.leads_to(probe, **server) != Answer::No);
         servers.iter().any(|server| self.leads_to(probe, *server) == Answer::Yes)
             && candidates.all(|server| self.is_permitted(probe, *server) == Answer::Yes)
@@ -39,6 +53,7 @@ impl Model {
             (Client::Host(host), Target::Container(id)) => {
                 config.exposed.contains_key(&(host, self.containers[&id].network))
             }
+            (Client::Bridged, _) => false,
             // `policy check` knows the address by which a node is a member.
             (client, Target::Port(name, host)) => {
                 let is_internal =
@@ -142,6 +157,7 @@ impl Model {
         match client {
             Client::Container(id) => vec![self.containers[&id].host],
             Client::Host(host) => vec![host],
+            Client::Bridged | Client::Forger => vec![BRIDGE_HOST],
             Client::Visitor(_) => {
                 let versions = self.members().flat_map(|host| self.versions(host));
                 versions.filter_map(|config| config.routes.get(&network).copied()).collect()
@@ -223,6 +239,8 @@ impl Model {
                 let client = &self.containers[&id];
                 self.policies_allow(client, server, protocol) & (client.network == network)
             }
+            // An exposed network takes the partner's address only from the device that leads to the partner.
+            Client::Bridged | Client::Forger => Answer::No,
             Client::Host(_) | Client::Visitor(_) => {
                 let may_enter = |admits_partner: &bool| match client {
                     Client::Visitor(visitor) => {
@@ -263,7 +281,7 @@ impl Model {
             Client::Host(host) if matches!(target, Target::FloatingPort(..)) && host == server.host => {
                 Answer::common([as_anybody, lets_in(Other::Host)])
             }
-            Client::Host(_) => as_anybody,
+            Client::Host(_) | Client::Bridged | Client::Forger => as_anybody,
             Client::Container(id) => {
                 let client = &self.containers[&id];
                 let is_free = !self.at(client.host, |config| config.restricts_out(client));

@@ -1,11 +1,15 @@
-//! The state of the model: the versions of the configuration that each node may have, the containers, and the faults.
+//! The state of the model: the versions of the configuration that each node may have, the containers, and the time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::rc::Rc;
+use std::time::Instant;
 
 use super::answer::Answer;
 use super::config::{Config, Member};
-use super::names::{Addresses, ContainerId, Host, NetworkName, ServiceName, Tier};
+use super::faults::{Avoidance, Burst, Faults};
+use super::harm::Victim;
+use super::names::{Addresses, Availability, ContainerId, Floating, Host, NetworkName, ServiceName, Tier};
 
 /// All that the storm knows about the cluster without asking it.
 #[derive(Debug, Clone)]
@@ -20,8 +24,21 @@ pub(crate) struct Model {
     is_healed: bool,
     /// The ephemeral workers that have expired, and cannot return by themselves.
     pub(crate) locked_out: BTreeMap<Host, LockedOut>,
-    /// The hosts that have lost packets. Others may avoid them for up to 16 minutes.
-    pub(crate) once_lossy: BTreeSet<Host>,
+    /// The time up to which the model knows the faults, and the time at which the burst has begun.
+    pub(crate) now: Instant,
+    burst_start: Instant,
+    /// The hosts that have lost packets.
+    avoidances: BTreeMap<Host, Avoidance>,
+    /// The last time at which each place may have suffered.
+    pub(super) harm: BTreeMap<Victim, Instant>,
+    /// The hosts that had each floating IP when the burst began. The cluster chooses them.
+    pub(crate) holders: BTreeMap<Floating, BTreeSet<Host>>,
+    /// The first container that has had each address.
+    pub(crate) first_users: BTreeMap<IpAddr, ContainerId>,
+    /// Whether the cluster has this release's level.
+    pub(crate) is_raised: Answer,
+    /// Whether an operator has chosen clear text between any addresses.
+    pub(crate) allows_clear_text: Answer,
     /// The configuration at the time of the backup, while a backup can be restored.
     pub(crate) backup: Option<Rc<Config>>,
     /// Whether the workers' token has ever been rotated, so that a worker's ticket may be outdated.
@@ -47,40 +64,6 @@ pub(crate) struct Container {
     pub(crate) is_gone: bool,
 }
 
-/// The faults that last at the moment.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Faults {
-    /// The hosts whose agent does not work.
-    pub(crate) outages: BTreeMap<Host, Outage>,
-    pub(crate) unplugged: BTreeSet<Host>,
-    /// The switch drops all packets from the first host of a pair to the second.
-    pub(crate) blocked: BTreeSet<(Host, Host)>,
-    pub(crate) lossy: BTreeSet<Host>,
-}
-
-/// Why a host's agent does not work.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outage {
-    Ended,
-    Frozen,
-    PoweredOff,
-}
-
-/// What has happened since the cluster was last found whole.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Burst {
-    /// The hosts that may have lost packets to or from another one.
-    pub(crate) disturbed: BTreeSet<Host>,
-    pub(crate) rebooted: BTreeSet<Host>,
-    /// The hosts whose agent has been away.
-    pub(crate) unattended: BTreeSet<Host>,
-    pub(crate) has_changed: bool,
-    pub(crate) has_new_containers: bool,
-    pub(crate) has_moved_address: bool,
-    /// Whether the CA was rotated, or the managers were replaced.
-    pub(crate) has_new_trust: bool,
-}
-
 /// An ephemeral worker that is no member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LockedOut {
@@ -90,7 +73,7 @@ pub(crate) struct LockedOut {
 }
 
 impl Model {
-    pub(crate) fn new(config: Config, older_node: Option<Host>) -> Self {
+    pub(crate) fn new(config: Config, older_node: Option<Host>, now: Instant) -> Self {
         let latest = Rc::new(config);
         Self {
             versions: Host::ALL.map(|_| vec![latest.clone()]),
@@ -100,7 +83,14 @@ impl Model {
             burst: Burst::default(),
             is_healed: false,
             locked_out: BTreeMap::new(),
-            once_lossy: BTreeSet::new(),
+            now,
+            burst_start: now,
+            avoidances: BTreeMap::new(),
+            harm: BTreeMap::new(),
+            holders: BTreeMap::new(),
+            first_users: BTreeMap::new(),
+            is_raised: Answer::Yes,
+            allows_clear_text: Answer::No,
             backup: None,
             has_new_token: false,
             older_node,
@@ -119,6 +109,31 @@ impl Model {
         edit(Rc::make_mut(&mut self.latest));
         self.versions.iter_mut().for_each(|versions| versions.push(self.latest.clone()));
         self.burst.has_changed = true;
+        for Container { id, host, .. } in self.containers.values() {
+            if self.latest.drained.contains(id) || self.latest.is(*host, Availability::Drain) {
+                self.burst.drains.entry(*id).or_insert(self.now);
+            }
+        }
+    }
+
+    /// Lets time pass. Call this before and after each change of the faults, because they count for all time between two calls.
+    pub(crate) fn advance_to(&mut self, now: Instant) {
+        self.burst.extend_faults(&self.faults, self.now, now);
+        self.faults.extend_avoidances(&mut self.avoidances, now);
+        self.now = now;
+    }
+
+    /// Whether the others may have avoided the host in this burst, because it has lost packets.
+    pub(super) fn may_be_avoided(&self, host: Host) -> bool {
+        self.avoidances.get(&host).is_some_and(|avoidance| avoidance.until > self.burst_start)
+    }
+
+    /// Returns the model in which each version has had this edit.
+    pub(super) fn with_each_version(&self, edit: impl Fn(&mut Config)) -> Self {
+        let mut model = self.clone();
+        let versions = model.versions.iter_mut().flatten().chain([&mut model.latest]);
+        versions.for_each(|version| edit(Rc::make_mut(version)));
+        model
     }
 
     /// The versions that a host may act on.
@@ -139,7 +154,8 @@ impl Model {
 
     /// Returns the model of the healed cluster. All members have the latest version, and other hosts keep theirs.
     pub(crate) fn healed(&self) -> Self {
-        let mut healed = Self { burst: Burst::default(), is_healed: true, ..self.clone() };
+        let mut healed =
+            Self { burst: Burst::default(), burst_start: self.now, is_healed: true, ..self.clone() };
         self.members().for_each(|host| healed.versions[host as usize] = vec![self.latest.clone()]);
         healed.containers.retain(|_, container| !container.is_gone);
         healed
@@ -198,7 +214,7 @@ impl Model {
 
     /// Whether the host is an ephemeral worker that the managers may have removed in this burst.
     pub(crate) fn may_have_expired(&self, host: Host) -> bool {
-        self.latest.is_ephemeral(host) && self.burst.disturbed.contains(&host)
+        self.latest.is_ephemeral(host) && self.burst.has_touched(host)
     }
 
     /// Whether the managers surely list the host.

@@ -1,4 +1,4 @@
-//! The lab of a storm: five hosts on a switch, a router with two machines behind it, and the containers.
+//! The lab of a storm: five hosts on a switch, a sixth with a public address, a router with two machines behind it, and the containers.
 
 pub(crate) mod router;
 mod session;
@@ -8,21 +8,30 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use overlay_harness::{ExternalNetwork, Lab, Netns, Node, Tunnel};
+use overlay_harness::{ExternalNetwork, Lab, Netns, Node, Tunnel, binaries, command};
 use serde_json::Value;
 pub(crate) use session::Session;
 pub(crate) use traffic::{Arrival, Route, Traffic};
 
-use self::traffic::Servers;
-use crate::model::{Client, ContainerId, Family, Faults, Host, Model, Probe, Server, Visitor};
+use self::traffic::{Servers, hurry};
+use crate::model::{
+    BRIDGE_HOST, BRIDGED, Client, ContainerId, Family, Faults, Host, Model, Probe, Server, Visitor,
+};
 
 /// The share of its packets that a lossy host loses.
 const LOSS_PERCENT: u8 = 30;
+
+/// The address of the sixth host. Labs use 198.18.0.0/15 for the Internet.
+pub(crate) const PUBLIC_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 18, 0, 6));
+
+/// The device that connects the container on Docker's bridge.
+pub(crate) const BRIDGE_PORT: &str = "bridged";
 
 /// The machines and the programs on them.
 pub(crate) struct Site<'a> {
@@ -32,6 +41,10 @@ pub(crate) struct Site<'a> {
     tunnels: Vec<Tunnel>,
     /// The namespaces of the containers whose host has power.
     containers: BTreeMap<ContainerId, (Netns, Servers)>,
+    /// The container on Docker's bridge.
+    bridged: Netns,
+    /// The `overlayctl` of each host that has another release.
+    older_clients: BTreeMap<Host, PathBuf>,
     _partner: Servers,
 }
 
@@ -49,11 +62,19 @@ impl<'a> Site<'a> {
             .client()
             .ip_batch(&format!("address add {v4}/24 dev eth0\naddress add {v6}/64 dev eth0 nodad"))?;
         retransmit_soon(external.client());
-        // The router must not teach the hosts a way into the networks that it leads to one of them.
-        external.router().output(Command::new("nft").arg(
-            "table inet quiet { chain output { type filter hook output priority 0; icmp type redirect drop; \
-             icmpv6 type nd-redirect drop; }; }",
-        ))?;
+        // The router must not teach the hosts a way into the networks that it leads to one of them. It also drops a forged address,
+        // which would look true to the next host.
+        let [v4, v6] = Visitor::Partner.addresses().0;
+        external.router().output(Command::new("nft").arg(format!(
+            "table inet quiet {{ chain output {{ type filter hook output priority 0; icmp type redirect drop; \
+             icmpv6 type nd-redirect drop; }}; chain prerouting {{ type filter hook prerouting priority 0; \
+             iifname eth0 ip saddr {v4} drop; iifname eth0 ip6 saddr {v6} drop; }}; }}"
+        )))?;
+        let bridged = lab.namespace("bridged")?;
+        retransmit_soon(&bridged);
+        bridged.sysctl("net.ipv4.conf.all.arp_announce", "2")?;
+        bridged
+            .ip_batch(&format!("link set lo up\naddress add {v4} dev lo\naddress add {v6} dev lo nodad"))?;
         // After UDP and VXLAN, a container's frame begins with an endpoint's MAC address, and an echo does not. Direct
         // routing has containers' addresses at both ends. The router's packets do not count: it carries those of exposed networks.
         lab.switch()?.output(Command::new("nft").arg(
@@ -65,8 +86,13 @@ impl<'a> Site<'a> {
         ))?;
         lab.stop_flooding()?;
         let partner = traffic.serve(external.client(), Server::Partner, &Visitor::Partner.addresses().0)?;
-        let tunnels = Tunnel::on_all(lab)?;
-        let site = Self { lab, external, traffic, tunnels, containers: BTreeMap::new(), _partner: partner };
+        let tunnels = with_high_priority(|| Tunnel::on_all(lab))?;
+        let (containers, older_clients) = Default::default();
+        let site =
+            Self { lab, external, traffic, tunnels, containers, bridged, older_clients, _partner: partner };
+        site.add_bridge()?;
+        site.public_node().netns().ip(&format!("address add {PUBLIC_ADDRESS} dev eth0"))?;
+        site.external.router().ip(&format!("route add {PUBLIC_ADDRESS} dev eth0"))?;
         for host in Host::ALL {
             let hook = router::write_hook(lab.folder(), site.external.router(), host)?;
             let mut config = OpenOptions::new().append(true).open(site.node(host).config())?;
@@ -79,9 +105,41 @@ impl<'a> Site<'a> {
         &self.lab.all_nodes()[host as usize]
     }
 
+    /// The sixth host, whose agent runs only while it tries to join.
+    pub(crate) fn public_node(&self) -> &'a Node {
+        &self.lab.all_nodes()[Host::ALL.len()]
+    }
+
+    /// Gives a host the programs in the folder of a release, or today's. Its agent must not run.
+    pub(crate) fn install(&mut self, host: Host, release: Option<&Path>) -> Result<()> {
+        let agent = release.map_or_else(binaries::overlayd, |folder| Ok(folder.join("overlayd")))?;
+        self.node(host).install(agent);
+        self.older_clients.remove(&host);
+        self.older_clients.extend(release.map(|folder| (host, folder.join("overlayctl"))));
+        Ok(())
+    }
+
+    /// Gives a host the bridge that Docker makes, with a container.
+    fn add_bridge(&self) -> Result<()> {
+        let (container, [v4, v6]) = (&self.bridged, BRIDGED.0);
+        self.node(BRIDGE_HOST).netns().ip_batch(&format!(
+            "link add docker0 up type bridge
+             address add 172.17.0.1/16 dev docker0
+             address add fd17::1/64 dev docker0 nodad
+             link add {BRIDGE_PORT} master docker0 up type veth peer name eth0 netns {container}"
+        ))?;
+        container.ip_batch(&format!(
+            "address add {v4}/16 dev eth0
+             address add {v6}/64 dev eth0 nodad
+             link set eth0 up
+             route add default via 172.17.0.1
+             route add ::/0 via fd17::1"
+        ))
+    }
+
     /// The namespaces of the hosts, in their order.
     pub(crate) fn hosts(&self) -> Vec<Netns> {
-        self.lab.all_nodes().iter().map(|node| node.netns().clone()).collect()
+        Host::ALL.map(|host| self.node(host).netns().clone()).into()
     }
 
     pub(crate) fn token_file(&self, host: Host) -> PathBuf {
@@ -94,7 +152,10 @@ impl<'a> Site<'a> {
         for (index, part) in line.split('\'').enumerate() {
             if index % 2 == 1 { arguments.push(part) } else { arguments.extend(part.split_whitespace()) }
         }
-        self.node(host).ctl(&arguments)
+        let node = self.node(host);
+        let Some(older) = self.older_clients.get(&host) else { return node.ctl(&arguments) };
+        command::output(Command::new(older).arg("--socket").arg(node.socket()).args(arguments))
+            .with_context(|| format!("on {host}"))
     }
 
     /// Runs `overlayctl` on a host, and returns its output as JSON.
@@ -125,6 +186,9 @@ impl<'a> Site<'a> {
     /// Takes the power from a host.
     pub(crate) fn power_off(&mut self, host: Host) -> Result<()> {
         self.tunnels[host as usize].stop();
+        if host == BRIDGE_HOST {
+            self.bridged.ip("link delete eth0")?;
+        }
         self.lab.power_off(self.node(host))
     }
 
@@ -134,7 +198,10 @@ impl<'a> Site<'a> {
         self.lab.stop_flooding()?;
         ExternalNetwork::add_default_routes(self.node(host))?;
         retransmit_soon(self.node(host).netns());
-        self.tunnels[host as usize].start()
+        if host == BRIDGE_HOST {
+            self.add_bridge()?;
+        }
+        with_high_priority(|| self.tunnels[host as usize].start())
     }
 
     /// Makes the switch drop what the faults say. It drops before any program of a host sees the packet.
@@ -173,11 +240,23 @@ impl<'a> Site<'a> {
                 Client::Visitor(visitor) => {
                     (self.external.client(), Some(visitor.addresses().get(probe.family)))
                 }
+                Client::Bridged => (&self.bridged, Some(BRIDGED.get(probe.family))),
+                Client::Forger => (&self.bridged, Some(Visitor::Partner.addresses().get(probe.family))),
             };
             Some(Route { probe, netns: netns.clone(), source, destination: model.destination(probe) })
         };
         probes.into_iter().filter_map(route).collect()
     }
+}
+
+/// Starts programs that stand in for the kernel. On a busy machine, a `wireguard-go` of normal priority loses packets.
+fn with_high_priority<T: Send>(start: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    let hurried = || {
+        hurry();
+        start()
+    };
+    std::thread::scope(|scope| scope.spawn(hurried).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Lets TCP try again each second for four minutes, so that a session shows at once that its path is back. Before Linux 6.15,

@@ -28,19 +28,19 @@ pub(crate) struct Session {
 struct Progress {
     last_answer: Option<Instant>,
     longest_gap: Duration,
-    error: Option<io::ErrorKind>,
+    error: Option<(io::ErrorKind, Instant)>,
 }
 
 impl Session {
     /// Starts a session, and does not wait for its first answer. The UDP server of one that `is_two_way` also sends unasked.
     pub(crate) fn start(traffic: &Traffic, route: &Route, is_two_way: bool) -> Result<Self> {
         let socket = traffic.open_sockets(std::slice::from_ref(route))?.pop().context("no socket")?;
-        let number = traffic.register(Record { arrival: None, is_two_way });
+        let number = traffic.register(Record { is_two_way, ..Record::default() });
         let (progress, destination) = (Arc::<Mutex<Progress>>::default(), route.destination);
         let shared = progress.clone();
         let task = traffic.runtime.spawn(async move {
             let ended = converse(socket, destination, number, || shared.lock().note_answer()).await;
-            shared.lock().error = ended.err().map(|error| error.kind());
+            shared.lock().error = ended.err().map(|error| (error.kind(), Instant::now()));
         });
         Ok(Self {
             probe: route.probe,
@@ -66,9 +66,13 @@ impl Session {
         self.silence().unwrap_or_default().max(self.progress.lock().longest_gap)
     }
 
-    /// The error that has ended the session.
-    pub(crate) fn error(&self) -> Option<io::ErrorKind> {
-        self.progress.lock().error
+    /// How and when the session has lost its first server.
+    pub(crate) fn end(&self) -> Option<(String, Instant)> {
+        if let Some((error, at)) = self.progress.lock().error {
+            return Some((format!("has ended: {error}"), at));
+        }
+        let moved_at = self.records.lock().get(&self.number)?.moved_at;
+        moved_at.map(|at| ("has moved to another server".to_owned(), at))
     }
 }
 

@@ -65,6 +65,8 @@ pub(super) struct Record {
     pub(super) arrival: Option<Arrival>,
     /// Whether its UDP server also sends unasked, as in a call or a game.
     pub(super) is_two_way: bool,
+    /// When a second server has first received a message.
+    pub(super) moved_at: Option<Instant>,
 }
 
 pub(super) type Records = Arc<Mutex<HashMap<u64, Record>>>;
@@ -89,8 +91,6 @@ pub(super) enum ClientSocket {
 
 impl Traffic {
     pub(crate) fn new() -> Result<Self> {
-        // The agents have a nice value of -10. While all five load programs, a server of normal priority would stall its sessions.
-        let hurry = || _ = rustix::process::nice(-15);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .on_thread_start(hurry)
@@ -161,6 +161,12 @@ impl Traffic {
     }
 }
 
+/// Gives this thread, and the programs that it starts, a higher priority than the agents' nice value of -10. While all five load
+/// programs, a server of normal priority would stall its sessions.
+pub(super) fn hurry() {
+    _ = rustix::process::nice(-15);
+}
+
 fn open_socket(route: &Route, udp_ports: impl Iterator<Item = u16>) -> io::Result<ClientSocket> {
     let is_ipv6 = route.destination.is_ipv6();
     let any = if is_ipv6 { IpAddr::from([0; 16]) } else { IpAddr::from([0; 4]) };
@@ -209,6 +215,9 @@ pub(super) async fn receive(socket: &UdpSocket) -> io::Result<u64> {
 
 fn note(records: &Records, number: u64, server: Server, source: SocketAddr) {
     if let Some(record) = records.lock().get_mut(&number) {
+        if record.arrival.is_some_and(|former| former.server != server) {
+            record.moved_at.get_or_insert_with(Instant::now);
+        }
         record.arrival = Some(Arrival { server, source, at: Instant::now() });
     }
 }

@@ -8,11 +8,16 @@ use super::{Action, Cluster};
 use crate::dice::Dice;
 use crate::model::{Answer, Ban, Config, Host, Model, ServiceName, Visitor};
 
+/// Entries of a list that cover the nodes, Docker's bridge and the networks. A list must never ban these.
+const OWN_SUBNETS: &str = "198.51.100.0/24\n2001:db8::/64\n172.16.0.0/12\nfd17::/64\n10.0.0.0/8\n";
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum BanStep {
     /// Makes a ban, or replaces the list.
     Add(Ban),
+    /// Replaces the list by one that also covers the cluster's own addresses.
+    AddWideList(Option<ServiceName>),
     Remove(Ban),
 }
 
@@ -20,10 +25,11 @@ impl Action for BanStep {
     fn draw(dice: &mut Dice, model: &Model) -> Option<Self> {
         let (name, is_for_all) = (dice.pick(ServiceName::ALL), dice.one_in(2));
         let service = Some(name).filter(|_| !is_for_all);
-        Some(match dice.below(8) {
+        Some(match dice.below(9) {
             0 => Self::Add(Ban::Single(dice.pick(Visitor::ALL), service)),
             1 => Self::Add(Ban::List(service)),
             2..4 => Self::Add(Ban::OfWorker(dice.pick(Host::ALL), name)),
+            4 => Self::AddWideList(service),
             _ => Self::Remove(dice.choose(model.config().bans.iter().copied())?),
         })
     }
@@ -42,6 +48,10 @@ impl Action for BanStep {
                         model.is_constant(|it| it.services.contains_key(&name))
                             && config.services.contains_key(&name)
                     })
+            }
+            // The last release bans them.
+            Self::AddWideList(service) => {
+                model.older_node.is_none() && Self::Add(Ban::List(service)).is_possible(model)
             }
             Self::Add(Ban::OfWorker(host, name)) => {
                 let serves = |config: &Config| {
@@ -68,7 +78,6 @@ impl Action for BanStep {
 
     fn run(&self, cluster: &mut Cluster<'_>) -> Result<()> {
         let addresses = |visitor: Visitor| visitor.addresses().texts();
-        let is_list = |ban: &Ban| matches!(ban, Ban::List(_));
         match *self {
             Self::Add(ban @ Ban::Single(visitor, service)) => {
                 let line = format!(
@@ -78,22 +87,8 @@ impl Action for BanStep {
                 );
                 cluster.change(&line, |config| _ = config.bans.insert(ban))
             }
-            Self::Add(ban @ Ban::List(service)) => {
-                // Each version has other prefixes beside the stranger's.
-                let (file, filler) =
-                    (cluster.site.lab.folder().join("list.txt"), cluster.model.last_container);
-                std::fs::write(
-                    &file,
-                    format!("2001:db8:bad:{filler:x}::/64\n{}", addresses(Visitor::Stranger).join("\n")),
-                )?;
-                cluster.change(
-                    &format!("ban import storm '{}' {}", file.display(), optional("--service", service)),
-                    |config| {
-                        config.bans.retain(|ban| !is_list(ban));
-                        config.bans.insert(ban);
-                    },
-                )
-            }
+            Self::Add(Ban::List(service)) => import(cluster, service, ""),
+            Self::AddWideList(service) => import(cluster, service, OWN_SUBNETS),
             Self::Add(ban @ Ban::OfWorker(host, name)) => {
                 cluster.model.change(|config| _ = config.bans.insert(ban));
                 let line = format!(
@@ -121,13 +116,30 @@ impl Action for BanStep {
     }
 }
 
+const fn is_list(ban: &Ban) -> bool {
+    matches!(ban, Ban::List(_))
+}
+
+/// Replaces the list by one with the stranger and these further lines.
+fn import(cluster: &mut Cluster<'_>, service: Option<ServiceName>, further: &str) -> Result<()> {
+    // Each version has other prefixes beside the stranger's.
+    let (file, filler) = (cluster.site.lab.folder().join("list.txt"), cluster.model.last_container);
+    let [v4, v6] = Visitor::Stranger.addresses().0;
+    std::fs::write(&file, format!("2001:db8:bad:{filler:x}::/64\n{v4}\n{v6}\n{further}"))?;
+    let line = format!("ban import storm '{}' {}", file.display(), optional("--service", service));
+    cluster.change(&line, |config| {
+        config.bans.retain(|ban| !is_list(ban));
+        config.bans.insert(Ban::List(service));
+    })
+}
+
 /// A manager ends all bans of an address, and of those of workers the ones that it has heard of.
 fn remove_all(cluster: &mut Cluster<'_>, visitor: Visitor) -> Result<()> {
     let model = cluster.model.clone();
     let is_heard_of = |ban: &Ban, host, name| {
         model.is_constant(|config| config.bans.contains(ban) && config.may_serve(host, name))
             && model.config().may_serve(host, name)
-            && model.burst.disturbed.is_empty()
+            && model.burst.is_calm()
     };
     let after = |ban: &Ban| match *ban {
         Ban::Single(banned, _) if banned == visitor => None,

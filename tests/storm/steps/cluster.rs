@@ -21,6 +21,11 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
+    /// Tells the model the time.
+    pub(crate) fn note_time(&mut self) {
+        self.model.advance_to(Instant::now());
+    }
+
     /// Enters a change into the model, and runs its command on a manager.
     pub(super) fn change(&mut self, line: &str, edit: impl FnOnce(&mut Config)) -> Result<()> {
         self.model.change(edit);
@@ -89,7 +94,11 @@ impl Cluster<'_> {
         for host in std::mem::take(&mut self.model.faults.unplugged) {
             self.site.lab.reconnect(self.site.node(host))?;
         }
-        Host::ALL.into_iter().try_for_each(|host| self.resume(host))
+        self.note_time();
+        Host::ALL.into_iter().try_for_each(|host| self.resume(host))?;
+        self.note_time();
+        self.model.note_harm();
+        Ok(())
     }
 
     /// Lets the agent of a host work again.

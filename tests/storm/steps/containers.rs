@@ -106,7 +106,11 @@ impl Action for ContainerStep {
                     .model
                     .containers
                     .insert(id, Container { id, host, network, service, tier, addresses, is_gone: false });
-                cluster.model.burst.has_new_containers = true;
+                cluster.model.burst.new_containers.insert(id);
+                addresses
+                    .0
+                    .into_iter()
+                    .for_each(|address| _ = cluster.model.first_users.entry(address).or_insert(id));
                 Ok(())
             }
             Self::Detach(id) => {
@@ -139,7 +143,7 @@ pub(super) fn request_endpoint(
 ) -> Result<Option<Value>> {
     let Cluster { site, model } = cluster;
     let attempt = || Ok(serde_json::from_str(&site.ctl(host, line)?)?);
-    if is_admitted(model.config()) && model.is_whole() && model.burst.disturbed.is_empty() {
+    if is_admitted(model.config()) && model.is_whole() && model.burst.is_calm() {
         return eventually(&format!("{host} accepts the endpoint"), ATTACH_TIMEOUT, attempt).map(Some);
     }
     let endpoint = attempt().ok();

@@ -13,6 +13,9 @@ use crate::model::{Host, Model, Outage};
 /// How long a step waits for the expiry of a worker. The manual names cases in which the timer does not run.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a short fault lasts. The nodes notice it, and must not give a backend up yet.
+const BLINK: Duration = Duration::from_millis(1500);
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Fault {
@@ -35,6 +38,11 @@ pub(crate) enum Fault {
     },
     /// A piece of a partition heals: this host reaches all others again, and they reach it.
     Reunite(Host),
+    /// The host is unplugged, or else cut off from the other hosts, for less than the default of `--reset-after`.
+    Blink {
+        host: Host,
+        is_unplugged: bool,
+    },
     /// The smallest piece of a partition heals.
     Unblock(Host, Host),
     /// The host begins or ceases to lose packets.
@@ -48,7 +56,7 @@ pub(crate) enum Fault {
 impl Action for Fault {
     fn draw(dice: &mut Dice, model: &Model) -> Option<Self> {
         let (host, faults) = (dice.pick(Host::ALL), &model.faults);
-        Some(match dice.below(20) {
+        Some(match dice.below(23) {
             0 => Self::Stop(host),
             1 => Self::Kill(host),
             2 => Self::Freeze(host),
@@ -69,6 +77,7 @@ impl Action for Fault {
             16 | 17 => {
                 Self::Expire(dice.choose(model.members().filter(|host| model.config().is_ephemeral(*host)))?)
             }
+            18..21 => Self::Blink { host: dice.choose(model.present())?.host, is_unplugged: dice.one_in(2) },
             _ => Self::Wait(dice.pick([1, 2, 4, 7])),
         })
     }
@@ -86,6 +95,7 @@ impl Action for Fault {
             Self::Unplug(host) => is_plugged(host),
             Self::Plug(host) => faults.unplugged.contains(host),
             Self::Partition { .. } => faults.blocked.is_empty(),
+            Self::Blink { host, .. } => is_plugged(host) && faults.blocked.is_empty(),
             Self::Reunite(host) => faults.blocked.iter().any(|(from, to)| from == host || to == host),
             Self::Unblock(from, to) => faults.blocked.contains(&(*from, *to)),
             Self::Loss(host, begins) => faults.lossy.contains(host) != *begins,
@@ -119,7 +129,6 @@ impl Action for Fault {
             }
             Self::Resume(host) => cluster.resume(host),
             Self::Unplug(host) => {
-                model.burst.disturbed.insert(host);
                 model.faults.unplugged.insert(host);
                 site.lab.disconnect(site.node(host))
             }
@@ -135,8 +144,19 @@ impl Action for Fault {
                         .blocked
                         .extend(side.iter().filter(|_| !is_one_way).map(|host| (*host, other)));
                 }
-                model.burst.disturbed.extend(Host::ALL);
+                model.burst.partitioned.extend(side);
                 site.set_switch(&model.faults)
+            }
+            Self::Blink { host, is_unplugged } => {
+                let (begin, end) = if is_unplugged {
+                    (Self::Unplug(host), Self::Plug(host))
+                } else {
+                    (Self::Partition { side: [host].into(), is_one_way: false }, Self::Reunite(host))
+                };
+                begin.run(cluster)?;
+                cluster.note_time();
+                std::thread::sleep(BLINK);
+                end.run(cluster)
             }
             Self::Reunite(host) => {
                 model.faults.blocked.retain(|(from, to)| *from != host && *to != host);
@@ -147,8 +167,6 @@ impl Action for Fault {
                 site.set_switch(&model.faults)
             }
             Self::Loss(host, true) => {
-                model.burst.disturbed.insert(host);
-                model.once_lossy.insert(host);
                 model.faults.lossy.insert(host);
                 site.set_switch(&model.faults)
             }

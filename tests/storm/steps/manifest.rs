@@ -53,8 +53,11 @@ fn manifest(config: &Config) -> Value {
     for (name, service) in &config.services {
         let ports = services::ports(*name, service.publish);
         let mut keys = json!({"networks": [service.network], "publish": ports, "constraints": list(&service.constraint)});
-        for (key, value) in services::options(*name, service) {
+        for (key, value) in services::options(service) {
             keys[key] = value.into();
+        }
+        for (key, _, value) in services::labelled_options(*name, service) {
+            keys[key] = value.as_deref().unwrap_or("none").into();
         }
         manifest["services"][name.to_string()] = keys;
     }

@@ -11,14 +11,17 @@ mod manifest;
 mod networks;
 mod nodes;
 mod policies;
+mod public;
 mod recovery;
 mod secrets;
 mod services;
+mod upgrade;
 
 use anyhow::Result;
 pub(crate) use cluster::Cluster;
 pub(crate) use nodes::join;
 use serde::{Deserialize, Serialize};
+pub(crate) use services::labelled_options;
 
 use crate::dice::Dice;
 use crate::model::Model;
@@ -69,7 +72,9 @@ features! {
     Node(nodes::NodeStep) * 5,
     Secret(secrets::SecretStep) * 2,
     Recovery(recovery::RecoveryStep) * 3,
-    Fault(faults::Fault) * 10,
+    Public(public::PublicStep) * 1,
+    Upgrade(upgrade::UpgradeStep) * 2,
+    Fault(faults::Fault) * 11,
 }
 
 /// Draws steps. Each storm favours other features, so that some storms go deep where others hardly go at all.
@@ -92,7 +97,10 @@ impl Generator {
 
     /// Returns a possible step. While the cluster has no service or few containers, the step is likely to make them.
     pub(crate) fn next(&mut self, model: &Model) -> Step {
-        let has_service = !model.config().services.is_empty();
+        // A service counts only if its network admits some node. Otherwise all further steps would be containers that are refused.
+        let config = model.config();
+        let has_service =
+            config.services.values().any(|it| model.members().any(|host| config.admits(host, it.network)));
         let is_sparse = !has_service || model.present().count() < 4;
         loop {
             let draw = self.urn[self.dice.below(self.urn.len())];

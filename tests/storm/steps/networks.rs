@@ -1,14 +1,22 @@
 //! Networks, their constraints, and `network expose`.
 
-use anyhow::Result;
+use std::io::ErrorKind;
+use std::net::UdpSocket;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use overlay_harness::eventually;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::optional;
 use super::containers::request_endpoint;
 use super::{Action, Cluster, manifest};
 use crate::dice::Dice;
-use crate::model::{Constraint, Host, Model, NetworkName, Visitor};
+use crate::model::{BRIDGE_HOST, Constraint, Host, Model, NetworkName, PORT, Visitor};
 use crate::site::router;
+
+/// How long a host may take to change its routes.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -35,10 +43,12 @@ impl Action for NetworkStep {
     fn draw(dice: &mut Dice, model: &Model) -> Option<Self> {
         use NetworkName::{Blue, Red, Vault};
         let network = dice.pick([Red, Red, Red, Blue, Blue, Vault]);
-        Some(match dice.below(8) {
+        Some(match dice.below(9) {
             0..4 => Self::Set(network, draw_constraint(dice)),
             4 => Self::Remove(network),
             5 => Self::Expose { host: dice.pick(Host::ALL), network, admits_partner: dice.one_in(2) },
+            // Only this host has a second device, on which an address can be forged.
+            6 => Self::Expose { host: BRIDGE_HOST, network, admits_partner: true },
             _ => dice
                 .choose(model.config().exposed.keys())
                 .map(|(host, network)| Self::Unexpose(*host, *network))?,
@@ -107,8 +117,27 @@ impl Action for NetworkStep {
             }
             Self::Unexpose(host, network) => {
                 cluster.model.change(|config| _ = config.exposed.remove(&(host, network)));
-                cluster.site.ctl(host, &format!("network unexpose {network}")).map(drop)
+                cluster.site.ctl(host, &format!("network unexpose {network}"))?;
+                // The last release leaves connections open, and sends their packets to the router.
+                if cluster.model.older_node == Some(host) {
+                    return Ok(());
+                }
+                cluster.model.burst.unexposed.insert((host, network));
+                expect_no_route(cluster, host, network)
             }
         }
     }
+}
+
+/// Checks that the host sends nothing for the network by its default route, in clear.
+fn expect_no_route(cluster: &Cluster<'_>, host: Host, network: NetworkName) -> Result<()> {
+    let has_no_route = || {
+        for (any, address) in ["0.0.0.0:0", "[::]:0"].into_iter().zip(network.addresses(200).0) {
+            let result = UdpSocket::bind(any)?.connect((address, PORT)).map_err(|error| error.kind());
+            ensure!(result == Err(ErrorKind::HostUnreachable), "a socket for {address} gets {result:?}");
+        }
+        Ok(())
+    };
+    let what = format!("{host} has no route to {network}");
+    eventually(&what, ROUTE_TIMEOUT, || cluster.site.node(host).netns().run(has_no_route))
 }

@@ -1,14 +1,14 @@
 //! Members: their labels, availability and roles, their removal and their return.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use super::bans::forget_author;
-use super::{Action, Cluster};
+use super::{Action, Cluster, upgrade};
 use crate::dice::Dice;
-use crate::model::{Availability, Host, Member, Model, Zone};
+use crate::model::{Availability, EPHEMERAL_TIMEOUT, Host, Member, Model, Zone};
 use crate::site::Site;
 
 /// The port of the API between nodes.
@@ -32,8 +32,6 @@ pub(crate) enum NodeStep {
     },
     /// An expired worker gets the current token, with which it returns by itself.
     GiveToken(Host),
-    /// Raises the cluster's level to that of its agents.
-    RaiseLevel,
 }
 
 impl Action for NodeStep {
@@ -49,15 +47,14 @@ impl Action for NodeStep {
             });
         }
         let host = dice.pick(Host::ALL);
-        Some(match dice.below(16) {
+        Some(match dice.below(15) {
             0..8 if model.config().members.get(&host)?.is_unknown => Self::Confirm(host),
             0..6 => Self::Label(host, dice.pick([Some(Zone::Dmz), Some(Zone::Dmz), Some(Zone::Lan), None])),
             6..9 if !model.config().is(host, Active) => Self::Availability(host, Active),
             6 | 7 => Self::Availability(host, dice.pick([Drain, Drain, Pause])),
             8 | 9 => Self::Promote(host),
             10..14 => Self::Demote(host),
-            14 => Self::Remove(host),
-            _ => dice.one_in(3).then_some(Self::RaiseLevel)?,
+            _ => Self::Remove(host),
         })
     }
 
@@ -91,7 +88,6 @@ impl Action for NodeStep {
                 Self::GiveToken(host) => {
                     model.locked_out.get(&host).is_some_and(|worker| worker.needs_only_token)
                 }
-                Self::RaiseLevel => model.older_node.is_none(),
             }
     }
 
@@ -136,16 +132,15 @@ impl Action for NodeStep {
                 cluster.model.burst.disturbed.insert(host);
                 Ok(())
             }
-            Self::RaiseLevel => {
-                let version = cluster.site.node(cluster.model.working_managers()[0]).status()?.version;
-                let (_, level) = version.rsplit_once("level").context("the version names no level")?;
-                cluster.command(&format!("cluster update --level {level}")).map(drop)
-            }
         }
     }
 }
 
 fn join_anew(cluster: &mut Cluster<'_>, host: Host, member: Member) -> Result<()> {
+    // An upgrade does not promise that a host of the last release can join.
+    if cluster.model.older_node == Some(host) {
+        upgrade::install(cluster, host)?;
+    }
     cluster.model.burst.disturbed.insert(host);
     cluster.model.locked_out.remove(&host);
     cluster.model.change(|config| {
@@ -160,13 +155,15 @@ fn join_anew(cluster: &mut Cluster<'_>, host: Host, member: Member) -> Result<()
 
 /// Lets a host with a running agent join through a manager.
 pub(crate) fn join(site: &Site<'_>, host: Host, member: Member, manager: Host) -> Result<()> {
+    site.ctl(host, &join_line(site, site.node(host).addr(), member, manager)?).map(drop)
+}
+
+/// Returns the command by which a host with the address `own` joins through a manager.
+pub(super) fn join_line(site: &Site<'_>, own: IpAddr, member: Member, manager: Host) -> Result<String> {
     let role = if member.is_manager { "manager" } else { "worker" };
     let token = site.ctl(manager, &format!("cluster join-token --quiet {role}"))?;
-    let ephemeral = if member.is_ephemeral { "--ephemeral --ephemeral-timeout 10s" } else { "" };
-    let (own, manager) = (site.node(host).addr(), SocketAddr::new(site.node(manager).addr(), API_PORT));
-    site.ctl(
-        host,
-        &format!("cluster join --if-not-exists --token {token} --advertise-addr {own} {ephemeral} {manager}"),
-    )
-    .map(drop)
+    let ephemeral = format!("--ephemeral --ephemeral-timeout {}s", EPHEMERAL_TIMEOUT.as_secs());
+    let ephemeral = if member.is_ephemeral { &ephemeral } else { "" };
+    let manager = SocketAddr::new(site.node(manager).addr(), API_PORT);
+    Ok(format!("cluster join --if-not-exists --token {token} --advertise-addr {own} {ephemeral} {manager}"))
 }

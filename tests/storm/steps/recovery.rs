@@ -1,15 +1,29 @@
 //! Backups, and the two recoveries of `docs/how-to/recover.md`.
 
-use anyhow::Result;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use overlay_harness::eventually;
 use serde::{Deserialize, Serialize};
 
-use super::faults::lose_agent;
-use super::{Action, Cluster};
+use super::bans::BanStep;
+use super::faults::{Fault, lose_agent};
+use super::policies::PolicyStep;
+use super::services::ServiceStep;
+use super::{Action, Cluster, Step};
 use crate::dice::Dice;
-use crate::model::{Host, LockedOut, Model, Outage};
+use crate::model::{
+    Answer, Ban, Host, LockedOut, Model, Outage, Policy, PolicyName, Selector, Service, ServiceName, Tier,
+    Visitor,
+};
 
 /// The number of nodes that must answer, so that all that they agree on comes back.
 const WITNESSES: usize = 3;
+
+/// How long a change may take to reach a node, and a late node's restriction to reach the new manager.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -19,14 +33,76 @@ pub(crate) enum RecoveryStep {
     Restore(Host),
     /// The agents of all other managers are killed, and this one forces a new cluster.
     ForceNewCluster(Host),
+    /// A restriction reaches only the managers and the worker `late`, and they all fail. The member `host` has missed it, and
+    /// recovers the cluster: as a worker from a backup, and as a manager by force. Then `late` returns.
+    Late {
+        host: Host,
+        late: Host,
+        restriction: Restriction,
+    },
+}
+
+/// A change that only narrows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Restriction {
+    /// The service admits only the partner.
+    AllowFrom(ServiceName),
+    /// The stranger is banned.
+    Ban,
+    /// A new policy lets nobody into this tier.
+    Policy(PolicyName, Tier),
+}
+
+impl Restriction {
+    /// Returns the step that makes the restriction, unless the cluster has it already.
+    fn step(self, model: &Model) -> Option<Step> {
+        let config = model.config();
+        match self {
+            Self::AllowFrom(name) => {
+                let open = config.services.get(&name).filter(|service| !service.is_private)?;
+                Some(Step::Service(ServiceStep::Set(name, Service { is_private: true, ..*open })))
+            }
+            Self::Ban => config
+                .bans
+                .is_empty()
+                .then_some(Step::Ban(BanStep::Add(Ban::Single(Visitor::Stranger, None)))),
+            Self::Policy(name, tier) => {
+                let policy =
+                    Policy { selector: Selector::Tier(tier), inbound: Some(BTreeSet::new()), outbound: None };
+                Some(Step::Policy(PolicyStep::Create(name, policy)))
+            }
+        }
+    }
+
+    /// Checks that a node shows the restriction.
+    fn expect_on(self, cluster: &Cluster<'_>, host: Host) -> Result<()> {
+        let [partner, stranger] = Visitor::ALL.map(|visitor| visitor.addresses().0[0].to_string());
+        let (line, trace) = match self {
+            Self::AllowFrom(name) => (format!("service inspect {name}"), partner),
+            Self::Ban => ("ban ls".to_owned(), stranger),
+            Self::Policy(name, tier) => (format!("policy inspect {name}"), tier.to_string()),
+        };
+        ensure!(cluster.site.ctl(host, &line)?.contains(&trace), "`{line}` on {host} lacks {trace}");
+        Ok(())
+    }
 }
 
 impl Action for RecoveryStep {
     fn draw(dice: &mut Dice, model: &Model) -> Option<Self> {
         let host = dice.pick(Host::ALL);
-        Some(match dice.below(8) {
+        Some(match dice.below(10) {
             0 => Self::Backup,
             1 => Self::ForceNewCluster(host),
+            2 | 3 => {
+                let policy = Restriction::Policy(dice.pick(PolicyName::ALL), dice.pick(Tier::ALL));
+                let clients = Restriction::AllowFrom(dice.pick(ServiceName::ALL));
+                Self::Late {
+                    host,
+                    late: dice.pick(Host::ALL),
+                    restriction: dice.pick([clients, Restriction::Ban, policy]),
+                }
+            }
             _ if model.backup.is_none() => dice.one_in(3).then_some(Self::Backup)?,
             _ => Self::Restore(host),
         })
@@ -53,57 +129,121 @@ impl Action for RecoveryStep {
             Self::ForceNewCluster(host) => {
                 managers.len() > 1 && managers.contains(&host) && can_recover(host)
             }
+            // The last release does not hand its restrictions over, and two managers have no quorum without one of them.
+            Self::Late { host, late, restriction } => {
+                model.older_node.is_none()
+                    && model.is_whole()
+                    && model.burst.is_calm()
+                    && !model.burst.has_new_trust
+                    && Host::ALL.into_iter().all(|it| model.is_member(it))
+                    && model.is_constant(|config| (config.members.clone(), config.is_encrypted))
+                    && late != host
+                    && !managers.contains(&late)
+                    && (managers.len() == 3 || !managers.contains(&host))
+                    && restriction.step(model).is_some_and(|step| step.is_possible(model))
+            }
         }
     }
 
     fn run(&self, cluster: &mut Cluster<'_>) -> Result<()> {
-        let file = cluster.site.lab.folder().join("backup.json");
+        let file = backup_file(cluster);
         let managers = cluster.model.config().managers();
-        let (host, line) = match *self {
+        let (host, restores) = match *self {
+            Self::Late { host, late, restriction } => {
+                return recover_behind(cluster, host, late, restriction);
+            }
             Self::Backup => {
                 cluster.model.backup = Some(cluster.model.config().clone());
                 let backup = cluster.command("cluster backup -")?;
                 return Ok(std::fs::write(file, backup)?);
             }
             Self::Restore(host) => {
-                for manager in &managers {
-                    let node = cluster.site.node(lose_agent(&mut cluster.model, *manager, Outage::Ended));
-                    node.kill()?;
-                    std::fs::remove_file(node.state_dir().join("raft.redb"))?;
-                }
+                lose_logs(cluster, &managers)?;
                 managers.iter().try_for_each(|manager| cluster.resume(*manager))?;
-                (host, format!("cluster restore '{}'", file.display()))
+                (host, true)
             }
             Self::ForceNewCluster(host) => {
                 for other in managers.iter().filter(|manager| **manager != host) {
                     cluster.site.node(lose_agent(&mut cluster.model, *other, Outage::Ended)).kill()?;
                 }
-                (host, "cluster init --force-new-cluster".to_owned())
+                (host, false)
             }
         };
-        let model = &mut cluster.model;
-        // Encryption that was turned off after the backup comes back at once, so traffic waits for the handshakes.
-        let was_encrypted = matches!(self, Self::Restore(_))
-            && model.backup.as_ref().is_some_and(|backup| backup.is_encrypted);
-        if was_encrypted && !(model.config().is_encrypted && model.is_constant(|config| config.is_encrypted))
-        {
-            model.burst.disturbed.extend(Host::ALL);
-        }
-        if matches!(self, Self::Restore(_)) {
-            // A worker that has expired may be in the backup. The checks learn whether it has come back.
-            for (worker, LockedOut { member, .. }) in std::mem::take(&mut model.locked_out) {
-                model.burst.disturbed.insert(worker);
-                model.change(|config| _ = config.members.insert(worker, member));
-            }
-        }
-        model.replace_trust();
-        model.has_new_token = true;
-        model.burst.unattended.insert(host);
-        model.change(|config| {
-            config.is_encrypted |= was_encrypted;
-            config.members.iter_mut().for_each(|(member, said)| said.is_manager = *member == host);
-            config.update_member(host, |member| member.is_ephemeral = false);
-        });
-        cluster.insist(|cluster, _| cluster.site.ctl(host, &line)).map(drop)
+        recover(cluster, host, restores)
     }
+}
+
+fn backup_file(cluster: &Cluster<'_>) -> PathBuf {
+    cluster.site.lab.folder().join("backup.json")
+}
+
+/// Kills the agents of these managers, and deletes their logs.
+fn lose_logs(cluster: &mut Cluster<'_>, managers: &[Host]) -> Result<()> {
+    for manager in managers {
+        let node = cluster.site.node(lose_agent(&mut cluster.model, *manager, Outage::Ended));
+        node.kill()?;
+        std::fs::remove_file(node.state_dir().join("raft.redb"))?;
+    }
+    Ok(())
+}
+
+fn recover_behind(cluster: &mut Cluster<'_>, host: Host, late: Host, restriction: Restriction) -> Result<()> {
+    let mut managers = cluster.model.config().managers();
+    let restores = !managers.contains(&host);
+    managers.retain(|manager| *manager != host);
+    let behind: Vec<_> = Host::ALL.into_iter().filter(|it| *it != late && !managers.contains(it)).collect();
+    eventually("all nodes have the same version", SPREAD_TIMEOUT, || {
+        let version = |host| Ok(cluster.site.node(host).status()?.intent_version);
+        let versions = Host::ALL.map(version).into_iter().collect::<Result<BTreeSet<_>>>()?;
+        ensure!(versions.len() == 1, "they have {versions:?}");
+        Ok(())
+    })?;
+    RecoveryStep::Backup.run(cluster)?;
+    behind.iter().try_for_each(|host| Fault::Kill(*host).run(cluster))?;
+    restriction.step(&cluster.model).context("the cluster has the restriction already")?.run(cluster)?;
+    eventually("the restriction spreads", SPREAD_TIMEOUT, || restriction.expect_on(cluster, late))?;
+    Fault::Stop(late).run(cluster)?;
+    if restores {
+        lose_logs(cluster, &managers)?;
+    } else {
+        managers.iter().try_for_each(|manager| Fault::Kill(*manager).run(cluster))?;
+    }
+    behind.iter().try_for_each(|host| cluster.resume(*host))?;
+    recover(cluster, host, restores)?;
+    cluster.resume(late)?;
+    // The model could not tell what a later command does to a restriction that is still on its way.
+    eventually("the restriction comes back", SPREAD_TIMEOUT, || restriction.expect_on(cluster, host))
+}
+
+/// Makes a host the only manager: it `restores` the backup, or forces a new cluster.
+fn recover(cluster: &mut Cluster<'_>, host: Host, restores: bool) -> Result<()> {
+    let line = if restores {
+        format!("cluster restore '{}'", backup_file(cluster).display())
+    } else {
+        "cluster init --force-new-cluster".to_owned()
+    };
+    let model = &mut cluster.model;
+    // Encryption that was turned off after the backup comes back at once, so traffic waits for the handshakes.
+    let was_encrypted = restores && model.backup.as_ref().is_some_and(|backup| backup.is_encrypted);
+    if was_encrypted && !(model.config().is_encrypted && model.is_constant(|config| config.is_encrypted)) {
+        model.burst.disturbed.extend(Host::ALL);
+    }
+    if restores {
+        // The options of the cluster are those of the backup.
+        model.allows_clear_text = Answer::Maybe & model.is_raised;
+        // A worker that has expired may be in the backup. The checks learn whether it has come back.
+        for (worker, LockedOut { member, .. }) in std::mem::take(&mut model.locked_out) {
+            model.burst.disturbed.insert(worker);
+            model.change(|config| _ = config.members.insert(worker, member));
+        }
+    }
+    model.replace_trust();
+    model.has_new_token = true;
+    model.burst.unattended.insert(host);
+    model.change(|config| {
+        config.is_encrypted |= was_encrypted;
+        config.members.iter_mut().for_each(|(member, said)| said.is_manager = *member == host);
+        config.update_member(host, |member| member.is_ephemeral = false);
+    });
+    cluster.insist(|cluster, _| cluster.site.ctl(host, &line)).map(drop)
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Action, Cluster};
 use crate::dice::Dice;
-use crate::model::{Host, Model};
+use crate::model::{Answer, Host, Model};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -58,6 +58,12 @@ impl Action for SecretStep {
                 cluster.insist(|cluster, _| cluster.site.ctl(host, "node rotate-key")).map(drop)
             }
             Self::Encrypt(on) => {
+                // To turn encryption off is to choose clear text, which needs the level. Below that, the manual leaves open
+                // whether the command raises it.
+                if !on && model.older_node.is_none() {
+                    model.is_raised = model.is_raised | Answer::Maybe;
+                }
+                model.allows_clear_text = model.is_raised & !on;
                 let line = format!("cluster encryption {} --detach", if on { "on" } else { "off" });
                 cluster.change(&line, |config| config.is_encrypted = on)
             }

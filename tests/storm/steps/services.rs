@@ -7,7 +7,10 @@ use super::cluster::{optional, replacing};
 use super::networks::draw_constraint;
 use super::{Action, Cluster};
 use crate::dice::Dice;
-use crate::model::{Config, Model, PORT, PortMode, Protocol, ReturnPath, Service, ServiceName, Visitor};
+use crate::model::{
+    Config, GRACE_PERIOD, Model, PATIENT_RESET_AFTER, PORT, PortMode, Protocol, ReturnPath, Service,
+    ServiceName, Visitor,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -30,14 +33,18 @@ pub(super) fn draw(dice: &mut Dice, config: &Config, name: ServiceName) -> Optio
         affinity: dice.one_in(5),
         egress: dice.choose(config.addresses.keys().copied()).filter(|_| !dice.one_in(3)),
         constraint: draw_constraint(dice),
+        is_limited: dice.one_in(2),
+        is_patient: dice.one_in(3),
+        by_label: dice.one_in(2),
     };
     let Some(&former) = config.services.get(&name) else { return Some(drawn) };
-    Some(match dice.below(10) {
+    Some(match dice.below(11) {
         0 => Service { publish: drawn.publish, ..former },
         1..4 => Service { is_private: !former.is_private, ..former },
         4 => Service { snat: drawn.snat, return_path: drawn.return_path, ..former },
         5 => Service { prefers_local: drawn.prefers_local, affinity: drawn.affinity, ..former },
-        6..9 => Service { egress: drawn.egress, ..former },
+        6..9 => Service { egress: drawn.egress, by_label: drawn.by_label, ..former },
+        9 => Service { is_limited: !former.is_limited, by_label: drawn.by_label, ..former },
         _ => Service { constraint: drawn.constraint, ..former },
     })
 }
@@ -46,24 +53,39 @@ pub(super) fn draw(dice: &mut Dice, config: &Config, name: ServiceName) -> Optio
 pub(super) fn is_possible(config: &Config, name: ServiceName, service: &Service) -> bool {
     config.networks.contains_key(&service.network)
         && service.egress.is_none_or(|address| config.addresses.contains_key(&address))
-        && config
-            .services
-            .get(&name)
-            .is_none_or(|former| former.network == service.network && former != service)
+        && config.services.get(&name).is_none_or(|former| {
+            (former.network, former.is_patient) == (service.network, service.is_patient) && former != service
+        })
 }
 
-/// The options of a service, by their keys in a manifest.
-pub(super) fn options(name: ServiceName, service: &Service) -> [(&'static str, String); 8] {
+/// The options of a service that have no label, by their keys in a manifest.
+pub(super) fn options(service: &Service) -> Vec<(&'static str, String)> {
     let choose = |condition, yes: &str, no: &str| if condition { yes } else { no }.to_owned();
-    [
+    let mut options = vec![
         ("allow_from", choose(service.is_private, &Visitor::Partner.addresses().texts().join(","), "any")),
         ("source_ip", choose(service.snat, "snat", "preserve")),
         ("return_path", service.return_path.to_string()),
         ("prefer", choose(service.prefers_local, "local", "none")),
         ("affinity", choose(service.affinity, "client-ip", "none")),
-        ("egress", service.egress.map_or_else(|| "none".to_owned(), |address| address.to_string())),
-        ("vip", name.vip(service.network).texts().join(",")),
-        ("stop_grace_period", "2s".to_owned()),
+        ("stop_grace_period", format!("{}s", GRACE_PERIOD.as_secs())),
+    ];
+    if service.is_patient {
+        options.push(("reset_after", format!("{}s", PATIENT_RESET_AFTER.as_secs())));
+    }
+    options
+}
+
+/// The other options, each with its key in a manifest, its label, and its value unless that is `none`.
+pub(crate) fn labelled_options(
+    name: ServiceName,
+    service: &Service,
+) -> [(&'static str, &'static str, Option<String>); 4] {
+    let limit = |rate: &str| service.is_limited.then(|| rate.to_owned());
+    [
+        ("bandwidth_in", "overlay.bandwidth.in", limit("200mbit")),
+        ("bandwidth_out", "overlay.bandwidth.out", limit("100mbit")),
+        ("egress", "overlay.egress", service.egress.map(|address| address.to_string())),
+        ("vip", "overlay.vip", Some(name.vip(service.network).texts().join(","))),
     ]
 }
 
@@ -140,6 +162,21 @@ fn command(name: ServiceName, former: Option<&Service>, service: &Service) -> St
         }
     }
     let flag = |key: &str| key.trim_end_matches("_path").replace('_', "-");
-    words.extend(options(name, service).map(|(key, value)| format!("--{} {value}", flag(key))));
+    words.extend(options(service).into_iter().map(|(key, value)| format!("--{} {value}", flag(key))));
+    let former_values = former.map(|former| labelled_options(name, former).map(|(_, _, value)| value));
+    for (index, (key, label, value)) in labelled_options(name, service).into_iter().enumerate() {
+        let former_value = former_values.as_ref().map(|values| &values[index]);
+        // An update names only what it changes, so that the other options must outlast it.
+        match (value, former_value) {
+            (value, Some(former)) if value == *former => {}
+            (value, _) if !service.by_label => {
+                words.push(format!("--{} {}", flag(key), value.as_deref().unwrap_or("none")));
+            }
+            (Some(value), None) => words.push(format!("--label {label}={value}")),
+            (Some(value), Some(_)) => words.push(format!("--label-add {label}={value}")),
+            (None, Some(_)) => words.push(format!("--label-rm {label}")),
+            (None, None) => {}
+        }
+    }
     words.join(" ")
 }
