@@ -21,7 +21,7 @@ const SIBLING_LABEL: &str = "overlay.sibling";
 #[serde(default)]
 pub struct Identity {
     project: Option<String>,
-    /// The service in the project comes first.
+    /// The service in the project comes first. One of the cluster may have the same name.
     services: Vec<String>,
     /// The container's name comes first.
     names: Vec<String>,
@@ -34,22 +34,21 @@ pub struct Identity {
 impl Identity {
     /// The identity of a container with these endpoints, or of one endpoint.
     pub fn of<'a>(endpoints: impl IntoIterator<Item = &'a Endpoint>, intent: &Intent) -> Self {
-        let mut identity = Self::default();
+        let (mut identity, mut of_cluster) = (Self::default(), Vec::new());
         for endpoint in endpoints {
             let told = endpoint.labels.get(IDENTITY_LABEL);
             identity.is_incomplete |= told.is_none() && endpoint.is_joined_by_docker();
             match told.map(|text| text.split_once('/').ok_or(text)) {
                 Some(Ok((project, service))) if is_value(project) && is_value(service) => {
-                    identity.project = Some(project.to_owned());
-                    identity.services.retain(|other| other != service);
-                    identity.services.insert(0, service.to_owned());
+                    (identity.project, identity.services) =
+                        (Some(project.to_owned()), vec![service.to_owned()]);
                 }
                 Some(Err(name)) => add(&mut identity.names, name),
                 _ => {}
             }
             let declared = endpoint.declaration().map(|it| &it.service);
             for service in endpoint.service.iter().map(|it| &it.service).chain(declared) {
-                add(&mut identity.services, service.as_str());
+                add(&mut of_cluster, service.as_str());
             }
             add(&mut identity.names, endpoint.name.as_str());
             if let Some(network) = intent.networks.get(&endpoint.network) {
@@ -59,6 +58,7 @@ impl Identity {
                 endpoint.labels.iter().filter_map(|(key, value)| Some((key.strip_prefix(TAG_LABEL)?, value)));
             identity.tags.extend(tags.map(|(key, value)| (key.to_owned(), value.clone())));
         }
+        identity.services.append(&mut of_cluster);
         identity.networks.sort();
         identity
     }
@@ -151,9 +151,9 @@ impl Identity {
         self.project().filter(|_| !relative_terms(selector).all(is_in_cluster))
     }
 
-    /// Whether a rule of a container of `project` does not mean this one, even if its selector matches.
+    /// Whether a rule of a container of `project`, or of none, does not mean this one, even if its selector matches.
     pub(super) fn is_namesake(&self, selector: &Selector, project: Option<&str>) -> bool {
-        self.confined_to(selector).zip(project).is_some_and(|(own, other)| own != other)
+        self.confined_to(selector).is_some_and(|own| Some(own) != project)
     }
 
     fn meets(&self, term: &Term) -> Option<bool> {

@@ -263,8 +263,7 @@ impl Rulebook {
         let security_identities = |peer| {
             let all =
                 self.numbers.get(peer).into_iter().flat_map(|number| &self.identities_of_peers[*number]);
-            all.filter(|(_, only)| only.as_deref().zip(project).is_none_or(|(only, own)| only == own))
-                .map(|(id, _)| *id)
+            all.filter(|(_, only)| only.is_none() || only.as_deref() == project).map(|(id, _)| *id)
         };
         match &rule.peer {
             Peer::Any => vec![Id::ANYBODY],

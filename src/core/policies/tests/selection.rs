@@ -110,7 +110,9 @@ fn a_service_without_a_project_is_that_of_the_containers_own_project() {
     for (rule, server, expected) in [
         ("service=api", "shop/db", [true, false, false]),
         ("service=api", "blog/db", [false, true, true]),
-        ("service=api", "plain", [true, true, true]),
+        ("service=api", "plain", [false, false, false]),
+        ("service=api|s1", "plain", [false, false, true]),
+        ("project=*,service=api", "plain", [true, true, true]),
         ("project=blog,service=api", "shop/db", [false, true, true]),
         ("project=*,service=api", "shop/db", [true, true, true]),
         ("service=api|s1", "shop/db", [true, false, true]),
@@ -128,6 +130,19 @@ fn a_service_without_a_project_is_that_of_the_containers_own_project() {
             let compiled =
                 ids.map(|id| book.rules(&selection).any(|it| (it.peer, it.direction) == (id, direction)));
             assert_eq!([judged, compiled], [expected; 2], "{rule} for {server:?}");
+        }
+    }
+}
+
+#[test]
+fn a_rule_means_a_service_of_the_cluster_that_has_the_name_of_its_service_in_a_project() {
+    let intent = intent_with([policy("db", "all", Enforce, ["service=s1"; 2])]);
+    let mut backend = endpoint(5, "blog/s1");
+    backend.service = crate::fixtures::membership(1, 1);
+    for (client, is_allowed) in [(Identity::of([&backend], &intent), true), (identity(4, "blog/s1"), false)] {
+        for server in ["plain", "shop/db"].map(|name| identity(2, name)) {
+            let other = OtherEnd::Endpoint(&client, [10, 1, 0, 3].into());
+            assert_eq!(verdict(&intent, &server, Direction::In, other) == Allowed, is_allowed);
         }
     }
 }
