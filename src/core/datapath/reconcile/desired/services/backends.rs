@@ -245,16 +245,17 @@ pub(super) fn keep_observed_backends(
     presence: impl Fn(&IpAddr) -> Option<Presence>,
 ) {
     let observed = found.tables;
-    let known: BTreeSet<EndpointId> = view.endpoints().map(|(_, endpoint)| endpoint.id).collect();
-    for entry in observed.backends.values().filter(|entry| !known.contains(&entry.endpoint)) {
+    // Only its own node speaks for an endpoint.
+    let owners = view.endpoints().filter_map(|(node, it)| Some((view.node(node)?.vtep, it.id)));
+    let known = BTreeSet::from_iter(owners);
+    for entry in observed.backends.values() {
         let service = observed.services.get(&entry.service).and_then(|entry| services.get(&entry.service));
         let Some((slot, service)) = service else {
             continue;
         };
-        let BackendLocation::Remote { vtep, .. } = entry.location else {
-            continue;
-        };
-        let Some(presence) = presence(&vtep) else { continue };
+        let BackendLocation::Remote { vtep, .. } = entry.location else { continue };
+        let presence = presence(&vtep).filter(|_| !known.contains(&(vtep, entry.endpoint)));
+        let Some(presence) = presence else { continue };
         let mut networks = service.networks.iter().filter_map(|id| intent.networks.get(id));
         if let Some(network) = networks.find(|network| network.vni == entry.vni)
             && intent.is_met_at(vtep, &network.options.constraints)

@@ -162,3 +162,21 @@ fn a_change_computes_only_the_service_that_it_concerns() {
     network(&mut world.intent, create(3, "other", &[])).unwrap();
     assert_eq!(computed(&world, false), 0);
 }
+
+#[test]
+fn the_id_of_a_dead_nodes_backend_means_nothing_in_a_service_of_another_node() {
+    let (mut world, mut tables) = (initial_world(), ServiceTables::default());
+    let attach = |n, node, service| Step::Event(Event::Attach { n, node, service, weight: 1 });
+    let services = [1, 3].map(|n| Step::ServeApart(n, false));
+    for step in services.into_iter().chain([attach(16, 2, 1), attach(14, 3, 3), Step::Depart(3, 5)]) {
+        take(&mut world, &step);
+        whole_plan(&world, &tables).iter().for_each(|action| tables.apply(action));
+    }
+    assert_eq!(tables.backends.len(), 2);
+    let mut index = index_of(&world, &tables);
+    take(&mut world, &attach(14, 2, 1));
+    let (small, _) = small_plan(&mut index, &world, &tables, true, &mut Visits::default()).unwrap();
+    assert_eq!(small, whole_plan(&world, &tables));
+    small.iter().for_each(|action| tables.apply(action));
+    assert_eq!(tables.backends.len(), 3);
+}
