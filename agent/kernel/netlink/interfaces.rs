@@ -498,12 +498,8 @@ impl Interfaces {
 
     /// The temporary and deprecated IPv6 addresses.
     pub fn transient_addresses(&self) -> BTreeSet<IpAddr> {
-        self.addresses
-            .iter()
-            .map(Address::held)
-            .filter(|it| it.is_transient)
-            .map(|it| it.net.addr())
-            .collect()
+        let held = self.addresses.iter().map(Address::held);
+        held.filter(|it| it.is_transient).map(|it| it.net.addr()).collect()
     }
 
     /// All addresses of this machine, on any device.

@@ -200,11 +200,8 @@ impl Address {
     }
 
     pub(super) fn held(&self) -> HeldAddress<u32> {
-        HeldAddress {
-            device: self.index,
-            net: self.net,
-            is_transient: self.net.addr().is_ipv6() && !self.is_primary(),
-        }
+        let is_transient = self.net.addr().is_ipv6() && !self.is_primary();
+        HeldAddress { device: self.index, net: self.net, is_transient }
     }
 
     /// Checks that the kernel uses the address.

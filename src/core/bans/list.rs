@@ -86,29 +86,21 @@ pub fn read_list(text: &str) -> Result<ListFile, Hinted> {
         if content.is_empty() || content.starts_with(SPAMHAUS_TRAILER) {
             continue;
         }
-        let refuse = |flaw: Hinted| {
-            Hinted::new(
-                format!("line {number} has {}: {:?}", flaw.cause, shorten(line.trim(), 60)),
-                flaw.hint,
-            )
-        };
+        let has = |what: &str| format!("line {number} has {what}: {:?}", shorten(line.trim(), 60));
+        let refuse = |flaw: Hinted| Hinted::new(has(&flaw.cause), flaw.hint);
         if content.starts_with(crowdsec::HEADER) {
             (has_crowdsec_header, file.is_of_crowdsec) = (true, true);
-        } else if let Some(decision) = crowdsec::Decision::read(line) {
+        } else if let Some(banned) = crowdsec::read_decision(line) {
             file.is_of_crowdsec = true;
-            file.prefixes.extend(decision.banned);
+            file.prefixes.extend(banned);
         } else if has_crowdsec_header {
-            return Err(refuse(Hinted::new(
-                "no whole decision of CrowdSec",
-                "import what cscli prints, unchanged",
-            )));
+            let hint = "import what cscli prints, unchanged";
+            return Err(Hinted::new(has("no whole decision of CrowdSec"), hint));
         } else {
             let is_header =
                 may_be_header && !content.contains("::") && !items(content).any(starts_with_digit);
             match read_entry(line, content).map_err(refuse)? {
-                prefixes if prefixes.is_empty() && !is_header => {
-                    return Err(refuse(Hinted::new("no address", HINT)));
-                }
+                none if none.is_empty() && !is_header => return Err(Hinted::new(has("no address"), HINT)),
                 prefixes => file.prefixes.extend(prefixes),
             }
             has_sentence |= file.prefixes.len() <= 1 && columns(content).any(|column| column.contains(' '));

@@ -197,12 +197,9 @@ impl Asker<'_> {
             self.intent.bans.get(&name.to_string()).map(|it| &it.target)
             && let Some(doubt) = file.doubt.filter(|_| 10 * prefixes.len() < 9 * former)
         {
-            let cause = format!(
-                "the file {}, and would shrink the list from {former} to {}",
-                doubt.cause,
-                prefixes.len()
-            );
-            return Err(invalid(Hinted::new(cause, doubt.hint)));
+            let (Hinted { cause, hint, .. }, now) = (doubt, prefixes.len());
+            let cause = format!("the file {cause}, and would shrink the list from {former} to {now}");
+            return Err(invalid(Hinted::new(cause, hint)));
         }
         let warning =
             || format!("the cluster's own addresses are not banned in {}", list(&spared, MAX_NAMED));

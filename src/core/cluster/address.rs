@@ -120,11 +120,7 @@ impl Host {
             IpAddr::V4(address) => own.is_ipv4() && !address.is_link_local(),
             IpAddr::V6(address) => own.is_ipv6() && !address.is_unicast_link_local(),
         };
-        addresses
-            .difference(&self.transient)
-            .copied()
-            .filter(|address| *address != own && fits(address))
-            .collect()
+        addresses.difference(&self.transient).copied().filter(|it| *it != own && fits(it)).collect()
     }
 }
 

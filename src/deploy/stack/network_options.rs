@@ -91,10 +91,8 @@ fn driver_options(path: &str, settings: &Value, conversion: &mut Conversion<'_>)
             }
             HOST_BINDING if conversion.resolve(&path, Some(value))? != "0.0.0.0" => {
                 let hint = "remove it, and write the address into each port, as in 127.0.0.1:5432:5432";
-                return Err(StackError::new(
-                    format!("{path}: the ports would be open on all addresses"),
-                    hint,
-                ));
+                let cause = format!("{path}: the ports would be open on all addresses");
+                return Err(StackError::new(cause, hint));
             }
             _ => leave_out(&path, ("networks.*.driver_opts", key), value, conversion)?,
         }

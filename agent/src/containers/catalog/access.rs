@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use nix::unistd::Gid;
-use overlayd_kernel::process::socket_peer::SocketPeer;
+use overlayd_kernel::process::socket_peer::{groups, was_given_mount_of};
 use tokio::net::unix::UCred;
 
 /// Whether a client is root, is in Docker's group, or is a container that mounts the `socket` or its directory. Blocks.
@@ -15,12 +15,10 @@ pub(super) fn may_read(client: UCred, socket: &Path) -> bool {
     if client.uid() == 0 || Some(client.gid()) == docker {
         return true;
     }
-    let Some(peer) = client.pid().and_then(|pid| SocketPeer::find(pid, client.uid()).ok()) else {
-        return false;
-    };
+    let Some(pid) = client.pid() else { return false };
+    let Some(groups) = groups(pid, client.uid()) else { return false };
     let names = Vec::from_iter(socket.iter().rev().take(2));
-    docker.is_some_and(|group| peer.groups.contains(&group))
-        || peer.was_given_mount_of(&names).unwrap_or(false)
+    docker.is_some_and(|group| groups.contains(&group)) || was_given_mount_of(pid, &names).unwrap_or(false)
 }
 
 /// The group that may use the socket of root's Docker, and so has root's power anyway. A group's name alone does not prove that.

@@ -47,14 +47,11 @@ pub(crate) async fn init(
     let tunnel = if request.encrypt {
         Some(first_tunnel(&context.config, &context.store).await?)
     } else if is_public(addresses.advertised) && options.clear_text() == ClearText::Private {
+        let why = format!("a cluster on the public address {} encrypts", addresses.advertised);
+        let or = "or add --no-encrypt, if others may read the containers' packets";
         Some(first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {
-            error: format!(
-                "a cluster on the public address {} encrypts, but {}",
-                addresses.advertised, error.error
-            ),
-            hint: error.hint.map(|hint| {
-                format!("{hint}; or add --no-encrypt, if others may read the containers' packets")
-            }),
+            error: format!("{why}, but {}", error.error),
+            hint: error.hint.map(|hint| format!("{hint}; {or}")),
             ..error
         })?)
     } else {

@@ -57,6 +57,9 @@ enum Reach<'a> {
     All,
 }
 
+/// The network that a search looks into, and whose names it finds there.
+type Area<'a> = (NetworkId, Reach<'a>);
+
 impl Reach<'_> {
     fn has(self, endpoint: &Endpoint) -> bool {
         match self {
@@ -72,7 +75,7 @@ impl Directory {
     /// project comes first, and then the first of its networks. A wildcard counts only if nothing has the name itself.
     pub fn addresses(&self, asker: &Asker, name: &str) -> Option<Vec<IpAddr>> {
         let exactly = |scope: &Scope, name: &str, reach| match &scope.source {
-            NameSource::Cluster(network) => self.addresses_in(*network, name, asker, reach),
+            NameSource::Cluster(network) => self.addresses_in((*network, reach), name, asker),
             NameSource::Bridge(names) => names.get(name).cloned(),
         };
         let by_wildcard = |scope: &Scope, name: &str, reach| {
@@ -100,11 +103,11 @@ impl Directory {
             .any(|it| it.eq_ignore_ascii_case(name.trim_start_matches(TASKS)))
     }
 
-    fn named_within(&self, network: NetworkId, name: &str, reach: Reach<'_>) -> Vec<(NodeId, &Endpoint)> {
+    fn named_within(&self, (network, reach): Area<'_>, name: &str) -> Vec<(NodeId, &Endpoint)> {
         self.named(network, name).into_iter().filter(|(_, endpoint)| reach.has(endpoint)).collect()
     }
 
-    fn service_within(&self, network: NetworkId, name: &str, reach: Reach<'_>) -> Option<&Service> {
+    fn service_within(&self, (network, reach): Area<'_>, name: &str) -> Option<&Service> {
         self.service(network, name).filter(|service| match reach {
             Reach::Project(_) => {
                 self.backends(network, service).iter().any(|(_, endpoint)| reach.has(endpoint))
@@ -166,13 +169,7 @@ impl Directory {
         networks.flat_map(|network| &network.subnets).any(|subnet| subnet.net.contains(&addresses))
     }
 
-    fn addresses_in(
-        &self,
-        network: NetworkId,
-        name: &str,
-        asker: &Asker,
-        reach: Reach<'_>,
-    ) -> Option<Vec<IpAddr>> {
+    fn addresses_in(&self, area @ (network, _): Area<'_>, name: &str, asker: &Asker) -> Option<Vec<IpAddr>> {
         // The service of an application that is gone hides no container of the next one. But constraints keep
         // the name from other nodes' containers.
         let is_left_over = |service: &&Service| {
@@ -181,22 +178,16 @@ impl Directory {
                 && self.backends(network, service).is_empty()
                 && !self.named(network, name).is_empty()
         };
-        let endpoints = match self
-            .service_within(network, name, reach)
-            .filter(|service| !is_left_over(service))
-        {
+        let endpoints = match self.service_within(area, name).filter(|service| !is_left_over(service)) {
             Some(service)
                 if service.options.endpoint_mode == EndpointMode::Vip && !asker.is_joining(service) =>
             {
                 return Some(service.vips_in(network).collect());
             }
             Some(service) => self.offered(self.backends(network, service), asker, service.options.prefer),
-            None => match self.stand_in(network, name, reach).filter(|service| !asker.is_backend_of(service))
-            {
+            None => match self.stand_in(area, name).filter(|service| !asker.is_backend_of(service)) {
                 Some(service) => return Some(service.vips_in(network).collect()),
-                None => self
-                    .tasks(network, name, asker, reach)
-                    .or_else(|| self.containers(network, name, asker, reach))?,
+                None => self.tasks(area, name, asker).or_else(|| self.containers(area, name, asker))?,
             },
         };
         Some(endpoints.into_iter().flat_map(Endpoint::addresses).collect())
@@ -204,8 +195,8 @@ impl Directory {
 
     /// The service that an alias leads to, if only its backends have the alias. The name of a container is an alias too, with
     /// Compose, and still leads to the container.
-    fn stand_in(&self, network: NetworkId, alias: &str, reach: Reach<'_>) -> Option<&Service> {
-        let named = self.named_within(network, alias, reach);
+    fn stand_in(&self, area: Area<'_>, alias: &str) -> Option<&Service> {
+        let named = self.named_within(area, alias);
         let service = self
             .service_of(named.first()?.1)
             .filter(|service| stand_in::has_aliases(&self.intent, service))?;
@@ -218,31 +209,19 @@ impl Directory {
     }
 
     /// The endpoints that `tasks.SERVICE` or `tasks.ALIAS` leads to.
-    fn tasks(
-        &self,
-        network: NetworkId,
-        name: &str,
-        asker: &Asker,
-        reach: Reach<'_>,
-    ) -> Option<Vec<&Endpoint>> {
+    fn tasks(&self, area @ (network, _): Area<'_>, name: &str, asker: &Asker) -> Option<Vec<&Endpoint>> {
         let name = name.strip_prefix(TASKS)?;
-        let members = match self.service_within(network, name, reach) {
+        let members = match self.service_within(area, name) {
             Some(service) => self.backends(network, service),
-            None => Some(self.named_within(network, name, reach)).filter(|members| !members.is_empty())?,
+            None => Some(self.named_within(area, name)).filter(|members| !members.is_empty())?,
         };
         Some(self.offered(members, asker, Preference::None))
     }
 
     /// The endpoints with this name, in whatever state, as on a bridge. Docker keeps the name of a container unique only on
     /// one host. So if the asker's host has a container with the name, its namesakes on other hosts are left out.
-    fn containers(
-        &self,
-        network: NetworkId,
-        name: &str,
-        asker: &Asker,
-        reach: Reach<'_>,
-    ) -> Option<Vec<&Endpoint>> {
-        let mut named = self.named_within(network, name, reach);
+    fn containers(&self, area: Area<'_>, name: &str, asker: &Asker) -> Option<Vec<&Endpoint>> {
+        let mut named = self.named_within(area, name);
         // The replicas of a service share its aliases, which would lead clients to one that the service has shut out.
         named.retain(|(node, endpoint)| {
             endpoint.name.as_str().eq_ignore_ascii_case(name)

@@ -31,13 +31,9 @@ pub(super) fn check_clients(
     if is_release || change.options.allow_from.as_ref().is_none_or(|it| it.to_string() != NOBODY) {
         return Ok(());
     }
-    Err(Conflict(Hinted::new(
-        format!(
-            "the label overlay.allow-from admits none of the clients that the other containers of the service {} admit",
-            service.name
-        ),
-        "give it their list, or stop them first",
-    )))
+    let others = format!("the other containers of the service {}", service.name);
+    let cause = format!("the label overlay.allow-from admits none of the clients that {others} admit");
+    Err(Conflict(Hinted::new(cause, "give it their list, or stop them first")))
 }
 
 /// Checks that a container may become a backend of an existing service.

@@ -38,12 +38,9 @@ pub fn take_over(
     let added = change.publish_add.iter().map(|port| (port.protocol(), port.published()));
     let ports =
         added.chain(change.publish_rm.iter().copied()).map(|(protocol, range)| format!("{range}/{protocol}"));
-    let networks = change
-        .networks_add
-        .iter()
-        .chain(&change.networks_rm)
-        .filter_map(|id| members.intent.networks.get(id));
-    let networks = BTreeSet::from_iter(networks.map(|network| network.name.to_string()));
+    let ids = change.networks_add.iter().chain(&change.networks_rm);
+    let networks =
+        BTreeSet::from_iter(ids.filter_map(|id| Some(members.intent.networks.get(id)?.name.to_string())));
     for (key, mut named) in [(Service::OPERATORS_PORTS, ports.collect()), (OPERATORS_NETWORKS, networks)] {
         if takes && !named.is_empty() {
             members.intent.check_level(Level::EIGHTH)?;
@@ -118,12 +115,8 @@ pub(super) fn without_operators(
     mut change: ServiceChange,
 ) -> ServiceChange {
     change.publish_add.retain(|port| service.leaves_to_labels(port));
-    change.publish_rm.retain(|gone| {
-        !service
-            .publish
-            .iter()
-            .any(|it| (it.protocol(), it.published()) == *gone && !service.leaves_to_labels(it))
-    });
+    let of_operator = || service.publish.iter().filter(|it| !service.leaves_to_labels(it));
+    change.publish_rm.retain(|gone| of_operator().all(|it| (it.protocol(), it.published()) != *gone));
     change.networks_add.retain(|id| leaves_network(intent, service, *id));
     change.networks_rm.retain(|id| leaves_network(intent, service, *id));
     change

@@ -135,13 +135,8 @@ pub fn release(members: &Members<'_>, ports: &[Publish], taker: ServiceId) -> Ve
     let release_from = |service: &Service| {
         let is_kept = |port: &&Publish| !overlaps(port, ports) || members.is_open(service, port);
         let kept: Vec<Publish> = service.publish.iter().filter(is_kept).copied().collect();
-        update(
-            members.intent,
-            service,
-            &kept,
-            &service.networks.iter().copied().collect(),
-            ServiceChange::default(),
-        )
+        let networks = service.networks.iter().copied().collect();
+        update(members.intent, service, &kept, &networks, ServiceChange::default())
     };
     members
         .intent

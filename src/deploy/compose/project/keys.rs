@@ -293,10 +293,8 @@ impl Remarks {
             }
             match treatment(path, key) {
                 None if path == "networks" && !is_of_cluster(value) => {
-                    self.add(
-                        &[&keys[..], &["driver"]].concat(),
-                        "keeps the network and its services on one host",
-                    );
+                    let keys = [&keys[..], &["driver"]].concat();
+                    self.add(&keys, "keeps the network and its services on one host");
                 }
                 None if rows(&named).is_some() => self.visit(&named, &keys, value)?,
                 Some(OnHost | Own) => self.visit(&below(path, key), &keys, value)?,

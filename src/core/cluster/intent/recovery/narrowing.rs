@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{
-    AllowFrom, Ban, Constraint, Direction, NetworkId, Policy, PolicyMode, Selector, SelectorKey, ServiceId,
-    Term,
+    AllowFrom, Ban, Constraint, Direction, NetworkId, Policy, PolicyMode, Selector, SelectorKey, Service,
+    ServiceId, Term,
 };
 use serde::{Deserialize, Serialize};
 
@@ -23,12 +23,10 @@ pub struct FormerRestrictions {
 
 impl FormerRestrictions {
     pub(super) fn of(intent: &Intent) -> Self {
-        let services = intent
-            .services
-            .values()
-            .map(|it| (it.id, (it.options.allow_from.clone(), it.options.constraints.clone())));
+        let of_service =
+            |it: &Service| (it.id, (it.options.allow_from.clone(), it.options.constraints.clone()));
         Self {
-            services: services.collect(),
+            services: intent.services.values().map(of_service).collect(),
             networks: intent.networks.values().map(|it| (it.id, it.options.constraints.clone())).collect(),
             policies: intent.policies.values().cloned().collect(),
             bans: intent.bans.values().filter(|ban| ban.prefix().is_some()).cloned().collect(),
@@ -63,12 +61,8 @@ impl FormerRestrictions {
         for network in intent.networks.values() {
             let Some(constraints) = self.networks.get(&network.id) else { continue };
             let mut options = network.options.clone();
-            options.constraints.extend(further_constraints(
-                "network",
-                &network.name,
-                constraints,
-                &options.constraints,
-            ));
+            let further = further_constraints("network", &network.name, constraints, &options.constraints);
+            options.constraints.extend(further);
             if options != network.options {
                 let update = UpdateNetwork { id: network.id, options, labels: network.labels.clone() };
                 commands.push(Command::Batch(Batch { update_networks: vec![update], ..Batch::default() }));
