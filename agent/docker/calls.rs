@@ -163,11 +163,10 @@ impl Join {
         Some(ports.iter().filter(|it| it.protocol() == Protocol::Udp).map(|it| it.port).collect())
     }
 
-    /// The label with the ports that Docker is about to open, as far as their numbers are known.
+    /// The label with the ports that Docker is about to open, or may choose from.
     pub(crate) fn ports_label(&self) -> Option<(String, String)> {
-        let ports =
-            self.options.iter().flat_map(Options::ports).filter(|it| it.host_port_end <= it.host_port);
-        docker_ports::label(ports.map(|it| (it.proto, it.address(), it.host_port)))
+        let ports = self.options.iter().flat_map(Options::ports);
+        docker_ports::label(ports.map(|it| (it.proto, it.address(), it.host_port, it.host_port_end)))
     }
 }
 

@@ -162,9 +162,10 @@ impl Details {
                 Some("sctp") => libc::IPPROTO_SCTP,
                 _ => libc::IPPROTO_TCP,
             } as u8;
-            let bindings = bindings.iter().flatten();
-            bindings
-                .filter_map(move |it| Some((protocol, it.host_ip.parse().ok(), it.host_port.parse().ok()?)))
+            let bindings = bindings.iter().flatten().filter(|it| it.host_port != "0");
+            bindings.filter_map(move |it| {
+                Some((protocol, it.host_ip.parse().ok(), it.host_port.parse().ok()?, 0))
+            })
         }))
     }
 

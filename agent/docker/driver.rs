@@ -211,7 +211,7 @@ impl Driver {
             Err(_) if forgets_network => None,
             spec => spec?,
         };
-        join.spec.iter_mut().for_each(|spec| spec.labels.extend(request.ports_label()));
+        join.labels.extend(request.ports_label());
         let has_ports = join.runtime_udp_ports.is_some();
         let Some(EndpointRow { endpoint, local, .. }) = self.agent.step(&ContainerStep::Join(join)).await?
         else {

@@ -60,16 +60,16 @@ async fn follow_one_run<H: EventHandler>(handler: &mut H) -> Result<()> {
 #[serde(rename_all = "PascalCase")]
 pub struct ContainerEvent {
     pub(crate) action: String,
-    actor: Actor,
+    pub(crate) actor: Actor,
 }
 
 /// A container or a network.
 #[derive(Deserialize)]
-struct Actor {
+pub(crate) struct Actor {
     #[serde(rename = "ID", default)]
     id: String,
     #[serde(rename = "Attributes", default)]
-    attributes: Value,
+    pub(crate) attributes: Value,
 }
 
 impl ContainerEvent {

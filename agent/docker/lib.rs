@@ -22,6 +22,7 @@
 //! | `activation` | keeps these requests from starting a stopped Docker |
 //! | `events` | follows Docker's events, for the driver and for the agent |
 //! | `inspection` | what the agent asks Docker about containers |
+//! | `restricted` | follows the containers with a list of clients for the agent |
 //! | `spares` | lists, starts and stops spares for the agent |
 
 mod activation;
@@ -40,6 +41,7 @@ mod pools;
 mod processes;
 mod removal;
 mod restarts;
+mod restricted;
 mod spares;
 
 use std::os::fd::FromRawFd as _;
@@ -78,6 +80,7 @@ pub use api::{Agent, DOCKERD, is_answering, is_installed, status};
 pub use events::{ContainerEvent, EventHandler, follow};
 pub use inspection::{Inspection, RunningContainer, identity_labels, inspect, running_containers};
 pub use removal::containers_in;
+pub use restricted::Restricted;
 pub use spares::{SpareContainer, failed_services, stop};
 
 /// The name of the driver. Docker's own driver for Swarm has the name "overlay".

@@ -38,6 +38,7 @@ use crate::localapi::LocalApi;
 use crate::node::attachments::Attachments;
 use crate::node::member::Member;
 use crate::policies::recorder::{self, Ledger, Recorder};
+use crate::requests::Request;
 use crate::spares;
 
 /// The capacity of the event loop's request queue.
@@ -188,6 +189,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let recorder = tasks::spawn("recorder", recorder.run(state.clone(), stop_requested()));
     let gateway = tasks::spawn("gateway", gateway.run(events.group_reports(), stop_requested()));
     tasks::spawn("attached containers", attached::follow(requests.clone(), state.clone()));
+    let restricted = overlayd_docker::Restricted(requests.clone(), Request::Restricted);
+    tasks::spawn("lists of clients", overlayd_docker::follow(restricted));
     tasks::spawn("outdated containers", outdated::stop_superseded(state.clone()));
     tasks::spawn("spares", spares::Keeper::new(&config, state.clone(), requests.clone()).run());
     tasks::spawn("Docker monitor", spares::docker::monitor(requests.clone(), state.clone()));

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef, NodeId};
+use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Labels, Name, NetnsId, NetnsRef, NodeId};
 use overlay_api::{ApiError, ContainerStep, EndpointUpdate, HoldRequest};
 use overlay_core::cluster::facts::SpareState;
 use overlay_core::cluster::intent::Command;
@@ -52,6 +52,8 @@ pub enum Request {
     DockerDown(bool),
     /// The Compose services that have a failed container on this host.
     FailedServices(BTreeSet<String>),
+    /// The ports and the clients of the containers that have a list of clients, as labels by their ids.
+    Restricted(BTreeMap<String, Labels>),
     /// Publishes the current state, with current counters.
     Refresh(Reply<()>),
     /// Runs a pass with an audit, and returns the services whose tables it has found changed.

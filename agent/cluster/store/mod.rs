@@ -101,6 +101,8 @@ pub enum Key {
     Bans,
     /// The addresses and bridges of the nodes' hosts.
     Hosts,
+    /// The ports and the clients of Docker's containers that have a list of clients. Docker does not answer while it starts them.
+    Restricted,
 }
 
 impl Key {
@@ -115,6 +117,7 @@ impl Key {
             Self::LockedOut => "locked-out",
             Self::Bans => "bans",
             Self::Hosts => "hosts",
+            Self::Restricted => "restricted",
             Self::Quarantine => "quarantine",
             Self::RemovedFor => "removed-for",
             Self::Identity => "identity",

@@ -14,8 +14,9 @@ use ipnet::IpNet;
 use overlay_core::bans::BanTable;
 use overlay_core::containers::docker_ports::PortGuard;
 
-use super::own_table::family;
+use super::nft::family;
 use super::{nfnetlink, nft};
+use crate::host_settings::first_ephemeral_port;
 use crate::{clock, repairs};
 
 pub(super) const TABLE: &str = "overlay_docker";
@@ -30,6 +31,8 @@ pub struct PortGuards {
     pub guards: BTreeSet<PortGuard>,
     /// The single bans, and those of lists.
     pub bans: [Arc<BanTable>; 2],
+    /// Whether all other machines must wait, because the node lacks a list of bans.
+    pub is_closed: bool,
     /// The device from which the packets of this node's containers come.
     pub device: String,
 }
@@ -63,7 +66,7 @@ impl GuardTable {
             return Ok(());
         }
         let (former, sets) = (self.0.take().map(|(_, sets, _)| sets), sets(wanted));
-        if sets.is_empty() && wanted.guards.iter().all(|guard| guard.allowed.is_empty()) {
+        if sets.is_empty() && wanted.guards.iter().all(|guard| guard.allowed.is_any() && !wanted.is_closed) {
             return remove();
         }
         nft::apply(&(write_sets(&sets, former.as_ref()) + &chains(wanted, &sets)))?;
@@ -124,7 +127,7 @@ fn write_sets(sets: &Sets, former: Option<&Sets>) -> String {
 }
 
 /// The host's own processes are always let in. So are the replies to a connection that happens to have left from such a port.
-fn chains(PortGuards { guards, device, .. }: &PortGuards, sets: &Sets) -> String {
+fn chains(PortGuards { guards, device, is_closed, .. }: &PortGuards, sets: &Sets) -> String {
     let (mut chains, mut jumps) = (String::new(), String::new());
     let deny = format!("counter name {DROPPED} drop");
     for (number, guard) in guards.iter().enumerate() {
@@ -133,21 +136,24 @@ fn chains(PortGuards { guards, device, .. }: &PortGuards, sets: &Sets) -> String
         for key in sets.keys().filter(|key| guard.ban_scopes.contains(&key.scope)) {
             let _ = writeln!(rules, "{} saddr & {} @{} {deny}", family(key.mask), key.mask, key.name());
         }
-        for (list, version) in guard.allowed.iter().flat_map(|list| [(list, 4), (list, 6)]) {
-            let mut subnets = IpNet::aggregate(list);
-            subnets.retain(|subnet| subnet.addr().is_ipv4() == (version == 4));
+        for version in [4, 6].into_iter().filter(|_| *is_closed || !guard.allowed.is_any()) {
+            let mut subnets = IpNet::aggregate(&guard.allowed.subnets().collect());
+            subnets.retain(|subnet| subnet.addr().is_ipv4() == (version == 4) && !is_closed);
             let strangers = subnets.first().map_or(format!("meta nfproto ipv{version}"), |first| {
                 format!("{} saddr != {{ {} }}", family(first.addr()), join(&subnets))
             });
             let _ = writeln!(rules, "{strangers} {deny}");
         }
         let _ = writeln!(chains, "chain container{number} {{\n{rules}}}");
-        for (protocol, address, ports) in guard.ports.iter().filter(|(.., ports)| !ports.is_empty()) {
+        for (protocol, address, ports) in &guard.ports {
             let to =
                 address.map_or("fib daddr type local".to_owned(), |at| format!("{} daddr {at}", family(at)));
-            let ports = join(ports);
-            let _ =
-                writeln!(jumps, "meta l4proto {protocol} th dport {{ {ports} }} {to} jump container{number}");
+            // Until Docker tells the port that it has chosen, new connections to all that it may choose are guarded.
+            let ports = match ports.is_empty() {
+                true => format!(">= {} ct state new", first_ephemeral_port().unwrap_or(1024)),
+                false => format!("{{ {} }}", join(ports)),
+            };
+            let _ = writeln!(jumps, "meta l4proto {protocol} th dport {ports} {to} jump container{number}");
         }
     }
     format!(

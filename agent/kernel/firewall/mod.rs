@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `keeper` | the thread: notices changes, and repairs |
 //! | `own_table` | the table `inet overlay`, and the settings for forwarding |
+//! | `exposed` | its chains for exposed networks |
 //! | `forwarding` | remembers what the host was like without these settings |
 //! | `source_ports` | the table `inet overlay_ports`, which keeps the host's connections off published ports |
 //! | `docker_ports` | the table `inet overlay_docker`, which guards the ports that Docker publishes |
@@ -27,6 +28,7 @@
 pub mod default_deny;
 mod dnat;
 mod docker_ports;
+mod exposed;
 mod features;
 mod firewalld;
 mod forwarding;

@@ -69,3 +69,8 @@ fn explain(error: io::Error) -> anyhow::Error {
     }
     anyhow::Error::new(error).context("nft")
 }
+
+/// The name of an address's header in a rule.
+pub(super) const fn family(address: std::net::IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
+}

@@ -12,13 +12,14 @@ use ipnet::IpNet;
 use overlay_abi::floating::egress_mac;
 use overlay_abi::{KEEPS_PORT, node_local};
 use overlay_api::model::PortRange;
-use overlay_core::containers::exposure::{Entrance, IFNAME_PREFIX};
+use overlay_core::containers::exposure::IFNAME_PREFIX;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tracing::warn;
 
 use super::features::{self, CONNECTION_COUNT, Feature, RATE, REVERSE_PATH, ZONES};
 use super::forwarding::{self, Devices};
-use super::{Egress, nfnetlink, nft};
+use super::nft::family;
+use super::{Egress, exposed, nfnetlink, nft};
 use crate::repairs;
 
 /// The node-local addresses.
@@ -197,9 +198,7 @@ impl OwnTable {
     /// an endpoint may open only as many at once, and then as many as the kernel forgets.
     ///
     /// Without an egress IP, the host's own packets pass no filter chain. The kernel calls a chain of type `nat` only for the
-    /// first packet of a connection. `leaving` drops the packets that it would not translate. `exposed` accepts ICMP errors from
-    /// any router, if they are about a connection that it has accepted. `from_exposed` ends a stream to a machine that is no longer
-    /// allowed, and only listens.
+    /// first packet of a connection. `leaving` drops the packets that it would not translate.
     fn rules(&self, access: &HostAccess) -> String {
         let device = &access.device;
         let [inside4, inside6] = INSIDE.map(|net| net.to_string());
@@ -232,8 +231,7 @@ impl OwnTable {
         let [clients4, clients6] = EGRESS_CLIENTS;
         let to_egress_ips = to_egress_ips(access);
         let from_egress_ips = from_egress_ips(access);
-        let to_exposed = self.to_exposed(access);
-        let from_exposed = from_exposed(access);
+        let exposed = exposed::chains(access, !self.missing.contains(&REVERSE_PATH));
         let bridged = self.bridged();
         let later_devices = self.later_devices();
         let own_zone = self.own_zone(access);
@@ -264,16 +262,7 @@ impl OwnTable {
                     ct direction reply ct status dnat return
                     ct status confirmed drop
                 }}
-                chain exposed {{
-                    iifname \"{device}\" drop
-                    ct state related meta l4proto {{ icmp, icmpv6 }} accept
-                    {to_exposed}
-                    drop
-                }}
-                chain from_exposed {{
-                    {from_exposed}
-                    drop
-                }}
+                {exposed}
                 chain bridged {{
                     {bridged}
                 }}
@@ -339,20 +328,6 @@ impl OwnTable {
                 iifname \"{device}\" meta l4proto udp @ll,48,8 {KEEPS_PORT} goto zones
             }}"
         )
-    }
-
-    /// Returns the rules for the other machines that may enter exposed networks. Anybody can forge a source address, so a packet must also
-    /// come in where those machines are: on their device, or else on that of the route back to them.
-    fn to_exposed(&self, access: &HostAccess) -> String {
-        let rule = |(interface, Entrance { net, device }): &(String, Entrance)| {
-            let arrival = match device {
-                Some(device) => format!("iifname \"{device}\""),
-                None if self.missing.contains(&REVERSE_PATH) => return None,
-                None => "fib saddr . iif oif exists".to_owned(),
-            };
-            Some(format!("oifname \"{interface}\" {} saddr {net} {arrival} accept\n", family(net.addr())))
-        };
-        access.routed.iter().filter_map(rule).collect()
     }
 
     /// Returns the rules that accept frames within a closed bridge. With `bridge-nf-call-iptables`, the frames between a bridge's ports
@@ -433,21 +408,9 @@ fn source_ports(access: &HostAccess) -> impl Iterator<Item = (String, PortRange)
     by_port.chain(others.map(|(protocol, ports)| (format!("meta l4proto {protocol}"), ports)))
 }
 
-/// The rules for the replies to the other machines that may enter exposed networks.
-fn from_exposed(access: &HostAccess) -> String {
-    let rule = |(interface, Entrance { net, .. }): &(String, Entrance)| {
-        format!("iifname \"{interface}\" {} daddr {net} accept\n", family(net.addr()))
-    };
-    access.routed.iter().map(rule).collect()
-}
-
 /// Whether the host sees an endpoint or an egress client under this address.
 pub(crate) fn is_node_local(address: IpAddr) -> bool {
     INSIDE.iter().any(|net| net.contains(&address))
-}
-
-pub(super) const fn family(address: IpAddr) -> &'static str {
-    if address.is_ipv4() { "ip" } else { "ip6" }
 }
 
 /// A kernel without IPv6 has no setting for it.
@@ -535,6 +498,7 @@ mod tests {
 
     use overlay_api::model::Protocol;
     use overlay_core::addresses::EgressIpId;
+    use overlay_core::containers::exposure::Entrance;
     use overlay_core::datapath::reconcile::host_access::PortRule;
 
     use super::*;

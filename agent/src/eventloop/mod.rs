@@ -15,10 +15,12 @@ use std::time::Duration;
 
 use overlay_core::config::Config;
 use overlayd_cluster::peers::Answers;
-use overlayd_cluster::store::Store;
+use overlayd_cluster::store::{Key, Store};
 use overlayd_kernel::netlink::NetlinkEvent;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::block_in_place;
 use tokio::time::{Instant, MissedTickBehavior};
+use tracing::warn;
 
 use crate::addresses::Addresses;
 use crate::containers::local::LocalContainers;
@@ -100,6 +102,8 @@ impl EventLoop {
             reconciler,
             state,
         };
+        let restricted = this.store.get(Key::Restricted).ok().flatten();
+        this.reconciler.host_stack.restricted = restricted.unwrap_or_default();
         this.containers.follow_holds(this.member.as_ref());
         // Readers need the membership even before the first pass is done.
         this.publish();
@@ -263,6 +267,14 @@ impl EventLoop {
                 }
                 Request::DockerDown(is_down) => {
                     self.spares.reported.is_docker_down = is_down;
+                    self.reconcile().await;
+                }
+                Request::Restricted(all) if all == self.reconciler.host_stack.restricted => {}
+                Request::Restricted(all) => {
+                    if let Err(error) = block_in_place(|| self.store.put(Key::Restricted, &all)) {
+                        warn!(%error, "cannot store the lists of clients of Docker's containers");
+                    }
+                    self.reconciler.host_stack.restricted = all;
                     self.reconcile().await;
                 }
                 Request::Refresh(reply) => {

@@ -74,6 +74,7 @@ impl PassInput {
             memberships: &groups.memberships,
             is_locked_out: self.is_locked_out,
             is_booting: connectivity.is_booting,
+            is_serving: connectivity.is_serving,
             now: self.now,
         }
     }

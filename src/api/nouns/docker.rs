@@ -165,12 +165,15 @@ pub struct ContainerJoin {
     /// The container, if Docker answers. By default, it is as it was when it last ran.
     #[serde(default)]
     pub spec: Option<ContainerSpec>,
+    /// The labels for its endpoint that are known also if Docker does not answer.
+    #[serde(default)]
+    pub labels: Labels,
 }
 
 impl ContainerJoin {
     /// A request without any of the optional fields.
     pub const fn new(connection: String, container: String, netns: String) -> Self {
-        Self { connection, container, netns, runtime_udp_ports: None, spec: None }
+        Self { connection, container, netns, runtime_udp_ports: None, spec: None, labels: Labels::new() }
     }
 }
 

@@ -27,7 +27,7 @@ struct Stage<'a> {
 fn the_ports_of_docker_serve_only_allowed_clients() {
     Lab::run(Topology::of(2).without_capture(), |lab| {
         let external = ExternalNetwork::of(lab)?;
-        let machines = Machine::cluster::<2>(lab, System::Sid)?;
+        let mut machines = Machine::cluster::<2>(lab, System::Sid)?;
         let [manager, worker] = &machines;
         manager.run("overlayctl network create mynet")?;
         wait_for_network(&machines, "mynet")?;
@@ -36,9 +36,29 @@ fn the_ports_of_docker_serve_only_allowed_clients() {
         stage.expect(8000, [true, true])?;
         ensure!(!worker.run("nft list tables")?.contains("overlay_docker"));
         stage.lists_of_clients(lab)?;
+        stage.other_networks()?;
         stage.bans()?;
-        stage.slips()
+        stage.slips()?;
+        without_a_list(&mut machines, external.client())
     });
+}
+
+/// The worker boots as a new node does: without a list of bans, which only the manager can give it.
+fn without_a_list([manager, worker]: &mut [Machine; 2], client: &Netns) -> Result<()> {
+    let target = SocketAddr::new(worker.address().parse()?, 8004);
+    manager.run(&format!("echo {CLIENT6} | overlayctl ban import one -"))?;
+    eventually("the worker has the list", TIMEOUT, || worker.run("ls /var/lib/overlay/ban-list-*-one"))?;
+    manager.run("systemctl stop overlayd")?;
+    worker.run("systemctl stop overlayd; rm /var/lib/overlay/ban-list-*; sync")?;
+    worker.switch_off();
+    worker.switch_on()?;
+    eventually("the container runs again", TIMEOUT * 6, || worker.run("curl -sSf http://127.0.0.1:8004"))?;
+    ensure!(is_closed(client, Protocol::Tcp, target)?);
+    manager.run("systemctl start overlayd")?;
+    eventually("the port opens with the list", TIMEOUT * 6, || {
+        ensure!(!is_closed(client, Protocol::Tcp, target)?);
+        Ok(())
+    })
 }
 
 impl Stage<'_> {
@@ -66,6 +86,7 @@ impl Stage<'_> {
     fn lists_of_clients(&self, lab: &Lab) -> Result<()> {
         let (address, neighbour) = (self.node.address(false), self.manager.address());
         let ports = format!("-p 8001:80 -p {address}:8002:80 -p 80 -p 8001:53/udp -p 127.0.0.1:8003:80");
+        self.worker.run("systemd-run --unit rules sh -c 'exec stdbuf -oL nft monitor rules >/run/rules'")?;
         self.run("closed", &format!("{ports} -l overlay.allow-from={neighbour}"))?;
         // The rule is there before the port opens.
         ensure!(self.worker.run("nft list table inet overlay_docker")?.contains("8001"));
@@ -75,6 +96,14 @@ impl Stage<'_> {
             self.expect_of(self.manager.netns(), address, port, true)?;
             self.expect(port, [false, false])?;
         }
+        eventually("all ports that Docker may choose were guarded, and are no longer", TIMEOUT, || {
+            self.worker.run("grep 'overlay_docker .* ct state new' /run/rules")?;
+            ensure!(!self.worker.run("nft list table inet overlay_docker")?.contains("ct state new"));
+            Ok(())
+        })?;
+        self.worker.run("systemctl stop rules")?;
+        let trace = self.worker.run(&format!("! overlayctl trace {CLIENT} :8001 2>&1"))?;
+        ensure!(trace.contains("Docker publishes 8001/tcp for closed, and admits"), "{trace}");
         self.expect_of(self.worker.netns(), [127, 0, 0, 1].into(), 8003, true)?;
         self.expect_of(&self.worker.container(lab, "open")?, address, 8001, false)?;
         self.expect(8000, [true, true])?;
@@ -101,6 +130,30 @@ impl Stage<'_> {
         self.expect(8000, [false, true])?;
         self.manager.run("overlayctl service update open --allow-from any")?;
         self.expect(8000, [true, true])
+    }
+
+    fn other_networks(&self) -> Result<()> {
+        let (address, neighbour) = (self.node.address(false), self.manager.address());
+        let list = format!("-l overlay.allow-from={neighbour}");
+        self.worker.run(&format!("docker run -d --name outside -p 8010:80 {list} nginx"))?;
+        self.worker.run("docker run -d --name slip -p 8011:80 -l overlay.allow-from= nginx")?;
+        self.run("left", &format!("-p 8012:80 {list}"))?;
+        self.worker.run("docker network connect bridge left; docker network disconnect mynet left")?;
+        for (port, has_list) in [(8010, true), (8011, false), (8012, true)] {
+            self.expect_of(self.worker.netns(), [127, 0, 0, 1].into(), port, true)?;
+            self.expect_of(self.manager.netns(), address, port, has_list)?;
+            self.expect(port, [false, false])?;
+        }
+
+        // A new agent does not wait for Docker's word.
+        self.worker.run("systemctl kill --kill-whom=main -s STOP docker; systemctl stop overlayd")?;
+        self.worker.run("nft delete table inet overlay_docker; systemctl start overlayd")?;
+        self.expect(8010, [false, false])?;
+        self.worker.run("systemctl kill --kill-whom=main -s CONT docker")?;
+        self.worker.wait_ready()?;
+
+        self.worker.run("docker rm --force outside slip left; docker run -d -p 8010:80 nginx")?;
+        self.expect(8010, [true, true])
     }
 
     fn bans(&self) -> Result<()> {

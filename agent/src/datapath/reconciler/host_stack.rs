@@ -1,25 +1,25 @@
 //! The reconciler's steps that let endpoints reach the host and the outside, and let the tunnel's packets pass the host's firewall.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_api::FirewallProblem;
-use overlay_api::model::{Attachment, Network};
+use overlay_api::model::{Attachment, CONTAINER_LABEL, EndpointId, Labels, Network};
 use overlay_api::text::Hinted;
-use overlay_core::bans::BanTable;
 use overlay_core::config::Config;
 use overlay_core::containers::docker_ports::PortGuard;
 use overlay_core::containers::exposure::Forwarding;
 use overlay_core::datapath::firewall::TunnelInput;
 use overlay_core::datapath::reconcile::host_access::{HostAccess, PortClash};
 use overlay_core::datapath::reconcile::links::Links;
+use overlay_core::datapath::reconcile::scope::Changed;
 use overlay_core::datapath::reconcile::tables::{ServiceTables, Tables};
+use overlay_core::services::declared::DOCKER_PORTS_LABEL;
 use overlayd_kernel::firewall::{Egress, Firewall, PortGuards, SourcePorts};
 use overlayd_kernel::netns::Follower;
 use overlayd_kernel::{host_settings, resolved};
 
-use super::{Kernel, Pass, ReconcileInput};
+use super::{BanMaps, Kernel, Pass, ReconcileInput};
 
 /// The names of the steps.
 const TUNNEL_STEP: &str = "update the host's firewall for the tunnel";
@@ -37,12 +37,17 @@ pub struct HostStack {
     marked_subnets: Option<BTreeSet<Ipv4Net>>,
     /// The subnets of the exposed networks and of all networks, when their unreachable routes were last set.
     held_subnets: Option<[BTreeSet<IpNet>; 2]>,
+    /// The endpoints whose containers have ports that Docker publishes.
+    with_ports: BTreeSet<EndpointId>,
+    /// The labels of the containers with such ports and a list of clients, by their ids. Those of an endpoint prevail.
+    pub(crate) restricted: BTreeMap<String, Labels>,
 }
 
 impl HostStack {
     pub(super) fn start(config: &Config) -> Self {
         let firewall = Firewall::new(config.forwarding_path());
-        Self { firewall, resolved: Follower::start(), marked_subnets: None, held_subnets: None }
+        let (marked_subnets, held_subnets, with_ports, restricted) = Default::default();
+        Self { firewall, resolved: Follower::start(), marked_subnets, held_subnets, with_ports, restricted }
     }
 
     /// Prepares the host's own network stack for endpoints.
@@ -93,16 +98,28 @@ impl HostStack {
         &mut self,
         kernel: &Kernel,
         input: &ReconcileInput<'_>,
-        bans: [Arc<BanTable>; 2],
+        changed: Option<&Changed>,
+        bans: &BanMaps,
         pass: &mut Pass,
     ) {
-        let has_bans = bans.iter().any(|table| !table.is_empty());
-        let guards =
-            input.attachments.values().filter_map(|it| PortGuard::of(&it.endpoint, input.intent, input.me));
-        let guards: BTreeSet<_> = guards.filter(|guard| has_bans || !guard.allowed.is_empty()).collect();
+        let ReconcileInput { me, intent, attachments, .. } = *input;
+        self.with_ports.retain(|id| changed.is_some_and(|it| !it.endpoints.contains(id)));
+        let visited = changed.map_or(attachments, |it| &it.attachments).values().map(|it| &it.endpoint);
+        let visited = visited.filter(|it| it.labels.contains_key(DOCKER_PORTS_LABEL));
+        self.with_ports.extend(visited.map(|it| it.id));
+        let endpoints = self.with_ports.iter().filter_map(|id| Some(&attachments.get(id)?.endpoint));
+        let joined: BTreeSet<_> = endpoints.clone().filter_map(|it| it.labels.get(CONTAINER_LABEL)).collect();
+        let others =
+            self.restricted.iter().filter(|(id, _)| intent.cluster.is_some() && !joined.contains(id));
+        let all = endpoints.map(|it| (&it.labels, it.declaration())).chain(others.map(|(_, it)| (it, None)));
+        // A node that serves goes on while it fetches a new list.
+        let (is_closed, bans) = (!input.is_serving && bans.written.lacks_a_list, bans.tables());
+        let has_bans = is_closed || bans.iter().any(|table| !table.is_empty());
+        let guards = all.filter_map(|(labels, declared)| PortGuard::of(labels, declared, intent, me));
+        let guards: BTreeSet<_> = guards.filter(|guard| has_bans || !guard.allowed.is_any()).collect();
         // Without a guard, a ban must not wake the firewall's thread.
         let bans = if guards.is_empty() { Default::default() } else { bans };
-        let wanted = PortGuards { guards, bans, device: kernel.config.vxlan_device.clone() };
+        let wanted = PortGuards { guards, bans, is_closed, device: kernel.config.vxlan_device.clone() };
         pass.record(&GUARDS_STEP, self.firewall.want_guards(wanted));
     }
 

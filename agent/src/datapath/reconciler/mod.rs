@@ -95,6 +95,8 @@ pub struct ReconcileInput<'a> {
     pub is_locked_out: bool,
     /// Whether the node comes back after its host's boot, and has not had its underlay since. It has no clients yet.
     pub is_booting: bool,
+    /// Whether its tables have been complete.
+    pub is_serving: bool,
     /// The time since the Unix epoch, by this host's clock.
     pub now: Duration,
 }
@@ -341,7 +343,7 @@ impl Reconciler {
         hooks.attach_new_endpoints(kernel, input, &observed.links, &devices.veths, pass);
         devices.note_veths(only, &observed.links);
         complete &= self.bans.apply(kernel, input, pass);
-        host_stack.guard_docker_ports(kernel, input, self.bans.tables(), pass);
+        host_stack.guard_docker_ports(kernel, input, changed, &self.bans, pass);
         let written = services.apply(kernel, input, changed, &policies.usable, auditor, pass).await;
         complete &= written.unwrap_or_else(|error| {
             pass.record_failure("read the service tables", &error);

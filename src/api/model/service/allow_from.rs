@@ -13,7 +13,7 @@ use crate::text::{items, shorten};
 
 /// The clients that may use the published ports of a service. Users write `any`, or addresses and subnets such as
 /// `10.0.0.0/8,2001:db8::1`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, JsonSchema)]
 #[schemars(with = "String")]
 pub struct AllowFrom(BTreeSet<IpNet>);
 
@@ -29,6 +29,11 @@ impl AllowFrom {
     /// Returns the subnets of the clients, unless all clients may use the ports.
     pub fn subnets(&self) -> impl Iterator<Item = IpNet> {
         self.0.iter().copied()
+    }
+
+    /// Returns whether this client may use the ports.
+    pub fn admits(&self, client: std::net::IpAddr) -> bool {
+        self.is_any() || self.subnets().any(|subnet| subnet.contains(&client))
     }
 
     /// Returns the clients that both lists allow, or `None` if there are none. That is this list itself if the `other` covers it.

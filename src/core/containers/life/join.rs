@@ -164,8 +164,10 @@ impl Machine<'_> {
         let was_first = former.and_then(|it| it.labels.get(FIRST_LABEL)).is_some_and(|text| text == "true");
         let mut had = former.map(|it| it.labels.clone()).unwrap_or_default();
         had.retain(|key, _| is_declared(key));
+        let mut declared = spec.map_or(had, |spec| spec.labels.clone());
+        declared.extend(join.labels.clone());
         Joiner {
-            declared: spec.map_or(had, |spec| spec.labels.clone()),
+            declared,
             name: name.unwrap_or_else(|| Name::fit(id.get(..SHORT_ID).unwrap_or(id))),
             // Its names, and whether it has a health check, are known only when it runs.
             info: ContainerInfo {

@@ -269,3 +269,23 @@ fn destinations_are_parsed() {
         assert!(bad.parse::<Target>().is_err(), "{bad}");
     }
 }
+
+#[test]
+fn a_port_of_docker_names_its_container_and_its_clients() {
+    let mut case = Case::cut(0, 0);
+    let mut own = attachment(9, &case.world.network("mynet"), [10, 1, 0, 109]);
+    let ports = crate::containers::docker_ports::label([(6, None, 8001, 0)].into_iter());
+    own.endpoint
+        .labels
+        .extend(ports.into_iter().chain([("overlay.allow-from".into(), "203.0.113.7".into())]));
+    case.world.add_local(own);
+    for (client, port, words) in [
+        ("203.0.113.9", 8001, "Docker publishes 8001/tcp for c9, and admits 203.0.113.7/32"),
+        ("203.0.113.9", 8002, "no service publishes"),
+    ] {
+        let to = format!("192.0.2.1:{port}");
+        let packet = Headers { vni: None, ..syn(&case.world, (0, &format!("{client}:64512")), (0, &to)) };
+        *case.events(1) = vec![seen(10, Origin::Device, packet, Fate::Passed)];
+        case.expect((client, &to), TraceVerdict::Failed, words);
+    }
+}

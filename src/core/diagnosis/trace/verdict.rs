@@ -15,6 +15,7 @@ use super::report::{Fault, Report, list};
 use super::sender::Sender;
 use crate::bans::BANNED;
 use crate::containers::attach::ResolvedEndpoint;
+use crate::containers::docker_ports::PortGuard;
 use crate::datapath::direct_routing::Obstacle;
 use crate::diagnosis::denial::DENIED;
 use crate::services::status::Pool;
@@ -344,7 +345,7 @@ impl Report<'_> {
             return Some(Fault::new(format!("{ban} keeps {who} from the service {name}"), hint));
         }
         let allowed = &service.options.allow_from;
-        (!allowed.is_any() && !allowed.subnets().any(|subnet| subnet.contains(&client))).then(|| {
+        (!allowed.admits(client)).then(|| {
             Fault::new(
                 format!("--allow-from of the service {name} admits {}, and refuses {who}", list(allowed.subnets())),
                 format!("if it may use the service, run `overlayctl service update {name} --allow-from {allowed},{client}`"),
@@ -362,6 +363,18 @@ impl Report<'_> {
         let to = plan.probe.to;
         let port = format!("{}/{protocol}", to.port());
         let Some((Service { name, .. }, publish)) = published else {
+            for endpoint in self.roster.endpoints().filter(|it| it.owner == node).map(|it| it.endpoint) {
+                let guard = PortGuard::of(&endpoint.labels, endpoint.declaration(), self.roster.intent, node);
+                if let Some(PortGuard { allowed, .. }) = guard.filter(|it| it.has_port(protocol.number(), to))
+                {
+                    let cause =
+                        format!("Docker publishes {port} for {}, and admits {allowed}", endpoint.name);
+                    return Some(Fault::new(
+                        cause,
+                        "the table overlay_docker drops other and banned clients",
+                    ));
+                }
+            }
             // A process of the host may have got the datagram.
             if protocol == Protocol::Udp
                 && sent.outcome == Outcome::Silence

@@ -43,7 +43,7 @@ pub use members::Members;
 pub use operator::{OPERATORS_NETWORKS, check_obeyed, is_disposable, take_over};
 pub use options::{OPTION_LABELS, OptionLabel, keep_chosen, named_options, wanted_options, without_chosen};
 pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, release};
-pub use restrictions::restrict_to;
+pub use restrictions::{NOBODY, in_both, restrict_to};
 pub use spelling::{
     ALLOW_FROM, DOCKER_PORTS_LABEL, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL,
     SERVICE_LABEL, check_host_bits, check_spelling, meant_restriction, options_in, respell, stored_value,

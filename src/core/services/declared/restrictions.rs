@@ -9,7 +9,7 @@ use super::options::{self, OptionLabel, wanted_options};
 use crate::cluster::intent::ServiceChange;
 
 /// The list that admits nobody. No packet has this source, and an empty list would admit everybody.
-pub(super) const NOBODY: &str = "255.255.255.255/32";
+pub const NOBODY: &str = "255.255.255.255/32";
 
 /// Returns the options with the restrictions of these containers added.
 pub(super) fn narrowed<'a>(
@@ -38,8 +38,12 @@ impl OptionLabel {
 }
 
 fn restricted(mut options: ServiceOptions, other: &ServiceOptions) -> ServiceOptions {
-    let both = options.allow_from.intersection(&other.allow_from);
-    options.allow_from = both.or_else(|| NOBODY.parse().ok()).unwrap_or(options.allow_from);
+    options.allow_from = in_both(&options.allow_from, &other.allow_from);
     options.constraints.extend(other.constraints.iter().cloned());
     options
+}
+
+/// Returns the list that admits the clients of both lists.
+pub fn in_both(one: &AllowFrom, other: &AllowFrom) -> AllowFrom {
+    one.intersection(other).or_else(|| NOBODY.parse().ok()).unwrap_or_else(|| one.clone())
 }

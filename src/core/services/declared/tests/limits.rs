@@ -209,7 +209,7 @@ fn a_list_without_a_common_client_is_refused_unless_a_release_brings_it() {
             continue;
         }
         cluster.reclaim();
-        assert_eq!(cluster.clients(), restrictions::NOBODY);
+        assert_eq!(cluster.clients(), NOBODY);
         for (left, clients) in cluster.0.attachments.values().zip(["192.0.2.7/32", "192.0.2.8/32"]) {
             let change = restrict_to(cluster.web(), &[&left.endpoint]);
             assert_eq!(change.options_of(cluster.web()).allow_from.to_string(), clients);
