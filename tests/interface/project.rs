@@ -58,6 +58,13 @@ fn check(release: &str) -> Result<()> {
     let stored = Vec::from_iter(stored.iter().map(Some));
     let (history, _) = History::gather("shop", &cluster.hosts, &stored, "seed");
 
+    let file = history.for_host(&cluster.hosts, 0, stored[0], &[], "seed");
+    let outline = json!(file)["outline"].to_string();
+    assert!(
+        cluster.hosts.iter().flat_map(SurveyedHost::containers).all(|it| !outline.contains(it.revision()))
+    );
+    assert!(release != "eb28f16" || stored[0].is_some_and(|it| it.says_the_same(&file)));
+
     assert_eq!(changes(history.releases().next().context("there is no release")?, &cluster)?, None);
     let previous = history.target(&cluster.hosts).context("there is no way back")?.release;
     assert_eq!(changes(previous, &cluster)?, Some(vec!["web".to_owned()]));

@@ -79,7 +79,7 @@ impl LabelPrefixes {
     /// No prefix selects the unsalted digests of a container's settings, against which a reader could test guesses of its passwords.
     pub fn matches(&self, key: &str) -> bool {
         let is_digest = key.ends_with(".compose.config-hash")
-            || matches!(key, "overlay.compose.revision" | "docker.release");
+            || matches!(key, "overlay.compose.revision" | "overlay.compose.hook" | "docker.release");
         !is_digest
             && self
                 .0

@@ -7,7 +7,7 @@ use overlay_api::model::{Endpoint, EndpointId, IDENTITY_LABEL, Labels, NodeId};
 
 use super::backends::{Fitness, fitness};
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::release::{Mark, Release};
+use crate::cluster::typed::release::{Mark, Release, UNNAMED};
 
 /// Why a backend is on standby, for users.
 pub const STANDBY: &str = "outdated: it gets clients only if no current backend serves";
@@ -32,7 +32,8 @@ pub fn among<'a>(
     for (node, endpoint) in endpoints {
         let Some((project, service)) = compose_service(endpoint) else { continue };
         let release = Release::of_endpoint(&endpoint.labels);
-        let key = release.map(|it| (project, service, it.revision, it.image));
+        let key =
+            release.filter(|it| it.revision != UNNAMED).map(|it| (project, service, it.revision, it.image));
         match Mark::of(intent.projects_on(node), project, service) {
             Some(mark) if mark.outdates(release) => suspects.push((endpoint.id, key)),
             None if fitness(endpoint) == Fitness::Healthy => deployed.extend(key),

@@ -1,14 +1,13 @@
 //! `overlayctl dashboard`. It passes the bytes of browsers on to the agent's dashboard, and interprets only the token at the start
 //! of the path. Every local user can connect to the port, but only the command's user sees that token.
 
-use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use overlay_api::{DASHBOARD_PROTOCOL, Dashboard, hex, routes};
+use overlay_api::{DASHBOARD_PROTOCOL, Dashboard, routes};
 use overlay_deploy::compose::sha256;
 
 use super::listen::{RETRY_INTERVAL, bind, listen_address};
@@ -55,9 +54,7 @@ pub(crate) fn run(
         return Ok(writeln!(out, "{url}")?);
     }
     let listener = bind(args.listen, DEFAULT_PORT)?;
-    let mut random = [0; 16];
-    File::open("/dev/urandom")?.read_exact(&mut random)?;
-    let token = hex::encode(&random);
+    let token = super::secret()?;
     writeln!(out, "http://{}/{token}/", listener.local_addr()?)?;
     out.flush()?;
     writeln!(

@@ -33,7 +33,7 @@ pub(crate) mod trace;
 pub(crate) mod version;
 mod wait;
 
-use std::io::Write;
+use std::io::{Read as _, Write};
 
 use overlay_api::routes;
 use overlay_core::diagnosis::doctor::FindingKind;
@@ -72,4 +72,11 @@ fn warn_of_ignored(client: &Client, progress: &mut dyn Write) -> Result<(), Erro
     let findings = client.call(routes::STATUS.request()).map(|status| status.findings).unwrap_or_default();
     let unmet = findings.iter().filter(|finding| FindingKind::ConstraintUnmet.is(&finding.kind));
     warn(&Vec::from_iter(unmet.map(|finding| format!("{}; {}", finding.summary, finding.affected))), progress)
+}
+
+/// Returns 128 random bits as a text.
+fn secret() -> std::io::Result<String> {
+    let mut random = [0; 16];
+    std::fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
+    Ok(overlay_api::hex::encode(&random))
 }

@@ -9,6 +9,7 @@
 //! | `absence` | why a host has not told that, and whether a change may go on without it |
 //! | `image` | which image a name stands for, and what is pulled and built |
 //! | `places` | the volumes and paths of a host, and what the host itself remembers of them |
+//! | `revision` | what names the settings of a container, without telling them |
 //! | `plan` | where each service runs, and the changes that lead there |
 //! | `render` | the file that Compose gets for one service on one host |
 //! | `spare` | what makes a container a spare |
@@ -37,6 +38,7 @@ mod places;
 mod plan;
 mod project;
 mod render;
+mod revision;
 mod rollout;
 mod serving;
 mod spare;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_core::cluster::typed::release::{Mark, Release, Renewal};
+use overlay_core::cluster::typed::release::{Mark, Release, Renewal, revision_id};
 use overlay_core::projects::HostChange;
 
 use super::{ClusterSurvey, ComposeContainer, Footprint, HostPlan, HostSurvey, ServicePlan, SurveyedHost};
@@ -25,7 +25,7 @@ pub fn marks_before(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'
                 mark.releases.insert(release);
             }
         }
-        // An agent of 0.2.0 tells no releases, so nobody could tell its new containers from the old ones.
+        // Nobody could tell new containers from the old ones, if their revision has no id.
         mark.renewal = Renewal::Unknown;
         change(*index, host, project, service, Some(mark.to_string()))
     };
@@ -44,7 +44,7 @@ pub fn marks_after(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'_
         let running = host.containers_of(service).filter(|container| container.runs());
         let architecture = architecture(survey, plan);
         replaced.extend(running.map(|container| Release {
-            revision: container.revision(),
+            revision: revision_id(container.revision()),
             architecture,
             image: container.image_fingerprint(),
         }));
@@ -58,8 +58,9 @@ pub fn marks_after(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'_
         let rows = host.projects();
         let former = Mark::of(&rows, project, service).unwrap_or_default();
         let ports = plan.service.ports.everywhere.iter().copied().collect();
-        let value = is_left_out
-            .then(|| Mark { ports, ..renewed(&former, &current, &replaced, &plan.revision) }.to_string());
+        let value = is_left_out.then(|| {
+            Mark { ports, ..renewed(&former, &current, &replaced, revision_id(&plan.revision)) }.to_string()
+        });
         change(index, host, project, service, value)
     };
     cluster.hosts.iter().enumerate().filter_map(of_host).collect()

@@ -84,7 +84,7 @@ pub fn with_image(rendered: &str, container: &ComposeContainer) -> Option<String
 }
 
 /// Returns a digest of all that defines a container of the service, except its image. It is the same for all hosts and users.
-pub(super) fn revision(
+pub(super) fn digest(
     project: &Project,
     service: &ComposeService,
     local_networks: &[String],

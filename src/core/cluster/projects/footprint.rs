@@ -70,7 +70,7 @@ pub struct AnonymousVolume {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Starting {
-    /// Their revision.
+    /// The id of their revision.
     pub revision: String,
     /// The TCP ports on which they must listen. Without any, each port will do.
     pub ports: BTreeSet<u16>,

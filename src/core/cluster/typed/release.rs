@@ -10,7 +10,7 @@ use overlay_api::model::{Labels, Publish};
 
 use crate::cluster::projects::HostProjects;
 
-/// The label of a container with the digest of its settings.
+/// The label of a container with the digest of its settings, and a random id behind that.
 pub const REVISION_LABEL: &str = "overlay.compose.revision";
 /// The label of a container with the fingerprint of its image.
 pub const IMAGE_LABEL: &str = "overlay.compose.image";
@@ -20,10 +20,20 @@ pub const RELEASE_LABEL: &str = "docker.release";
 /// The longest part of a release, in bytes. The release travels in the record of each endpoint.
 const MAX_PART: usize = 64;
 
+/// The length of the digest with which a revision begins.
+pub const DIGEST_LEN: usize = 32;
+/// What stands for the id of a revision that has none, as those of 0.6.0 and before.
+pub const UNNAMED: &str = "unnamed";
+
+/// Returns the part of a revision that other hosts may know. Against the digest, they could test guesses of the service's passwords.
+pub fn revision_id(revision: &str) -> &str {
+    revision.get(DIGEST_LEN..).map_or(revision, |id| if id.is_empty() { UNNAMED } else { id })
+}
+
 /// What a container was made from. Its text is `REVISION/ARCHITECTURE/IMAGE`, and a part that is unknown is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release<'a> {
-    /// The digest of its settings and files. It is the same on all hosts.
+    /// The [id](revision_id) of its settings and files. It is the same on all hosts.
     pub revision: &'a str,
     /// The architecture of its image, such as `amd64`.
     pub architecture: &'a str,
@@ -38,7 +48,7 @@ impl<'a> Release<'a> {
             part.len() <= MAX_PART && part.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/')
         };
         let is_valid = !revision.is_empty() && [revision, architecture, image].iter().all(is_word);
-        is_valid.then_some(Self { revision, architecture, image })
+        is_valid.then_some(Self { revision: revision_id(revision), architecture, image })
     }
 
     /// The release in the labels of an endpoint. A node of 0.2.0 tells none.
@@ -121,6 +131,9 @@ impl<'a> Mark<'a> {
     /// Whether a container of this release is outdated.
     pub fn outdates(&self, release: Option<Release<'_>>) -> bool {
         let Some(release) = release else { return self.renewal >= Renewal::Settings };
+        if release.revision == UNNAMED && self.renewal == Renewal::Settings {
+            return true;
+        }
         let same_revision = || self.releases.iter().filter(|it| it.revision == release.revision);
         if same_revision().any(|it| it.is_same(release)) {
             return false;
@@ -169,6 +182,8 @@ mod tests {
             ("r2/amd64/a new-settings", "r2/arm64/b", false),
             ("r2/amd64/a new-image", "r2/arm64/b", true),
             ("r2/amd64/a new-image", "r2//a", false),
+            ("unnamed/amd64/a", "unnamed/amd64/a", false),
+            ("unnamed/amd64/a new-settings", "unnamed/amd64/a", true),
             ("r2/amd64/a [2001:db8::1]:53:53/udp", "r2/amd64/a", false),
         ] {
             let mark = Mark::parse(text).unwrap();

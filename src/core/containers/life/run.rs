@@ -10,6 +10,7 @@ use overlay_api::{EndpointRow, EndpointUpdate};
 
 use super::stage::{self, Stage};
 use super::{Halt, Machine};
+use crate::cluster::typed::release::RELEASE_LABEL;
 use crate::containers::attach;
 use crate::services::declared::{DOCKER_PORTS_LABEL, HOST_BITS_LABEL, is_declared};
 use crate::services::families;
@@ -51,9 +52,9 @@ impl Machine<'_> {
         let labels = &mut attachment.endpoint.labels;
         let before: Labels = labels.extract_if(.., |key, _| is_declared(key)).collect();
         labels.extend(declared.clone());
-        // An upgrade adds these labels. That must not let this container's options overrule those of a newer one.
+        // An upgrade adds or changes these labels. That must not let this container's options overrule those of a newer one.
         let is_option = |(key, _): &(&String, &String)| {
-            ![HOST_BITS_LABEL, DOCKER_PORTS_LABEL, families::LABEL].contains(&key.as_str())
+            ![HOST_BITS_LABEL, RELEASE_LABEL, DOCKER_PORTS_LABEL, families::LABEL].contains(&key.as_str())
         };
         let has_changed = before.iter().filter(is_option).ne(declared.iter().filter(is_option));
         let with_new_options = change.container_info.as_ref().filter(|_| has_changed);

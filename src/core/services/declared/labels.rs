@@ -282,6 +282,17 @@ mod tests {
     }
 
     #[test]
+    fn an_endpoint_tells_nothing_of_the_digest_of_its_settings() {
+        let digest = "a77f6fe181ddc46fc600d8440a32b516";
+        for (id, release) in [("0123456789abcdef", "0123456789abcdef//a"), ("", "unnamed//a")] {
+            let all = labels(&[&COMPOSE, &[(REVISION_LABEL, &format!("{digest}{id}")), (IMAGE_LABEL, "a")]]);
+            let told = ContainerLabels::new(&all, &Labels::new()).without_service("web1");
+            assert_eq!(told[RELEASE_LABEL], release);
+            assert!(told.values().all(|value| !value.contains(digest)));
+        }
+    }
+
+    #[test]
     fn a_label_chooses_the_preference_and_a_wrong_one_is_named() {
         let prefer = |value| {
             declared(&[&[(SERVICE_LABEL, "site"), (PREFER_LABEL, value)]]).map(|it| it.unwrap().prefer)

@@ -179,6 +179,13 @@ impl FromArgMatches for ComposeArgs {
         if let Some((_, later)) = matches.subcommand() {
             words.source.merge(SourceArgs::from_arg_matches(later)?);
         }
+        if let ComposeCommand::Run(run) = &mut words.command {
+            run.publish.extend(run.port_or_project.extract_if(.., |it| it.contains(':')));
+            if let Some(name) = run.port_or_project.pop() {
+                let invalid = |cause| clap::Error::raw(clap::error::ErrorKind::InvalidValue, cause);
+                words.source.project_name = Some(source::project_name(&name).map_err(invalid)?);
+            }
+        }
         Ok(Self(words))
     }
 
@@ -257,6 +264,7 @@ mod tests {
             ("logs -f --file a web", "-f a logs --follow web"),
             ("ps -f node=n1 --file a", "-f a ps --filter node=n1"),
             ("run -f a --rm web", "-f a run --rm web"),
+            ("run -p 8080:80 -p shop web", "-p shop run --publish 8080:80 web"),
         ] {
             assert_eq!(parse(after), parse(before));
         }

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use overlay_core::projects::HostChange;
-use overlay_deploy::compose::{self, ClusterSurvey, ComposeContainer, Project, ServicePlan, SurveyedHost};
+use overlay_deploy::compose::{self, ComposeContainer, SurveyedHost};
 
 use super::hosts::Host;
 use crate::commands::wait::confirm;
@@ -12,36 +12,6 @@ use crate::error::Error;
 
 /// How long all nodes may take to know a mark.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Lets the containers that a plan is about to start count as current, also on a host that has come back.
-pub(super) fn admit(
-    manager: &Host,
-    project: &Project,
-    cluster: &ClusterSurvey,
-    plan: &ServicePlan<'_>,
-) -> Result<(), Error> {
-    apply(manager, &project.name, &cluster.hosts, compose::marks_before(&project.name, cluster, plan))
-}
-
-/// Makes the release of a plan that has succeeded the current one.
-pub(super) fn record(
-    manager: &Host,
-    project: &Project,
-    cluster: &ClusterSurvey,
-    plan: &ServicePlan<'_>,
-) -> Result<(), Error> {
-    apply(manager, &project.name, &cluster.hosts, compose::marks_after(&project.name, cluster, plan))
-}
-
-/// Outdates all containers of removed services on the hosts that have not answered.
-pub(super) fn record_removal(
-    manager: &Host,
-    project: &str,
-    hosts: &[SurveyedHost],
-    is_removed: impl Fn(&str) -> bool,
-) -> Result<(), Error> {
-    apply(manager, project, hosts, compose::marks_of_removal(project, hosts, is_removed))
-}
 
 /// Whether a container of `host` is of an earlier release.
 pub(super) fn is_outdated(
@@ -62,7 +32,8 @@ pub(super) fn is_outdated(
         && !compose::is_deployed_elsewhere(hosts, project, container))
 }
 
-fn apply(
+/// Changes the marks of the hosts at these places of `hosts`, and waits until all nodes know them.
+pub(super) fn apply(
     manager: &Host,
     project: &str,
     hosts: &[SurveyedHost],

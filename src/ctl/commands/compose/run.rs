@@ -87,6 +87,12 @@ pub(super) struct RunArgs {
     /// Also mount a volume or a path that the container's host has; may be repeated
     #[arg(short, long, value_name = "SOURCE:TARGET")]
     volume: Vec<String>,
+    /// Publish a port on the container's host, as in 8080:80; may be repeated
+    #[arg(long, value_name = "PORT")]
+    pub(super) publish: Vec<String>,
+    /// The same as --publish if the value has a colon, and otherwise as --project-name
+    #[arg(short, value_name = "PORT|NAME")]
+    pub(super) port_or_project: Vec<String>,
     /// Give the container a capability; may be repeated
     #[arg(long, value_name = "CAPABILITY")]
     cap_add: Vec<String>,
@@ -204,6 +210,7 @@ impl RunArgs {
             ("label", &self.label),
             ("cap-add", &self.cap_add),
             ("cap-drop", &self.cap_drop),
+            ("publish", &self.publish),
             ("volume", mounts),
         ];
         let options = options

@@ -46,7 +46,7 @@ pub(super) struct SourceArgs {
     profile: Vec<String>,
 }
 
-fn project_name(text: &str) -> Result<String, String> {
+pub(super) fn project_name(text: &str) -> Result<String, String> {
     let is_allowed = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
     match text.starts_with(is_allowed) && text.chars().all(|it| is_allowed(it) || "-_".contains(it)) {
         true => Ok(text.to_owned()),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use overlay_api::model::NodeId;
+use overlay_core::cluster::typed::release::UNNAMED;
 use overlay_core::services::manifest::Strictness;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -11,6 +12,7 @@ use serde_json::json;
 use super::EditedFiles;
 use crate::compose::json::{entries, items, text};
 use crate::compose::project::Scale;
+use crate::compose::revision::is_same;
 use crate::compose::{
     ClusterSurvey, ComposeContainer, ComposeError, Fingerprint, POLICIES_KEY, Project, ProjectPlan,
     ServicePlan, SurveyedHost,
@@ -64,7 +66,7 @@ pub(super) struct DeployedService {
     /// The digest of its [settings](super::settings).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) digest: String,
-    revision: String,
+    pub(super) revision: String,
     /// The digest of the placement, which the revision leaves out.
     placement: String,
     /// The number of replicas, or `None` for a global service.
@@ -232,10 +234,11 @@ impl ReleasePart {
         self.services.keys().cloned().collect()
     }
 
-    /// The services that a rollback deploys. It leaves out those without settings that the `current` release has in the same way.
+    /// The services that a rollback deploys. It leaves out those without settings that the `current` release is known to have too.
     pub fn deployable(&self, current: &Release) -> BTreeSet<String> {
         let is_needed = |(name, service): &(&String, &DeployedService)| {
             self.settings.contains_key(*name)
+                || service.revision == UNNAMED && !service.images.is_empty()
                 || current
                     .service(name)
                     .is_none_or(|now| now.differs_from(service) || now.layout() != service.layout())
@@ -256,8 +259,13 @@ impl ReleasePart {
         let renewed = self.services.iter().filter(|(name, _)| changed.contains(*name));
         let arrived = BTreeSet::from_iter(renewed.flat_map(|(_, service)| service.variables.clone()));
         for (name, service) in self.services.iter_mut().filter(|(name, _)| !changed.contains(*name)) {
-            let part = before.part_with(name).filter(|part| part.services[name].revision == service.revision);
-            let Some(part) = part else { continue };
+            let Some(part) = before.part_with(name) else { continue };
+            // A service without containers gets a new id from each command, which makes no new release.
+            if service.images.is_empty() {
+                service.revision.clone_from(&part.services[name].revision);
+            } else if !is_same(&part.services[name].revision, &service.revision) {
+                continue;
+            }
             service.other_images.clone_from(&part.services[name].other_images);
             for variable in service.variables.difference(&arrived) {
                 self.variables.extend(part.variables.get(variable).map(|it| (variable.clone(), it.clone())));
@@ -314,7 +322,7 @@ impl DeployedService {
     }
 
     fn differs_from(&self, other: &Self) -> bool {
-        self.revision != other.revision || has_other_image(&self.images, &other.images)
+        !is_same(&self.revision, &other.revision) || has_other_image(&self.images, &other.images)
     }
 
     fn layout(&self) -> (&str, Option<usize>) {
@@ -323,7 +331,8 @@ impl DeployedService {
 
     fn has_made(&self, container: &ComposeContainer) -> bool {
         let has_image = self.images.iter().any(|image| image.fingerprint == container.image_fingerprint());
-        container.revision() == self.revision && (has_image || self.images.is_empty())
+        (is_same(container.revision(), &self.revision) || self.revision == UNNAMED)
+            && (has_image || self.images.is_empty())
     }
 }
 

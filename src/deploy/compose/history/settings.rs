@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use overlay_core::cluster::typed::release::revision_id;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -44,6 +45,9 @@ const MOUNTED: [&str; 3] = ["configs", "secrets", "volumes"];
 #[derive(Default, Serialize, Deserialize)]
 struct Settings {
     salt: String,
+    /// The outline has only its id.
+    #[serde(default)]
+    revision: String,
     /// The service and the definitions that it mounts, by their sections and keys.
     sections: BTreeMap<String, Map<String, Value>>,
     variables: BTreeMap<String, String>,
@@ -56,7 +60,7 @@ impl ReleasePart {
         let document = Value::Object(parse(&self.outputs[0]));
         for (name, service) in self.services.iter_mut().filter(|(_, service)| service.digest.is_empty()) {
             let own = &document["services"][name];
-            let mut settings = Settings::default();
+            let mut settings = Settings { revision: service.revision.clone(), ..Settings::default() };
             settings.sections.entry("services".to_owned()).or_default().insert(name.clone(), own.clone());
             for (kind, source) in MOUNTED
                 .iter()
@@ -87,6 +91,7 @@ impl ReleasePart {
     /// Leaves only the outline.
     pub(super) fn conceal(&mut self) {
         self.outputs = self.outputs.each_ref().map(|output| outline(parse(output)));
+        self.services.values_mut().for_each(|it| it.revision = revision_id(&it.revision).to_owned());
         self.variables.clear();
         self.copies.clear();
         self.settings.clear();
@@ -95,7 +100,7 @@ impl ReleasePart {
     /// Completes an outline with those of its settings that are `available`, by their digests.
     pub(super) fn open(&mut self, available: &BTreeMap<String, &String>) {
         let mut document = parse(&self.outputs[0]);
-        for (name, service) in &self.services {
+        for (name, service) in &mut self.services {
             let Some(text) = available.get(&service.digest) else { continue };
             let Ok(settings) = serde_json::from_str::<Settings>(text) else { continue };
             // A forged outline must not get the settings of one service to the hosts of another.
@@ -106,6 +111,9 @@ impl ReleasePart {
                 .sections
                 .into_iter()
                 .for_each(|(kind, entries)| section(&mut document, &kind).extend(entries));
+            if !settings.revision.is_empty() {
+                service.revision = settings.revision;
+            }
             self.variables.extend(settings.variables);
             self.copies.extend(settings.copies);
             self.settings.insert(name.clone(), (*text).clone());

@@ -35,10 +35,10 @@ impl StoredHistory {
         sha256(&self.outline)
     }
 
-    /// Whether two files differ at most in their serial numbers.
+    /// Whether two files differ at most in their serial numbers, and in the digests that 0.6.0 has left in an outline.
     pub fn says_the_same(&self, other: &Self) -> bool {
-        self.settings == other.settings
-            && self.history().zip(other.history()).is_some_and(|(one, other)| one.says_the_same(&other))
+        let [one, two] = [self, other].map(|file| Some(file.history()?.outline()));
+        self.settings == other.settings && one.zip(two).is_some_and(|(one, two)| one.says_the_same(&two))
     }
 
     fn history(&self) -> Option<History> {

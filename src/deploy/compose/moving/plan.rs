@@ -13,6 +13,7 @@ use super::{CopyState, DataCopy, MoveMark, MoveStep, copies};
 use crate::compose::json::text;
 use crate::compose::plan::group_of;
 use crate::compose::project::HostConstraint;
+use crate::compose::revision::is_same;
 use crate::compose::{
     Access, AnonymousVolume, ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Footprint,
     Project, SurveyedHost, UpOptions, plan,
@@ -178,10 +179,9 @@ pub fn plan_move(
     moving.predict_after();
     let arrival = plan(&moving.project, &moving.after, &options)?;
     let differs = |container: &&ComposeContainer| {
-        arrival
-            .services
-            .iter()
-            .any(|plan| plan.service.name == container.service() && plan.revision != container.revision())
+        arrival.services.iter().any(|plan| {
+            plan.service.name == container.service() && !is_same(&plan.revision, container.revision())
+        })
     };
     if let Some(container) = moving.old.iter().find(differs).filter(|_| is_new) {
         let cause =

@@ -4,10 +4,9 @@ use overlay_api::NetworkCreate;
 use overlay_api::model::Multicast;
 use overlay_api::model::{Endpoint, Level, Name, Network, Publish, Service};
 use overlay_core::containers::docker_ports::HOST_BINDING;
-use overlay_core::services::declared::{check_obeyed, options_in};
+use overlay_core::services::declared::check_obeyed;
 
 use super::{Planner, ServicePlan};
-use crate::compose::json::{entries, text};
 use crate::compose::project::ProjectNetwork;
 use crate::compose::{ComposeContainer, ComposeError, ComposeService};
 
@@ -132,10 +131,17 @@ impl<'a> Planner<'a> {
         let service = plan.service;
         let own = self.cluster.services.iter().find(|it| it.name == service.cluster_service);
         if let Some(own) = own.filter(|_| plan.cluster_service.is_some() && !self.options.is_one_off) {
-            let labels = entries(service.setting("labels"))
-                .map(|(key, value)| (key.clone(), text(value).trim().to_owned()));
-            check_obeyed(own, &options_in(&labels.collect()))
+            check_obeyed(own, &service.options())
                 .map_err(|it| ComposeError::of_service(&service.name, "labels", it.cause, it.hint))?;
+            let public = own.publish.iter().filter(|it| it.address().is_none() && !self.options.is_rollback);
+            if let Some(it) =
+                public.filter(|it| !own.leaves_to_labels(it)).find(|it| service.ports.confines(it))
+            {
+                let (name, port) = (&own.name, format!("{}/{}", it.published(), it.protocol()));
+                let cause = format!("{port} has an address, but an operator has made it public");
+                let hint = format!("run `overlayctl service update {name} --publish-rm {port}`");
+                return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
+            }
         }
         for port in own.iter().flat_map(|own| own.publish.iter().filter(|port| own.leaves_to_labels(port))) {
             if !self

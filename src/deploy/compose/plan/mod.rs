@@ -59,7 +59,9 @@ pub use self::spares::SparePlan;
 pub use self::volumes::VolumeDriver;
 use super::outline::Declarations;
 use super::project::{Scale, Store};
-use super::{Access, ComposeError, ComposeService, Footprint, Image, Project, SurveyedHost, render};
+use super::{
+    Access, ComposeError, ComposeService, Footprint, Image, Project, SurveyedHost, render, revision,
+};
 
 /// The state of the cluster and of the user's machine, from which a plan is made.
 #[derive(Debug, Clone, Default)]
@@ -84,6 +86,8 @@ pub struct ClusterSurvey {
     pub copies: BTreeMap<PathBuf, String>,
     /// What the user has at each of [`Project::data_folders`]. A path that is not here gets no edits.
     pub seeds: BTreeMap<PathBuf, Seed>,
+    /// The secret from which the ids of new revisions come.
+    pub seed: String,
 }
 
 /// The options of `up`.
@@ -135,7 +139,7 @@ pub struct ProjectPlan<'a> {
 pub struct ServicePlan<'a> {
     /// The service.
     pub service: &'a ComposeService,
-    /// The digest of the service's settings and files.
+    /// The digest of the service's settings and files, and its id.
     pub revision: String,
     /// The hosts that have containers of it, or get some.
     pub hosts: BTreeMap<usize, HostPlan<'a>>,
@@ -377,9 +381,10 @@ impl<'a> Planner<'a> {
             .values()
             .any(|it| it.dependencies.get(&service.name).is_some_and(|on| on.is_completed));
         let has_data = !service.data.is_empty() || anonymous.is_some();
+        let digest = render::digest(self.project, service, &local_networks, &self.cluster.copies);
         let mut plan = ServicePlan {
             service,
-            revision: render::revision(self.project, service, &local_networks, &self.cluster.copies),
+            revision: revision::choose(&self.project.name, &service.name, &digest, self.cluster),
             hosts: BTreeMap::new(),
             spares: BTreeMap::new(),
             spare_note: None,

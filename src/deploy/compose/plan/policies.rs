@@ -56,6 +56,7 @@ impl Planner<'_> {
         let mut outdated = Vec::new();
         let stored = BTreeMap::from_iter(self.cluster.policies.iter().map(|it| (&it.name, it)));
         for (keys, wanted) in &self.project.policies {
+            self.check_subject(keys, wanted)?;
             let present = stored.get(&wanted.name).copied();
             let mut wanted = wanted.clone();
             if let Some(present) = present {
@@ -97,6 +98,20 @@ impl Planner<'_> {
             format!("what the file no longer has of the policy {name} stays until all services are deployed")
         }));
         Ok(plan)
+    }
+
+    /// Refuses a policy for a service that the file does not have, because it would protect nothing.
+    fn check_subject(self, keys: &[String], policy: &Policy) -> Result<(), ComposeError> {
+        let is_of_cluster =
+            |name| self.project.services.values().any(|it| it.cluster_service.as_str() == name);
+        let names =
+            policy.selector.terms().filter(|it| it.key == SelectorKey::Service).flat_map(|it| &it.values);
+        let mut unknown =
+            names.filter(|it| !self.project.has_in_any_profile(it) && !is_of_cluster(it.as_str()));
+        let Some(name) = unknown.next().filter(|_| !self.options.is_rollback) else { return Ok(()) };
+        let keys = Vec::from_iter(keys.iter().map(String::as_str));
+        let cause = format!("for: the file has no service {name}");
+        Err(ComposeError::of_policy(&keys, cause, "correct the name, or remove the policy"))
     }
 
     /// Checks that the project may take over a policy: one only for its own containers, such as one that has learned its rules.

@@ -30,7 +30,7 @@ impl Planner<'_> {
                 format!("write it as in {address}:8080:80, or as in 0.0.0.0:8080:80 to make it public");
             return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
         }
-        // Nothing of Overlay sees a container that is in none of its networks. A tag alone restricts nothing.
+        // Outside of the cluster's networks, no restriction holds from the container's start on. A tag alone restricts nothing.
         let restricts = |(key, value): &(&String, &_)| {
             meant_restriction(key).is_some_and(|label| !label.starts_with(TAG_LABEL))
                 && text(value).trim() != "any"
@@ -39,7 +39,7 @@ impl Planner<'_> {
         let Some((key, _)) = entries(service.setting("labels")).find(restricts).filter(|_| is_unseen) else {
             return Ok(());
         };
-        let cause = format!("{key} restricts nothing, because the service is in no network of the cluster");
+        let cause = format!("{key} would not hold, because the service is in no network of the cluster");
         let hint = "put it into one; with `network_mode: service:NAME`, give the label to that service";
         Err(ComposeError::of_service(&service.name, "labels", cause, hint))
     }

@@ -148,6 +148,14 @@ impl Ports {
         entries.filter_map(fixed_port).find(|port| ports.published().contains(*port))
     }
 
+    /// Whether one of these ports shall be open only at one address.
+    pub(crate) fn confines(&self, ports: &Publish) -> bool {
+        let has_protocol = |it: &&Value| (it["protocol"] == "udp") == (ports.protocol() == Protocol::Udp);
+        let bound = self.own_host.iter().filter(has_protocol).filter(|it| address(it).is_some());
+        bound.filter_map(fixed_port).any(|port| ports.published().contains(port))
+            && !self.everywhere.contains(ports)
+    }
+
     /// The addresses of a host at which ports shall be open.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.own_host.iter().filter_map(address)

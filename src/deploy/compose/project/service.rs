@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use overlay_api::model::{Name, Protocol, Publish};
+use overlay_api::model::{Name, Protocol, Publish, ServiceOptions};
+use overlay_core::services::declared::options_in;
 use serde_json::{Map, Value, json};
 
 use super::Project;
@@ -261,6 +262,12 @@ impl ComposeService {
                 Ok(())
             }
         }
+    }
+
+    /// The options that its labels ask of the cluster's service.
+    pub fn options(&self) -> ServiceOptions {
+        let labels = entries(self.setting("labels"));
+        options_in(&labels.map(|(key, value)| (key.clone(), text(value).trim().to_owned())).collect())
     }
 
     pub(crate) fn setting(&self, key: &str) -> &Value {

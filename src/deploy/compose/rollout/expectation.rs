@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_api::model::Protocol;
+use overlay_core::cluster::typed::release::revision_id;
 use overlay_core::services::health::PortFaults;
 use overlay_core::services::stand_in::Awaited;
 use serde_json::Value;
@@ -11,6 +12,7 @@ use serde_json::Value;
 use super::site::old_containers;
 use crate::compose::json::items;
 use crate::compose::render::has_check;
+use crate::compose::revision::is_same;
 use crate::compose::{
     ClusterSurvey, ComposeContainer, ComposeService, Excuse, Goal, Image, Project, ProjectPlan,
     ReadinessCriteria, ServicePlan, Starting, SurveyedHost,
@@ -28,7 +30,7 @@ pub(super) struct Expectation<'a> {
 impl<'a> Expectation<'a> {
     /// Whether an earlier run has started containers of this revision, and has not seen them serve.
     pub(super) fn is_resumed(self) -> bool {
-        self.unfinished().any(|starting| starting.revision == self.plan.revision)
+        self.unfinished().any(|starting| is_same(&starting.revision, &self.plan.revision))
     }
 
     /// The containers whose ports tell what new ones must listen on, the oldest first.
@@ -125,7 +127,7 @@ impl<'a> Expectation<'a> {
             Awaited::Ports(ports) => ports,
             Awaited::AnyPort => BTreeSet::new(),
         };
-        Starting { revision: self.plan.revision.clone(), ports }
+        Starting { revision: revision_id(&self.plan.revision).to_owned(), ports }
     }
 
     /// Returns the ports that a new container must open, and what lets it serve without them.
@@ -136,7 +138,8 @@ impl<'a> Expectation<'a> {
             return (Awaited::AnyPort, any);
         }
         // A container that is still starting has not opened the ports of the one that it has replaced.
-        let counts = |starting: &&Starting| starting.revision == self.plan.revision || listened.is_empty();
+        let counts =
+            |starting: &&Starting| is_same(&starting.revision, &self.plan.revision) || listened.is_empty();
         let inherited = self.unfinished().filter(counts).flat_map(|starting| &starting.ports);
         let before: BTreeSet<u16> = listened.iter().chain(inherited).copied().collect();
         if before.is_empty() || self.loses_joiner() {

@@ -13,6 +13,7 @@ mod policies;
 mod record;
 mod releases;
 mod restrictions;
+mod revisions;
 mod rollback;
 mod rollout;
 mod serving;

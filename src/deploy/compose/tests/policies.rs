@@ -181,3 +181,11 @@ fn a_mistake_is_refused_with_its_place() {
     assert_eq!(error.line_in(b"services: {}\nx-overlay-policies:\n  web: {}\n  db: {in: []}\n"), Some(4));
     assert_eq!(error.line_in(b"services: {}"), None);
 }
+
+#[test]
+fn a_policy_for_a_service_that_the_file_lacks_is_refused() {
+    let mut stage = stage(json!({"db": {"for": "service=web|dbb", "in": "none"}}));
+    assert!(stage.refusal().ends_with("the file has no service dbb"), "{}", stage.refusal());
+    stage.document["services"]["dbb"] = json!({"profiles": ["tools"]});
+    assert_eq!(planned(&stage).before.len(), 1);
+}

@@ -1,5 +1,6 @@
 //! A restriction in a file is obeyed, or refused before anything changes.
 
+use overlay_api::model::{Service, ServiceId};
 use overlay_core::containers::docker_ports::HOST_BINDING;
 use overlay_core::services::manifest::Strictness;
 
@@ -169,4 +170,25 @@ fn a_port_needs_an_address_where_a_hosts_docker_would_give_it_one() {
     }
     assert_eq!(refusal(|host| bind(host, "bridge", "0.0.0.0"), json!([port(80, 80)])), None);
     assert_eq!(refusal(|host| bind(host, "another", "127.0.0.1"), json!([port(80, 80)])), None);
+}
+
+#[test]
+fn a_port_that_an_operator_has_made_public_is_not_bound_to_an_address() {
+    let mut stage = Stage::new(json!({"web": {"ports": [at("127.0.0.1", 5432)]}}));
+    let (key, value) = Service::FOLLOWS_LABELS;
+    stage.cluster.services.push(Service {
+        id: ServiceId::from_bytes([1; 16]),
+        name: "shop_web".parse().unwrap(),
+        networks: Default::default(),
+        publish: vec!["5432:80".parse().unwrap()],
+        options: Default::default(),
+        vips: Vec::new(),
+        drained: BTreeMap::new(),
+        labels: BTreeMap::from([(key.to_owned(), value.to_owned())]),
+    });
+    assert!(stage.notes().contains("5432/tcp is no longer public"));
+    stage.cluster.services[0].labels.insert(Service::OPERATORS_PORTS.to_owned(), "5432/tcp".to_owned());
+    assert!(stage.refusal().ends_with("but an operator has made it public"));
+    stage.set("web", "ports", json!([at("127.0.0.1", 5433)]));
+    assert_eq!(stage.up(), "web+1@1");
 }

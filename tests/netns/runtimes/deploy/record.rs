@@ -90,7 +90,11 @@ fn lose_the_host(stage: &mut Stage) -> Result<()> {
     stage.expect("compose up worker", &["n2 is left out"])?;
     stage.hosts[1].switch_on()?;
     stage.hosts[1].wait_ready()?;
-    await_findings(stage, &["worker of the project shop runs too many containers: 2 instead of 1"])?;
+    // No host that answered knew the settings of the former worker, so it counts as outdated.
+    eventually("n2 stops its worker", TIMEOUT * 9, || {
+        stage.hosts[1].run("journalctl -u overlayd | grep 'stopped an outdated container'")
+    })?;
+    await_findings(stage, &[])?;
     stage.sh("compose up")?;
     await_findings(stage, &[])
 }

@@ -95,6 +95,11 @@ fn ports_are_as_shut_as_with_plain_compose() {
         expect(stage, 1, 8443, [false, false])?;
         stage.expect("compose up", &["up to date"])?;
 
+        stage.sh("compose run -d --no-deps --node n1 -p 8600:80 web")?;
+        expect(stage, 1, 8600, [true, true])?;
+        stage.write("compose.yaml", &FILE.replace("mode: host", "mode: ingress"))?;
+        stage.expect("compose up --dry-run", &["8443/tcp is open to 198.51.100.0/24 on all hosts"])?;
+
         let guest = "docker run --rm --network shop_back";
         let refusal = n1.run(&format!("! {guest} -p 6379:80 busybox true 2>&1"))?;
         ensure!(refusal.contains("binds ports to 127.0.0.1"), "{refusal}");

@@ -120,7 +120,6 @@ fn a_hanging_inspection_hides_no_writer(stage: &Stage) -> Result<()> {
 fn all_deploy_after_a_colleague(stage: &Stage) -> Result<()> {
     let first = "overlayctl context create production n2; former compose -p blog up; compose -p wiki up db";
     expect(stage, "ann", first, &["blog is deployed", "wiki is deployed"])?;
-    expect(stage, "ann", "former compose -p wiki up db", &["is up to date"])?;
     stage.hosts[0].run("ls -d ~ann/.local/state/overlay-compose/blog /var/lib/overlay-compose/wiki")?;
     stage.sh("former compose -p blog up")?;
     let back = "compose -p blog rollback; compose -p blog exec web cat /run/secrets/token";

@@ -17,7 +17,7 @@ use overlay_api::text::list;
 use overlay_core::cluster::awaited;
 use overlay_deploy::compose::{
     Access, ComposeContainer, Disposition, HostTeardown, Inventory, KnownFile, PolicyPlan, SurveyedHost,
-    Teardown,
+    Teardown, marks_of_removal,
 };
 
 use self::cluster::ClusterTeardown;
@@ -167,7 +167,8 @@ pub(super) fn run(
             // The members' footprints name the data that stays.
             record.data.retain(|_| !args.volumes);
         })?;
-        super::outdated::record_removal(&manager, &project, &hosts, |service| teardown.includes(service))?;
+        let marks = marks_of_removal(&project, &hosts, |service| teardown.includes(service));
+        super::outdated::apply(&manager, &project, &hosts, marks)?;
         // The containers of a host that does not answer still need their policies and networks.
         if let Some(absence) = absences.into_iter().next() {
             return Err(absence);

@@ -13,13 +13,11 @@ mod restore;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::Read as _;
 use std::time::SystemTime;
 
 use overlay_deploy::compose::{
     ClusterSurvey, History, Project, ProjectPlan, ReleasePart, StoredHistory, SurveyedHost, is_trusted,
-    record_of, sha256,
+    record_of,
 };
 use serde_json::{Value, json};
 
@@ -65,9 +63,7 @@ impl<'a> Archive<'a> {
         project: &'a str,
         hosts: &[SurveyedHost],
     ) -> Result<Self, Error> {
-        let mut random = [0; 32];
-        File::open("/dev/urandom")?.read_exact(&mut random)?;
-        let seed = sha256(random);
+        let seed = crate::commands::secret()?;
         let release_stores = steps::map(&Vec::from_iter(hosts.iter().enumerate()), |(index, host)| {
             let survey = host.survey().ok_or("it does not answer")?;
             let release_store =

@@ -97,6 +97,7 @@ impl<'a> Deployer<'a> {
         cluster: &mut ClusterSurvey,
     ) -> Result<(), Error> {
         let manager = &*self.manager;
+        cluster.seed = crate::commands::secret()?;
         cluster.is_encrypted = project.needs_encryption()
             && manager.call(routes::ENCRYPTION_PROGRESS.request())?.state == overlay_api::EncryptionState::On;
         cluster.networks = manager.call(routes::LIST_NETWORKS.request())?;

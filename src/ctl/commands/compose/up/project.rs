@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use overlay_api::model::CONTAINER_LABEL;
 use overlay_api::routes;
+use overlay_core::projects::HostChange;
 use overlay_core::services::outdated::compose_service;
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
@@ -92,7 +93,7 @@ impl Deployment<'_> {
                 if plan.has_changes() {
                     hooks::await_others(self, plan)?;
                 }
-                outdated::admit(manager, self.project, self.cluster, plan)?;
+                self.mark(compose::marks_before(&self.project.name, self.cluster, plan))?;
                 cluster_service::ensure(manager, &self.project.name, plan, awaited.as_ref())?;
             }
             ServiceAction::Delay => {
@@ -101,9 +102,15 @@ impl Deployment<'_> {
                 thread::sleep(plan.delay);
             }
             ServiceAction::SettleClusterService(host) => self.settle_cluster_service(plan, *host)?,
-            ServiceAction::Outdate => outdated::record(manager, self.project, self.cluster, plan)?,
+            ServiceAction::Outdate => {
+                self.mark(compose::marks_after(&self.project.name, self.cluster, plan))?;
+            }
         }
         Ok(Answer::Done)
+    }
+
+    pub(super) fn mark(&self, changes: Vec<(usize, HostChange)>) -> Result<(), Error> {
+        outdated::apply(self.clients.manager, &self.project.name, &self.cluster.hosts, changes)
     }
 
     /// Gives the services the restrictions of the containers that are left. While two releases run, those of both hold.
@@ -121,9 +128,8 @@ impl Deployment<'_> {
         // The manager may not have heard yet that a container is gone.
         let mut left = BTreeSet::new();
         for (index, _) in self.cluster.hosts.iter().enumerate().filter(|(_, host)| host.survey().is_some()) {
-            left.extend(
-                self.logins.host(index)?.containers(&self.project.name, None)?.into_iter().map(|it| it.id),
-            );
+            let containers = self.logins.host(index)?.containers(&self.project.name, None)?;
+            left.extend(containers.into_iter().map(|it| it.id));
         }
         let rows = manager.call(routes::LIST_ENDPOINTS.request())?;
         let endpoints = rows.iter().filter(|row| !row.is_missing()).map(|row| &row.endpoint).filter(|it| {
@@ -132,9 +138,8 @@ impl Deployment<'_> {
         });
         for service in services {
             let backends = Vec::from_iter(endpoints.clone().filter(|it| service.is_backend(it)));
-            if let Some(update) =
-                compose::restriction_update(&service, &backends).filter(|_| !backends.is_empty())
-            {
+            let update = compose::restriction_update(&service, &backends);
+            if let Some(update) = update.filter(|_| !backends.is_empty()) {
                 manager.call(routes::UPDATE_SERVICE.request(&service.id.to_string(), &update))?;
             }
         }

@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 use overlay_api::text::list;
 use overlay_deploy::compose::{
     Answer, ComposeContainer, ContainerAction, Event, FailureState, HOOK_LABEL, Operation, Progress,
-    ProjectPlan, Rollout,
+    ProjectPlan, Rollout, marks_of_removal,
 };
 
 use super::containers::ServiceOnHost;
 use super::deployment::Deployment;
 use crate::commands::compose::clients::Clients;
-use crate::commands::compose::outdated;
 use crate::error::{Error, failure};
 
 const SLOW_HINT: &str = "it goes on running, because it may be writing data, and gets no clients until it serves. \
@@ -75,14 +74,8 @@ impl Deployment<'_> {
         }
         let settled = self.settle_restrictions(plan);
         if rollout.has_succeeded() {
-            let is_removed = |service: &str| orphans.contains(service);
-            return outdated::record_removal(
-                self.clients.manager,
-                &self.project.name,
-                &self.cluster.hosts,
-                is_removed,
-            )
-            .and(settled);
+            let marks = marks_of_removal(&self.project.name, &self.cluster.hosts, |it| orphans.contains(it));
+            return self.mark(marks).and(settled);
         }
         if plan.policies.takes_away() {
             self.clients

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::HOLD_TIME;
 use overlay_api::model::Publish;
 use overlay_api::text::list;
+use overlay_core::cluster::typed::release::revision_id;
 use overlay_deploy::compose::{
     Change, ClusterSurvey, ComposeContainer, Holder, HostPlan, ImageSource, Project, ProjectPlan, Seed,
     ServicePlan, SparePlan, Store, SurveyedHost, deliveries,
@@ -110,7 +111,8 @@ const fn spare_change(spare: &SparePlan) -> Option<&'static str> {
 /// Whether a container runs that no run has seen to serve.
 fn is_starting(host: &SurveyedHost, container: &ComposeContainer) -> bool {
     let starting = host.footprint.starting.get(container.service());
-    container.runs() && starting.is_some_and(|it| it.revision == container.revision())
+    container.runs()
+        && starting.is_some_and(|it| revision_id(&it.revision) == revision_id(container.revision()))
 }
 
 /// Names the containers that are stopped before they have served.
@@ -165,10 +167,9 @@ fn notes(cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<String> {
     let ports = Vec::from_iter(published.map(port));
     if !ports.is_empty() {
         let verb = if ports.len() == 1 { "is" } else { "are" };
-        notes.push(format!(
-            "{} {verb} public on all hosts, whatever their firewalls say",
-            list(&ports, usize::MAX)
-        ));
+        let (ports, clients) = (list(&ports, usize::MAX), service.service.options().allow_from);
+        let open = if clients.is_any() { "public".to_owned() } else { format!("open to {clients}") };
+        notes.push(format!("{ports} {verb} {open} on all hosts, whatever their firewalls say"));
     }
     let own = service.own_host_ports();
     let hosts = service.hosts.iter().filter(|(_, it)| it.count > 0).map(|it| *it.0);
