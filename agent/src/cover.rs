@@ -7,8 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::addresses::Overview;
+use overlay_core::cluster::model::Node;
 use overlay_core::spares;
 use overlayd_cluster::peers::table::COVER;
 use tokio::sync::{mpsc, watch};

@@ -63,20 +63,18 @@
 //! Each noun has a file in `nouns` with its types and its routes, and [`routes`] lists all of those. `make reference` writes
 //! `docs/reference/openapi.json` from these declarations and their doc comments.
 //!
-//! # Later fields go into new types
+//! # Types grow
 //!
-//! Programs build requests with struct literals that list every field, so no struct that a release has offered gets another
-//! public field. A later field goes into a new, `#[non_exhaustive]` struct beside the request, and the route takes both in one
-//! JSON object: see [`http::Extended`]. A response gets a new struct that has the former one with `#[serde(flatten)]`. Every new
-//! type is `#[non_exhaustive]`, so that it can grow.
+//! These types are views: the agent converts its own to them. A release may add a field to any of them. So build a request with its
+//! constructor or with `..Default::default()`, and take a response apart with `..`.
 //!
-//! Programs also name the type of a route, so that type never changes, not even in the second parameter of [`http::Json`]. A
+//! Programs name the type of a route, so that type never changes, not even in the second parameter of [`http::Json`]. A
 //! request or a response that needs a new type needs a new constant, too.
 //!
 //! Networks and services have some of their `options` also as fields of their own: see [`former`].
 #![forbid(unsafe_code)]
 
-mod compat;
+mod bodies;
 mod error;
 pub mod hex;
 pub mod http;
@@ -89,13 +87,13 @@ pub use error::{ApiError, ErrorCode};
 pub use model::Severity;
 pub use nouns::*;
 
-/// The forms that requests and responses had in 0.1.0. The options of networks and services were fields of the object itself.
-/// Responses have them there and in `options`, and requests may use either place.
+/// The bodies in which some options of networks and services are also fields of the object itself. Responses have them there and
+/// in `options`, and requests may use either place.
 pub mod former {
-    pub use crate::compat::*;
+    pub use crate::bodies::*;
 }
 
-// The names of 3b8f79e.
+// Other names, which programs may use.
 pub use self::{
     ConfirmRequest as Confirm, ConfirmResponse as Confirmed, FailedAction as Failure,
     IntentVersion as Changed, STALE_HEADER as STALE, UnconfirmedNode as Unconfirmed,

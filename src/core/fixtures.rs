@@ -7,8 +7,8 @@ use std::time::Duration;
 use overlay_api::EndpointAttach;
 use overlay_api::model::{
     Availability, Constraint, DefaultRoute, Endpoint, EndpointId, IDENTITY_LABEL, Labels, Level, MacAddr,
-    Nat, NetworkId, NetworkOptions, Node, NodeId, Protocol, Publish, PublishMode, ServiceId,
-    ServiceMembership, ServiceOptions, Tunnel, TunnelKey, Weight,
+    Nat, NetworkId, NetworkOptions, NodeId, Protocol, Publish, PublishMode, ServiceId, ServiceMembership,
+    ServiceOptions, Tunnel, TunnelKey, Weight,
 };
 
 use crate::cluster::facts::{NodeFact, View};
@@ -17,12 +17,12 @@ use crate::cluster::intent::{
     IntentError, Reply, Secrets, State,
 };
 use crate::cluster::model::release::RELEASE_LABEL;
-use crate::cluster::model::{Attachment, NetnsId, NetnsRef, Network, Service};
+use crate::cluster::model::{Attachment, NetnsId, NetnsRef, Network, Node, Service};
 use crate::cluster::reachability::RoundTrips;
 use crate::cluster::shared::SharedMap;
 use crate::containers::attach::AttachContext;
 use crate::containers::quarantine::Quarantine;
-use crate::projects::{Assignment, HostChange, compat};
+use crate::projects::{Assignment, HostChange, ProjectChange};
 
 impl<K: Ord + Copy, V: Clone> SharedMap<K, V> {
     pub(crate) fn pop_first(&mut self) -> Option<(K, V)> {
@@ -46,7 +46,7 @@ pub(crate) fn node(n: u8) -> Node {
         data_port: 4789,
         manager: n == 1,
         underlay: vec!["192.0.2.0/24".parse().unwrap()],
-        version: "0.1.0".to_owned(),
+        version: "0.6.0+eb28f16.level7".to_owned(),
         facts_key: String::new(),
         availability: Availability::Active,
         drained_at: 0,
@@ -54,6 +54,8 @@ pub(crate) fn node(n: u8) -> Node {
         ca_generation: 1,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 
@@ -61,7 +63,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
     NodeFact {
         vtep: IpAddr::from([192, 0, 2, n]),
         underlay_mtu,
-        version: "0.1.0".to_owned(),
+        version: "0.6.0+eb28f16.level7".to_owned(),
         unreached: BTreeMap::new(),
         lossy: Default::default(),
         shuts_down: false,
@@ -110,6 +112,13 @@ pub(crate) fn apply(intent: &mut Intent, command: &Command) -> Result<Reply, Int
     let reply = intent::apply(&mut state, command);
     *intent = state.intent;
     reply
+}
+
+/// Applies a command in the form in which an agent proposes it at the intent's level.
+pub(crate) fn propose(intent: &mut Intent, command: Command) {
+    for command in crate::cluster::upgrade::nodes::commands(intent, command) {
+        apply(intent, &command).unwrap();
+    }
 }
 
 /// A cluster with the nodes 1 to `nodes`.
@@ -260,12 +269,9 @@ pub(crate) fn set_release(endpoint: &mut Endpoint, release: &str) {
 
 /// Gives node `n` a mark for the service of [`release_labels`].
 pub(crate) fn set_mark(intent: &mut Intent, n: u8, mark: &str) {
-    intent
-        .nodes
-        .get_mut(&node_id(n))
-        .unwrap()
-        .labels
-        .insert("overlay.current.shop.web".to_owned(), mark.to_owned());
+    intent.project_table.change_host(node_id(n), |host| {
+        host.row("shop").current.insert("web".to_owned(), mark.to_owned());
+    });
 }
 
 /// The state that one node knows.
@@ -340,9 +346,8 @@ impl World {
 }
 
 /// Gives a node a spare of `PROJECT/SERVICE`.
-pub(crate) fn assign(node: &mut Node, service: &str, assignment: Assignment) {
+pub(crate) fn assign(intent: &mut Intent, node: NodeId, service: &str, assignment: Assignment) {
     let (project, service) = service.split_once('/').unwrap();
-    node.labels.extend(
-        compat::update(project, [HostChange::Spare(service.to_owned(), Some(assignment))]).labels_add,
-    );
+    let change = ProjectChange::Host(node, vec![HostChange::Spare(service.to_owned(), Some(assignment))]);
+    propose(intent, Command::ChangeProject { project: project.to_owned(), change });
 }

@@ -81,7 +81,7 @@ const CHANGE_KINDS: [(&str, BuildCommand); 4] = [
     ("grant a node one more block", |number| grant(number % LARGE_NETWORKS, number)),
     ("update a node", |number| {
         let version = format!("1.{number}");
-        Ok(Command::PutNode(overlay_api::model::Node { version, ..description(number % NODES) }))
+        Ok(Command::PutNode(overlay_core::cluster::model::Node { version, ..description(number % NODES) }))
     }),
 ];
 

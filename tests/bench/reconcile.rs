@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::model::{
-    Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions, Node, NodeId,
-    Policy, PolicyMode, ServiceId, ServiceMembership, ServiceOptions, Weight,
+    Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions, NodeId, Policy,
+    PolicyMode, ServiceId, ServiceMembership, ServiceOptions, Weight,
 };
 use overlay_core::cluster::facts::{CheckedVteps, Delta, FactStore, GrantedView, NodeFact, NodeView, View};
 use overlay_core::cluster::intent::{
     Batch, Block, Cluster, Command, CreateNetwork, CreateService, GossipKeys, Intent, State, apply,
 };
-use overlay_core::cluster::model::{Attachment, NetnsId, NetnsRef};
+use overlay_core::cluster::model::{Attachment, NetnsId, NetnsRef, Node};
 use overlay_core::cluster::shared::SharedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::names::Directory;
@@ -490,6 +490,8 @@ pub(crate) fn description(number: u32) -> Node {
         ca_generation: 1,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 

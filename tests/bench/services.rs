@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use overlay_api::model::{
-    Availability, Endpoint, EndpointId, Labels, MacAddr, Name, NetworkId, NetworkOptions, Node, NodeId,
-    Protocol, Publish, PublishMode, ServiceId, ServiceMembership, ServiceOptions, Vni, Weight,
+    Availability, Endpoint, EndpointId, Labels, MacAddr, Name, NetworkId, NetworkOptions, NodeId, Protocol,
+    Publish, PublishMode, ServiceId, ServiceMembership, ServiceOptions, Vni, Weight,
 };
 use overlay_core::cluster::facts::{NodeFact, View};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::cluster::model::{Network, Service};
+use overlay_core::cluster::model::{Network, Node, Service};
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost, ServiceIndex, ServiceInput};
 use overlay_core::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
@@ -125,7 +125,9 @@ impl ServiceCluster {
         self.plan(&empty).iter().for_each(|action| tables.apply(action));
         let idle = median_time(|| self.plan(&tables));
         let one_more = self.time_of_one_more(&mut tables)?;
-        self.view.node_view_mut(other_node().id).endpoints.pop_first();
+        let endpoints = &mut self.view.node_view_mut(other_node().id).endpoints;
+        let lowest = endpoints.keys().next().copied();
+        lowest.and_then(|id| endpoints.remove(&id));
         let change = median_time(|| self.plan(&tables));
         let slots: u32 = tables.services.values().filter_map(|entry| Some(entry.all.v4?.region.size())).sum();
         println!("{title:<36}{slots:>10}{first:>10.2}{idle:>10.2}{change:>10.2}{one_more:>10.3}");
@@ -222,6 +224,8 @@ fn other_node() -> Node {
         ca_generation: 1,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 

@@ -63,8 +63,8 @@ pub const TARGETS: [(&str, Target); 18] = [
 
 /// Reads a list of bans, and stores it as a node does.
 pub fn ban_list(bytes: &[u8]) {
-    use overlay_core::bans::{BanList, ListFile, decode_list, read_list, write_list};
-    if let Ok(ListFile { prefixes, .. }) = read_list(&decode_list(bytes)) {
+    use overlay_core::bans::{BanList, ListFile, read_list, write_list};
+    if let Ok(ListFile { prefixes, .. }) = read_list(&overlay_core::text::decode_lossy(bytes)) {
         let stored = BanList::from_stored(String::new(), &write_list(&prefixes));
         assert_eq!(stored.map(|list| list.prefixes), Some(prefixes));
     }
@@ -126,9 +126,6 @@ fn small_cluster() -> State {
 /// Reads a manifest, applies it to a small cluster, and exports the result.
 pub fn manifest(bytes: &[u8]) {
     let Ok(file) = manifest::decode("", bytes).and_then(|text| manifest::read("", &text)) else { return };
-    if let Ok(again) = manifest::read("", &manifest::of_policies(&file.policies)) {
-        assert_eq!(again.policies, file.policies);
-    }
     let mut intent = small_cluster().intent;
     intent.cluster.iter_mut().for_each(|cluster| cluster.level = Level::SUPPORTED);
     let mut ids = 0_u128;
@@ -190,6 +187,8 @@ pub fn compose(bytes: &[u8]) {
     let access = compose::Access::Answered(Box::default());
     let host = compose::SurveyedHost {
         node: node(),
+        projects: Default::default(),
+        records: Default::default(),
         footprint: Default::default(),
         record: Default::default(),
         access,
@@ -316,7 +315,7 @@ pub fn facts(bytes: &[u8]) {
     for _ in 0..2 {
         store.merge(delta.clone());
         store.view(&alive).backends().for_each(|(_, backend)| {
-            drop(backend.service.as_ref().and_then(|it| it.health.as_ref()?.describe()))
+            drop(backend.service.as_ref().and_then(|it| it.health.as_ref()?.describe()));
         });
         store.digest(&alive);
         store.deltas(u64::MAX, &[], &alive);

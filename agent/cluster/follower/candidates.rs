@@ -3,8 +3,9 @@
 
 use std::net::SocketAddr;
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Node;
 
 use super::own_address::{OwnAddress, api_addr};
 use crate::identity::sha256;

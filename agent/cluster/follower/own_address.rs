@@ -3,7 +3,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
+use overlay_core::cluster::model::Node;
 
 use super::home::Home;
 use crate::store::{Key, Store, StoreError};

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use overlay_api::model::{ManagerHost, Node};
+use overlay_api::model::ManagerHost;
+use overlay_core::backoff::Backoff;
 use overlay_core::cluster::intent::MAX_MANAGERS;
+use overlay_core::cluster::model::Node;
 use overlayd_kernel::process::host_names;
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
@@ -21,9 +23,8 @@ use crate::peers::Exclusion;
 use crate::peers::client::{ClientError, Connection, post};
 use crate::peers::table::{MANAGERS, READ};
 
-/// The pause before a round. It doubles from the shortest to the longest, because all nodes search while the managers are away.
-const MIN_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause before a round. It grows, because all nodes search while the managers are away.
+const ROUNDS: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(30) };
 /// The number of members in a round.
 const ASKED: usize = 8;
 
@@ -47,12 +48,12 @@ impl ManagerSearch {
         };
         let mut link = self.log.status();
         while link.wait_for(is_lost).await.is_ok() {
-            let mut pause = MIN_INTERVAL;
+            let mut pause = ROUNDS.min;
             while timeout(pause, link.wait_for(|link| !is_lost(link))).await.is_err() {
                 if self.credentials.suspension().is_none() {
                     self.unreached.send_replace(self.search().await);
                 }
-                pause = MAX_INTERVAL.min(pause * 2);
+                pause = ROUNDS.after(pause);
             }
             self.unreached.send_replace(Vec::new());
         }
@@ -73,7 +74,7 @@ impl ManagerSearch {
         for (addr, answer) in join_all(asked.into_iter().map(|addr| self.ask(addr))).await {
             match answer {
                 Ok(managers) => named.extend(managers.into_iter().take(MAX_MANAGERS)),
-                // It may be a manager itself: of an earlier release, or one that has removed this node.
+                // It may be a manager itself, which has removed this node.
                 Err(ClientError::Status { .. } | ClientError::Excluded(_)) => drop(candidates.insert(addr)),
                 Err(_) => {}
             }

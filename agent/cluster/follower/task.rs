@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
+use overlay_core::backoff::Backoff;
 use overlay_core::cluster::intent::{Command, Descent, Intent, Leftovers, Reply, Revision};
 use overlay_core::cluster::upgrade;
 use overlayd_kernel::process::tasks;
@@ -39,12 +40,10 @@ use crate::peers::wire::KEEPALIVE_TIMEOUT;
 use crate::peers::{Exclusion, RaftGroupStatus, Route};
 use crate::store::Store;
 
-/// The pause after all managers have failed. It doubles from the shortest to the longest.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause before a worker tries the managers that it prefers to the one that it follows. It doubles, too.
-const MIN_RETURN_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_RETURN_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause after all managers have failed.
+const RETRY: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(5) };
+/// The pause before a worker tries the managers that it prefers to the one that it follows.
+const RETURN: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(30) };
 /// How long a request that succeeded waits until this node's replica contains its result.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request keeps trying other managers after one did not answer.
@@ -179,7 +178,7 @@ impl IntentLog for Follower {
         Box::pin(async {
             let own = Arc::clone(&self.shared.intent.borrow());
             for addr in self.shared.candidates() {
-                if let Ok(descent) = self.shared.forks.ask(addr, &own, None).await {
+                if let Ok(descent) = self.shared.forks.ask(addr, &own).await {
                     return descent;
                 }
             }
@@ -200,6 +199,15 @@ impl IntentLog for Follower {
 impl Shared {
     async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
         let command = upgrade::options::as_labels(command, self.intent.borrow().level());
+        let commands = upgrade::nodes::commands(&self.intent.borrow(), command);
+        let mut reply = Reply::Done;
+        for command in commands {
+            reply = self.propose_as_it_is(command).await?;
+        }
+        Ok(reply)
+    }
+
+    async fn propose_as_it_is(&self, command: Command) -> Result<Reply, ProposeError> {
         // The managers check this too, but an older one would not understand the command.
         self.intent.borrow().check_level(command.level())?;
         let outcome = self.ask(PROPOSE, &command).await?;
@@ -268,7 +276,7 @@ impl Shared {
         let mut reports = ExclusionReports::default();
         loop {
             while self.credentials.suspension().is_some() {
-                sleep(MIN_RETRY_INTERVAL).await;
+                sleep(RETRY.min).await;
                 failures = 0;
             }
             let mut candidates = self.candidates().into_iter();
@@ -332,7 +340,7 @@ impl Shared {
     /// Asks a manager for the changes since the replica `own`.
     async fn open(&self, addr: SocketAddr, own: Arc<Intent>) -> Result<Stream, FollowFailure> {
         let held = Revision::of(&own);
-        let is_checked = self.may_follow(addr, &own, None).await?;
+        let is_checked = self.may_follow(addr, &own).await?;
         let (path, known) = if self.is_from_disk.load(Ordering::Relaxed) {
             (WATCH.to_string(), Arc::default())
         } else {
@@ -346,11 +354,10 @@ impl Shared {
     /// Passes on a stream's intent, unless it could replace the replica and may be of another history.
     async fn check(&self, stream: &mut Stream, intent: Arc<Intent>) -> Result<Arc<Intent>, FollowFailure> {
         let own = Arc::clone(&self.intent.borrow());
-        let offered = Revision::of(&intent);
-        let is_older = offered < Revision::of(&own);
+        let is_older = Revision::of(&intent) < Revision::of(&own);
         // Only a majority can tell whether an older intent is the latest one.
         if !stream.is_checked && (!is_older || *stream.reader.majority() == Majority::Answers) {
-            stream.is_checked = self.may_follow(stream.addr, &own, Some(offered)).await?;
+            stream.is_checked = self.may_follow(stream.addr, &own).await?;
         }
         if stream.is_checked || is_older {
             return Ok(intent);
@@ -359,13 +366,8 @@ impl Shared {
     }
 
     /// Returns `false` while it is undecided whether this manager has another history, and fails if it has.
-    async fn may_follow(
-        &self,
-        addr: SocketAddr,
-        own: &Intent,
-        offered: Option<Revision>,
-    ) -> Result<bool, FollowFailure> {
-        match self.forks.ask(addr, own, offered).await {
+    async fn may_follow(&self, addr: SocketAddr, own: &Intent) -> Result<bool, FollowFailure> {
+        match self.forks.ask(addr, own).await {
             Ok(Descent::Forked) => Err(ProposeError::Forked(addr).to_string().into()),
             Ok(descent) => Ok(descent != Descent::Undecided),
             Err(error) => Err(FollowFailure::from_client(addr, &error)),
@@ -376,11 +378,11 @@ impl Shared {
     /// majority and is not behind. The other stream stays open meanwhile, so the node is never without a manager.
     async fn open_preferred(&self, followed: SocketAddr) -> (Stream, Arc<Intent>) {
         let mut intents = self.intent.subscribe();
-        let mut pause = MIN_RETURN_INTERVAL;
+        let mut pause = RETURN.min;
         loop {
             drop(intents.wait_for(|intent| !preferred_to(&self.own, intent, followed).is_empty()).await);
             sleep(rand::random_range(pause / 2..=pause)).await;
-            pause = MAX_RETURN_INTERVAL.min(pause * 2);
+            pause = RETURN.after(pause);
             let preferred = preferred_to(&self.own, &intents.borrow(), followed);
             for addr in preferred {
                 // This future is not polled during an update, so the update must never queue behind it for the lock.
@@ -549,6 +551,5 @@ const fn priority(error: &ProposeError) -> u8 {
 
 /// A random time from a range that doubles with every failure, so that not all followers return at the same time.
 fn retry_interval(failures: u32) -> Duration {
-    let longest = MIN_RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(failures.saturating_add(1)));
-    rand::random_range(MIN_RETRY_INTERVAL..=longest.min(MAX_RETRY_INTERVAL))
+    rand::random_range(RETRY.min..=RETRY.pause(failures.saturating_add(1)))
 }

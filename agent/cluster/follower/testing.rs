@@ -4,8 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use overlay_api::hex;
-use overlay_api::model::{Availability, Labels, Level, NetworkId, NetworkOptions, Node, NodeId};
+use overlay_api::model::{Availability, Labels, Level, NetworkId, NetworkOptions, NodeId};
 use overlay_core::cluster::intent::{Cluster, Command, CreateNetwork, GossipKeys, Secrets, State, apply};
+use overlay_core::cluster::model::Node;
 use overlayd_kernel::clock::unix_seconds;
 
 use crate::identity::{Authority, Secret};
@@ -28,7 +29,7 @@ pub(crate) fn node() -> Node {
         data_port: 4789,
         manager: false,
         underlay: Vec::new(),
-        version: "0".to_owned(),
+        version: crate::version::current().to_owned(),
         facts_key: String::new(),
         availability: Availability::Active,
         drained_at: 0,
@@ -36,6 +37,8 @@ pub(crate) fn node() -> Node {
         ca_generation: 0,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 

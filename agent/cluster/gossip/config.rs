@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use overlay_api::hex;
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Node;
 use tokio::sync::watch;
 
 use super::keys::Keys;

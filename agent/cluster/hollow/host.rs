@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use http_body_util::BodyExt as _;
-use overlay_api::model::Node;
 use overlay_core::cluster::intent::{Position, Revision};
+use overlay_core::cluster::model::Node;
 use overlay_packet::echo::{self, Echo, EchoKind};
 use overlay_packet::vxlan;
 use parking_lot::Mutex;

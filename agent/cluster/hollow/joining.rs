@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use overlay_api::hex;
-use overlay_api::model::{
-    Availability, Endpoint, EndpointId, Labels, Node, NodeId, ServiceMembership, Weight,
-};
+use overlay_api::model::{Availability, Endpoint, EndpointId, Labels, NodeId, ServiceMembership, Weight};
 use overlay_core::cluster::intent::{Command, GrantBlock, Intent, Reply};
+use overlay_core::cluster::model::Node;
 use overlay_core::config::Config;
 
 use super::FleetConfig;
@@ -146,6 +145,8 @@ async fn ask_to_join(config: &FleetConfig, number: usize) -> Result<(NewMembersh
         ca_generation: 0,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     };
     Ok((retry(|| join(&config.token, config.manager, node.clone())).await?, signer))
 }

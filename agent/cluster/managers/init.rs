@@ -1,8 +1,9 @@
 //! Creates a cluster with this node as its first member and only manager, and deletes a node's membership.
 
 use overlay_api::hex;
-use overlay_api::model::{ClusterOptions, Level, Node, Seconds};
+use overlay_api::model::{ClusterOptions, Level, Seconds};
 use overlay_core::cluster::intent::{Cluster, Command, Encryption, GossipKeys, Secrets, State, apply};
+use overlay_core::cluster::model::Node;
 use overlayd_kernel::clock::unix_seconds;
 
 use super::error::ClusterError;
@@ -25,7 +26,7 @@ pub struct NewCluster {
 
 /// Creates a cluster: generates its keys, and stores its Raft log, its intent and this node's identity. `node`
 /// describes this node, which becomes a manager whatever the description says. If it has a tunnel, the cluster encrypts. Nodes' certificates will be valid for
-/// `cert_lifetime`. The cluster starts at the highest level, unless its options are those of older releases. Blocks.
+/// `cert_lifetime`. The cluster starts at the highest level. Blocks.
 ///
 /// # Errors
 /// This node belongs to a cluster already, or the store cannot be written.
@@ -59,14 +60,10 @@ pub fn init_cluster(
         cert_lifetime,
         worker_ports: None,
         later_options: Default::default(),
-        level: if node.tunnel.is_some() { Level::FOURTH } else { Level::BASE },
+        level: Level::SUPPORTED,
         encryption: if node.tunnel.is_some() { Encryption::ON } else { Encryption::default() },
     };
     cluster.set_options(options);
-    cluster.level = cluster.level.max(cluster.options().level());
-    if cluster.level >= Level::FIFTH {
-        cluster.level = Level::SUPPORTED;
-    }
     let secrets = Secrets {
         ca: Some(authority.keys().clone()),
         next_ca: None,

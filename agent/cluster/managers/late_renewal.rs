@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use overlay_api::model::Node;
+use overlay_core::cluster::model::Node;
 use tokio::time::timeout;
 
 use super::raft::{ManagerRole, RaftRequestError};

@@ -6,8 +6,9 @@ use std::time::Instant;
 
 use anyhow::{Context as _, anyhow};
 use hyper::StatusCode;
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Node;
 use tokio::sync::watch;
 
 use super::error::{AnswerError, HttpError};

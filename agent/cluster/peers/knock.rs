@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_api::model::Node;
 use overlay_core::cluster::facts::Knock;
+use overlay_core::cluster::model::Node;
 
 use super::ask::Peers;
 use super::client::{ClientError, Connection, connect};
@@ -13,7 +13,7 @@ use super::table::TIME;
 use crate::identity::server_name;
 
 impl Peers {
-    /// Tries a node's manager API, and asks for its time since the Unix epoch. Earlier releases do not tell it.
+    /// Tries a node's manager API, and asks for its time since the Unix epoch.
     pub async fn knock_at_api(&self, node: &Node) -> (Knock, Option<Duration>) {
         let mut connection = match self.knock(node, node.api_addr()).await {
             Ok(connection) => connection,

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::StatusCode;
-use overlay_api::model::{EndpointId, Node, Protocol, Selector};
+use overlay_api::model::{EndpointId, Protocol, Selector};
 use overlay_api::{LockAction, LockRequest};
 use overlay_core::cluster::codec;
 use overlay_core::cluster::intent::{Cluster, Intent};
+use overlay_core::cluster::model::Node;
 use overlay_core::diagnosis::events::Filter;
 use overlay_core::diagnosis::trace::{Probe, ProbeSource};
 use rustls::ClientConfig;
@@ -56,7 +57,6 @@ const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/held-policies", MEMBERS, 3, IN_BODY),
     ("/v1/history", MEMBERS, 10, AS_503),
     ("/v1/join", ANYBODY, 10, AS_503),
-    ("/v1/join/again", ANYBODY, 10, AS_503),
     ("/v1/join/ephemeral", ANYBODY, 10, AS_503),
     ("/v1/join/return", ANYBODY, 10, AS_503),
     ("/v1/join/sight", ANYBODY, 10, AS_503),

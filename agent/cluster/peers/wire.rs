@@ -8,9 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use overlay_api::model::{EndpointId, Name, NetworkId, Node, NodeId, Protocol, Selector};
+use overlay_api::model::{EndpointId, Name, NetworkId, NodeId, Protocol, Selector};
 use overlay_core::cluster::facts::Report;
 use overlay_core::cluster::intent::{Intent, IntentError, Mark, Position, Reply, Revision};
+use overlay_core::cluster::model::Node;
 use overlay_core::diagnosis::events::Filter;
 use overlay_core::diagnosis::trace::{Probe, ProbeSource};
 use serde::{Deserialize, Serialize};
@@ -258,7 +259,7 @@ pub struct Examined {
     pub report: Report,
     /// What it has repaired, as texts for users.
     pub repaired: Vec<String>,
-    /// Whether the clients of published services get in there. A node of 0.5.0 does not say.
+    /// Whether the clients of published services get in there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admissions: Option<overlay_core::datapath::attempts::Admissions>,
 }

@@ -8,9 +8,9 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::Response;
-use overlay_api::model::Node;
 use overlay_api::{ApiError, ErrorCode, STALE_HEADER};
 use overlay_core::cluster::intent::{Command, Intent, IntentError};
+use overlay_core::cluster::model::Node;
 use overlayd_cluster::peers::RaftGroupStatus;
 
 use super::Context;

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures_util::{StreamExt as _, stream};
-use overlay_api::model::{Node, NodeId, Policy};
+use overlay_api::model::{NodeId, Policy};
 use overlay_api::{PendingNode, PolicyCheck, PolicyRow};
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::{Position, Revision};
+use overlay_core::cluster::model::Node;
 use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_core::policies::{Delivery, HeldPolicies, Pending, Placement};
 use overlayd_cluster::follower::{OTHER_HISTORY, check_confirmation};

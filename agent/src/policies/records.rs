@@ -1,8 +1,9 @@
 //! Collects what the nodes have recorded of the connections of their containers.
 
 use overlay_api::Connections;
-use overlay_api::model::{Node, Selector};
+use overlay_api::model::Selector;
 use overlay_api::text::list;
+use overlay_core::cluster::model::Node;
 use overlay_core::policies::{ConnectionReport, merge, odd_name_warnings};
 use overlayd_cluster::peers::table::CONNECTION_RECORDS;
 use overlayd_cluster::peers::wire::ConnectionRecordsRequest;

@@ -10,7 +10,7 @@ use serde_ignored::Path;
 
 use crate::error::{ApiError, ErrorCode};
 
-/// A request with the fields that later versions have added to it. Both parts share one JSON object, so they have
+/// A request that also takes the fields of another type. Both parts share one JSON object, so they have
 /// no key in common.
 ///
 /// A route that `takes Json<Extended<Base, More>>` still takes a `Base` alone, because each field of `More` has a default. A
@@ -18,10 +18,10 @@ use crate::error::{ApiError, ErrorCode};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "{Base}", description = "")]
 pub struct Extended<Base, More> {
-    /// The request as it was released.
+    /// The request's own fields.
     #[serde(flatten)]
     pub base: Base,
-    /// The later fields, in a `#[non_exhaustive]` struct.
+    /// The further ones.
     #[serde(flatten)]
     pub more: More,
 }

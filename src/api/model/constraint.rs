@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use schemars::JsonSchema;
 
-use super::{Invalid, Node, NodeId, Role, serde_as_text};
+use super::{Invalid, NodeId, Role, serde_as_text};
 use crate::text::Hinted;
 
 const LABELS: &str = "node.labels.";
@@ -21,11 +21,16 @@ pub struct Constraint {
     value: String,
 }
 
+/// What a constraint is about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum NodeAttribute {
+pub enum NodeAttribute {
+    /// The node's id.
     Id,
+    /// Its host name.
     Hostname,
+    /// Its role.
     Role,
+    /// Its label with this key.
     Label(String),
 }
 
@@ -35,17 +40,14 @@ impl Constraint {
     /// The length of the longest one, in bytes.
     const MAX_LENGTH: usize = 512;
 
-    /// Whether the node meets it. As in Docker, the case of a value does not matter, and a missing label differs from every value.
-    /// An [unknown](Node::is_unknown) node meets no constraint.
-    pub fn is_met_by(&self, node: &Node) -> bool {
-        let is = |actual: &str| actual.eq_ignore_ascii_case(&self.value);
-        let is_equal = match &self.attribute {
-            NodeAttribute::Id => is(&node.id.to_string()),
-            NodeAttribute::Hostname => is(&node.hostname),
-            NodeAttribute::Role => is(if node.manager { Role::Manager } else { Role::Worker }.as_str()),
-            NodeAttribute::Label(key) => node.labels.get(key).is_some_and(|label| is(label)),
-        };
-        is_equal != self.is_negated && !node.is_unknown()
+    /// What it asks of a node.
+    pub const fn attribute(&self) -> &NodeAttribute {
+        &self.attribute
+    }
+
+    /// Whether it holds, given whether the attribute has a value.
+    pub fn holds(&self, has_value: impl FnOnce(&str) -> bool) -> bool {
+        has_value(&self.value) != self.is_negated
     }
 
     /// The flag of `node update` after which a node meets it, if it is about a label.
@@ -137,50 +139,6 @@ serde_as_text!(Constraint);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Availability, NodeId};
-
-    #[test]
-    fn a_node_meets_constraints_by_the_rules_of_docker() {
-        let worker = Node {
-            labels: [("Zone".to_owned(), "EU west".to_owned())].into(),
-            id: NodeId::from_bytes([0xab; 16]),
-            hostname: "host-171".to_owned(),
-            addr: [192, 0, 2, 171].into(),
-            gossip_port: 7946,
-            api_port: 2377,
-            data_port: 4789,
-            manager: false,
-            underlay: Vec::new(),
-            version: String::new(),
-            facts_key: String::new(),
-            availability: Availability::Active,
-            drained_at: 0,
-            ca_generation: 1,
-            key: String::new(),
-            tunnel: None,
-        };
-        for (text, is_met) in [
-            ("node.labels.Zone==eu WEST", true),
-            (" Node.Labels.Zone == EU west ", true),
-            ("node.labels.Zone!=eu west", false),
-            ("node.labels.Zone==EU*", false),
-            ("node.labels.zone==EU west", false),
-            ("node.labels.zone!=EU west", true),
-            ("node.role==Worker", true),
-            ("node.role==manager", false),
-            ("NODE.HOSTNAME==Host-171", true),
-            ("node.hostname!=host-171", false),
-            (&format!("node.id=={}", "AB".repeat(16)), true),
-            (&format!("node.id=={}", "ac".repeat(16)), false),
-        ] {
-            let constraint: Constraint = text.parse().unwrap();
-            assert_eq!(constraint.is_met_by(&worker), is_met, "{text}");
-            let mut unknown = worker.clone();
-            unknown.labels.insert(Node::UNKNOWN_LABEL.to_owned(), String::new());
-            assert!(!constraint.is_met_by(&unknown), "{text}");
-            assert_eq!(constraint.to_string().parse(), Ok(constraint));
-        }
-    }
 
     #[test]
     fn what_could_never_be_meant_is_refused_with_its_cause() {

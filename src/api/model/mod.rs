@@ -34,7 +34,7 @@ pub use address::vni::Vni;
 pub use ban::{Ban, BanTarget};
 pub use bandwidth::Bandwidth;
 pub use cluster_options::{AllowedPorts, ClearText, ClusterOption, ClusterOptions, ImageLabels};
-pub use constraint::Constraint;
+pub use constraint::{Constraint, NodeAttribute};
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
 pub use docker::{
     CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, IDENTITY_LABEL, IFNAME_PREFIX_LABEL,
@@ -47,7 +47,7 @@ pub use level::{Level, UnsupportedLevel};
 pub use multicast::{Multicast, SharedAddress};
 pub use name::Name;
 pub use network::{IFNAME_PREFIX_OPTION, Labels, Network, NetworkOptions};
-pub use node::{Availability, Node, UnderlayFamily};
+pub use node::{Availability, UnderlayFamily};
 pub use policy::{
     Direction, DnsPattern, Peer, Policy, PolicyMode, Ports, Rule, Selector, SelectorKey, TAG_LABEL, Term,
 };

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::routes;
 use crate::model::{
-    ClusterOptions, HostAddress, Level, ManagerAddress, ManagerHost, Node, NodeId, PortRange, Role, Seconds,
+    ClusterOptions, HostAddress, Level, ManagerAddress, ManagerHost, NodeId, PortRange, Role, Seconds,
 };
 use crate::schema::SocketAddrText;
 
@@ -316,11 +316,10 @@ pub struct RecoveryReport {
 
 impl RecoveryReport {
     /// Names a node that has joined since, and that too few witnesses know.
-    pub fn add_stranger(&mut self, node: &Node) {
+    pub fn add_stranger(&mut self, name: &str) {
         self.unrecovered.push(format!(
-            "node {}, which has joined since: it takes two other nodes to confirm that; its endpoints keep running, but \
-             reach no other node until it has left and joined again, which loses its labels",
-            node.display_name()
+            "node {name}, which has joined since: it takes two other nodes to confirm that; its endpoints keep running, but \
+             reach no other node until it has left and joined again, which loses its labels"
         ));
     }
 }

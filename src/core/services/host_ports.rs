@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{Endpoint, Node, Publish, PublishMode};
+use overlay_api::model::{Endpoint, Publish, PublishMode};
 
 use super::backends::{Fitness, fitness_for, is_published};
 use crate::cluster::intent::Intent;
-use crate::cluster::model::Service;
+use crate::cluster::model::{Node, Service};
 
 /// How many of a node's ports count. They travel in one record.
 const MAX_PORTS: usize = 64;
@@ -52,7 +52,7 @@ impl<'a> HostPorts<'a> {
         service.is_backend(endpoint)
             && is_published(self.intent, service, endpoint)
             && service.drained_since(endpoint.id).is_none()
-            && service.options.constraints.iter().all(|constraint| constraint.is_met_by(node))
+            && service.options.constraints.iter().all(|constraint| node.meets(constraint))
             && fitness_for(service, endpoint, port) == Fitness::Healthy
     }
 }

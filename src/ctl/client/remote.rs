@@ -11,18 +11,17 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use super::{Client, TIMEOUT, encode};
+use super::{Client, TIMEOUT};
 use crate::error::Error;
 use crate::ssh::{Failure, Messages, Session, read_marked_line};
-use crate::system;
+use crate::{http, system};
 
 const MARK: &str = "overlayctl dial-stdio: ";
 
 /// How long the host may take to start a command. SSH notices a dead connection sooner.
 const START_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// The exit codes of an `overlayctl` that does not know the command, of a shell that finds no `overlayctl`, and of `ssh`.
-const UNKNOWN_COMMAND: i32 = 2;
+/// The exit codes of a shell that finds no `overlayctl`, and of `ssh`.
 const NOT_FOUND: i32 = 127;
 const SSH_FAILED: i32 = 255;
 
@@ -57,15 +56,13 @@ impl Client {
         }
         let last_words = messages.last_words();
         let code = ssh.kill().and_then(|()| ssh.wait()).ok().and_then(|status| status.code());
-        let forward = |why: &str| {
-            self.forward(session).ok_or_else(|| {
-                let socket = self.socket().display();
-                failed(Failure::NoRelay(format!("{why}, and sshd does not connect to {socket} in its place")))
-            })
-        };
         match code {
-            Some(UNKNOWN_COMMAND) => forward("it is older than 0.2.0"),
-            Some(NOT_FOUND) => forward("it is not installed"),
+            Some(NOT_FOUND) => self.forward(session).ok_or_else(|| {
+                let socket = self.socket().display();
+                failed(Failure::NoRelay(format!(
+                    "it is not installed, and sshd does not connect to {socket} in its place"
+                )))
+            }),
             None if greeting.is_err() => Err(failed(Failure::Lost("the host does not answer".to_owned()))),
             Some(SSH_FAILED) | None => Err(failed(Failure::Lost(last_words))),
             Some(_) => Err(failed(Failure::NoRelay(last_words))),
@@ -77,7 +74,7 @@ impl Client {
         let local = session.forward(self.socket())?;
         let mut probe = UnixStream::connect(&local).ok()?;
         probe.set_read_timeout(Some(START_TIMEOUT)).ok()?;
-        probe.write_all(&encode("GET", "/", &[])).and_then(|()| probe.read_exact(&mut [0])).ok()?;
+        probe.write_all(&http::request("GET", "/", &[])).and_then(|()| probe.read_exact(&mut [0])).ok()?;
         UnixStream::connect(local).ok()
     }
 }

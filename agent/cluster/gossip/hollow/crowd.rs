@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foca::State;
-use overlay_api::model::{Endpoint, Node, NodeId};
+use overlay_api::model::{Endpoint, NodeId};
 use overlay_core::cluster::facts::{
     AgentContact, Contact, FactStore, NodeFact, OwnEndpoints, Reporters, Suppression,
 };
+use overlay_core::cluster::model::Node;
 use overlay_core::cluster::reachability::Liveness;
 use overlayd_kernel::clock;
 use rand::seq::IteratorRandom as _;

@@ -18,8 +18,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Endpoint, Node};
+use overlay_api::model::Endpoint;
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Node;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};

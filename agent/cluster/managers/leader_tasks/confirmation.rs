@@ -1,6 +1,7 @@
 //! Asks nodes whether they have applied a version of the intent.
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
+use overlay_core::cluster::model::Node;
 use tokio::sync::watch;
 
 use crate::peers::table::APPLIED;

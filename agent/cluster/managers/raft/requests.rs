@@ -206,8 +206,8 @@ impl RunningRaft {
         for record in records.iter().chain(&revocation) {
             self.write(record, deadline).await?;
         }
-        if let Command::RemoveNode { id, force: true } = command {
-            self.remove_from_group(*id, deadline).await?;
+        if let Some((id, true)) = command.removal() {
+            self.remove_from_group(id, deadline).await?;
         }
         self.write(command, deadline).await
     }
@@ -344,9 +344,7 @@ impl RunningRaft {
         } else if contact.is_left_out {
             return format!("the managers have a leader, but it cannot connect to {me}");
         }
-        let (voters, mut reachable) = self.voters();
-        // An earlier release answers probes with an error.
-        reachable.extend(contact.probes.iter().filter(|(_, probe)| probe.answer.is_none()).map(|(id, _)| id));
+        let (voters, reachable) = self.voters();
         let silent: Vec<String> =
             voters.difference(&reachable).map(|id| self.connections.display_name(*id)).collect();
         let silent = match silent.split_last() {
@@ -364,11 +362,9 @@ impl RunningRaft {
 }
 
 /// The manager that the command demotes or removes, if the node is a manager.
-const fn leaving_manager(command: &Command) -> Option<NodeId> {
+fn leaving_manager(command: &Command) -> Option<NodeId> {
     match command {
-        Command::SetRole { node: leaving, manager: false } | Command::RemoveNode { id: leaving, .. } => {
-            Some(*leaving)
-        }
-        _ => None,
+        Command::SetRole { node, manager: false } => Some(*node),
+        _ => command.removal().map(|(node, _)| node),
     }
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
 use overlay_api::RecoveryReport;
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Intent, Revision, Witness};
+use overlay_core::cluster::model::Node;
 
 use super::client::{ask, is_earlier_release};
 use super::recall::Recall;
@@ -113,7 +114,7 @@ impl Inquiry {
         witnesses
     }
 
-    /// Adds what this manager knows of forks. A node of an earlier release cannot tell that itself.
+    /// Adds what this manager knows of forks. A node may not have noticed its own.
     pub fn note_forks(&mut self, role: &ManagerRole) {
         for witness in &mut self.witnesses {
             witness.is_forked |= role.forked_at(witness.node) == Some(Revision::of(&witness.intent));
@@ -141,7 +142,7 @@ impl Inquiry {
             if intent.nodes.contains_key(&node.id) || vouched.contains(&node.id) {
                 report.unrecovered.push(recall.add_silent(node, cause, intent));
             } else {
-                report.add_stranger(node);
+                report.add_stranger(&node.display_name());
             }
         }
         if self.has_other_managers() {

@@ -17,11 +17,12 @@ mod routes;
 
 use std::time::SystemTime;
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_api::{Backup, RecoveryReport};
 use overlay_core::cluster::intent::{
     Cluster, Command, Intent, Recovered, Revision, Secrets, State, apply, recover,
 };
+use overlay_core::cluster::model::Node;
 use overlay_core::membership::as_restorer;
 use overlay_core::projects::before_replacement;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use overlay_api::model::Node;
 use overlay_core::cluster::intent::{Descent, Intent, Position};
+use overlay_core::cluster::model::Node;
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::Node;
 use overlay_core::cluster::intent::{Intent, Leftovers, Revision};
+use overlay_core::cluster::model::Node;
 use tokio::time::timeout;
 
 use crate::follower::IntentLog;

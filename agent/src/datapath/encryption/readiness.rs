@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Node, NodeId, Protocol, TunnelStage};
+use overlay_api::model::{NodeId, Protocol, TunnelStage};
 use overlay_api::text;
 use overlay_core::cluster::intent::{Encryption, Intent};
+use overlay_core::cluster::model::Node;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::datapath::tunnel::without_session;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use overlay_api::Event;
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
+use overlay_core::cluster::model::Node;
 use overlay_core::diagnosis::events::Filter;
 use overlayd_cluster::peers::table::EVENTS;
 use overlayd_cluster::peers::wire::EventsRequest;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_api::{Diagnosis, UnconfirmedNode};
 use overlay_core::cluster::facts::Report;
+use overlay_core::cluster::model::Node;
 use overlayd_cluster::peers::PeerError;
 use overlayd_cluster::peers::wire::Examined;
 

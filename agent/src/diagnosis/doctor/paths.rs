@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::{Path, Report, Reporters, View};
+use overlay_core::cluster::model::Node;
 use overlay_core::cluster::reachability::{Liveness, SMALL_ECHO};
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::diagnosis::doctor::{self, BURST, Depth, SAMPLE};

@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use futures_util::future::join_all;
-use overlay_api::model::{MacAddr, NetworkId, Node, NodeId};
+use overlay_api::model::{MacAddr, NetworkId, NodeId};
 use overlay_core::cluster::facts::{Path, Report};
+use overlay_core::cluster::model::Node;
 use overlay_core::cluster::reachability::Liveness;
 use overlay_core::datapath::attempts::{FailingTarget, Way};
 use overlay_core::diagnosis::doctor::{DeadEnd, Depth, FindingKind, SubnetUse, Surroundings};

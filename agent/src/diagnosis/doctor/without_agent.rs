@@ -2,9 +2,9 @@
 //! `overlayd examine`. It changes nothing, neither here nor there.
 
 use anyhow::{Context as _, Result, ensure};
-use overlay_api::model::Node;
 use overlay_api::{Diagnosis, UnconfirmedNode};
 use overlay_core::cluster::address::{Addresses, Standing};
+use overlay_core::cluster::model::Node;
 use overlay_core::config::Config;
 use overlay_core::diagnosis::doctor::diagnose_without_agent;
 use overlayd_cluster::follower::{Home, stored_intent};

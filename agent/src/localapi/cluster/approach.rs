@@ -2,9 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{Nat, Node, UnderlayFamily};
+use overlay_api::model::{Nat, UnderlayFamily};
 use overlay_api::{ApiError, ClusterJoin};
 use overlay_core::cluster::address::Addresses;
+use overlay_core::cluster::model::Node;
 use overlay_core::datapath::tunnel::may_be_behind_router;
 use overlayd_cluster::follower::sight;
 use overlayd_cluster::identity::Token;

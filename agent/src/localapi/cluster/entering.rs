@@ -2,9 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::address::Addresses;
+use overlay_core::cluster::model::Node;
 use overlay_core::cluster::underlay::lasting_address;
 use overlayd_cluster::gossip::Signer;
 use overlayd_cluster::managers::delete_membership;

@@ -4,15 +4,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_api::http::Extended;
-use overlay_api::model::{ClearText, ClusterOptions, Nat, Node, NodeId, Role, Seconds, Tunnel};
+use overlay_api::model::{ClearText, ClusterOptions, Nat, NodeId, Role, Seconds, Tunnel};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
     EphemeralJoin, ErrorCode,
 };
 use overlay_core::cluster::address::Standing;
-use overlay_core::cluster::intent::{Cluster, Command, EncryptionError, IntentError};
+use overlay_core::cluster::intent::{Cluster, EncryptionError, IntentError};
+use overlay_core::cluster::model::Node;
 use overlay_core::cluster::underlay::is_public;
-use overlay_core::membership::EPHEMERAL_LABEL;
+use overlay_core::membership::Transition;
 use overlay_core::projects::data_on;
 use overlayd_cluster::follower::{self, JoinError, NewMembership, ProposeError};
 use overlayd_cluster::identity::Token;
@@ -47,14 +48,11 @@ pub(crate) async fn init(
     let tunnel = if request.encrypt {
         Some(first_tunnel(&context.config, &context.store).await?)
     } else if is_public(addresses.advertised) && options.clear_text() == ClearText::Private {
+        let why = format!("a cluster on the public address {} encrypts", addresses.advertised);
+        let or = "or add --no-encrypt, if others may read the containers' packets";
         Some(first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {
-            error: format!(
-                "a cluster on the public address {} encrypts, but {}",
-                addresses.advertised, error.error
-            ),
-            hint: error.hint.map(|hint| {
-                format!("{hint}; or add --no-encrypt, if others may read the containers' packets")
-            }),
+            error: format!("{why}, but {}", error.error),
+            hint: error.hint.map(|hint| format!("{hint}; {or}")),
             ..error
         })?)
     } else {
@@ -108,7 +106,7 @@ async fn join_with(
     let Approach { manager, addresses, .. } = approach;
     let addr = store_listen_addr(context, addresses)?;
     let mut node = describe_this_node(context, NodeId::default(), addr, false).await?;
-    node.labels.extend(timeout.map(|timeout| (EPHEMERAL_LABEL.to_owned(), timeout.to_string())));
+    node.labels.extend(timeout.map(|timeout| (Node::EPHEMERAL_LABEL.to_owned(), timeout.to_string())));
     let joined = match follower::join(&token, manager, node.clone()).await {
         Err(JoinError::Refused(IntentError::Encryption(EncryptionError::NoTunnel { .. }))) => {
             let tunnel = first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {
@@ -213,7 +211,7 @@ async fn remove_this_node(member: &MemberHandle) -> Result<(), ProposeError> {
     if intent.managers().all(|node| node.id == id) {
         return Ok(());
     }
-    let remove = async || match member.log.propose(Command::RemoveNode { id, force: true }).await {
+    let remove = async || match member.log.propose(Transition::Leave(id).into()).await {
         Ok(_) | Err(ProposeError::Excluded(Exclusion::Removed | Exclusion::Unknown)) => Ok(()),
         Err(error) => Err(error),
     };

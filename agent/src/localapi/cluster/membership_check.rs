@@ -3,11 +3,12 @@
 use std::net::IpAddr;
 
 use overlay_api::http::Extended;
-use overlay_api::model::{ClusterOptions, Node, Role};
+use overlay_api::model::{ClusterOptions, Role};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, Difference, ErrorCode,
 };
 use overlay_core::cluster::intent::{EncryptionError, IntentError};
+use overlay_core::cluster::model::Node;
 use overlay_core::services::manifest::differs;
 use overlayd_cluster::identity::Token;
 use overlayd_cluster::store::Key;

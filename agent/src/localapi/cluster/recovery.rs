@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{Node, NodeId, Role};
+use overlay_api::model::{NodeId, Role};
 use overlay_api::{ApiError, ClusterInitialized, ClusterRestore, ErrorCode};
 use overlay_core::cluster::intent::{FORK_HINT, Intent};
+use overlay_core::cluster::model::Node;
 use overlay_core::diagnosis::doctor::NO_AGREEMENT_HINT;
 use overlayd_cluster::managers::{Inquiry, Restoration, force_new_cluster_with};
 use overlayd_kernel::netlink::Netlink;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use overlay_api::model::Node;
 use overlay_api::{ApiError, ClusterAddressSet, ClusterSetAddress, ErrorCode};
 use overlay_core::cluster::intent::{Command, State as ManagersState, apply};
+use overlay_core::cluster::model::Node;
 use overlayd_cluster::follower::Home;
 use overlayd_cluster::managers::Recall;
 use overlayd_kernel::netlink::Netlink;

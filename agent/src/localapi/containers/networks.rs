@@ -1,12 +1,12 @@
 //! Lists, creates, changes and removes networks. Networks are intent, so every change is proposed to the managers.
 
 use overlay_api::former::{NetworkBody, NetworkCreateBody};
-use overlay_api::model::{NetworkId, Node};
+use overlay_api::model::NetworkId;
 use overlay_api::{
     ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService, NetworkUpdate,
 };
 use overlay_core::cluster::intent::{Command, CreateNetwork, Intent, IntentError, Reply};
-use overlay_core::cluster::model::Network;
+use overlay_core::cluster::model::{Network, Node};
 use overlay_core::containers::removal::{self, Keep, Need};
 use overlay_core::datapath::reconcile::desired;
 use overlayd_cluster::follower::ProposeError;

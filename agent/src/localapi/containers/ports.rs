@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Node, NodeId, Publish, PublishMode};
+use overlay_api::model::{NodeId, Publish, PublishMode};
 use overlay_api::{ApiError, EndpointAttach, ErrorCode};
 use overlay_core::cluster::awaited::by_cause;
 use overlay_core::cluster::facts::Presence;
+use overlay_core::cluster::model::Node;
 use overlayd_cluster::peers::table::PORTS_IN_USE;
 use overlayd_cluster::peers::{PortInUse, bound_ports, ports_in_use};
 

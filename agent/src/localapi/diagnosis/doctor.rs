@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use overlay_api::model::Node;
 use overlay_api::{ApiError, Diagnosis, DoctorProgress, DoctorRequest, ErrorCode};
+use overlay_core::cluster::model::Node;
 use overlay_core::diagnosis::doctor::{of_lone_host, shut_out_symptoms};
 use overlayd_cluster::peers::table::EXAMINE;
 use overlayd_cluster::peers::wire::{ExamineRequest, Examined};

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use axum::Extension;
-use overlay_api::model::{Node, Policy, Selector};
+use overlay_api::model::{Policy, Selector};
 use overlay_api::text::list;
 use overlay_api::{ApiError, EditedPolicies, ErrorCode, PolicyChange, PolicyEdits, PolicyImpact, PolicyRow};
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::model::Node;
 use overlay_core::policies::{
     self, EditPlan, Evidence, OpenConnection, PolicyDifference, RunningContainer, check_opening,
     check_spelling, name_warnings,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::ApiError;
-use overlay_api::model::Node;
 use overlay_core::cluster::address::{Addresses, Host, MachineIds, Standing, placeholder};
 use overlay_core::cluster::intent::{Command, Intent, IntentError};
+use overlay_core::cluster::model::Node;
 use overlay_core::config::Config;
 use overlayd_cluster::follower::{Home, IntentLog, ProposeError, stored_intent};
 use overlayd_cluster::identity::{Credentials, Identity, server_name};

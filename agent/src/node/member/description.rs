@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 
 use overlay_api::hex;
-use overlay_api::model::{Availability, Labels, Node, NodeId};
+use overlay_api::model::{Availability, Labels, NodeId};
+use overlay_core::cluster::model::Node;
 use overlay_core::config::Config;
 use overlayd_cluster::gossip::FactsKey;
 use overlayd_cluster::version;
@@ -44,5 +45,7 @@ pub async fn describe_node(
         ca_generation: 0,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     })
 }

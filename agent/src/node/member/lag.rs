@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Intent, Position};
+use overlay_core::cluster::model::Node;
 use overlay_core::policies::Lag;
 use overlayd_cluster::follower::ManagerLink;
 use overlayd_cluster::gossip::Snapshot;

@@ -11,10 +11,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use overlay_api::ApiError;
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_core::cluster::address::Addresses;
 use overlay_core::cluster::facts::NodeFact;
 use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::cluster::model::Node;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::policies::Lag;
@@ -181,6 +182,10 @@ impl Member {
             peers: Arc::clone(&peers),
             lag: watch::Sender::new(None),
         };
+        let raise_level = {
+            let log = Arc::clone(&log);
+            move || managers::raise_to_seventh_level(Arc::clone(&log))
+        };
         let lag = lag_watch.lag.subscribe();
         let lockout_watch = LockoutWatch::new(node, &renewal, gossip.watch())?;
         let lockout = lockout_watch.intent();
@@ -206,6 +211,7 @@ impl Member {
                 "removed nodes",
                 managers::prune_removed_nodes(node, Arc::clone(&log), store.clone()),
             ),
+            tasks::spawn_finite("level", role.clone().while_leading(raise_level)),
             tasks::spawn("certificate", renewal.run()),
             tasks::spawn_finite(
                 "gossip keys",

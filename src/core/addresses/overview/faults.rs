@@ -41,7 +41,7 @@ pub fn unmet_constraints(address: &FloatingAddress, intent: &Intent) -> Option<S
         return None;
     }
     let all = Vec::from_iter(&address.constraints);
-    Some(match all.iter().find(|it| !intent.nodes.values().any(|node| it.is_met_by(node))) {
+    Some(match all.iter().find(|it| !intent.nodes.values().any(|node| node.meets(it))) {
         Some(constraint) => format!("no node meets the constraint {constraint}"),
         None => format!("no node meets all of the constraints {}", list(&all, MAX_CAUSES)),
     })

@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 
 use super::{NodeFact, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Node;
 
 /// The announced facts with valid VTEPs only, and what they were computed from.
 #[derive(Debug, Clone, Default)]

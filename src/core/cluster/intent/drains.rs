@@ -4,11 +4,11 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use overlay_api::model::{Availability, Endpoint, EndpointId, Node, NodeId, PublishMode, ServiceId};
+use overlay_api::model::{Availability, Endpoint, EndpointId, NodeId, PublishMode, ServiceId};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Intent, ServiceKey};
-use crate::cluster::model::Service;
+use crate::cluster::model::{Node, Service};
 
 /// The shortest and the longest time for which a host drains before it shuts down. systemd waits 90 seconds for a unit.
 const SHUTDOWN_DRAIN: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(60);
@@ -42,7 +42,7 @@ impl BackendDrain {
     }
 
     /// Returns the command that makes the service forget the drain.
-    pub(super) const fn end(&self) -> Command {
+    pub const fn end(&self) -> Command {
         Command::DrainBackend { service: self.service, endpoint: self.endpoint, since: None }
     }
 }

@@ -1,11 +1,11 @@
-//! The cluster's level. It rises when a command first needs that, and only if all nodes support the new level. The rise
-//! is an entry of the log, so the entries before it keep their meaning.
+//! The cluster's level. It rises only if all nodes support the new level: to 7 by itself, and beyond that when an operator's
+//! command needs it. The rise is an entry of the log, so the entries before it keep their meaning.
 
-use overlay_api::model::{Labels, Level, Multicast, NetworkOptions, Node, Preference, ServiceOptions};
+use overlay_api::model::{Level, ServiceOption};
 
-use super::{Batch, Command, CreateService, Intent, IntentError, ServiceChange};
+use super::{Batch, Command, Intent, IntentError, Transition};
 use crate::cluster::migrations;
-use crate::cluster::model::{Network, Service};
+use crate::cluster::model::Node;
 
 impl Command {
     /// The level that a cluster needs for this command. A new command, field or value needs a new level, because older
@@ -13,23 +13,33 @@ impl Command {
     pub fn level(&self) -> Level {
         match self {
             Self::RaiseLevel(level) => *level,
-            Self::SetEncryption { .. }
-            | Self::AdvanceEncryption { .. }
-            | Self::SetTunnel(_)
-            | Self::LocateNode { .. } => Level::FOURTH,
-            Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
-            Self::SetOptions(change) => change.level().max(Level::FIFTH),
-            Self::Policy(_) | Self::Floating(_) | Self::UpdateNetwork { .. } => Level::FIFTH,
-            Self::Membership(_) | Self::Ban(_) => Level::SEVENTH,
+            Self::SetOptions(change) => change.level(),
+            Self::SetWitnesses(_) | Self::ChangeProject { .. } | Self::SetLockDeadlines { .. } => {
+                Level::EIGHTH
+            }
+            Self::UpdateNode { change, .. } if !change.settings.is_empty() => Level::EIGHTH,
+            Self::Membership(transition) if matches!(**transition, Transition::Leave(_)) => Level::EIGHTH,
             Self::Batch(batch) => batch.level(),
-            Self::CreateNetwork(request) => of_network(&request.options, &request.labels),
-            Self::CreateService(request) => request.level(),
-            Self::UpdateService { change, .. } => change.level(),
+            Self::CreateService(request) => of_options(|option| option.value(&request.options).is_some()),
+            Self::UpdateService { change, .. } => of_options(|option| (option.is_in)(&change.options)),
+            Self::Membership(_)
+            | Self::SetEncryption { .. }
+            | Self::SetWorkerPorts(_)
+            | Self::CreateNetwork(_)
+            | Self::UpdateNetwork { .. }
+            | Self::Policy(_)
+            | Self::Floating(_)
+            | Self::Ban(_) => Level::SEVENTH,
+            // These keep the nodes and their containers going while a member of an old release holds the level down, and remove it.
             Self::InitCluster { .. }
             | Self::Restore { .. }
             | Self::ForceNewCluster { .. }
             | Self::PutNode(_)
             | Self::AdmitNode(_)
+            | Self::ForgetNodes(_)
+            | Self::LocateNode { .. }
+            | Self::SetTunnel(_)
+            | Self::AdvanceEncryption { .. }
             | Self::RemoveNode { .. }
             | Self::SetRole { .. }
             | Self::UpdateNode { .. }
@@ -55,84 +65,26 @@ impl Command {
 impl Batch {
     /// The level that a cluster needs for this batch.
     pub fn level(&self) -> Level {
-        let updated = self.update_networks.iter().map(|it| of_network(&it.options, &it.labels));
-        let created = self.create_networks.iter().map(|it| of_network(&it.options, &it.labels));
-        let services = self.put_services.iter().map(CreateService::level);
-        let has_policies = !self.put_policies.is_empty() || !self.remove_policies.is_empty();
-        let has_floating = !self.put_floating.is_empty() || !self.remove_floating.is_empty();
-        updated
-            .chain(created)
-            .chain(services)
-            .chain((has_policies || has_floating).then_some(Level::FIFTH))
-            .fold(Level::THIRD, Level::max)
+        of_options(|option| self.put_services.iter().any(|request| option.value(&request.options).is_some()))
     }
 }
 
-/// What may use something that only a higher level has.
-pub(super) trait NeedsLevel {
-    /// The level that a cluster needs for it.
-    fn level(&self) -> Level;
-}
-
-impl NeedsLevel for Network {
-    fn level(&self) -> Level {
-        of_network(&self.options, &self.labels)
-    }
-}
-
-impl NeedsLevel for Service {
-    fn level(&self) -> Level {
-        of_service(&self.options, &self.labels)
-    }
-}
-
-impl NeedsLevel for CreateService {
-    fn level(&self) -> Level {
-        of_service(&self.options, &self.labels)
-    }
-}
-
-fn of_network(options: &NetworkOptions, labels: &Labels) -> Level {
-    let is_of_base = options.constraints.is_empty();
-    (if Multicast::of_labels(labels) == Ok(None) { Level::BASE } else { Level::FIFTH }).max(if is_of_base {
-        Level::BASE
-    } else {
-        Level::FOURTH
-    })
-}
-
-fn of_labels(labels: &Labels) -> Level {
-    let keys = ["overlay.bandwidth.in", "overlay.bandwidth.out", "overlay.egress", "overlay.vip"];
-    if keys.iter().any(|it| labels.contains_key(*it)) { Level::FIFTH } else { Level::BASE }
-}
-
-fn of_service(options: &ServiceOptions, labels: &Labels) -> Level {
-    let is_of_base = options.constraints.is_empty() && options.prefer == Preference::None;
-    of_labels(labels).max(if is_of_base { Level::BASE } else { Level::FOURTH })
-}
-
-impl ServiceChange {
-    /// Leaves out what would only take from `service` what it does not have. That must not raise the level.
-    pub fn drop_needless(&mut self, service: &Service) {
-        let ServiceOptions { prefer, constraints, .. } = &service.options;
-        self.options.prefer.take_if(|new| *new == Preference::None && new == prefer);
-        self.options.constraints.take_if(|new| new.is_empty() && constraints.is_empty());
-        self.constraints_rm.retain(|constraint| constraints.contains(constraint));
-    }
-
-    fn level(&self) -> Level {
-        let is_of_base = self.options.prefer.is_none()
-            && self.options.constraints.is_none()
-            && self.constraints_rm.is_empty()
-            && self.constraints_add.is_empty();
-        of_labels(&self.labels_add).max(if is_of_base { Level::BASE } else { Level::FOURTH })
-    }
+/// The level for those options of a service that are set.
+fn of_options(is_set: impl Fn(&ServiceOption) -> bool) -> Level {
+    /// The number of rows that level 7 has, as fields or as labels.
+    const OF_SEVENTH: usize = 19;
+    if ServiceOption::ALL[OF_SEVENTH..].iter().any(is_set) { Level::EIGHTH } else { Level::SEVENTH }
 }
 
 impl Intent {
     /// The cluster's level.
     pub fn level(&self) -> Level {
         self.cluster.as_ref().map_or(Level::BASE, |cluster| cluster.level)
+    }
+
+    /// The members that do not support a level.
+    pub fn nodes_below(&self, level: Level) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(move |node| Level::of_version(&node.version) < level)
     }
 
     /// Checks that the cluster has this level, or can rise to it.
@@ -143,8 +95,7 @@ impl Intent {
         if level <= self.level() {
             return Ok(());
         }
-        let older = self.nodes.values().filter(|node| Level::of_version(&node.version) < level);
-        let mut hostnames: Vec<String> = older.map(|node| node.hostname.clone()).collect();
+        let mut hostnames: Vec<String> = self.nodes_below(level).map(|node| node.hostname.clone()).collect();
         hostnames.sort_unstable();
         if hostnames.is_empty() { Ok(()) } else { Err(IntentError::NodesNeedUpgrade { level, hostnames }) }
     }
@@ -156,7 +107,7 @@ pub(super) fn raise(intent: &mut Intent, level: Level) -> Result<bool, IntentErr
     let rises = cluster.level < level;
     cluster.level = cluster.level.max(level);
     if rises {
-        intent.move_projects_to_table();
+        migrations::projects::move_to_table(intent);
         migrations::options::move_to_fields(intent);
     }
     Ok(rises)
@@ -216,12 +167,28 @@ mod tests {
     }
 
     #[test]
+    fn an_old_member_holds_changes_up_until_it_is_removed() {
+        let mut intent = cluster(2);
+        let old = Node { version: "0.5.0+ce2c40d.level6".to_owned(), ..node(3) };
+        apply(&mut intent, &Command::PutNode(old.clone())).unwrap();
+        let change = Command::CreateNetwork(create(1, "net", &["10.1.0.0/24"]));
+        let hostnames = vec![old.hostname];
+        let refusal = IntentError::NodesNeedUpgrade { level: Level::SEVENTH, hostnames };
+        assert_eq!(intent.check_level(change.level()), Err(refusal));
+
+        let removal = Command::RemoveNode { id: old.id, force: true };
+        intent.check_level(removal.level()).unwrap();
+        apply(&mut intent, &removal).unwrap();
+        intent.check_level(change.level()).unwrap();
+    }
+
+    #[test]
     fn a_command_that_is_refused_causes_no_rise() {
         let rise_for = |subnet| {
             let command = Command::CreateNetwork(create(1, "net", &[subnet]));
             State::without_secrets(at_first_level()).rise_for(&command)
         };
-        assert_eq!(rise_for("10.1.0.0/24"), Ok(Command::RaiseLevel(Level::BASE)));
+        assert_eq!(rise_for("10.1.0.0/24"), Ok(Command::RaiseLevel(Level::SEVENTH)));
         assert!(matches!(rise_for("192.0.2.0/24"), Err(IntentError::UnderlayOverlap { .. })));
     }
 

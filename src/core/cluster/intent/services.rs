@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use overlay_api::model::{
-    ChosenVips, EndpointId, EndpointMode, Labels, Level, NetworkId, Node, PortRange, Protocol, Publish,
-    Seconds, ServiceId, ServiceOptions, Subnet, VIP_LABEL, Vip,
+    ChosenVips, EndpointId, EndpointMode, Labels, Level, NetworkId, PortRange, Protocol, Publish, Seconds,
+    ServiceId, ServiceOptions, Subnet, VIP_LABEL, Vip,
 };
 
 use super::error::service::PortUse;
@@ -13,7 +13,7 @@ use super::taken::{Taken, ports_of_node};
 use super::{
     CreateService, Grants, Intent, IntentError, Reply, ServiceChange, ServiceError, ServiceKey, constraints,
 };
-use crate::cluster::model::{LabelledFields, Network, Service};
+use crate::cluster::model::{LabelledFields, Network, Node, Service};
 
 /// The largest number of ports and ranges that a service can publish. There is a limit because each is compared with
 /// every other.

@@ -3,11 +3,12 @@
 //! Each step of a rotation is one command, and repeating it changes nothing. So a new leader can continue a rotation
 //! where the previous leader stopped.
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 
 use super::{
     CaKeys, Cluster, Command, Intent, IntentError, SecretString, Secrets, State, TrustError, members,
 };
+use crate::cluster::model::Node;
 
 pub(super) fn init(
     intent: &mut Intent,
@@ -85,12 +86,11 @@ impl Intent {
     /// The command that ends the managers' join token before `command` takes a manager's role away. That manager still gets this entry
     /// of the log, so the secret stays empty, which admits nobody, until a user asks for the token.
     pub fn revocation_before(&self, command: &Command) -> Option<Command> {
-        let (Command::SetRole { node, manager: false } | Command::RemoveNode { id: node, force: true }) =
-            command
-        else {
-            return None;
+        let node = match command {
+            Command::SetRole { node, manager: false } => *node,
+            _ => command.removal().filter(|(_, force)| *force)?.0,
         };
-        (self.is_manager(*node) && self.managers().count() > 1)
+        (self.is_manager(node) && self.managers().count() > 1)
             .then(|| Command::RotateToken { manager: true, secret: SecretString::default() })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `service`, `network` | the intent's objects, and their views |
+//! | `service`, `network`, `node` | the intent's objects |
 //! | `labels` | the labels that users read and write in the place of a field |
 //! | `awaited` | what a new backend must do before it gets clients |
 //! | `attachment` | a local endpoint, with what only its own node knows |
@@ -13,6 +13,7 @@ mod attachment;
 mod awaited;
 mod labels;
 mod network;
+mod node;
 pub mod release;
 mod service;
 #[cfg(test)]
@@ -23,5 +24,6 @@ pub use attachment::{Attachment, Lease, NetnsId, NetnsRef};
 pub use awaited::Awaited;
 pub use labels::{ALIASES_LABEL, AWAIT_LABEL, InvalidLabel, LabelledFields};
 pub use network::Network;
+pub use node::Node;
 pub use service::Service;
 pub use traffic::Traffic;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use overlay_api::model::{
-    Availability, CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, HOST_LABEL, MacAddr, NetworkId, Node,
+    Availability, CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, HOST_LABEL, MacAddr, NetworkId,
     NodeId, Publish, PublishMode, ServiceDeclaration, ServiceMembership, Subnet, by_family, check_ifname,
 };
 
@@ -22,7 +22,7 @@ use self::names::Names;
 use super::quarantine::Quarantine;
 use crate::cluster::facts::View;
 use crate::cluster::intent::{Command, GrantBlock, GrantMac, Grants, Intent, IntentError};
-use crate::cluster::model::{Attachment, NetnsRef, Network};
+use crate::cluster::model::{Attachment, NetnsRef, Network, Node};
 use crate::cluster::shared::SharedMap;
 use crate::services::declared::Members;
 use crate::services::health;

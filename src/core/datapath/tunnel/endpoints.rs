@@ -2,9 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{Nat, Node, ReservedAddress, Tunnel};
+use overlay_api::model::{Nat, ReservedAddress, Tunnel};
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Node;
 
 /// The addresses that `own` tries for `peer`, the most promising first.
 ///

@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_api::model::{Node, NodeId, TunnelKey};
+use overlay_api::model::{NodeId, TunnelKey};
 
 use crate::cluster::facts::{Reporters, View};
 use crate::cluster::intent::{Encryption, Intent};
+use crate::cluster::model::Node;
 
 /// How long a node seems locked out before it replaces its key. WireGuard tries four handshakes meanwhile.
 const LOCKOUT_TIMEOUT: Duration = Duration::from_secs(20);

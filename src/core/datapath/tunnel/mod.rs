@@ -32,9 +32,10 @@ pub use self::lockout::{Access, Contacts, Lockout};
 pub use self::numbers::{number, prefix, translating};
 pub use self::peers::Peers;
 pub use self::shortcuts::{Shortcuts, TRIAL, shortcuts};
-use overlay_api::model::{Node, NodeId, TunnelKey, UnderlayFamily};
+use overlay_api::model::{NodeId, TunnelKey, UnderlayFamily};
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Node;
 
 /// The address of a device that needs none. It is link-local, because Calico would take any other for the node's own. No host
 /// gives itself an address in 169.254.255.0/24 (RFC 3927, section 2.1).

@@ -8,10 +8,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use overlay_api::model::{Node, NodeId, Tunnel, TunnelKey, TunnelStage};
+use overlay_api::model::{NodeId, Tunnel, TunnelKey, TunnelStage};
 
 use super::{Device, Step, allowed_addresses, endpoints, numbers};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Node;
 
 /// How long a peer may be silent before its next address is tried. WireGuard repeats a handshake every five seconds, and a
 /// peer answers an echo about as often.

@@ -10,10 +10,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 
 use super::{Device, Peer, Step, endpoints, prefix};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Node;
 
 /// How long a peer has to answer through a shortcut.
 pub const TRIAL: Duration = Duration::from_millis(200);

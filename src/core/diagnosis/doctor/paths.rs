@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::Finding;
-use overlay_api::model::{Node, NodeId, Seconds};
+use overlay_api::model::{NodeId, Seconds};
 
 use super::absent::{AFTER_CLOCK_STEP, Absent};
 use super::blame::{Blamed, FaultLocation, blame};
@@ -12,6 +12,7 @@ use super::kinds::FindingKind;
 use super::text::list;
 use crate::cluster::facts::{Knock, Path, Reporters};
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Node;
 
 /// The fix for a WireGuard with threaded NAPI that has stopped decrypting for one peer. The stalled queue belongs to the receiver's
 /// entry for that peer, which the receiver's own new key leaves as it is.

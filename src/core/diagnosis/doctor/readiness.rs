@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use overlay_api::DataPortStatus;
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 use overlay_api::text::Hinted;
 
 use super::absent::AFTER_CLOCK_STEP;
@@ -12,6 +12,7 @@ use super::majority::{LOST_MAJORITY_HINT, NO_AGREEMENT_HINT};
 use super::text::list;
 use super::{AgentObservation, ManagerContact};
 use crate::cluster::intent::{FORK_HINT, Intent};
+use crate::cluster::model::Node;
 
 /// A member's progress towards readiness.
 pub struct Progress<'a> {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use overlay_api::model::{ContainerState, Endpoint, HealthState, Node, NodeId};
+use overlay_api::model::{ContainerState, Endpoint, HealthState, NodeId};
 use overlay_api::text::shorten;
 use overlay_api::{EncryptionState, Event, EventKind};
 
 use crate::cluster::facts::{NodeView, Presence, View};
 use crate::cluster::intent::{Change, Intent, SharedMap};
-use crate::cluster::model::Service;
+use crate::cluster::model::{Node, Service};
 use crate::diagnosis::redact;
 use crate::services::manifest::{network_changes, service_changes};
 

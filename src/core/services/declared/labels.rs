@@ -138,7 +138,7 @@ impl<'a> ContainerLabels<'a> {
         }
         let host_bits = label(ALLOW_FROM).and_then(|list| Prefix::warnings(list).into_iter().next());
         labels.extend(host_bits.map(|warning| (HOST_BITS_LABEL.to_owned(), warning)));
-        // The declaration has the preference, where nodes of 0.1.0 look for it.
+        // The preference is a field of the declaration.
         let prefer = change.prefer.take().unwrap_or_default();
         labels.extend(options::labels_of(&ServiceOptions::default().with(change)));
         let wait = label(ResetAfter::LABEL).map(str::parse::<ResetAfter>).transpose();
@@ -279,6 +279,17 @@ mod tests {
         endpoint.labels = ContainerLabels::new(&all, &Labels::new()).on("arm64").without_service("web1");
         assert_eq!(endpoint.labels[RELEASE_LABEL], "r1/arm64/a");
         assert_eq!(ContainerLabels::remembered(&all, &endpoint).without_service("web1"), endpoint.labels);
+    }
+
+    #[test]
+    fn an_endpoint_tells_nothing_of_the_digest_of_its_settings() {
+        let digest = "a77f6fe181ddc46fc600d8440a32b516";
+        for (id, release) in [("0123456789abcdef", "0123456789abcdef//a"), ("", "unnamed//a")] {
+            let all = labels(&[&COMPOSE, &[(REVISION_LABEL, &format!("{digest}{id}")), (IMAGE_LABEL, "a")]]);
+            let told = ContainerLabels::new(&all, &Labels::new()).without_service("web1");
+            assert_eq!(told[RELEASE_LABEL], release);
+            assert!(told.values().all(|value| !value.contains(digest)));
+        }
     }
 
     #[test]

@@ -3,12 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::Node;
-
 use super::settings::{Settings, network_request, service_request};
 use super::{floating, policies};
 use crate::cluster::intent::{Command, Intent, State, apply};
-use crate::cluster::model::{Network, Service};
+use crate::cluster::model::{Network, Node, Service};
 
 /// An object's keys with their values. A list may have a pair for each item.
 type Pairs = BTreeSet<(String, String)>;

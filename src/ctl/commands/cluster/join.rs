@@ -1,6 +1,6 @@
 //! `overlayctl cluster join`
 
-use std::io::{Read as _, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,8 +12,8 @@ use overlay_api::text::Hinted;
 use overlay_api::{
     ApiError, ClusterJoin, ClusterJoined, EncryptionState, EphemeralJoin, ErrorCode, Status, routes,
 };
+use overlay_core::cluster::model::Node;
 use overlay_core::config::{Config, SizeLimit};
-use overlay_core::membership::EPHEMERAL_LABEL;
 
 use super::encryption;
 use super::membership::{addresses, is_member, manager_address};
@@ -96,13 +96,17 @@ pub(super) fn join(
 
 fn check_is_ephemeral(client: &Client, wanted: Option<Seconds>) -> Result<(), Error> {
     let own = client.call(routes::INSPECT_NODE.request("self"))?;
-    let difference = match own.labels.get(EPHEMERAL_LABEL).and_then(|text| text.parse::<Seconds>().ok()) {
+    let difference = match own.labels.get(Node::EPHEMERAL_LABEL).and_then(|text| text.parse::<Seconds>().ok())
+    {
         Some(timeout) if wanted.is_none_or(|wanted| wanted == timeout) => return Ok(()),
         Some(timeout) => format!("with the timeout {timeout}"),
         None => "and is not ephemeral".to_owned(),
     };
-    let label =
-        format!("{EPHEMERAL_LABEL}={}", wanted.unwrap_or(Seconds(Config::default().ephemeral_timeout)));
+    let label = format!(
+        "{}={}",
+        Node::EPHEMERAL_LABEL,
+        wanted.unwrap_or(Seconds(Config::default().ephemeral_timeout))
+    );
     let hint =
         format!("run `overlayctl node update {} --label-add {label}` on a manager", own.row.id.short());
     Err(ApiError::new(ErrorCode::Conflict, format!("this node is in the cluster already, {difference}"))
@@ -155,15 +159,7 @@ fn token(args: &JoinArgs) -> Result<String, Error> {
         (Some(token), _) if token != "-" => return Ok(token.clone()),
         (_, file) => file.as_deref().unwrap_or(Path::new("-")),
     };
-    let mut content = Vec::new();
-    files::open(file, SizeLimit::TOKEN)
-        .and_then(|mut source| source.read_to_end(&mut content))
-        .map_err(|source| files::read_error(file, source))?;
-    match String::from_utf8_lossy(&content)
-        .trim_start_matches('\u{feff}')
-        .split_whitespace()
-        .collect::<Vec<_>>()[..]
-    {
+    match files::read_text(file, SizeLimit::TOKEN)?.split_whitespace().collect::<Vec<_>>()[..] {
         [token] => Ok(token.to_owned()),
         _ => Err(ApiError::new(
             ErrorCode::Invalid,

@@ -120,7 +120,7 @@ impl HostConstraint {
     /// Whether a host meets the constraint. A host that has not been asked may meet it.
     pub(crate) fn is_met_by(&self, host: &SurveyedHost) -> bool {
         let (key, is_negated, value) = match self {
-            Self::Node(constraint) => return constraint.is_met_by(&host.node),
+            Self::Node(constraint) => return host.node.meets(constraint),
             Self::Engine { key, is_negated, value } => (key, is_negated, value),
         };
         let Some(engine) = host.survey().map(|survey| &survey.engine) else { return true };

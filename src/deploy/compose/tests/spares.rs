@@ -131,7 +131,7 @@ fn the_plan_says_why_a_service_gets_no_spare() {
         assert!(told.starts_with(&format!("it gets no spare, because {cause}")), "{told}");
     }
     let mut stage = web("1");
-    "0.2.0+173ed4e".clone_into(&mut stage.cluster.hosts[1].node.version);
+    stage.cluster.hosts[1].node.availability = Availability::Drain;
     assert_eq!(stage.up_with_spares(), "+3");
     stage.cluster.hosts.remove(1);
     assert!(stage.up_with_spares().starts_with("-2 it gets no spare, because spares need three hosts"));
@@ -199,7 +199,7 @@ fn a_service_on_one_host_without_a_spare_is_named() {
     for host in &mut stage.cluster.hosts {
         host.store_footprint();
     }
-    let named = |hosts: &[SurveyedHost]| without_failover(&Vec::from_iter(hosts.iter().map(|it| &it.node)));
+    let named = |hosts: &[SurveyedHost]| without_failover(&projects_of(hosts));
     assert_eq!(named(&stage.cluster.hosts), ["shop/db on host-1"]);
     assert_eq!(named(&stage.cluster.hosts[..1]), [""; 0]);
 }

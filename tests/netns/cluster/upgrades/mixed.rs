@@ -1,4 +1,4 @@
-//! Nodes of a release share a cluster with today's. Each build has a manager and a worker, and each manager asks both nodes of the
+//! Nodes of the last release share a cluster with today's. Each build has a manager and a worker, and each manager asks both nodes of the
 //! other build. So every request between nodes, and every feature of level 5, crosses between the builds in both directions.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,7 +13,8 @@ use overlay_api::{
 use overlay_harness::client::{Conversation, ExpectedSource, is_closed};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{
-    EchoServer, ExternalNetwork, Lab, LabEndpoint, Node, Topology, Tunnel, eventually, goodput, release,
+    EchoServer, ExternalNetwork, LAST_RELEASE, Lab, LabEndpoint, Node, Topology, Tunnel, binaries,
+    eventually, goodput, release,
 };
 use serde_json::Value;
 
@@ -33,55 +34,11 @@ const BANDWIDTH: f64 = 4e6;
 const PARTNER_PORT: u16 = 443;
 
 #[test]
-fn nodes_of_eb28f16_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("eb28f16", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_ce2c40d_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("ce2c40d", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_ce2c40d_share_a_cluster_that_they_have_joined() {
-    share_a_cluster("ce2c40d", ["n2", "n4"]);
-}
-
-#[test]
-fn nodes_of_7b6202d_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("7b6202d", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_7b6202d_share_a_cluster_that_they_have_joined() {
-    share_a_cluster("7b6202d", ["n2", "n4"]);
-}
-
-#[test]
-fn nodes_of_9dd4d0e_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("9dd4d0e", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_9dd4d0e_share_a_cluster_that_they_have_joined() {
-    share_a_cluster("9dd4d0e", ["n2", "n4"]);
-}
-
-#[test]
-fn nodes_of_173ed4e_share_a_cluster_that_one_of_them_has_created() {
-    share_a_cluster("173ed4e", ["n1", "n3"]);
-}
-
-#[test]
-fn nodes_of_173ed4e_share_a_cluster_that_they_have_joined() {
-    share_a_cluster("173ed4e", ["n2", "n4"]);
-}
-
-fn share_a_cluster(commit: &str, former: [&str; 2]) {
+fn nodes_of_the_last_release_share_a_cluster() {
     Lab::run(Topology::of(4).without_capture(), |lab| {
-        let nodes @ [n1, n2, n3, n4] = lab.nodes();
-        let program = release(commit)?.join("overlayd");
-        for node in nodes.iter().filter(|node| former.contains(&node.name())) {
+        let [n1, n2, n3, n4] = lab.nodes();
+        let program = release(LAST_RELEASE)?.join("overlayd");
+        for node in [n1, n3] {
             node.install(program.clone());
         }
         let _tunnels = Tunnel::on_all(lab)?;
@@ -127,8 +84,32 @@ fn share_a_cluster(commit: &str, former: [&str; 2]) {
         pairs(&clients).try_for_each(|(from, to)| wait_for_ping(from, to))?;
         another_manager_keeps_a_lock(n2)?;
         another_manager_keeps_a_lock(n1)?;
-        agreed_state(lab, &[n1, n2]).map(drop)
+        agreed_state(lab, &[n1, n2])?;
+        the_rise_keeps_the_options(lab, [n1, n2, n3])
     });
+}
+
+/// Users see the same services and networks, although the managers store fields in the place of their labels.
+fn the_rise_keeps_the_options(lab: &Lab, [older, newer, worker]: [&Node; 3]) -> Result<()> {
+    let shown = |node: &Node| {
+        let services = node.ask(&routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service.labels);
+        let networks = node.ask(&routes::LIST_NETWORKS.request())?.into_iter().map(|network| network.labels);
+        anyhow::Ok(Vec::from_iter(services.chain(networks)))
+    };
+    let before = shown(older)?;
+    ensure!(before.iter().map(|labels| labels.len()).eq([3, 3, 3, 3, 1]), "{before:?}");
+    for node in [older, worker] {
+        node.stop()?;
+        node.install(binaries::overlayd()?);
+        node.start()?;
+        node.wait_ready(READY_TIMEOUT)?;
+    }
+    eventually("the level rises", READY_TIMEOUT, || run(newer, "cluster update --level 8"))?;
+    let stored = agreed_state(lab, &[older, newer])?.intent;
+    ensure!(stored.services.values().all(|it| it.labels.is_empty() && it.options.egress.0.is_some()));
+    ensure!(stored.networks.values().all(|it| it.labels.is_empty() && it.multicast.is_some()));
+    ensure!(shown(older)? == before && shown(worker)? == before);
+    Ok(())
 }
 
 /// A node, and the two nodes of the other build. The node has a floating address, a client, and the only backend of a service.
@@ -253,7 +234,7 @@ impl Crossing<'_> {
         let request = EndpointsConfirm::new(vec![backend.row.endpoint.id], true);
         eventually("all nodes know the backend", TIMEOUT, || {
             let confirmed = self.manager.ask(&routes::CONFIRM_ENDPOINTS.request(&request))?;
-            ensure!(confirmed.missing.is_empty() && confirmed.older.is_empty(), "{confirmed:?}");
+            ensure!(confirmed.missing.is_empty(), "{confirmed:?}");
             Ok(())
         })
     }

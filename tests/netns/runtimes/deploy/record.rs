@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use overlay_api::Diagnosis;
-use overlay_harness::{eventually, release};
+use overlay_harness::eventually;
 
 use crate::steps::TIMEOUT;
 
@@ -19,9 +19,6 @@ services:
 volumes: {data: }
 "#;
 
-/// The last release that keeps no record.
-const WITHOUT_RECORD: &str = "9dd4d0e";
-
 const DB_IS_DOWN: &str = "The service db of the project shop is down";
 
 #[test]
@@ -36,9 +33,6 @@ fn doctor_names_what_should_run_and_no_removal_loses_data_silently() {
         lose_the_host(stage)?;
         remove_the_host(stage)?;
 
-        stage.laptop.copy(&release(WITHOUT_RECORD)?.join("overlayctl"), "/root/former")?;
-        stage.sh("/root/former compose up --scale web=2")?;
-        await_findings(stage, &[])?;
         let left = stage.sh("compose down --volumes >/dev/null 2>&1; overlayctl node inspect n1 n3")?;
         ensure!(!left.contains("shop"), "{left}");
         Ok(())
@@ -90,7 +84,11 @@ fn lose_the_host(stage: &mut Stage) -> Result<()> {
     stage.expect("compose up worker", &["n2 is left out"])?;
     stage.hosts[1].switch_on()?;
     stage.hosts[1].wait_ready()?;
-    await_findings(stage, &["worker of the project shop runs too many containers: 2 instead of 1"])?;
+    // No host that answered knew the settings of the former worker, so it counts as outdated.
+    eventually("n2 stops its worker", TIMEOUT * 9, || {
+        stage.hosts[1].run("journalctl -u overlayd | grep 'stopped an outdated container'")
+    })?;
+    await_findings(stage, &[])?;
     stage.sh("compose up")?;
     await_findings(stage, &[])
 }

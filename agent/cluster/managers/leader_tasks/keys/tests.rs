@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use futures_util::future::BoxFuture;
-use overlay_api::model::Node;
 use overlay_core::cluster::intent::{Cluster, Reply, State, apply};
+use overlay_core::cluster::model::Node;
 
 use super::*;
 use crate::follower::testing::{initial, node};

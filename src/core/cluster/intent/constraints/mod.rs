@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{Constraint, Endpoint, Name, NetworkId, Node, NodeId};
+use overlay_api::model::{Constraint, Endpoint, Name, NetworkId, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Intent, IntentError};
-use crate::cluster::model::{Network, Service};
+use crate::cluster::model::{Network, Node, Service};
 
 /// A node does not meet a constraint of a network or a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
@@ -86,7 +86,7 @@ impl Intent {
         node: NodeId,
         constraints: &'a BTreeSet<Constraint>,
     ) -> Option<&'a Constraint> {
-        constraints.iter().find(|it| !self.nodes.get(&node).is_some_and(|node| it.is_met_by(node)))
+        constraints.iter().find(|it| !self.nodes.get(&node).is_some_and(|node| node.meets(it)))
     }
 
     /// Returns all that has constraints, each as in "network blue" and with its constraints.

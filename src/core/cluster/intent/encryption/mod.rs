@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use overlay_api::EncryptionState;
-use overlay_api::model::{Nat, Node, NodeId, Tunnel, TunnelKey, TunnelStage, UnderlayFamily};
+use overlay_api::model::{Nat, NodeId, Tunnel, TunnelKey, TunnelStage, UnderlayFamily};
 use serde::{Deserialize, Serialize};
 
 use super::{EncryptionError, Intent, IntentError, services};
+use crate::cluster::model::Node;
 
 /// The state of a cluster's encryption.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

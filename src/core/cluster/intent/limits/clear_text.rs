@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::{ClearText, ClusterOptions, Level, Node};
+use overlay_api::model::{ClearText, ClusterOptions, Level};
 
 use super::refusal;
 use crate::cluster::address::placeholder;
 use crate::cluster::intent::{Command, Intent, IntentError};
+use crate::cluster::model::Node;
 use crate::cluster::underlay::is_public;
 
 /// How an operator chooses between encryption and clear text.

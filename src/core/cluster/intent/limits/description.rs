@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::{Labels, Level, Nat, Node, NodeId, ReservedAddress};
+use overlay_api::model::{Labels, Level, Nat, NodeId, ReservedAddress};
 
 use super::refusal;
 use crate::cluster::codec;
 use crate::cluster::intent::{Intent, IntentError};
+use crate::cluster::model::Node;
 
 /// The largest encoded description, in bytes. It has room for some thousand subnets.
 const MAX_SIZE: usize = 64 << 10;
@@ -24,9 +25,15 @@ impl Intent {
             // `apply` tells a repeated request from a stolen id, and changes nothing for either.
             return Ok(());
         }
+        if Level::of_version(&node.version) < Level::SEVENTH {
+            let cause = format!("overlayd {} on {} is older than 0.6.0", node.version, node.hostname);
+            return Err(refusal(
+                cause,
+                "install the version that `overlayctl node ls` shows for the managers",
+            ));
+        }
         let hint = "join again; each attempt uses a new id";
-        // Earlier versions draw their ids. They cannot join a cluster of this level.
-        if Level::of_version(&node.version) >= Level::FOURTH && !node.key.starts_with(&node.id.to_string()) {
+        if !node.key.starts_with(&node.id.to_string()) {
             return Err(refusal(format!("the id {} is not derived from the node's key", node.id), hint));
         }
         if let Some(other) = self.nodes.values().find(|other| other.id.has_short_form_of(node.id)) {

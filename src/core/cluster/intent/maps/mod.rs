@@ -3,7 +3,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `indexed` | a [`SharedMap`] of networks or services, with their typed options and an index |
+//! | `indexed` | a [`SharedMap`] of networks or services, with an index |
 //! | `keys` | what that index finds them by |
 
 mod indexed;

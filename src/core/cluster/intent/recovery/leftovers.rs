@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Endpoint, Labels, Name, NetworkId, Node, NodeId, Vni};
+use overlay_api::model::{Endpoint, Labels, Name, NetworkId, NodeId, Vni};
 use serde::{Deserialize, Serialize};
 
 use super::Restrictions;
 use super::narrowing::FormerRestrictions;
 use crate::cluster::intent::{
-    Command, CreateNetwork, Grants, Intent, NodeChange, Revision, mark_unknown, services, user_labels,
+    Command, CreateNetwork, Grants, Intent, NodeChange, NodeSetting, Revision, services, user_labels,
 };
-use crate::cluster::model::{Network, Service};
+use crate::cluster::model::{Network, Node, Service};
 
 /// For this long, in seconds, a node still accepts addresses that other nodes had in the previous epoch. Their nodes ask
 /// for them again as soon as they follow the new one.
@@ -156,8 +156,8 @@ impl Leftovers {
     /// The command that makes `node` unknown, if these are its leftovers and it has had other labels than it has now.
     pub fn doubt(&self, node: &Node) -> Option<Command> {
         self.labels.get(&node.id).filter(|labels| **labels != user_labels(node))?;
-        let mut change = NodeChange::default();
-        mark_unknown(&mut change.labels_add, super::labels::UNCONFIRMED_LABELS);
+        let settings = vec![NodeSetting::Unknown(Some(super::labels::UNCONFIRMED_LABELS.to_owned()))];
+        let change = NodeChange { settings, ..NodeChange::default() };
         Some(Command::UpdateNode { node: node.id, change, at: 0 })
     }
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Constraint, Name, Node, NodeId};
+use overlay_api::model::{Constraint, Name, NodeId};
 use overlay_api::text::list;
 
 use super::RecoveryReport;
 use super::sources::Sources;
 use crate::cluster::intent::{Intent, SharedMap, confirmation_hint};
+use crate::cluster::model::Node;
 
 /// Adds the differences between the recovered `intent` and the newest replica. The node `me` is about to be the only manager.
 pub(super) fn report(intent: &Intent, me: NodeId, sources: &Sources<'_>, report: &mut RecoveryReport) {
@@ -46,7 +47,7 @@ pub(super) fn report(intent: &Intent, me: NodeId, sources: &Sources<'_>, report:
         }
         let meets = |manager, constraints: &BTreeSet<Constraint>| {
             let node = Node { manager, ..node.clone() };
-            constraints.iter().all(|constraint| constraint.is_met_by(&node))
+            constraints.iter().all(|constraint| node.meets(constraint))
         };
         if before.manager != (node.id == me) {
             let affected = intent.all_constraints().filter(|(_, it)| meets(true, it) != meets(false, it));
@@ -65,7 +66,7 @@ pub(super) fn report(intent: &Intent, me: NodeId, sources: &Sources<'_>, report:
 
 /// Names a node if it is unknown, with the cause.
 pub(crate) fn report_if_unknown(node: &Node, report: &mut RecoveryReport) {
-    if let Some(cause) = node.labels.get(Node::UNKNOWN_LABEL) {
+    if let Some(cause) = &node.unknown {
         let (name, hint) = (&node.hostname, confirmation_hint(&node.id.short()));
         report.unrecovered.push(format!(
             "the labels of node {name}: {cause}, so it is unknown, and meets no constraint; {hint}"

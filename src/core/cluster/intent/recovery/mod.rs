@@ -7,7 +7,6 @@
 //! |---|---|
 //! | `sources` | which witnesses count, and which version of a thing wins |
 //! | `nodes` | who is a member |
-//! | `constraints` | the level that constraints depend on |
 //! | `labels` | the nodes' labels, and with them the projects |
 //! | `grants` | which node has which addresses |
 //! | `restrictions` | what one witness cannot widen, and what late nodes had of it |
@@ -15,7 +14,6 @@
 //! | `losses` | what users are told that the recovery takes back |
 //! | `leftovers` | what a node keeps for its endpoints although the new epoch lacks it |
 
-mod constraints;
 mod grants;
 mod labels;
 mod leftovers;
@@ -39,6 +37,7 @@ use overlay_api::{RecoveryReport, hex};
 
 use self::sources::{CONFIRMED, Candidate, Sources};
 use super::{AbsentNodes, Encryption, Intent, Revision, SharedMap, services, subnets};
+use crate::cluster::migrations;
 use crate::cluster::model::{Network, Service};
 
 /// The result of [`recover`].
@@ -62,7 +61,7 @@ pub struct Recovered {
 /// second witness. `now` is in seconds since the Unix epoch.
 pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Recovered {
     let mut intent = Intent { mark: None, ..old.clone() };
-    intent.move_projects_to_labels();
+    migrations::nodes::move_fields_to_labels(&mut intent);
     let witnesses = sources::rank_lost_history_first(old, witnesses);
     let mut report = RecoveryReport::default();
     let mut witnesses: Vec<&Witness> = witnesses.iter().filter(|it| it.is_usable(old, now)).collect();
@@ -80,14 +79,23 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     recover_whole(&mut intent.floating, |it| &it.floating, "floating IPs", &sources, &mut report);
     recover_whole(&mut intent.bans, |it| &it.bans, "bans", &sources, &mut report);
     recover_whole(&mut intent.lifted_bans, |it| &it.lifted_bans, "bans", &sources, &mut report);
-    constraints::raise_level(&mut intent, &sources);
+    recover_level(&mut intent, &sources);
     labels::recover(&mut intent, me, &sources, &mut report);
     nodes::recover_availability(&mut intent, &sources);
     nodes::recover_tunnels(&mut intent, &sources);
-    intent.move_projects_to_table();
+    // The leader chooses again, so users need not hear of a change that is lost.
+    recover_whole(
+        &mut intent.witnesses,
+        |it| &it.witnesses,
+        "witnesses",
+        &sources,
+        &mut RecoveryReport::default(),
+    );
+    migrations::projects::move_to_table(&mut intent);
+    migrations::nodes::derive_fields(&mut intent);
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
-    if intent.level() > old.level().max(Level::BASE) {
+    if intent.level() > old.level().max(Level::SEVENTH) {
         report.recovered.push(format!("level {}, which older versions do not support", intent.level()));
     }
     // An option may need a higher level than the old intent has, and a worker may have invented it.
@@ -112,6 +120,15 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     Recovered { intent, epoch: now.max(newest.epoch + 1), newest, vouched, absent, report }
 }
 
+/// Takes the highest level that the witnesses confirm. One word alone must not lock out the nodes that lack a level.
+fn recover_level(intent: &mut Intent, sources: &Sources<'_>) {
+    let mut levels = (Level::BASE.0..=Level::SUPPORTED.0).map(Level);
+    let confirmed = levels.rfind(|level| sources.confirm(|it| it.level() >= *level));
+    if let (Some(cluster), Some(confirmed)) = (&mut intent.cluster, confirmed) {
+        cluster.level = cluster.level.max(confirmed);
+    }
+}
+
 fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
     intent.networks.clear();
     for candidate in sources.candidates(|intent| &intent.networks) {
@@ -119,9 +136,8 @@ fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut Rec
         if intent.networks.contains_key(&network.id) {
             continue;
         }
-        let has_level = constraints::check_level(intent, &candidate, sources.level_of(network));
         let old = sources.old().networks.get(&network.id);
-        match has_level.and_then(|()| check_network(intent, old, network)) {
+        match check_network(intent, old, network) {
             Ok(()) => {
                 let mut network = network.clone();
                 if let Some(old) = old.filter(|_| candidate.weight < CONFIRMED) {
@@ -178,8 +194,7 @@ fn recover_services(
             restrictions::keep_narrower(&mut service, old);
         }
         if !intent.services.contains_key(&service.id)
-            && let Err(cause) = constraints::check_level(intent, candidate, sources.level_of(candidate.item))
-                .and_then(|()| services::put_back(intent, service.clone()).map_err(|error| error.to_string()))
+            && let Err(cause) = services::put_back(intent, service.clone()).map_err(|error| error.to_string())
         {
             add_conflict(report, intent, "service", &service.name, candidate, &cause);
         }
@@ -238,7 +253,6 @@ fn recover_encryption(intent: &mut Intent, sources: &Sources<'_>, report: &mut R
     } else if is_news {
         // Some nodes may not have reached the stage yet.
         cluster.encryption = Encryption { wanted: true, stage: theirs.stage, step: Some(0) };
-        cluster.level = cluster.level.max(Level::FOURTH);
         report.recovered.push("encryption".to_owned());
     }
     if !cluster.encryption.needs_tunnel() {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::restrictions::{Restrictions, name_of_clients, name_of_constraints, name_of_policy};
 use crate::cluster::intent::{BanCommand, Batch, Command, Intent, ServiceChange, UpdateNetwork, ban_key};
+use crate::cluster::model::Service;
 
 /// The restrictions of a node's last intent before a recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,12 +24,10 @@ pub struct FormerRestrictions {
 
 impl FormerRestrictions {
     pub(super) fn of(intent: &Intent) -> Self {
-        let services = intent
-            .services
-            .values()
-            .map(|it| (it.id, (it.options.allow_from.clone(), it.options.constraints.clone())));
+        let of_service =
+            |it: &Service| (it.id, (it.options.allow_from.clone(), it.options.constraints.clone()));
         Self {
-            services: services.collect(),
+            services: intent.services.values().map(of_service).collect(),
             networks: intent.networks.values().map(|it| (it.id, it.options.constraints.clone())).collect(),
             policies: intent.policies.values().cloned().collect(),
             bans: intent.bans.values().filter(|ban| ban.prefix().is_some()).cloned().collect(),
@@ -63,12 +62,8 @@ impl FormerRestrictions {
         for network in intent.networks.values() {
             let Some(constraints) = self.networks.get(&network.id) else { continue };
             let mut options = network.options.clone();
-            options.constraints.extend(further_constraints(
-                "network",
-                &network.name,
-                constraints,
-                &options.constraints,
-            ));
+            let further = further_constraints("network", &network.name, constraints, &options.constraints);
+            options.constraints.extend(further);
             if options != network.options {
                 let update = UpdateNetwork { id: network.id, options, labels: network.shown_labels() };
                 commands.push(Command::Batch(Batch { update_networks: vec![update], ..Batch::default() }));

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Node, NodeId};
+use overlay_api::model::NodeId;
 
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Sources, Witness};
 use crate::cluster::intent::{AbsentNode, AbsentNodes, Intent, Revision, encryption, members};
+use crate::cluster::model::Node;
 
 /// The nodes that two members of `old` know as members, and that nobody knows as removed.
 pub(super) fn vouched_for(old: &Intent, me: NodeId, witnesses: &[&Witness]) -> BTreeSet<NodeId> {
@@ -44,7 +45,7 @@ pub(super) fn recover(
                 Err(cause) => report.unrecovered.push(format!("node {name}: {cause}")),
             }
         } else if removers(witnesses, own.id).next().is_none() {
-            report.add_stranger(&own);
+            report.add_stranger(&own.display_name());
         }
     }
     let members: Vec<&Witness> =
@@ -168,6 +169,8 @@ impl Witness {
             addr: self.addr,
             manager: intent.is_manager(self.node),
             labels: intent.nodes.get(&self.node).map(|known| known.labels.clone()).unwrap_or_default(),
+            ephemeral: None,
+            unknown: None,
             ca_generation: own.ca_generation.min(intent.cluster.as_ref()?.ca_generation),
             ..own.clone()
         })

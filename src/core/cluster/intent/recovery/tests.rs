@@ -1,14 +1,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{
-    Bandwidth, ClusterOptions, Direction, Endpoint, Multicast, NetworkId, Node, ServiceId, TunnelKey,
-};
+use overlay_api::model::{ClusterOptions, Endpoint, NetworkId, ServiceId, TunnelKey};
 
 use super::*;
-use crate::cluster::intent::{
-    Block, Command, GrantBlock, NodeChange, ReleaseBlock, Reply, State, mark_unknown,
-};
+use crate::cluster::intent::{Block, Command, GrantBlock, NodeChange, ReleaseBlock, Reply, State};
+use crate::cluster::model::Node;
 use crate::fixtures::{
     apply, attachment, cluster, create, create_service, encrypted, network, node, node_id, publish, service,
 };
@@ -280,8 +277,9 @@ fn a_node_that_is_down_stays_drained_if_two_others_know_it() {
 }
 
 #[test]
-fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_confirm() {
+fn constraints_come_back_with_the_level_and_the_labels_that_two_nodes_confirm() {
     let mut later = later();
+    later.cluster.as_mut().unwrap().level = Level::EIGHTH;
     later.networks.values_mut().for_each(|it| it.options.constraints = crate::fixtures::zone_a());
     crate::fixtures::set_zone(&mut later, 2, "a");
     let mut forged = later.clone();
@@ -289,32 +287,15 @@ fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_con
     forged.version += 1;
     let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &later), (3, &later), (4, &forged)]);
     let mut expected = later.nodes.clone();
-    mark_unknown(&mut expected.get_mut(&node_id(4)).unwrap().labels, labels::UNCONFIRMED_LABELS);
-    assert_eq!((intent.level(), &intent.nodes), (Level::FOURTH, &expected));
-    assert!(report.recovered.iter().any(|it| it.starts_with("level 4")), "{report:?}");
+    let doubted = expected.get_mut(&node_id(4)).unwrap();
+    doubted.unknown = Some(labels::UNCONFIRMED_LABELS.to_owned());
+    assert_eq!((intent.level(), &intent.nodes), (Level::EIGHTH, &expected));
+    assert!(report.recovered.iter().any(|it| it.starts_with("level 8")), "{report:?}");
     assert!(report.unrecovered.iter().any(|it| it.starts_with("the labels of node host-4")), "{report:?}");
 
     // One word does not lock out the nodes that do not support the level.
-    let intent = recover_from(&backup(), &[(4, &forged)]).intent;
+    let intent = recover_from(&backup(), &[(2, &backup()), (4, &forged)]).intent;
     assert_eq!(intent.level(), backup().level());
-    assert!(intent.networks.values().all(|it| it.options.constraints.is_empty()));
-}
-
-#[test]
-fn options_that_are_labels_come_back_with_their_level() {
-    let (mut multicast, mut limited) = (later(), later());
-    multicast.networks.values_mut().for_each(|it| {
-        Multicast::add_labels(&mut it.labels, true, []);
-        it.multicast = Some(Multicast::default());
-    });
-    let limit = [(Bandwidth::label(Direction::Out).to_owned(), "1mbit".to_owned())];
-    limited.services.values_mut().for_each(|it| it.labels.extend(limit.clone()));
-    for mut later in [multicast, limited] {
-        let level_after = |later: &Intent| recover_from(&backup(), &[(2, later), (3, later)]).intent.level();
-        assert!(level_after(&later) < Level::FIFTH, "the labels were a user's own");
-        later.cluster.as_mut().unwrap().level = Level::FIFTH;
-        assert_eq!(level_after(&later), Level::FIFTH);
-    }
 }
 
 #[test]
@@ -398,9 +379,7 @@ fn a_node_that_has_joined_since_and_is_away_gets_the_labels_that_two_nodes_know_
     let returned = |witnesses: &[_]| {
         let Recovered { mut intent, absent, .. } = recover_from(&backup(), witnesses);
         let state = State { absent, ..State::without_secrets(intent.clone()) };
-        for command in crate::membership::recovered(&state, node(5), NOW).commands(&state.intent) {
-            apply(&mut intent, &command).unwrap();
-        }
+        crate::fixtures::propose(&mut intent, crate::membership::recovered(&state, node(5), NOW).into());
         intent.nodes[&node_id(5)].clone()
     };
     assert_eq!(
@@ -439,7 +418,7 @@ fn a_member_that_was_away_with_the_only_copy_of_its_labels_becomes_unknown() {
     let mut restored = backup();
     assert_eq!(leftovers(&later(), &restored, &[]).doubt(&node(2)), None);
     let command = leftovers(&in_dmz(backup(), 2), &restored, &[]).doubt(&node(2)).unwrap();
-    apply(&mut restored, &command).unwrap();
+    crate::fixtures::propose(&mut restored, command);
     assert!(restored.nodes[&node_id(2)].is_unknown());
 }
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use overlay_api::DataPortStatus;
-use overlay_api::model::{Availability, Node, NodeId};
+use overlay_api::model::{Availability, NodeId};
 use overlay_api::text::Hinted;
 
 use crate::cluster::intent::Intent;
+use crate::cluster::model::Node;
 use crate::diagnosis::doctor::{AgentObservation, FactsProgress, ManagerContact, Progress};
 
 fn node(number: u8) -> Node {
@@ -27,6 +28,8 @@ fn node(number: u8) -> Node {
         ca_generation: 0,
         key: String::new(),
         tunnel: None,
+        ephemeral: None,
+        unknown: None,
     }
 }
 

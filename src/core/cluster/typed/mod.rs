@@ -1,5 +1,0 @@
-//! The typed labels of nodes.
-
-mod map;
-
-pub use map::{Labelled, TypedMap};
