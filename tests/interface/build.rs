@@ -37,7 +37,7 @@ fn usage(line: &str, name: &str) -> String {
         return format!("format!(\"{PREFIX}{name} = {{}}\", {PREFIX}{value})");
     } else if let Some((route, its_type)) = line.split_once(": ") {
         format!(
-            "use std::net::*; use {PREFIX}{{*, former::*, http::*, model::*}}; let _: {its_type} = {route};"
+            "use std::net::*; use serde_json::Value; use {PREFIX}{{*, former::*, http::*, model::*}}; let _: {its_type} = {route};"
         )
     } else if let Some((owner, field)) = name.split_once('.') {
         format!("let _ = |it: &{PREFIX}{owner}| {{ let _ = &it.{field}; }};")
