@@ -171,9 +171,9 @@ async fn a_worker_may_only_propose_changes_to_itself() {
 async fn a_repeated_request_to_join_succeeds_only_with_the_same_key() {
     let manager = Manager::start().await;
     let stranger = joining_client_config(manager.cluster.token.ca).unwrap();
-    let node = node();
-    let (first, second) =
-        (CertificateRequest::new(node.id).unwrap(), CertificateRequest::new(node.id).unwrap());
+    let first = CertificateRequest::of_new_node().unwrap();
+    let node = Node { id: first.node(), ..node() };
+    let second = CertificateRequest::new(node.id).unwrap();
     let ask = async |request: &CertificateRequest| {
         let secret = manager.cluster.token.secret.to_string();
         let query = JoinRequest { secret, csr: request.csr().to_owned(), node: node.clone() };

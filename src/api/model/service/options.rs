@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     AllowFrom, Bandwidth, ChosenVips, Constraint, Direction, EGRESS_LABEL, Egress, HealthCheck, Invalid,
-    OrNone, PREFER_LABEL, ResetAfter, Seconds, VIP_LABEL, is_default, serde_as_text, text_enum,
+    Name, OrNone, PREFER_LABEL, ResetAfter, Seconds, VIP_LABEL, is_default, serde_as_text, text_enum,
 };
 
 /// One option, for code that treats all of them alike. Its values are written as for its flag.
@@ -50,7 +51,7 @@ macro_rules! service_options {
     (@text $text:ident) => { $text };
     (@read) => { word };
     (@read $read:ident) => { $read };
-    ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr, $label:expr $(, $read:ident, $text:ident)?;)+) => {
+    ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr, $label:expr $(, $read:ident $(, $text:ident)?)?;)+) => {
         /// How a service serves its clients. Releases add options, so write `..Default::default()` for those that you do not set.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(default)]
@@ -80,7 +81,7 @@ macro_rules! service_options {
             pub const ALL: &[Self] = &[$(Self {
                 name: stringify!($field),
                 label: $label,
-                text: |options| service_options!(@text $($text)?)(&options.$field),
+                text: |options| service_options!(@text $($($text)?)?)(&options.$field),
                 read: |text, change| service_options!(@read $($read)?)(text).map(|it| change.$field = Some(it)),
                 copy: |options, change| change.$field = Some(Clone::clone(&options.$field)),
                 leave_out: |change| change.$field = None,
@@ -131,7 +132,7 @@ service_options! {
     bandwidth_out: OrNone<Bandwidth> = OrNone(None), Bandwidth::label(Direction::Out);
     /// The floating IP from which the backends reach the outside, or `none`.
     #[serde(skip_serializing_if = "is_default")]
-    egress: OrNone<Egress> = OrNone(None), EGRESS_LABEL;
+    egress: OrNone<Egress> = OrNone(None), EGRESS_LABEL, read_egress;
     /// The virtual addresses, at most one for each subnet and separated by commas, or `auto`.
     #[serde(skip_serializing_if = "is_default")]
     vip: ChosenVips = ChosenVips::default(), VIP_LABEL;
@@ -142,6 +143,12 @@ service_options! {
 
 fn word<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, String> {
     text.parse().map_err(|error: T::Err| error.to_string())
+}
+
+/// A stored value may be any text, which then leads nowhere. A new one must be an address or a name.
+fn read_egress(text: &str) -> Result<OrNone<Egress>, String> {
+    word::<IpAddr>(text.trim()).map(drop).or_else(|_| word::<Name>(text.trim()).map(drop))?;
+    word(text)
 }
 
 /// A constraint may contain spaces.

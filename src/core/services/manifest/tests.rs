@@ -159,10 +159,10 @@ fn a_manifest_takes_constraints_away_but_not_the_preference_that_labels_have_cho
 }
 
 #[test]
-fn values_are_read_as_people_type_them_and_stored_as_older_nodes_read_them() {
+fn values_are_read_as_people_type_them() {
     let file = |keys| format!("networks: {{front: }}\nservices: {{web: {{networks: front, {keys}}}}}");
     let typed = "allow_from: ['10.0.0.0 / 8, 192.0.2.7'], health_interval: 2min, reset_after: 2min, \
-                 bandwidth_in: 10Mbps, labels: [overlay.bandwidth.out=1Gbps]";
+                 bandwidth_in: 10Mbps, bandwidth_out: 1Gbps";
     let stored = "allow_from: '10.0.0.0/8 192.0.2.7', health_interval: 2m, reset_after: 2m, \
                   bandwidth_in: 10mbit, bandwidth_out: 1gbit";
     let [typed, stored] = [typed, stored].map(|keys| read("app.yaml", &file(keys)).unwrap());
@@ -172,7 +172,7 @@ fn values_are_read_as_people_type_them_and_stored_as_older_nodes_read_them() {
 }
 
 #[test]
-fn limits_on_bandwidth_are_keys_that_labels_store() {
+fn limits_on_bandwidth_are_keys_or_labels() {
     let file = |keys| format!("networks: {{front: }}\nservices: {{web: {{networks: front, {keys}}}}}");
     let mut cluster = Cluster::with(&file("bandwidth_in: 1.5gbit, labels: [overlay.bandwidth.out=2 Mbit]"));
     let exported = export(&cluster.intent, None);
