@@ -18,7 +18,6 @@ const IP_FRAMES: [&str; 3] = ["0003", "0800", "86dd"];
 pub fn accept_queue(port: u16) -> io::Result<AcceptQueue> {
     let mut queue = AcceptQueue::default();
     for socket in all_sockets(Protocol::Tcp)? {
-        let socket = socket?;
         match socket.state {
             _ if socket.port != port => {}
             TCP_LISTEN => queue.length += socket.queued,
@@ -37,7 +36,6 @@ pub fn accept_queue(port: u16) -> io::Result<AcceptQueue> {
 pub fn udp_sockets() -> io::Result<UdpSockets> {
     let mut found = UdpSockets { refusals: udp_refusals()?, ..UdpSockets::default() };
     for socket in all_sockets(Protocol::Udp)? {
-        let socket = socket?;
         let sockets =
             if socket.state == TCP_ESTABLISHED { &mut found.connected } else { &mut found.unconnected };
         sockets.extend([(socket.address, socket.port)]);

@@ -12,7 +12,7 @@ use overlay_api::EndpointSockets;
 use overlay_api::model::{Direction, Ports, Protocol, Publish};
 use overlay_core::diagnosis::doctor::Listener;
 
-use crate::sock_diag::{self, Sums};
+use crate::sock_diag::{self, Row, Sums};
 
 /// The process that uses a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub fn lowest_ports_in_use(publish: &[Publish]) -> Vec<(Protocol, u16, PortHolde
         let held = of_protocol.filter(|socket| socket.conflicts_with(publish));
         held.min_by_key(|socket| socket.port).map(|socket| (protocol, *socket))
     };
-    let held: Vec<(Protocol, Socket)> = publish.iter().filter_map(lowest).collect();
+    let held: Vec<(Protocol, Row)> = publish.iter().filter_map(lowest).collect();
     let processes = processes_with(&held.iter().map(|(_, socket)| socket.inode).collect());
     let holder =
         |inode| processes.get(&inode).map_or(PortHolder::Unknown, |process| PortHolder::Process(*process));
@@ -69,11 +69,7 @@ pub fn listeners() -> io::Result<Vec<Listener>> {
     let mut listeners = Vec::new();
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let unconnected = sockets(protocol)?.into_iter().filter(|socket| socket.state != TCP_ESTABLISHED);
-        listeners.extend(unconnected.map(|Socket { address, port, .. }| Listener {
-            protocol,
-            address,
-            port,
-        }));
+        listeners.extend(unconnected.map(|Row { address, port, .. }| Listener { protocol, address, port }));
     }
     Ok(listeners)
 }
@@ -88,8 +84,7 @@ pub fn open_ports() -> io::Result<EndpointSockets> {
         let ports = if protocol == Protocol::Tcp { &mut open.tcp } else { &mut open.udp };
         ports.extend((!address.is_loopback()).then_some(port));
     }
-    for socket in all_sockets(Protocol::Tcp)? {
-        let Socket { address, port, state, .. } = socket?;
+    for Row { address, port, state, .. } in all_sockets(Protocol::Tcp)? {
         open.connections +=
             usize::from(state == TCP_ESTABLISHED && open.tcp.contains(&port) && !address.is_loopback());
     }
@@ -123,8 +118,7 @@ pub fn connections() -> io::Result<Vec<Connected>> {
     let listening: BTreeSet<_> = listeners()?.into_iter().map(|it| (it.protocol, it.port)).collect();
     let mut connections = Vec::new();
     for (protocol, number) in [(Protocol::Tcp, Ports::TCP), (Protocol::Udp, Ports::UDP)] {
-        for socket in all_sockets(protocol)? {
-            let Socket { address, port, other, state, .. } = socket?;
+        for Row { address, port, other, state, .. } in all_sockets(protocol)? {
             let is_accepted = listening.contains(&(protocol, port))
                 || port < FIRST_CLIENT_PORT && other.port() >= FIRST_CLIENT_PORT;
             let direction = if is_accepted { Direction::In } else { Direction::Out };
@@ -150,7 +144,7 @@ pub fn unconnected_udp() -> io::Result<Vec<Connected>> {
     let unconnected = sockets(Protocol::Udp)?
         .into_iter()
         .filter(|it| it.state != TCP_ESTABLISHED && !it.address.is_loopback());
-    let socket = |Socket { address, port, .. }| Connected {
+    let socket = |Row { address, port, .. }| Connected {
         protocol: Ports::UDP,
         own: SocketAddr::new(address, port),
         other: SocketAddr::new(address, 0),
@@ -176,7 +170,7 @@ fn are_exhausted_towards_one_server() -> Option<()> {
     // Reading the table walks the connections of all namespaces.
     (Sums::read().total() >= ports.len()).then_some(())?;
     let mut by_server = BTreeMap::<SocketAddr, usize>::new();
-    for Socket { port, other, state, .. } in all_sockets(Protocol::Tcp).ok()?.map_while(Result::ok) {
+    for Row { port, other, state, .. } in all_sockets(Protocol::Tcp).ok()? {
         let is_reused = reuses && state == TCP_TIME_WAIT;
         if ports.contains(&port) && other.port() != 0 && !other.ip().is_loopback() && !is_reused {
             *by_server.entry(other).or_default() += 1;
@@ -198,20 +192,7 @@ pub fn program_of(process: i32) -> Option<String> {
     Some(fs::read_to_string(format!("/proc/{process}/comm")).ok()?.trim().to_owned())
 }
 
-/// A row of a table of sockets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Socket {
-    pub(super) address: IpAddr,
-    pub(super) port: u16,
-    pub(super) other: SocketAddr,
-    /// A state of TCP. A UDP socket with a fixed peer is established.
-    pub(super) state: u8,
-    /// The received bytes that are not read yet, or the length of a listener's accept queue.
-    pub(super) queued: usize,
-    pub(super) inode: u64,
-}
-
-impl Socket {
+impl Row {
     /// Returns whether the socket would get no more packets if these ports were published. A socket on a loopback address
     /// keeps its packets, unless the ports are published on exactly this address.
     fn conflicts_with(&self, publish: &Publish) -> bool {
@@ -223,12 +204,21 @@ impl Socket {
     }
 }
 
-fn sockets(protocol: Protocol) -> io::Result<Vec<Socket>> {
-    tables(protocol)?.flat_map(|table| parse(table, protocol)).collect()
+/// The sockets that keep others from binding their port. A TCP connection does not.
+///
+/// Reading TCP's tables in `/proc` walks the connections of all namespaces, so they serve only kernels without `CONFIG_INET_TCP_DIAG`.
+fn sockets(protocol: Protocol) -> io::Result<Vec<Row>> {
+    match (protocol == Protocol::Tcp).then(sock_diag::listeners) {
+        Some(Ok(listeners)) => Ok(listeners),
+        _ => tables(protocol)?.flat_map(|table| parse(table, protocol)).collect(),
+    }
 }
 
-pub(super) fn all_sockets(protocol: Protocol) -> io::Result<impl Iterator<Item = io::Result<Socket>>> {
-    Ok(tables(protocol)?.flat_map(entries))
+pub(super) fn all_sockets(protocol: Protocol) -> io::Result<Vec<Row>> {
+    match (protocol == Protocol::Tcp).then(sock_diag::all) {
+        Some(Ok(sockets)) => Ok(sockets),
+        _ => tables(protocol)?.flat_map(entries).collect(),
+    }
 }
 
 fn tables(protocol: Protocol) -> io::Result<impl Iterator<Item = impl BufRead>> {
@@ -249,8 +239,8 @@ pub(super) fn open_table(name: &str) -> io::Result<Option<BufReader<fs::File>>> 
     }
 }
 
-/// Reads the sockets that keep others from binding their port. A TCP connection does not.
-fn parse(table: impl BufRead, protocol: Protocol) -> impl Iterator<Item = io::Result<Socket>> {
+/// Reads a table's rows for [`sockets`].
+fn parse(table: impl BufRead, protocol: Protocol) -> impl Iterator<Item = io::Result<Row>> {
     // The kernel lists the listeners first. It takes long to list the connections of a busy host.
     entries(table).take_while(move |entry| {
         protocol != Protocol::Tcp || !entry.as_ref().is_ok_and(|it| it.state != TCP_LISTEN)
@@ -258,12 +248,12 @@ fn parse(table: impl BufRead, protocol: Protocol) -> impl Iterator<Item = io::Re
 }
 
 /// Reads the sockets from a table in the format of proc_net_tcp(5).
-fn entries(table: impl BufRead) -> impl Iterator<Item = io::Result<Socket>> {
+fn entries(table: impl BufRead) -> impl Iterator<Item = io::Result<Row>> {
     let entry = |line: String| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, local, remote, state, queues, _, _, _, _, inode, ..] = fields[..] else { return None };
         let local = parse_socket(local)?;
-        Some(Socket {
+        Some(Row {
             address: local.ip(),
             port: local.port(),
             other: parse_socket(remote)?,

@@ -1,6 +1,6 @@
 //! Interprets the kernel's message about one socket.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use netlink_packet_core::{DecodeError, Parseable as _};
@@ -23,6 +23,19 @@ const INITIAL_MSS: u32 = 536;
 
 /// The offset of `idiag_expires`. The library drops that field for a socket that no program has.
 const EXPIRES: usize = 52;
+
+/// A row of a table of sockets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Row {
+    pub(crate) address: IpAddr,
+    pub(crate) port: u16,
+    pub(crate) other: SocketAddr,
+    /// A state of TCP. A UDP socket with a fixed peer is established.
+    pub(crate) state: u8,
+    /// The received bytes that are not read yet, or the length of a listener's accept queue.
+    pub(crate) queued: usize,
+    pub(crate) inode: u64,
+}
 
 pub(crate) struct Message {
     pub(super) header: InetResponseHeader,
@@ -55,6 +68,18 @@ impl Message {
     pub(super) fn other(&self) -> SocketAddr {
         let id = &self.header.socket_id;
         SocketAddr::new(id.destination_address.to_canonical(), id.destination_port)
+    }
+
+    pub(super) fn row(&self) -> Row {
+        let (own, header) = (self.own(), &self.header);
+        Row {
+            address: own.ip(),
+            port: own.port(),
+            other: self.other(),
+            state: header.state,
+            queued: header.recv_queue as usize,
+            inode: header.inode.into(),
+        }
     }
 
     /// For a listening socket, the two queues are the length of the accept queue and its limit.

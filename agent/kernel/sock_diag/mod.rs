@@ -18,6 +18,7 @@ use netlink_sys::{Socket, SocketAddr};
 use overlay_core::diagnosis::doctor::{AcceptQueue, TcpSocket};
 
 use self::message::Message;
+pub(crate) use self::message::Row;
 use crate::clock;
 use crate::netlink::exchange::{Exchange, HEADER};
 
@@ -68,6 +69,27 @@ impl Tables {
     pub fn connections(&self, mut found: impl FnMut(&TcpSocket)) -> io::Result<()> {
         self.families.iter().try_for_each(|family| sockets(*family, CONNECTED, &mut found))
     }
+}
+
+/// The listening sockets. That costs little.
+pub(crate) fn listeners() -> io::Result<Vec<Row>> {
+    let mut found = Vec::new();
+    for family in [AF_INET, AF_INET6] {
+        dump(family, IPPROTO_TCP, StateFlags::LISTEN, |message| found.push(message.row()))?;
+    }
+    Ok(found)
+}
+
+/// The listening sockets and the connections.
+pub(crate) fn all() -> io::Result<Vec<Row>> {
+    let mut found = listeners()?;
+    let states = CONNECTED | StateFlags::SYN_SENT | StateFlags::TIME_WAIT;
+    if Sums::read().total() != found.len() {
+        for family in [AF_INET, AF_INET6] {
+            dump(family, IPPROTO_TCP, states, |message| found.push(message.row()))?;
+        }
+    }
+    Ok(found)
 }
 
 /// The connections that have sent their SYN, and have no answer yet.
