@@ -12,7 +12,8 @@ use axum::response::{IntoResponse as _, Response};
 use axum::serve::IncomingStream;
 use futures_util::StreamExt as _;
 use nix::unistd::{Uid, User};
-use overlay_api::http::RouteInfo;
+use overlay_api::http::{RouteInfo, check_values};
+use overlay_api::routes::RESTORE_CLUSTER;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::config::SizeLimit;
 use serde_json::Value;
@@ -139,8 +140,10 @@ pub(super) async fn log(
     let limit = if takes_file { SizeLimit::FILE_REQUEST } else { SizeLimit::REQUEST };
     let is_read_only = policy.is_read_only(&method, declared);
     let mut entry = Entry { caller, method, path, is_read_only, body: "unreadable".to_owned(), status: None };
+    let is_backup = declared == RESTORE_CLUSTER.info.path;
     let (mut parts, body) = request.into_parts();
-    let body = match read(body, limit).await {
+    let checked = |body: Bytes| if is_backup { Ok(body) } else { check_values(&body).map(|()| body) };
+    let body = match read(body, limit).await.and_then(checked) {
         Ok(body) => body,
         Err(error) => {
             entry.status = Some(StatusCode::BAD_REQUEST);

@@ -32,6 +32,9 @@ type FieldPath = Vec<String>;
 /// The list of unknown fields takes many times their size in the body, so it has a limit.
 const MAX_UNKNOWN: usize = 1000;
 
+/// The most entries in all lists and objects of a request. All rules that a cluster may have fit into one.
+const MAX_VALUES: usize = 500_000;
+
 /// What the body of a request can be read as.
 pub trait RequestBody: Sized {
     /// Reads the value, and lists the fields that it does not have.
@@ -94,6 +97,29 @@ pub fn parse_body<T: RequestBody>(body: &[u8]) -> Result<T, ApiError> {
     }
 }
 
+/// Refuses a body with more values than a request may have. Once they are parsed, they take many times the body's size.
+///
+/// # Errors
+/// Its lists and objects have too many entries.
+pub fn check_values(json: &[u8]) -> Result<(), ApiError> {
+    let (mut is_text, mut is_escaped, mut values) = (false, false, 0);
+    for byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_text = !is_text,
+            b',' | b'[' | b'{' if !is_text => values += 1,
+            _ => {}
+        }
+    }
+    if values <= MAX_VALUES {
+        return Ok(());
+    }
+    let cause =
+        format!("the request has {values} entries in its lists and objects, and the limit is {MAX_VALUES}");
+    Err(ApiError::new(ErrorCode::Invalid, cause).hint("split it into several requests"))
+}
+
 fn invalid(cause: &dyn Display) -> ApiError {
     ApiError::new(ErrorCode::Invalid, format!("the request's body is invalid for this path: {cause}"))
         .hint("use the overlayctl of the agent's version; /usr/share/doc/overlayd/openapi.json describes the bodies")
@@ -107,6 +133,15 @@ mod tests {
     use super::*;
     use crate::ClusterLeave;
     use crate::former::ServiceUpdateBody;
+
+    #[test]
+    fn the_entries_of_lists_have_a_limit_and_the_commas_of_a_file_have_none() {
+        let check = |body: serde_json::Value| check_values(body.to_string().as_bytes());
+        assert_eq!(check(json!(vec![0; MAX_VALUES])), Ok(()));
+        let refusal = check(json!({"text": "\\", "services": vec![0; MAX_VALUES]})).unwrap_err();
+        assert!(refusal.error.contains("has 500002 entries"), "{refusal:?}");
+        assert_eq!(check(json!({"text": "\",".repeat(2 * MAX_VALUES)})), Ok(()));
+    }
 
     #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
     #[serde(default)]

@@ -6,7 +6,7 @@ mod call;
 mod content;
 mod route;
 
-pub use body::{Extended, RequestBody, parse_body};
+pub use body::{Extended, RequestBody, check_values, parse_body};
 pub use call::{Call, CallError};
 pub use content::{Content, Empty, Json, JsonLines, Pcapng, Upgrade};
 pub use route::{Description, Method, Route, RouteInfo};
