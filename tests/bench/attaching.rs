@@ -38,7 +38,7 @@ const PARALLEL_ATTACHES: usize = 16;
 
 /// How long after an attach the agent's CPU time still counts, since the agent also reacts to events that its own
 /// changes cause.
-const SETTLE_TIME: Duration = Duration::from_millis(300);
+pub(crate) const SETTLE_TIME: Duration = Duration::from_millis(300);
 
 pub(crate) fn print(effort: &Effort) -> Result<()> {
     // The lab keeps each namespace open.
@@ -102,7 +102,7 @@ fn measure(effort: &Effort, count: usize) -> Result<Vec<f64>> {
 }
 
 /// The CPU time of both agents during `work` and the pause after it.
-fn cpu_seconds(
+pub(crate) fn cpu_seconds(
     [node, peer]: [&Node; 2],
     pause: Duration,
     work: impl FnOnce() -> Result<()>,

@@ -10,6 +10,7 @@ mod bandwidth;
 mod beside;
 mod big_tcp;
 mod chart;
+mod commands;
 mod compare;
 mod connections;
 mod crowd;
@@ -67,6 +68,7 @@ const PARTS: &[(&str, Part)] = &[
     ("idle", |effort, _| idle::print(effort)),
     ("restart", |_, _| restart::print()),
     ("attaching", |effort, _| attaching::print(effort)),
+    ("commands", commands::print),
     ("names", |effort, _| names::print(effort)),
     ("managers", |_, _| managers::print()),
 ];
