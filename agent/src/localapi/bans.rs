@@ -56,23 +56,24 @@ pub(crate) async fn add(context: Context, request: BanAdd) -> Result<BanChange, 
 
 pub(crate) async fn remove(context: Context, request: BanRemove) -> Result<BanChange, ApiError> {
     let member = context.member()?;
-    let other_ban = || {
+    let other_ban = |target: &str| {
         let (client, state, intent) =
-            (request.target.parse::<Prefix>().ok()?.canonical(), context.state(), member.intent());
+            (target.parse::<Prefix>().ok()?.canonical(), context.state(), member.intent());
         let mut services = [None].into_iter().chain(intent.services.keys().copied().map(Some));
         services.find_map(|service| state.local.bans.find(client.addr(), service)).cloned()
     };
     let mut change =
-        execute(&context, &member, |asker| asker.remove(&request)).await.map_err(
-            |error| match other_ban() {
-                Some(ban) if error.code == ErrorCode::NotFound => {
-                    error.hint(format!("{ban} covers it: `overlayctl ban rm {}` ends that", ban.target))
-                }
-                _ => error,
-            },
-        )?;
+        execute(&context, &member, |asker| asker.remove(&request)).await.map_err(|error| match other_ban(
+            &request.target,
+        ) {
+            Some(ban) if error.code == ErrorCode::NotFound && request.more_targets.is_empty() => {
+                error.hint(format!("{ban} covers it: `overlayctl ban rm {}` ends that", ban.target))
+            }
+            _ => error,
+        })?;
     wait_for_kernel(&context, |state| !change.bans.iter().any(|ban| state.local.bans.has(ban))).await;
-    change.warnings.extend(other_ban().map(|ban| format!("{ban} still covers {}", request.target)));
+    let covered = |target: &String| Some(format!("{} still covers {target}", other_ban(target)?));
+    change.warnings.extend(request.targets().filter_map(covered));
     let away = without_agent(&member);
     if !away.is_empty() && !change.bans.is_empty() {
         change

@@ -41,8 +41,18 @@ pub struct BanAdd {
 pub struct BanRemove {
     /// An address or a subnet as it was banned, or the name of a list.
     pub target: String,
+    /// Further ones. The bans of all end, or none does.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub more_targets: Vec<String>,
     /// Ends only the bans that this author has made on this node. It is no error then if there is none.
     pub author: Option<Name>,
+}
+
+impl BanRemove {
+    /// All addresses, subnets and names.
+    pub fn targets(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.target).chain(&self.more_targets)
+    }
 }
 
 /// The content of a list of banned prefixes.

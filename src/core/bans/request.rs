@@ -1,6 +1,6 @@
 //! Decides what a user's request changes: the managers' bans, this node's own, or both.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use overlay_api::model::{Ban, BanTarget, Name, NodeId, Prefix};
@@ -45,6 +45,24 @@ pub struct Decision {
     pub own: Option<Vec<Ban>>,
     /// The response.
     pub change: BanChange,
+}
+
+/// What a user names to end bans.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Target<'a> {
+    Prefix(IpNet),
+    List(&'a str),
+}
+
+impl<'a> Target<'a> {
+    fn written(text: &'a str) -> Self {
+        text.parse::<Prefix>().map_or(Self::List(text), |prefix| Self::Prefix(prefix.canonical()))
+    }
+
+    fn of(ban: &'a Ban) -> Self {
+        ban.prefix()
+            .map_or_else(|| Self::List(ban.list().map_or("", |(name, _)| name.as_str())), Self::Prefix)
+    }
 }
 
 impl Asker<'_> {
@@ -129,47 +147,49 @@ impl Asker<'_> {
     ///
     /// # Errors
     /// There is no such ban, or this node is a worker that has not made any of them.
-    pub fn remove(&self, BanRemove { target, author, .. }: &BanRemove) -> Result<Decision, ApiError> {
-        let prefix = target.parse::<Prefix>().ok().map(Prefix::canonical);
-        let author = author.as_ref().map(|name| self.author(name.as_str()));
-        let is_meant = |ban: &Ban| {
-            (if prefix.is_some() { ban.prefix() == prefix } else { ban.target.to_string() == *target })
+    pub fn remove(&self, request: &BanRemove) -> Result<Decision, ApiError> {
+        let author = request.author.as_ref().map(|name| self.author(name.as_str()));
+        let mut found = BTreeMap::from_iter(request.targets().map(|it| (Target::written(it), Vec::new())));
+        let of_managers = self.intent.bans.values().map(|ban| (None, ban));
+        let of_nodes = self.local.in_force(self.intent, self.now).map(|(node, ban)| (Some(node), ban));
+        for (node, ban) in of_managers.chain(of_nodes) {
+            if let Some(meant) = found.get_mut(&Target::of(ban))
                 && author.as_ref().is_none_or(|author| ban.author == *author)
                 && !ban.has_ended(self.now)
-        };
+            {
+                meant.push((node, ban));
+            }
+        }
         let mut command = BanCommand { now: self.now, ..BanCommand::default() };
-        let mut decision = Decision::default();
+        let (mut decision, mut own) = (Decision::default(), BTreeSet::new());
         let is_manager = self.intent.is_manager(self.me);
-        let of_managers = self.intent.bans.values().map(|ban| (None, ban));
-        let all = of_managers
-            .chain(self.local.in_force(self.intent, self.now).map(|(node, ban)| (Some(node), ban)));
-        let mut left = Vec::new();
-        for (node, ban) in all.filter(|(_, ban)| is_meant(ban)) {
-            match node {
-                Some(node) if node == self.me => {
-                    decision.own = Some(self.own().filter(|it| !is_meant(it)).cloned().collect());
-                }
-                _ if !is_manager => {
-                    left.push(ban);
+        for target in request.targets() {
+            let Some(mut meant) = found.remove(&Target::written(target)) else { continue };
+            let Some((_, first)) = meant.first().copied() else {
+                if author.is_some() {
                     continue;
                 }
-                Some(node) => command.lift.push((node, ban.clone())),
-                None => command.remove.push(ban_key(ban)),
+                let cause = format!("there is no ban of {target:?}, and no list of that name");
+                return Err(ApiError::new(ErrorCode::NotFound, cause).hint("`overlayctl ban ls` lists them"));
+            };
+            meant.retain(|(node, _)| is_manager || *node == Some(self.me));
+            if meant.is_empty() {
+                return Err(ApiError::new(ErrorCode::Forbidden, format!("a worker cannot end {first}"))
+                    .hint(format!("run it on a manager: {}", self.intent.describe_managers())));
             }
-            decision.change.bans.push(ban.clone());
+            for (node, ban) in meant {
+                match node {
+                    Some(node) if node == self.me => _ = own.insert(ban),
+                    Some(node) => command.lift.push((node, ban.clone())),
+                    None => command.remove.push(ban_key(ban)),
+                }
+                decision.change.bans.push(ban.clone());
+            }
         }
+        decision.own =
+            (!own.is_empty()).then(|| self.own().filter(|it| !own.contains(it)).cloned().collect());
         decision.command = (!command.lift.is_empty() || !command.remove.is_empty()).then_some(command);
-        match left.first() {
-            _ if !decision.change.bans.is_empty() => Ok(decision),
-            Some(ban) => Err(ApiError::new(ErrorCode::Forbidden, format!("a worker cannot end {ban}"))
-                .hint(format!("run it on a manager: {}", self.intent.describe_managers()))),
-            None if author.is_some() => Ok(decision),
-            None => Err(ApiError::new(
-                ErrorCode::NotFound,
-                format!("there is no ban of {target:?}, and no list of that name"),
-            )
-            .hint("`overlayctl ban ls` lists them")),
-        }
+        Ok(decision)
     }
 
     /// Returns the prefixes that a new version of a list bans, and the warning about those that it spares.

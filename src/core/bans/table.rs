@@ -71,8 +71,8 @@ pub struct BanTables {
     pub singles: Arc<BanTable>,
     /// The entries of lists.
     pub lists: Arc<BanTable>,
-    /// The bans by their ids.
-    pub bans: BTreeMap<u32, Ban>,
+    /// The bans in the order of their ids. Two may have the same.
+    bans: Vec<(u32, Arc<Ban>)>,
     /// Whether the node has no content at all for some list. The kernel may still have its entries.
     pub lacks_a_list: bool,
     basis: Basis,
@@ -214,25 +214,27 @@ impl BanTables {
         };
         let mut new = Self { basis, ..Self::default() };
         let (mut singles, mut lists) = (Vec::new(), Vec::new());
-        let of_nodes = sources.local.in_force(intent, now).map(|(_, ban)| ban);
-        for ban in intent.bans.values().filter(|ban| !ban.has_ended(now)).chain(of_nodes) {
+        let of_managers = intent.bans.shared().filter(|(_, ban)| !ban.has_ended(now));
+        let of_nodes =
+            sources.local.in_force(intent, now).map(|(_, ban)| (id(&ban_key(ban)), Arc::new(ban.clone())));
+        new.bans = of_managers.map(|(key, ban)| (id(key), Arc::clone(ban))).chain(of_nodes).collect();
+        for (id, ban) in &new.bans {
             new.basis.services.extend(ban.services.iter().map(|name| (name.clone(), id_of(name))));
-            let mut services: Vec<_> =
-                ban.services.iter().filter_map(id_of).map(BanKey::of_service).collect();
-            services.extend(ban.services.is_empty().then_some([0; 8]));
+            let services = ban.services.iter().filter_map(id_of).map(BanKey::of_service);
+            let services = services.chain(ban.services.is_empty().then_some([0; 8]));
             let until = ban.until.and_then(|until| until.saturating_sub(boot).try_into().ok());
-            let entry = BanEntry { id: id(ban), until: until.unwrap_or(u32::MAX) };
+            let entry = BanEntry { id: *id, until: until.unwrap_or(u32::MAX) };
             if let Some(prefix) = ban.prefix() {
-                singles.extend(services.into_iter().map(|service| (BanKey { service, prefix }, entry)));
+                singles.extend(services.map(|service| (BanKey { service, prefix }, entry)));
             } else if let Some(list) = ban.list().and_then(|(name, _)| sources.lists.get(name)) {
-                new.basis.lists.push((entry.id, list.digest.clone(), services.clone()));
-                lists.extend(services.into_iter().map(|service| (service, list, entry)));
+                new.basis.lists.push((entry.id, list.digest.clone(), services.clone().collect()));
+                lists.extend(services.map(|service| (service, list, entry)));
             } else {
                 new.lacks_a_list = true;
             }
-            new.bans.insert(entry.id, ban.clone());
         }
-        new.basis.next_end = new.bans.values().filter_map(|ban| ban.until).min();
+        new.basis.next_end = new.bans.iter().filter_map(|(_, ban)| ban.until).min();
+        new.bans.sort_unstable_by_key(|(id, _)| *id);
         new.singles = Arc::new(BanTable::compile(singles));
         let protected = &new.basis.protected;
         let spares_the_same = |list: &BanList| {
@@ -252,7 +254,13 @@ impl BanTables {
 
     /// Whether the tables have this ban.
     pub fn has(&self, ban: &Ban) -> bool {
-        self.bans.get(&id(ban)) == Some(ban)
+        self.with_id(id(&ban_key(ban))).any(|it| it == ban)
+    }
+
+    /// The bans with this id. There is seldom more than one.
+    pub fn with_id(&self, id: u32) -> impl Iterator<Item = &Ban> {
+        let from_first = &self.bans[self.bans.partition_point(|(other, _)| *other < id)..];
+        from_first.iter().take_while(move |(other, _)| *other == id).map(|(_, ban)| &**ban)
     }
 
     /// Whether the entries of the list with this digest are in the tables.
@@ -265,12 +273,13 @@ impl BanTables {
         let services = || [[0; 8]].into_iter().chain(service.map(BanKey::of_service));
         let mut tables = [&self.singles, &self.lists].into_iter();
         let entry = tables.find_map(|table| services().find_map(|service| table.find(service, client)))?;
-        self.bans.get(&entry.id)
+        self.with_id(entry.id).find(|ban| ban.prefix().is_none_or(|prefix| prefix.contains(&client)))
     }
 }
 
-fn id(ban: &Ban) -> u32 {
+/// The id of the ban with this [key](ban_key).
+fn id(key: &str) -> u32 {
     let mut hasher = SipHasher13::new();
-    ban_key(ban).hash(&mut hasher);
+    key.hash(&mut hasher);
     hasher.finish() as u32 | 1
 }

@@ -51,7 +51,7 @@ impl Traffic {
     pub fn bans_of<'a>(&self, service: ServiceId, tables: &'a BanTables) -> Vec<(&'a Ban, u64)> {
         let counted = self.banned.range((service, 0)..=(service, u32::MAX));
         let mut bans: Vec<_> =
-            counted.filter_map(|((_, id), packets)| Some((tables.bans.get(id)?, *packets))).collect();
+            counted.filter_map(|((_, id), packets)| Some((tables.with_id(*id).next()?, *packets))).collect();
         bans.sort_by_key(|(_, packets)| std::cmp::Reverse(*packets));
         bans
     }

@@ -141,15 +141,24 @@ Examples:
   overlayctl ban rm drop";
 
 fn rm(client: &Client, args: &RmArgs, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
-    let remove = |target: &str| {
+    let mut remove = |target: &str, more: &[String]| {
         let mut request = BanRemove::default();
-        target.clone_into(&mut request.target);
+        (request.target, request.more_targets) = (target.to_owned(), more.to_vec());
         request.author.clone_from(&args.author);
         let mut change = client.call(routes::REMOVE_BANS.request(&request))?;
-        change.bans.truncate(1);
+        change.bans.dedup_by(|next, former| next.target == former.target);
         report(&change, StatusFormat::Text, out, progress)
     };
-    for_each(&args.targets, remove).1
+    // One request ends all or none. If it is refused, each target gets an outcome of its own.
+    if let [first, more @ ..] = &args.targets[..]
+        && !more.is_empty()
+    {
+        match remove(first, more) {
+            Err(Error::Api(_)) => {}
+            outcome => return outcome,
+        }
+    }
+    for_each(&args.targets, |target| remove(target, &[])).1
 }
 
 fn report(

@@ -108,7 +108,7 @@ impl BanMaps {
                     .write_bans(all().filter(|(_, step)| matches!(step, Step::Put(..)) == is_put))?;
             }
             let has_any = !tables.iter().all(|table| table.is_empty());
-            kernel.data_path.enforce_bans(has_any, |id| desired.bans.contains_key(&id))?;
+            kernel.data_path.enforce_bans(has_any, |id| desired.with_id(id).next().is_some())?;
         }
         self.needs_search |= all().any(|(_, step)| matches!(step, Step::Put(..)));
         (self.observed, self.written) = (Some(tables), desired);

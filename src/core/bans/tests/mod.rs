@@ -323,6 +323,21 @@ fn a_ban_follows_its_services_name_and_the_clock() {
     assert!(is_banned(&at(&first, &intent, NOW, 100).unwrap(), &intent, "web"));
 }
 
+#[test]
+fn one_request_ends_the_bans_of_all_its_targets_or_of_none() {
+    let (mut intent, local) = (intent(), LocalBans::default());
+    let clients = "203.0.113.7 203.0.113.8 203.0.113.9";
+    execute(&mut intent, |intent| asker(1, intent, &local).add(&request(clients, &[])));
+    let mut request = removal("203.0.113.7", None);
+    request.more_targets = ["203.0.113.9", "203.0.113.7/32", "drop"].map(str::to_owned).into();
+    let refusal = asker(1, &intent, &local).remove(&request).unwrap_err();
+    assert!(refusal.error.contains("no ban of \"drop\""), "{refusal:?}");
+
+    request.more_targets.pop();
+    execute(&mut intent, |intent| asker(1, intent, &local).remove(&request));
+    assert_eq!(Vec::from_iter(intent.bans.values().filter_map(Ban::prefix)), [net("203.0.113.8")]);
+}
+
 /// Bans of nested prefixes in 203.0.113.0/28, with their ends.
 fn nested() -> impl Strategy<Value = Vec<(IpNet, u64)>> {
     let prefix = |(last, length, end)| (IpNet::new([203, 0, 113, last].into(), length).unwrap().trunc(), end);

@@ -1,5 +1,7 @@
 //! The commands that change the managers' bans. A list is stored with its digest only, so the log does not grow with its prefixes.
 
+use std::collections::BTreeSet;
+
 use overlay_api::model::{Ban, BanTarget, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +52,7 @@ pub(super) fn execute(
     BanCommand { add, remove, lift, now }: &BanCommand,
 ) -> Result<bool, IntentError> {
     let (mut bans, mut lifted) = (intent.bans.clone(), intent.lifted_bans.clone());
+    let remove = BTreeSet::from_iter(remove);
     bans.retain(|key, ban| !ban.has_ended(*now) && !remove.contains(key));
     lifted.retain(|_, ban| !ban.has_ended(*now));
     for ban in add {
