@@ -86,7 +86,7 @@ pub(crate) fn all() -> io::Result<Vec<Row>> {
     let states = CONNECTED | StateFlags::SYN_SENT | StateFlags::TIME_WAIT;
     if Sums::read().total() != found.len() {
         for family in [AF_INET, AF_INET6] {
-            dump(family, IPPROTO_TCP, states, |message| found.push(message.row()))?;
+            dump(family, IPPROTO_TCP, states.clone(), |message| found.push(message.row()))?;
         }
     }
     Ok(found)
