@@ -2,8 +2,8 @@
 //! cover requests, replies, and senders that get no reply.
 
 use aya::maps::{HashMap, MapData};
-use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES};
-use overlay_abi::{DropReason, Probes, VtepKey, mark_to_route};
+use overlay_abi::map::ECHOES;
+use overlay_abi::{DropReason, Echoes, VtepKey, mark_to_route};
 use overlay_core::datapath::reconcile::tables::Program;
 use overlay_packet::Address;
 use overlay_packet::echo::IN_CLEAR;
@@ -80,23 +80,23 @@ fn a_reply_is_stored_only_for_peers_that_the_agent_probes() {
         let reply = case("reply", from_vtep(2, v6, &echo_payload(REPLY, ID, 0)), Expect::Pass);
         let direct = from_vtep(1, v6, &echo_from(key(2, v6).address, DIRECT_REPLY, ID, 0));
         let direct = case("direct reply", direct, Expect::Pass);
-        for (reply, map) in [(reply, ECHO_REPLIES), (direct, DIRECT_REPLIES)] {
-            // Here the agent finds, for each peer, when the latest request was sent that the peer replied to.
-            let mut replies = node.open_map(map);
-            check_replies(&mut node, &mut replies, &reply, key(2, v6));
+        let mut echoes = node.open_map(ECHOES);
+        for (reply, expected) in [(reply, [ID, 0]), (direct, [0, ID])] {
+            check_replies(&mut node, &mut echoes, &reply, key(2, v6), expected);
         }
     }
 }
 
 fn check_replies(
     node: &mut TestNode,
-    replies: &mut HashMap<MapData, VtepKey, u64>,
+    replies: &mut HashMap<MapData, VtepKey, Echoes>,
     reply: &Case,
     peer: VtepKey,
+    expected: [u64; 2],
 ) {
     for is_probed in [false, true] {
         if is_probed {
-            replies.insert(peer, 0, 0).unwrap();
+            replies.insert(peer, Echoes::default(), 0).unwrap();
         }
         let output = node.run(Program::TcUnderlay, reply, &reply.packet);
         assert!(
@@ -104,8 +104,10 @@ fn check_replies(
             "the program consumes a reply without counting a drop: {:?}",
             output.dropped
         );
-        assert_eq!(replies.get(&peer, 0).ok(), is_probed.then_some(ID));
+        let stored = replies.get(&peer, 0).ok().map(|it| [it.answered, it.answered_directly]);
+        assert_eq!(stored, is_probed.then_some(expected));
     }
+    replies.remove(&peer).unwrap();
 }
 
 /// Encryption goes off only after a reply to a probe in clear, so no other reply may pass for one.
@@ -113,13 +115,13 @@ fn check_replies(
 fn replies_to_probes_in_clear_are_counted_apart() {
     for v6 in [false, true] {
         let mut node = TestNode::new(v6);
-        let mut probes = node.open_unpinned_map(Program::TcUnderlay, PROBES);
+        let mut probes = node.open_map(ECHOES);
         let peer = key(2, v6);
         for (id, expected) in [(IN_CLEAR, (1, 0)), (PROBE_ID, (0, 1)), (ID, (0, 0))] {
-            probes.insert(peer, Probes::default(), 0).unwrap();
+            probes.insert(peer, Echoes::default(), 0).unwrap();
             let reply = case("reply", from_vtep(2, v6, &echo_payload(REPLY, id, 0)), Expect::Pass);
             node.run(Program::TcUnderlay, &reply, &reply.packet);
-            let counted: Probes = probes.get(&peer, 0).unwrap();
+            let counted: Echoes = probes.get(&peer, 0).unwrap();
             assert_eq!((counted.replies_in_clear, counted.replies), expected, "the reply with the id {id}");
         }
     }
@@ -163,10 +165,10 @@ fn the_kernel_routes_the_agents_requests() {
 #[test]
 fn a_starting_agent_forgets_the_replies_of_former_peers() {
     let node = TestNode::growing(false);
-    let mut replies = node.open_map::<VtepKey, u64>(ECHO_REPLIES);
+    let mut replies = node.open_map::<VtepKey, Echoes>(ECHOES);
     let keys = [2, 9].map(|number| VtepKey { address: vtep(number, false).into() });
     for key in keys {
-        replies.insert(key, 1, 0).unwrap();
+        replies.insert(key, Echoes::default(), 0).unwrap();
     }
     node.bpffs.data_path();
     assert_eq!(keys.map(|key| replies.get(&key, 0).is_ok()), [true, false]);

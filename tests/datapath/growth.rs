@@ -60,9 +60,7 @@ fn connect(services: &mut TestServices) {
 fn an_idle_node_with_the_smallest_flow_table_has_less_than_18_mib_beside_the_8_of_the_cache() {
     let bpffs = Bpffs::new();
     let data_path = DataPath::open(&bpffs.dir(), map::MIN_FLOWS / 4).unwrap().load().unwrap();
-    let programs = [Program::TcEndpoint, Program::TcUnderlay, Program::TcGuard, Program::XdpUnderlay];
-    let ids =
-        programs.into_iter().flat_map(|program| data_path.info(program).unwrap().map_ids().unwrap().unwrap());
+    let ids = data_path.infos().into_iter().flat_map(|info| info.map_ids().unwrap().unwrap());
     let memory = |id| {
         let map = MapData::from_id(id).unwrap();
         let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", map.fd().as_fd().as_raw_fd())).unwrap();

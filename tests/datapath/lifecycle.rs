@@ -1,18 +1,21 @@
 //! Pinned maps and links outlive an agent, and the next agent takes them over.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 
-use aya::maps::{MapInfo, PerCpuArray, PerCpuValues};
-use aya::programs::{SchedClassifier, TcAttachType};
+use aya::maps::{Map, MapData, ProgramArray};
+use aya::programs::{ProgramInfo, SchedClassifier, TcAttachType};
+use overlay_abi::stage::{STAGES, Stage};
 use overlay_abi::{DropReason, map};
 use overlay_core::config::FlowTimeouts;
 use overlay_core::datapath::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
 use overlay_harness::pinned_maps;
 use overlayd_kernel::bpf;
 
+use crate::cache::traffic::{LOCAL, Packet, Way};
 use crate::netns::{Bpffs, Netns, eventually};
-use crate::node::{TestNode, vtep};
+use crate::node::{DROP, REDIRECT, TestNode, vtep};
 
 const PROGRAMS: [Program; 4] =
     [Program::TcEndpoint, Program::TcUnderlay, Program::TcOverlay, Program::TcGuard];
@@ -244,34 +247,52 @@ fn written_entries_can_be_read_and_removed() {
 fn programs_stay_far_below_the_verifiers_limit() {
     let bpffs = Bpffs::new();
     let data_path = bpffs.data_path().load().unwrap();
-    for program in PROGRAMS.into_iter().chain([Program::TcClient, Program::TcEthernet, Program::XdpUnderlay])
-    {
-        let count = data_path.info(program).unwrap().verified_instruction_count().unwrap();
-        println!("{}: {count} instructions verified", bpf::program_name(program));
-        assert!(count < 150_000, "{program:?}: {count} instructions; the verifier's limit is a million");
-    }
+    let size = |info: &ProgramInfo| {
+        let (instructions, maps) =
+            (info.verified_instruction_count().unwrap(), info.map_ids().unwrap().unwrap().len());
+        println!("{}: {instructions} instructions verified, {maps} maps", info.name_as_str().unwrap());
+        (instructions, maps)
+    };
+    let (instructions, maps): (Vec<_>, Vec<_>) = data_path.infos().iter().map(size).unzip();
+    assert!(instructions.len() > Stage::ALL.len() + PROGRAMS.len());
+    assert!(instructions.iter().all(|count| *count <= 90_000), "the verifier's limit is a million");
+    assert!(maps.iter().all(|count| *count <= 48), "the kernel allows 64");
+}
+
+fn stage_pins(bpffs: &Bpffs) -> Vec<PathBuf> {
+    let pins = fs::read_dir(pinned_maps(&bpffs.dir())).unwrap().map(|entry| entry.unwrap());
+    pins.filter(|pin| pin.file_name().to_str().unwrap().starts_with(STAGES)).map(|pin| pin.path()).collect()
 }
 
 #[test]
-fn the_drop_counters_of_an_earlier_release_get_more_room_and_keep_their_counts() {
-    let (bpffs, cpus) = (Bpffs::new(), aya::util::nr_cpus().unwrap());
-    drop(bpffs.data_path());
-    let pin = pinned_maps(&bpffs.dir()).join(map::DROPS);
-    fs::remove_file(&pin).unwrap();
-    let mut former = PerCpuArray::<_, u64>::create(64, 0).unwrap();
-    former.set(DropReason::Policy as u32, PerCpuValues::try_from(vec![1; cpus]).unwrap(), 0).unwrap();
-    former.pin(&pin).unwrap();
-    assert_eq!(bpffs.data_path().drops().unwrap(), [(DropReason::Policy, cpus as u64)].into());
-    assert!(MapInfo::from_pin(&pin).unwrap().max_entries() > 64);
+fn an_earlier_builds_stages_stay_until_its_last_hook_is_replaced() {
+    let (netns, bpffs) = (Netns::new(), Bpffs::new());
+    create_device(&netns, "dev0");
+    netns.enter(|| {
+        let mut first = bpffs.data_path();
+        ["dev0", "peer0"].into_iter().for_each(|device| first.attach(Program::TcEndpoint, device).unwrap());
+        drop(first);
+        let former = stage_pins(&bpffs);
+        // The programs of another build are as foreign as those on another map.
+        fs::remove_file(pinned_maps(&bpffs.dir()).join("DROPS")).unwrap();
+
+        let mut second = bpffs.data_path();
+        for (device, arrays) in [("dev0", 2), ("peer0", 1)] {
+            second.attach(Program::TcEndpoint, device).unwrap();
+            second.remove_other_versions().unwrap();
+            assert_eq!(stage_pins(&bpffs).len(), arrays, "after {device}");
+        }
+        assert_ne!(stage_pins(&bpffs), former);
+    });
 }
 
 #[test]
-fn programs_leave_room_for_more_maps() {
-    let bpffs = Bpffs::new();
-    let (data_path, _programs) = bpffs.loaded_data_path();
-    for program in PROGRAMS.into_iter().chain([Program::TcClient, Program::TcEthernet, Program::XdpUnderlay])
-    {
-        let count = data_path.info(program).unwrap().map_ids().unwrap().unwrap().len();
-        assert!(count <= 56, "{program:?} uses {count} maps; the kernel allows 64");
-    }
+fn a_packet_whose_stage_is_missing_is_dropped_and_counted() {
+    let mut node = TestNode::growing(false);
+    let (program, case) = Packet::new(Way::Direct(LOCAL)).case();
+    assert_eq!(node.run(program, &case, &case.packet).verdict, REDIRECT);
+    let array = Map::ProgramArray(MapData::from_pin(&stage_pins(&node.bpffs)[0]).unwrap());
+    ProgramArray::try_from(array).unwrap().clear_index(&(Stage::Delivery as u32)).unwrap();
+    let output = node.run(program, &case, &case.packet);
+    assert_eq!((output.verdict, output.dropped), (DROP, [(DropReason::NoStage, 1)].into()));
 }

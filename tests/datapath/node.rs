@@ -245,18 +245,6 @@ impl TestNode {
         HashMap::try_from(Map::HashMap(MapData::from_pin(path).unwrap())).unwrap()
     }
 
-    /// Opens a map without a pin, by a program that uses it.
-    pub(crate) fn open_unpinned_map<K: aya::Pod, V: aya::Pod>(
-        &self,
-        program: Program,
-        name: &str,
-    ) -> HashMap<MapData, K, V> {
-        let ids = self.data_path.info(program).unwrap().map_ids().unwrap().unwrap();
-        let mut maps = ids.into_iter().map(|id| MapData::from_id(id).unwrap());
-        let map = maps.find(|map| map.info().unwrap().name_as_str() == Some(name)).unwrap();
-        HashMap::try_from(Map::HashMap(map)).unwrap()
-    }
-
     /// Changes the flow table so that each flow's latest packet seems to have come `seconds` ago.
     pub(crate) fn age_flows(&self, seconds: i64) {
         // The programs use the same clock.

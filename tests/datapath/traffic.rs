@@ -6,6 +6,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
+use nix::sys::socket::{setsockopt, sockopt};
 use overlay_api::model::UnderlayFamily;
 use overlay_core::datapath::reconcile::groups::{EVERYBODY, Receivers};
 use overlay_core::datapath::reconcile::tables::{TableAction, VtepEntry};
@@ -56,6 +57,25 @@ fn the_cache_serves_the_merged_packets_of_a_stream() {
         let (later_hits, later_acks) = counts();
         later_hits - hits > later_acks - acks + 5
     });
+}
+
+/// QUIC sends such bursts. The receiver's kernel must be able to cut them, for a socket that takes single datagrams.
+#[test]
+fn the_cache_serves_bursts_of_datagrams() {
+    let lab = TwoNodeLab::new(UnderlayFamily::V4);
+    let [sender, receiver] = &lab.nodes;
+    for v6 in [false, true] {
+        let server = receiver.endpoint.enter(|| UdpSocket::bind((address(1, v6), 443)).unwrap());
+        server.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        let client = sender.endpoint.enter(|| UdpSocket::bind((address(0, v6), 0)).unwrap());
+        setsockopt(&client, sockopt::UdpGsoSegment, &1200).unwrap();
+        let hits = receiver.data_path.cache_hits().unwrap();
+        for _ in 0..20 {
+            client.send_to(&[0x5a; 10 * 1200], server.local_addr().unwrap()).unwrap();
+            assert!((0..10).all(|_| server.recv(&mut [0; 2000]).unwrap() == 1200));
+        }
+        assert!(receiver.data_path.cache_hits().unwrap() >= hits + 10);
+    }
 }
 
 #[test]

@@ -9,15 +9,13 @@ use anyhow::{Context as _, Result};
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
+use overlay_abi::stage::STAGES;
 use overlay_abi::{ABI_VERSION, map};
 use overlay_api::text::Hinted;
 use tracing::warn;
 
 use super::links::remove_filters;
-use super::{ALL_PROGRAMS, program_name};
-
-/// The maps that only earlier releases pin.
-const FORMER_MAPS: [&str; 2] = [map::FLOWS, "OPENINGS_LOST"];
+use super::{ALL_PROGRAMS, pins, program_name};
 
 /// The directory of the links' pins.
 pub(super) const LINKS: &str = "links";
@@ -114,12 +112,13 @@ pub fn remove(dir: &Path) -> Result<Vec<PathBuf>> {
         Err(error) => return Err(error).with_context(|| format!("reading {}", dir.display())),
     }
     drop(Staging(dir.join(STAGING)));
-    let mut left = Vec::new();
-    // "links" is sorted before the versions.
+    let links = dir.join(LINKS);
+    let mut left = if is_folder(&links) { remove_pins(&links, is_link)? } else { Vec::new() };
+    stage_pins(dir)?.iter().try_for_each(|pin| pins::unpin(pin))?;
     for (name, path) in entries(dir)? {
         left.extend(match abi_of(&name) {
             Some(abi) => remove_version(dir, abi)?,
-            None if name == LINKS && is_folder(&path) => remove_pins(&path, is_link)?,
+            None if name == LINKS && is_folder(&path) => continue,
             None => vec![path],
         });
     }
@@ -143,6 +142,21 @@ pub(super) fn versions(dir: &Path) -> Result<Vec<u32>> {
     Ok(entries(dir)?.keys().filter_map(|name| abi_of(name)).collect())
 }
 
+/// Returns the pins of the [stages](super::stages) of all builds.
+pub(super) fn stage_pins(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    let folders = versions(dir)?.into_iter().filter(|abi| is_folder(&dir.join(version_dir(*abi))));
+    for maps in folders.map(|abi| map_pins(dir, abi)).filter(|maps| is_folder(maps)) {
+        found
+            .extend(entries(&maps)?.into_iter().filter_map(|(name, pin)| is_of_stages(&name).then_some(pin)));
+    }
+    Ok(found)
+}
+
+fn is_of_stages(pin: &str) -> bool {
+    pin.rsplit_once('_').is_some_and(|(name, id)| name == STAGES && id.parse::<u32>().is_ok())
+}
+
 fn abi_of(folder: &str) -> Option<u32> {
     folder.strip_prefix('v')?.parse().ok().filter(|abi| version_dir(*abi) == folder)
 }
@@ -152,7 +166,7 @@ fn is_link(pin: &str) -> bool {
     pin.split_once(':').is_some_and(|(program, _)| programs.any(|known| known == program))
 }
 
-/// Removes the directory of one ABI version, and returns what is left of it.
+/// Removes the directory of one ABI version but for its stages, and returns what is left of it.
 pub(super) fn remove_version(dir: &Path, abi: u32) -> Result<Vec<PathBuf>> {
     let (folder, maps) = (&dir.join(version_dir(abi)), map_pins(dir, abi));
     if !is_folder(folder) || !is_folder(&maps) {
@@ -163,7 +177,7 @@ pub(super) fn remove_version(dir: &Path, abi: u32) -> Result<Vec<PathBuf>> {
         abi != ABI_VERSION && [map::FDB, map::VTEPS].iter().all(|name| maps.join(name).exists());
     let is_capitals = |name: &str| name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
     let mut left = remove_pins(&maps, |name| {
-        map::ALL.contains(&name) || FORMER_MAPS.contains(&name) || is_other_release && is_capitals(name)
+        map::ALL.contains(&name) || is_other_release && is_capitals(name) && !is_of_stages(name)
     })?;
     left.extend(entries(folder)?.into_values().filter(|path| *path != maps));
     remove_if_empty(folder)?;

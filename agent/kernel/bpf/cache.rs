@@ -43,6 +43,8 @@ pub(super) struct Object {
     reach: Reach,
     /// The reach of the steps on policies since connections were last judged. At first, it covers those of an earlier agent.
     unjudged: Reach,
+    /// Whether the stages are in their array.
+    pub(super) has_stages: bool,
 }
 
 /// The right to write to maps.
@@ -55,7 +57,8 @@ impl Object {
             .with_context(|| format!("opening the BPF map {CACHE_STATE}"))?;
         let notes = Words::open(tables::data(tables::map(&ebpf, NOTES)?)?)
             .with_context(|| format!("opening the BPF map {NOTES}"))?;
-        let mut object = Self { ebpf, state, notes, reach: Reach::All, unjudged: Reach::All };
+        let mut object =
+            Self { ebpf, state, notes, reach: Reach::All, unjudged: Reach::All, has_stages: false };
         // An agent of another build may have changed subjects since these notes were last written.
         drop(object.change());
         Ok(object)

@@ -12,8 +12,8 @@ use aya::Ebpf;
 use aya::maps::{HashMap, Map, MapData, MapError};
 use nix::sys::socket::{setsockopt, sockopt};
 use overlay_abi::floating::{self, Takeover};
-use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES, VTEPS};
-use overlay_abi::{Address, Vtep, VtepKey, mark_to_route};
+use overlay_abi::map::{ECHOES, VTEPS};
+use overlay_abi::{Address, Echoes, Vtep, VtepKey, mark_to_route};
 use overlay_api::model::TunnelStage;
 use overlay_api::text::Hinted;
 use overlay_core::cluster::reachability::{Reply, Requests};
@@ -50,14 +50,11 @@ pub struct Probes {
 pub struct EchoClient {
     /// A packet socket, which only sends. Its packets bypass the host's firewall rules, as endpoints' packets do.
     socket: OwnedFd,
-    replies: HashMap<MapData, VtepKey, u64>,
-    direct_replies: HashMap<MapData, VtepKey, u64>,
-    probes: HashMap<MapData, VtepKey, overlay_abi::Probes>,
+    echoes: HashMap<MapData, VtepKey, Echoes>,
 }
 
 impl EchoClient {
     pub(super) fn of(ebpf: &Ebpf) -> Result<Self> {
-        let open = |name| anyhow::Ok(HashMap::try_from(Map::HashMap(tables::duplicate(ebpf, name)?))?);
         // SAFETY: socket(2) takes only numbers.
         let socket = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
         if socket < 0 {
@@ -66,8 +63,7 @@ impl EchoClient {
         }
         // SAFETY: the descriptor was just opened, and nothing else owns it.
         let socket = unsafe { OwnedFd::from_raw_fd(socket) };
-        let probes = HashMap::try_from(Map::HashMap(tables::duplicate(ebpf, PROBES)?))?;
-        Ok(Self { socket, replies: open(ECHO_REPLIES)?, direct_replies: open(DIRECT_REPLIES)?, probes })
+        Ok(Self { socket, echoes: open_echoes(ebpf)? })
     }
 
     /// Sends requests to the data port of a peer, and a direct request of the smallest size if one is due. `mark` is the mark of the data
@@ -88,16 +84,9 @@ impl EchoClient {
             return Ok(());
         }
         let key = VtepKey { address: peer.encode() };
-        let inserted = [
-            self.replies.insert(key, 0, BPF_NOEXIST),
-            self.direct_replies.insert(key, 0, BPF_NOEXIST),
-            self.probes.insert(key, overlay_abi::Probes::default(), BPF_NOEXIST),
-        ];
-        for result in inserted {
-            match result {
-                Err(MapError::SyscallError(error)) if error.io_error.kind() == ErrorKind::AlreadyExists => {}
-                result => result.context("writing to the BPF map for a peer's replies")?,
-            }
+        match self.echoes.insert(key, Echoes::default(), BPF_NOEXIST) {
+            Err(MapError::SyscallError(error)) if error.io_error.kind() == ErrorKind::AlreadyExists => {}
+            result => result.context("writing to the BPF map for a peer's replies")?,
         }
         let device = self.prepare(underlay, mark, peer)?;
         let direct = sizes.first().filter(|_| direct).map(|smallest| (EchoKind::DirectRequest, *smallest));
@@ -144,7 +133,7 @@ impl EchoClient {
             let device = self.prepare(underlay, mark, address.into())?;
             Ok(self.send(device, address.is_v4(), &packet)?)
         };
-        let results = Vec::from_iter(self.probes.keys().map(|peer| withdraw(peer?)));
+        let results = Vec::from_iter(self.echoes.keys().map(|peer| withdraw(peer?)));
         results.into_iter().collect()
     }
 
@@ -216,7 +205,7 @@ impl EchoClient {
     /// # Errors
     /// The peer gets no requests.
     pub fn probes(&self, peer: IpAddr) -> Result<Probes> {
-        let raw = self.probes.get(&VtepKey { address: peer.encode() }, 0)?;
+        let raw = self.echoes.get(&VtepKey { address: peer.encode() }, 0)?;
         let [round_trip, last_request] = [raw.round_trip, raw.last_request].map(Duration::from_nanos);
         Ok(Probes { replies: raw.replies, round_trip, last_request, replies_in_clear: raw.replies_in_clear })
     }
@@ -263,14 +252,13 @@ impl EchoClient {
     /// # Errors
     /// A map cannot be read.
     pub fn latest_replies(&self, peer: IpAddr) -> Result<[Option<Reply>; 2]> {
-        let latest = |replies: &HashMap<MapData, VtepKey, u64>| match replies
-            .get(&VtepKey { address: peer.encode() }, 0)
-        {
-            Ok(0) | Err(MapError::KeyNotFound) => Ok(None),
-            Ok(id) => Ok(Some(reply(id))),
+        match self.echoes.get(&VtepKey { address: peer.encode() }, 0) {
+            Ok(echoes) => {
+                Ok([echoes.answered, echoes.answered_directly].map(|id| (id != 0).then(|| reply(id))))
+            }
+            Err(MapError::KeyNotFound) => Ok([None; 2]),
             Err(error) => Err(error).context("reading the BPF map for a peer's replies"),
-        };
-        Ok([latest(&self.replies)?, latest(&self.direct_replies)?])
+        }
     }
 
     /// Deletes the state of a peer that gets no more requests.
@@ -278,27 +266,24 @@ impl EchoClient {
     /// # Errors
     /// The map cannot be written.
     pub fn forget(&mut self, peer: IpAddr) -> Result<()> {
-        let key = VtepKey { address: peer.encode() };
-        for result in [self.replies.remove(&key), self.direct_replies.remove(&key), self.probes.remove(&key)]
-        {
-            match result {
-                Err(MapError::SyscallError(error)) if error.io_error.kind() == ErrorKind::NotFound => {}
-                result => result.context("removing from the BPF map for a peer's replies")?,
-            }
+        match self.echoes.remove(&VtepKey { address: peer.encode() }) {
+            Err(MapError::SyscallError(error)) if error.io_error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result.context("removing from the BPF map for a peer's replies"),
         }
-        Ok(())
     }
+}
+
+fn open_echoes(ebpf: &Ebpf) -> Result<HashMap<MapData, VtepKey, Echoes>> {
+    Ok(HashMap::try_from(Map::HashMap(tables::duplicate(ebpf, ECHOES)?))?)
 }
 
 /// Removes the replies of nodes that are no peers any more. An agent forgets only the peers that it has known itself.
 pub(super) fn forget_former_peers(ebpf: &Ebpf) -> Result<()> {
     let peers = HashMap::<_, VtepKey, Vtep>::try_from(tables::map(ebpf, VTEPS)?)?;
-    for name in [ECHO_REPLIES, DIRECT_REPLIES] {
-        let mut replies = HashMap::<_, VtepKey, u64>::try_from(Map::HashMap(tables::duplicate(ebpf, name)?))?;
-        for key in replies.keys().collect::<Result<Vec<_>, _>>()? {
-            if matches!(peers.get(&key, 0), Err(MapError::KeyNotFound)) {
-                replies.remove(&key).with_context(|| format!("removing from the BPF map {name}"))?;
-            }
+    let mut echoes = open_echoes(ebpf)?;
+    for key in echoes.keys().collect::<Result<Vec<_>, _>>()? {
+        if matches!(peers.get(&key, 0), Err(MapError::KeyNotFound)) {
+            echoes.remove(&key).with_context(|| format!("removing from the BPF map {ECHOES}"))?;
         }
     }
     Ok(())

@@ -6,11 +6,11 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
-use aya::maps::{MapData, MapError};
+use aya::maps::MapError;
 use overlay_abi::events::map::WATCH;
 use overlay_abi::map::Group;
 use overlay_abi::{ABI_VERSION, map, program};
@@ -65,6 +65,8 @@ impl DataPath {
         // They have the same flows.
         bpffs::remove_version(&self.dir, former)?;
         self.attach_all(&hooks)?;
+        self.release_former_stages()?;
+        bpffs::remove_version(&self.dir, former)?;
         Ok(true)
     }
 
@@ -135,18 +137,6 @@ impl DataPath {
             result => result,
         };
         hooks.iter().map(attach).fold(Ok(()), Result::and)
-    }
-}
-
-/// Removes the pin of the drop counters if an earlier release has made them for fewer reasons, and returns that map.
-pub(super) fn unpin_short_drops(map_pins: &Path) -> Result<Option<MapData>> {
-    let pin = map_pins.join(map::DROPS);
-    match MapData::from_pin(&pin) {
-        Ok(former) if former.info()?.max_entries() < map::DROPS_SIZE => {
-            fs::remove_file(&pin).with_context(|| format!("removing {}", pin.display()))?;
-            Ok(Some(former))
-        }
-        _ => Ok(None),
     }
 }
 

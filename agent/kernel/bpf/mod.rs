@@ -27,6 +27,7 @@ mod order;
 mod pins;
 mod pod;
 mod sizes;
+mod stages;
 mod syscall;
 mod tables;
 mod tcx;
@@ -42,6 +43,7 @@ use anyhow::{Context as _, Result};
 use aya::maps::{MapData, MapInfo, PerCpuArray};
 use aya::programs::{ProgramInfo, SchedClassifier, Xdp};
 use overlay_abi::policies::map::NAMED;
+use overlay_abi::stage::STAGES;
 use overlay_abi::{ABI_VERSION, DropReason, map, program};
 use overlay_core::datapath::reconcile::tables::{
     PolicyAction, PolicyTables, Program, ServiceAction, ServiceTables, TableAction, Tables,
@@ -133,12 +135,8 @@ impl DataPath {
         for path in [&map_pins, &link_pins] {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
         }
-        let former_drops = growth::unpin_short_drops(&map_pins)?;
         let ebpf = Object::new(object::open(&bpffs::Staging::new(dir)?, &map_pins, &sizes::first(flows)?)?)?;
         ebpf.use_cache(true);
-        if let Some(former) = former_drops {
-            batch::read_all(&former)?.write_to(tables::data(tables::map(&ebpf, map::DROPS)?)?)?;
-        }
         flow_table::admit_new_flows(&map_pins, true)?;
         echo::forget_former_peers(&ebpf)?;
         let handover = Handover::prepare(dir, &ebpf)?;
@@ -172,11 +170,12 @@ impl DataPath {
         Ok(self)
     }
 
-    /// Loads one program, unless it is already loaded.
+    /// Loads one program and the stages, unless they are already loaded.
     ///
     /// # Errors
     /// The kernel refuses the program.
     pub fn load_program(&mut self, program: Program) -> Result<()> {
+        self.load_stages()?;
         self.ebpf.load(program_name(program))
     }
 
@@ -336,6 +335,9 @@ impl DataPath {
             map.pin(&path).with_context(|| format!("pinning {}", path.display()))?;
             repaired.push(name.to_owned());
         }
+        if self.ebpf.has_stages && self.pin_stages()? {
+            repaired.push(STAGES.to_owned());
+        }
         Ok(repaired)
     }
 
@@ -346,6 +348,7 @@ impl DataPath {
     /// The directories cannot be listed or removed.
     pub fn remove_other_versions(&mut self) -> Result<Vec<String>> {
         self.handover = Handover::default();
+        self.release_former_stages()?;
         bpffs::remove_other_versions(&self.dir)
     }
 
@@ -358,6 +361,11 @@ impl DataPath {
         let program =
             self.ebpf.program(name).with_context(|| format!("the BPF object has no program {name}"))?;
         Ok(program.info()?)
+    }
+
+    /// Returns the same about all loaded programs, with the stages.
+    pub fn infos(&self) -> Vec<ProgramInfo> {
+        self.ebpf.programs().filter_map(|(_, program)| program.info().ok()).collect()
     }
 
     /// Returns a loaded tc program, for tests that run it with their own packets.

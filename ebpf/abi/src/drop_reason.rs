@@ -156,6 +156,8 @@ reasons! {
         "A client opened a connection while `overlayctl compose` replaced the container; this is normal, and the client repeats its SYN until the new container serves.";
     Banned = 64, "banned",
         "A client of a published port is banned; `overlayctl ban ls` lists the bans, and `overlayctl ban rm` ends one.";
+    NoStage = 65, "no_stage",
+        "A part of the data path was missing, because somebody has removed its pin below `bpf_dir` while the agent was stopped; start the agent.";
 }
 
 #[cfg(test)]

@@ -50,12 +50,13 @@ pub mod notes;
 mod pinned;
 pub mod policies;
 pub mod services;
+pub mod stage;
 
 pub use drop_reason::DropReason;
 pub use overlay_packet::{Address, Mac};
 
 /// The version of these layouts. The directory of the pinned maps is named after it.
-pub const ABI_VERSION: u32 = 12 + cfg!(feature = "next-abi") as u32;
+pub const ABI_VERSION: u32 = 13 + cfg!(feature = "next-abi") as u32;
 
 /// The names of the programs, and where each is attached.
 pub mod program {
@@ -117,11 +118,8 @@ pub mod map {
         VTEPS.counted(VTEPS_SIZE);
         /// Index of an endpoint's host device (`u32`) to [`crate::LocalEndpoint`].
         ENDPOINTS.counted(ENDPOINTS_SIZE);
-        /// [`crate::VtepKey`] to the send time (`u64`) of the latest echo request that this peer has replied to.
-        ECHO_REPLIES;
-        /// [`crate::VtepKey`] to the send time (`u64`) of the latest direct echo request that this peer has replied to, see
-        /// [`overlay_packet::echo`].
-        DIRECT_REPLIES;
+        /// [`crate::VtepKey`] to [`crate::Echoes`].
+        ECHOES;
         /// Per-CPU array, indexed by [`crate::DropReason`]: number of dropped packets (`u64`).
         DROPS;
         /// Array of [`crate::layout::Field`]. No program reads it.
@@ -130,10 +128,6 @@ pub mod map {
 
     /// Per-CPU array of one [`crate::XdpSent`]. It is not pinned.
     pub const XDP_SENT: &str = "XDP_SENT";
-    /// [`crate::VtepKey`] to the index (`u32`) of the VPN that the host's routes choose for this peer. It is not pinned.
-    pub const PEER_VPNS: &str = "PEER_VPNS";
-    /// [`crate::VtepKey`] to [`crate::Probes`]. It is not pinned.
-    pub const PROBES: &str = "PROBES";
     /// [`crate::FdbKey`] to the time (`u64`) until which SYNs for this local endpoint are dropped. It is not pinned.
     pub const HOLDS: &str = "HOLDS";
     /// Trie from the index of an endpoint's host device to the id (`u32`) of its network namespace, unless that is the host's. It is
@@ -392,13 +386,15 @@ shared! {
     }
 
     /// A peer.
-    Vtep: 4 {
+    Vtep: 8 {
         /// The largest inner IP packet that fits the path to this peer, in bytes.
         mtu: u16 = 0,
         /// 1 if both nodes may probe for [direct routing](direct_routing).
         may_route_directly: u8 = 2,
         /// Zero.
         padding: u8 = 3,
+        /// The index of the VPN that the host's routes choose for this peer, or 0.
+        vpn: u32 = 4,
     }
 
     /// An endpoint on this node, and the addresses that it may send from.
@@ -435,7 +431,7 @@ shared! {
 
 shared! {
     /// What the echoes of one peer have shown about the path. Times are in nanoseconds.
-    Probes: 32 {
+    Echoes: 48 {
         /// The number of replies to probes, see [`overlay_packet::echo::is_probe`].
         replies: u64 = 0,
         /// The round trip of the latest one.
@@ -444,6 +440,10 @@ shared! {
         last_request: u64 = 16,
         /// The number of replies to [probes in clear](overlay_packet::echo::IN_CLEAR). They are not among `replies`.
         replies_in_clear: u64 = 24,
+        /// The id of the latest request that the peer has replied to, or 0.
+        answered: u64 = 32,
+        /// The same for direct requests, see [`overlay_packet::echo`].
+        answered_directly: u64 = 40,
     }
 
     /// The WireGuard device of an encrypted cluster. [`Node::flags`] decide whether it is used.

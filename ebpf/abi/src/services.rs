@@ -52,7 +52,7 @@ pub mod map {
         SERVICE_DROPS.grows(Group::Services, SERVICE_DROPS_SIZE);
     }
 
-    /// Hash map of [`super::FlowKey`] to [`super::Flow`]: the flow table of the builds of 0.1.0. No program uses it.
+    /// The name under which the metrics show the flow table.
     pub const FLOWS: &str = "FLOWS";
 
     /// The ports of both protocols.

@@ -1,8 +1,19 @@
 //! The BPF programs of the data path.
 //!
+//! A packet begins at a *hook*. That asks the cache, checks the packet, and forwards it between two endpoints. All else is left to *stages*,
+//! which the hooks share. Each is a program of its own, whose verdict names the next one.
+//!
+//! ```text
+//! from an endpoint   tc_endpoint --> reply --> vip --> egress --+
+//! from a peer        tc_underlay --> backend, return -----------+--> delivery --> end
+//! from a client      tc_underlay --> ingress --> floating ------+
+//! for a group        either -------> multicast -----------------+
+//! ```
+//!
 //! | folder | contains |
 //! |---|---|
-//! | `hook` | the programs, one file for each |
+//! | `hook` | the programs that are attached, one file for each |
+//! | `stage` | the stages, one file for each |
 //! | `service` | published ports, virtual addresses |
 //! | `multicast` | broadcasts and multicasts |
 //! | `cache` | what was decided on earlier packets of a connection |
@@ -18,7 +29,7 @@
 //! `Result<&T, DropReason>` in two registers. The verifier refuses both. An enum with a field, or a small struct behind a reference, may
 //! count as two.
 //!
-//! A function returns a `DropReason` for a packet that must be dropped. Only this file counts drops and knows the kernel's
+//! A function returns a `DropReason` for a packet that must be dropped. Only `stage::end` counts drops and knows the kernel's
 //! verdicts.
 #![no_std]
 #![no_main]
@@ -38,18 +49,16 @@ mod reply;
 mod scratch;
 mod service;
 mod shared;
+mod stage;
 mod state;
 mod tunnel;
 
-use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::{classifier, raw_tracepoint, xdp};
 use aya_ebpf::programs::{RawTracePointContext, TcContext, XdpContext};
 use overlay_abi::events::origin;
 
-use hook::{delivery, report};
-use multicast::copies;
-use packet::skb::{Outcome, Verdict};
-use service::floating;
+use packet::skb::Verdict;
+use stage::{end, proceed, proceed_for_endpoint, report};
 use state::follow_up;
 
 /// The kernel reserves some of its helpers for programs whose license is compatible with the GPL.
@@ -57,82 +66,81 @@ use state::follow_up;
 #[unsafe(no_mangle)]
 static LICENSE: [u8; 4] = *b"GPL\0";
 
-// The macro wraps the function in another one, which would cost a frame.
-#[classifier]
-#[inline(always)]
-pub fn tc_endpoint(ctx: TcContext) -> i32 {
-    let count = |reason: &_| state::attempts::count_drop(packet::skb::metadata(&ctx).ifindex, *reason);
-    match cache::send(&ctx) {
-        Ok(Verdict::Pass) => report::before(&ctx, origin::ENDPOINT),
-        served => return verdict(served.inspect_err(count)),
+/// Declares tc programs. aya's macro wraps the function in another one, which would cost a frame unless it is inlined.
+macro_rules! programs {
+    ($(fn $name:ident($ctx:ident) $body:block)*) => {$(
+        #[classifier]
+        #[inline(always)]
+        pub fn $name($ctx: TcContext) -> i32 $body
+    )*};
+}
+
+// The hooks that lead to stages.
+programs! {
+    fn tc_endpoint(ctx) {
+        match cache::send(&ctx) {
+            Ok(Verdict::Pass) => report::before(&ctx, origin::ENDPOINT),
+            served => return end::verdict(stage::count_for_endpoint(&ctx, served)),
+        }
+        proceed_for_endpoint(&ctx, hook::tc_endpoint::run(&ctx))
     }
-    let outcome = copies::of_endpoint(&ctx, hook::tc_endpoint::run(&ctx));
-    conclude(&ctx, delivery::finish(&ctx, outcome.inspect_err(count)))
-}
 
-#[classifier]
-pub fn tc_underlay(ctx: TcContext) -> i32 {
-    match cache::receive(&ctx) {
-        Ok(Verdict::Pass) => report::before(&ctx, origin::DEVICE),
-        served => return verdict(served),
+    fn tc_underlay(ctx) {
+        match cache::receive(&ctx) {
+            Ok(Verdict::Pass) => report::before(&ctx, origin::DEVICE),
+            served => return end::verdict(served),
+        }
+        proceed(&ctx, hook::tc_underlay::run(&ctx).map(stage::floating::takes_the_rest))
     }
-    let outcome = floating::finish(&ctx, delivery::finish(&ctx, hook::tc_underlay::run(&ctx)));
-    conclude(&ctx, copies::of_peer(&ctx, outcome))
-}
 
-#[classifier]
-pub fn tc_overlay(ctx: TcContext) -> i32 {
-    report::before(&ctx, origin::TUNNEL);
-    conclude(&ctx, copies::of_peer(&ctx, delivery::finish(&ctx, hook::tc_overlay::run(&ctx))))
-}
-
-#[classifier]
-pub fn tc_guard(ctx: TcContext) -> i32 {
-    conclude_unchanged(&ctx, origin::HOST, hook::tc_guard::run(&ctx))
-}
-
-#[classifier]
-pub fn tc_vpn_guard(ctx: TcContext) -> i32 {
-    conclude_unchanged(&ctx, origin::VPN, hook::tc_vpn_guard::run(&ctx))
-}
-
-#[classifier]
-pub fn tc_host(ctx: TcContext) -> i32 {
-    report::before(&ctx, origin::HOST);
-    conclude(&ctx, delivery::finish(&ctx, hook::tc_host::run(&ctx)))
-}
-
-#[classifier]
-pub fn tc_client(ctx: TcContext) -> i32 {
-    report::before(&ctx, origin::DEVICE);
-    conclude(&ctx, floating::finish(&ctx, delivery::finish(&ctx, hook::tc_client::run(&ctx))))
-}
-
-#[classifier]
-pub fn tc_ethernet(ctx: TcContext) -> i32 {
-    if !tunnel::translate::is_translated(&ctx) {
-        return conclude_unchanged(&ctx, origin::VPN, hook::tc_ethernet::run(&ctx));
+    fn tc_overlay(ctx) {
+        report::before(&ctx, origin::TUNNEL);
+        proceed(&ctx, hook::tc_overlay::run(&ctx))
     }
-    if !hook::tc_ethernet::add_header(&ctx) {
-        return conclude_unchanged(&ctx, origin::VPN, Err(overlay_abi::DropReason::DecapFailed));
+
+    fn tc_ethernet(ctx) {
+        if !tunnel::translate::is_translated(&ctx) {
+            return end::unchanged(&ctx, origin::VPN, hook::tc_ethernet::run(&ctx));
+        }
+        if !hook::tc_ethernet::add_header(&ctx) {
+            return end::unchanged(&ctx, origin::VPN, Err(overlay_abi::DropReason::DecapFailed));
+        }
+        report::before(&ctx, origin::DEVICE);
+        proceed(&ctx, hook::tc_ethernet::run_translated(&ctx))
     }
-    report::before(&ctx, origin::DEVICE);
-    conclude(&ctx, delivery::finish(&ctx, hook::tc_ethernet::run_translated(&ctx)))
+
+    fn tc_client(ctx) {
+        report::before(&ctx, origin::DEVICE);
+        proceed(&ctx, hook::tc_client::run(&ctx).map(stage::floating::takes_the_rest))
+    }
+
+    fn tc_host(ctx) {
+        report::before(&ctx, origin::HOST);
+        proceed(&ctx, hook::tc_host::run(&ctx))
+    }
 }
 
-#[classifier]
-pub fn tc_gateway(ctx: TcContext) -> i32 {
-    conclude_unchanged(&ctx, origin::HOST, hook::tc_gateway::run(&ctx))
+// The stages.
+programs! {
+    fn stage_reply(ctx) { proceed_for_endpoint(&ctx, stage::reply::run(&ctx)) }
+    fn stage_vip(ctx) { proceed_for_endpoint(&ctx, stage::vip::run(&ctx)) }
+    fn stage_egress(ctx) { proceed_for_endpoint(&ctx, stage::egress::run(&ctx)) }
+    fn stage_ingress(ctx) { proceed(&ctx, stage::ingress::run(&ctx)) }
+    fn stage_backend(ctx) { proceed(&ctx, stage::backend::run(&ctx)) }
+    fn stage_return(ctx) { proceed(&ctx, stage::returned::run(&ctx)) }
+    fn stage_floating(ctx) { end::finish(&ctx, stage::floating::run(&ctx)) }
+    fn stage_multicast(ctx) { end::finish(&ctx, stage::multicast::run(&ctx)) }
+    fn stage_delivery(ctx) { end::finish(&ctx, stage::delivery::run(&ctx)) }
+    fn stage_end(ctx) { end::run(&ctx) }
 }
 
-#[classifier]
-pub fn tc_bridge_out(ctx: TcContext) -> i32 {
-    conclude_unchanged(&ctx, origin::HOST, follow_up::after(hook::tc_bridge::run_out(&ctx)))
-}
-
-#[classifier]
-pub fn tc_bridge_in(ctx: TcContext) -> i32 {
-    conclude_unchanged(&ctx, origin::HOST, follow_up::after(hook::tc_bridge::run_in(&ctx)))
+// The hooks that decide alone.
+programs! {
+    fn tc_guard(ctx) { end::unchanged(&ctx, origin::HOST, hook::tc_guard::run(&ctx)) }
+    fn tc_vpn_guard(ctx) { end::unchanged(&ctx, origin::VPN, hook::tc_vpn_guard::run(&ctx)) }
+    fn tc_gateway(ctx) { end::unchanged(&ctx, origin::HOST, hook::tc_gateway::run(&ctx)) }
+    fn tc_bridge_out(ctx) { end::unchanged(&ctx, origin::HOST, follow_up::after(hook::tc_bridge::run_out(&ctx))) }
+    fn tc_bridge_in(ctx) { end::unchanged(&ctx, origin::HOST, follow_up::after(hook::tc_bridge::run_in(&ctx))) }
 }
 
 #[classifier]
@@ -170,38 +178,6 @@ pub fn xdp_packet_lost(_event: RawTracePointContext) -> i32 {
 pub fn xdp_batch_sent(event: RawTracePointContext) -> i32 {
     state::xdp_sent::batch_was_sent(&event);
     0
-}
-
-/// Returns the kernel's verdict, and reports the packet if the agent asks for that.
-#[inline(always)]
-fn conclude(ctx: &TcContext, outcome: Outcome) -> i32 {
-    report::after(ctx, follow_up::after(verdict(outcome)))
-}
-
-/// Returns the kernel's verdict for a program that reports only drops. It has not changed such a packet, so the packet can be
-/// read afterwards.
-#[inline(always)]
-fn conclude_unchanged(ctx: &TcContext, origin: u8, outcome: Outcome) -> i32 {
-    if outcome.is_ok() {
-        return verdict(outcome);
-    }
-    report::before(ctx, origin);
-    report::after(ctx, verdict(outcome))
-}
-
-/// Turns an outcome into the kernel's verdict, and counts a drop.
-#[inline(always)]
-fn verdict(outcome: Outcome) -> i32 {
-    match outcome {
-        // At a tcx hook, "unspecified" means that the next program runs.
-        Ok(Verdict::Pass) => TC_ACT_UNSPEC,
-        Ok(Verdict::Redirect) => TC_ACT_REDIRECT as i32,
-        Ok(Verdict::Consumed | Verdict::Copy) => TC_ACT_SHOT as i32,
-        Err(reason) => {
-            state::events::count_drop(reason);
-            TC_ACT_SHOT as i32
-        }
-    }
 }
 
 #[cfg(not(test))]

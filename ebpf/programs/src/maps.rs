@@ -1,7 +1,6 @@
 //! The maps that several modules use. They are pinned, and so outlive the agent. Other maps stand in their module.
 //!
-//! The agent writes all of them but these, which the programs write: the counters, ECHO_REPLIES, DIRECT_REPLIES,
-//! FRAGMENTS and AFFINITY.
+//! The agent writes all of them but these, which the programs write: the counters, FRAGMENTS and AFFINITY.
 //!
 //! Hash maps are not preallocated. An update then replaces an entry as a whole and RCU frees the old one, so that a program
 //! never reads a half-written entry.
@@ -37,10 +36,6 @@ static FDB: HashMap<FdbKey, Destination> = HashMap::pinned(FDB_SIZE, BPF_F_NO_PR
 static NEIGHBOURS: HashMap<NeighbourKey, Neighbour> = HashMap::pinned(NEIGHBOURS_SIZE, BPF_F_NO_PREALLOC);
 #[map]
 static VTEPS: HashMap<VtepKey, Vtep> = HashMap::pinned(VTEPS_SIZE, BPF_F_NO_PREALLOC);
-#[map]
-static ECHO_REPLIES: HashMap<VtepKey, u64> = HashMap::pinned(VTEPS_SIZE, BPF_F_NO_PREALLOC);
-#[map]
-static DIRECT_REPLIES: HashMap<VtepKey, u64> = HashMap::pinned(VTEPS_SIZE, BPF_F_NO_PREALLOC);
 #[map]
 static ENDPOINTS: HashMap<u32, LocalEndpoint> = HashMap::pinned(ENDPOINTS_SIZE, BPF_F_NO_PREALLOC);
 #[map]
@@ -130,17 +125,6 @@ pub fn vtep(address: Address) -> Option<&'static Vtep> {
     lookup!(VTEPS, &VtepKey { address })
 }
 
-/// Records that a peer has replied to the echo request with this id. The agent makes the entries, for the peers that it asks.
-#[inline(always)]
-pub fn record_echo_reply(is_direct: bool, peer: Address, id: u64) {
-    let key = VtepKey { address: peer };
-    let latest = if is_direct { DIRECT_REPLIES.get_ptr_mut(&key) } else { ECHO_REPLIES.get_ptr_mut(&key) };
-    if let Some(latest) = latest {
-        // SAFETY: the entry stays until the program ends, and a number of this size is written at once.
-        unsafe { latest.write_volatile(id) };
-    }
-}
-
 /// The endpoint behind a host device.
 #[inline(always)]
 pub fn endpoint(ifindex: u32) -> Option<&'static LocalEndpoint> {
@@ -185,6 +169,12 @@ pub fn service(slot: u32) -> Option<&'static Service> {
 #[inline(always)]
 pub fn backend(slot: u32) -> Option<&'static Backend> {
     BACKENDS.get(slot)
+}
+
+/// The backend in a slot, if the slot is in use.
+#[inline(always)]
+pub fn live_backend(slot: u32) -> Option<&'static Backend> {
+    backend(slot).filter(|backend| backend.generation != 0)
 }
 
 /// The slot of the backend that a Maglev table has for a flow's hash, or 0.
@@ -282,7 +272,7 @@ pub fn count_packets(backend: u32, packets: u64, bytes: u64) {
 /// Counts a dropped packet of a service, in addition to [`count_drop`]. It is not counted if the map has no room.
 #[inline(never)]
 pub fn count_service_drop(service: u32, reason: DropReason) {
-    // These are not the service's doing. Agents of earlier releases also refuse a map with a reason that they do not know.
+    // These are not the service's doing.
     if matches!(reason, DropReason::NoRoute | DropReason::Policy | DropReason::Bandwidth | DropReason::Banned)
     {
         return;

@@ -16,7 +16,7 @@ use crate::node::{Case, Expect, RunOutput, TestNode, mac};
 use crate::services::{TestServices, vip};
 
 /// Endpoints beside the client, which is endpoint 0. Each is the backend of the service with its number.
-pub(super) const LOCAL: usize = 1;
+pub(crate) const LOCAL: usize = 1;
 pub(super) const REMOTE: usize = 2;
 pub(super) const SERVICE_PORT: u16 = 80;
 /// That of the local backend.
@@ -69,7 +69,7 @@ pub(crate) fn add_policies(node: &mut TestNode) {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Way {
+pub(crate) enum Way {
     /// From the client to an endpoint's own address.
     Direct(usize),
     /// From the client to the virtual address of a service.
@@ -96,13 +96,14 @@ pub(super) const WAYS: [Way; 9] = [
 ];
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Packet {
+pub(crate) struct Packet {
     pub(super) way: Way,
     pub(super) underlay6: bool,
     pub(super) v6: bool,
     pub(super) client_port: u16,
     /// TCP's flags, or `None` for UDP.
     pub(super) flags: Option<u8>,
+    pub(super) sequence: u32,
     pub(super) payload: usize,
     pub(super) ecn: u8,
     pub(super) ttl: u8,
@@ -111,13 +112,14 @@ pub(super) struct Packet {
 
 impl Packet {
     /// A small TCP segment over IPv4.
-    pub(super) const fn new(way: Way) -> Self {
+    pub(crate) const fn new(way: Way) -> Self {
         Self {
             way,
             underlay6: false,
             v6: false,
             client_port: 40_000,
             flags: Some(ACK),
+            sequence: 1,
             payload: 21,
             ecn: 0,
             ttl: 64,
@@ -125,7 +127,7 @@ impl Packet {
         }
     }
 
-    pub(super) fn case(&self) -> (Program, Case) {
+    pub(crate) fn case(&self) -> (Program, Case) {
         self.changed_case(|_| {})
     }
 
@@ -160,6 +162,7 @@ impl Packet {
         let packet = match self.flags {
             None => IpPacket::datagram(from, to, &payload),
             Some(flags) => IpPacket::segment(from, to, &payload, |header| {
+                header.sequence_number = self.sequence;
                 [header.fin, header.syn, header.rst, header.ack] =
                     [FIN, SYN, RST, ACK].map(|flag| flags & flag != 0);
             }),

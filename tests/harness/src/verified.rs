@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use anyhow::{Context as _, Result};
 use aya::maps::{MapData, MapInfo};
 use aya::programs::{ProgramFd, ProgramInfo, loaded_programs};
+use overlay_abi::stage::STAGES;
 use overlay_abi::{ABI_VERSION, map};
 
 /// What earlier tests of this process have passed on.
@@ -93,7 +94,8 @@ impl Verified {
     /// A map cannot be emptied.
     pub fn pass_on(self) -> Result<()> {
         for map in self.maps.values() {
-            let is_constant = |name: &str| name == map::STAMP || name.starts_with(".rodata");
+            let is_constant =
+                |name: &str| [map::STAMP, STAGES].contains(&name) || name.starts_with(".rodata");
             if !map.info()?.name_as_str().is_some_and(is_constant) {
                 empty::empty(map)?;
             }

@@ -1,12 +1,14 @@
-//! Copies what the programs remember from one set of former maps: flows, session affinity, the ports of fragments, and names.
+//! Copies what the programs remember from one set of former maps: flows, session affinity, the ports of fragments, names, and
+//! egress clients.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use aya::maps::MapData;
 use aya::{Ebpf, Pod};
+use overlay_abi::floating::map::GUESTS;
 use overlay_abi::flow_table::{FlowTable, Stamp, flows_in};
 use overlay_abi::layout::Described;
 use overlay_abi::map::{AFFINITY, BACKENDS, FLOW_ENTRIES, FRAGMENTS, LAYOUT};
@@ -160,6 +162,13 @@ impl FormerMaps {
             return Ok(());
         }
         NamedAddresses::of(tables::duplicate(ebpf, NAMED)?)?.copy_from(&NamedAddresses::of(self.map(NAMED)?)?)
+    }
+
+    /// Without its entry, an egress client that only listens would get no more replies.
+    pub(super) fn copy_egress_clients(&self, ebpf: &Ebpf) -> Result<()> {
+        let (former, present) = (self.map(GUESTS)?, tables::data(tables::map(ebpf, GUESTS)?)?);
+        ensure!(former.info()?.value_size() == present.info()?.value_size(), "{GUESTS} has another layout");
+        batch::read_all(&former)?.write_to(present).with_context(|| format!("copying the BPF map {GUESTS}"))
     }
 
     fn for_each_flow(&self, mut visit: impl FnMut(FlowKey, Flow) -> Result<()>) -> Result<()> {

@@ -25,7 +25,7 @@ use overlay_abi::{ABI_VERSION, map, program};
 use overlay_core::config::FlowTimeouts;
 use tracing::{info, warn};
 
-use super::{DataPath, bpffs, flow_table, pins, pod, sizes, tables};
+use super::{DataPath, bpffs, flow_table, pod, sizes, tables};
 use former::FormerMaps;
 use layout::Layout;
 
@@ -62,8 +62,6 @@ impl Handover {
         Layout::own()
             .write(tables::duplicate(ebpf, map::LAYOUT)?)
             .context("writing to the BPF map LAYOUT")?;
-        // Below level 5, an agent of 0.6.0 leaves a copy of its flows when it stops.
-        pins::unpin(&bpffs::map_pins(dir, ABI_VERSION).join(map::FLOWS))?;
         let mut handover = Self::default();
         for version in bpffs::versions(dir)? {
             let maps = bpffs::map_pins(dir, version);
@@ -97,6 +95,7 @@ impl DataPath {
         handover.step(|former| former.copy_flows(ebpf, idle));
         handover.step(|former| former.copy_fragments(&mut ebpf.change()));
         handover.step(|former| former.copy_names(ebpf));
+        handover.step(|former| former.copy_egress_clients(ebpf));
         handover.step(|former| former.admit_new_flows(false));
         handover.step(|former| former.copy_flows(ebpf, idle));
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Error, Result};
 use overlay_abi::endpoint_flag::{FORWARDS, OF_HOST};
-use overlay_abi::map::{ENDPOINTS, FDB, NEIGHBOURS, NETWORKS, PEER_VPNS, VTEPS};
+use overlay_abi::map::{ENDPOINTS, FDB, NEIGHBOURS, NETWORKS, VTEPS};
 use overlay_abi::{self as abi, Neighbour, VtepKey};
 use overlay_api::model::{MacAddr, Vni};
 use overlay_core::datapath::reconcile::tables::{
@@ -47,28 +47,15 @@ impl Store<Vteps> for DataPath {
     type Error = Error;
 
     fn read(&self) -> Result<Entries<Vteps>> {
-        let address = |key: &VtepKey| IpAddr::decode(&key.address);
-        let vpns = entries(&self.ebpf, PEER_VPNS, address, u32::decode)?;
-        let mut vteps = entries(&self.ebpf, VTEPS, address, VtepEntry::decode)?;
-        for (address, entry) in &mut vteps {
-            entry.vpn = vpns.get(address).copied();
-        }
-        Ok(vteps)
+        entries(&self.ebpf, VTEPS, |key: &VtepKey| IpAddr::decode(&key.address), VtepEntry::decode)
     }
 
     fn put(&mut self, address: IpAddr, vtep: VtepEntry) -> Result<()> {
-        let key = VtepKey { address: address.encode() };
-        match vtep.vpn {
-            Some(vpn) => self.insert(PEER_VPNS, key, vpn)?,
-            None => self.remove::<_, u32>(PEER_VPNS, key)?,
-        }
-        self.insert(VTEPS, key, vtep.encode())
+        self.insert(VTEPS, VtepKey { address: address.encode() }, vtep.encode())
     }
 
     fn delete(&mut self, address: IpAddr) -> Result<()> {
-        let key = VtepKey { address: address.encode() };
-        self.remove::<_, abi::Vtep>(VTEPS, key)?;
-        self.remove::<_, u32>(PEER_VPNS, key)
+        self.remove::<_, abi::Vtep>(VTEPS, VtepKey { address: address.encode() })
     }
 }
 
@@ -114,16 +101,24 @@ impl Encode for Destination {
     }
 }
 
-/// The peer's VPN is in a map of its own.
 impl Encode for VtepEntry {
     type Raw = abi::Vtep;
 
     fn encode(&self) -> abi::Vtep {
-        abi::Vtep { mtu: self.mtu, may_route_directly: self.may_route_directly.into(), padding: 0 }
+        abi::Vtep {
+            mtu: self.mtu,
+            may_route_directly: self.may_route_directly.into(),
+            padding: 0,
+            vpn: self.vpn.unwrap_or(0),
+        }
     }
 
     fn decode(raw: &abi::Vtep) -> Result<Self> {
-        Ok(Self { mtu: raw.mtu, vpn: None, may_route_directly: raw.may_route_directly != 0 })
+        Ok(Self {
+            mtu: raw.mtu,
+            vpn: (raw.vpn != 0).then_some(raw.vpn),
+            may_route_directly: raw.may_route_directly != 0,
+        })
     }
 }
 

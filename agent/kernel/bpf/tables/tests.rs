@@ -50,7 +50,7 @@ fn decoding_returns_the_encoded_entry() {
     }
     assert_round_trip(&(vni, mac));
     assert_round_trip(&Destination::Local { ifindex: 7 });
-    assert_round_trip(&VtepEntry { mtu: 1450, vpn: None, may_route_directly: true });
+    assert_round_trip(&VtepEntry { mtu: 1450, vpn: Some(7), may_route_directly: true });
     let (ip4, ip6) = ("10.1.0.1".parse().ok(), "fd00::1".parse().ok());
     for (ip4, ip6) in [(ip4, ip6), (ip4, None), (None, ip6), (None, None)] {
         for internal in [false, true] {

@@ -19,12 +19,11 @@
 //! | `adopt_flow` | none; the agent runs it | connections that were open before a policy came |
 //! | `send_probe` | none; the agent runs it | the packet with which `overlayctl trace` stands in for a client |
 //!
-//! `delivery` and `report` are no programs. One ends the way of a packet for an endpoint, and one tells the agent what the others do.
+//! `peer` is no program. It has what the three hooks share that receive from peers.
 
 pub mod adopt_flow;
 pub mod carry_flow;
-pub mod delivery;
-pub mod report;
+mod peer;
 pub mod send_probe;
 pub mod tc_bridge;
 pub mod tc_client;

@@ -6,7 +6,7 @@ use overlay_abi::OWN_REPLY_PRIORITY;
 
 use crate::packet::context;
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::{maps, service};
+use crate::{maps, stage};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -19,5 +19,5 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if packet.read(ctx, 0).is_err() {
         return Ok(Verdict::Pass);
     }
-    service::receive_from_outside(ctx, node, packet)
+    Ok(stage::ingress::or_pass(node))
 }

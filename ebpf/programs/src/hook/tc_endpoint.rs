@@ -1,11 +1,10 @@
 //! Handles everything that an endpoint sends. The program checks that the endpoint sends from its own addresses, replies to ARP
-//! and Neighbour Discovery, and delivers the packet: to another endpoint, to a group, to a service, or to the outside.
-//! No packet reaches the host's own network stack but those for its published ports.
+//! and Neighbour Discovery, and sends the packet to another endpoint. What is for a group or for the gateway goes on to a stage.
 
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::Way;
-use overlay_abi::{Destination, DropReason, LocalEndpoint, endpoint_flag, gateway_mac};
+use overlay_abi::{Address, Destination, DropReason, LocalEndpoint, endpoint_flag, gateway_mac};
 use overlay_packet::{ethernet, icmp, ip};
 
 use crate::packet::context::{self, PacketContext};
@@ -13,10 +12,10 @@ use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{extension, global, mss};
 use crate::reply::{gateway, neighbour};
-use crate::service::{backend, collision, egress_ip, outbound, vip};
+use crate::service::{collision, vip};
 use crate::state::{attempts, groups};
-use crate::tunnel::{encap, host};
-use crate::{cache, maps, multicast, policy};
+use crate::tunnel::encap;
+use crate::{cache, maps, multicast, policy, stage};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -39,13 +38,17 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if !is_usual(&packet.headers, endpoint) {
         match global::outcome_from_number(inspect_packet(ctx.skb.skb, packet))? {
             Verdict::Pass => {}
+            Verdict::ToMulticast => {
+                (packet.vni, packet.peer) = (endpoint.vni, Address::NONE);
+                return policy::leaves(ctx).map(|()| Verdict::ToMulticast);
+            }
             decided => return Ok(decided),
         }
     }
     let is_for_gateway = packet.headers.ethernet.destination == gateway_mac(endpoint.vni);
     attempts::leaves(ctx, &packet.headers, (!is_for_gateway).then_some(Way::Inside), 0);
     if is_for_gateway {
-        return send_to_gateway(ctx, packet, endpoint);
+        return Ok(stage::reply::or_later(endpoint));
     }
     let destination = match maps::destination(endpoint.vni, packet.headers.ethernet.destination) {
         Some(destination) => destination,
@@ -132,33 +135,6 @@ fn inspect(ctx: &TcContext, Headers { ethernet, ip: header, .. }: &Headers) -> O
         check_other_source(endpoint, header, ethernet.destination == gateway_mac(endpoint.vni))?;
     }
     Ok(verdict)
-}
-
-/// Handles a packet that the endpoint sends to its gateway, because its destination is outside of the subnet.
-#[inline(always)]
-fn send_to_gateway(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint) -> Outcome {
-    // Replies come first, since they are most of what a backend sends there.
-    if endpoint.serves != 0
-        && let redirected @ Verdict::Redirect = backend::send_reply(ctx, packet, endpoint)?
-    {
-        return Ok(redirected);
-    }
-    if let redirected @ Verdict::Redirect = vip::send_request(ctx, packet, endpoint)? {
-        return Ok(redirected);
-    }
-    if gateway::is_destination(endpoint.vni, packet.ip()) {
-        if gateway::is_served(ctx, packet.ip()) {
-            return gateway::deliver(ctx);
-        }
-        return gateway::reply_to_ping(ctx, &packet.headers.ethernet, packet.ip(), DropReason::NoEgress);
-    }
-    policy::leaves(ctx)?;
-    match egress_ip::of(ctx, packet) {
-        0 => host::send(ctx, packet, endpoint, |packet| {
-            endpoint.serves != 0 && outbound::leaves_from_own_port(ctx.skb.skb, packet)
-        }),
-        number => egress_ip::send(ctx, packet, endpoint, number),
-    }
 }
 
 /// Corrects the destination MAC address of a packet whose IP address has moved to another endpoint. The sender's neighbour table

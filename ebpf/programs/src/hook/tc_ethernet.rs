@@ -6,7 +6,7 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason};
 use overlay_packet::ethernet;
 
-use super::tc_overlay;
+use super::peer;
 use crate::cache;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
@@ -52,9 +52,8 @@ pub fn run_translated(ctx: &TcContext) -> Outcome {
 /// Not inlined, so that the cache has the stack to itself.
 #[inline(never)]
 fn deliver(ctx: &TcContext, packet: &mut PacketContext, peer: &Address) -> Outcome {
-    packet.set_arrival();
     let vni = packet.vni;
     let inner = decap::check(ctx, packet, 0, vni, peer)?;
     translate::avoid_slow_segments(ctx, packet)?;
-    tc_overlay::deliver(ctx, packet, &inner, vni, peer)
+    peer::deliver(ctx, packet, &inner, (vni, peer), true)
 }

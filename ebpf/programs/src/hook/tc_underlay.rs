@@ -1,5 +1,5 @@
 //! Handles what arrives on the underlay device: decapsulates VXLAN for this node's VTEP and delivers it, does the same for
-//! [directly routed](direct_routing) TCP, and serves published ports. All other packets pass untouched.
+//! [directly routed](direct_routing) TCP, and leaves other packets to the published ports.
 //!
 //! The VXLAN device handles some VXLAN packets better, and [`super::tc_overlay`] receives them from there: fragments, IPv4 with
 //! options, and packets that the kernel has merged or will cut, unless the destination endpoint itself receives them. No program
@@ -14,15 +14,15 @@ use overlay_abi::services::node_flag;
 use overlay_abi::{Address, DropReason, Node};
 use overlay_packet::{ethernet, ip, vxlan};
 
-use super::tc_overlay;
+use super::peer;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
 use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::service::{backend, egress_ip, vip};
+use crate::service::egress_ip;
 use crate::tunnel::decap::{self, Inner, Kind};
 use crate::tunnel::{direct_routing, echo, route_probe, wireguard};
-use crate::{cache, maps, service};
+use crate::{cache, maps, stage};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -52,8 +52,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
             return echo::receive(ctx, packet.ip());
         }
         if vni == egress_ip::VNI {
-            skb::set_origin(ctx, skb::FROM_UNDERLAY);
-            return Ok(Verdict::Pass);
+            return Ok(leave_to_device(ctx));
         }
         // The kernel drops the packet if a policy demands IPsec.
         if node.ipsec != 0 {
@@ -69,7 +68,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
     }
     // On other uplinks, `tc_client` serves the clients.
     if node.flags & node_flag::UNDERLAY_CLIENTS != 0 && skb::metadata(ctx).ifindex == node.underlay_ifindex {
-        return service::receive_from_outside(ctx, node, packet);
+        return Ok(stage::ingress::or_pass(node));
     }
     Ok(Verdict::Pass)
 }
@@ -103,11 +102,10 @@ fn restore(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
 /// Not inlined, so that the cache has the stack to itself.
 #[inline(never)]
 fn deliver_routed(ctx: &TcContext, packet: &mut PacketContext, peer: &Address) -> Outcome {
-    packet.set_arrival();
     let vni = packet.vni;
     match decap::check(ctx, packet, 0, vni, peer)? {
         inner @ Inner { kind: Kind::EndpointToEndpoint, .. } => {
-            tc_overlay::deliver(ctx, packet, &inner, vni, peer)
+            peer::deliver(ctx, packet, &inner, (vni, peer), true)
         }
         // Only two endpoints make a pair.
         _ => Err(DropReason::NotOwner),
@@ -126,44 +124,44 @@ extern "C" fn receive_vxlan(skb: *mut __sk_buff, packet: *mut PacketContext, vni
 #[inline(always)]
 fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome {
     let (peer, ecn, offset) = (packet.ip().source(), packet.ip().ecn(), inner_offset(packet.ip()));
+    // The receiver's kernel cuts merged datagrams again, and fails if they have the tunnel's marks.
+    if skb::is_gso(ctx) && decap::has_udp_inside(ctx, offset) {
+        return Ok(leave_to_device(ctx));
+    }
     let inner = decap::check(ctx, packet, offset, vni, &peer);
     // tc_overlay counts what is wrong with a merged packet: there, it is one drop for each packet on the wire.
     if skb::is_gso(ctx) && !matches!(&inner, Ok(inner) if inner.is_merged_for_endpoint)
         || matches!(inner, Err(DropReason::NotIp)) && decap::may_be_shared_arp(packet, vni)
     {
-        skb::set_origin(ctx, skb::FROM_UNDERLAY);
-        return Ok(Verdict::Pass);
+        return Ok(leave_to_device(ctx));
     }
     let inner = inner?;
     if inner.kind == Kind::ClientToBackend && decap::follows_large_fragment(ctx, packet.ip(), offset, &peer) {
-        skb::set_origin(ctx, skb::FROM_UNDERLAY);
-        return Ok(Verdict::Pass);
+        return Ok(leave_to_device(ctx));
     }
     if ecn == ip::ecn::CE && inner.ecn == ip::ecn::NOT_ECT {
         return Err(DropReason::CongestionUnmarked);
     }
-    packet.is_congested = ecn == ip::ecn::CE && inner.ecn != ip::ecn::CE;
     decap::remove_outer_headers(ctx, offset, packet.ip())?;
-    packet.set_arrival();
-    match inner.kind {
-        Kind::EndpointToEndpoint => drop(vip::reverse(ctx, packet, vni)?),
-        Kind::ClientToBackend => backend::receive_from_peer(ctx, packet, vni, inner.slot, &peer)?,
-        Kind::BackendToClient => service::forward_reply(ctx, packet, vni, &peer)?,
-        Kind::EndpointToGroup => {
-            packet.vni = vni;
-            return packet.headers.write(ctx).map(|()| Verdict::Copy);
-        }
+    if ecn == ip::ecn::CE {
+        mark_congestion(ctx, packet)?;
     }
-    if inner.kind != Kind::BackendToClient {
-        packet.headers.write(ctx)?;
-        packet.receiver = inner.ifindex;
-        skb::redirect_to_endpoint(ctx, inner.ifindex);
-    }
-    if packet.is_congested {
-        // SAFETY: the context is valid.
-        unsafe { bpf_skb_ecn_set_ce(ctx.skb.skb) };
-    }
-    Ok(Verdict::Redirect)
+    peer::deliver(ctx, packet, &inner, (vni, &peer), false)
+}
+
+#[inline(always)]
+fn leave_to_device(ctx: &TcContext) -> Verdict {
+    skb::set_origin(ctx, skb::FROM_UNDERLAY);
+    Verdict::Pass
+}
+
+/// Gives the packet the congestion mark of its former outer header, in the frame and in the context.
+#[inline(never)]
+fn mark_congestion(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
+    packet.headers.write(ctx)?;
+    // SAFETY: the context is valid.
+    unsafe { bpf_skb_ecn_set_ce(ctx.skb.skb) };
+    packet.read(ctx, 0)
 }
 
 /// Whether it is a plain UDP packet to the data port of this node's VTEP. A packet for another address is only forwarded by this

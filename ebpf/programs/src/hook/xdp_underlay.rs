@@ -11,11 +11,12 @@ use overlay_abi::services::{Backend, FlowKey, Port, scope};
 use overlay_packet::transport::tcp;
 use overlay_packet::{ethernet, ip, vxlan};
 
-use super::{report, xdp_snat_reply, xdp_vlan};
+use super::{xdp_snat_reply, xdp_vlan};
 use crate::packet::outer::{self, Fields, Template};
 use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
-use crate::service::{bans, select};
+use crate::service::{bans, port, select};
+use crate::stage::report;
 use crate::state::next_hop::{self, XDP_RENEWAL_INTERVAL};
 use crate::state::{attempts, events, flow, follow_up};
 use crate::{atomic, clock, maps};
@@ -82,7 +83,7 @@ fn send_to_backend6(ctx: &XdpContext) -> xdp_action::Type {
 
 #[inline(always)]
 fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action::Type> {
-    if !select::is_allowed(packet.port, &packet.key.source) {
+    if !port::is_allowed(packet.port, &packet.key.source) {
         return Some(exclude(ctx, packet, 0));
     }
     if bans::exist()
@@ -171,7 +172,7 @@ fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize) -> Option<Client
         return None;
     }
     let [from, to] = xdp::ports(ctx, transport_at)?;
-    let port = select::published(header.protocol, &(header.destination.copy_by_words(), to))?;
+    let port = port::published(header.protocol, &(header.destination.copy_by_words(), to))?;
     let ends = ((header.source, from), (header.destination, to));
     let key = FlowKey::new(scope::INGRESS, 0, header.protocol, ends.0, ends.1);
     let transport = xdp::transport(ctx, transport_at, &key, clock::now())?;
@@ -188,7 +189,7 @@ fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize) -> Option<Client
 /// The backend that the flow already has, or a new one.
 #[inline(always)]
 fn select_backend(packet: &ClientPacket) -> Option<Selected> {
-    let snat = select::has_snat(packet.port);
+    let snat = port::has_snat(packet.port);
     let known =
         if !snat && let Some(slot) = select::known_at_a_glance(&packet.key, &packet.transport, packet.port) {
             (slot, 0)
@@ -203,7 +204,7 @@ fn select_backend(packet: &ClientPacket) -> Option<Selected> {
         }
         known => known,
     };
-    let backend = select::backend(slot)?;
+    let backend = maps::live_backend(slot)?;
     Some(Selected { slot, backend, snat_port })
 }
 

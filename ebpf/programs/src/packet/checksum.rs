@@ -45,7 +45,7 @@ fn checked(result: i64) -> Result<(), DropReason> {
 #[inline(never)]
 pub fn is_offloaded(ctx: &TcContext, at: usize) -> Result<bool, DropReason> {
     let old: [u8; 2] = skb::load(ctx, at)?;
-    skb::store_one(ctx, at, 0_u16)?;
+    skb::store(ctx, at, &[0_u16])?;
     replace(ctx, at, 0, 1, 0)?;
     let unchanged = skb::load::<2>(ctx, at)? == [0, 0];
     skb::store(ctx, at, &old)?;

@@ -27,7 +27,7 @@ pub struct PacketContext {
     pub draft: Draft,
     /// The change that NAT makes.
     pub change: Change,
-    /// Index of the host device of the endpoint that gets the packet, or 0. The program's last step takes it.
+    /// Index of the host device of the endpoint that gets the packet, or 0. The stage of delivery takes it.
     pub receiver: u32,
     /// The IP header that an ICMP error quotes.
     pub quoted: ip::Header,
@@ -47,12 +47,16 @@ pub struct PacketContext {
     pub snat: bool,
     /// The port that replaces the client's, if an earlier packet of the flow got one; else 0.
     pub snat_port: u16,
-    /// Whether only the outer header had a congestion mark. For a local variable, the verifier would follow all later steps twice.
-    pub is_congested: bool,
     /// How many of the ports that SNAT has tried were taken, but not by a TCP connection.
     pub contested_ports: u32,
-    /// The network of a packet from a peer that had no VXLAN, or whose verdict is [`super::skb::Verdict::Copy`].
+    /// The network of a packet from a peer, or of one for a group.
     pub vni: u32,
+    /// The VTEP of that peer.
+    pub peer: Address,
+    /// The slot of the backend that a peer has chosen.
+    pub slot: u32,
+    /// The kernel's verdict, while the last stage runs.
+    pub verdict: i32,
 }
 
 /// The packet as it has arrived, and what the cache does with it.
@@ -67,7 +71,7 @@ pub struct Draft {
     pub hash: u32,
     /// The slot of the backend whose counters have counted the packet, or 0.
     pub backend: u16,
-    /// Whether the decision on the packet may become an entry. The program's last step clears it.
+    /// Whether the decision on the packet may become an entry. The end of its way clears it.
     pub is_open: bool,
 }
 
@@ -89,8 +93,8 @@ pub struct Change {
 /// This CPU's context. It still holds what an earlier step or an earlier packet has left there.
 ///
 /// # Safety
-/// Every call returns the same memory, so no earlier result may be used afterwards. A program runs in steps: the cache, the hook, the
-/// delivery and the copies. Each step may call this at its start, and passes the result down.
+/// Every call returns the same memory, so no earlier result may be used afterwards. The cache, the hook and each stage may call this at
+/// their start, and pass the result down.
 #[inline(always)]
 pub unsafe fn get<'a>() -> Option<&'a mut PacketContext> {
     // SAFETY: zeros are a valid context, and the caller vouches for the earlier results.

@@ -10,21 +10,27 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::DropReason;
 use overlay_packet::{ethernet, ip};
 
-/// What a program does with a packet that it does not drop.
+/// What a program does with a packet that it does not drop. It ends the packet's way, or names the [stage](crate::stage) that follows.
 ///
 /// It has the size of a [`DropReason`], so no part of an [`Outcome`] is undefined. The compiler would fill such a part from any
-/// register, and the verifier refuses that if the register is unset or has a pointer.
+/// register, and the verifier refuses that if the register is unset or has a pointer. No drop reason has one of its numbers.
 #[repr(u32)]
 #[derive(Clone, Copy)]
 pub enum Verdict {
     /// The next program at this hook decides, or the kernel.
-    Pass,
-    /// The packet goes where the last redirect helper said.
+    Pass = 1 << 8,
+    /// The packet goes where the last redirect helper said. If that is an endpoint, it is delivered first.
     Redirect,
     /// The packet was for the program itself.
     Consumed,
-    /// The packet has passed the checks of a network with multicast, and [`crate::multicast::copies`] delivers it.
-    Copy,
+    ToIngress,
+    ToBackend,
+    ToReply,
+    ToReturn,
+    ToVip,
+    ToEgress,
+    ToFloating,
+    ToMulticast,
 }
 
 pub type Outcome = Result<Verdict, DropReason>;
@@ -171,12 +177,6 @@ pub fn store<T: Copy, const N: usize>(
     numbers: &[T; N],
 ) -> Result<(), DropReason> {
     ctx.store(offset, numbers, 0).map_err(|_| DropReason::RewriteFailed)
-}
-
-/// Writes one number. A reference to a constant would cost the program one of its maps.
-#[inline(always)]
-pub fn store_one<T: Copy>(ctx: &TcContext, offset: usize, number: T) -> Result<(), DropReason> {
-    store(ctx, offset, &[number])
 }
 
 /// Swaps source and destination of the IP header at `start`. No checksum changes, since a sum does not depend on the order.

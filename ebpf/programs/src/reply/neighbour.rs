@@ -24,7 +24,7 @@ pub fn reply_to_arp(ctx: &TcContext, endpoint: &LocalEndpoint) -> Outcome {
         return Err(DropReason::SpoofedNeighbour);
     }
     // Policies do not judge ARP, so it must carry nothing else.
-    let pass_on = || skb::resize(ctx, arp::FRAME_LEN).map(|()| Verdict::Copy);
+    let pass_on = || skb::resize(ctx, arp::FRAME_LEN).map(|()| Verdict::ToMulticast);
     if !packet.request || packet.target == packet.sender {
         return if is_own { Err(DropReason::Announcement) } else { pass_on() };
     }
@@ -79,7 +79,7 @@ fn find_mac(vni: u32, address: &Address, mac: &mut Mac) -> bool {
 #[inline(never)]
 fn pass_on_from(endpoint: &LocalEndpoint, source: &Address) -> Outcome {
     let is_valid = *source == endpoint.ip6 || groups::may_use(endpoint.vni, source, &endpoint.mac);
-    if is_valid { Ok(Verdict::Copy) } else { Err(DropReason::SpoofedNeighbour) }
+    if is_valid { Ok(Verdict::ToMulticast) } else { Err(DropReason::SpoofedNeighbour) }
 }
 
 /// Nobody needs advertisements of other addresses than shared ones, since the map has the replies. So each is dropped, and the

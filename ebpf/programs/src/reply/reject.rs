@@ -264,7 +264,7 @@ fn clear_offloaded_checksum(ctx: &TcContext, protocol: u8, start: usize) -> Resu
         };
     let offloaded = packet_checksum::is_offloaded(ctx, at)?;
     if offloaded {
-        skb::store_one(ctx, at, 0_u16)?;
+        skb::store(ctx, at, &[0_u16])?;
     }
     Ok(offloaded)
 }

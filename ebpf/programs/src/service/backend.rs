@@ -5,7 +5,7 @@ use overlay_abi::services::{Backend, Flow, FlowKey, Port, scope, state};
 use overlay_abi::{Address, DropReason, LocalEndpoint, gateway_mac};
 use overlay_packet::transport::tcp;
 
-use super::{bans, floating, select, snat, way_back};
+use super::{bans, floating, port, snat, way_back};
 use crate::clock::{MILLISECOND, since};
 use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::skb::{Outcome, Verdict};
@@ -59,13 +59,13 @@ pub fn receive_from_peer(
 #[inline(never)]
 fn find_port(packet: &PacketContext, service: u32) -> Option<&'static Port> {
     let (protocol, asked) = (packet.transport.protocol, packet.destination());
-    let port = select::published(protocol, &asked).filter(|port| port.service == service);
+    let port = port::published(protocol, &asked).filter(|port| port.service == service);
     if port.is_some() || !snat::is_translated(packet) {
         return port;
     }
     // A process of the ingress node may have asked a port that is open on the loopback address only.
     let loopback = (Address::loopback(asked.0.is_v4()), asked.1);
-    select::published(protocol, &loopback).filter(|port| port.service == service)
+    port::published(protocol, &loopback).filter(|port| port.service == service)
 }
 
 /// Changes the destination from the published address and port to the backend's. The original ones are stored for the reply,

@@ -1,6 +1,6 @@
 //! Floating addresses. No device has one, so the programs do what the kernel would: they answer ARP, Neighbour Discovery and pings.
 
-use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
+use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::HashMap;
 use aya_ebpf::programs::TcContext;
@@ -13,8 +13,7 @@ use overlay_packet::{arp, ethernet, icmp, ip, ndp};
 
 use super::relay;
 use crate::maps;
-use crate::packet::context::{self, PacketContext};
-use crate::packet::global;
+use crate::packet::context::PacketContext;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::reply::gateway;
 use crate::shared::{self, Shared, field};
@@ -22,16 +21,6 @@ use crate::state::cache_state;
 
 #[map]
 static FLOATING: HashMap<VtepKey, Floating> = HashMap::pinned(FLOATING_SIZE, BPF_F_NO_PREALLOC);
-
-/// Takes the outcome of a program that has served the published ports. What is left for a floating address does not reach the host,
-/// which would forward it.
-#[inline(always)]
-pub fn finish(ctx: &TcContext, outcome: Outcome) -> Outcome {
-    if !matches!(outcome, Ok(Verdict::Pass)) || !exist() {
-        return outcome;
-    }
-    global::outcome_from_number(serve_floating(ctx.skb.skb)).map_err(|_| DropReason::NotPublished)
-}
 
 /// Lets a reply that is to return through the ingress node go to the node that has the address by now. The former one may be dead, and
 /// in a download its client sends nothing that would tell the new way.
@@ -71,8 +60,9 @@ pub fn set_holder(address: &Address, holder: &Address) {
     }
 }
 
+/// Whether the cluster has any floating address.
 #[inline(always)]
-fn exist() -> bool {
+pub fn exist() -> bool {
     maps::node().is_some_and(|node| node.flags & node_flag::FLOATING != 0)
 }
 
@@ -82,19 +72,12 @@ fn find(address: &Address) -> Option<&'static Shared<Floating>> {
     shared::entry(&FLOATING, unsafe { &*core::ptr::from_ref(address).cast::<VtepKey>() })
 }
 
-/// A [`global`] function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
-#[inline(never)]
-extern "C" fn serve_floating(skb: *mut __sk_buff) -> u32 {
-    global::outcome_to_number(serve(&TcContext::new(skb)))
-}
-
+/// Handles any frame that is about to reach the host. It passes unless it is for a floating address.
 #[inline(always)]
-fn serve(ctx: &TcContext) -> Outcome {
-    // SAFETY: nothing that holds an earlier result calls this function.
-    let Some(packet) = unsafe { context::spare() }.filter(|_| !skb::is_in_vlan(ctx)) else {
+pub fn serve(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
+    if skb::is_in_vlan(ctx) {
         return Ok(Verdict::Pass);
-    };
+    }
     if packet.read(ctx, 0).is_err() {
         let is_arp = skb::load(ctx, ethernet::LEN - 2).map(u16::from_be_bytes) == Ok(ethernet::ARP);
         return if is_arp { serve_arp(ctx) } else { Ok(Verdict::Pass) };

@@ -11,7 +11,7 @@ use overlay_packet::ethernet;
 use overlay_packet::transport::tcp;
 
 use super::select::{self, BACKEND_GONE};
-use super::{backend, bans, loopback, outbound, snat};
+use super::{backend, bans, loopback, outbound, port, snat};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
@@ -29,7 +29,7 @@ static BRIDGES: LpmTrie<u32, u32> = LpmTrie::with_max_entries(1 << 16, BPF_F_NO_
 #[inline(always)]
 pub fn receive(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
     let asked = packet.destination();
-    let port = select::published(packet.transport.protocol, &asked);
+    let port = port::published(packet.transport.protocol, &asked);
     let Some(port) =
         port.filter(|port| maps::is_host_address(asked.0) || loopback::is_served(ctx, packet, port))
     else {
@@ -75,7 +75,7 @@ fn send(ctx: &TcContext, packet: &mut PacketContext, port: &Port, slot: u32) -> 
     if packet.transport.opens() {
         note_attempt(ctx, packet, slot);
     }
-    let Some(backend) = select::backend(slot) else {
+    let Some(backend) = maps::live_backend(slot) else {
         return reject_without_backend(ctx, packet, port.service, slot);
     };
     let Some(passage) = backend::passage(ctx, packet, backend).or_else(|| passage_despite_size(ctx, packet))
@@ -118,7 +118,7 @@ fn note_attempt(ctx: &TcContext, packet: &PacketContext, slot: u32) {
         slot,
         packet.transport.now,
     );
-    if select::backend(slot).is_none() {
+    if maps::live_backend(slot).is_none() {
         attempts::client_knows(&raw const packet.key, attempt_state::REFUSED.into());
     }
 }
@@ -174,8 +174,8 @@ fn deliver(
 #[inline(always)]
 fn is_allowed(packet: &PacketContext, port: &Port, from_this_host: bool) -> bool {
     match maps::node() {
-        Some(node) if from_this_host => select::is_allowed(port, &node.vtep),
-        _ => select::is_allowed(port, &packet.source().0),
+        Some(node) if from_this_host => port::is_allowed(port, &node.vtep),
+        _ => port::is_allowed(port, &packet.source().0),
     }
 }
 
@@ -210,7 +210,7 @@ extern "C" fn find_backend(packet: *mut PacketContext, port: *const Port, from_t
     };
     let asked = (loopback::replace(packet.ip().destination()), packet.transport.destination_port);
     packet.key = FlowKey::new(scope::INGRESS, 0, packet.transport.protocol, packet.source(), asked);
-    let snat = select::has_snat(port) || from_this_host;
+    let snat = port::has_snat(port) || from_this_host;
     let (slot, snat_port) = select::known_backend(&packet.key, &packet.transport, port, snat);
     if slot != 0 {
         (packet.snat, packet.snat_port) = (snat_port != 0, snat_port);

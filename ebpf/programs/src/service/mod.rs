@@ -10,6 +10,7 @@
 //!
 //! | module | does | runs on |
 //! |---|---|---|
+//! | `port` | finds a published port, and who may use it | ingress node, backend's node |
 //! | `select` | finds or selects the backend of a flow, for tc and XDP | ingress node |
 //! | `ingress` | sends a client's packet to its backend | ingress node |
 //! | `bans` | finds the ban of a client | ingress node, backend's node |
@@ -33,6 +34,7 @@ pub mod floating;
 pub mod ingress;
 mod loopback;
 pub mod outbound;
+pub mod port;
 mod relay;
 pub mod select;
 pub mod snat;
@@ -42,41 +44,10 @@ mod way_back;
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::floating::RELAY_MAC;
-use overlay_abi::services::node_flag;
 use overlay_abi::{Address, DropReason, Node};
 
 use crate::packet::context::PacketContext;
-use crate::packet::skb::{Outcome, Verdict};
-use crate::state::fragment;
-use crate::tunnel::route_out;
-
-/// At the ingress node: sends a backend's reply, which `peer` has returned here, to the client.
-#[inline(always)]
-pub fn forward_reply(
-    ctx: &TcContext,
-    packet: &mut PacketContext,
-    vni: u32,
-    peer: &Address,
-) -> Result<(), DropReason> {
-    if !fragment::read_transport(ctx, packet, vni) {
-        return Err(snat::explain(peer));
-    }
-    // Without SNAT, the client sees its own address on this way, too, so nothing is changed.
-    let has_snat = packet.ip().source() == packet.ip().destination();
-    let is_expected = if has_snat {
-        snat::reverse_for_peer(packet, vni, peer)
-    } else {
-        select::is_reply_of_backend(packet, vni, peer)
-    };
-    if !is_expected {
-        return Err(snat::explain(peer));
-    }
-    fragment::store_ports(packet, vni);
-    if has_snat {
-        snat::apply_reverse(ctx, packet)?;
-    }
-    route_out::send(ctx, packet)
-}
+use crate::packet::skb::Outcome;
 
 /// Handles what a peer sends with the VNI of egress IPs, behind the VXLAN device.
 #[inline(always)]
@@ -95,23 +66,4 @@ pub fn receive_for_egress_ip(
         return relay::receive(ctx, node, entry, peer, packet.headers.ethernet.destination == RELAY_MAC);
     }
     egress_ip::receive(ctx, node, packet, peer)
-}
-
-/// Handles a packet to this host from outside the overlay. It passes if it is not for a published port.
-#[inline(always)]
-pub fn receive_from_outside(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -> Outcome {
-    if node.flags & node_flag::MESH == 0 {
-        return Ok(Verdict::Pass);
-    }
-    serve_outside(ctx, packet)
-}
-
-/// Not inlined, so that the callers' other work does not pay for its stack.
-#[inline(never)]
-fn serve_outside(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
-    packet.set_arrival();
-    if !fragment::read_transport(ctx, packet, 0) {
-        return Ok(Verdict::Pass);
-    }
-    ingress::receive(ctx, packet)
 }

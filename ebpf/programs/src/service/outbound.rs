@@ -17,7 +17,7 @@ use overlay_abi::services::{FlowKey, Port, scope};
 use overlay_packet::ip;
 use overlay_packet::transport::flow_hash;
 
-use super::{floating, select};
+use super::{floating, port};
 use crate::clock::{self, SECOND};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
@@ -45,7 +45,7 @@ pub extern "C" fn leaves_from_own_port(skb: *mut __sk_buff, packet: *mut PacketC
     let endpoint = maps::endpoint(skb::metadata(&ctx).ifindex);
     let slot = endpoint.and_then(|it| maps::local_backend(it.vni, it.mac)).unwrap_or(0);
     // A node may send the datagram to a backend of its own choice, and that one's reply may not come by the underlay.
-    if !is_backend_of(slot, port) || select::has_snat(port) || is_of_cluster(&packet.key.source) {
+    if !is_backend_of(slot, port) || port::has_snat(port) || is_of_cluster(&packet.key.source) {
         return false;
     }
     // The first sender keeps the port while it is a backend, and while either of both sends.
@@ -61,7 +61,7 @@ pub extern "C" fn leaves_from_own_port(skb: *mut __sk_buff, packet: *mut PacketC
 pub extern "C" fn leaves_from_published_port(skb: *mut __sk_buff, packet: *mut PacketContext) -> bool {
     // SAFETY: the caller lends its context.
     let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
-    if answered_at(&TcContext::new(skb), packet).is_none_or(select::has_snat) {
+    if answered_at(&TcContext::new(skb), packet).is_none_or(port::has_snat) {
         return false;
     }
     // The source MAC address names the egress IP, and the end of the source address the egress client.
@@ -109,7 +109,7 @@ fn answered_at(ctx: &TcContext, packet: &mut PacketContext) -> Option<&'static P
     }
     let [a, b, c, d] = skb::load::<4>(ctx, packet.transport.at).ok()?;
     let (own, other) = (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]));
-    let port = maps::port(true, own, &any_address()).filter(|port| port.target == own)?;
+    let port = maps::port(true, own, &Address::NONE).filter(|port| port.target == own)?;
     packet.key = FlowKey::new(
         scope::INGRESS,
         0,
@@ -117,12 +117,12 @@ fn answered_at(ctx: &TcContext, packet: &mut PacketContext) -> Option<&'static P
         (packet.ip().destination(), other),
         (Address::NONE, own),
     );
-    select::is_allowed(port, &packet.key.source).then_some(port)
+    port::is_allowed(port, &packet.key.source).then_some(port)
 }
 
 #[inline(always)]
 fn is_backend_of(slot: u32, port: &Port) -> bool {
-    select::backend(slot).is_some_and(|backend| backend.service == port.service && backend.ifindex != 0)
+    maps::live_backend(slot).is_some_and(|backend| backend.service == port.service && backend.ifindex != 0)
 }
 
 #[inline(never)]
@@ -168,12 +168,6 @@ fn hash(key: &FlowKey, whose: u32) -> u32 {
 const fn fold(address: Address) -> u32 {
     let [a, b, c, d] = *address.as_words();
     a ^ b ^ c ^ d
-}
-
-/// A reference to a constant would cost the program one of its maps.
-#[inline(always)]
-fn any_address() -> Address {
-    Address::from_words([core::hint::black_box(0), 0, 0, 0])
 }
 
 #[inline(always)]

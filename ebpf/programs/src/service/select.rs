@@ -4,12 +4,12 @@
 //! that entry is the only one, and the lookup goes through it.
 
 use overlay_abi::attempts::state as attempt_state;
-use overlay_abi::services::{Backend, Flow, FlowKey, Port, port_flag, scope, service_flag, state};
+use overlay_abi::services::{Backend, Flow, FlowKey, Port, scope, service_flag, state};
 use overlay_abi::{Address, Mac, gateway_mac, ingress_mac};
 use overlay_packet::ip;
 use overlay_packet::transport::tcp;
 
-use super::{floating, outbound};
+use super::{floating, outbound, port};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
@@ -18,28 +18,6 @@ use crate::state::{attempts, choice, detour, events, flow, handshake};
 
 /// In place of a slot: the flow's backend is gone. No backend has this slot, so XDP leaves the packet to tc, which rejects it.
 pub const BACKEND_GONE: u32 = u32::MAX;
-
-/// The published port behind an address and port that a client asks.
-#[inline(always)]
-pub fn published(protocol: u8, asked: &(Address, u16)) -> Option<&'static Port> {
-    match protocol {
-        ip::protocol::TCP => maps::port(false, asked.1, &asked.0),
-        ip::protocol::UDP => maps::port(true, asked.1, &asked.0),
-        _ => None,
-    }
-}
-
-/// Whether a client may use the port.
-#[inline(always)]
-pub fn is_allowed(port: &Port, client: &Address) -> bool {
-    port.flags & port_flag::RESTRICTED == 0 || maps::is_allowed(port.service, client)
-}
-
-/// Whether the port's backends see the ingress node's address in the client's place.
-#[inline(always)]
-pub fn has_snat(port: &Port) -> bool {
-    port.flags & port_flag::SNAT != 0
-}
 
 /// The slot of the backend that a known flow has; 0 if the flow is new, or [`BACKEND_GONE`]. With it comes the port that SNAT has
 /// given to the client, or 0. `snat` says whether new flows get SNAT: then the SNAT entry is likely and is looked up first.
@@ -201,7 +179,7 @@ extern "C" fn choose_backend(key: *const FlowKey, port: *const Port, is_syn: boo
     let handshake = hash ^ u32::from(key.destination_port);
     if !is_syn && key.protocol == ip::protocol::TCP {
         let slot = handshake::backend(handshake);
-        if backend(slot).is_some_and(|backend| backend.service == port.service) {
+        if maps::live_backend(slot).is_some_and(|backend| backend.service == port.service) {
             return slot;
         }
     }
@@ -303,10 +281,9 @@ pub extern "C" fn is_reply_of_backend(packet: *mut PacketContext, vni: u32, peer
             return false;
         }
     }
-    let Some(port) = published(protocol, &packet.source()) else { return false };
+    let Some(port) = port::published(protocol, &packet.source()) else { return false };
     let sender =
         if floating::has(&packet.key.destination) { slot_of_sender(packet, port.service, vni) } else { 0 };
-    // In a rollback, the agent of 0.2.0 removes the peers' backends from LOCAL_BACKENDS while these programs still run.
     let slot = if sender != 0 { sender } else { choose_backend(&packet.key, port, false) };
     is_backend(slot, vni, peer, mac)
 }
@@ -316,10 +293,4 @@ pub extern "C" fn is_reply_of_backend(packet: *mut PacketContext, vni: u32, peer
 fn slot_of_sender(packet: &PacketContext, service: u32, vni: u32) -> u32 {
     let slot = maps::local_backend(vni, packet.headers.ethernet.source);
     slot.filter(|slot| maps::backend(*slot).is_some_and(|backend| backend.service == service)).unwrap_or(0)
-}
-
-/// The backend in a slot, if the slot is in use.
-#[inline(always)]
-pub fn backend(slot: u32) -> Option<&'static Backend> {
-    maps::backend(slot).filter(|backend| backend.generation != 0)
 }

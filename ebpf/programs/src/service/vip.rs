@@ -124,7 +124,7 @@ fn known_backend(packet: &mut PacketContext, vip: &Vip) -> u32 {
 /// The backend in a slot. The agent may be rewriting the Maglev table at this moment; then the slot may belong to another service.
 #[inline(always)]
 fn backend_of_service(slot: u32, vip: &Vip) -> Option<&'static Backend> {
-    select::backend(slot).filter(|backend| backend.service == vip.service)
+    maps::live_backend(slot).filter(|backend| backend.service == vip.service)
 }
 
 /// Sends the packet to a backend that is another endpoint.

@@ -1,5 +1,4 @@
-//! Does the [tasks] that a packet has left for its flows. Each program that tracks flows ends with this step, which has the stack to
-//! itself.
+//! Does the [tasks] that a packet has left for its flows. This step ends the way of each packet, and has the stack to itself.
 
 use overlay_abi::notes::Count;
 use overlay_abi::services::{scope, state};

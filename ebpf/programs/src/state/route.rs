@@ -2,16 +2,15 @@
 //! that is missing may be that of a VPN.
 
 use aya_ebpf::bindings::{
-    __sk_buff, BPF_F_NO_PREALLOC, BPF_FIB_LKUP_RET_FWD_DISABLED, BPF_FIB_LKUP_RET_NO_NEIGH,
-    BPF_FIB_LKUP_RET_NOT_FWDED, BPF_FIB_LKUP_RET_SUCCESS, BPF_FIB_LOOKUP_DIRECT, bpf_fib_lookup as Route,
+    __sk_buff, BPF_FIB_LKUP_RET_FWD_DISABLED, BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_NOT_FWDED,
+    BPF_FIB_LKUP_RET_SUCCESS, BPF_FIB_LOOKUP_DIRECT, bpf_fib_lookup as Route,
 };
 use aya_ebpf::helpers::bpf_fib_lookup;
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::{Array, HashMap};
+use aya_ebpf::maps::Array;
 use aya_ebpf::programs::TcContext;
-use overlay_abi::map::VTEPS_SIZE;
 use overlay_abi::services::node_flag;
-use overlay_abi::{Address, Node, Tunnel, VtepKey};
+use overlay_abi::{Address, Node, Tunnel};
 use overlay_packet::{ethernet, ip};
 
 use crate::packet::skb;
@@ -20,11 +19,6 @@ use crate::{maps, scratch};
 /// The kernel's numbers of the address families.
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
-
-/// For IPv6, the helper ignores `suppress_prefixlength`, by which `wg-quick` hides the default route that its VPN replaces. The
-/// agent's lookups do not.
-#[map]
-static PEER_VPNS: HashMap<VtepKey, u32> = HashMap::with_max_entries(VTEPS_SIZE, BPF_F_NO_PREALLOC);
 
 #[map]
 static TUNNEL: Array<Tunnel> = Array::with_max_entries(1, 0);
@@ -97,10 +91,11 @@ pub fn device_unless_local(ctx: &TcContext, from: &Address, to: &Address) -> u32
     look_up::<false>(ctx, from, to, 0)
 }
 
+/// For IPv6, the helper ignores `suppress_prefixlength`, by which `wg-quick` hides the default route that its VPN replaces. The
+/// agent's lookups do not.
 #[inline(never)]
 fn vpn_to_peer(peer: &Address) -> u32 {
-    // SAFETY: the map is not preallocated, so the entry stays whole until the program ends.
-    unsafe { PEER_VPNS.get(VtepKey { address: peer.copy_by_words() }) }.copied().unwrap_or(0)
+    maps::vtep(peer.copy_by_words()).map_or(0, |vtep| vtep.vpn)
 }
 
 /// `udp_port` is the destination port, for rules that select by it, or 0.
@@ -157,7 +152,7 @@ extern "C" fn look_up_route(
     // SAFETY: all bytes of the field are set. The helper has put the route's gateway there, if it has one.
     let next = Address::from_words(unsafe { route.__bindgen_anon_4.ipv6_dst });
     let has_gateway = route.family == AF_INET6 && next != to.copy_by_words();
-    // The route may be one that `wg-quick` hides, see `PEER_VPNS`.
+    // The route may be one that `wg-quick` hides, see `vpn_to_peer`.
     if has_gateway && let Some(vpn) = maps::vpn(&from.copy_by_words()) { vpn } else { route.ifindex }
 }
 

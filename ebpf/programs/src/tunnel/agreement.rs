@@ -43,7 +43,7 @@ pub fn offer(ctx: &TcContext, node: &Node, header: &ip::Header) -> Result<(), Dr
     if skb::load(ctx, at + echo::KIND_AT)? == EchoKind::Request.bytes() {
         field!(entry.is_wanted).set((skb::load(ctx, at + offer::AT)? == [offer::WANTED]).into());
     }
-    if field!(entry.is_wanted).get() == 0 { Ok(()) } else { skb::store_one(ctx, at + offer::AT, offer::MADE) }
+    if field!(entry.is_wanted).get() == 0 { Ok(()) } else { skb::store(ctx, at + offer::AT, &[offer::MADE]) }
 }
 
 /// Notes whether an echo from the tunnel has an offer. WireGuard has proved its source address.

@@ -4,10 +4,10 @@
 //! Both hooks that receive such packets share them: `tc_underlay`, which removes the outer headers itself, and `tc_overlay`
 //! behind the VXLAN device.
 
-use aya_ebpf::bindings::__sk_buff;
-use aya_ebpf::bindings::BPF_F_ADJ_ROOM_FIXED_GSO;
+use aya_ebpf::bindings::{__sk_buff, BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
+use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{Address, DropReason, Mac, endpoint_flag, gateway_mac, ingress_mac};
+use overlay_abi::{Address, DropReason, Mac, Node, endpoint_flag, gateway_mac, ingress_mac};
 use overlay_packet::{arp, ethernet, ip};
 
 use crate::maps;
@@ -56,6 +56,15 @@ pub fn check(
     peer: &Address,
 ) -> Result<Inner, DropReason> {
     check_inner(ctx, packet, offset, vni, peer).map_err(|reason| explain(vni, peer, reason))
+}
+
+/// Whether the inner frame at `offset` has UDP right behind its IP header.
+#[inline(always)]
+pub fn has_udp_inside(ctx: &TcContext, offset: usize) -> bool {
+    let Ok([version, .., of_v6, _, _, of_v4]) = skb::load::<10>(ctx, offset + ethernet::LEN) else {
+        return false;
+    };
+    ip::protocol::UDP == if version >> 4 == 4 { of_v4 } else { of_v6 }
 }
 
 /// Removes the outer headers, except for the Ethernet header.
@@ -259,4 +268,38 @@ extern "C" fn ends_at(ifindex: u32, header: *const ip::Header, present: usize, f
         && whole
         && header.protocol() == ip::protocol::TCP
         && for_it
+}
+
+/// Behind the VXLAN device: returns the VNI of the tunnel that the packet came through, and sets the VTEP of the peer at its other end. Not inlined, so that the
+/// tunnel key's memory on the stack is free again afterwards.
+#[inline(never)]
+pub fn read_tunnel(ctx: &TcContext, node: &Node, peer: &mut Address) -> Result<u32, DropReason> {
+    let v4 = node.vtep.is_v4();
+    // SAFETY: all zero is a valid key.
+    let mut key: bpf_tunnel_key = unsafe { core::mem::zeroed() };
+    let flags = if v4 { 0 } else { u64::from(BPF_F_TUNINFO_IPV6) };
+    // SAFETY: the context is valid, and the key has the size that is passed.
+    let result = unsafe {
+        bpf_skb_get_tunnel_key(ctx.skb.skb, &raw mut key, size_of::<bpf_tunnel_key>() as u32, flags)
+    };
+    // A tunnel of the other address family has no key in this one.
+    if result != 0 {
+        return Err(DropReason::NoTunnelKey);
+    }
+    // SAFETY: the whole key is initialized, and any bytes are valid in each member of its unions.
+    let (remote4, remote6, local4, local6) = unsafe {
+        (
+            key.__bindgen_anon_1.remote_ipv4,
+            key.__bindgen_anon_1.remote_ipv6,
+            key.__bindgen_anon_3.local_ipv4,
+            key.__bindgen_anon_3.local_ipv6,
+        )
+    };
+    // The kernel gives IPv4 addresses in host byte order, but IPv6 addresses in network byte order.
+    let local = if v4 { Address::from_v4_word(local4.to_be()) } else { Address::from_words(local6) };
+    if local != node.vtep {
+        return Err(DropReason::NotOurVtep);
+    }
+    *peer = if v4 { Address::from_v4_word(remote4.to_be()) } else { Address::from_words(remote6) };
+    Ok(key.tunnel_id)
 }

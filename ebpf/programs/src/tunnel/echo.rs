@@ -7,7 +7,7 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::HashMap;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::map::VTEPS_SIZE;
-use overlay_abi::{Address, DropReason, Node, Probes, VtepKey};
+use overlay_abi::{Address, DropReason, Echoes, Node, VtepKey};
 use overlay_packet::echo::{Echo, EchoKind, FROM_AT, IN_CLEAR, KIND_AT, LEN, TIME_MASK, VNI, is_probe};
 use overlay_packet::{ethernet, ip, vxlan};
 
@@ -19,13 +19,13 @@ use crate::state::next_hop;
 
 /// The agent makes the entries, for the peers that it asks.
 #[map]
-static PROBES: HashMap<VtepKey, Probes> = HashMap::with_max_entries(VTEPS_SIZE, BPF_F_NO_PREALLOC);
+static ECHOES: HashMap<VtepKey, Echoes> = HashMap::pinned(VTEPS_SIZE, BPF_F_NO_PREALLOC);
 
 /// Handles the frame in VNI 0 behind the plain header `outer`.
 ///
 /// A node that is no peer yet gets no reply, so it learns that this node would not accept its packets. That is not counted as a
-/// drop: a node that joins is soon known, and asks again. Not inlined, which saves the caller some stack.
-#[inline(never)]
+/// drop: a node that joins is soon known, and asks again.
+#[inline(always)]
 pub fn receive(ctx: &TcContext, outer: &ip::Header) -> Outcome {
     global::outcome_from_number(receive_echo(ctx.skb.skb, outer))
 }
@@ -54,34 +54,33 @@ fn answer(ctx: &TcContext, outer: &ip::Header) -> Outcome {
     let node = maps::node().ok_or(DropReason::NoNode)?;
     record(peer, echo.kind, echo.id);
     match echo.kind {
-        EchoKind::Reply if is_probe(echo.id) => return Ok(Verdict::Consumed),
         EchoKind::Request => reply(ctx, node, at, sender, &node.vtep, EchoKind::Reply, echo.id)?,
         EchoKind::DirectRequest => {
             reply(ctx, node, at, sender, sender, EchoKind::DirectReply, echo.id)?;
         }
-        EchoKind::Reply | EchoKind::DirectReply => {
-            maps::record_echo_reply(echo.kind == EchoKind::DirectReply, *peer, echo.id);
-            return Ok(Verdict::Consumed);
-        }
+        EchoKind::Reply | EchoKind::DirectReply => return Ok(Verdict::Consumed),
     }
     Ok(Verdict::Redirect)
 }
 
-/// Notes that a request has arrived, or the reply to a probe.
+/// Notes an echo of a peer for the agent.
 #[inline(always)]
 fn record(peer: &Address, kind: EchoKind, id: u64) {
     // SAFETY: a key is only an address.
     let key = unsafe { &*core::ptr::from_ref(peer).cast::<VtepKey>() };
-    let Some(probes) = shared::entry(&PROBES, key) else { return };
+    let Some(echoes) = shared::entry(&ECHOES, key) else { return };
     // SAFETY: the helper only reads the clock.
     let now = unsafe { bpf_ktime_get_ns() };
-    if kind == EchoKind::Request {
-        field!(probes.last_request).set(now);
-    } else if kind == EchoKind::Reply && id == IN_CLEAR {
-        field!(probes.replies_in_clear).add(1);
-    } else if kind == EchoKind::Reply && is_probe(id) {
-        field!(probes.round_trip).set(((now / 1000).wrapping_sub(id) & TIME_MASK) * 1000);
-        field!(probes.replies).add(1);
+    match kind {
+        EchoKind::Request => field!(echoes.last_request).set(now),
+        EchoKind::Reply if id == IN_CLEAR => _ = field!(echoes.replies_in_clear).add(1),
+        EchoKind::Reply if is_probe(id) => {
+            field!(echoes.round_trip).set(((now / 1000).wrapping_sub(id) & TIME_MASK) * 1000);
+            field!(echoes.replies).add(1);
+        }
+        EchoKind::Reply => field!(echoes.answered).set(id),
+        EchoKind::DirectRequest => {}
+        EchoKind::DirectReply => field!(echoes.answered_directly).set(id),
     }
 }
 

@@ -1,9 +1,7 @@
 //! Broadcasts and multicasts. The sender's node copies a packet to its own receivers, and once to each peer that has any. A peer copies
 //! it to its own, and never to a third node. So the underlay sees only unicast.
 //!
-//! This module decides what an endpoint may send, and [`copies`] delivers it.
-
-pub mod copies;
+//! This module decides what an endpoint may send, and a [stage](crate::stage::multicast) delivers it.
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::multicast::REPORT_TYPE;
@@ -32,7 +30,7 @@ pub fn admit(ctx: &TcContext, endpoint: &LocalEndpoint, header: &ip::Header, ref
         ) => report(ctx, endpoint),
         // Overlay assigns the addresses, so no container must hand out others.
         (ip::protocol::UDP, _) if is_of_dhcp(u16::from_be_bytes(port)) => Err(refusal),
-        _ => Ok(Verdict::Copy),
+        _ => Ok(Verdict::ToMulticast),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The last step of a packet with the verdict [`Verdict::Copy`]. Like [`crate::hook::delivery`], it runs beside the program.
+//! Copies a packet that has passed the checks of a network with [multicast](crate::multicast) to the members of its group.
 
 use core::ffi::c_void;
 
@@ -20,27 +20,16 @@ use crate::{maps, policy};
 /// For how long a sender can save its copies up.
 const BURST: u64 = 100 * MILLISECOND;
 
-/// Takes the outcome of `tc_endpoint`.
 #[inline(always)]
-pub fn of_endpoint(ctx: &TcContext, outcome: Outcome) -> Outcome {
-    let Ok(Verdict::Copy) = outcome else { return outcome };
-    policy::leaves(ctx)?;
-    deliver(ctx, skb::metadata(ctx).ifindex)
+pub fn run(ctx: &TcContext) -> Outcome {
+    let device = skb::metadata(ctx).ifindex;
+    // SAFETY: this is the start of a stage.
+    let sender = if unsafe { super::packet() }?.peer.is_none() { device } else { 0 };
+    let outcome = global::outcome_from_number(copy_packet(ctx.skb.skb, sender));
+    if sender == 0 { outcome } else { super::count_for_endpoint(ctx, outcome) }
 }
 
-/// Takes the outcome of a program that receives from peers.
-#[inline(always)]
-pub fn of_peer(ctx: &TcContext, outcome: Outcome) -> Outcome {
-    if let Ok(Verdict::Copy) = outcome { deliver(ctx, 0) } else { outcome }
-}
-
-/// `sender` is the host device of the endpoint that has sent the packet, or 0 if that is on a peer.
-#[inline(always)]
-fn deliver(ctx: &TcContext, sender: u32) -> Outcome {
-    global::outcome_from_number(copy_packet(ctx.skb.skb, sender))
-}
-
-/// See [`global`].
+/// `sender` is the host device of the endpoint that has sent the packet, or 0 if that is on a peer. See [`global`].
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn copy_packet(skb: *mut __sk_buff, sender: u32) -> u32 {
@@ -162,9 +151,6 @@ impl Walk {
     fn prepare(&mut self) -> Result<(), DropReason> {
         // SAFETY: this is the start of a step of the program.
         let (ctx, packet) = (&self.ctx, unsafe { context::get() }.ok_or(DropReason::NoNode)?);
-        if let Some(endpoint) = maps::endpoint(self.sender) {
-            packet.vni = endpoint.vni;
-        }
         if !ethernet::is_multicast_or_broadcast(&packet.headers.ethernet.destination) {
             self.waiting = to_neighbour(ctx, packet, self.sender)?;
             return Ok(());

@@ -8,13 +8,12 @@ use overlay_abi::events::{FIRST_PROBE_PORT, PacketSummary, kind, origin};
 use overlay_packet::ip;
 use overlay_packet::transport::tcp;
 
-use super::tc_overlay;
 use crate::maps;
 use crate::packet::skb;
 use crate::packet::summary::{self, Frame};
 use crate::state::events::{self, Draft};
 use crate::state::route;
-use crate::tunnel::{direct_routing, translate};
+use crate::tunnel::{decap, direct_routing, translate};
 
 /// Call this before a tc program runs.
 #[inline(always)]
@@ -60,7 +59,7 @@ extern "C" fn tc_packet_arrives(skb: *mut __sk_buff, from: u32) -> u32 {
     } else if event.origin == origin::TUNNEL
         && let Some(node) = maps::node()
     {
-        event.arrived.vni = tc_overlay::read_tunnel(&ctx, node, &mut event.arrived.peer).unwrap_or(0);
+        event.arrived.vni = decap::read_tunnel(&ctx, node, &mut event.arrived.peer).unwrap_or(0);
     } else if route::this_tunnel(&ctx).is_some() {
         translate::restore_summary(&raw mut event.arrived, 0);
     } else if event.origin == origin::DEVICE {
