@@ -198,6 +198,7 @@ impl Agent {
             advertised: vtep(0),
             mtu: 1500,
             bond: None,
+            is_bridged: false,
             has_vlans: false,
             vlan: None,
             has_multi_buffer_xdp: false,

@@ -169,6 +169,7 @@ impl ServiceCluster {
             advertised: IpAddr::from([192, 0, 2, 1]),
             mtu: 1500,
             bond: None,
+            is_bridged: false,
             has_vlans: false,
             vlan: None,
             has_multi_buffer_xdp: false,

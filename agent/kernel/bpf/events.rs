@@ -180,6 +180,5 @@ fn headers(packet: &PacketSummary) -> Headers {
         destination_mac: packet.destination_mac,
         vni: (packet.vni != 0).then_some(packet.vni),
         peer: (!packet.peer.is_none()).then(|| ip(packet.peer)),
-        is_direct: packet.is_direct != 0,
     }
 }

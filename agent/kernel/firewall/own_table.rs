@@ -60,6 +60,14 @@ const DEFAULT_TIME_WAIT: u32 = 120;
 /// The counter of the connections that were refused because an endpoint had too many.
 const REFUSED: &str = "refused";
 
+/// A host that has lost its programs gets the segments of direct routing. Their hop limit keeps it from forwarding them, and this keeps it
+/// from quoting them to its router. The tests are for TCP without SYN, so `traceroute` still works.
+const QUOTES: &str = "chain quotes {
+    type filter hook output priority filter
+    icmp type time-exceeded @th,136,8 6 @th,328,8 & 2 == 0 drop
+    icmpv6 type time-exceeded @th,112,8 6 @th,488,8 & 2 == 0 drop
+}";
+
 /// The settings of the host's network stack that the agent has made.
 #[derive(Debug, Default)]
 pub(super) struct OwnTable {
@@ -235,6 +243,7 @@ impl OwnTable {
         let bridged = self.bridged();
         let later_devices = self.later_devices();
         let own_zone = self.own_zone(access);
+        let quotes = if access.routes_directly { QUOTES } else { "" };
         format!(
             "table inet {TABLE}
             delete table inet {TABLE}
@@ -256,6 +265,7 @@ impl OwnTable {
                     {too_fast}
                 }}
                 {own_zone}
+                {quotes}
                 chain leaving {{
                     ct state invalid,untracked drop
                     ct direction original ct status snat return
@@ -515,6 +525,7 @@ mod tests {
             tcp_ports: ports,
             udp_ports: ports,
             publishes_udp: true,
+            routes_directly: false,
             port_rules: vec![PortRule { protocol: Protocol::Udp, from: ports, to: ports }],
             egress_ips: addresses.map(|address| (address, EgressIpId(NonZeroU32::MIN))).into(),
             routed: addresses

@@ -244,6 +244,9 @@ impl Interfaces {
         let kind = device.kind();
         let candidates = self.devices.values().take_while(|_| device.bond.is_some());
         let members = Vec::from_iter(candidates.filter(|it| it.controller == Some(device.index))).into_iter();
+        let lower =
+            device.peer.filter(|_| kind.as_deref() != Some("veth")).and_then(|it| self.devices.get(&it));
+        let is_bridge = |it: &Device| matches!(it.kind().as_deref(), Some("bridge" | "openvswitch"));
         let has_vlans = |device: &Device| self.leading_into(None).any(|other| other.is_vlan_on(device));
         Ok(Underlay {
             mtu: all.clone().map(Device::mtu16).fold(device.mtu16(), u16::min),
@@ -261,6 +264,7 @@ impl Interfaces {
                 })
                 .collect(),
             others: others.map(|other| Uplink { device: other.name.clone(), ifindex: other.index }).collect(),
+            is_bridged: [Some(device), lower].into_iter().flatten().any(is_bridge),
             has_vlans: members.clone().chain([device]).any(has_vlans),
             vlan: self.vlan_on_nic(device),
             has_multi_buffer_xdp: kind.is_none() && generic::has_multi_buffer_xdp(device.index) == Some(true),

@@ -15,9 +15,19 @@ pub mod map {
     pub const DIRECT_ROUTES_SIZE: u32 = 4096;
 }
 
-/// For how many nanoseconds after a successful probe a node sends directly. TCP's third retransmission comes after 1.4 seconds, and
-/// then takes VXLAN.
+/// For how many nanoseconds after a successful probe a node sends directly.
 pub const LEASE: u64 = 1_000_000_000;
+
+/// A connection is busy once it has sent so many bytes in a short time.
+pub const BUSY: u64 = 64 << 10;
+
+/// The hop limits of a segment that routes directly.
+pub mod hop_limit {
+    /// What the endpoint sends, and the other one gets. A segment with another limit stays in VXLAN.
+    pub const USUAL: u8 = 64;
+    /// What it has on the link. No router forwards it then, and it differs from the hosts' own TCP between the same addresses.
+    pub const ON_LINK: u8 = 1;
+}
 
 shared! {
     /// A local endpoint, an endpoint of a peer, and the link between their nodes. MAC addresses are 16-bit words as the CPU reads
@@ -51,7 +61,9 @@ shared! {
         asked: u64 = 24,
         /// The pair.
         pair: Pair = 32,
-        /// Zeros, up to the end of a cache line.
-        padding: [u64; 2] = 112,
+        /// Until when the pair's data stays in VXLAN, because the direct way has lost a connection's segments.
+        barred_until: u64 = 112,
+        /// For how long that is.
+        bar: u64 = 120,
     }
 }

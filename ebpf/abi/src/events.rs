@@ -78,10 +78,8 @@ shared! {
         protocol: u8 = 72,
         /// TCP's flags, or the type of an ICMP message.
         flags: u8 = 73,
-        /// 1 if it crosses the LAN by direct routing.
-        is_direct: u8 = 74,
         /// Zero.
-        padding: [u8; 5] = 75,
+        padding: [u8; 6] = 74,
     }
 
     /// One packet in one program.

@@ -243,13 +243,18 @@ impl Header {
     /// Decrements the hop limit, as a router does, and updates IPv4's checksum. The hop limit must be greater than 1.
     #[inline(always)]
     pub fn decrement_hop_limit(&mut self) {
+        self.set_hop_limit(self.hop_limit().saturating_sub(1));
+    }
+
+    /// Sets the hop limit, and updates IPv4's checksum.
+    #[inline(always)]
+    pub fn set_hop_limit(&mut self, new: u8) {
         if self.is_v4() {
             let word = |ttl| u16::from_ne_bytes([ttl, 0]);
-            let (old, new) = (self.0[v4::TTL_AT], self.0[v4::TTL_AT].saturating_sub(1));
-            self.update_checksum(u64::from(!word(old)) + u64::from(word(new)));
+            self.update_checksum(u64::from(!word(self.0[v4::TTL_AT])) + u64::from(word(new)));
             self.0[v4::TTL_AT] = new;
         } else {
-            self.0[v6::HOP_LIMIT_AT] = self.0[v6::HOP_LIMIT_AT].saturating_sub(1);
+            self.0[v6::HOP_LIMIT_AT] = new;
         }
     }
 

@@ -1,5 +1,5 @@
 //! Decides with which peers a node may try to route its containers' TCP without VXLAN, and explains the way to each. Whether it
-//! works is not decided here: the data path proves that by probes.
+//! works is not decided here: the data path finds that out by probes, and by what the connections lose.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,8 +23,19 @@ pub struct ProbeResult {
     pub vtep: IpAddr,
     /// When they were sent, since the boot.
     pub at: Duration,
-    /// Whether they passed in both directions.
-    pub has_passed: bool,
+    /// What the direct way has done with them, and with the pair's segments.
+    pub outcome: Outcome,
+}
+
+/// What is known of the direct way between two endpoints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The probes have passed in both directions.
+    Passed,
+    /// They have not.
+    Failed,
+    /// They have passed, but a connection has lost its segments.
+    Barred,
 }
 
 /// Why two nodes do not try direct routing.
@@ -40,9 +51,10 @@ pub enum Obstacle {
     OtherLan,
 }
 
-/// Whether a node offers direct routing. It must not take packets past IPsec or a VPN.
+/// Whether a node offers direct routing. It must not take packets past IPsec or a VPN. Nor may the host's own rules see them,
+/// as they do on a bridge: NAT for a port would lead a container's segments to another machine.
 pub fn is_offered(config: &Config, underlay: &Underlay) -> bool {
-    config.direct_routing && !underlay.ipsec && !underlay.is_vpn()
+    config.direct_routing && !underlay.ipsec && !underlay.is_vpn() && !underlay.is_bridged
 }
 
 impl Obstacle {
@@ -67,9 +79,9 @@ impl Obstacle {
     pub const fn reason(self) -> &'static str {
         match self {
             Self::Encryption => "the cluster is encrypted",
-            Self::NotOffered => "IPsec or a VPN carries this node's packets",
+            Self::NotOffered => "a bridge, IPsec or a VPN carries this node's packets",
             Self::NotOfferedByPeer => {
-                "the other end lacks the setting direct_routing, or uses IPsec or a VPN"
+                "the other end lacks the setting direct_routing, or uses a bridge, IPsec or a VPN"
             }
             Self::OtherLan => "the other end is not in the same subnet",
         }
@@ -97,20 +109,21 @@ pub fn ways(intent: &Intent, view: &View, me: NodeId, results: &[ProbeResult]) -
 
 fn judge(results: &[ProbeResult]) -> (bool, &'static str) {
     let latest = results.iter().map(|result| result.at).max().unwrap_or_default();
-    let has =
-        |has_passed| results.iter().any(|it| it.at + RELEVANCE >= latest && it.has_passed == has_passed);
-    match (has(true), has(false)) {
-        (true, false) => (true, "the latest probes have passed in both directions"),
-        (true, true) => (true, "only for some containers, because the probes of others are dropped"),
-        (false, true) => {
+    let has = |outcome| results.iter().any(|it| it.at + RELEVANCE >= latest && it.outcome == outcome);
+    match (has(Outcome::Passed), has(Outcome::Barred), has(Outcome::Failed)) {
+        (true, false, false) => (true, "the latest probes have passed in both directions"),
+        (true, ..) => (true, "only for some containers, because the packets of others are dropped"),
+        (false, true, _) => (false, "a connection has lost its segments, as behind a filter of ports"),
+        (false, false, true) => {
             (false, "the probes fail, as behind a filter of addresses, a stateful firewall or a router")
         }
-        (false, false) => (false, "no probe has left yet; TCP between containers starts them"),
+        (false, false, false) => (false, "no probe has left yet; a busy TCP connection starts them"),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Outcome::{Barred, Failed, Passed};
     use super::*;
     use crate::cluster::facts::NodeFact;
     use crate::fixtures::{fact, node, node_id};
@@ -146,16 +159,17 @@ mod tests {
     #[test]
     fn a_way_is_called_direct_only_after_its_latest_probes_have_passed() {
         let (intent, view) = cluster();
-        let way = |results: &[(u64, bool)]| {
-            let result = |&(at, has_passed)| ProbeResult {
-                vtep: node(2).addr,
-                at: Duration::from_secs(at),
-                has_passed,
-            };
+        let way = |results: &[(u64, Outcome)]| {
+            let result =
+                |&(at, outcome)| ProbeResult { vtep: node(2).addr, at: Duration::from_secs(at), outcome };
             ways(&intent, &view, node_id(1), &Vec::from_iter(results.iter().map(result))).remove(0)
         };
-        assert!(!way(&[]).is_direct && !way(&[(10, true), (20, false)]).is_direct);
-        assert_eq!(way(&[(10, false), (20, true)]).why, "the latest probes have passed in both directions");
-        assert!(way(&[(19, false), (20, true)]).why.starts_with("only for some"));
+        assert!(!way(&[]).is_direct && !way(&[(10, Passed), (20, Failed)]).is_direct);
+        assert_eq!(
+            way(&[(10, Failed), (20, Passed)]).why,
+            "the latest probes have passed in both directions"
+        );
+        assert!(way(&[(19, Failed), (20, Passed)]).why.starts_with("only for some"));
+        assert!(way(&[(19, Failed), (20, Barred)]).why.starts_with("a connection has lost"));
     }
 }

@@ -1,20 +1,25 @@
-//! Between nodes with the setting `direct_routing`, containers' TCP crosses the LAN as plain IP, while probes show that it can.
+//! Between nodes with the setting `direct_routing`, containers' busy TCP crosses the LAN as plain IP, while that works.
 
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use etherparse::PacketBuilder;
+use overlay_abi::direct_routing::hop_limit::ON_LINK;
 use overlay_api::StatusReport;
 use overlay_api::model::Protocol;
 use overlay_harness::client::{Conversation, ask_often, is_closed};
 use overlay_harness::traffic::tcp_transfer_via;
 use overlay_harness::{
-    EchoServer, ExternalNetwork, Lab, LabEndpoint, Netns, Node, ProbeMesh, Topology, Tunnel, eventually,
+    EchoServer, ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, Tunnel, eventually,
 };
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 
 use super::encryption::turn;
 use crate::services::commands::inspect_service;
@@ -69,6 +74,62 @@ fn expect_vxlan(lab: &Lab, from: &LabEndpoint, to: &LabEndpoint) -> Result<()> {
     Ok(())
 }
 
+/// A stream that never pauses, from one container to another one.
+struct Flood {
+    received: Arc<AtomicUsize>,
+    sender: TcpStream,
+}
+
+impl Flood {
+    fn start(from: &LabEndpoint, to: &LabEndpoint, address: IpAddr) -> Result<Self> {
+        let listener = to.netns.run(|| Ok(TcpListener::bind((address, 0))?))?;
+        let target = listener.local_addr()?;
+        let sender = eventually("it connects", TIMEOUT, || {
+            from.netns.run(|| Ok(TcpStream::connect_timeout(&target, TIMEOUT)?))
+        })?;
+        let (mut writer, mut reader) = (sender.try_clone()?, listener.accept()?.0);
+        // About 4 MB a second leave the machine to other labs.
+        SockRef::from(&writer).set_send_buffer_size(1 << 16)?;
+        reader.set_read_timeout(Some(4 * TIMEOUT))?;
+        thread::spawn(move || {
+            while writer.write_all(&[0x5a; 1 << 15]).is_ok() {
+                thread::sleep(Duration::from_millis(8));
+            }
+        });
+        let received = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&received);
+        thread::spawn(move || {
+            let mut buffer = vec![0; 1 << 16];
+            while let Ok(bytes @ 1..) = reader.read(&mut buffer) {
+                counted.fetch_add(bytes, Ordering::Relaxed);
+            }
+        });
+        Ok(Self { received, sender })
+    }
+
+    /// Waits until more has arrived than any buffer holds.
+    fn goes_on(&self) -> Result<()> {
+        let before = self.received.load(Ordering::Relaxed);
+        eventually("the stream goes on", 2 * TIMEOUT, || {
+            ensure!(self.received.load(Ordering::Relaxed) > before + BYTES / 2);
+            Ok(())
+        })
+    }
+
+    fn expect_direct(&self, lab: &Lab) -> Result<()> {
+        eventually("the stream is plain", 4 * TIMEOUT, || {
+            ensure!(plain_bytes(lab, || self.goes_on())? > BYTES / 4);
+            Ok(())
+        })
+    }
+}
+
+impl Drop for Flood {
+    fn drop(&mut self) {
+        drop(self.sender.shutdown(Shutdown::Both));
+    }
+}
+
 fn expect_way(node: &Node, line: &str) -> Result<()> {
     eventually(line, TIMEOUT, || {
         let status = node.ctl(&["status"])?;
@@ -113,15 +174,7 @@ fn tcp_is_plain_between_nodes_with_the_setting_and_policies_hold() {
         expect_way(n1, "direct to n2: the latest probes have passed in both directions")?;
         expect_way(n1, "VXLAN to n3: the other end lacks the setting")?;
         ensure!(n3.ctl_json::<StatusReport>(&["status"])?.ways.is_none());
-        let trace = |target: &str| Ok(String::from_utf8(n1.ctl_output(&["trace", "n1", target])?.stdout)?);
-        eventually("trace follows a plain SYN", 2 * TIMEOUT, || {
-            let _connection = ask_often(&a.netns, Protocol::Tcp, echo, 1)?;
-            let text: Result<String> = trace("n2:80");
-            let steps = ["sends it to n2 by direct routing", "n2 receives it from n1", "has the reply"];
-            ensure!(text.as_ref().is_ok_and(|text| steps.iter().all(|step| text.contains(step))), "{text:?}");
-            Ok(())
-        })?;
-        ensure!(trace("n3:80")?.contains("in VXLAN, because the other end lacks the setting"));
+        ensure!(plain_bytes(lab, || ask_often(&a.netns, Protocol::Tcp, echo, 8).map(drop))? == 0);
 
         n1.ctl(&["policy", "create", "b", "--for=name=n2", "--in=name=n1 port 81", "--wait"])?;
         expect_direct(lab, a, b, b.ip4())?;
@@ -133,49 +186,119 @@ fn tcp_is_plain_between_nodes_with_the_setting_and_policies_hold() {
 #[test]
 fn a_connection_returns_to_vxlan_when_the_lan_drops_foreign_addresses_also_without_agents() {
     Lab::run(Topology::of(2).config(SETTING), |lab| {
-        let ([a, b], nodes @ [n1, _]) = (&two_containers(lab)?, lab.nodes());
-        let _server = EchoServer::start(&b.netns, "b", 80)?;
-        let open = |ip| a.netns.run(|| Conversation::open(Protocol::Tcp, SocketAddr::new(ip, 80), TIMEOUT));
-        let mut connections = [open(b.ip4())?, open(b.ip6())?];
-        let mut talk = || connections.iter_mut().try_for_each(|it| it.ask(b"who?").map(drop));
-        let mut cut = |rule: &str| {
-            eventually("both connections are plain", TIMEOUT, || {
-                ensure!(plain_bytes(lab, &mut talk)? >= 2 * (2 * 60));
-                Ok(())
-            })?;
-            on_switch(lab, rule)?;
-            talk().with_context(|| rule.to_owned())
-        };
-        cut("drop")?;
-        eventually("status has the reason", TIMEOUT, || {
-            stream(a, b, b.ip4()).and(stream(a, b, b.ip6()))?;
-            ensure!(n1.ctl(&["status"])?.contains("VXLAN to n2: the probes fail"));
-            Ok(())
-        })?;
+        let ([a, b], nodes) = (&two_containers(lab)?, lab.nodes::<2>());
         nodes.into_iter().try_for_each(Node::kill)?;
-        ["drop", "iifname n1 drop", "iifname n2 drop"].into_iter().try_for_each(cut)
+        for (address, rule) in [(b.ip4(), "drop"), (b.ip6(), "iifname n2 drop")] {
+            let flood = Flood::start(a, b, address)?;
+            flood.expect_direct(lab)?;
+            on_switch(lab, rule)?;
+            (0..6).try_for_each(|_| flood.goes_on()).context(rule)?;
+        }
+        Ok(())
+    });
+}
+
+/// The probes pass such a firewall.
+#[test]
+fn a_lan_that_admits_only_the_data_port_breaks_no_connection() {
+    Lab::run(Topology::of(2).config(SETTING), |lab| {
+        let ([a, b], [n1, _]) = (&two_containers(lab)?, lab.nodes());
+        let _server = EchoServer::start(&b.netns, "b", 80)?;
+        let flood = Flood::start(a, b, b.ip4())?;
+        flood.expect_direct(lab)?;
+        on_switch(lab, "tcp dport != 4789 drop")?;
+        flood.goes_on()?;
+        ask_often(&a.netns, Protocol::Tcp, SocketAddr::new(b.ip4(), 80), 39)?;
+        (0..4).try_for_each(|_| stream(a, b, b.ip4()).and(stream(a, b, b.ip6())))?;
+        expect_way(n1, "VXLAN to n2: a connection has lost its segments")
     });
 }
 
 #[test]
-fn a_node_that_loses_the_setting_takes_the_last_plain_segments_and_forwards_none() {
+fn the_hosts_keep_their_own_tcp_between_the_addresses_of_two_containers() {
+    Lab::run(Topology::of(2).config(SETTING), |lab| {
+        let ([a, b], [n1, n2]) = (&two_containers(lab)?, lab.nodes());
+        let flood = Flood::start(a, b, b.ip4())?;
+        for (node, container) in [(n1, a), (n2, b)] {
+            node.netns().ip(&format!("address add {}/24 dev eth0", container.ip4()))?;
+        }
+        flood.expect_direct(lab)?;
+        tcp_transfer_via(
+            n1.netns(),
+            SocketAddr::new(b.ip4(), STREAM_PORT),
+            (n2.netns(), STREAM_PORT),
+            BYTES,
+        )?;
+        flood.expect_direct(lab)
+    });
+}
+
+/// With `br_netfilter`, a rule that forwards a port would also take the containers' segments.
+#[test]
+fn a_node_on_a_bridge_stays_in_vxlan() {
+    Lab::run(Topology::of(2).config(SETTING), |lab| {
+        let nodes @ [n1, n2] = lab.nodes();
+        n2.netns().ip_batch(&format!(
+            "link add vmbr0 up type bridge\nlink set eth0 master vmbr0\naddress flush dev eth0\naddress add {}/24 dev vmbr0",
+            n2.addr()
+        ))?;
+        lab.form_cluster()?;
+        create_network(n1, "blue", &[], &nodes)?;
+        let [a, b] = &attach_each(lab, "blue", nodes)?;
+        expect_way(n2, "VXLAN to n1: a bridge")?;
+        expect_way(n1, "VXLAN to n2: the other end lacks the setting direct_routing, or uses a bridge")?;
+        expect_vxlan(lab, a, b).and(expect_vxlan(lab, b, a))
+    });
+}
+
+#[test]
+fn a_host_that_routes_and_loses_its_programs_sends_no_segment_to_its_router() {
     Lab::run(Topology::of(2).config(SETTING), |lab| {
         let (_external, [_, n2]) = (ExternalNetwork::of(lab)?, lab.nodes());
         n2.netns().sysctl("net.ipv4.ip_forward", "1")?;
         let [a, b] = &two_containers(lab)?;
+        let (v4, chain) = (SUBNETS[0], |hook| format!("chain {hook} {{ type filter hook {hook} priority 0;"));
+        let (arrives, leaves) = (chain("prerouting"), chain("postrouting"));
+        nft(
+            n2.netns(),
+            &format!("table ip arrived {{ {arrives} ip daddr {v4} ip length > 99 counter; }}; }}"),
+        )?;
+        nft(n2.netns(), &format!("table ip left {{ {leaves} ip daddr {v4} ip length > 99 counter; }}; }}"))?;
+        let flood = Flood::start(a, b, b.ip4())?;
+        flood.expect_direct(lab)?;
+        n2.kill()?;
+        if fs::remove_file(n2.bpf_dir().join("links/tc_underlay:eth0")).is_err() {
+            // Older kernels have filters in place of links.
+            n2.netns().output(Command::new("tc").args(["filter", "del", "dev", "eth0", "ingress"]))?;
+        }
+        eventually("segments reach the host", TIMEOUT, || {
+            ensure!(!nft(n2.netns(), "list table ip arrived")?.contains("packets 0 "));
+            Ok(())
+        })?;
+        let left = nft(n2.netns(), "list table ip left")?;
+        ensure!(left.contains("packets 0 "), "{left}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_loses_the_setting_takes_the_last_plain_segments() {
+    Lab::run(Topology::of(2).config(SETTING), |lab| {
+        let ([a, b], [_, n2]) = (&two_containers(lab)?, lab.nodes());
         let stray = format!("type filter hook prerouting priority raw; ip daddr {} counter;", SUBNETS[0]);
         nft(n2.netns(), &format!("table ip stray {{ chain in {{ {stray} }}; }}"))?;
-        let traffic = ProbeMesh::start(&[a, b])?;
+        let flood = Flood::start(a, b, b.ip4())?;
+        flood.expect_direct(lab)?;
         n2.stop()?;
         fs::write(n2.config(), fs::read_to_string(n2.config())?.replace(SETTING, ""))?;
         n2.start().and(n2.wait_ready(TIMEOUT))?;
-        eventually("all is in VXLAN", TIMEOUT, || {
-            ensure!(plain_bytes(lab, || traffic.wait_for_traffic())? == 0);
+        eventually("all is in VXLAN", 2 * TIMEOUT, || {
+            ensure!(plain_bytes(lab, || flood.goes_on())? == 0);
             Ok(())
         })?;
         let stray = nft(n2.netns(), "list table ip stray")?;
         ensure!(stray.contains("packets 0 "), "{stray}");
-        traffic.stop().map(drop)
+        Ok(())
     });
 }
 
@@ -224,11 +347,10 @@ fn the_same_addresses_in_another_network_stay_apart_and_encryption_ends_plain_tc
             ensure!([blue.ask(b"who?")?, red.ask(b"who?")?] == ["blue", "red"]);
             Ok(())
         };
-        eventually("one of both is plain", TIMEOUT, || {
-            let plain = plain_bytes(lab, || (0..100).try_for_each(|_| talk()));
-            ensure!(!matches!(plain, Ok(0)));
-            Ok(plain)
-        })??;
+        let floods = [Flood::start(a, b, b.ip4())?, Flood::start(&c, &d, b.ip4())?];
+        floods[0].expect_direct(lab)?;
+        floods.iter().try_for_each(|flood| flood.goes_on().and(talk()))?;
+        drop(floods);
         turn(&nodes, true)?;
         expect_vxlan(lab, a, b).and(talk())?;
         expect_way(n1, "the cluster is encrypted")
@@ -239,7 +361,7 @@ fn the_same_addresses_in_another_network_stay_apart_and_encryption_ends_plain_tc
 fn forge(from: &Netns, [a, b]: [&LabEndpoint; 2], via: IpAddr, port: u16) -> Result<()> {
     let (IpAddr::V4(source), IpAddr::V4(destination)) = (a.ip4(), b.ip4()) else { unreachable!() };
     let mut packet = Vec::new();
-    PacketBuilder::ipv4(source.octets(), destination.octets(), 64)
+    PacketBuilder::ipv4(source.octets(), destination.octets(), ON_LINK)
         .tcp(port, 80, 1, 1000)
         .syn()
         .write(&mut packet, &[])?;
@@ -300,7 +422,7 @@ fn streams_are_plain_on_network_cards() {
             anyhow::Ok(capture.stop()?.len())
         };
         eventually("the streams are plain", 3 * TIMEOUT, || {
-            ensure!(sent("tcp src port 81")? > 20);
+            ensure!(sent("tcp port 81")? > 20);
             Ok(())
         })?;
         expect_way(n1, "direct to n2: the latest probes have passed in both directions")

@@ -63,7 +63,7 @@ extern "C" fn tc_packet_arrives(skb: *mut __sk_buff, from: u32) -> u32 {
     } else if route::this_tunnel(&ctx).is_some() {
         translate::restore_summary(&raw mut event.arrived, 0);
     } else if event.origin == origin::DEVICE {
-        direct_routing::restore_routed_summary(&raw mut event.arrived, 0);
+        direct_routing::restore_routed_summary(&raw mut event.arrived);
     }
     0
 }
@@ -129,7 +129,6 @@ fn close(frame: &impl Frame, is_sent: bool) {
     if is_sent {
         summary::read(frame, maps::node(), buffer, &mut event.left);
         translate::restore_summary(&raw mut event.left, 1);
-        direct_routing::restore_routed_summary(&raw mut event.left, 1);
     }
     if event.kinds & kind::FLOW != 0 {
         if !events::remember_flow(&raw const event.arrived) {

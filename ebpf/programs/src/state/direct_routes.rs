@@ -11,7 +11,7 @@ use overlay_abi::direct_routing::map::DIRECT_ROUTES_SIZE;
 use overlay_abi::direct_routing::{LEASE, Pair, Route};
 use overlay_packet::transport::quick_hash;
 
-use crate::clock::since;
+use crate::clock::{SECOND, since};
 use crate::shared::{self, Shared, field};
 
 /// The time between two exchanges of probes. The lease outlasts three that are lost.
@@ -20,6 +20,10 @@ const INTERVAL: u64 = LEASE / 4;
 const ACCEPTANCE: u64 = 2 * LEASE;
 /// For how long after a probe the pair keeps its slot.
 const HOLD: u64 = 3 * LEASE;
+
+/// For how long a pair stays in VXLAN after its first loss on the direct way, and at most.
+const FIRST_BAR: u64 = 4 * SECOND;
+const LONGEST_BAR: u64 = 1024 * SECOND;
 
 #[map]
 static DIRECT_ROUTES: Array<Route> = Array::pinned(DIRECT_ROUTES_SIZE, BPF_F_MMAPABLE);
@@ -46,6 +50,7 @@ pub fn hold(pair: &Pair, now: u64) -> Option<&'static Shared<Route>> {
     } else if since(held, now) >= HOLD && field!(route.held).compare_exchange(held, now) == held {
         // The other times are older than `held` was, so nothing uses the pair while it is written.
         field!(route.pair).copy_from(pair);
+        field!(route.barred_until).set(0);
     } else {
         return None;
     }
@@ -72,6 +77,22 @@ impl Shared<Route> {
     #[inline(always)]
     pub fn is_proven(&self, now: u64) -> bool {
         since(field!(self.proven).get(), now) < LEASE
+    }
+
+    #[inline(always)]
+    pub fn is_barred(&self, now: u64) -> bool {
+        now < field!(self.barred_until).get()
+    }
+
+    /// Keeps the pair in VXLAN for a while. That takes four times as long if the direct way has failed soon after the last time.
+    #[inline(always)]
+    pub fn bar(&self, now: u64) {
+        if !self.is_barred(now) {
+            let (until, last) = (field!(self.barred_until).get(), 4 * field!(self.bar).get());
+            let bar = if until != 0 && now - until < last { last.min(LONGEST_BAR) } else { FIRST_BAR };
+            field!(self.bar).set(bar);
+            field!(self.barred_until).set(now + bar);
+        }
     }
 
     #[inline(always)]

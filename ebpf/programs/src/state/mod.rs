@@ -16,6 +16,7 @@
 //! | `sockets` | the namespaces of endpoints, in which it finds their sockets |
 //! | `next_hop` | the MAC addresses of next hops |
 //! | `direct_routes` | the pairs of endpoints whose TCP needs no VXLAN |
+//! | `streams` | which TCP connections are busy, and which lose their segments on the direct way |
 //! | `route` | the devices that the host's routes choose |
 //! | `groups` | the members of multicast groups, and shared addresses |
 //! | `pace` | how much work each sender has caused |
@@ -47,4 +48,5 @@ pub mod pace;
 pub mod port_shortage;
 pub mod route;
 pub mod sockets;
+pub mod streams;
 pub mod xdp_sent;

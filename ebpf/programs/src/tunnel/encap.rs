@@ -88,7 +88,7 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
     let without_vxlan = if node.sends_into_tunnel() {
         translate::send(ctx, packet, vni, peer)?
     } else if node.routes_directly() {
-        direct_routing::send(ctx, node, packet, vni, peer)?
+        direct_routing::send(ctx, packet, vni, peer)?
     } else {
         Verdict::Pass
     };

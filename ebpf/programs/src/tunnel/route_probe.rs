@@ -1,6 +1,6 @@
 //! Proves that a pair of endpoints can [route directly](super::direct_routing), by an exchange of [probes](overlay_packet::route_probe).
 //!
-//! The pair's own segments ask for the probes, and the programs make and answer them. So an idle pair costs nothing, and no agent is
+//! The pair's busy connections ask for the probes, and the programs make and answer them. So a quiet pair costs nothing, and no agent is
 //! needed. A program cannot create a packet. It sends a copy of the segment to `tc_guard`, which rewrites that.
 //!
 //! The functions without a mangled name are [global](crate::packet::global), so the kernel verifies each only once.
@@ -167,7 +167,7 @@ fn complete(ctx: &TcContext, pair: &mut Pair) -> Option<()> {
     maps::vtep(pair.vtep.copy_by_words()).filter(|vtep| vtep.may_route_directly != 0)?;
     let node = maps::node()?;
     (pair.device, pair.node_macs) = route::link_to_peer(ctx, node, &pair.vtep)?;
-    node.is_uplink(pair.device).then_some(())
+    (pair.device == node.underlay_ifindex).then_some(())
 }
 
 /// Both MAC addresses of a header.

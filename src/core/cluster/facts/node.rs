@@ -95,7 +95,8 @@ struct EncodedNode {
     /// Each with its backend, its port, and whether it is an ejection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     troubles: Vec<([u8; 16], u16, bool)>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// The name stands for the format on the link, so nodes with another one do not offer it to each other.
+    #[serde(default, rename = "direct_streams", skip_serializing_if = "std::ops::Not::not")]
     direct_routing: bool,
 }
 

@@ -32,6 +32,8 @@ pub struct HostAccess {
     pub port_rules: Vec<PortRule>,
     /// Whether a UDP port is published, from which its backends may send.
     pub publishes_udp: bool,
+    /// Whether peers may send containers' segments to this host as plain IP.
+    pub routes_directly: bool,
     /// The source addresses that egress clients get, each with the number of its egress IP.
     pub egress_ips: BTreeMap<IpAddr, EgressIpId>,
     /// The host's interfaces in exposed networks, each with the machines that may use it too.
@@ -95,6 +97,7 @@ impl HostAccess {
         Some(Self {
             port_rules: [Protocol::Tcp, Protocol::Udp].into_iter().flat_map(rules).collect(),
             publishes_udp: published(services, Protocol::Udp, 1).next().is_some(),
+            routes_directly: tables.node.is_some_and(|node| node.direct_routing),
             device: device.to_owned(),
             mtu,
             tcp_ports,

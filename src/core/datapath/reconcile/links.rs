@@ -255,6 +255,8 @@ pub struct Underlay {
     pub driver: Option<String>,
     /// The settings and members of a bond; `None` for other devices.
     pub bond: Option<Bond>,
+    /// Whether the device is a bridge, or lies on one.
+    pub is_bridged: bool,
     /// Whether the host has VLANs on the device, or on a member of it.
     pub has_vlans: bool,
     /// The tag and the NIC, if the device is a VLAN directly on a NIC.

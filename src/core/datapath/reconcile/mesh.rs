@@ -248,6 +248,7 @@ mod tests {
             kind: kind.map(str::to_owned),
             driver: Some(driver.to_owned()),
             bond: None,
+            is_bridged: false,
             has_vlans: false,
             vlan: None,
             has_multi_buffer_xdp: false,

@@ -81,6 +81,7 @@ mod tests {
             tcp_ports: PortRange::new(1024, 2023).unwrap(),
             udp_ports: PortRange::UNPRIVILEGED,
             publishes_udp: false,
+            routes_directly: false,
             port_rules: Vec::new(),
             egress_ips: BTreeMap::new(),
             routed: Default::default(),

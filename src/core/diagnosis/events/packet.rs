@@ -89,9 +89,6 @@ pub struct Headers {
     pub vni: Option<u32>,
     /// The VTEP at the other end of its tunnel, if it is in one.
     pub peer: Option<IpAddr>,
-    /// Whether it goes to that peer, or comes from it, without VXLAN.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_direct: bool,
 }
 
 impl PacketEvent {

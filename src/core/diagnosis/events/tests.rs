@@ -50,7 +50,6 @@ pub(crate) fn syn(
         destination_mac: [2, 0, 0, 0, 0, receiver],
         vni: Some(world.network("mynet").vni.get()),
         peer: None,
-        is_direct: false,
     }
 }
 

@@ -11,8 +11,7 @@ use super::evidence::{ProbeSource, Sent, Sightings};
 use super::plan::{Goal, Plan};
 use crate::addresses::EgressIpId;
 use crate::containers::attach::ResolvedEndpoint;
-use crate::datapath::direct_routing::Obstacle;
-use crate::diagnosis::events::{Fate, Headers, Origin, PacketEvent, Roster, protocol, tcp};
+use crate::diagnosis::events::{Fate, Headers, Origin, PacketEvent, Roster, tcp};
 
 /// How many backends are examined if none gets the packet.
 const MAX_EXAMINED: usize = 8;
@@ -244,7 +243,7 @@ impl<'a, 'e> Walk<'a, 'e> {
             left.peer.and_then(|vtep| roster.node_at(vtep)).or(receiver.map(|receiver| receiver.owner));
         match (peer.filter(|peer| *peer != node), receiver) {
             (Some(peer), _) => {
-                let how = way_to_peer(roster, (node, peer), left);
+                let how = if roster.intent.encryption().sends() { "through the tunnel" } else { "in VXLAN" };
                 add(
                     TraceStage::Node,
                     format!("{hostname} sends {it} to {} {how}", roster.intent.hostname(peer)),
@@ -294,27 +293,4 @@ fn service(plan: &Plan<'_>, event: &PacketEvent) -> Option<String> {
         }
         _ => None,
     }
-}
-
-/// How a packet has left for a peer. On a node that offers direct routing, it also says why it has not gone that way.
-fn way_to_peer(roster: &Roster<'_>, (node, peer): (NodeId, NodeId), left: &Headers) -> String {
-    if roster.intent.encryption().sends() {
-        return "through the tunnel".to_owned();
-    }
-    if left.is_direct {
-        return "by direct routing".to_owned();
-    }
-    let has_endpoint = |mac| roster.endpoint_with(left.vni, mac).is_some();
-    let why = match Obstacle::between(roster.intent, roster.view, node, peer) {
-        Some(Obstacle::NotOffered) => return "in VXLAN".to_owned(),
-        Some(obstacle) => obstacle.reason(),
-        None if left.protocol == protocol::TCP
-            && has_endpoint(left.source_mac)
-            && has_endpoint(left.destination_mac) =>
-        {
-            "no probe between both containers has passed in the last second"
-        }
-        None => "only TCP between containers is routed directly",
-    };
-    format!("in VXLAN, because {why}")
 }

@@ -17,7 +17,6 @@ use crate::bans::BANNED;
 use crate::cluster::model::Service;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::containers::docker_ports::PortGuard;
-use crate::datapath::direct_routing::Obstacle;
 use crate::diagnosis::denial::DENIED;
 use crate::services::status::Pool;
 
@@ -491,19 +490,11 @@ impl Report<'_> {
     fn lost(&self, what: &str, from: NodeId, to: NodeId) -> Fault {
         let intent = &self.roster.intent;
         let port = intent.nodes.get(&to).map(|node| intent.traffic_port(node)).unwrap_or_default();
-        let if_direct = match Obstacle::between(intent, self.roster.view, from, to) {
-            None => {
-                "if it went by direct routing, the LAN filters its TCP port, so remove the setting direct_routing; otherwise "
-            }
-            Some(_) => "",
-        };
         let from = self.hostname(from);
         let to = self.hostname(to);
         Fault::new(
             format!("{what} leaves {from}, but does not arrive at {to}"),
-            format!(
-                "{if_direct}open UDP port {port} from {from} to {to}; `overlayctl doctor` examines the path"
-            ),
+            format!("open UDP port {port} from {from} to {to}; `overlayctl doctor` examines the path"),
         )
     }
 }

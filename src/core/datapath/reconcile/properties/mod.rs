@@ -272,6 +272,7 @@ fn two_networks() -> (World, Underlay) {
         kind: None,
         driver: None,
         bond: None,
+        is_bridged: false,
         has_vlans: false,
         vlan: None,
         has_multi_buffer_xdp: false,

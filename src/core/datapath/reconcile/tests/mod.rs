@@ -29,6 +29,7 @@ fn underlay(mtu: u16) -> Underlay {
         kind,
         driver,
         bond: None,
+        is_bridged: false,
         has_vlans: false,
         vlan: None,
         has_multi_buffer_xdp: false,
