@@ -70,6 +70,7 @@ impl Shape {
                 .chain([Host::N1])
                 .try_for_each(|host| site.install(host, Some(&folder)))?;
         }
+        site.routes_directly = self.routes_directly;
         for host in Host::ALL {
             let node = site.node(host);
             if self.routes_directly {

@@ -195,7 +195,8 @@ pub(super) fn judge_arrivals(model: &Model, arrivals: &[(Probe, Arrival)]) -> Re
     report(Broken::Source, arrivals.iter().filter_map(fault))
 }
 
-/// Opens some sessions of each kind that must work, and waits for their first answers. Half of the UDP servers also send unasked.
+/// Opens some sessions of each kind that must work, and waits for their first answers. Half of the UDP servers also send unasked,
+/// and half of the connections that may route directly are busy.
 fn open_sessions(cluster: &Cluster<'_>, dice: &mut Dice) -> Result<Vec<(Session, Server)>> {
     let Cluster { site, model } = cluster;
     let mut working: Vec<_> = model.probes().into_iter().filter(|probe| model.must_answer(*probe)).collect();
@@ -211,7 +212,12 @@ fn open_sessions(cluster: &Cluster<'_>, dice: &mut Dice) -> Result<Vec<(Session,
     let kinds = working.chunk_by(|one, next| kind(one) == kind(next));
     let chosen: Vec<_> = kinds.flat_map(|probes| dice.sample(probes.to_vec(), SESSIONS)).collect();
     let start = |route: &Route| {
-        Session::start(&site.traffic, route, route.probe.protocol == Protocol::Udp && dice.one_in(2))
+        let may_be_direct = site.routes_directly && kind(&route.probe) <= 1;
+        Session::start(
+            &site.traffic,
+            route,
+            (route.probe.protocol == Protocol::Udp || may_be_direct) && dice.one_in(2),
+        )
     };
     let sessions: Vec<_> = site.routes(model, chosen).iter().map(start).collect::<Result<_>>()?;
     let with_server = |session: Session| {

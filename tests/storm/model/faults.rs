@@ -19,6 +19,8 @@ pub(crate) struct Faults {
     /// The switch drops all packets from the first host of a pair to the second.
     pub(crate) blocked: BTreeSet<(Host, Host)>,
     pub(crate) lossy: BTreeSet<Host>,
+    /// Whether the switch drops containers' plain TCP, except for the data port. That excuses nothing.
+    pub(crate) filters_ports: bool,
 }
 
 /// Why a host's agent does not work.

@@ -38,6 +38,8 @@ pub(crate) struct Site<'a> {
     pub(crate) lab: &'a Lab,
     pub(crate) external: ExternalNetwork,
     pub(crate) traffic: Arc<Traffic>,
+    /// Whether the nodes have the setting `direct_routing`.
+    pub(crate) routes_directly: bool,
     tunnels: Vec<Tunnel>,
     /// The namespaces of the containers whose host has power.
     containers: BTreeMap<ContainerId, (Netns, Servers)>,
@@ -88,8 +90,17 @@ impl<'a> Site<'a> {
         let partner = traffic.serve(external.client(), Server::Partner, &Visitor::Partner.addresses().0)?;
         let tunnels = with_high_priority(|| Tunnel::on_all(lab))?;
         let (containers, older_clients) = Default::default();
-        let site =
-            Self { lab, external, traffic, tunnels, containers, bridged, older_clients, _partner: partner };
+        let site = Self {
+            lab,
+            external,
+            traffic,
+            routes_directly: false,
+            tunnels,
+            containers,
+            bridged,
+            older_clients,
+            _partner: partner,
+        };
         site.add_bridge()?;
         site.public_node().netns().ip(&format!("address add {PUBLIC_ADDRESS} dev eth0"))?;
         site.external.router().ip(&format!("route add {PUBLIC_ADDRESS} dev eth0"))?;
@@ -212,6 +223,10 @@ impl<'a> Site<'a> {
         }
         for host in &faults.lossy {
             writeln!(rules, "oifname {host} numgen random mod 100 < {LOSS_PERCENT} drop")?;
+        }
+        if faults.filters_ports {
+            // Only the segments of direct routing have this hop limit. Its probes pass.
+            writeln!(rules, "meta l4proto tcp ip ttl 1 drop\nmeta l4proto tcp ip6 hoplimit 1 drop")?;
         }
         let file = self.lab.folder().join("switch.nft");
         let chain = format!("chain forward {{\ntype filter hook forward priority 0;\n{rules}}}");

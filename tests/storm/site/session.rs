@@ -11,7 +11,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::AbortHandle;
 use tokio::time::{interval, sleep};
 
-use super::traffic::{Arrival, ClientSocket, MESSAGE_INTERVAL, Record, Records, Route, Traffic, receive};
+use super::traffic::{
+    Arrival, BULK, ClientSocket, MESSAGE_INTERVAL, Record, Records, Route, Traffic, receive,
+};
 use crate::model::Probe;
 
 /// An open session. It ends when it is dropped.
@@ -32,14 +34,19 @@ struct Progress {
 }
 
 impl Session {
-    /// Starts a session, and does not wait for its first answer. The UDP server of one that `is_two_way` also sends unasked.
-    pub(crate) fn start(traffic: &Traffic, route: &Route, is_two_way: bool) -> Result<Self> {
+    /// Starts a session, and does not wait for its first answer. If it `is_lively`, a UDP server also sends unasked, and a TCP client
+    /// sends in bulk.
+    pub(crate) fn start(traffic: &Traffic, route: &Route, is_lively: bool) -> Result<Self> {
         let socket = traffic.open_sockets(std::slice::from_ref(route))?.pop().context("no socket")?;
-        let number = traffic.register(Record { is_two_way, ..Record::default() });
+        let is_busy = is_lively && matches!(socket, ClientSocket::Tcp(_));
+        let number =
+            traffic.register(Record { is_two_way: is_lively && !is_busy, is_busy, ..Record::default() });
+        let message = [&number.to_be_bytes()[..], if is_busy { &BULK[..] } else { &[] }].concat();
         let (progress, destination) = (Arc::<Mutex<Progress>>::default(), route.destination);
         let shared = progress.clone();
         let task = traffic.runtime.spawn(async move {
-            let ended = converse(socket, destination, number, || shared.lock().note_answer()).await;
+            let ended =
+                converse(socket, destination, (number, &message), || shared.lock().note_answer()).await;
             shared.lock().error = ended.err().map(|error| (error.kind(), Instant::now()));
         });
         Ok(Self {
@@ -94,14 +101,14 @@ impl Progress {
 async fn converse(
     socket: ClientSocket,
     destination: SocketAddr,
-    number: u64,
+    (number, message): (u64, &[u8]),
     answered: impl Fn(),
 ) -> io::Result<()> {
     match socket {
         ClientSocket::Tcp(socket) => {
             let mut stream = socket.connect(destination).await?;
             loop {
-                stream.write_u64(number).await?;
+                stream.write_all(message).await?;
                 stream.read_u64().await?;
                 answered();
                 sleep(MESSAGE_INTERVAL).await;

@@ -27,6 +27,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 /// The ports that Linux gives to clients.
 const CLIENT_PORTS: Range<u16> = 32_768..61_000;
 
+/// With so much in each message, a connection is busy enough for direct routing.
+pub(super) static BULK: [u8; 96 << 10] = [0; _];
 /// The time between two messages of a session, in each direction.
 pub(super) const MESSAGE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -65,6 +67,8 @@ pub(super) struct Record {
     pub(super) arrival: Option<Arrival>,
     /// Whether its UDP server also sends unasked, as in a call or a game.
     pub(super) is_two_way: bool,
+    /// Whether its TCP client sends [`BULK`] behind each message.
+    pub(super) is_busy: bool,
     /// When a second server has first received a message.
     pub(super) moved_at: Option<Instant>,
 }
@@ -236,6 +240,9 @@ async fn echo(mut stream: TcpStream, source: SocketAddr, server: Server, records
     let mut number = timeout(10 * PROBE_TIMEOUT, stream.read_u64()).await??;
     loop {
         note(&records, number, server, source);
+        if records.lock().get(&number).is_some_and(|record| record.is_busy) {
+            stream.read_exact(&mut vec![0; BULK.len()]).await?;
+        }
         stream.write_u64(number).await?;
         number = loop {
             match timeout(10 * PROBE_TIMEOUT, stream.readable()).await {

@@ -90,6 +90,7 @@ impl Cluster<'_> {
     pub(crate) fn heal(&mut self) -> Result<()> {
         self.model.faults.blocked.clear();
         self.model.faults.lossy.clear();
+        self.model.faults.filters_ports = false;
         self.site.set_switch(&self.model.faults)?;
         for host in std::mem::take(&mut self.model.faults.unplugged) {
             self.site.lab.reconnect(self.site.node(host))?;

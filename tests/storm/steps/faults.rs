@@ -47,6 +47,8 @@ pub(crate) enum Fault {
     Unblock(Host, Host),
     /// The host begins or ceases to lose packets.
     Loss(Host, bool),
+    /// The switch begins or ceases to filter the ports of containers' plain TCP.
+    FilterPorts(bool),
     /// An ephemeral worker is unplugged until the managers have removed it.
     Expire(Host),
     /// So many seconds pass.
@@ -56,7 +58,7 @@ pub(crate) enum Fault {
 impl Action for Fault {
     fn draw(dice: &mut Dice, model: &Model) -> Option<Self> {
         let (host, faults) = (dice.pick(Host::ALL), &model.faults);
-        Some(match dice.below(23) {
+        Some(match dice.below(24) {
             0 => Self::Stop(host),
             1 => Self::Kill(host),
             2 => Self::Freeze(host),
@@ -78,6 +80,7 @@ impl Action for Fault {
                 Self::Expire(dice.choose(model.members().filter(|host| model.config().is_ephemeral(*host)))?)
             }
             18..21 => Self::Blink { host: dice.choose(model.present())?.host, is_unplugged: dice.one_in(2) },
+            21 => Self::FilterPorts(!faults.filters_ports),
             _ => Self::Wait(dice.pick([1, 2, 4, 7])),
         })
     }
@@ -102,6 +105,7 @@ impl Action for Fault {
             Self::Expire(host) => {
                 is_plugged(host) && model.config().is_ephemeral(*host) && !model.working_managers().is_empty()
             }
+            Self::FilterPorts(begins) => faults.filters_ports != *begins,
             Self::Wait(_) => true,
         }
     }
@@ -172,6 +176,10 @@ impl Action for Fault {
             }
             Self::Loss(host, false) => {
                 model.faults.lossy.remove(&host);
+                site.set_switch(&model.faults)
+            }
+            Self::FilterPorts(begins) => {
+                model.faults.filters_ports = begins;
                 site.set_switch(&model.faults)
             }
             Self::Expire(host) => Self::Unplug(host).run(cluster).map(|()| wait_for_expiry(cluster, host)),
