@@ -74,6 +74,12 @@ pub(crate) const PACKETS: Measurement = Measurement {
     ..ROUND_TRIP
 };
 
+pub(crate) const BURST: Measurement = Measurement {
+    figure: Figure::new("a burst of UDP with GSO", "us").after_warm_up(),
+    run: |ends, _| measure::burst(ends),
+    ..ROUND_TRIP
+};
+
 pub(crate) const STREAM: Measurement = Measurement {
     figure: Figure::new("one stream", "Gbit/s"),
     rounds: |effort| effort.streams,

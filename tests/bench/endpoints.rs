@@ -7,18 +7,19 @@ use overlay_harness::Topology;
 use crate::beside::Labs;
 use crate::compare::Goal::ToFirstPath;
 use crate::compare::{
-    self, CONNECTIONS, Measurement, PACKETS, ROUND_TRIP, STREAM, UDP_ROUND_TRIP, measure_all,
+    self, BURST, CONNECTIONS, Measurement, PACKETS, ROUND_TRIP, STREAM, UDP_ROUND_TRIP, measure_all,
 };
 use crate::paths::{self, OVERLAY};
 use crate::report::progress;
 use crate::{Effort, floor_programs};
 
 /// With the offloads of a veth pair, frames of 64 KB cross the underlay, also those of a tunnel.
-const WITH_ALL_OFFLOADS: [Measurement; 5] = [
+const WITH_ALL_OFFLOADS: [Measurement; 6] = [
     ROUND_TRIP.with_goals(&[(OVERLAY, ToFirstPath(1.19))]),
     UDP_ROUND_TRIP.with_goals(&[(OVERLAY, ToFirstPath(1.15))]),
-    CONNECTIONS,
+    CONNECTIONS.with_goals(&[(OVERLAY, ToFirstPath(1.0 / 1.27))]),
     PACKETS.with_goals(&[(OVERLAY, ToFirstPath(0.80))]),
+    BURST.with_goals(&[(OVERLAY, ToFirstPath(1.40))]),
     STREAM.named("one stream, 64 KB frames").with_goals(&[(OVERLAY, ToFirstPath(0.75))]),
 ];
 const WITHOUT_TUNNEL_OFFLOADS: Measurement = STREAM.named("one stream, a card that segments no tunnels");

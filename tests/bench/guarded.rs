@@ -8,17 +8,18 @@ use overlay_harness::{Lab, Topology};
 use crate::Effort;
 use crate::beside::Labs;
 use crate::compare::Goal::{ToBeside, ToFirstPath};
-use crate::compare::{self, CONNECTIONS, Figure, Measurement, PACKETS, ROUND_TRIP};
+use crate::compare::{self, BURST, CONNECTIONS, Figure, Measurement, PACKETS, ROUND_TRIP};
 use crate::measure::BusyConnections;
 use crate::paths::{self, GUARDED, GuardedNetwork, NetworkPath};
 use crate::report::progress;
 
 const TWO_NETWORKS: &str = "the same with routing rules";
 
-const MEASUREMENTS: [Measurement; 3] = [
+const MEASUREMENTS: [Measurement; 4] = [
     ROUND_TRIP.with_goals(&[(GUARDED, ToFirstPath(1.23))]),
     PACKETS.with_goals(&[(GUARDED, ToFirstPath(0.68))]),
     CONNECTIONS.with_goals(&[(GUARDED, ToBeside(1.0)), (TWO_NETWORKS, ToBeside(1.0))]),
+    BURST.with_goals(&[(GUARDED, ToFirstPath(1.48))]),
 ];
 
 /// Every version has routing rules on the second path, so that path compares the programs alone.

@@ -202,6 +202,25 @@ pub(crate) fn small_packets(ends: &ClientServer) -> Result<f64> {
     })
 }
 
+/// Returns the microseconds for 40 datagrams that are sent and received as one, as QUIC does it.
+pub(crate) fn burst(ends: &ClientServer) -> Result<f64> {
+    const DATAGRAM: usize = 1200;
+    let [sender, receiver] = ends.udp()?;
+    setsockopt(sender, sockopt::UdpGsoSegment, &(DATAGRAM as i32))?;
+    setsockopt(receiver, sockopt::UdpGroSegment, &true)?;
+    let (sent, mut buffer) = (vec![0x5a; 40 * DATAGRAM], vec![0; 1 << 16]);
+    ends.client.run(|| {
+        pin_to_first_core()?;
+        median_time(BURSTS, || {
+            let mut missing = sender.send(&sent)?;
+            while missing > 0 {
+                missing -= receiver.recv(&mut buffer).context("a datagram is lost")?;
+            }
+            Ok(())
+        })
+    })
+}
+
 /// 10,000 UDP connections that take turns. Each socket of the client talks to each of the server, so that they need few
 /// file descriptors.
 pub(crate) struct BusyConnections {
