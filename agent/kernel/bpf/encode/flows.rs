@@ -16,7 +16,7 @@ use super::{Encode, decode_slot};
 /// Decodes a flow. `now` is the time since the host's boot, which the BPF programs use too.
 pub(in crate::bpf) fn decode_flow(key: &FlowKey, flow: &Flow, now: Duration) -> Result<FlowEntry> {
     Ok(FlowEntry {
-        idle: now.saturating_sub(Duration::from_nanos(flow.seen)),
+        idle: idle(flow, now),
         scope: decode_scope(key.scope)?,
         protocol: decode_protocol(key.protocol)?,
         vni: optional(key.vni, |vni| Vni::decode(&vni))?,
@@ -38,12 +38,15 @@ pub(in crate::bpf) fn decode_flow(key: &FlowKey, flow: &Flow, now: Duration) -> 
 /// The state of a flow in any scope, and the time since its last packet.
 pub(in crate::bpf) fn liveness(key: &FlowKey, flow: &Flow, now: Duration) -> Result<(FlowState, Duration)> {
     if key.scope == scope::GUARDED {
-        return Ok((
-            decode_state(key.protocol, flow.state)?,
-            now.saturating_sub(Duration::from_nanos(flow.seen)),
-        ));
+        return Ok((decode_state(key.protocol, flow.state)?, idle(flow, now)));
     }
     decode_flow(key, flow, now).map(|flow| (flow.state, flow.idle))
+}
+
+/// The time since a flow's latest packet, as the programs count it.
+fn idle(flow: &Flow, now: Duration) -> Duration {
+    let nanoseconds = (now.as_nanos() as u64).wrapping_sub(flow.seen).cast_signed();
+    Duration::from_nanos(nanoseconds.try_into().unwrap_or(0))
 }
 
 /// Decodes a number for which 0 means "none".
