@@ -43,8 +43,8 @@ pub(super) struct Object {
     reach: Reach,
     /// The reach of the steps on policies since connections were last judged. At first, it covers those of an earlier agent.
     unjudged: Reach,
-    /// Whether the stages are in their array.
-    pub(super) has_stages: bool,
+    /// The arrays of programs that have their stages.
+    pub(super) filled: BTreeSet<&'static str>,
 }
 
 /// The right to write to maps.
@@ -58,7 +58,7 @@ impl Object {
         let notes = Words::open(tables::data(tables::map(&ebpf, NOTES)?)?)
             .with_context(|| format!("opening the BPF map {NOTES}"))?;
         let mut object =
-            Self { ebpf, state, notes, reach: Reach::All, unjudged: Reach::All, has_stages: false };
+            Self { ebpf, state, notes, reach: Reach::All, unjudged: Reach::All, filled: BTreeSet::new() };
         // An agent of another build may have changed subjects since these notes were last written.
         drop(object.change());
         Ok(object)

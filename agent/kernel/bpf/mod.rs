@@ -43,7 +43,6 @@ use anyhow::{Context as _, Result};
 use aya::maps::{MapData, MapInfo, PerCpuArray};
 use aya::programs::{ProgramInfo, SchedClassifier, Xdp};
 use overlay_abi::policies::map::NAMED;
-use overlay_abi::stage::STAGES;
 use overlay_abi::{ABI_VERSION, DropReason, map, program};
 use overlay_core::datapath::reconcile::tables::{
     PolicyAction, PolicyTables, Program, ServiceAction, ServiceTables, TableAction, Tables,
@@ -170,12 +169,12 @@ impl DataPath {
         Ok(self)
     }
 
-    /// Loads one program and the stages, unless they are already loaded.
+    /// Loads one program and its stages, unless they are already loaded.
     ///
     /// # Errors
     /// The kernel refuses the program.
     pub fn load_program(&mut self, program: Program) -> Result<()> {
-        self.load_stages()?;
+        self.load_stages(program)?;
         self.ebpf.load(program_name(program))
     }
 
@@ -335,8 +334,8 @@ impl DataPath {
             map.pin(&path).with_context(|| format!("pinning {}", path.display()))?;
             repaired.push(name.to_owned());
         }
-        if self.ebpf.has_stages && self.pin_stages()? {
-            repaired.push(STAGES.to_owned());
+        for array in &self.ebpf.filled {
+            repaired.extend(self.pin_stages(array)?.then(|| (*array).to_owned()));
         }
         Ok(repaired)
     }

@@ -2,8 +2,12 @@
 
 /// Array of programs, indexed by [`Stage`]. Each build of the programs has its own.
 pub const STAGES: &str = "STAGES";
+/// The same for XDP. Its only slot has [`XDP_END`].
+pub const XDP_STAGES: &str = "XDP_STAGES";
+/// The program that does for XDP what [`Stage::End`] does for tc.
+pub const XDP_END: &str = "xdp_stage_end";
 
-/// A slot of that array.
+/// A slot of [`STAGES`].
 #[derive(Debug, Clone, Copy)]
 pub enum Stage {
     /// A backend's replies to clients outside.

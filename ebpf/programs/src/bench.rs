@@ -47,7 +47,7 @@ pub fn measured_pass(ctx: XdpContext) -> u32 {
 /// The program of the data path.
 #[xdp(frags)]
 pub fn measured_underlay(ctx: XdpContext) -> u32 {
-    measured(&ctx, xdp_underlay::run)
+    measured(&ctx, |ctx| follow_up::after(xdp_underlay::run(ctx)))
 }
 
 /// The program of the data path without the code that reports packets.

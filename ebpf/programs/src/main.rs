@@ -164,8 +164,14 @@ pub fn xdp_entry(ctx: XdpContext) -> u32 {
 }
 
 #[xdp(frags)]
+#[inline(always)]
 pub fn xdp_underlay(ctx: XdpContext) -> u32 {
-    hook::xdp_underlay::run(&ctx)
+    end::finish_xdp(&ctx, hook::xdp_underlay::run(&ctx))
+}
+
+#[xdp(frags)]
+pub fn xdp_stage_end(_ctx: XdpContext) -> u32 {
+    end::run_xdp()
 }
 
 #[raw_tracepoint]

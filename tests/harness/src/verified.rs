@@ -13,7 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use anyhow::{Context as _, Result};
 use aya::maps::{MapData, MapInfo};
 use aya::programs::{ProgramFd, ProgramInfo, loaded_programs};
-use overlay_abi::stage::STAGES;
+use overlay_abi::stage::{STAGES, XDP_STAGES};
 use overlay_abi::{ABI_VERSION, map};
 
 /// What earlier tests of this process have passed on.
@@ -95,7 +95,7 @@ impl Verified {
     pub fn pass_on(self) -> Result<()> {
         for map in self.maps.values() {
             let is_constant =
-                |name: &str| [map::STAMP, STAGES].contains(&name) || name.starts_with(".rodata");
+                |name: &str| [map::STAMP, STAGES, XDP_STAGES].contains(&name) || name.starts_with(".rodata");
             if !map.info()?.name_as_str().is_some_and(is_constant) {
                 empty::empty(map)?;
             }

@@ -20,7 +20,7 @@ use aya::{Ebpf, EbpfLoader};
 use aya_obj::programs::XdpAttachType;
 use overlay_abi::cache::map::CACHE;
 use overlay_abi::map::{self, STAMP};
-use overlay_abi::stage::STAGES;
+use overlay_abi::stage::{STAGES, XDP_STAGES};
 use overlay_api::text::Hinted;
 
 pub(super) use self::apart::{RUN_BY_AGENT, load_apart};
@@ -62,7 +62,7 @@ pub(super) fn open(staging: &Staging, map_pins: &Path, sizes: &Sizes) -> Result<
 /// programs that `former` has are loaded.
 pub(super) fn open_again(staging: &Staging, map_pins: &Path, sizes: &Sizes, former: &Ebpf) -> Result<Ebpf> {
     // The entries of the cache refer to slots of the former flow table, and the stages to the former maps.
-    let is_kept = |name: &&str| is_unpinned(name) && ![STAMP, CACHE, STAGES].contains(name);
+    let is_kept = |name: &&str| is_unpinned(name) && ![STAMP, CACHE, STAGES, XDP_STAGES].contains(name);
     let names = former.maps().map(|(name, _)| name).filter(is_kept);
     let unpinned = names.map(|name| Ok((name.to_owned(), tables::duplicate(former, name)?)));
     let mut ebpf = open_with(staging, map_pins, sizes, &unpinned.collect::<Result<_>>()?)?;

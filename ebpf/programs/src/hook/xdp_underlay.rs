@@ -18,7 +18,7 @@ use crate::packet::xdp::{self, OldEnd, PlainIp};
 use crate::service::{bans, port, select};
 use crate::stage::report;
 use crate::state::next_hop::{self, XDP_RENEWAL_INTERVAL};
-use crate::state::{attempts, events, flow, follow_up};
+use crate::state::{attempts, events, flow};
 use crate::{atomic, clock, maps};
 
 /// The offset of the IP header.
@@ -50,7 +50,6 @@ pub fn run(ctx: &XdpContext) -> xdp_action::Type {
     let Some(tag) = xdp_vlan::remove_tag(ctx) else { return xdp_action::XDP_PASS };
     report::before_xdp(ctx);
     let action = forward(ctx);
-    follow_up::run();
     // tc reports the packets that pass.
     if action != xdp_action::XDP_PASS {
         report::after_xdp(ctx, action != xdp_action::XDP_DROP);

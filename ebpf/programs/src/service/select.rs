@@ -75,8 +75,13 @@ pub unsafe fn find_snat_reply<'a>(key: &FlowKey, port: u16, now: u64) -> Option<
 
 /// The slot of the backend of a flow with SNAT that kept its client's port, as [`known_backend`] has it. If a new connection
 /// replaces that flow, its entry is deleted, unless the new one gets SNAT as well and will overwrite it.
+///
+/// A [global](crate::packet::global) function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn known_by_snat_entry(key: &FlowKey, transport: &Transport, snat: bool) -> u32 {
+extern "C" fn known_by_snat_entry(key: *const FlowKey, transport: *const Transport, snat: bool) -> u32 {
+    // SAFETY: the caller passes references. The verifier demands the checks for null.
+    let (Some(key), Some(transport)) = (unsafe { (key.as_ref(), transport.as_ref()) }) else { return 0 };
     // SAFETY: the copy is not used after the next call of the flow table.
     let Some(flow) = (unsafe { find_snat_reply(key, key.source_port, transport.now) }) else {
         return 0;
@@ -122,9 +127,15 @@ fn backend_of(key: &FlowKey, flow: &mut Found, transport: &Transport, sees_repli
             slot
         }
         // The connection may have begun while another node had the address.
-        _ if floating::has(&key.destination) => 0,
+        _ if is_for_floating(key) => 0,
         _ => without_backend(flow, transport),
     }
+}
+
+/// Not inlined, so that its copy of the address does not stay on the stack.
+#[inline(never)]
+fn is_for_floating(key: &FlowKey) -> bool {
+    floating::has(&key.destination.copy_by_words())
 }
 
 /// The result for a flow whose backend is gone. No other backend can continue a TCP connection, but any can start one. A

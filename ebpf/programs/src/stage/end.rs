@@ -1,10 +1,10 @@
 //! The end of every packet's way. Most packets need only their verdict, so the stage runs only if tasks are left, or events are wanted.
 
-use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
-use aya_ebpf::programs::TcContext;
+use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC, xdp_action};
+use aya_ebpf::programs::{TcContext, XdpContext};
 use overlay_abi::stage::Stage;
 
-use super::jump::jump;
+use super::jump::{jump, jump_to_end};
 use super::report;
 use crate::packet::context;
 use crate::packet::skb::{Outcome, Verdict};
@@ -31,6 +31,28 @@ pub fn run(ctx: &TcContext) -> i32 {
     // SAFETY: this is the start of a stage.
     let decided = unsafe { context::get() }.map_or(TC_ACT_SHOT as i32, |packet| packet.verdict);
     report::after(ctx, follow_up::after(decided))
+}
+
+/// As [`finish`], for an action of XDP, which has reported its packet already.
+#[inline(always)]
+pub fn finish_xdp(ctx: &XdpContext, action: xdp_action::Type) -> xdp_action::Type {
+    if !tasks::are_left() {
+        return action;
+    }
+    // SAFETY: XDP keeps nothing else in the context.
+    let Some(packet) = (unsafe { context::get() }) else { return action };
+    packet.verdict = action.cast_signed();
+    events::count_drop(jump_to_end(ctx));
+    tasks::clear();
+    xdp_action::XDP_DROP
+}
+
+#[inline(always)]
+pub fn run_xdp() -> xdp_action::Type {
+    // SAFETY: this is the start of a stage.
+    follow_up::after(
+        unsafe { context::get() }.map_or(xdp_action::XDP_DROP, |packet| packet.verdict.cast_unsigned()),
+    )
 }
 
 /// Returns the kernel's verdict for a hook that reports only drops. It has not changed such a packet, so the packet can be

@@ -105,8 +105,9 @@ fn choose_route(
 }
 
 /// Turns a [plain segment](is_plain_tcp) into the frame that VXLAN would have carried, and sets its network in the context and the
-/// peer that has sent it. False if it is not of a pair that routes directly, or has not come from that pair's peer.
-#[inline(always)]
+/// peer that has sent it. False if it is not of a pair that routes directly, or has not come from that pair's peer. Not inlined, so
+/// that its copies of the addresses do not stay on the stack.
+#[inline(never)]
 pub fn restore(
     ctx: &TcContext,
     node: &Node,
