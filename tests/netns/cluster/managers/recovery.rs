@@ -135,7 +135,9 @@ fn expect_no_network(nodes: &[&Node], name: &str) -> Result<()> {
 /// A damaged backup, one of an unknown format and an empty one are refused, and the node stays outside of any cluster.
 fn expect_invalid_backups_refused(lab: &Lab, node: &Node, backup: &str) -> Result<()> {
     let damaged = backup.replacen("blue", "grue", 1);
-    let other = backup.replacen("\"format\": 1", "\"format\": 99", 1);
+    let mut other: serde_json::Value = serde_json::from_str(backup)?;
+    other["format"] = 99.into();
+    let other = other.to_string();
     for (backup, word) in [(damaged.as_str(), "damaged"), (&other, "format 99"), ("{}", "backup")] {
         let file = lab.folder().join("invalid.json");
         std::fs::write(&file, backup)?;

@@ -22,7 +22,7 @@ use overlay_harness::{
 use serde_json::Value;
 
 use crate::services::mesh::{TARGET_PORT, targets, wait_for_backends};
-use crate::steps::{TIMEOUT, create_network, expect_error, wait_for_finding};
+use crate::steps::{TIMEOUT, expect_error, wait_for_finding};
 
 #[test]
 fn a_cluster_of_3b8f79e_comes_up_whole() {
@@ -51,7 +51,8 @@ fn a_dead_member_of_an_old_release_holds_up_only_changes_and_the_level() {
 
         n1.ctl(&["node", "rm", "--force", "n4"])?;
         wait_for_level(&upgraded, Level::SEVENTH)?;
-        create_network(n1, "red", &[], &upgraded)
+        n1.ctl(&["network", "create", "red"])?;
+        eventually("n3 has the network", TIMEOUT, || n3.network("red").map(drop))
     });
 }
 
