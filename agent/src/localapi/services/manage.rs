@@ -13,7 +13,7 @@ use overlay_core::cluster::intent::{self, Command, CreateService, Intent, Reply,
 use overlay_core::cluster::model::{LabelledFields, Node, Service};
 use overlay_core::containers::attach;
 use overlay_core::projects::wanted_backends;
-use overlay_core::services::declared::{Members, respell, take_over};
+use overlay_core::services::declared::{Members, check_on_service, respell, take_over};
 use overlayd_cluster::follower::OTHER_HISTORY;
 use overlayd_cluster::peers::table::APPLIED;
 use overlayd_cluster::peers::wait_until_applied;
@@ -230,6 +230,8 @@ fn check_host_bits(body: &[u8]) -> Result<(), ApiError> {
 /// Gives the labels their stored spelling, and checks them.
 fn accept_labels(labels: &mut Labels) -> Result<(), ApiError> {
     respell(labels);
+    let misplaced = labels.keys().try_for_each(|key| check_on_service(key));
+    misplaced.map_err(|slip| ApiError::new(ErrorCode::Invalid, slip.cause).hint(slip.hint))?;
     match LabelledFields::of_service(labels).invalid.into_iter().next() {
         Some(invalid) => Err(ApiError::new(ErrorCode::Invalid, invalid.cause).hint(invalid.hint)),
         None => Ok(()),

@@ -46,5 +46,6 @@ pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, 
 pub use restrictions::{NOBODY, in_both, restrict_to};
 pub use spelling::{
     ALLOW_FROM, DOCKER_PORTS_LABEL, HOST_BITS_LABEL, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL,
-    SERVICE_LABEL, check_host_bits, check_spelling, meant_restriction, options_in, respell, stored_value,
+    SERVICE_LABEL, check_host_bits, check_on_service, check_spelling, meant_restriction, options_in, respell,
+    stored_value,
 };

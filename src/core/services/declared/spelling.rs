@@ -152,6 +152,23 @@ pub fn check_spelling(key: &str) -> Result<(), Hinted> {
     ))
 }
 
+/// Refuses a restriction among the labels of a service itself, if it would restrict nothing there.
+///
+/// # Errors
+/// The key is that of a label for containers, or a misspelled one.
+pub fn check_on_service(key: &str) -> Result<(), Hinted> {
+    let flag = match meant_restriction(key).as_deref().map(usual_spelling).as_deref() {
+        Some(ALLOW_FROM) => "--allow-from",
+        Some(CONSTRAINTS) => "--constraint",
+        Some(label) if LIMITS.contains(&label) => return check_spelling(key),
+        _ => return Ok(()),
+    };
+    Err(Hinted::new(
+        format!("the label {key:?} would restrict nothing on a service, only on a container"),
+        format!("use the service's option instead, as {flag} sets it"),
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,7 +15,7 @@ use super::policy_reader::{PolicyReader, Strictness};
 use super::settings::fields;
 use super::{floating, kubernetes, misplaced};
 use crate::cluster::model::LabelledFields;
-use crate::services::declared::respell;
+use crate::services::declared::{check_on_service, respell};
 use crate::services::yaml::{self, Value};
 
 /// Reads the content of the manifest that users know as `file`.
@@ -149,8 +149,17 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
         }
     }
     respell(&mut service.labels);
-    if let Some(invalid) = LabelledFields::of_service(&service.labels).invalid.first() {
+    service.labels.keys().try_for_each(|key| check_on_service(key)).map_err(|slip| entry.refuse(slip))?;
+    let labelled = LabelledFields::of_service(&service.labels);
+    if let Some(invalid) = labelled.invalid.first() {
         return Err(entry.error(&invalid.cause, invalid.hint));
+    }
+    let by_labels = service.options.clone().with(labelled.options);
+    let contradicts = |it: &&ServiceOption| {
+        it.value(&service.options).is_some() && it.differs(&service.options, &by_labels)
+    };
+    if let Some(ServiceOption { name, label, .. }) = LabelledFields::options().find(contradicts) {
+        return Err(entry.error(format!("`{name}` and the label {label} differ"), "remove one of them"));
     }
     if service.networks.is_empty() {
         return Err(entry.error("the service is in no network", "add one, as in `networks: [mynet]`"));

@@ -193,6 +193,20 @@ fn limits_on_bandwidth_are_keys_or_labels() {
 }
 
 #[test]
+fn a_restricting_label_that_would_not_hold_is_refused() {
+    for (more, cause) in [
+        ("labels: {overlay.allow-from: 10.0.0.0/8}", "only on a container"),
+        ("labels: {overlay.constraint: node.role==worker}", "only on a container"),
+        ("labels: {overlay.bandwith.in: 1mbit}", "Overlay has no label"),
+        ("bandwidth_in: 1gbit, labels: {overlay.bandwidth.in: 1mbit}", "differ"),
+    ] {
+        let file = format!("networks: {{a: }}\nservices: {{web: {{networks: a, {more}}}}}");
+        let refusal = Cluster::new().apply(&file).unwrap_err();
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+}
+
+#[test]
 fn a_network_takes_the_driver_options_of_compose() {
     let file = |prefix| {
         let options = format!("{IFNAME_PREFIX_OPTION}: {prefix}, com.docker.network.driver.mtu: 1400");
