@@ -31,7 +31,7 @@ pub mod map {
 pub mod word {
     /// The count of changes. Adding 1 voids all entries, and adding [`super::Subject::CHANGE`] those of some subjects.
     pub const GENERATION: u32 = 0;
-    /// While this is 0, all packets take the slow path. The programs of 0.4.0 read it as the number of entries of each CPU.
+    /// While this is 0, all packets take the slow path.
     pub const ENTRIES: u32 = 1;
     /// The first of the counters of stored flows. They are in other cache lines than the generation.
     pub const FIRST_STORES: u32 = 8;
@@ -105,7 +105,8 @@ shared! {
         link: [u64; 2] = 0,
         /// Both IPv4 addresses, or a mixture of the lower halves of both IPv6 addresses.
         addresses: u64 = 16,
-        /// Both ports, the protocol from bit 32 on, and the length of the outer headers from bit 40 on.
+        /// Both ports, the protocol from bit 32 on, and the length of the outer headers from bit 40 on. The key of a
+        /// [pair](CacheKey::widen) has the highest bit in place of the ports.
         transport: u64 = 24,
         /// The index of the device on which it has arrived, and from bit 32 on the VNI with which a peer has sent it.
         origin: u64 = 32,
@@ -174,6 +175,20 @@ shared! {
 }
 
 impl CacheKey {
+    const OF_PAIR: u64 = 1 << 63;
+
+    /// Makes it the key of all connections between its two addresses.
+    #[inline(always)]
+    pub const fn widen(&mut self) {
+        self.transport = self.transport >> 32 << 32 | Self::OF_PAIR;
+    }
+
+    /// Whether it has been [widened](Self::widen).
+    #[inline(always)]
+    pub const fn is_of_pair(&self) -> bool {
+        self.transport & Self::OF_PAIR != 0
+    }
+
     /// A hash of the addresses, the ports, the device and the VNI.
     #[inline(always)]
     pub const fn hash(&self) -> u32 {

@@ -35,6 +35,13 @@ fn no_packet_follows_a_decision_from_before_a_change() {
             // So many packets give the connection an element.
             let (program, case) = recent[step % RECENT].case();
             (0..4).for_each(|_| _ = mix.services.node.run_without_counters(program, &case, &case.packet));
+            // And so many FINs of another connection give its pair one, if that may have any.
+            if step % 4 == 0 {
+                let (program, case) =
+                    Packet { client_port: 40_002, flags: Some(FIN | ACK), ..recent[0] }.case();
+                (0..64)
+                    .for_each(|_| _ = mix.services.node.run_without_counters(program, &case, &case.packet));
+            }
             // What a change has broken is mended afterwards, so most packets get through.
             let change = mix.random.random();
             for is_undone in [false, true] {

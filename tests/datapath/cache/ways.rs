@@ -76,9 +76,7 @@ fn unusual_packets_of_a_cached_connection_take_the_slow_path() {
             (usual.changed_case(|ip| ip.more_fragments = true), "a first fragment"),
             (usual.changed_case(|ip| ip.fragment_offset = 1), "a later fragment"),
         ];
-        cases.extend(
-            [SYN, FIN, RST].map(|flag| (Packet { flags: Some(flag | ACK), ..usual }.case(), "a flag")),
-        );
+        cases.extend([SYN, RST].map(|flag| (Packet { flags: Some(flag | ACK), ..usual }.case(), "a flag")));
         let mut largest = usual;
         if matches!(way, Way::Direct(_)) {
             largest = Packet { payload: 3000, gso_size: 1410, ..usual };
@@ -92,6 +90,24 @@ fn unusual_packets_of_a_cached_connection_take_the_slow_path() {
             largest.warm_up(node);
             assert_slow(node, case, why);
         }
+    }
+}
+
+/// Sends the first packets of many connections, and returns how many were hits.
+fn hits_of_short_connections(node: &mut TestNode, packet: Packet) -> usize {
+    (41_000..41_200).filter(|port| Packet { client_port: *port, ..packet }.send(node).1).count()
+}
+
+#[test]
+fn short_connections_share_the_entry_of_their_pair_unless_they_need_flows() {
+    for flags in [Some(ACK), Some(ACK | FIN)] {
+        let node = &mut services(false).node;
+        let [direct, reply, vip] = [Way::Direct(REMOTE), Way::Reply(REMOTE), Way::Vip(REMOTE)]
+            .map(|way| Packet { flags, ..Packet::new(way) });
+        eventually("the pair has its entry", || hits_of_short_connections(node, direct) == 200);
+        assert_eq!([reply, vip].map(|packet| hits_of_short_connections(node, packet)), [0, 0]);
+        add_policies(node);
+        assert_eq!(hits_of_short_connections(node, direct), 0);
     }
 }
 

@@ -14,6 +14,10 @@ use crate::state::{cache_state, events, flow_table};
 use crate::tunnel::encap;
 use crate::{atomic, clock};
 
+/// One miss in so many begins a draft for its pair, which is in vain if the pair's connections have flows. It is prime, so that no packet of
+/// a pattern is always left out.
+const MISSES_FOR_PAIR: u64 = 61;
+
 /// Copies the decision that holds for the frame at `offset` into the draft. Without one, the draft is opened if the connection may
 /// have an entry.
 #[inline(always)]
@@ -35,14 +39,10 @@ fn search(ctx: &TcContext, packet: &mut PacketContext, offset: usize) -> Option<
     if cache_state::read(word::ENTRIES) == 0 || events::wanted() != 0 {
         return None;
     }
-    let hash = packet.draft.key.hash();
-    let bucket = table::bucket(hash)?;
-    let way = bucket.find(hash);
-    // The first packets of a connection begin no draft, so that short connections write no entries.
-    if way.is_none() && !bucket.admits(hash) {
+    let Some((hash, way)) = place(packet) else {
         packet.cache_misses += 1;
         return None;
-    }
+    };
     let (protocol, (source_port, destination_port)) = (packet.draft.key.protocol(), packet.draft.key.ports());
     let at = ethernet::LEN + if packet.ip().is_v4() { ip::V4_LEN } else { ip::V6_LEN };
     packet.transport =
@@ -61,6 +61,29 @@ fn search(ctx: &TcContext, packet: &mut PacketContext, offset: usize) -> Option<
     let draft = &mut packet.draft;
     (draft.is_open, draft.backend, draft.header) = (true, 0, packet.headers.ip);
     None
+}
+
+/// The hash of the key that the packet goes by, and the way that probably has its entry. `None` if it has none, and gets none now.
+///
+/// The first packets of a connection begin no draft of its own, so that short connections write no entries. They use that of their pair.
+#[inline(always)]
+fn place(packet: &mut PacketContext) -> Option<(u32, Option<usize>)> {
+    let key = &mut packet.draft.key;
+    if !key.is_of_pair() {
+        let hash = key.hash();
+        let bucket = table::bucket(hash)?;
+        let way = bucket.find(hash);
+        if way.is_some() || bucket.admits(hash) {
+            return Some((hash, way));
+        }
+        if key.protocol() != ip::protocol::TCP {
+            return None;
+        }
+        key.widen();
+    }
+    let hash = key.hash();
+    let way = table::bucket(hash)?.find(hash);
+    (way.is_some() || packet.cache_misses.is_multiple_of(MISSES_FOR_PAIR)).then_some((hash, way))
 }
 
 /// Copies an entry's decision, and returns whether the slow path would make the same one.

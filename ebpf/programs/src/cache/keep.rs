@@ -57,6 +57,11 @@ extern "C" fn keep_in_cache(skb: *mut __sk_buff, packet: *mut PacketContext, way
         return false;
     }
     write_headers(packet);
+    // Ports count only for the lookup of flows. So a decision without any holds for all connections of the pair.
+    let Draft { key, decision, .. } = &packet.draft;
+    if key.is_of_pair() && (decision.dependencies[0].index != 0 || decision.changes & !change::LINK != 0) {
+        return false;
+    }
     // Otherwise the compiler keeps the decision's words on the stack.
     atomic::barrier();
     store(&packet.draft, packet.transport.now).is_some()

@@ -7,7 +7,9 @@
 //! - the flows on its [trail](crate::state::flow_table::start_trail) stay;
 //! - no busier connection needs its place.
 //!
-//! It has the packet's own headers. The functions of the slow path add outer headers and next hops to each packet.
+//! A decision on TCP that has needed no flow holds for all connections between both addresses, and short ones use that *pair's* entry.
+//!
+//! An entry has the packet's own headers. The functions of the slow path add outer headers and next hops to each packet.
 //!
 //! | module | does |
 //! |---|---|

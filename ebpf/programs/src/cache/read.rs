@@ -1,7 +1,7 @@
 //! Reads a packet's key into the draft, and its headers into the context.
 //!
-//! The time of a hit is that of its instructions, so this reads whole words in place. It takes only the plainest packets: TCP or UDP
-//! from the middle of a connection, without options, fragments or padding. The slow path judges the others.
+//! The time of a hit is that of its instructions, so this reads whole words in place. It takes only the plainest packets: UDP, or
+//! TCP without SYN and RST, and without options, fragments or padding. The slow path judges the others.
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::Address;
@@ -130,16 +130,22 @@ fn of_family<const V4: bool>(
         return None;
     }
     let protocol = frame.protocol::<V4>();
-    // A segment that opens or ends a connection changes its flows.
-    let is_tcp = protocol == ip::protocol::TCP
-        && frame.has(at + tcp::LEN)
-        && frame.get::<u8>(at + tcp::FLAGS_AT) & (tcp::SYN | tcp::FIN | tcp::RST) == 0;
-    if !is_tcp && protocol != ip::protocol::UDP {
+    let flags = match protocol {
+        ip::protocol::TCP if frame.has(at + tcp::LEN) => frame.get::<u8>(at + tcp::FLAGS_AT),
+        ip::protocol::UDP => 0,
+        _ => return None,
+    };
+    // These are attempts to connect, or their outcomes.
+    if flags & (tcp::SYN | tcp::RST) != 0 {
         return None;
     }
     let (key, word) = (&mut draft.key, |n: usize| frame.get::<u64>(IP_AT + 8 * n));
     // Both ports, and both MAC addresses with the ethertype. So a forged or changed address has no entry.
     key.transport = u64::from(frame.get::<u32>(at)) | u64::from(protocol) << 32 | (offset as u64) << 40;
+    // A FIN changes its connection's flows, so only a decision without any holds for it.
+    if flags & tcp::FIN != 0 {
+        key.widen();
+    }
     key.link = [(u64::from_le(frame.get(0)) << 16).to_le(), frame.get(IP_AT - 8)];
     headers.set_link(&key.link);
     headers.set_read(ctx.len() as usize - offset - IP_AT);
