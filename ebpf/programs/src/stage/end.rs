@@ -29,7 +29,7 @@ pub fn finish(ctx: &TcContext, outcome: Outcome) -> i32 {
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> i32 {
     // SAFETY: this is the start of a stage.
-    let decided = unsafe { context::get() }.map_or(TC_ACT_SHOT as i32, |packet| packet.verdict);
+    let decided = unsafe { context::get() }.map_or(TC_ACT_SHOT, |packet| packet.verdict);
     report::after(ctx, follow_up::after(decided))
 }
 
@@ -72,11 +72,11 @@ pub fn verdict(outcome: Outcome) -> i32 {
     match outcome {
         // At a tcx hook, "unspecified" means that the next program runs.
         Ok(Verdict::Pass) => TC_ACT_UNSPEC,
-        Ok(Verdict::Redirect) => TC_ACT_REDIRECT as i32,
-        Ok(_) => TC_ACT_SHOT as i32,
+        Ok(Verdict::Redirect) => TC_ACT_REDIRECT,
+        Ok(_) => TC_ACT_SHOT,
         Err(reason) => {
             events::count_drop(reason);
-            TC_ACT_SHOT as i32
+            TC_ACT_SHOT
         }
     }
 }

@@ -71,7 +71,7 @@ extern "C" fn tc_packet_arrives(skb: *mut __sk_buff, from: u32) -> u32 {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn tc_packet_leaves(skb: *mut __sk_buff, verdict: i32) -> i32 {
-    close(&TcContext::new(skb), verdict == TC_ACT_REDIRECT as i32);
+    close(&TcContext::new(skb), verdict == TC_ACT_REDIRECT);
     // Otherwise the compiler concludes that the caller may keep the verdict itself.
     core::hint::black_box(verdict)
 }
