@@ -1,11 +1,14 @@
 //! Golden packets for the routing mesh in XDP. `xdp_underlay` forwards clients' packets to remote backends, and passes
 //! all other packets to tc unchanged. `tc_guard` learns the next hops from outgoing packets.
 
+use std::net::IpAddr;
+
 use overlay_abi::services::{Counter, state};
 use overlay_abi::{DropReason, gateway_mac};
 use overlay_api::model::TunnelStage;
 use overlay_core::bans::{BanEntry, BanKey, Step};
 use overlay_core::datapath::reconcile::tables::{NodeEntry, Program, ServiceAction, TableAction, VtepEntry};
+use overlayd_kernel::clock;
 
 use crate::frames::{self, IpPacket, Mac, frame, vxlan};
 use crate::golden_mesh::{
@@ -378,6 +381,30 @@ fn outdated_connection(v6: bool) -> (TestServices, Case) {
 fn segment(v6: bool, flags: fn(&mut etherparse::TcpHeader)) -> Case {
     let packet = IpPacket::segment(client(v6), (node_ip(1, v6), REMOTE_PORT), b"", flags);
     case("segment", from_router(&packet), Expect::Pass)
+}
+
+#[test]
+fn a_ban_ends_a_busy_connection_at_its_next_packet() {
+    let (TestServices { node, .. }, ack) = &mut outdated_connection(false);
+    let ban = |node: &mut TestNode, client: IpAddr| {
+        let step =
+            Step::Put(BanKey { service: [0; 8], prefix: client.into() }, BanEntry { id: 7, until: u32::MAX });
+        node.data_path.write_bans([(false, &step)].into_iter()).unwrap();
+        node.data_path.enforce_bans(true, |_| true).unwrap();
+    };
+    ban(node, ip("203.0.113.99"));
+    let judged = clock::since_boot().as_nanos() as u64;
+    eventually("the flow is younger than the bans", || {
+        run_until_redirected(node, ack, false);
+        node.data_path.flows().unwrap()[0].1.seen > judged
+    });
+    ban(node, client(false).0);
+    let seen = node.data_path.flows().unwrap()[0].1.seen;
+    eventually("the flow would have been renewed", || {
+        assert_eq!(node.run(Program::XdpUnderlay, ack, &ack.packet).verdict, DROP);
+        clock::since_boot().as_nanos() as u64 > seen + 400_000_000
+    });
+    assert_eq!(node.data_path.flows().unwrap()[0].1.seen, seen);
 }
 
 #[test]

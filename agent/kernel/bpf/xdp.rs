@@ -13,8 +13,8 @@ use nix::net::if_::if_nametoindex;
 use overlay_abi::{map, program};
 use overlay_core::datapath::reconcile::tables::Program;
 
-use super::DataPath;
 use super::pins::{is_without_device, unpin};
+use super::{DataPath, tables};
 
 impl DataPath {
     /// Whether the device has the entry of any agent.
@@ -56,7 +56,9 @@ impl DataPath {
         slot.pin(&pin).with_context(|| format!("pinning {}", pin.display()))?;
         self.xdp_sent.watch(&mut self.ebpf.change());
         let program = self.xdp(Program::XdpUnderlay)?.fd()?;
-        Ok(ProgramArray::try_from(Map::ProgramArray(slot))?.set(0, program, 0)?)
+        ProgramArray::try_from(Map::ProgramArray(slot))?.set(0, program, 0)?;
+        // The former programs have kept their flows young by the bans that they knew.
+        tables::forget_verdicts(&self.ebpf)
     }
 
     pub(super) fn empty_xdp_slot(&self, ifname: &str) -> Result<()> {

@@ -33,6 +33,8 @@ pub enum Count {
     NotedGeneration,
     /// A secret that the agent replaces after each change of the bans, or 0 while there is none.
     BanSalt,
+    /// A time, in nanoseconds since the boot, from which all packets have been judged by the present bans. The agent writes it.
+    BansHoldSince,
     /// Not 0 once a backend has been the first to send from its published UDP port.
     Outbound,
     /// When a client behind a router last completed a handshake whose reply took the direct way, in nanoseconds since the boot.

@@ -17,6 +17,7 @@ use super::{map, unless_missing};
 use crate::bpf::DataPath;
 use crate::bpf::encode::Encode as _;
 use crate::bpf::notes::Notes;
+use crate::clock;
 
 impl DataPath {
     /// Reads the entries of single bans, and those of lists.
@@ -64,7 +65,7 @@ impl DataPath {
     /// A map cannot be written.
     pub fn enforce_bans(&mut self, has_any: bool, exists: impl Fn(u32) -> bool) -> Result<()> {
         let mut change = self.ebpf.change();
-        Notes::of(&change)?.write(Count::BanSalt, if has_any { new_salt() } else { 0 })?;
+        void_verdicts(&mut Notes::of(&change)?, has_any)?;
         let counters = change.map_mut(BAN_DROPS).context("the BPF object has no map BAN_DROPS")?;
         let mut counters: PerCpuHashMap<_, BanDropKey, u64> = PerCpuHashMap::try_from(counters)?;
         let ended: Vec<_> = counters.keys().flatten().filter(|key| !exists(key.ban)).collect();
@@ -73,13 +74,15 @@ impl DataPath {
 }
 
 /// Has all clients judged again. The programs remember a verdict by the slot of its service.
-pub(super) fn forget_verdicts(ebpf: &Ebpf) -> Result<()> {
+pub(in crate::bpf) fn forget_verdicts(ebpf: &Ebpf) -> Result<()> {
     let mut notes = Notes::of(ebpf)?;
-    if notes.read(Count::BanSalt)? == 0 { Ok(()) } else { notes.write(Count::BanSalt, new_salt()) }
+    if notes.read(Count::BanSalt)? == 0 { Ok(()) } else { void_verdicts(&mut notes, true) }
 }
 
-fn new_salt() -> u64 {
-    rand::random::<u64>() | 1
+fn void_verdicts(notes: &mut Notes, has_bans: bool) -> Result<()> {
+    notes.write(Count::BanSalt, if has_bans { rand::random::<u64>() | 1 } else { 0 })?;
+    // A program has read its clock before it judges a packet, and that clock only lags.
+    notes.write(Count::BansHoldSince, clock::since_boot().as_nanos() as u64)
 }
 
 /// The packets that each ban has dropped for each service, summed over all CPUs.

@@ -21,7 +21,7 @@ mod tests;
 mod translations;
 
 pub(super) use backends::is_backend;
-pub(super) use bans::ban_drops;
+pub(super) use bans::{ban_drops, forget_verdicts};
 pub(super) use counters::{counters, counters_for_cpus, service_drops};
 pub(super) use node::{lookups, node_entry};
 pub(super) use policies::guards_are_on;

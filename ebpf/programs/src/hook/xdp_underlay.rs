@@ -37,14 +37,6 @@ struct ClientPacket {
     port: &'static Port,
 }
 
-/// Where the packet goes.
-struct Selected {
-    slot: u32,
-    backend: &'static Backend,
-    /// The port that SNAT has given to the client, or 0.
-    snat_port: u16,
-}
-
 #[inline(always)]
 pub fn run(ctx: &XdpContext) -> xdp_action::Type {
     let Some(tag) = xdp_vlan::remove_tag(ctx) else { return xdp_action::XDP_PASS };
@@ -85,13 +77,17 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     if !port::is_allowed(packet.port, &packet.key.source) {
         return Some(exclude(ctx, packet, 0));
     }
-    if bans::exist()
-        && let ban @ 1.. =
-            bans::find_ban(&raw const packet.key.source, packet.port.service, packet.transport.now)
+    let may_go_on = |seen| bans::have_admitted(seen) || ban(packet) == 0;
+    let (slot, snat_port) = if !port::has_snat(packet.port)
+        && let Some(slot) = select::steady_backend(&packet.key, &packet.transport, may_go_on)
     {
+        (slot, 0)
+    } else if let ban @ 1.. = ban(packet) {
         return Some(exclude(ctx, packet, ban));
-    }
-    let Selected { slot, backend, snat_port } = select_backend(packet)?;
+    } else {
+        select_backend(packet)
+    };
+    let backend = maps::live_backend(slot)?;
     let length = usize::from(packet.length);
     if backend.ifindex != 0 || length > usize::from(backend.mtu) || !xdp::has_length(ctx, IP_AT + length) {
         return None;
@@ -120,6 +116,16 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     }
     maps::count_packets(slot, 1, length as u64);
     Some(next_hop::transmit_from_xdp(node, next_hop.device()))
+}
+
+/// The id of the client's ban, or 0.
+#[inline(always)]
+fn ban(packet: &ClientPacket) -> u32 {
+    if bans::exist() {
+        bans::find_ban(&raw const packet.key.source, packet.port.service, packet.transport.now)
+    } else {
+        0
+    }
 }
 
 /// Drops the packet of a client that may not use the port, unless the host only forwards it. `ban` is the id of its ban, or 0.
@@ -185,26 +191,23 @@ fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize) -> Option<Client
     })
 }
 
-/// The backend that the flow already has, or a new one.
+/// The slot of the backend that the flow already has, or of a new one; and the port that SNAT has given to the client, or 0.
 #[inline(always)]
-fn select_backend(packet: &ClientPacket) -> Option<Selected> {
+fn select_backend(packet: &ClientPacket) -> (u32, u16) {
     let snat = port::has_snat(packet.port);
-    let known =
-        if !snat && let Some(slot) = select::known_at_a_glance(&packet.key, &packet.transport, packet.port) {
-            (slot, 0)
-        } else {
-            let packet = atomic::opaque(packet);
-            select::known_backend(&packet.key, &packet.transport, packet.port, snat)
-        };
-    let (slot, snat_port) = match known {
+    let known = if !snat && select::is_new_at_a_glance(&packet.key, &packet.transport, packet.port) {
+        (0, 0)
+    } else {
+        let packet = atomic::opaque(packet);
+        select::known_backend(&packet.key, &packet.transport, packet.port, snat)
+    };
+    match known {
         // tc finds the port for a new flow with SNAT.
         (0, _) if !snat && maps::is_host_address(packet.key.destination) => {
             (select::new_backend(&packet.key, &packet.transport, packet.port, false), 0)
         }
         known => known,
-    };
-    let backend = maps::live_backend(slot)?;
-    Some(Selected { slot, backend, snat_port })
+    }
 }
 
 /// Puts this node's address and `port` in the client's place, in the frame that begins after `room` bytes.

@@ -1,7 +1,8 @@
 //! Drops the packets of banned clients. Each packet is checked, so a ban needs no flow to end a connection, and no agent to end itself.
 //!
 //! A lookup among 200,000 prefixes misses the CPU's caches many times. So the verdict on a client is remembered, under a hash with the
-//! agent's secret. Nobody can choose an address that has another one's verdict, and a new secret voids all verdicts.
+//! agent's secret. Nobody can choose an address that has another one's verdict, and a new secret voids all verdicts. In XDP, a busy flow
+//! needs no verdict at all: it would not have stayed young if its client were banned.
 
 use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::macros::map;
@@ -31,6 +32,12 @@ const WAYS: usize = 4;
 #[inline(always)]
 pub fn exist() -> bool {
     notes::read(Count::BanSalt) != 0
+}
+
+/// Whether the present bans have admitted a packet that has passed at this time.
+#[inline(always)]
+pub fn have_admitted(passed: u64) -> bool {
+    passed >= notes::read(Count::BansHoldSince)
 }
 
 /// Returns the id of the ban that keeps a client from the service in a slot, or 0.

@@ -43,15 +43,24 @@ pub fn known_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bo
     (known_by_snat_entry(key, transport, snat), key.source_port)
 }
 
-/// The result of [`known_backend`] for a port without SNAT, if a [`glance`] shows it.
+/// The slot of the backend of a busy flow without SNAT, if a [`glance`] shows it. `may_go_on` gets the time of its latest packet.
 #[inline(always)]
-pub fn known_at_a_glance(key: &FlowKey, transport: &Transport, port: &Port) -> Option<u32> {
+pub fn steady_backend(
+    key: &FlowKey,
+    transport: &Transport,
+    may_go_on: impl FnOnce(u64) -> bool,
+) -> Option<u32> {
     if transport.flags & (tcp::SYN | tcp::FIN | tcp::RST) != 0 {
-        let is_new = transport.opens() && glance::is_missing(key, || attempts::prefetch(key));
-        return (is_new && never_had_snat(port)).then_some(0);
+        return None;
     }
-    let (slot, generation) = glance::steady_backend(key, transport.now)?;
+    let (slot, generation) = glance::steady_backend(key, transport.now, may_go_on)?;
     (maps::backend(slot)?.generation == generation && !detour::moves(slot, key, transport)).then_some(slot)
+}
+
+/// Whether a [`glance`] shows that the packet opens a new flow, for a port without SNAT.
+#[inline(always)]
+pub fn is_new_at_a_glance(key: &FlowKey, transport: &Transport, port: &Port) -> bool {
+    transport.opens() && glance::is_missing(key, || attempts::prefetch(key)) && never_had_snat(port)
 }
 
 #[inline(always)]

@@ -13,8 +13,9 @@ use crate::shared::field;
 const MAX_LAG: u64 = SECOND / 4;
 
 /// The slot and generation of the backend of an established flow without NAT, which gets a packet that changes only its time.
+/// `may_go_on` gets the flow's former time.
 #[inline(always)]
-pub fn steady_backend(key: &FlowKey, now: u64) -> Option<(u32, u32)> {
+pub fn steady_backend(key: &FlowKey, now: u64, may_go_on: impl FnOnce(u64) -> bool) -> Option<(u32, u32)> {
     let table = arrays::table()?;
     let hash = table.hash(key);
     let index = table.bucket(hash, 0);
@@ -28,6 +29,7 @@ pub fn steady_backend(key: &FlowKey, now: u64) -> Option<(u32, u32)> {
         return None;
     }
     let backend = (field!(slot.flow.backend).get(), field!(slot.flow.generation).get());
+    may_go_on(stamp.seen()).then_some(())?;
     atomic::fence();
     let present = match since(stamp.seen(), now) {
         ..MAX_LAG => slot.stamp(),
