@@ -83,7 +83,7 @@ impl Programs {
             ("network create red --internal --allow-overlap -o json", r#""internal": true"#),
             ("network create blue --subnet fd77::/64 --subnet 10.77.0.0/24 --opt mtu=1300 -o json", r#""mtu": 1300"#),
             ("service create web --network blue -p 8080:80 --source-ip snat -o json", r#""source_ip": "snat""#),
-            ("service update web --publish-add 5353:53/udp --affinity client-ip:5 --stop-grace-period 1s", "web"),
+            ("service update web --bandwidth-in 1gbit --bandwidth-out none --publish-add 5353:53/udp --affinity client-ip:5 --stop-grace-period 1s", "web"),
         ])?;
         n1.ctl(&["service", "update", "web", "--unavailable", "serve-anyway"])?;
         let attach = format!(

@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use overlay_api::former::ServiceBody;
 use overlay_api::model::{Constraint, Name, Publish, ServiceOptions};
 use overlay_api::{BackendUpdate, ServiceChanged, ServiceCreate, ServiceUpdate, Unpublish, routes};
+use overlay_core::cluster::upgrade::options::{label_change, label_options};
 use overlay_core::services::manifest;
 
 use self::options::OptionArgs;
@@ -153,6 +154,8 @@ fn create(
         },
         labels: args.labels.iter().cloned().collect(),
     };
+    let mut sent = request.clone();
+    label_options(&mut sent.options, &mut sent.labels);
     let find = || {
         let intent = objects(client)?;
         let Some(service) = intent.service_named(&request.name) else { return Ok(None) };
@@ -160,7 +163,7 @@ fn create(
         Ok(Some(ServiceChanged { service: service.clone().into(), warnings: Vec::new() }))
     };
     let ServiceChanged { service, warnings } =
-        create_or_find(args.if_not_exists, || client.call(routes::CREATE_SERVICE.request(&request)), find)?
+        create_or_find(args.if_not_exists, || client.call(routes::CREATE_SERVICE.request(&sent)), find)?
             .report(&format!("the service {} exists already", request.name), progress)?;
     warn(&warnings, progress)?;
     let text = match args.shown.format {
@@ -224,7 +227,7 @@ fn update(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let request = ServiceUpdate {
+    let mut request = ServiceUpdate {
         networks_add: args.network_add.clone(),
         networks_rm: args.network_rm.clone(),
         publish_add: args.publish_add.clone(),
@@ -235,6 +238,7 @@ fn update(
         labels_add: args.labels_add.iter().cloned().collect(),
         labels_rm: args.labels_rm.clone(),
     };
+    label_change(&mut request.options, &mut request.labels_rm, &mut request.labels_add);
     let changed = client.call(routes::UPDATE_SERVICE.request(&args.service, &request))?;
     warn(&changed.warnings, progress)?;
     if !request.constraints_add.is_empty() {
