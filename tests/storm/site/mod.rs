@@ -58,6 +58,9 @@ impl<'a> Site<'a> {
             node.netns().ip(&format!("address replace {}/24 dev eth0", host.addresses().get(Family::V4)))?;
             retransmit_soon(node.netns());
         }
+        for node in &lab.all_nodes()[Host::ALL.len()..] {
+            node.netns().ip("address replace 198.51.100.6/24 dev eth0")?;
+        }
         let (external, traffic) = (ExternalNetwork::of(lab)?, Arc::new(Traffic::new()?));
         let [v4, v6] = Visitor::Stranger.addresses().0;
         external
