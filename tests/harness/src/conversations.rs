@@ -241,10 +241,19 @@ impl ShortConversations {
         expected_source: ExpectedSource,
         targets: &[(Protocol, SocketAddr)],
     ) -> Self {
+        Self::with(from, (expected_source, CONNECT_TIMEOUT), targets)
+    }
+
+    /// Does the same as [`Self::start`], but a client may repeat its SYN once.
+    pub fn start_patient(from: &Netns, targets: &[(Protocol, SocketAddr)]) -> Self {
+        Self::with(from, (ExpectedSource::Client, CONNECT_TIMEOUT + Duration::from_secs(1)), targets)
+    }
+
+    fn with(from: &Netns, terms: (ExpectedSource, Duration), targets: &[(Protocol, SocketAddr)]) -> Self {
         let (done, start) = (Arc::<AtomicBool>::default(), Instant::now());
         let threads = (0..SHORT_THREADS).map(|first| {
             let (done, targets) = (Arc::clone(&done), targets.to_vec());
-            from.spawn(move || Ok(run_short_conversations(expected_source, &targets, first, start, &done)))
+            from.spawn(move || Ok(run_short_conversations(terms, &targets, first, start, &done)))
         });
         Self { threads: threads.collect(), done, start }
     }
@@ -270,7 +279,7 @@ impl ShortConversations {
 }
 
 fn run_short_conversations(
-    expected_source: ExpectedSource,
+    (expected_source, connect_timeout): (ExpectedSource, Duration),
     targets: &[(Protocol, SocketAddr)],
     first: usize,
     start: Instant,
@@ -282,7 +291,7 @@ fn run_short_conversations(
             break;
         }
         let started = start.elapsed();
-        let answer = Conversation::open(protocol, target, CONNECT_TIMEOUT)
+        let answer = Conversation::open(protocol, target, connect_timeout)
             .and_then(|conversation| conversation.waiting(REPLY_TIMEOUT))
             .and_then(|conversation| {
                 // Sooner or later a port is used again through another node, and the backend then sees it changed.

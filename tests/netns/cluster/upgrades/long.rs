@@ -72,7 +72,8 @@ fn an_encrypted_cluster_is_upgraded_under_load_and_rises_without_a_lost_connecti
             LongConversations::start(&client.netns, &inside, 2)?,
             LongConversations::start(external.client(), &published, 2)?,
         ];
-        let brief = ShortConversations::start(external.client(), &published);
+        // The maps of the two releases differ, and a node takes no new flow in the moment in which it changes over.
+        let brief = ShortConversations::start_patient(external.client(), &published);
         let raise = ["cluster", "update", "--level", "8"];
         let switch = |node: &Node, program: &PathBuf| -> Result<()> {
             node.stop()?;
