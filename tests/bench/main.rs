@@ -20,6 +20,7 @@ mod fleet;
 mod floor_programs;
 mod guarded;
 mod host;
+mod http3;
 mod idle;
 mod ingress;
 mod intent;
@@ -32,11 +33,14 @@ mod outside;
 mod packets;
 mod paths;
 mod policies;
+mod programs;
 mod published;
+mod quic;
 mod reconcile;
 mod report;
 mod restart;
 mod services;
+mod switch;
 mod tunnel;
 mod virtual_nics;
 
@@ -51,6 +55,7 @@ type Part = fn(&Effort, &str) -> Result<()>;
 const PARTS: &[(&str, Part)] = &[
     ("endpoints", endpoints::print),
     ("virtual", virtual_nics::print),
+    ("quic", quic::print),
     ("guarded", guarded::print),
     ("connections", connections::print),
     ("tunnel", tunnel::print),

@@ -7,13 +7,13 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use overlay_harness::{Lab, Netns, Topology, Tunnel, command};
 
-use crate::Effort;
 use crate::beside::Labs;
 use crate::compare::Goal::ToFirstPath;
 use crate::compare::{self, Measurement, ROUND_TRIP, STREAM};
 use crate::measure::{self, pin_to_first_core};
 use crate::paths::{self, GUARDED, GuardedNetwork, NetworkPath};
 use crate::report::progress;
+use crate::{Effort, http3};
 
 /// The underlay's: Ethernet, a cloud's network that is a tunnel itself, and jumbo frames.
 const MTUS: [u16; 3] = [1500, 1450, 9000];
@@ -53,6 +53,8 @@ fn print_with(effort: &Effort, mtu: u16) -> Result<()> {
     if mtu == MTUS[0] {
         // A round trip through the tunnel takes several times as long as one in clear.
         ROUND_TRIP.compare(&paths, &Effort { batches: effort.streams, ..*effort })?;
+        let downloads = paths.iter().filter(|path| ![GUARDED, IPV6].contains(&path.name));
+        http3::DOWNLOAD.compare(&Vec::from_iter(downloads.cloned()), effort)?;
     }
     Ok(())
 }
@@ -155,7 +157,8 @@ fn published(lab: &Lab, mtu: u16) -> Result<NetworkPath> {
          link set eth1 up"
     ))?;
     client.ip_batch(&format!("address add {of_client}/24 dev eth0\nlink set eth0 up"))?;
-    let options = ["--publish", "8080:80", "--return", "ingress", "--health", "none"];
+    let options =
+        ["--publish", "8080:80", "--publish", "8080:80/udp", "--return", "ingress", "--health", "none"];
     near.ctl(&[&["service", "create", "public", "--network", "bench"][..], &options].concat())?;
     let backend = lab.attach(far, "bench", "backend", &["--service", "public"])?;
     let mut path = NetworkPath::in_lab(PUBLISHED, lab, [client, backend.netns.clone()], backend.ip4());

@@ -59,7 +59,7 @@ fn emulate_nics(lab: &Lab) -> Result<()> {
 }
 
 /// Flannel's default: a bridge on each host, and VXLAN between both.
-fn with_vxlan(lab: &Lab) -> Result<NetworkPath> {
+pub(crate) fn with_vxlan(lab: &Lab) -> Result<NetworkPath> {
     let (nodes, containers) = (lab.nodes::<2>(), containers(lab)?);
     for (index, (node, container)) in nodes.iter().zip(&containers).enumerate() {
         let vteps = [paths::to_ipv4(node.addr())?, paths::to_ipv4(nodes[1 - index].addr())?];
@@ -70,7 +70,7 @@ fn with_vxlan(lab: &Lab) -> Result<NetworkPath> {
 }
 
 /// Flannel's `DirectRouting`: a subnet on each host's bridge, and a route to the other one's.
-fn with_routes(lab: &Lab) -> Result<NetworkPath> {
+pub(crate) fn with_routes(lab: &Lab) -> Result<NetworkPath> {
     let (nodes, containers) = (lab.nodes::<2>(), containers(lab)?);
     for (own, (node, container)) in nodes.iter().zip(&containers).enumerate() {
         let (other, peer) = (1 - own, nodes[1 - own].addr());

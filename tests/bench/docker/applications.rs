@@ -1,22 +1,19 @@
-//! What users run: nginx with wrk, Redis with its benchmark, and PostgreSQL with pgbench. The host's programs run in the paths'
-//! network namespaces, all on one core, as in [`crate::measure`].
+//! What users run: nginx with wrk, Redis with its benchmark, and PostgreSQL with pgbench.
 
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use overlay_harness::{Netns, command, eventually};
+use overlay_harness::{command, eventually};
 
 use crate::Effort;
 use crate::compare::{self, Figure, Measurement};
 use crate::measure::ClientServer;
 use crate::paths::NetworkPath;
+use crate::programs::{Server, on_first_core, run};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -82,9 +79,7 @@ fn start_servers(ends: &ClientServer, folder: &Path) -> Result<[Server; 3]> {
     let postgres = format!("setpriv --reuid nobody --regid nogroup --clear-groups {}", postgres.display());
     command::output(&mut on_first_core(&format!("{postgres}/initdb --no-sync -U bench -D {folder}/db")))?;
     fs::write(format!("{folder}/db/pg_hba.conf"), "host all all all trust\n")?;
-    let start = |line: String| {
-        ends.server.start(on_first_core(&line).stdout(Stdio::null()).stderr(Stdio::null())).map(Server)
-    };
+    let start = |line: String| Server::start(&ends.server, &line);
     let servers = [
         start(format!("nginx -e stderr -c {folder}/nginx.conf"))?,
         start(format!("redis-server --protected-mode no --save '' --dir {folder}"))?,
@@ -102,25 +97,4 @@ fn postgres_programs() -> Result<PathBuf> {
     folders
         .find(|folder| folder.join("initdb").exists())
         .context("PostgreSQL is missing; hint: run `scripts/setup bench`")
-}
-
-fn run(netns: &Netns, line: &str) -> Result<String> {
-    netns.output(&mut on_first_core(line))
-}
-
-fn on_first_core(line: &str) -> Command {
-    let mut shell = Command::new("sh");
-    shell.arg("-c").arg(format!("exec taskset --cpu-list 0 {line}")).current_dir("/");
-    shell
-}
-
-/// Dropping it stops the server.
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // PostgreSQL ends its sessions and frees its shared memory on this signal.
-        let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGINT);
-        let _ = self.0.wait();
-    }
 }

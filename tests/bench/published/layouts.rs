@@ -8,10 +8,9 @@ use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use overlay_harness::{ExternalNetwork, Lab, Netns, Node, Topology};
 
-use super::switch;
-
 use crate::measure::ClientServer;
 use crate::paths::{self, BRIDGE, NetworkPath, UNDERLAY, ethtool, to_ipv4};
+use crate::switch;
 
 /// The port on which the backend listens.
 const BACKEND_PORT: u16 = 80;

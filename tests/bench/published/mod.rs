@@ -4,18 +4,22 @@
 //! node, and with nftables over the classic layout. [Another part](crate::ingress) measures the ingress node alone.
 
 mod layouts;
-mod switch;
 
 use anyhow::Result;
 
 use self::layouts::{LayoutLab, TC, XDP};
-use crate::Effort;
 use crate::compare::Goal::ToFirstPath;
 use crate::compare::{self, CONNECTIONS, Measurement, PACKETS, ROUND_TRIP, STREAM};
 use crate::report::progress;
+use crate::{Effort, http3};
 
-const MEASUREMENTS: [Measurement; 4] =
-    [CONNECTIONS, PACKETS.with_goals(&[(XDP.paths[0], ToFirstPath(2.0))]), STREAM, ROUND_TRIP];
+const MEASUREMENTS: [Measurement; 5] = [
+    CONNECTIONS,
+    PACKETS.with_goals(&[(XDP.paths[0], ToFirstPath(2.0))]),
+    STREAM,
+    ROUND_TRIP,
+    http3::DOWNLOAD,
+];
 
 /// Runs the measurements whose name contains `filter`, and prints the results.
 pub(crate) fn print(effort: &Effort, filter: &str) -> Result<()> {

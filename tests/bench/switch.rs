@@ -8,7 +8,7 @@ use overlay_harness::Netns;
 use crate::floor_programs;
 
 /// Makes a bridge's ports forward frames directly between these machines. Each machine is given with its port.
-pub(super) fn attach(bridge: &Netns, machines: [(&str, &Netns); 3]) -> Result<Ebpf> {
+pub(crate) fn attach(bridge: &Netns, machines: [(&str, &Netns); 3]) -> Result<Ebpf> {
     let (mut macs, mut devices) = ([[0u8; 6]; 3], [0; 3]);
     for (index, (port, machine)) in machines.into_iter().enumerate() {
         macs[index] = floor_programs::underlay_mac(machine)?;
