@@ -1,6 +1,6 @@
 //! Searches the members' kernels for what was removed: devices, addresses, routes, rules, the firewall, and the BPF maps.
 //!
-//! It knows the maps only by their names, as `docs/internals/maps.md` has them, and searches their bytes for addresses.
+//! It knows the maps only by their names, as `ebpf/README.md` has them, and searches their bytes for addresses.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;

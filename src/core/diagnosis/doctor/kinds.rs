@@ -299,7 +299,7 @@ kinds! {
             "The data of open connections does not arrive or is rejected, although the other end is there.",
             mild if "one connection stalls, most clients outside are served, or a server outside may hang";
         KernelDrops = "kernel_drops", Error,
-            "The kernel [keeps dropping](../internals/diagnosis.md#the-kernels-counters) 2 % of the packets of a container or a host, as when a socket's buffer overflows.",
+            "The kernel [keeps dropping](../../src/core/diagnosis/README.md#the-kernels-counters) 2 % of the packets of a container or a host, as when a socket's buffer overflows.",
             mild if "the container is not a backend of a service, or the packets are outgoing";
     }
 }
