@@ -44,7 +44,7 @@ fn one_network_connects_the_containers_of_all_runtimes() {
         n1.run("docker run -d --name docker1 --network mynet busybox sleep infinity")?;
         n2.run("podman network create --driver overlay mynet")?;
         n2.run("podman run -d --name podman1 --cap-add NET_RAW --network mynet busybox sleep infinity")?;
-        let file = QuickStart::read("docs/how-to/cni.md", "")?;
+        let file = QuickStart::read("docs/how-to/runtimes.md", "## CNI")?;
         n3.run("mkdir -p /etc/cni/net.d /opt/cni/bin; ln -s /usr/bin/overlayctl /opt/cni/bin/overlay-cni")?;
         write(n3, "/etc/cni/net.d/10-mynet.conflist", file.blocks("json")[0])?;
         n3.run(

@@ -33,7 +33,7 @@ fn a_job_joins_the_network_and_publishes_a_port() {
     Lab::run(Topology::of(2), |lab| {
         let external = ExternalNetwork::of(lab)?;
         let machines = Machine::cluster::<2>(lab, System::Sid)?;
-        let document = QuickStart::read("docs/how-to/nomad.md", "")?;
+        let document = QuickStart::read("docs/how-to/runtimes.md", "## Nomad")?;
         let [job, port] = document.blocks("hcl")[..] else { anyhow::bail!("a job and a port") };
         install_nomad(&machines)?;
         let [n1, n2] = &machines;

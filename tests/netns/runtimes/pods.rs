@@ -42,7 +42,7 @@ fn a_pod_joins_the_network_and_publishes_a_port() {
         let [n1, n2] = &machines;
         n1.run("overlayctl network create mynet")?;
         wait_for_network(&machines, "mynet")?;
-        let document = QuickStart::read("docs/how-to/cni.md", "")?;
+        let document = QuickStart::read("docs/how-to/runtimes.md", "## CNI")?;
         write(n2, "/etc/cni/net.d/10-mynet.conflist", document.blocks("json")[0])?;
         n2.run(PREPARE)?;
 

@@ -42,7 +42,7 @@ fn docker_and_compose() {
 #[test]
 fn podman_5() {
     on_two_hosts(System::Sid, |external, machines| {
-        ensure!(QuickStart::read("docs/how-to/podman.md", "")?.run(machines)?.contains(PAGE));
+        ensure!(QuickStart::read("docs/how-to/runtimes.md", "## Podman 5")?.run(machines)?.contains(PAGE));
         let n2 = &machines[1];
         expect_page(external, n2)?;
         // Podman itself listens on the port, too.
@@ -65,7 +65,7 @@ fn podman_5() {
 #[test]
 fn podman_4_with_cni() {
     on_two_hosts(System::Bookworm, |external, machines| {
-        let document = QuickStart::read("docs/how-to/cni.md", "")?;
+        let document = QuickStart::read("docs/how-to/runtimes.md", "## CNI")?;
         for machine in machines {
             write(machine, "/etc/cni/net.d/mynet.conflist", document.blocks("json")[0])?;
         }
@@ -79,7 +79,7 @@ fn plain_namespaces() {
     on_two_hosts(System::Sid, |_, machines| {
         machines[0].run("overlayctl network create mynet")?;
         wait_for_network(machines, "mynet")?;
-        QuickStart::read("docs/how-to/attach-namespace.md", "")?.run(machines).map(drop)
+        QuickStart::read("docs/how-to/runtimes.md", "## Any network namespace")?.run(machines).map(drop)
     });
 }
 

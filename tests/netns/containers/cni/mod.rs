@@ -290,7 +290,7 @@ fn the_documented_configuration_works() {
         lab.form_cluster()?;
         let [n1] = lab.nodes();
         create_network(n1, "mynet", &[], &[n1])?;
-        let document = std::fs::read_to_string(binaries::workspace().join("docs/how-to/cni.md"))?;
+        let document = std::fs::read_to_string(binaries::workspace().join("docs/how-to/runtimes.md"))?;
         let (_, rest) = document.split_once("```json\n").context("the document has no configuration")?;
         let mut list: Value = serde_json::from_str(rest.split("```").next().unwrap_or_default())?;
         // The agents of a lab have sockets of their own.
