@@ -14,7 +14,7 @@ use overlay_harness::{EchoServer, ExternalNetwork, Lab, Netns, Topology, command
 
 use crate::steps::TIMEOUT;
 
-const PAGE: &str = include_str!("../../../docs/how-to/laptop-vpn.md");
+const PAGE: &str = include_str!("../../../docs/how-to/reach-containers.md");
 const RESOLVER: &str = "10.7.0.1";
 
 /// A device of `wg-quick`. All namespaces share the sockets of `wireguard-go`, so its name is unique.
