@@ -245,7 +245,7 @@ kinds! {
             "A container keeps sending packets that are [dropped](drop-reasons.md), such as from an address that is not its own.",
             mild if "the packets are too big, too many, invalid, or for a port or protocol that is not served";
         BandwidthExhausted = "bandwidth_exhausted", Warning,
-            "A container is at its [bandwidth limit](../how-to/bandwidth.md), and its connections stall or fail. The finding has the severity of that harm.";
+            "A container is at its [bandwidth limit](../how-to/policies.md#limit-bandwidth), and its connections stall or fail. The finding has the severity of that harm.";
         MulticastOff = "multicast_off", Warning,
             "A container keeps sending broadcasts or multicasts in a network without [`--multicast`](../how-to/multicast.md).";
         MulticastLimit = "multicast_limit", Warning, "Broadcasts or multicasts exceed a [limit](../how-to/multicast.md#limits).";
