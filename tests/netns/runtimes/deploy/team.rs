@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::{Stage, write};
 
-const PAGE: &str = include_str!("../../../../docs/how-to/ci.md");
+const PAGE: &str = include_str!("../../../../docs/how-to/remote-host.md");
 
 /// The machines have neither `useradd` nor `usermod`.
 const ADD_CI: &str =
