@@ -51,7 +51,7 @@ settings_with_flags! {
                 "This node's address for the other nodes, or the interface that has it",
                 env = "OVERLAY_ADVERTISE_ADDR"
             );
-        /// The managers through which this node [joins a cluster by itself](../how-to/join-at-boot.md), unless it has ever been
+        /// The managers through which this node [joins a cluster by itself](../how-to/automate.md#join-at-boot-with-cloud-init), unless it has ever been
         /// in one. A member asks them when it reaches none of its own managers. Each is an address or a DNS name.
         join_managers: Vec<ManagerHost> = Vec::new(),
             flag(
@@ -66,7 +66,7 @@ settings_with_flags! {
         /// `--listen-addr` for `join_managers`: the address of an interface, if a router or a cloud translates `advertise_addr`
         /// to it.
         join_listen_addr: HostAddress;
-        /// Whether this node joins as an [ephemeral worker](../how-to/join-at-boot.md#ephemeral-workers), which the managers remove
+        /// Whether this node joins as an [ephemeral worker](../how-to/automate.md#ephemeral-workers), which the managers remove
         /// when it is gone. It counts when the node joins.
         ephemeral: bool = false,
             flag(

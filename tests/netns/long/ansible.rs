@@ -1,4 +1,4 @@
-//! Ansible runs the playbook of docs/how-to/apply-manifest.md as it is written.
+//! Ansible runs the playbook of docs/how-to/automate.md as it is written.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -13,7 +13,7 @@ fn the_second_run_of_the_playbook_changes_nothing() {
     Lab::run(Topology::of(3), |lab| {
         let [n1, n2, n3] = lab.nodes();
         let (folder, _tunnels) = (lab.folder(), Tunnel::on_all(lab)?);
-        let page = fs::read_to_string(binaries::workspace().join("docs/how-to/apply-manifest.md"))?;
+        let page = fs::read_to_string(binaries::workspace().join("docs/how-to/automate.md"))?;
         for name in ["cluster.yaml", "overlay.yaml"] {
             let block =
                 page.split(&format!("```yaml\n# {name}\n")).nth(1).and_then(|rest| rest.split("```").next());
