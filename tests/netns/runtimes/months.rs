@@ -8,8 +8,8 @@ use overlay_harness::{Lab, Machine, System, Topology, binaries, eventually};
 use super::quick_start::{QuickStart, write};
 use crate::steps::TIMEOUT;
 
-const BACKUP: &str = "docs/how-to/backup-database.md";
-const REPLACE: &str = "docs/how-to/replace-server.md";
+const BACKUP: &str = "docs/how-to/recover.md";
+const REPLACE: &str = "docs/how-to/nodes.md";
 
 /// `proxy` is placed like that of the HTTPS example.
 const FILE: &str = r#"
