@@ -266,9 +266,9 @@ kinds! {
             "The containers of one Compose service run on several hosts, and each writes to a [volume of its own](labels.md#data-on-several-hosts).";
         ContainerOutdated = "container_outdated", Warning,
             "The container's host was away while a [newer release](labels.md#outdated-containers) was deployed. It gets clients only if no current container serves.";
-        SpareStandsIn = "spare_stands_in", Warning, "A [spare](../how-to/spares.md) runs in place of the containers of another host.";
+        SpareStandsIn = "spare_stands_in", Warning, "A [spare](../how-to/compose.md#survive-a-hosts-failure) runs in place of the containers of another host.";
         SpareUnusable = "spare_unusable", Warning,
-            "A [spare](../how-to/spares.md) was removed, fails, or is on a host that could not start it. Its service may not survive its host.";
+            "A [spare](../how-to/compose.md#survive-a-hosts-failure) was removed, fails, or is on a host that could not start it. Its service may not survive its host.";
         LabelsTooLarge = "labels_too_large", Warning,
             "The container's labels are too large to travel between the nodes, so proxies do not get the container.";
     }
