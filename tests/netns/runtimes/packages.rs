@@ -80,7 +80,7 @@ fn a_new_container_of_the_agent_replaces_the_old_one_without_losing_a_packet() {
                 machine.copy(&file, &format!("/etc/systemd/system/{unit}"))?;
             }
         }
-        QuickStart::read("docs/how-to/run-in-container.md", "## Docker's networks")?.run(&machines)?;
+        QuickStart::read("docs/how-to/install.md", "## Docker's driver")?.run(&machines)?;
         wait_for_network(&machines, "mynet")?;
         n2.run("docker run --rm --network mynet busybox ping -c 1 -W 5 web")?;
 
@@ -92,8 +92,7 @@ fn a_new_container_of_the_agent_replaces_the_old_one_without_losing_a_packet() {
         n2.run("docker rm --force asks")?;
 
         let (upgrade, removal) =
-            QuickStart::read("docs/how-to/run-in-container.md", "## Upgrade and remove")?
-                .split("To remove")?;
+            QuickStart::read("docs/how-to/install.md", "## Upgrade or remove")?.split("To remove")?;
         let traffic = Traffic::start(&client, &web, address(n1, "web")?)?;
         for machine in &machines {
             let before = machine.run("docker inspect --format '{{.Id}}' overlayd")?;
