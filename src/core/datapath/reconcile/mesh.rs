@@ -11,7 +11,7 @@ use crate::cluster::intent::{Encryption, Intent};
 use crate::config::{Config, MeshHook};
 
 /// The drivers whose source shows that they send what XDP gives them, and that other traffic pays little for XDP.
-/// `docs/how-to/tuning.md` has the reasons against others.
+/// `ebpf/README.md` has the reasons against others.
 const FIT_DRIVERS: &[&str] =
     &["bnxt_en", "ena", "i40e", "ice", "igb", "igc", "ixgbe", "mlx4_en", "mlx5_core", "sfc"];
 /// The largest MTU whose packets fit into one page. Larger ones need multi-buffer XDP.
