@@ -245,7 +245,7 @@ kinds! {
             "A container keeps sending packets that are [dropped](drop-reasons.md), such as from an address that is not its own.",
             mild if "the packets are too big, too many, invalid, or for a port or protocol that is not served";
         BandwidthExhausted = "bandwidth_exhausted", Warning,
-            "A container is at its [bandwidth limit](../how-to/bandwidth.md), and its connections stall or fail. The finding has the severity of that harm.";
+            "A container is at its [bandwidth limit](../how-to/policies.md#limit-bandwidth), and its connections stall or fail. The finding has the severity of that harm.";
         MulticastOff = "multicast_off", Warning,
             "A container keeps sending broadcasts or multicasts in a network without [`--multicast`](../how-to/multicast.md).";
         MulticastLimit = "multicast_limit", Warning, "Broadcasts or multicasts exceed a [limit](../how-to/multicast.md#limits).";
@@ -266,9 +266,9 @@ kinds! {
             "The containers of one Compose service run on several hosts, and each writes to a [volume of its own](labels.md#data-on-several-hosts).";
         ContainerOutdated = "container_outdated", Warning,
             "The container's host was away while a [newer release](labels.md#outdated-containers) was deployed. It gets clients only if no current container serves.";
-        SpareStandsIn = "spare_stands_in", Warning, "A [spare](../how-to/spares.md) runs in place of the containers of another host.";
+        SpareStandsIn = "spare_stands_in", Warning, "A [spare](../how-to/compose.md#survive-a-hosts-failure) runs in place of the containers of another host.";
         SpareUnusable = "spare_unusable", Warning,
-            "A [spare](../how-to/spares.md) was removed, fails, or is on a host that could not start it. Its service may not survive its host.";
+            "A [spare](../how-to/compose.md#survive-a-hosts-failure) was removed, fails, or is on a host that could not start it. Its service may not survive its host.";
         LabelsTooLarge = "labels_too_large", Warning,
             "The container's labels are too large to travel between the nodes, so proxies do not get the container.";
     }
@@ -299,7 +299,7 @@ kinds! {
             "The data of open connections does not arrive or is rejected, although the other end is there.",
             mild if "one connection stalls, most clients outside are served, or a server outside may hang";
         KernelDrops = "kernel_drops", Error,
-            "The kernel [keeps dropping](../internals/diagnosis.md#the-kernels-counters) 2 % of the packets of a container or a host, as when a socket's buffer overflows.",
+            "The kernel [keeps dropping](../../src/core/diagnosis/README.md#the-kernels-counters) 2 % of the packets of a container or a host, as when a socket's buffer overflows.",
             mild if "the container is not a backend of a service, or the packets are outgoing";
     }
 }
