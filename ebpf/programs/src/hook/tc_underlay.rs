@@ -61,7 +61,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
         return global::outcome_from_number(receive_vxlan(ctx.skb.skb, packet, vni));
     }
     if direct_routing::may_concern(node, packet.ip()) {
-        match global::outcome_from_number(receive_routed(ctx.skb.skb, packet))? {
+        match restore(ctx, packet)? {
             Verdict::Pass => {}
             decided => return Ok(decided),
         }
@@ -73,16 +73,8 @@ pub fn run(ctx: &TcContext) -> Outcome {
     Ok(Verdict::Pass)
 }
 
-/// Handles a segment if it belongs to direct routing, and lets it pass otherwise. A [`global`] function, so that its stack is its own.
-#[unsafe(no_mangle)]
+/// Handles a segment if it belongs to direct routing, and lets it pass otherwise.
 #[inline(never)]
-extern "C" fn receive_routed(skb: *mut __sk_buff, packet: *mut PacketContext) -> u32 {
-    // SAFETY: the caller lends its context.
-    let packet = unsafe { context::of_caller(packet) }.ok_or(DropReason::NoNode);
-    global::outcome_to_number(packet.and_then(|packet| restore(&TcContext::new(skb), packet)))
-}
-
-#[inline(always)]
 fn restore(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
     let node = maps::node().ok_or(DropReason::NoNode)?;
     if route_probe::read(ctx, node, packet.ip()).is_some() {

@@ -48,7 +48,7 @@ pub fn translate_to_backend(
     packet: &mut PacketContext,
     backend: &Backend,
 ) -> Result<(), DropReason> {
-    global::from_number(prepare_vip_change(ctx.skb.skb, packet, backend))?;
+    prepare_vip_change(ctx, packet, backend)?;
     if packet.shares_port {
         global::from_number(find_port_for_endpoint(ctx.skb.skb, packet))?;
     }
@@ -74,20 +74,15 @@ fn change_source_port(ctx: &TcContext, packet: &mut PacketContext) -> Result<(),
 
 /// Fills in the change of the destination, and stores or updates the flow of the replies to the connection's own port. If that port
 /// is another connection's, it sets `packet.shares_port` instead.
-#[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn prepare_vip_change(
-    skb: *mut __sk_buff,
-    packet: *mut PacketContext,
-    backend: *const Backend,
-) -> u32 {
-    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
-    let (Some(packet), Some(backend)) = (unsafe { (context::of_caller(packet), backend.as_ref()) }) else {
-        return 0;
-    };
+fn prepare_vip_change(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    backend: &Backend,
+) -> Result<(), DropReason> {
     let address = if packet.ip().is_v4() { &backend.ip4 } else { &backend.ip6 };
     if address.is_none() {
-        return global::to_number(Err(DropReason::NoBackend));
+        return Err(DropReason::NoBackend);
     }
     let port = packet.transport.destination_port;
     packet.change = Change { end: End::Destination, address: address.copy_by_words(), port };
@@ -99,18 +94,18 @@ extern "C" fn prepare_vip_change(
     {
         if !flow::is_reopened(replies, &packet.transport) {
             flow::track(replies, &packet.transport);
-            return 0;
+            return Ok(());
         }
         replies.delete();
     }
     packet.snat_port = known_port(packet);
     if packet.snat_port == 0 && packet.is_icmp_error() {
-        return global::to_number(Err(DropReason::UnknownError));
+        return Err(DropReason::UnknownError);
     }
     draft_flow(packet, backend::resets_to_hold(backend, scope::VIP_REPLY));
     let own = packet.transport.source_port;
-    packet.shares_port = packet.snat_port != 0 || !take_port_for_endpoint(skb, packet, own);
-    0
+    packet.shares_port = packet.snat_port != 0 || !take_port_for_endpoint(ctx.skb.skb, packet, own);
+    Ok(())
 }
 
 /// Whether the connection has got another port, or needs one now.

@@ -100,7 +100,7 @@ pub fn receive(ctx: &TcContext, node: &Node, packet: &mut PacketContext, peer: &
 
 #[inline(always)]
 fn keep_published_port(ctx: &TcContext, packet: &mut PacketContext) {
-    if outbound::leaves_from_published_port(ctx.skb.skb, packet) {
+    if outbound::leaves_from_published_port(ctx, packet) {
         packet.headers.ethernet.source[0] = KEEPS_PORT;
     }
 }

@@ -1,6 +1,6 @@
 //! The ingress node of a published port: sends a client's packet to a backend on any node.
 
-use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
+use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use aya_ebpf::programs::TcContext;
@@ -13,8 +13,7 @@ use overlay_packet::transport::tcp;
 use super::select::{self, BACKEND_GONE};
 use super::{backend, bans, loopback, outbound, port, snat};
 use crate::maps;
-use crate::packet::context::{self, PacketContext};
-use crate::packet::global;
+use crate::packet::context::PacketContext;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::reply::reject;
 use crate::state::{attempts, flow, flow_table, fragment};
@@ -83,7 +82,7 @@ fn send(ctx: &TcContext, packet: &mut PacketContext, port: &Port, slot: u32) -> 
         return reject::too_big_for_service(ctx, packet, backend.mtu);
     };
     maps::count_packets(slot, skb::packets(ctx), skb::bytes(ctx));
-    global::from_number(address_to_backend(ctx.skb.skb, packet, slot, backend))?;
+    translate(ctx, packet, slot, backend)?;
     if backend.ifindex != 0 {
         return deliver(ctx, packet, port, backend);
     }
@@ -123,24 +122,8 @@ fn note_attempt(ctx: &TcContext, packet: &PacketContext, slot: u32) {
     }
 }
 
-/// A [`global`] function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
-#[inline(never)]
-extern "C" fn address_to_backend(
-    skb: *mut __sk_buff,
-    packet: *mut PacketContext,
-    slot: u32,
-    backend: *const Backend,
-) -> u32 {
-    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
-    let (Some(packet), Some(backend)) = (unsafe { (context::of_caller(packet), backend.as_ref()) }) else {
-        return 0;
-    };
-    global::to_number(translate(&TcContext::new(skb), packet, slot, backend))
-}
-
 /// Addresses the packet to its backend, and puts the node's address in the client's place if the flow needs that.
-#[inline(always)]
+#[inline(never)]
 fn translate(
     ctx: &TcContext,
     packet: &mut PacketContext,
@@ -180,13 +163,8 @@ fn is_allowed(packet: &PacketContext, port: &Port, from_this_host: bool) -> bool
 }
 
 /// Whether a ban drops the packet. As in [`is_allowed`], processes and endpoints of a node count as the node.
-///
-/// A [`global`] function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn is_client_banned(packet: *mut PacketContext, service: u32, from_this_host: bool) -> bool {
-    // SAFETY: the caller lends its context.
-    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
+fn is_client_banned(packet: &PacketContext, service: u32, from_this_host: bool) -> bool {
     let client = match maps::node() {
         Some(node) if from_this_host => node.vtep.copy_by_words(),
         _ => packet.source().0,
@@ -200,14 +178,8 @@ extern "C" fn is_client_banned(packet: *mut PacketContext, service: u32, from_th
 
 /// The slot of the packet's backend; 0 if there is none, [`BACKEND_GONE`] or [`outbound::FOR_HOST`]. A flow has SNAT, or not, for as long
 /// as it lives. A process of this host always gets it, because nothing else would bring the reply back here.
-///
-/// A [global](crate::packet::global) function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
-extern "C" fn find_backend(packet: *mut PacketContext, port: *const Port, from_this_host: bool) -> u32 {
-    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
-    let (Some(packet), Some(port)) = (unsafe { (context::of_caller(packet), port.as_ref()) }) else {
-        return 0;
-    };
+#[inline(never)]
+fn find_backend(packet: &mut PacketContext, port: &Port, from_this_host: bool) -> u32 {
     let asked = (loopback::replace(packet.ip().destination()), packet.transport.destination_port);
     packet.key = FlowKey::new(scope::INGRESS, 0, packet.transport.protocol, packet.source(), asked);
     let snat = port::has_snat(port) || from_this_host;

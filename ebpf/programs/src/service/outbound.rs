@@ -6,10 +6,7 @@
 //!
 //! Towards one partner, only one sender can have the port. The notes decide that too, because the NAT would give the second sender another
 //! port for good, and for all its partners.
-//!
-//! The functions without a mangled name are [global](crate::packet::global), so the kernel verifies each only once.
 
-use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::Address;
 use overlay_abi::notes::Count;
@@ -20,7 +17,7 @@ use overlay_packet::transport::flow_hash;
 use super::{floating, port};
 use crate::clock::{self, SECOND};
 use crate::maps;
-use crate::packet::context::{self, PacketContext};
+use crate::packet::context::PacketContext;
 use crate::packet::{address, skb};
 use crate::state::notes;
 
@@ -35,14 +32,10 @@ const NAT_LIFETIME: u16 = 25;
 const NAT_HOLD: u16 = NAT_LIFETIME + 125;
 
 /// Whether an endpoint's datagram to the outside is to keep its source port, because the endpoint is a backend of that port.
-#[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn leaves_from_own_port(skb: *mut __sk_buff, packet: *mut PacketContext) -> bool {
-    // SAFETY: the caller lends its context.
-    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
-    let ctx = TcContext::new(skb);
-    let Some(port) = answered_at(&ctx, packet) else { return false };
-    let endpoint = maps::endpoint(skb::metadata(&ctx).ifindex);
+pub fn leaves_from_own_port(ctx: &TcContext, packet: &mut PacketContext) -> bool {
+    let Some(port) = answered_at(ctx, packet) else { return false };
+    let endpoint = maps::endpoint(skb::metadata(ctx).ifindex);
     let slot = endpoint.and_then(|it| maps::local_backend(it.vni, it.mac)).unwrap_or(0);
     // A node may send the datagram to a backend of its own choice, and that one's reply may not come by the underlay.
     if !is_backend_of(slot, port) || port::has_snat(port) || is_of_cluster(&packet.key.source) {
@@ -56,12 +49,9 @@ pub extern "C" fn leaves_from_own_port(skb: *mut __sk_buff, packet: *mut PacketC
 }
 
 /// At the holder: whether an egress client's datagram is to keep its source port although that is published.
-#[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn leaves_from_published_port(skb: *mut __sk_buff, packet: *mut PacketContext) -> bool {
-    // SAFETY: the caller lends its context.
-    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
-    if answered_at(&TcContext::new(skb), packet).is_none_or(port::has_snat) {
+pub fn leaves_from_published_port(ctx: &TcContext, packet: &mut PacketContext) -> bool {
+    if answered_at(ctx, packet).is_none_or(port::has_snat) {
         return false;
     }
     // The source MAC address names the egress IP, and the end of the source address the egress client.

@@ -11,7 +11,7 @@ use overlay_packet::transport::tcp;
 
 use super::{floating, outbound, port};
 use crate::maps;
-use crate::packet::context::{self, PacketContext};
+use crate::packet::context::PacketContext;
 use crate::packet::transport::{Part, Transport};
 use crate::state::flow_table::{self, Found, glance};
 use crate::state::{attempts, choice, detour, events, flow, handshake};
@@ -278,15 +278,8 @@ pub fn source_mac(backend: &Backend, is_reachable_for_all: bool) -> Mac {
 /// select for the client. Nothing is stored: the client's own packets do that.
 ///
 /// At a floating address, a former holder may have selected any backend of the service. A client that only listens would hang without its replies.
-///
-/// A [global](crate::packet::global) function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn is_reply_of_backend(packet: *mut PacketContext, vni: u32, peer: *const Address) -> bool {
-    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
-    let (Some(packet), Some(peer)) = (unsafe { (context::of_caller(packet), peer.as_ref()) }) else {
-        return false;
-    };
+pub fn is_reply_of_backend(packet: &mut PacketContext, vni: u32, peer: &Address) -> bool {
     let protocol = packet.transport.protocol;
     packet.key = FlowKey::new(scope::INGRESS, 0, protocol, packet.destination(), packet.source());
     let mac = packet.headers.ethernet.source;

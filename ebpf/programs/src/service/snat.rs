@@ -10,7 +10,7 @@ use overlay_abi::{Address, DropReason};
 
 use super::{loopback, select};
 use crate::maps;
-use crate::packet::context::{self, Change, End, PacketContext};
+use crate::packet::context::{Change, End, PacketContext};
 use crate::packet::rewrite;
 use crate::state::flow_table::{self, Found};
 use crate::state::nat::{self, Ports, Translated, Translation};
@@ -64,15 +64,8 @@ pub fn explain(peer: &Address) -> DropReason {
 }
 
 /// At the ingress node: fills in the change back to the client, if a client waits for the reply and `peer` has the flow's backend.
-///
-/// A [global](crate::packet::global) function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn reverse_for_peer(packet: *mut PacketContext, vni: u32, peer: *const Address) -> bool {
-    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
-    let (Some(packet), Some(peer)) = (unsafe { (context::of_caller(packet), peer.as_ref()) }) else {
-        return false;
-    };
+pub fn reverse_for_peer(packet: &mut PacketContext, vni: u32, peer: &Address) -> bool {
     // SAFETY: the copy is not used after the next call of the flow table.
     let Some(flow) = (unsafe { find_flow(packet) }) else { return false };
     let is_from_backend = select::is_from_backend(flow, vni, peer, packet.headers.ethernet.source);

@@ -1,6 +1,6 @@
 //! Follows a floating address to its new holder while this node's agent is away. The holder's agent sends the notice.
 
-use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
+use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::helpers::bpf_map_lookup_elem;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
@@ -10,7 +10,6 @@ use overlay_abi::floating::{Candidate, CandidateKey, Takeover};
 use overlay_abi::{Address, DropReason};
 
 use super::{egress_ip, floating};
-use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 
 #[map]
@@ -20,20 +19,11 @@ static CANDIDATES: LpmTrie<CandidateKey, Candidate> =
 /// Handles a frame from a peer that has no IP packet.
 #[inline(always)]
 pub fn receive(ctx: &TcContext, peer: &Address) -> Outcome {
-    global::from_number(follow_takeover(ctx.skb.skb, peer)).map(|()| Verdict::Consumed)
-}
-
-/// A [`global`] function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
-#[inline(never)]
-extern "C" fn follow_takeover(skb: *mut __sk_buff, peer: *const Address) -> u32 {
-    // SAFETY: `receive` passes a reference. The verifier demands the check for null.
-    let Some(peer) = (unsafe { peer.as_ref() }) else { return 0 };
-    global::to_number(follow(&TcContext::new(skb), peer))
+    follow(ctx, peer).map(|()| Verdict::Consumed)
 }
 
 /// Only a node that may hold the address is believed, and only if its claim is not older than the one that is known here.
-#[inline(always)]
+#[inline(never)]
 fn follow(ctx: &TcContext, peer: &Address) -> Result<(), DropReason> {
     let notice = Takeover::read(&skb::load(ctx, 0)?).ok_or(DropReason::NotIp)?;
     let key = CandidateKey { egress_ip: notice.egress_ip, vtep: peer.copy_by_words() };

@@ -216,7 +216,7 @@ fn prepare_reverse(packet: &mut PacketContext, vni: u32) -> Result<bool, DropRea
         return Ok(false);
     }
     if flow::hold_reset(flow, &packet.transport) {
-        attempts::reset_is_held(&raw const packet.key, &raw const flow.flow);
+        attempts::reset_is_held(&packet.key, &flow.flow);
         return Err(DropReason::ResetHeld);
     }
     flow::track_reply(flow, &packet.transport);

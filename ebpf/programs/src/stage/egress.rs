@@ -22,7 +22,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
     policy::leaves(ctx)?;
     match egress_ip::of(ctx, packet) {
         0 => host::send(ctx, packet, endpoint, |packet| {
-            endpoint.serves != 0 && outbound::leaves_from_own_port(ctx.skb.skb, packet)
+            endpoint.serves != 0 && outbound::leaves_from_own_port(ctx, packet)
         }),
         number => egress_ip::send(ctx, packet, endpoint, number),
     }

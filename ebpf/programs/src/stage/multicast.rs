@@ -2,7 +2,6 @@
 
 use core::ffi::c_void;
 
-use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::bpf_loop;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::multicast::{EVERYBODY, Group, NEIGHBOURS};
@@ -11,7 +10,6 @@ use overlay_packet::{ethernet, icmp, ip};
 
 use crate::clock::{MILLISECOND, SECOND};
 use crate::packet::context::{self, PacketContext};
-use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::state::{attempts, groups, pace};
 use crate::tunnel::encap;
@@ -25,20 +23,13 @@ pub fn run(ctx: &TcContext) -> Outcome {
     let device = skb::metadata(ctx).ifindex;
     // SAFETY: this is the start of a stage.
     let sender = if unsafe { super::packet() }?.peer.is_none() { device } else { 0 };
-    let outcome = global::outcome_from_number(copy_packet(ctx.skb.skb, sender));
-    if sender == 0 { outcome } else { super::count_for_endpoint(ctx, outcome) }
-}
-
-/// `sender` is the host device of the endpoint that has sent the packet, or 0 if that is on a peer. See [`global`].
-#[unsafe(no_mangle)]
-#[inline(never)]
-extern "C" fn copy_packet(skb: *mut __sk_buff, sender: u32) -> u32 {
-    let mut walk = Walk { ctx: TcContext::new(skb), group: None, sender, waiting: 0 };
-    global::outcome_to_number(walk.prepare().map(|()| {
+    let mut walk = Walk { ctx: TcContext::new(ctx.skb.skb), group: None, sender, waiting: 0 };
+    let outcome = walk.prepare().map(|()| {
         // SAFETY: `visit` gets a pointer to `walk`, which outlives the loop.
         unsafe { bpf_loop(walk.receivers(), visit as *mut c_void, (&raw mut walk).cast(), 0) };
         if walk.waiting == 0 { Verdict::Consumed } else { skb::redirect_to(walk.waiting) }
-    }))
+    });
+    if sender == 0 { outcome } else { super::count_for_endpoint(ctx, outcome) }
 }
 
 /// Prepares ARP or Neighbour Discovery for one endpoint. Returns the device that it must leave by.

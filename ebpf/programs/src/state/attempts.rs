@@ -171,18 +171,14 @@ pub extern "C" fn client_knows(key: *const FlowKey, state: u32) -> u32 {
 
 /// Notes that a backend has refused an endpoint, although the reset is held back. `key` and `replies` are the flow of the replies
 /// from a virtual address.
-#[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn reset_is_held(key: *const FlowKey, replies: *const Flow) -> u32 {
-    // SAFETY: as in `client_asks`.
-    let (Some(key), Some(replies)) = (unsafe { (key.as_ref(), replies.as_ref()) }) else { return 0 };
+pub fn reset_is_held(key: &FlowKey, replies: &Flow) {
     // SAFETY: nothing that holds an earlier result calls this function.
-    let Some(ends) = (unsafe { present_ends() }) else { return 0 };
+    let Some(ends) = (unsafe { present_ends() }) else { return };
     (ends.client, ends.server) = (key.destination.copy_by_words(), replies.address.copy_by_words());
     ends.client_port = if replies.client_port == 0 { key.destination_port } else { replies.client_port };
     (ends.server_port, ends.at) = (replies.port, replies.endpoint);
     answer(ends, Way::Inside, state::REFUSED, clock::now());
-    1
 }
 
 /// Brings the slot that [`client_asks`] will read into the CPU's cache.

@@ -4,7 +4,7 @@
 //! Both hooks that receive such packets share them: `tc_underlay`, which removes the outer headers itself, and `tc_overlay`
 //! behind the VXLAN device.
 
-use aya_ebpf::bindings::{__sk_buff, BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
+use aya_ebpf::bindings::{BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason, Mac, Node, endpoint_flag, gateway_mac, ingress_mac};
@@ -172,17 +172,12 @@ fn check_address(vni: u32, address: &Address, mac: &Mac) -> Result<(), DropReaso
 #[inline(always)]
 pub fn follows_large_fragment(ctx: &TcContext, header: &ip::Header, offset: usize, peer: &Address) -> bool {
     (header.is_later_fragment() || !matches!(header.protocol(), ip::protocol::TCP | ip::protocol::UDP))
-        && exceed_path(earlier_fragments(ctx.skb.skb, header, offset), peer)
+        && exceed_path(earlier_fragments(ctx, header, offset), peer)
 }
 
 /// The size in bytes that the earlier fragments of a packet have as one.
-///
-/// A [global] function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn earlier_fragments(skb: *mut __sk_buff, header: *const ip::Header, offset: usize) -> usize {
-    // SAFETY: the caller passes a reference. The verifier demands the check for null.
-    let (ctx, Some(header)) = (&TcContext::new(skb), unsafe { header.as_ref() }) else { return 0 };
+fn earlier_fragments(ctx: &TcContext, header: &ip::Header, offset: usize) -> usize {
     if header.is_v4() {
         return header.length() + header.fragment_offset();
     }

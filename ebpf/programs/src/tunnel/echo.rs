@@ -1,7 +1,7 @@
 //! Echoes on the data port, see [`overlay_packet::echo`]. The program replies to peers' requests, and records their replies for
 //! the agent.
 
-use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
+use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::HashMap;
@@ -12,7 +12,6 @@ use overlay_packet::echo::{Echo, EchoKind, FROM_AT, IN_CLEAR, KIND_AT, LEN, TIME
 use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::maps;
-use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::shared::{self, field};
 use crate::state::next_hop;
@@ -25,22 +24,8 @@ static ECHOES: HashMap<VtepKey, Echoes> = HashMap::pinned(VTEPS_SIZE, BPF_F_NO_P
 ///
 /// A node that is no peer yet gets no reply, so it learns that this node would not accept its packets. That is not counted as a
 /// drop: a node that joins is soon known, and asks again.
-#[inline(always)]
-pub fn receive(ctx: &TcContext, outer: &ip::Header) -> Outcome {
-    global::outcome_from_number(receive_echo(ctx.skb.skb, outer))
-}
-
-/// A [`global`] function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn receive_echo(skb: *mut __sk_buff, outer: *const ip::Header) -> u32 {
-    // SAFETY: `receive` passes a reference. The verifier demands the check for null.
-    let outer = unsafe { outer.as_ref() }.ok_or(DropReason::NoNode);
-    global::outcome_to_number(outer.and_then(|outer| answer(&TcContext::new(skb), outer)))
-}
-
-#[inline(always)]
-fn answer(ctx: &TcContext, outer: &ip::Header) -> Outcome {
+pub fn receive(ctx: &TcContext, outer: &ip::Header) -> Outcome {
     let at = if outer.is_v4() { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN };
     let sender = &outer.source();
     let Some(echo) = Echo::read(&skb::load::<LEN>(ctx, at)?) else {

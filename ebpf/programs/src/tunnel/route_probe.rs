@@ -101,15 +101,8 @@ extern "C" fn begin_probe(skb: *mut __sk_buff) -> bool {
 }
 
 /// Notes a probe that has arrived, and turns it into the next one. One that its peer has not sent changes nothing.
-#[inline(always)]
-pub fn answer(ctx: &TcContext) -> Verdict {
-    if answer_probe(ctx.skb.skb) { Verdict::Redirect } else { Verdict::Consumed }
-}
-
-#[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn answer_probe(skb: *mut __sk_buff) -> bool {
-    let ctx = &TcContext::new(skb);
+pub fn answer(ctx: &TcContext) -> Verdict {
     let answer = || {
         // SAFETY: as in `begin_probe`.
         let scratch = unsafe { scratch::ROUTE_PROBE.get::<Scratch>() }?;
@@ -122,7 +115,7 @@ extern "C" fn answer_probe(skb: *mut __sk_buff) -> bool {
         note(direct_routes::hold(pair, clock::now())?, step);
         send(ctx, scratch, step.next()?)
     };
-    answer().is_some()
+    answer().map_or(Verdict::Consumed, |()| Verdict::Redirect)
 }
 
 #[inline(always)]

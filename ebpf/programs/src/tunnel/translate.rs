@@ -12,7 +12,7 @@ use overlay_packet::{ethernet, ip, translation};
 use super::agreement;
 use super::wireguard::TCP_CHECKSUM_AT;
 use crate::maps;
-use crate::packet::context::{self, PacketContext};
+use crate::packet::context::PacketContext;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{checksum, global, mss};
 use crate::state::route;
@@ -76,24 +76,8 @@ pub fn is_translated(ctx: &TcContext) -> bool {
 
 /// Turns a translated frame into the one that VXLAN would have carried. Sets its network in the context, and the peer that has
 /// sent it: WireGuard takes the number in the source address from that peer alone.
-#[inline(always)]
-pub fn restore(ctx: &TcContext, packet: &mut PacketContext, peer: &mut Address) -> Result<(), DropReason> {
-    global::from_number(restore_frame(ctx.skb.skb, packet, peer))
-}
-
-/// A [`global`] function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn restore_frame(skb: *mut __sk_buff, packet: *mut PacketContext, peer: *mut Address) -> u32 {
-    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
-    global::to_number(match unsafe { (context::of_caller(packet), peer.as_mut()) } {
-        (Some(packet), Some(peer)) => undo(&TcContext::new(skb), packet, peer),
-        _ => Err(DropReason::NoNode),
-    })
-}
-
-#[inline(always)]
-fn undo(ctx: &TcContext, packet: &mut PacketContext, peer: &mut Address) -> Result<(), DropReason> {
+pub fn restore(ctx: &TcContext, packet: &mut PacketContext, peer: &mut Address) -> Result<(), DropReason> {
     packet.read(ctx, 0)?;
     let (headers, tunnel) = (&mut packet.headers, route::tunnel().ok_or(DropReason::NoTunnel)?);
     if !translation::is_for(&headers.ip, translation::number(&tunnel.address)) {
