@@ -16,6 +16,7 @@ use crate::containers::network_users;
 use crate::datapath::connections::Connections;
 use crate::datapath::encryption::Readiness;
 use crate::datapath::events::Events;
+use crate::datapath::firewall;
 use crate::diagnosis::dashboard::Meter;
 use crate::diagnosis::doctor::{Examine, backends_answer};
 use crate::diagnosis::trace::questions;
@@ -70,6 +71,12 @@ fn add_cluster(answers: &mut Answers, context: &Arc<Context>) {
     answers.add(table::REMEMBERED, context, |context, questions, asker| async move {
         let asker = asker.node()?.id;
         Ok(quarantine::answer(&context.requests, asker, questions).await?)
+    });
+    answers.add(table::FIREWALL, context, |context, ports, _| async move {
+        let state = context.started()?;
+        let ports =
+            ports.unwrap_or_else(|| firewall::judged_ports(&state).into_iter().map(|it| it.1).collect());
+        Ok(firewall::of_this_node(ports).await?)
     });
     answers.add(table::NEED, context, |context, network, _| async move {
         Ok(network_users::of_this_node(context.store.clone(), network).await)

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
-use overlay_harness::{Lab, Netns, eventually};
+use overlay_harness::{Lab, Netns, Node, eventually};
 
 use crate::compare::Label;
 use crate::floor_programs::{self, EndpointDevice};
@@ -288,6 +288,16 @@ pub(crate) fn underlay_address(index: usize) -> Ipv4Addr {
 pub(crate) fn ethtool(netns: &Netns, device: &str, features: &str) -> Result<()> {
     let mut ethtool = Command::new("ethtool");
     netns.output(ethtool.args(["-K", device]).args(features.split_whitespace())).map(drop)
+}
+
+/// Gives a node a stateful firewall that admits the benchmarks' ports, and waits until its agent asks that firewall.
+pub(crate) fn load_firewall(node: &Node) -> Result<()> {
+    let nft = |line: &str| node.netns().output(Command::new("nft").arg(line));
+    nft("table inet filter; flush table inet filter; table inet filter { chain input { \
+         type filter hook input priority 0; policy drop; ct state established,related accept; iifname lo accept; \
+         th dport { 2377, 4789, 7946, 8080-8083 } accept; th sport 2377 accept; meta l4proto ipv6-icmp accept; }; }")?;
+    eventually("the agent asks the firewall", measure::TIMEOUT, || nft("list table ip6 overlay_screen"))
+        .map(drop)
 }
 
 pub(crate) fn to_ipv4(address: IpAddr) -> Result<Ipv4Addr> {

@@ -58,6 +58,7 @@ fn puts() -> Vec<ServiceAction> {
         affinity: Affinity::None,
         source_ip: SourceIp::Snat,
         replies_directly: false,
+        ignores_firewall: false,
         unavailable: Unavailable::Reject,
         accepting: 2,
     };

@@ -21,6 +21,8 @@ const LOOKUPS: Lookups = Lookups {
     vpn_only: false,
     floating: false,
     detours: false,
+    screens: false,
+    no_loopback_clients: false,
 };
 
 /// The virtual address of a service in network 100.
@@ -206,6 +208,7 @@ fn service_entry(service: u8) -> ServiceEntry {
         affinity: Affinity::None,
         source_ip: SourceIp::Preserve,
         replies_directly: false,
+        ignores_firewall: false,
         unavailable: Unavailable::Reject,
         accepting: 0,
     }

@@ -33,6 +33,9 @@ pub(crate) struct Shape {
     /// Whether the nodes have the setting `direct_routing`.
     #[serde(default)]
     routes_directly: bool,
+    /// Whether the hosts have firewalls, of which some drop the stranger. Those count only at this release's level.
+    #[serde(default)]
+    has_firewalls: bool,
 }
 
 impl Shape {
@@ -40,7 +43,7 @@ impl Shape {
         let managers = dice.pick([1, 3]);
         let older_node = dice.sometimes(4, [Host::N4]);
         let workers = Host::ALL.into_iter().skip(managers).filter(|host| Some(*host) != older_node);
-        Self {
+        let shape = Self {
             managers,
             ephemeral: workers.filter(|_| !dice.one_in(3)).collect(),
             over_ipv6: dice.one_in(3),
@@ -48,7 +51,9 @@ impl Shape {
             is_upgraded: dice.one_in(4) || older_node.is_some(),
             older_node,
             routes_directly: dice.one_in(2),
-        }
+            has_firewalls: false,
+        };
+        Self { has_firewalls: !shape.is_upgraded && dice.one_in(2), ..shape }
     }
 
     /// Whether the storm needs the programs of the last release.
@@ -71,7 +76,9 @@ impl Shape {
                 .try_for_each(|host| site.install(host, Some(&folder)))?;
         }
         site.routes_directly = self.routes_directly;
+        site.has_firewalls = self.has_firewalls;
         for host in Host::ALL {
+            site.load_firewall(host)?;
             let node = site.node(host);
             if self.routes_directly {
                 fs::write(
@@ -102,6 +109,7 @@ impl Shape {
         let members = Host::ALL.map(|host| (host, member(host))).into();
         let config = Config { members, is_encrypted: self.is_encrypted, ..Config::default() };
         let mut model = Model::new(config, self.older_node, Instant::now());
+        model.has_firewalls = self.has_firewalls;
         model.is_over_ipv6 = self.over_ipv6;
         model.is_raised = is_raised.into();
         Ok(model)

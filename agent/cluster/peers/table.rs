@@ -17,6 +17,7 @@ use overlay_core::cluster::leadership::ProbeAnswer;
 use overlay_core::config::SizeLimit;
 use overlay_core::containers::quarantine::{Address, Question};
 use overlay_core::containers::removal::Need;
+use overlay_core::datapath::firewall::ShutPort;
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::dashboard::NodeReport;
 use overlay_core::diagnosis::doctor::DeadEnd;
@@ -115,6 +116,8 @@ requests! {
 
     /// Which of these ports a process uses.
     pub PORTS_IN_USE: "/v1/held", Vec<Publish> => Vec<PortInUse>, Member, 3 s;
+    /// What the node's firewall does to these published ports, or to all that it serves.
+    pub FIREWALL: "/v1/firewall", Option<Vec<Publish>> => Vec<ShutPort>, Member, 3 s, with_errors_in_body();
     /// The version of the intent that the node has applied to its kernel.
     pub APPLIED: "/v1/applied", AppliedRequest => u64, Member, 8 s,
         even_if_away(), or_within(|request| request.wait.saturating_add(Duration::from_secs(3)));

@@ -53,6 +53,7 @@ const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/examine", MEMBERS, 10, AS_503),
     ("/v1/floating-address", MANAGERS_BY_INTENT, 5, IN_BODY),
     ("/v1/floating-address/move", MEMBERS, 3, IN_BODY),
+    ("/v1/firewall", MEMBERS, 3, IN_BODY),
     ("/v1/held", MEMBERS, 3, AS_503),
     ("/v1/held-policies", MEMBERS, 3, IN_BODY),
     ("/v1/history", MEMBERS, 10, AS_503),

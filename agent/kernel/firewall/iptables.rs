@@ -24,8 +24,8 @@ pub(super) enum Backend {
 
 /// A table, and the program that can change it.
 pub(super) struct Iptables {
-    program: String,
-    name: &'static str,
+    pub(super) program: String,
+    pub(super) name: &'static str,
 }
 
 /// The outcome of [`read`].

@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use overlay_api::text::Hinted;
-use overlay_core::datapath::firewall::TunnelInput;
+use overlay_core::datapath::firewall::{Destinations, TunnelInput};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -15,6 +15,7 @@ use super::docker_ports::{GuardTable, PortGuards};
 use super::netconf::Netconf;
 use super::nfnetlink::Generation;
 use super::own_table::OwnTable;
+use super::screen::ScreenTable;
 use super::source_ports::{SourcePortTable, SourcePorts};
 use super::{Egress, Outcome, legacy, ruleset, tunnel};
 use crate::process::tasks;
@@ -38,6 +39,8 @@ pub(super) struct Wanted {
     pub(super) source_ports: Option<SourcePorts>,
     /// `None` until the table is first needed.
     pub(super) guards: Option<PortGuards>,
+    /// The device of the endpoints, once the firewall is to judge the clients of published ports.
+    pub(super) screen: Option<String>,
 }
 
 /// What the event loop asks for.
@@ -58,6 +61,9 @@ pub(super) struct Report {
     pub(super) tunnel: Outcome,
     pub(super) source_ports: Outcome,
     pub(super) guards: Outcome,
+    pub(super) screen: Outcome,
+    /// The addresses for which rules of others may drop what arrives.
+    pub(super) guarded: Destinations,
 }
 
 /// Equal versions stand for equal rules.
@@ -71,6 +77,7 @@ struct Keeper {
     own_table: OwnTable,
     source_ports: SourcePortTable,
     guards: GuardTable,
+    screen: ScreenTable,
     /// The tunnel's device, as long as there may be rules for it.
     tunnel_device: Option<String>,
     generation: Generation,
@@ -97,6 +104,7 @@ pub(super) fn start(
         own_table: OwnTable::new(forwarding_file),
         source_ports: SourcePortTable::default(),
         guards: GuardTable::default(),
+        screen: ScreenTable::default(),
         tunnel_device: None,
         generation: Generation::default(),
         netconf: Netconf::default(),
@@ -150,6 +158,7 @@ impl Keeper {
         request.wanted.egress.is_some()
             || request.wanted.source_ports.is_some()
             || request.wanted.guards.is_some()
+            || request.wanted.screen.is_some()
             || self.tunnel_device.is_some()
     }
 
@@ -162,6 +171,9 @@ impl Keeper {
             self.seen = self.version();
             self.next_resync = now + RESYNC_INTERVAL;
             self.own_table.retry_save();
+        } else if request.wanted.screen.is_some() && self.screen.guarded != Destinations::all() {
+            // A firewall that is switched on must hold soon, also with iptables-legacy.
+            self.seen = self.version();
         } else {
             self.seen.nftables = self.generation.read();
         }
@@ -169,7 +181,8 @@ impl Keeper {
             self.lacks_settings = request.wanted.egress.is_some() && self.own_table.has_lost_settings();
         }
         let Some((wanted, version)) = &self.done else { return is_resync };
-        let has_changed = *wanted != request.wanted || *version != self.seen || self.lacks_settings;
+        let has_changed =
+            *wanted != request.wanted || *version != self.seen || self.lacks_settings || self.screen.is_due();
         if is_resync {
             has_changed || version.nftables.is_none()
         } else {
@@ -181,6 +194,8 @@ impl Keeper {
         let start = Instant::now();
         let version = self.version();
         let before = self.reports.borrow().clone();
+        let screen =
+            attempt(&before.screen, |_| wanted.screen.as_ref().map_or(Ok(()), |it| self.screen.apply(it)));
         let egress = attempt(&before.egress, |problems| {
             let Some(egress) = &wanted.egress else { return Ok(()) };
             self.own_table.apply(egress, devices)?;
@@ -198,10 +213,19 @@ impl Keeper {
         self.tunnel_device.take_if(|_| wanted.tunnel.is_none() && tunnel.error.is_none());
         // If anything has changed meanwhile, also by the attempt itself, another one follows.
         self.seen = self.version();
-        let has_succeeded = [&egress, &tunnel, &source_ports, &guards].iter().all(|it| it.error.is_none());
+        let has_succeeded =
+            [&egress, &tunnel, &source_ports, &guards, &screen].iter().all(|it| it.error.is_none());
         self.done = has_succeeded.then(|| (wanted.clone(), version));
         self.credit.0 = self.credit.0.saturating_sub(start.elapsed());
-        Report { number: *number, egress, tunnel, source_ports, guards }
+        Report {
+            number: *number,
+            egress,
+            tunnel,
+            source_ports,
+            guards,
+            screen,
+            guarded: self.screen.guarded.clone(),
+        }
     }
 }
 

@@ -13,10 +13,11 @@
 //! | `forwarding` | remembers what the host was like without these settings |
 //! | `source_ports` | the table `inet overlay_ports`, which keeps the host's connections off published ports |
 //! | `docker_ports` | the table `inet overlay_docker`, which guards the ports that Docker publishes |
+//! | `screen` | the tables `overlay_screen`, which let the firewall judge the clients of published ports |
 //! | `features` | finds the parts of nftables that the kernel lacks for the table `overlay` |
 //! | `ruleset` | the agent's rules for endpoints in the tables of others |
 //! | `tunnel` | the same for the tunnel |
-//! | `ports` | finds the agent's ports that these tables close |
+//! | `ports` | finds the agent's ports and the published ones that these tables close |
 //! | `dnat` | finds the published ports that the host translates |
 //! | `table` | changes one of these tables, and names its rules |
 //! | `iptables`, `nftables` | read them |
@@ -42,6 +43,7 @@ mod nftables;
 mod own_table;
 mod ports;
 mod ruleset;
+mod screen;
 mod source_ports;
 mod table;
 mod tunnel;
@@ -53,7 +55,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use overlay_api::text::Hinted;
-use overlay_core::datapath::firewall::TunnelInput;
+use overlay_core::datapath::firewall::{Destinations, TunnelInput};
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tokio::sync::watch;
 
@@ -62,7 +64,7 @@ pub use docker_ports::PortGuards;
 use keeper::{Report, Request, Wanted};
 pub(crate) use own_table::is_node_local;
 pub use own_table::refused_connections;
-pub use ports::closed_ports;
+pub use ports::{closed_ports, shut_ports};
 pub use source_ports::SourcePorts;
 
 /// The longest time that [`Firewall::prepared`] waits.
@@ -113,6 +115,8 @@ pub struct Firewall {
     had_guards: Option<bool>,
     /// The number of the request that has brought the present guards.
     guards_since: u64,
+    /// The same for the screen.
+    screen_since: u64,
     /// The last answer of [`Firewall::may_name_addresses`].
     had_addresses: Option<bool>,
 }
@@ -215,6 +219,34 @@ impl Firewall {
         self.thread.as_ref().map_or(Ok(()), |(_, reports)| reports.borrow().guards.clone().result())
     }
 
+    /// Tells the thread to let the firewall judge the clients of published ports. The first call waits until it has read the rules.
+    ///
+    /// # Errors
+    /// The thread cannot be started, or the latest attempt has failed.
+    pub async fn want_screen(&mut self, device: &str) -> Result<()> {
+        let is_first = self.request.wanted.screen.is_none();
+        if is_first {
+            let wanted = Wanted { screen: Some(device.to_owned()), ..self.request.wanted.clone() };
+            self.send(wanted, self.request.devices.clone())?;
+            self.screen_since = self.request.number;
+        }
+        let Some((_, reports)) = &self.thread else { return Ok(()) };
+        if is_first {
+            let mut reports = reports.clone();
+            let is_read = reports.wait_for(|report| report.number >= self.screen_since);
+            drop(tokio::time::timeout(PREPARE_TIMEOUT, is_read).await);
+        }
+        reports.borrow().screen.clone().result()
+    }
+
+    /// The addresses for which the firewall may drop a client. Until the thread has read the rules, that is all.
+    pub fn guarded(&self) -> Destinations {
+        let report = self.thread.as_ref().map(|(_, reports)| reports.borrow());
+        report
+            .filter(|it| it.number >= self.screen_since)
+            .map_or_else(Destinations::all, |it| it.guarded.clone())
+    }
+
     fn send(&mut self, wanted: Wanted, devices: BTreeSet<String>) -> Result<()> {
         let (requests, _) = match &mut self.thread {
             Some(thread) => thread,
@@ -261,13 +293,14 @@ impl Firewall {
     }
 }
 
-/// Removes the rules for the endpoints behind `device`, for source ports and for Docker's ports. Packet forwarding is switched off again if it was off before,
-/// unless the host has other devices by now, such as those of a container runtime, that may need it.
+/// Removes the rules for the endpoints behind `device`, and for the ports of Overlay and of Docker. Packet forwarding is switched off
+/// again if it was off before, unless the host has other devices by now, such as those of a container runtime, that may need it.
 ///
 /// # Errors
 /// The rules or a setting cannot be changed.
 pub fn remove(device: &str, devices: impl Iterator<Item = String>, forwarding_file: &Path) -> Result<()> {
-    let others = ruleset::remove(device).and(source_ports::remove()).and(docker_ports::remove());
+    let others =
+        ruleset::remove(device).and(source_ports::remove()).and(docker_ports::remove()).and(screen::remove());
     own_table::remove(&devices.collect(), forwarding_file).and(others)
 }
 

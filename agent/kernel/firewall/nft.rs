@@ -18,7 +18,12 @@ pub(super) fn ruleset(family: &str) -> Result<String> {
 /// The lines of a table of the family `inet` that have a handle, if it exists. Others may change by themselves, such as the number
 /// of elements of a set.
 pub(super) fn table(name: &str) -> Result<Option<String>> {
-    let (ruleset, start) = (ruleset("inet")?, format!("table inet {name} {{"));
+    table_of("inet", name)
+}
+
+/// The same for any family.
+pub(super) fn table_of(family: &str, name: &str) -> Result<Option<String>> {
+    let (ruleset, start) = (ruleset(family)?, format!("table {family} {name} {{"));
     let lines = ruleset.lines().skip_while(|line| !line.starts_with(&start)).take_while(|line| *line != "}");
     Ok(Some(lines.filter(|line| line.contains("# handle ")).collect::<String>())
         .filter(|text| !text.is_empty()))

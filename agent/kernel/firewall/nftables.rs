@@ -20,8 +20,9 @@ pub(super) const FAMILIES: [(&str, Option<Family>); 3] =
 /// A program fails.
 pub(super) fn read(device: &str) -> Result<Vec<Table>> {
     let mut outline = parse(&nft::chains_json()?)?;
-    outline.retain(|name, _| {
-        name.family != "inet" || ![own_table::TABLE, super::docker_ports::TABLE].contains(&&*name.name)
+    outline.retain(|name, _| match &*name.family {
+        "inet" => ![own_table::TABLE, super::docker_ports::TABLE].contains(&&*name.name),
+        _ => name.name != super::screen::TABLE,
     });
     let mut tables = Vec::new();
     for (family_name, family) in FAMILIES {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use overlay_abi::floating::egress_mac;
-use overlay_abi::{KEEPS_PORT, node_local};
+use overlay_abi::{KEEPS_PORT, SCREENED_PRIORITY, node_local};
 use overlay_api::model::PortRange;
 use overlay_core::containers::exposure::IFNAME_PREFIX;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
@@ -375,6 +375,7 @@ fn to_egress_ips(HostAccess { device, egress_ips, .. }: &HostAccess) -> String {
     format!(
         "chain to_exits {{
             iifname {{ \"lo\", \"{device}\" }} accept
+            meta priority {SCREENED_PRIORITY} accept
             {rules}
         }}
         chain exits_input {{

@@ -1,7 +1,7 @@
 //! The routes and multicast groups of floating addresses. No device gets such an address, so none can be left behind as a duplicate.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
 use netlink_packet_route::AddressFamily;
@@ -20,17 +20,22 @@ const PROTOCOL: RouteProtocol = RouteProtocol::Other(0x6f);
 const LOOPBACK: u32 = 1;
 
 impl Netlink {
-    /// Gives the host these routes and groups, and no others of the kind.
+    /// Gives the host these routes and groups, and no others of the kind. With a `source`, which is an address of the host, packets for
+    /// floating IPv4 addresses can reach its input chains.
     ///
     /// # Errors
     /// The kernel refuses one.
-    pub async fn set_floating(&self, desired: &DesiredFloating) -> Result<()> {
-        // The host's own processes reach the published ports over loopback. A route of the type `local` would make the kernel answer
-        // ARP, but not Neighbour Discovery; and IPv6 rejects what other routes lead to loopback.
-        let to_loopback = |ip: IpAddr| if ip.is_ipv4() { RouteType::Unicast } else { RouteType::Local };
+    pub async fn set_floating(&self, desired: &DesiredFloating, source: Option<Ipv4Addr>) -> Result<()> {
+        // The host's own processes reach the published ports over loopback. A route of the type `local` makes the kernel answer
+        // ARP if the programs are gone, but not Neighbour Discovery; and IPv6 rejects what other routes lead to loopback.
+        let to_loopback = |ip: IpAddr| match (ip, source) {
+            (IpAddr::V4(_), None) => (RouteType::Unicast, None),
+            (IpAddr::V4(_), Some(source)) => (RouteType::Local, Some(source)),
+            (IpAddr::V6(_), _) => (RouteType::Local, None),
+        };
         self.set_routes(libc::RT_TABLE_LOCAL.into(), desired.entries.keys().copied().collect(), to_loopback)
             .await?;
-        self.set_routes(BGP_TABLE, desired.for_bgp.clone(), |_| RouteType::BlackHole).await?;
+        self.set_routes(BGP_TABLE, desired.for_bgp.clone(), |_| (RouteType::BlackHole, None)).await?;
         self.set_groups(desired.groups.clone()).await
     }
 
@@ -50,25 +55,29 @@ impl Netlink {
         &self,
         table: u32,
         mut missing: BTreeSet<IpAddr>,
-        kind: fn(IpAddr) -> RouteType,
+        way: impl Fn(IpAddr) -> (RouteType, Option<Ipv4Addr>),
     ) -> Result<()> {
         for route in self.floating_routes(table) {
-            if !destination(&route).is_some_and(|it| missing.remove(&it.addr())) {
-                self.handle.route().del(route).execute().await.map_err(to_io_error)?;
+            match destination(&route).map(|it| it.addr()).filter(|ip| missing.contains(ip)) {
+                Some(ip) if route.header.kind == way(ip).0 => drop(missing.remove(&ip)),
+                // It is replaced.
+                Some(_) => {}
+                None => self.handle.route().del(route).execute().await.map_err(to_io_error)?,
             }
         }
         for ip in missing {
+            let (kind, source) = way(ip);
             let mut route = RouteMessageBuilder::<IpAddr>::new()
                 .destination_prefix(ip, if ip.is_ipv4() { 32 } else { 128 })?;
-            if kind(ip) != RouteType::BlackHole {
-                // With a narrower scope, IPv4 would choose 127.0.0.1 as the source.
-                route = route.output_interface(LOOPBACK).scope(if ip.is_ipv4() {
-                    RouteScope::Universe
-                } else {
-                    RouteScope::Host
-                });
+            if kind != RouteType::BlackHole {
+                // With a narrower scope, a unicast route would choose 127.0.0.1 as the source.
+                let scope = if kind == RouteType::Local { RouteScope::Host } else { RouteScope::Universe };
+                route = route.output_interface(LOOPBACK).scope(scope);
             }
-            let route = route.table_id(table).protocol(PROTOCOL).kind(kind(ip)).build();
+            if let Some(source) = source {
+                route = route.pref_source(source.into())?;
+            }
+            let route = route.table_id(table).protocol(PROTOCOL).kind(kind).build();
             let added = self.handle.route().add(route).replace().execute().await.map_err(to_io_error);
             added.with_context(|| format!("adding a route for {ip} to the table {table}"))?;
         }

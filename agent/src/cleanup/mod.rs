@@ -74,7 +74,7 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     if let Err(error) = netlink.set_tunnel_routes(config.data_port, None).await {
         report.step("the routes into the tunnel", Err(error));
     }
-    if let Err(error) = netlink.set_floating(&DesiredFloating::default()).await {
+    if let Err(error) = netlink.set_floating(&DesiredFloating::default(), None).await {
         report.step("the routes of floating IPs", Err(error));
     }
     if let Err(error) = netlink.hold_subnets(&BTreeSet::new(), &BTreeSet::new()).await {

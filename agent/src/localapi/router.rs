@@ -130,6 +130,7 @@ fn routes(
         .route(CONFIRM_ENDPOINTS, deployments::confirm)
         .route(ENDPOINT_SOCKETS, deployments::sockets)
         .route(CHECK_PORTS, deployments::check_ports)
+        .route(CHECK_FIREWALLS, deployments::check_firewalls)
         .route(LIST_PROJECTS, deployments::list_projects)
         .route(CHANGE_PROJECT, deployments::change_project)
         .route(CHANGE_LOCK, deployments::change_lock)

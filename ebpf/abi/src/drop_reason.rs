@@ -158,6 +158,8 @@ reasons! {
         "A client of a published port is banned; `overlayctl ban ls` lists the bans, and `overlayctl ban rm` ends one.";
     NoStage = 65, "no_stage",
         "A part of the data path was missing, because somebody has removed its pin below `bpf_dir` while the agent was stopped; start the agent.";
+    UnknownArrival = 66, "unknown_arrival",
+        "The host's firewall has admitted a new client while very many others arrived, and the node has lost track of it; the client tries again.";
 }
 
 #[cfg(test)]

@@ -245,6 +245,8 @@ pub mod endpoint_flag {
 /// The priority that the host's firewall gives to a reply between two of its processes if the client's port is published.
 /// `tc_client` lets such a packet pass. Any number that no traffic class has would do.
 pub const OWN_REPLY_PRIORITY: u32 = 0x6f76_6f76;
+/// The priority of a new client's packet while the host's firewall judges it.
+pub const SCREENED_PRIORITY: u32 = 0x6f76_6f77;
 
 /// In place of a device's index: the endpoint is held, and has no container at the moment. The kernel drops what is sent there.
 pub const NO_DEVICE: u32 = i32::MAX as u32;

@@ -123,6 +123,10 @@ pub mod node_flag {
     pub const TUNNEL: u16 = TUNNEL_SENDS | TUNNEL_ONLY;
     /// TCP between endpoints may cross the LAN without VXLAN.
     pub const DIRECT_ROUTING: u16 = 512;
+    /// The host's firewall judges the new clients of published ports.
+    pub const SCREENS: u16 = 1024;
+    /// The host's own processes may not use published ports.
+    pub const NO_LOOPBACK_CLIENTS: u16 = 2048;
     /// The bits about the way to peers. The others are about services.
     pub const PEERS: u16 = TUNNEL | DIRECT_ROUTING;
 }
@@ -151,6 +155,8 @@ pub mod service_flag {
     pub const NEVER_SNAT: u32 = 8;
     /// Replies take the direct way without a proof that they arrive.
     pub const DIRECT: u32 = 16;
+    /// The host's firewall is not asked about its clients.
+    pub const IGNORES_FIREWALL: u32 = 32;
     /// The bits from this one on are the number of containers that accept new flows, up to 2.
     pub const ACCEPTING_SHIFT: u32 = 30;
 }

@@ -110,6 +110,9 @@ programs! {
     }
 
     fn tc_client(ctx) {
+        if packet::skb::metadata(&ctx).ifindex == packet::skb::LOOPBACK && service::firewall::is_asked(&ctx) {
+            return end::unchanged(&ctx, origin::DEVICE, service::firewall::take_back(&ctx));
+        }
         report::before(&ctx, origin::DEVICE);
         proceed(&ctx, hook::tc_client::run(&ctx).map(stage::floating::takes_the_rest))
     }

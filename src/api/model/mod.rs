@@ -57,8 +57,8 @@ pub use service::allow_from::AllowFrom;
 pub use service::declaration::{PREFER_LABEL, ServiceDeclaration};
 pub use service::health::{Health, HealthCheck, HealthState, PortFaults};
 pub use service::options::{
-    Affinity, EndpointMode, Preference, ReturnPath, ServiceOption, ServiceOptions, ServiceOptionsChange,
-    SourceIp, Unavailable,
+    Affinity, EndpointMode, Firewall, Preference, ReturnPath, ServiceOption, ServiceOptions,
+    ServiceOptionsChange, SourceIp, Unavailable,
 };
 pub use service::publish::{PortRange, Protocol, Publish, PublishMode};
 pub use service::publish_text::split_protocol;

@@ -185,6 +185,9 @@ pub struct ClusterLeft {
 pub struct ClusterLevel {
     /// The level.
     pub level: Level,
+    /// Lets the level rise although the nodes' firewalls then close published ports.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub close_ports: bool,
 }
 
 /// Gives this node another address. It keeps its id, its role and its endpoints.

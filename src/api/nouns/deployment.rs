@@ -20,6 +20,8 @@ routes! {
     CHANGE_PROJECT: POST "/v1/projects/{reference}", takes Json<Value>, gives Json<IntentVersion>;
     /// Checks that no process of any node uses these ports. Returns warnings for the nodes that could not be asked.
     CHECK_PORTS: POST "/v1/check-ports", takes Json<Vec<Publish>>, gives Json<Vec<String>>, only_reads;
+    /// Returns warnings for the nodes whose firewalls would drop all clients of these ports. Refuses a port that `DOCKER-USER` restricts.
+    CHECK_FIREWALLS: POST "/v1/check-firewalls", takes Json<Vec<Publish>>, gives Json<Vec<String>>, only_reads;
     /// Takes, renews or releases a lock that the managers keep for a short time. Only a manager can ask for one.
     CHANGE_LOCK: POST "/v1/locks", takes Json<LockRequest>, gives Json<LockResponse>;
     /// Asks all nodes that are alive whether they know some endpoints.

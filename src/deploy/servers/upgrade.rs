@@ -222,8 +222,9 @@ fn faults(
     node_counts: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let findings = diagnosis.findings.iter().filter(|finding| counts(finding) && !comes_from_load(finding));
-    // The cluster had this fault before an agent could report it. The command asks about it at its end.
-    let findings = findings.filter(|finding| !FindingKind::ClearText.is(&finding.kind));
+    // The cluster had these faults before an agent could report them. The command comes back to them at its end.
+    let awaited = [FindingKind::ClearText, FindingKind::PortWillClose, FindingKind::DockerUserBypassed];
+    let findings = findings.filter(|finding| !awaited.iter().any(|kind| kind.is(&finding.kind)));
     let unexamined = diagnosis.unexamined.iter().filter(|node| node_counts(&node.hostname));
     findings
         .map(|finding| finding.summary.clone())

@@ -26,13 +26,24 @@ struct Row {
     goal: Option<f64>,
 }
 
+/// The rows in which Overlay's hosts have a firewall that admits the clients.
+const WITH_FIREWALL: [Row; 2] = [
+    Row {
+        name: "established, a firewall",
+        traffic: Traffic { packet: Packet::Ack, has_firewall: true, ..UDP },
+        goal: None,
+    },
+    Row { name: "SYNs, a firewall", traffic: Traffic { has_firewall: true, ..SYNS }, goal: None },
+];
+
 /// The rows that follow a ban of the clients of [`Service::CLOSED`], and a list of other clients for all services.
 const WITH_BANS: [Row; 2] = [
     Row { name: "known flows, 200,000 bans", traffic: UDP, goal: None },
     Row { name: "banned clients", traffic: Traffic { service: Service::CLOSED, ..SYNS }, goal: None },
 ];
 
-const UDP: Traffic = Traffic { service: Service::OPEN, packet: Packet::Udp, is_ipv6: false };
+const UDP: Traffic =
+    Traffic { service: Service::OPEN, packet: Packet::Udp, is_ipv6: false, has_firewall: false };
 const SYNS: Traffic = Traffic { packet: Packet::Syn, ..UDP };
 
 const ROWS: [Row; 7] = [
@@ -97,7 +108,7 @@ fn print_table(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<
 }
 
 fn print_rows(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<Vec<Comparison>> {
-    let rows = Vec::from_iter(rows.iter().chain(&WITH_BANS));
+    let rows = Vec::from_iter(rows.iter().chain(&WITH_FIREWALL).chain(&WITH_BANS));
     compare::check_filter(filter, &Vec::from_iter(rows.iter().map(|row| row.name)))?;
     let rows = Vec::from_iter(rows.into_iter().filter(|row| row.name.contains(filter)));
     progress("making the lab of the ingress nodes");
@@ -111,6 +122,9 @@ fn print_rows(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<V
     for row in &rows {
         if WITH_BANS.iter().any(|it| it.name == row.name) {
             nodes::ban(labs.own(), row.traffic)?;
+        }
+        if row.traffic.has_firewall {
+            nodes::load_firewalls(labs.own())?;
         }
         let result = measure_row(row, &nodes, rounds).context(row.name)?;
         print_row(row, &columns, &result);

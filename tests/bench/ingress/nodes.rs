@@ -108,6 +108,10 @@ fn publish(lab: &Lab, services: &[Service]) -> Result<()> {
     Ok(())
 }
 
+pub(super) fn load_firewalls(lab: &Lab) -> Result<()> {
+    [Forwarder::Tc, Forwarder::Xdp].iter().try_for_each(|it| paths::load_firewall(it.node(lab)))
+}
+
 /// Bans 200,000 other clients, and those of this traffic in place of excluding them.
 pub(super) fn ban(lab: &Lab, traffic: Traffic) -> Result<()> {
     let (manager, file) = (&lab.all_nodes()[0], lab.folder().join("bans.txt"));
@@ -209,10 +213,13 @@ impl<'a> IngressNode<'a> {
     pub(super) fn verify(&self, traffic: Traffic, before: &Counts, fed: usize) -> Result<()> {
         let now = self.counts()?;
         let drops = traffic.is_excluded() || self.forwarder == Forwarder::Baseline;
+        let is_judged =
+            traffic.has_firewall && traffic.known_flows().is_none() && self.forwarder == Forwarder::Xdp;
+        let is_in_xdp = self.forwarder.is_xdp() && (!is_judged || self.label.is_beside);
         for (what, count, is_expected) in [
             ("forwarded", now.forwarded - before.forwarded, !drops),
             ("excluded", now.excluded - before.excluded, drops),
-            ("sent from XDP", now.sent_by_xdp - before.sent_by_xdp, !drops && self.forwarder.is_xdp()),
+            ("sent from XDP", now.sent_by_xdp - before.sent_by_xdp, !drops && is_in_xdp),
         ] {
             // A veth's ring can overflow on a busy machine, and XDP leaves some packets to tc to renew the next hop.
             let is_right = if is_expected { count * 100 >= fed as u64 * 99 } else { count == 0 };

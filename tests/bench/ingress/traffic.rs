@@ -49,6 +49,8 @@ pub(super) struct Traffic {
     pub(super) service: Service,
     pub(super) packet: Packet,
     pub(super) is_ipv6: bool,
+    /// Whether the firewall of Overlay's hosts judges the clients.
+    pub(super) has_firewall: bool,
 }
 
 impl Traffic {

@@ -29,6 +29,8 @@ pub(super) const TC: Hook = Hook { name: "tc", config: "mesh_hook = \"tc\"\n", p
 pub(super) const XDP: Hook =
     Hook { name: "xdp", config: "mesh_hook = \"xdp\"\n", paths: ["XDP", "XDP, SNAT"] };
 
+pub(super) const XDP_AND_FIREWALL: Hook = Hook { paths: ["XDP, a firewall", "XDP, SNAT, a firewall"], ..XDP };
+
 /// One way to the backend.
 struct Layout {
     name: &'static str,
@@ -74,6 +76,9 @@ impl LayoutLab {
             let [ingress, backend_node] = lab.nodes();
             lab.form_cluster()?;
             ingress.ctl(&["network", "create", "bench"])?;
+            if hook.paths == XDP_AND_FIREWALL.paths {
+                paths::load_firewall(ingress)?;
+            }
             let services = (PUBLISHED_PORT..).zip(["preserve", "snat"]).zip(hook.paths);
             let layouts = services.map(|((port, source), name)| {
                 let [tcp, udp] = ["tcp", "udp"].map(|protocol| format!("{port}:{BACKEND_PORT}/{protocol}"));

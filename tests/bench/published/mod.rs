@@ -7,14 +7,14 @@ mod layouts;
 
 use anyhow::Result;
 
-use self::layouts::{LayoutLab, TC, XDP};
+use self::layouts::{LayoutLab, TC, XDP, XDP_AND_FIREWALL};
 use crate::compare::Goal::ToFirstPath;
 use crate::compare::{self, CONNECTIONS, Measurement, PACKETS, ROUND_TRIP, STREAM};
 use crate::report::progress;
 use crate::{Effort, http3};
 
 const MEASUREMENTS: [Measurement; 5] = [
-    CONNECTIONS,
+    CONNECTIONS.with_goals(&[(XDP_AND_FIREWALL.paths[0], ToFirstPath(1.0))]),
     PACKETS.with_goals(&[(XDP.paths[0], ToFirstPath(2.0))]),
     STREAM,
     ROUND_TRIP,
@@ -25,7 +25,13 @@ const MEASUREMENTS: [Measurement; 5] = [
 pub(crate) fn print(effort: &Effort, filter: &str) -> Result<()> {
     compare::check_filter(filter, &MEASUREMENTS.map(|measurement| measurement.figure.name))?;
     progress("making the labs of a published port");
-    let labs = [LayoutLab::nftables()?, LayoutLab::bare()?, LayoutLab::mesh(&TC)?, LayoutLab::mesh(&XDP)?];
+    let labs = [
+        LayoutLab::nftables()?,
+        LayoutLab::bare()?,
+        LayoutLab::mesh(&TC)?,
+        LayoutLab::mesh(&XDP)?,
+        LayoutLab::mesh(&XDP_AND_FIREWALL)?,
+    ];
     let paths: Vec<_> = labs.iter().flat_map(|lab| lab.paths.clone()).collect();
     compare::heading("a published port on one node, its backend on another");
     compare::measure_all(&MEASUREMENTS, filter, &paths, effort)?;

@@ -69,26 +69,28 @@ pub fn load_block_list(lab: &Lab, node: &Node) -> Result<()> {
 }
 
 /// Enables ufw on a node, with a copy of its settings. It rejects what is forwarded, and opens the ports that Overlay's documents name:
-/// those of the agent, and the UDP port `traffic`, which is the data port or that of the tunnel.
+/// those of the agent, and the UDP port `traffic`, which is the data port or that of the tunnel. It also opens 8080 to 8082, which labs publish.
 ///
 /// # Errors
 /// `ufw` fails.
 pub fn enable_ufw(lab: &Lab, node: &Node, traffic: u16) -> Result<()> {
+    let rules = format!(r#"{traffic}/udp 7946 2377/tcp 8080:8082/tcp 8080:8082/udp "in on overlay0""#);
+    run_ufw(lab, node, &format!("for rule in {rules}; do ufw allow $rule; done; ufw --force enable"))
+        .map(drop)
+}
+
+/// Runs a script in which `ufw` has the node's copy of its settings.
+///
+/// # Errors
+/// The script fails.
+pub fn run_ufw(lab: &Lab, node: &Node, script: &str) -> Result<String> {
     // Its file for sysctl stays out: only settings of the namespace may change.
-    let script = r#"set -e
-        cp -r /etc/ufw "$1"
+    let preparation = r#"set -e
+        [ -d "$1" ] || cp -r /etc/ufw "$1"
         sed '/^IPT_\(SYSCTL\|MODULES\)=/d; s/^DEFAULT_FORWARD_POLICY=.*/DEFAULT_FORWARD_POLICY="REJECT"/' /etc/default/ufw >"$1/default"
         mount --bind "$1" /etc/ufw
-        mount --bind "$1/default" /etc/default/ufw
-        for rule in "$2/udp" 7946 2377/tcp "in on overlay0"; do ufw allow $rule; done
-        ufw --force enable"#;
-    let folder = lab.folder().join(format!("{}-ufw", node.name()));
-    node.netns()
-        .output(
-            Command::new("unshare")
-                .args(["--mount", "sh", "-c", script, "sh"])
-                .arg(folder)
-                .arg(traffic.to_string()),
-        )
-        .map(drop)
+        mount --bind "$1/default" /etc/default/ufw"#;
+    let (script, folder) =
+        (format!("{preparation}\n{script}"), lab.folder().join(format!("{}-ufw", node.name())));
+    node.netns().output(Command::new("unshare").args(["--mount", "sh", "-c", &script, "sh"]).arg(folder))
 }

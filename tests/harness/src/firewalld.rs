@@ -20,7 +20,8 @@ const BUS: &str = "<busconfig><type>system</type><listen>unix:path=%s</listen><a
 
 /// The zone of the node's network cards. The ports are those that Overlay's documents name, and those that tests use.
 const ZONE: &str = "<zone><port protocol=\"udp\" port=\"%d\"/><port protocol=\"udp\" port=\"7946\"/>
-    <port protocol=\"tcp\" port=\"7946\"/><port protocol=\"tcp\" port=\"2377\"/></zone>";
+    <port protocol=\"tcp\" port=\"7946\"/><port protocol=\"tcp\" port=\"2377\"/>
+    <port protocol=\"tcp\" port=\"8080-8082\"/><port protocol=\"udp\" port=\"8080-8082\"/></zone>";
 
 /// The running programs.
 pub struct Firewalld {

@@ -58,12 +58,15 @@ pub(super) enum Image {
 }
 
 impl Image {
-    /// The commands that close all ports but that of SSH, and run the boot script.
+    /// The commands that close all ports but those of SSH and of the sites, and run the boot script.
     const fn first_boot(self) -> &'static str {
         match self {
-            Self::Ubuntu => "ufw allow 22/tcp; ufw --force enable; sh -e /root/startup",
+            Self::Ubuntu => "ufw allow 22,80,443,8000,8080,8081/tcp; ufw --force enable; sh -e /root/startup",
             Self::Google => "true",
-            Self::RedHat => "systemctl enable --now firewalld; sh -e /root/startup",
+            Self::RedHat => {
+                "for port in 80 443 8000 8080 8081; do firewall-offline-cmd --add-port $port/tcp; done; \
+                 systemctl enable --now firewalld; sh -e /root/startup"
+            }
         }
     }
 

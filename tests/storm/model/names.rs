@@ -123,6 +123,11 @@ impl Addresses {
 }
 
 impl Host {
+    /// Whether the host's firewall, if it has one, drops the stranger.
+    pub(crate) const fn drops_stranger(self) -> bool {
+        self as usize % 2 == 1
+    }
+
     pub(crate) fn addresses(self) -> Addresses {
         Addresses::new([198, 51, 100], [0x2001, 0xdb8, 0], self as u8 + 1)
     }

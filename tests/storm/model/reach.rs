@@ -203,6 +203,9 @@ impl Model {
             & self.selects_backend(ingress, name, backend)
             & !self.knows_of_lockout(ingress)
             & !self.bans(ingress, client, name)
+            & !(self.has_firewalls
+                && ingress.drops_stranger()
+                && client == Client::Visitor(Visitor::Stranger))
     }
 
     /// Whether the networks and the policies let the connection pass.

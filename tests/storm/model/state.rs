@@ -47,6 +47,8 @@ pub(crate) struct Model {
     pub(crate) older_node: Option<Host>,
     /// Whether the nodes are members by their IPv6 addresses.
     pub(crate) is_over_ipv6: bool,
+    /// Whether the hosts have firewalls.
+    pub(crate) has_firewalls: bool,
     /// The highest number that a container has had.
     pub(crate) last_container: u32,
 }
@@ -95,6 +97,7 @@ impl Model {
             has_new_token: false,
             older_node,
             is_over_ipv6: false,
+            has_firewalls: false,
             last_container: 0,
         }
     }

@@ -40,6 +40,8 @@ pub(crate) struct Site<'a> {
     pub(crate) traffic: Arc<Traffic>,
     /// Whether the nodes have the setting `direct_routing`.
     pub(crate) routes_directly: bool,
+    /// Whether the hosts have firewalls.
+    pub(crate) has_firewalls: bool,
     tunnels: Vec<Tunnel>,
     /// The namespaces of the containers whose host has power.
     containers: BTreeMap<ContainerId, (Netns, Servers)>,
@@ -98,6 +100,7 @@ impl<'a> Site<'a> {
             external,
             traffic,
             routes_directly: false,
+            has_firewalls: false,
             tunnels,
             containers,
             bridged,
@@ -209,6 +212,7 @@ impl<'a> Site<'a> {
     /// Boots a host up to the start of its agent.
     pub(crate) fn power_on(&mut self, host: Host) -> Result<()> {
         self.lab.power_on(self.node(host))?;
+        self.load_firewall(host)?;
         self.lab.stop_flooding()?;
         ExternalNetwork::add_default_routes(self.node(host))?;
         retransmit_soon(self.node(host).netns());
@@ -216,6 +220,24 @@ impl<'a> Site<'a> {
             self.add_bridge()?;
         }
         with_high_priority(|| self.tunnels[host as usize].start())
+    }
+
+    /// Loads the host's firewall, if it has one. As a reload would, that removes the tables by which the agent learns its verdicts.
+    pub(crate) fn load_firewall(&self, host: Host) -> Result<()> {
+        if !self.has_firewalls {
+            return Ok(());
+        }
+        let [v4, v6] = Visitor::Stranger.addresses().0;
+        let rules = match host.drops_stranger() {
+            true => format!("ip saddr {v4} drop; ip6 saddr {v6} drop"),
+            false => "tcp dport 23 drop".to_owned(),
+        };
+        let removals = ["ip overlay_screen", "ip6 overlay_screen", "inet own"]
+            .map(|table| format!("table {table}\ndelete table {table}\n"));
+        let table = format!(
+            "table inet own {{ chain input {{ type filter hook input priority 0; ct state established,related accept; {rules}; }}; }}"
+        );
+        overlay_harness::firewall::load_nftables(self.lab, self.node(host), &(removals.concat() + &table))
     }
 
     /// Makes the switch drop what the faults say. It drops before any program of a host sees the packet.

@@ -7,6 +7,7 @@ mod bans;
 mod cluster;
 mod containers;
 mod faults;
+mod firewalls;
 mod manifest;
 mod networks;
 mod nodes;
@@ -67,6 +68,7 @@ features! {
     Service(services::ServiceStep) * 4,
     Policy(policies::PolicyStep) * 3,
     Ban(bans::BanStep) * 3,
+    Reload(firewalls::Reload) * 2,
     Address(addresses::AddressStep) * 3,
     Manifest(manifest::Apply) * 1,
     Node(nodes::NodeStep) * 5,

@@ -44,6 +44,16 @@ impl Set<NodeEntry> for DataPath {
     }
 }
 
+impl DataPath {
+    /// Reads the switches for lookups.
+    ///
+    /// # Errors
+    /// The map cannot be read.
+    pub fn lookups(&self) -> Result<Lookups> {
+        lookups(&self.ebpf)
+    }
+}
+
 impl Set<Lookups> for DataPath {
     type Error = Error;
 
@@ -168,6 +178,8 @@ impl Encode for Lookups {
             | flag(self.vpn_only, node_flag::VPN_ONLY)
             | flag(self.floating, node_flag::FLOATING)
             | flag(self.detours, node_flag::DETOURS)
+            | flag(self.screens, node_flag::SCREENS)
+            | flag(self.no_loopback_clients, node_flag::NO_LOOPBACK_CLIENTS)
     }
 
     fn decode(raw: &u16) -> Result<Self> {
@@ -179,6 +191,8 @@ impl Encode for Lookups {
             vpn_only: raw & node_flag::VPN_ONLY != 0,
             floating: raw & node_flag::FLOATING != 0,
             detours: raw & node_flag::DETOURS != 0,
+            screens: raw & node_flag::SCREENS != 0,
+            no_loopback_clients: raw & node_flag::NO_LOOPBACK_CLIENTS != 0,
         })
     }
 }

@@ -145,6 +145,7 @@ impl Encode for ServiceEntry {
                 | flag(self.source_ip == SourceIp::Snat, service_flag::SNAT)
                 | flag(self.unavailable == Unavailable::Drop, service_flag::DROP)
                 | flag(self.replies_directly, service_flag::DIRECT)
+                | flag(self.ignores_firewall, service_flag::IGNORES_FIREWALL)
                 | u32::from(self.accepting) << service_flag::ACCEPTING_SHIFT,
         }
     }
@@ -160,6 +161,7 @@ impl Encode for ServiceEntry {
             affinity: NonZeroU32::new(raw.affinity).map_or(Affinity::None, Affinity::ClientIp),
             source_ip: source_ip(raw.flags & service_flag::SNAT != 0),
             replies_directly: raw.flags & service_flag::DIRECT != 0,
+            ignores_firewall: raw.flags & service_flag::IGNORES_FIREWALL != 0,
             unavailable: match raw.flags & service_flag::DROP {
                 0 => Unavailable::Reject,
                 _ => Unavailable::Drop,

@@ -111,6 +111,8 @@ fn decoding_returns_the_encoded_entry_of_a_service() {
                 vpn_only: local_only,
                 floating: local_only,
                 detours: snat,
+                screens: snat,
+                no_loopback_clients: local_only,
             });
         }
         for (affinity, unavailable) in [("none", Unavailable::Reject), ("client-ip:10800", Unavailable::Drop)]
@@ -122,6 +124,7 @@ fn decoding_returns_the_encoded_entry_of_a_service() {
                 affinity: affinity.parse().unwrap(),
                 source_ip,
                 replies_directly: false,
+                ignores_firewall: false,
                 unavailable,
                 accepting: 2,
             });

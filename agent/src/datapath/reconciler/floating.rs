@@ -34,6 +34,8 @@ pub struct Surroundings {
 pub(super) struct FloatingIps {
     /// The addresses whose routes are there.
     routed: Option<DesiredFloating>,
+    /// Whether those lead to the host's input chains.
+    is_screened: bool,
     takeovers: Takeovers,
     moves: Moves,
 }
@@ -63,6 +65,7 @@ impl FloatingIps {
         &mut self,
         kernel: &mut Kernel,
         input: &ReconcileInput<'_>,
+        screens: bool,
         pass: &mut Pass,
     ) -> Result<()> {
         let desired = input.floating;
@@ -90,8 +93,12 @@ impl FloatingIps {
         }
         pass.record(&"write the egress IPs", kernel.data_path.set_egress_ips(&desired.egress_ips));
         self.takeovers.apply(kernel, input, pass);
-        if pass.is_resync || !self.has_routes_for(desired) {
-            let set = kernel.netlink.set_floating(desired).await;
+        if pass.is_resync || !self.has_routes_for(desired) || self.is_screened != screens {
+            let own = kernel.host_addresses().await?.into_keys().filter(|_| screens);
+            let mut own = own.filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None });
+            let source = own.find(|ip| !ip.is_loopback() && !ip.is_link_local());
+            let set = kernel.netlink.set_floating(desired, source).await;
+            self.is_screened = screens;
             self.routed = set.is_ok().then(|| desired.clone());
             pass.record(&ROUTES_STEP, set);
         }

@@ -172,6 +172,9 @@ impl Hooks {
         }
         let host = input.host(&kernel.config, kernel.mark);
         let mut desired = desired::hooks(&host, &observed.links, &others, &self.mesh);
+        if services.is_some_and(|tables| tables.lookups.ports && tables.lookups.screens) {
+            desired.insert((Program::TcClient, desired::LOOPBACK.to_owned()));
+        }
         desired.extend(on_bridges);
         if self.mesh.keeps_xdp(&kernel.config, xdp) {
             desired.extend(xdp_hook);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_api::FirewallProblem;
-use overlay_api::model::{CONTAINER_LABEL, EndpointId, Labels};
+use overlay_api::model::{CONTAINER_LABEL, EndpointId, Labels, Level};
 use overlay_api::text::Hinted;
 use overlay_core::cluster::model::{Attachment, Network};
 use overlay_core::config::Config;
@@ -26,6 +26,7 @@ use super::{BanMaps, Kernel, Pass, ReconcileInput};
 const TUNNEL_STEP: &str = "update the host's firewall for the tunnel";
 const PORTS_STEP: &str = "keep the host's connections off the published ports";
 const GUARDS_STEP: &str = "keep banned and unlisted clients from the ports that Docker publishes";
+const SCREEN_STEP: &str = "let the host's firewall judge the clients of published ports";
 const SUBNETS_STEP: &str = "keep Docker's bridges off the networks' subnets";
 const EXPOSED_STEP: &str = "keep the packets for exposed networks off the default route";
 const STEP: &str = "let endpoints reach the host and the outside";
@@ -92,6 +93,25 @@ impl HostStack {
         }
         pass.record(&STEP, self.firewall.egress_outcome().result());
         Ok(())
+    }
+
+    /// Whether the host's firewall has to judge the new clients of published ports, because it may drop one. Below level 8, it does not.
+    pub(super) async fn screens(
+        &mut self,
+        kernel: &mut Kernel,
+        input: &ReconcileInput<'_>,
+        pass: &mut Pass,
+    ) -> anyhow::Result<bool> {
+        if input.intent.cluster.is_none() || input.intent.level() < Level::EIGHTH {
+            return Ok(false);
+        }
+        pass.record(&SCREEN_STEP, self.firewall.want_screen(&kernel.config.vxlan_device).await);
+        let guarded = self.firewall.guarded();
+        if guarded.0.is_empty() {
+            return Ok(false);
+        }
+        let own = kernel.host_addresses().await?.into_keys().filter(|address| !address.is_loopback());
+        Ok(own.chain(input.floating.entries.keys().copied()).any(|address| guarded.contains(address)))
     }
 
     /// Lets the lists of clients and the bans hold for the ports that Docker publishes.

@@ -345,12 +345,14 @@ impl Reconciler {
         devices.note_veths(only, &observed.links);
         complete &= self.bans.apply(kernel, input, pass);
         host_stack.guard_docker_ports(kernel, input, changed, &self.bans, pass);
+        let screens = host_stack.screens(kernel, input, pass).await?;
+        complete &= services.screen(kernel, screens, pass);
         let written = services.apply(kernel, input, changed, &policies.usable, auditor, pass).await;
         complete &= written.unwrap_or_else(|error| {
             pass.record_failure("read the service tables", &error);
             false
         });
-        self.floating.apply(kernel, input, pass).await?;
+        self.floating.apply(kernel, input, screens, pass).await?;
 
         host_stack.mark_subnets(kernel, input, &observed.links, pass).await;
         let maps = (tables.observed.as_ref(), services.observed.as_ref());

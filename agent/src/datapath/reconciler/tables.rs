@@ -10,7 +10,7 @@ use overlay_core::config::MeshHook;
 use overlay_core::datapath::reconcile::plan::Planner;
 use overlay_core::datapath::reconcile::scope::{Changed, Resyncs};
 use overlay_core::datapath::reconcile::tables::{
-    AddressEntry, Program, ServiceAction, ServiceTables, Tables,
+    AddressEntry, Lookups, Program, ServiceAction, ServiceTables, Tables,
 };
 use overlay_core::datapath::reconcile::{desired, plan};
 use overlayd_kernel::repairs;
@@ -154,6 +154,23 @@ impl Services {
     /// Forgets the tables if it is their turn to be read again.
     pub(super) fn resync(&mut self) {
         self.left = self.observed.take_if(|tables| self.resyncs.next_balances(tables.backends.len()));
+    }
+
+    /// Lets the host's firewall judge new clients, or ends that. It comes before any port opens. Returns whether it has succeeded.
+    pub(super) fn screen(&mut self, kernel: &mut Kernel, screens: bool, pass: &mut Pass) -> bool {
+        let known = self.observed.as_ref().map(|tables| tables.lookups);
+        let written = known.map_or_else(|| kernel.data_path.lookups(), Ok).and_then(|before| {
+            let action = ServiceAction::SetLookups(Lookups { screens, ..before });
+            if before.screens != screens {
+                kernel.data_path.apply_service(&action)?;
+                self.observed.iter_mut().chain(&mut self.left).for_each(|tables| tables.apply(&action));
+                self.index = None;
+            }
+            Ok(())
+        });
+        let is_written = written.is_ok();
+        pass.record(&"let the data path ask the host's firewall", written);
+        is_written
     }
 
     /// Writes the service tables. It computes only the services that have changed, unless it reads the tables again or audits them.

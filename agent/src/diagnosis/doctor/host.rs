@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use nix::sys::statvfs::{FsFlags, statvfs};
-use overlay_api::model::{Name, Publish, PublishMode};
+use overlay_api::model::{Level, Name, Publish};
 use overlay_api::text::Hinted;
 use overlay_core::cluster::facts::{Report, Symptom};
-use overlay_core::cluster::intent::Intent;
-use overlay_core::cluster::model::{Network, Service};
+use overlay_core::cluster::model::Network;
 use overlay_core::config::Config;
 use overlay_core::config::SizeLimit;
 use overlay_core::containers::names::ResolvConf;
+use overlay_core::datapath::firewall::ShutPort;
 use overlay_core::diagnosis::doctor::{
     Depth, Disk, FindingKind, HeldPort, HostObservation, Trend, Usage, lack_of_ports, may_lack_ports,
 };
@@ -28,16 +28,17 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::containers::gateway;
+use crate::datapath::firewall::{judged_ports, of_this_node, open_ports};
 use crate::files;
-use crate::node::state::AgentState;
+use crate::node::state::{AgentState, MemberHandle};
 
 /// How often a routine asks the host's resolvers, while they answer.
 const RESOLVER_INTERVAL: Duration = Duration::from_secs(120);
 
-/// How often a routine reads the NAT rules. With kube-proxy, there are many thousand.
-const NAT_INTERVAL: Duration = Duration::from_mins(5);
+/// How often a routine reads the host's rules. With kube-proxy, there are many thousand.
+const RULES_INTERVAL: Duration = Duration::from_mins(5);
 
-/// How long an observation waits for the table of connections, or for the NAT rules.
+/// How long an observation waits for the table of connections, or for those rules.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Observes the host.
@@ -47,11 +48,19 @@ pub(super) struct Host {
     /// The result of [`lost_flows`] at the last observation.
     lost_flows: Option<u64>,
     resolvers_asked: Instant,
-    /// The published ports that NAT rules translated when they were last read, and the time of that.
-    translated: Arc<Mutex<Vec<PortInUse>>>,
-    nat_read_at: Instant,
+    /// What the host's rules did when they were last read, and the time of that.
+    rules: Arc<Mutex<Rules>>,
+    rules_read_at: Instant,
     counters: HostCounters,
     trend: Trend,
+}
+
+/// What the host's rules do to the published ports.
+#[derive(Clone, Default)]
+struct Rules {
+    translated: Vec<PortInUse>,
+    /// Each with its service.
+    shut: Vec<(Option<Name>, ShutPort)>,
 }
 
 impl Host {
@@ -65,8 +74,8 @@ impl Host {
             observer,
             lost_flows,
             resolvers_asked: Instant::now(),
-            translated: Arc::default(),
-            nat_read_at: Instant::now(),
+            rules: Arc::default(),
+            rules_read_at: Instant::now(),
             counters,
             trend,
         }
@@ -87,10 +96,11 @@ impl Host {
     ) -> HostObservation {
         let state_dir = self.config.state_dir.clone();
         let observer = Arc::clone(&self.observer);
-        let open =
-            state.member.as_ref().map(|member| open_ports(&member.intent(), state)).unwrap_or_default();
+        let intent = state.member.as_ref().map(MemberHandle::intent);
+        let open = intent.iter().flat_map(|intent| open_ports(intent, state));
+        let open = Vec::from_iter(open.map(|(service, port)| (service.name.clone(), port)));
         let ports: Vec<Publish> = open.iter().map(|(_, port)| *port).collect();
-        let translated = self.translated_ports(ports.clone(), depth).await;
+        let Rules { translated, shut } = self.rules(ports.clone(), judged_ports(state), depth).await;
         let of_kernel = tokio::task::spawn_blocking(move || {
             let held_ports = held_ports(&open, [bound_ports(&ports), translated].concat());
             (disk(&state_dir), conntrack(), held_ports, lost_flows(&observer))
@@ -108,6 +118,8 @@ impl Host {
             egress_ports: egress_ports(state, conntrack, before, depth).await,
             held_ports,
             closed_ports: closed_ports.unwrap_or_default(),
+            shut_ports: shut,
+            bypasses_firewall: intent.is_some_and(|intent| intent.level() < Level::EIGHTH),
             overlaps: self.overlaps(state, before, depth).await.unwrap_or_default(),
             resolvers,
             failed_lookups,
@@ -117,18 +129,28 @@ impl Host {
         }
     }
 
-    /// Returns those of the ports that NAT rules translate. The result of a slow reading goes to the next observation.
-    async fn translated_ports(&mut self, ports: Vec<Publish>, depth: Depth) -> Vec<PortInUse> {
-        if depth == Depth::Thorough || self.nat_read_at.elapsed() >= NAT_INTERVAL {
-            self.nat_read_at = Instant::now();
-            let result = Arc::clone(&self.translated);
-            let reading = tokio::task::spawn_blocking(move || {
-                let found = translated_ports(&ports);
-                *result.lock() = found;
+    /// Returns what the host's rules do to the `open` and the `judged` ports. The result of a slow reading goes to the next observation.
+    async fn rules(
+        &mut self,
+        open: Vec<Publish>,
+        judged: Vec<(Option<Name>, Publish)>,
+        depth: Depth,
+    ) -> Rules {
+        if depth == Depth::Thorough || self.rules_read_at.elapsed() >= RULES_INTERVAL {
+            self.rules_read_at = Instant::now();
+            let result = Arc::clone(&self.rules);
+            let reading = tokio::spawn(async move {
+                let shut = of_this_node(judged.iter().map(|(_, port)| *port).collect());
+                let (shut, translated) =
+                    tokio::join!(shut, tokio::task::spawn_blocking(move || translated_ports(&open)));
+                let with_service =
+                    |it: ShutPort| Some((judged.iter().find(|(_, port)| *port == it.port)?.0.clone(), it));
+                let shut = shut.into_iter().flatten().filter_map(with_service).collect();
+                *result.lock() = Rules { translated: translated.unwrap_or_default(), shut };
             });
             drop(tokio::time::timeout(READ_TIMEOUT, reading).await);
         }
-        self.translated.lock().clone()
+        self.rules.lock().clone()
     }
 
     /// Returns the networks that overlap a subnet of the host. A host may have thousands of devices, so a routine reads them only
@@ -231,19 +253,6 @@ async fn egress_ports(
     let reading = tokio::task::spawn_blocking(overlayd_kernel::conntrack::ports_in_use);
     let in_use = tokio::time::timeout(READ_TIMEOUT, reading).await.ok()?.ok()?.ok()?;
     lack_of_ports(&in_use, access)
-}
-
-/// Returns the ports that are published on this node, with their services.
-fn open_ports(intent: &Intent, state: &AgentState) -> Vec<(Name, Publish)> {
-    let is_open = |service: &Service, port: &Publish| {
-        port.mode() == PublishMode::Ingress
-            || state.attachments.values().any(|it| service.is_backend(&it.endpoint))
-    };
-    let open =
-        intent.services.values().flat_map(|service| service.publish.iter().map(move |port| (service, *port)));
-    open.filter(|(service, port)| is_open(service, port))
-        .map(|(service, port)| (service.name.clone(), port))
-        .collect()
 }
 
 fn held_ports(open: &[(Name, Publish)], in_use: Vec<PortInUse>) -> Vec<HeldPort> {

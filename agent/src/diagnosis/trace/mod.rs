@@ -19,7 +19,7 @@ use overlay_core::diagnosis::events::Roster;
 use overlay_core::diagnosis::trace::{Path, Plan, Report, Sender, Sent, Sightings, Target};
 use overlay_core::services::lb::BackendSlot;
 use overlayd_cluster::peers::table::{
-    TRACE_COLLECT, TRACE_INSPECT, TRACE_LOOK_UP, TRACE_SEND, TRACE_WATCH, TRACE_WAY_OUT,
+    FIREWALL, TRACE_COLLECT, TRACE_INSPECT, TRACE_LOOK_UP, TRACE_SEND, TRACE_WATCH, TRACE_WAY_OUT,
 };
 use overlayd_cluster::peers::wire::{
     CollectRequest, InspectRequest, LookUpRequest, SendProbeRequest, WatchProbeRequest, WayOutRequest,
@@ -91,6 +91,9 @@ pub(crate) async fn run(
     let egress = report.find_egress(&path);
     if let Some((node, address)) = report.way_out(&path) {
         report.dead_end = ask(member, node, TRACE_WAY_OUT, WayOutRequest { address }).await.ok().flatten();
+    }
+    if let Some((node, port)) = report.firewall_to_ask(&path) {
+        report.shut = ask(member, node, FIREWALL, Some(vec![port])).await.ok().and_then(|mut it| it.pop());
     }
     let mut whole = TraceReport::from(report.conclude(&path, &inspections));
     whole.egress = egress;

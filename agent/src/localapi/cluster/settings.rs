@@ -5,6 +5,7 @@ use overlay_api::model::{ClusterOptions, Level};
 use overlay_api::{ApiError, ClusterLevel, ClusterSettings, ClusterUpdate, ErrorCode};
 use overlay_core::cluster::intent::Command;
 
+use crate::datapath::firewall;
 use crate::localapi::{Context, consistency};
 
 pub(crate) async fn options(context: Context) -> Result<ClusterOptions, ApiError> {
@@ -20,6 +21,9 @@ pub(crate) async fn update(
     consistency::sync_replica(&member).await?;
     let intent = member.intent();
     if let Some(command) = intent.command_for(wanted.clone()) {
+        if command.level() > intent.level().max(Level::SEVENTH) {
+            firewall::check_rise(&member).await?;
+        }
         member.log.propose(command).await?;
     }
     Ok(ClusterSettings { worker_ports: wanted.or(intent.options()).worker_ports().into_limit() })
@@ -27,7 +31,7 @@ pub(crate) async fn update(
 
 pub(crate) async fn raise_level(
     context: Context,
-    ClusterLevel { level }: ClusterLevel,
+    ClusterLevel { level, close_ports }: ClusterLevel,
 ) -> Result<ClusterLevel, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
@@ -38,7 +42,10 @@ pub(crate) async fn raise_level(
         return Err(ApiError::new(ErrorCode::Invalid, cause).hint(hint));
     }
     if level > current {
+        if level >= Level::EIGHTH && !close_ports {
+            firewall::check_rise(&member).await?;
+        }
         member.log.propose(Command::RaiseLevel(level)).await?;
     }
-    Ok(ClusterLevel { level })
+    Ok(ClusterLevel { level, close_ports: false })
 }

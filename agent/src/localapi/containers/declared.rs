@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::ports;
+use crate::datapath::firewall;
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
@@ -130,7 +131,10 @@ async fn carry_out(
     Plan { opens, commands, cleanup, .. }: Plan,
 ) -> Result<(), ApiError> {
     declared::check(&member.intent(), &commands)?;
-    ports::check_ingress_ports(member, &opens).await?;
+    tokio::try_join!(
+        ports::check_ingress_ports(member, &opens),
+        firewall::review_commands(member, &commands, &opens)
+    )?;
     propose(member, commands).await?;
     if let Some(command) = cleanup.filter(|_| member.snapshot().settled) {
         let log = member.log.clone();

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{endpoints, ports};
+use crate::datapath::firewall;
 use crate::error::{internal, not_local};
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
@@ -48,6 +49,13 @@ pub(crate) async fn change_project(
 
 pub(crate) async fn check_ports(context: Context, publish: Vec<Publish>) -> Result<Vec<String>, ApiError> {
     ports::check_ingress_ports(&context.member()?, &publish).await
+}
+
+pub(crate) async fn check_firewalls(
+    context: Context,
+    publish: Vec<Publish>,
+) -> Result<Vec<String>, ApiError> {
+    firewall::review(&context.member()?, publish).await
 }
 
 pub(crate) async fn sockets(context: Context, reference: String) -> Result<EndpointSockets, ApiError> {

@@ -21,6 +21,7 @@ use overlayd_cluster::peers::wire::AppliedRequest;
 use overlayd_kernel::clock;
 
 use super::backends;
+use crate::datapath::firewall;
 use crate::error::internal;
 use crate::localapi::containers::{declared, endpoints, ports};
 use crate::localapi::handler::RawBody;
@@ -250,8 +251,9 @@ async fn propose_service(
     publish: &[Publish],
 ) -> Result<ServiceChanged, ApiError> {
     consistency::check_own_command(member, &command)?;
-    let mut warnings = match ports::check_ingress_ports(member, publish).await {
-        Ok(warnings) => warnings,
+    let reviewed = firewall::review_commands(member, std::slice::from_ref(&command), publish);
+    let mut warnings = match tokio::try_join!(ports::check_ingress_ports(member, publish), reviewed) {
+        Ok(warnings) => <[_; 2]>::from(warnings).concat(),
         // If the port belongs to another service or to Overlay itself, that error is more helpful than the one that
         // names the process.
         Err(held) => {

@@ -12,6 +12,7 @@ use overlayd_cluster::follower::ProposeError;
 use tokio::task::spawn_blocking;
 
 use crate::addresses::inspection;
+use crate::datapath::firewall;
 use crate::error::internal;
 use crate::localapi::containers::{networks, ports};
 use crate::localapi::level::warning_of_rise;
@@ -145,6 +146,9 @@ async fn check_on_nodes(
         let checked = inspection::check(member, address).await;
         checked.map_err(|error| manifest.locate_floating(&address.name, error))?;
     }
+    let opens = Vec::from_iter(plan.opens.iter().map(|(_, port)| *port));
+    let batch = [Command::Batch(plan.batch.clone())];
+    plan.warnings.extend(firewall::review_commands(member, &batch, &opens).await?);
     for opens in plan.opens.chunks(PORTS_PER_QUESTION) {
         let all: Vec<Publish> = opens.iter().map(|(_, port)| *port).collect();
         match ports::check_ingress_ports(member, &all).await {

@@ -3,6 +3,7 @@
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::OWN_REPLY_PRIORITY;
+use overlay_abi::services::node_flag;
 
 use crate::packet::context;
 use crate::packet::skb::{self, Outcome, Verdict};
@@ -11,7 +12,9 @@ use crate::{maps, stage};
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
     let Some(node) = maps::node() else { return Ok(Verdict::Pass) };
-    if skb::is_in_vlan(ctx) || skb::metadata(ctx).priority == OWN_REPLY_PRIORITY {
+    let is_shut =
+        node.flags & node_flag::NO_LOOPBACK_CLIENTS != 0 && skb::metadata(ctx).ifindex == skb::LOOPBACK;
+    if is_shut || skb::is_in_vlan(ctx) || skb::metadata(ctx).priority == OWN_REPLY_PRIORITY {
         return Ok(Verdict::Pass);
     }
     // SAFETY: this is the start of a step of the program.

@@ -16,7 +16,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
     let node = maps::node().ok_or(DropReason::NoNode)?;
     // SAFETY: this is the start of a step of the program.
     let packet = unsafe { context::get() }.ok_or(DropReason::NoNode)?;
-    if skb::take_from_endpoint(ctx) {
+    if skb::take_origin(ctx, skb::FROM_ENDPOINT) {
         packet.read(ctx, 0)?;
         return Ok(stage::ingress::or_pass(node));
     }

@@ -30,11 +30,11 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if skb::is_in_vlan(ctx) {
         return Ok(Verdict::Pass);
     }
-    if skb::take_from_endpoint(ctx) {
+    if skb::take_origin(ctx, skb::FROM_ENDPOINT) {
         skb::accept(ctx);
         return Ok(Verdict::Pass);
     }
-    if node.ipsec != 0 {
+    if node.ipsec != 0 && skb::origin(ctx) != skb::FROM_FIREWALL {
         // Below IPsec's headers may be VXLAN, which the kernel will hand to the VXLAN device.
         skb::set_origin(ctx, skb::FROM_UNDERLAY);
     }

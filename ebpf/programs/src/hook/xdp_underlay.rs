@@ -15,7 +15,7 @@ use super::{xdp_snat_reply, xdp_vlan};
 use crate::packet::outer::{self, Fields, Template};
 use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
-use crate::service::{bans, port, select};
+use crate::service::{bans, firewall, port, select};
 use crate::stage::report;
 use crate::state::next_hop::{self, XDP_RENEWAL_INTERVAL};
 use crate::state::{attempts, events, flow};
@@ -202,9 +202,11 @@ fn select_backend(packet: &ClientPacket) -> (u32, u16) {
         select::known_backend(&packet.key, &packet.transport, packet.port, snat)
     };
     match known {
-        // tc finds the port for a new flow with SNAT.
-        (0, _) if !snat && maps::is_host_address(packet.key.destination) => {
-            (select::new_backend(&packet.key, &packet.transport, packet.port, false), 0)
+        // tc finds the port for a new flow with SNAT, and asks the host's firewall.
+        (0, _)
+            if !snat && !firewall::screens(packet.port) && maps::is_host_address(packet.key.destination) =>
+        {
+            (select::new_backend(&packet.key, &packet.transport, packet.port, false, false), 0)
         }
         known => known,
     }

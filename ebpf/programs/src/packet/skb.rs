@@ -92,6 +92,8 @@ pub const FROM_UNDERLAY: u32 = 0x6f76;
 pub const FROM_ENDPOINT: u32 = 0x6f77;
 /// The origin of packets that may leave the host only from a floating address.
 pub const FOR_EGRESS_IP: u32 = 0x6f78;
+/// The origin of packets that the host's firewall has admitted.
+pub const FROM_FIREWALL: u32 = 0x6f79;
 
 /// Tells `tc_overlay` where the packet comes from. The kernel keeps `tc_index` with the packet, and neither a firewall nor a
 /// socket can write it, as they can the mark.
@@ -101,7 +103,24 @@ pub fn set_origin(ctx: &TcContext, origin: u32) {
     unsafe { (*ctx.skb.skb).tc_index = origin };
 }
 
+#[inline(always)]
+pub fn set_priority(ctx: &TcContext, priority: u32) {
+    // SAFETY: as in `set_origin`.
+    unsafe { (*ctx.skb.skb).priority = priority };
+}
+
 const PACKET_HOST: u32 = 0;
+const PACKET_BROADCAST: u32 = 1;
+
+/// Keeps the network stack from answering the packet with a reset or an error.
+#[inline(always)]
+pub fn count_as_broadcast(ctx: &TcContext) {
+    // A frame for another host stays one, which the stack drops.
+    if is_for_host(ctx) {
+        // SAFETY: the context is valid.
+        unsafe { bpf_skb_change_type(ctx.skb.skb, PACKET_BROADCAST) };
+    }
+}
 
 /// Whether the frame is for the MAC address of the device on which it has arrived.
 #[inline(always)]
@@ -118,15 +137,15 @@ pub fn accept(ctx: &TcContext) {
     }
 }
 
-/// Whether an endpoint has sent the packet to the host. The answer is yes only once: the packet may leave the host and come to
-/// another one in the same memory, as between virtual machines or containers.
+/// Whether the packet has this origin. The answer is yes only once: the packet may leave the host and come to another one in the same
+/// memory, as between virtual machines or containers.
 #[inline(always)]
-pub fn take_from_endpoint(ctx: &TcContext) -> bool {
-    let is_from_endpoint = origin(ctx) == FROM_ENDPOINT;
-    if is_from_endpoint {
+pub fn take_origin(ctx: &TcContext, wanted: u32) -> bool {
+    let has_it = origin(ctx) == wanted;
+    if has_it {
         set_origin(ctx, 0);
     }
-    is_from_endpoint
+    has_it
 }
 
 /// The packet's origin, if a program has set one.

@@ -143,9 +143,11 @@ fn serve_arp(ctx: &TcContext) -> Outcome {
         hear(ctx, entry, packet.sender_mac);
         return Ok(Verdict::Pass);
     }
-    let Some(entry) = find(&packet.target).filter(|entry| packet.request && answers(ctx, entry)) else {
-        return Ok(Verdict::Pass);
-    };
+    let Some(entry) = find(&packet.target).filter(|_| packet.request) else { return Ok(Verdict::Pass) };
+    // A host whose firewall judges clients has a local route for the address, and would answer.
+    if !answers(ctx, entry) {
+        return Ok(Verdict::Consumed);
+    }
     skb::store(ctx, 0, &arp::reply(&packet, field!(entry.mac).get()))?;
     Ok(skb::redirect_back(ctx))
 }

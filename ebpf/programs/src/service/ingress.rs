@@ -11,7 +11,7 @@ use overlay_packet::ethernet;
 use overlay_packet::transport::tcp;
 
 use super::select::{self, BACKEND_GONE};
-use super::{backend, bans, loopback, outbound, port, snat};
+use super::{backend, bans, firewall, loopback, outbound, port, snat};
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::skb::{self, Outcome, Verdict};
@@ -62,11 +62,27 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Outcome {
         return Err(DropReason::Banned);
     }
     fragment::store_ports(packet, 0);
-    let slot = find_backend(packet, port, is_from_this_host);
-    if slot == outbound::FOR_HOST {
-        return Ok(Verdict::Pass);
+    let admission = match skb::take_origin(ctx, skb::FROM_FIREWALL) {
+        true => Admission::Given,
+        false if is_from_this_host || packet.is_icmp_error() || !firewall::screens(port) => {
+            Admission::Needless
+        }
+        false => Admission::Needed,
+    };
+    match find_backend(packet, port, is_from_this_host, admission) {
+        outbound::FOR_HOST => Ok(Verdict::Pass),
+        firewall::UNJUDGED => Ok(firewall::ask(ctx, packet)),
+        slot => send(ctx, packet, port, slot).map(|()| Verdict::Redirect),
     }
-    send(ctx, packet, port, slot).map(|()| Verdict::Redirect)
+}
+
+/// Whether a new flow waits for the host's firewall.
+#[repr(u32)]
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Admission {
+    Needless,
+    Needed,
+    Given,
 }
 
 #[inline(always)]
@@ -176,10 +192,10 @@ fn is_client_banned(packet: &PacketContext, service: u32, from_this_host: bool) 
     ban != 0
 }
 
-/// The slot of the packet's backend; 0 if there is none, [`BACKEND_GONE`] or [`outbound::FOR_HOST`]. A flow has SNAT, or not, for as long
-/// as it lives. A process of this host always gets it, because nothing else would bring the reply back here.
+/// The slot of the packet's backend; 0 if there is none, [`BACKEND_GONE`], [`outbound::FOR_HOST`] or [`firewall::UNJUDGED`]. A flow
+/// has SNAT, or not, for as long as it lives. A process of this host always gets it, because nothing else would bring the reply back here.
 #[inline(never)]
-fn find_backend(packet: &mut PacketContext, port: &Port, from_this_host: bool) -> u32 {
+fn find_backend(packet: &mut PacketContext, port: &Port, from_this_host: bool, admission: Admission) -> u32 {
     let asked = (loopback::replace(packet.ip().destination()), packet.transport.destination_port);
     packet.key = FlowKey::new(scope::INGRESS, 0, packet.transport.protocol, packet.source(), asked);
     let snat = port::has_snat(port) || from_this_host;
@@ -188,8 +204,12 @@ fn find_backend(packet: &mut PacketContext, port: &Port, from_this_host: bool) -
         (packet.snat, packet.snat_port) = (snat_port != 0, snat_port);
         return slot;
     }
+    // The answer to a backend's own datagram is no new client.
+    if admission == Admission::Needed && outbound::waiting_backend(&packet.key, port) == 0 {
+        return firewall::UNJUDGED;
+    }
     (packet.snat, packet.snat_port) = (snat, 0);
-    select::new_backend(&packet.key, &packet.transport, port, packet.snat)
+    select::new_backend(&packet.key, &packet.transport, port, packet.snat, admission == Admission::Given)
 }
 
 /// Rejects a packet of a service that has no backend for it. `slot` is 0 or [`BACKEND_GONE`]; in the second case the flow ends.

@@ -13,6 +13,7 @@
 //! | `port` | finds a published port, and who may use it | ingress node, backend's node |
 //! | `select` | finds or selects the backend of a flow, for tc and XDP | ingress node |
 //! | `ingress` | sends a client's packet to its backend | ingress node |
+//! | `firewall` | lets the host's firewall judge a new client | ingress node |
 //! | `bans` | finds the ban of a client | ingress node, backend's node |
 //! | `snat` | puts the node's address in the client's place, and back | ingress node |
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
@@ -30,6 +31,7 @@ pub mod backend;
 pub mod bans;
 pub mod collision;
 pub mod egress_ip;
+pub mod firewall;
 pub mod floating;
 pub mod ingress;
 mod loopback;

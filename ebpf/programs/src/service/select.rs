@@ -163,11 +163,14 @@ fn may_be_over(flow: &Flow) -> bool {
 /// Selects the backend of a new flow to a published port; 0 if there is none, or [`outbound::FOR_HOST`]. The flow is stored, unless SNAT does that once it has
 /// found a port.
 #[inline(always)]
-pub fn new_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bool) -> u32 {
-    // A SYN stores no flow, so that a SYN flood evicts none. The next packet does.
+pub fn new_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bool, is_admitted: bool) -> u32 {
+    // A SYN stores no flow, so that a SYN flood evicts none. The next packet does. But a firewall must see each connection only once.
     let is_syn = transport.protocol == ip::protocol::TCP && transport.flags & tcp::SYN != 0;
     let slot = choose_backend(key, port, is_syn && transport.part != Part::Quoted);
-    if !matches!(slot, 0 | outbound::FOR_HOST) && transport.part != Part::Quoted && (snat || !is_syn) {
+    if !matches!(slot, 0 | outbound::FOR_HOST)
+        && transport.part != Part::Quoted
+        && (snat || is_admitted || !is_syn)
+    {
         store(key, transport, port, slot, snat);
     }
     note_answer(key, transport);

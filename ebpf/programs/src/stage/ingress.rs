@@ -6,7 +6,7 @@ use overlay_abi::services::node_flag;
 
 use crate::maps;
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::service::ingress;
+use crate::service::{firewall, ingress};
 use crate::state::fragment;
 
 /// This stage, unless the node has no published port. The context has the packet's headers.
@@ -24,5 +24,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
         if fragment::read_transport(ctx, packet, 0) { ingress::receive(ctx, packet)? } else { Verdict::Pass };
     // The host routes what its endpoints send to a floating address.
     let is_from_endpoint = maps::node().is_some_and(|node| node.vxlan_ifindex == skb::metadata(ctx).ifindex);
-    Ok(if is_from_endpoint { verdict } else { super::floating::takes_the_rest(verdict) })
+    Ok(if is_from_endpoint || firewall::is_asked(ctx) {
+        verdict
+    } else {
+        super::floating::takes_the_rest(verdict)
+    })
 }

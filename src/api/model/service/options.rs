@@ -139,6 +139,9 @@ service_options! {
     /// How long connections wait for a backend whose node does not answer, such as `1m`. With `none`, its containers choose.
     #[serde(skip_serializing_if = "is_default")]
     reset_after: OrNone<ResetAfter> = OrNone(None), ResetAfter::LABEL;
+    /// Whether the nodes' firewalls judge the new clients of its published ports.
+    #[serde(skip_serializing_if = "is_default")]
+    firewall: Firewall = Firewall::Obey, Firewall::LABEL;
 }
 
 fn word<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, String> {
@@ -224,6 +227,23 @@ text_enum! {
         /// The unhealthy backends get them. Without any backend, they are rejected.
         ServeAnyway = "serve-anyway",
     }
+}
+
+text_enum! {
+    /// What a node's firewall means for published ports.
+    "treatment of firewalls",
+    pub enum Firewall {
+        /// Its input rules judge each new client, as for a process of the host.
+        #[default]
+        Obey = "obey",
+        /// Clients are served before it sees them.
+        Ignore = "ignore",
+    }
+}
+
+impl Firewall {
+    /// The key of its label.
+    pub const LABEL: &str = "overlay.firewall";
 }
 
 /// Session affinity: whether all flows of a client go to the same backend. Users write `none`, `client-ip` or

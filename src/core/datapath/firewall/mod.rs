@@ -10,10 +10,12 @@
 //! | [`nftables`] | reads the output of `nft --json` |
 //! | `packet` | decides whether a rule matches a kind of packets |
 //! | `walk` | follows these packets through the chains |
+//! | `clients` | finds what happens to the clients of published ports |
 //! | `dnat` | finds the ports that the host translates |
 //! | `placement` | finds the place for the agent's rules |
 //! | `tunnel` | does the same for the rule that accepts VXLAN from the tunnel |
 
+mod clients;
 mod dnat;
 pub mod iptables;
 pub mod nftables;
@@ -30,6 +32,7 @@ use std::ops::RangeInclusive;
 
 use overlay_api::model::Protocol;
 
+pub use clients::{Closure, Destinations, ShutPort};
 pub use dnat::{Dnat, node_ports};
 pub use packet::{Arrival, Family, Route, TunnelInput};
 pub use tunnel::TunnelChange;

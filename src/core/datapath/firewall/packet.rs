@@ -72,6 +72,8 @@ pub(super) enum Kind<'a> {
     Tunneled(&'a TunnelInput, Option<IpAddr>),
     /// Packets to a port of the host, from any source.
     Arriving(Arrival<'a>),
+    /// The same from a source that no rule names.
+    Stranger(Arrival<'a>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,13 +94,14 @@ impl Kind<'_> {
     pub(super) const fn first(self) -> Self {
         match self {
             Self::Forwarded(_, route) => Self::Forwarded(Packet::First, route),
-            Self::Tunneled(..) | Self::Arriving(_) => self,
+            Self::Tunneled(..) | Self::Arriving(_) | Self::Stranger(_) => self,
         }
     }
 }
 
 impl Family {
-    pub(super) const fn of(address: IpAddr) -> Self {
+    /// The family of an address.
+    pub const fn of(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 }
@@ -144,7 +147,7 @@ impl Match {
         let family = match kind {
             Kind::Forwarded(_, route) => route.family(),
             Kind::Tunneled(tunnel, _) => tunnel.family,
-            Kind::Arriving(arrival) => arrival.family,
+            Kind::Arriving(arrival) | Kind::Stranger(arrival) => arrival.family,
         };
         let result = match (&self.test, kind) {
             // A test of an address includes one of its family, which is not negated.
@@ -166,7 +169,11 @@ impl Match {
             (_, Kind::Tunneled(TunnelInput { device, port, .. }, _)) => {
                 self.tests_arrival(Arrival { device, family, protocol: Protocol::Udp, port: *port })
             }
-            (_, Kind::Arriving(arrival)) => self.tests_arrival(arrival),
+            (Test::Source(ranges), Kind::Stranger(_)) => {
+                ranges.iter().any(|it| it.start().is_unspecified()).into()
+            }
+            (Test::NamedSet, Kind::Stranger(_)) => Matches::Never,
+            (_, Kind::Arriving(arrival) | Kind::Stranger(arrival)) => self.tests_arrival(arrival),
         };
         match (self.negated, result) {
             (false, result) => result,

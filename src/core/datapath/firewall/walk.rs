@@ -60,8 +60,13 @@ impl Table {
 
     /// Whether the table drops these packets, whoever sends them.
     pub fn closes(&self, arrival: Arrival<'_>) -> bool {
-        let walk = || Walk::new(self, Kind::Arriving(arrival), &[], Matches::Sometimes);
-        self.base_chains().any(|(name, hook)| hook != Hook::Forward && walk().dropped(name).is_some())
+        self.dropper(Kind::Arriving(arrival)).is_some()
+    }
+
+    /// The base chain that drops all of these arriving packets.
+    pub(super) fn dropper(&self, kind: Kind<'_>) -> Option<&str> {
+        let drops = |name| Walk::new(self, kind, &[], Matches::Sometimes).dropped(name).is_some();
+        self.base_chains().find(|(name, hook)| *hook != Hook::Forward && drops(name)).map(|(name, _)| name)
     }
 
     /// Names the reason for which packets are dropped at the end of this path from a base chain.
@@ -113,7 +118,7 @@ impl<'a> Walk<'a> {
 
     /// A port that is open to some senders may be open to the nodes.
     fn opens_for_some(&mut self, rule: &'a Rule) -> bool {
-        matches!(self.kind, Kind::Arriving(_))
+        matches!(self.kind, Kind::Arriving(_) | Kind::Stranger(_))
             && rule.names_ports_or_senders()
             && (rule.action == Action::Accept
                 || rule.action.target().is_some_and(|target| matches!(self.enter(target), Outcome::Accepted)))

@@ -15,6 +15,7 @@ use super::surroundings::Surroundings;
 use super::symptoms::{shown_by, symptom};
 use super::text::list;
 use crate::cluster::facts::Symptom;
+use crate::datapath::firewall::{Closure, ShutPort};
 
 const MIB: u64 = 1 << 20;
 
@@ -47,6 +48,10 @@ pub struct HostObservation {
     pub overlaps: Vec<(Name, IpNet)>,
     /// The agent's ports that the host's firewall closes, if the host was in no cluster.
     pub closed_ports: Vec<Hinted>,
+    /// The published ports that the host's firewall shuts, each with its service.
+    pub shut_ports: Vec<(Option<Name>, ShutPort)>,
+    /// Whether the published ports still bypass the firewall, because the cluster is below level 8.
+    pub bypasses_firewall: bool,
     /// The services whose tables in the kernel are not as they were written.
     pub damaged_tables: Vec<Name>,
     /// What is wrong inside the network namespaces of its endpoints.
@@ -122,6 +127,7 @@ impl HostObservation {
             .flatten()
             .chain(self.of_counters.iter().cloned())
             .chain(self.held_ports())
+            .chain(self.shut_ports())
             .chain(self.overlaps())
             .chain(self.surroundings.symptoms())
             .chain(self.closed_ports(agent));
@@ -277,6 +283,22 @@ impl HostObservation {
                 shown_by([cause.clone()], symptom(FindingKind::PortsClosed, texts))
             },
         )
+    }
+
+    fn shut_ports(&self) -> impl Iterator<Item = Symptom> {
+        self.shut_ports.iter().filter_map(|(service, shut)| {
+            let (kind, text, affected) = match shut.closure {
+                Closure::Unasked => (FindingKind::DockerUserBypassed, shut.cause(), "all clients get in"),
+                Closure::ToAll | Closure::ToStrangers if self.bypasses_firewall => {
+                    let text = format!("from level 8 on, {}", shut.cause());
+                    (FindingKind::PortWillClose, text, "until the cluster's level rises, all clients get in")
+                }
+                Closure::ToAll => (FindingKind::PortShut, shut.cause(), "no client gets in there"),
+                Closure::ToStrangers | Closure::Perhaps => return None,
+            };
+            let service = service.as_ref().map(Name::to_string);
+            Some(Symptom { service, ..symptom(kind, [&text, affected, &shut.hint()]) })
+        })
     }
 
     fn overlaps(&self) -> impl Iterator<Item = Symptom> {

@@ -226,6 +226,11 @@ kinds! {
         VrrpDenied = "vrrp_denied", Error,
             "A policy denies the [VRRP advertisements](../how-to/multicast.md#with-policies) between backends that share an address.";
         PortHeld = "port_held", Warning, "A process of a host listens on a published port, or a NAT rule translates it, as for a `hostPort` or a NodePort.";
+        PortShut = "port_shut", Warning, "A node's firewall drops all clients of a published port.";
+        PortWillClose = "port_will_close", Error,
+            "A published port bypasses a node's firewall, which will close it to all or most clients when the cluster rises to level 8.";
+        DockerUserBypassed = "docker_user_bypassed", Error,
+            "The chain `DOCKER-USER` restricts a published port, but does not see its clients.";
         LabelsIgnored = "labels_ignored", Warning, "A service is not as a container's labels say, or the label of an option has a wrong value.";
         ImageLabelsUsed = "image_labels_used", Warning,
             "The labels of a container's image declare its service, in a cluster that nobody has told to allow that.";

@@ -7,6 +7,7 @@ use overlay_api::{EgressAddress, Trace, TraceStage, TraceStep, TraceVerdict};
 
 use super::evidence::InterfaceFault;
 use super::sender::{DOWN_HINT, Sender, down_nodes};
+use crate::datapath::firewall::ShutPort;
 use crate::diagnosis::doctor::DeadEnd;
 use crate::diagnosis::events::Roster;
 
@@ -25,6 +26,8 @@ pub struct Report<'a> {
     pub(super) egress: Option<EgressAddress>,
     /// What is wrong with the [way out](Report::way_out).
     pub dead_end: Option<DeadEnd>,
+    /// What the firewall does to the port, if a node has [left the packet to it](Report::firewall_to_ask).
+    pub shut: Option<ShutPort>,
     /// Whether a client's packet for a floating address arrives on this node, whichever node announces the address.
     pub arrives_here: bool,
 }
@@ -77,6 +80,7 @@ impl<'a> Report<'a> {
             steps: Vec::new(),
             egress: None,
             dead_end: None,
+            shut: None,
             arrives_here: false,
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{HealthState, NodeId, Protocol, PublishMode};
+use overlay_api::model::{Firewall, HealthState, Level, NodeId, Protocol, Publish, PublishMode};
 use overlay_api::{Trace, TraceStage, TraceVerdict};
 
 use super::evidence::{Inspections, Outcome, ProbeSource, Sent};
@@ -17,6 +17,7 @@ use crate::bans::BANNED;
 use crate::cluster::model::Service;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::containers::docker_ports::PortGuard;
+use crate::datapath::firewall::Closure;
 use crate::diagnosis::denial::DENIED;
 use crate::services::status::Pool;
 
@@ -89,7 +90,7 @@ impl Report<'_> {
                 })
             }
             End::Lost(from) => self.fail(TraceStage::Node, node, self.lost("the packet", *from, node)),
-            End::Passed => match self.not_published(plan, sent) {
+            End::Passed => match self.firewalled(node).or_else(|| self.not_published(plan, sent)) {
                 Some(fault) => self.fail(TraceStage::Service, node, fault),
                 None => self.unanswered(plan, sent),
             },
@@ -121,6 +122,25 @@ impl Report<'_> {
             (_, Goal::Outside) => Some((self.last_node(path.plan), path.plan.probe.to.ip())),
             _ => None,
         }
+    }
+
+    /// The node whose firewall may have dropped the packet, and the published port.
+    pub fn firewall_to_ask(&self, path: &Path<'_>) -> Option<(NodeId, Publish)> {
+        let (Goal::Node(node, Some((service, port))), End::Passed) = (path.plan.goal, &path.request.end)
+        else {
+            return None;
+        };
+        let is_judged =
+            service.options.firewall == Firewall::Obey && self.roster.intent.level() >= Level::EIGHTH;
+        let is_open = port.address().is_none_or(|address| address == path.plan.probe.to.ip())
+            && (port.mode() == PublishMode::Ingress || path.plan.receivers.iter().any(|it| it.owner == node));
+        (is_judged && is_open).then_some((node, *port))
+    }
+
+    fn firewalled(&self, node: NodeId) -> Option<Fault> {
+        let shut = self.shut.as_ref().filter(|it| it.closure != Closure::Unasked)?;
+        let cause = format!("the firewall of {} does not admit it: {}", self.hostname(node), shut.cause());
+        Some(Fault::new(cause, shut.hint()))
     }
 
     fn what_is_sent(&self, Plan { probe, source, .. }: &Plan<'_>) -> String {

@@ -50,6 +50,9 @@ pub(crate) struct UpdateArgs {
     /// Raise the cluster's level; nodes can then no longer go back to a version without it
     #[arg(long, value_name = "NUMBER", group = GROUP)]
     level: Option<u8>,
+    /// Raise the level although the nodes' firewalls then close published ports
+    #[arg(long, requires = "level")]
+    close_ports: bool,
 }
 
 pub(super) const UPDATE_EXAMPLES: &str = "\
@@ -61,7 +64,7 @@ Examples:
 
 pub(super) fn update(
     client: &Client,
-    UpdateArgs { options: OptionFlags(options), level }: &UpdateArgs,
+    UpdateArgs { options: OptionFlags(options), level, close_ports }: &UpdateArgs,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
     let request = Extended { base: ClusterUpdate::default(), more: options.clone() };
@@ -70,7 +73,7 @@ pub(super) fn update(
         writeln!(out, "{subject} {words}: {value}")?;
     }
     if let Some(level) = level.map(Level) {
-        client.call(routes::RAISE_LEVEL.request(&ClusterLevel { level }))?;
+        client.call(routes::RAISE_LEVEL.request(&ClusterLevel { level, close_ports: *close_ports }))?;
         writeln!(out, "The cluster has level {level}.")?;
     }
     Ok(())

@@ -131,6 +131,7 @@ pub(in crate::commands) fn upgrade(
     }
     let choice = ask_about_clear_text(entry, args.plan.yes, out, progress);
     if args.all {
+        list_closing_ports(entry, out)?;
         offer_level(entry, args.plan.yes, out, progress)?;
     }
     choice
@@ -152,6 +153,15 @@ fn are_all_upgraded(entry: &Client) -> Result<bool, Error> {
     Ok(nodes.iter().all(|node| Level::of_version(&node.version) >= Level::SUPPORTED))
 }
 
+/// Names the published ports that the firewalls will close when the level rises, and those that pass `DOCKER-USER` by.
+fn list_closing_ports(entry: &Client, out: &mut dyn Write) -> Result<(), Error> {
+    let kinds = [FindingKind::PortWillClose, FindingKind::DockerUserBypassed];
+    for finding in diagnose(entry)?.findings.iter().filter(|it| kinds.iter().any(|kind| kind.is(&it.kind))) {
+        writeln!(out, "{}", printable(&format!("{}; {}.", finding.summary, finding.hint)))?;
+    }
+    Ok(())
+}
+
 /// Offers the rise to the highest level. It ends the way back, so `--yes` does not agree to it.
 fn offer_level(
     entry: &Client,
@@ -166,7 +176,7 @@ fn offer_level(
     out.flush()?;
     let question = format!("Raise the cluster to level {level}? No node can go back to 0.6.0 then. [y/N] ");
     if !yes && matches!(consent::answer(&question, progress)?.as_deref(), Some("y" | "yes")) {
-        entry.call(routes::RAISE_LEVEL.request(&ClusterLevel { level }))?;
+        entry.call(routes::RAISE_LEVEL.request(&ClusterLevel { level, close_ports: false }))?;
         return Ok(writeln!(out, "The cluster has level {level}.")?);
     }
     let command = format!("overlayctl cluster update --level {level}");

@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 
 use clap::Args;
 use overlay_api::model::{
-    Affinity, AllowFrom, Bandwidth, ChosenVips, Egress, EndpointMode, HealthCheck, OrNone, Preference,
-    ResetAfter, ReturnPath, Seconds, ServiceOptionsChange, SourceIp, Unavailable,
+    Affinity, AllowFrom, Bandwidth, ChosenVips, Egress, EndpointMode, Firewall, HealthCheck, OrNone,
+    Preference, ResetAfter, ReturnPath, Seconds, ServiceOptionsChange, SourceIp, Unavailable,
 };
 
 use crate::parse::{self, words};
@@ -30,6 +30,10 @@ pub(crate) struct OptionArgs {
     /// counts with its own address, for its processes and containers
     #[arg(long, value_name = "SUBNETS", value_parser = parse::allow_from)]
     allow_from: Option<AllowFrom>,
+    /// Whether the input rules of each node's firewall judge the new clients of published ports (obey, the default), or never see
+    /// them (ignore)
+    #[arg(long, value_name = "MODE", ignore_case = true, value_parser = words::<Firewall>(Firewall::VALUES))]
+    firewall: Option<Firewall>,
     /// Session affinity: none (the default), or client-ip[:TIME], which sends a client to the same backend for this
     /// time after its latest connection; without TIME, for 3 hours
     #[arg(long, value_name = "AFFINITY")]
@@ -104,6 +108,7 @@ impl OptionArgs {
             egress: self.egress.clone(),
             vip: self.vip.clone(),
             reset_after: self.reset_after,
+            firewall: self.firewall,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Encrypted clusters behind firewalls that open only the ports that README names. Fragments pass the hosts' chains for input, and
+//! Encrypted clusters behind firewalls that open only Overlay's ports and the published ones. Fragments pass the hosts' chains for input, and
 //! so do the packets that the kernel's WireGuard merges.
 
 use std::io::Write as _;
@@ -20,13 +20,13 @@ const CONFIG: &str = "data_port = 4790\n";
 const NFTABLES: &str =
     "table inet filter { chain input { type filter hook input priority filter; policy drop;
     ct state established,related accept; iifname lo accept; meta l4proto { icmp, ipv6-icmp } accept;
-    tcp dport { 2377, 7946 } accept; udp dport { 7945, 7946 } accept; }; }";
+    tcp dport { 2377, 7946, 8080, 8081 } accept; udp dport { 7945, 7946, 8080 } accept; }; }";
 
 const IPTABLES: &str = "-A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
 -A INPUT -i lo -j ACCEPT
 -A INPUT -p ipv6-icmp -j ACCEPT
--A INPUT -p tcp -m multiport --dports 2377,7946 -j ACCEPT
--A INPUT -p udp --dport 7945:7946 -j ACCEPT
+-A INPUT -p tcp -m multiport --dports 2377,7946,8080,8081 -j ACCEPT
+-A INPUT -p udp -m multiport --dports 7945,7946,8080 -j ACCEPT
 -A INPUT -j DROP";
 
 /// Waits until the node's firewall has so many of the agent's rules for the tunnel, and returns them.

@@ -10,6 +10,7 @@ mod bonds;
 mod connection_errors;
 mod containers;
 mod endpoint_clients;
+mod firewalls;
 pub(crate) mod grace_period;
 mod hooks;
 mod host_clients;

@@ -57,7 +57,7 @@ impl Host<'_> {
 }
 
 /// The device on which a host's processes reach the host's own addresses.
-const LOOPBACK: &str = "lo";
+pub const LOOPBACK: &str = "lo";
 
 /// Returns the MTU of a network's endpoints on this node, in bytes. It is the MTU that the user set, or else the largest one
 /// with which they reach another node. The data path takes care of the nodes that need a smaller one. It is never less than the

@@ -117,6 +117,10 @@ pub struct Lookups {
     pub floating: bool,
     /// Whether there is a detour to look up.
     pub detours: bool,
+    /// Whether to ask the host's firewall about new clients.
+    pub screens: bool,
+    /// Whether to look up no ports for the host's own processes. The firewall's verdicts arrive on loopback all the same.
+    pub no_loopback_clients: bool,
 }
 
 /// A port of a service, as its clients ask for it.
@@ -188,6 +192,8 @@ pub struct ServiceEntry {
     pub source_ip: SourceIp,
     /// Whether replies take the direct way without a proof that they reach clients behind a router.
     pub replies_directly: bool,
+    /// Whether the host's firewall is not asked about its clients.
+    pub ignores_firewall: bool,
     /// How the data path answers clients if there is no table.
     pub unavailable: Unavailable,
     /// The number of containers that take new flows, up to 2. If one refuses a client, the data path lets it try another.

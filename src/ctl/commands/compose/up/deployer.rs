@@ -5,6 +5,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use overlay_api::model::{Firewall, Level};
 use overlay_api::routes;
 use overlay_deploy::compose::{
     Access, ClusterSurvey, ComposeError, Delivery, Holder, ImageRequest, ImageSource, Project, ProjectPlan,
@@ -211,7 +212,9 @@ impl<'a> Deployer<'a> {
         if options.unknown_images.is_empty() {
             plan.notes.extend(passed_over(project, cluster, &plan));
         }
-        check_ports(&self.manager, source, &mut plan)?;
+        let is_upgraded =
+            cluster.hosts.iter().all(|host| Level::of_version(&host.node.version) >= Level::EIGHTH);
+        check_ports(&self.manager, source, &mut plan, is_upgraded)?;
         policies::check(&self.manager, &plan.policies).map(|()| plan)
     }
 
@@ -246,8 +249,13 @@ impl<'a> Deployer<'a> {
     }
 }
 
-/// Checks that no program of any host has a port that the project is about to open.
-fn check_ports(manager: &Host, source: &Source<'_>, plan: &mut ProjectPlan<'_>) -> Result<(), Error> {
+/// Checks that no program of any host has a port that the project is about to open, and notes the firewalls that close one.
+fn check_ports(
+    manager: &Host,
+    source: &Source<'_>,
+    plan: &mut ProjectPlan<'_>,
+    is_upgraded: bool,
+) -> Result<(), Error> {
     for service in plan.services.iter().filter(|service| !service.new_ports.is_empty()) {
         match manager.call(routes::CHECK_PORTS.request(&service.new_ports)) {
             Ok(warnings) => plan.notes.extend(warnings),
@@ -262,6 +270,9 @@ fn check_ports(manager: &Host, source: &Source<'_>, plan: &mut ProjectPlan<'_>) 
                 )));
             }
             Err(error) => return Err(error),
+        }
+        if is_upgraded && service.service.options().firewall == Firewall::Obey {
+            plan.notes.extend(manager.call(routes::CHECK_FIREWALLS.request(&service.new_ports))?);
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::HOLD_TIME;
-use overlay_api::model::Publish;
+use overlay_api::model::{Firewall, Publish};
 use overlay_api::text::list;
 use overlay_core::cluster::model::release::revision_id;
 use overlay_deploy::compose::{
@@ -169,7 +169,9 @@ fn notes(cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<String> {
         let verb = if ports.len() == 1 { "is" } else { "are" };
         let (ports, clients) = (list(&ports, usize::MAX), service.service.options().allow_from);
         let open = if clients.is_any() { "public".to_owned() } else { format!("open to {clients}") };
-        notes.push(format!("{ports} {verb} {open} on all hosts, whatever their firewalls say"));
+        let ignores = service.service.options().firewall == Firewall::Ignore;
+        let firewalls = if ignores { ", whatever their firewalls say" } else { "" };
+        notes.push(format!("{ports} {verb} {open} on all hosts{firewalls}"));
     }
     let own = service.own_host_ports();
     let hosts = service.hosts.iter().filter(|(_, it)| it.count > 0).map(|it| *it.0);

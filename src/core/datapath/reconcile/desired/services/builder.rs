@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{
-    NetworkId, NodeId, Publish, PublishMode, ReturnPath, ServiceId, ServiceOptions, Unavailable,
+    Firewall, NetworkId, NodeId, Publish, PublishMode, ReturnPath, ServiceId, ServiceOptions, Unavailable,
 };
 
 use super::backends::Candidate;
@@ -57,6 +57,7 @@ impl ServiceBuilder<'_, '_> {
             affinity,
             source_ip,
             replies_directly: self.service.options.return_path == ReturnPath::Direct,
+            ignores_firewall: self.service.options.firewall == Firewall::Ignore,
             unavailable,
             accepting: accepting as u8,
         };

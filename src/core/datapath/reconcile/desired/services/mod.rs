@@ -242,6 +242,8 @@ fn lookups(host: &Host<'_>, intent: &Intent, tables: &ServiceTables, observed: &
         vpn_only: host.underlay.map_or(observed.lookups.vpn_only, |underlay| underlay.is_vpn()),
         floating: !intent.floating.is_empty(),
         detours: !tables.detours.is_empty(),
+        screens: observed.lookups.screens,
+        no_loopback_clients: host.config.is_unpublished(super::LOOPBACK),
     }
 }
 

@@ -44,6 +44,7 @@ pub(super) fn garbage() -> impl Strategy<Value = ServiceTables> {
         affinity: Affinity::None,
         source_ip: SourceIp::Preserve,
         replies_directly: false,
+        ignores_firewall: false,
         unavailable: Unavailable::Drop,
         accepting: 0,
     });
@@ -84,7 +85,17 @@ pub(super) fn garbage() -> impl Strategy<Value = ServiceTables> {
             0..3,
         ),
         any::<[bool; 6]>().prop_map(|[vips, ports, bound_ports, underlay_clients, vpn_only, floating]| {
-            Lookups { floating, vips, ports, bound_ports, underlay_clients, vpn_only, detours: vips }
+            Lookups {
+                floating,
+                vips,
+                ports,
+                bound_ports,
+                underlay_clients,
+                vpn_only,
+                screens: false,
+                no_loopback_clients: false,
+                detours: vips,
+            }
         }),
     )
         .prop_map(|(ports, clients, vips, services, backends, local_backends, addresses, lookups)| {

@@ -361,6 +361,8 @@ fn published_ports_are_open_on_addresses_that_other_hosts_can_reach() {
         vpn_only: false,
         floating: false,
         detours: false,
+        screens: false,
+        no_loopback_clients: false,
     };
     assert_eq!(published.lookups, lookups);
 
