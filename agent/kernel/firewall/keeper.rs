@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use overlay_api::text::Hinted;
-use overlay_core::datapath::firewall::{Destinations, TunnelInput};
+use overlay_core::datapath::firewall::{Destinations, Family, TunnelInput};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -71,6 +71,13 @@ pub(super) struct Report {
 struct Version {
     nftables: Option<u32>,
     legacy: u64,
+}
+
+impl Version {
+    /// The generation of nftables begins at 1, and a table of iptables-legacy never goes.
+    fn never_had_rules(self) -> bool {
+        self.nftables == Some(1) && [Family::V4, Family::V6].iter().all(|it| legacy::tables(*it).is_empty())
+    }
 }
 
 struct Keeper {
@@ -194,8 +201,10 @@ impl Keeper {
         let start = Instant::now();
         let version = self.version();
         let before = self.reports.borrow().clone();
-        let screen =
-            attempt(&before.screen, |_| wanted.screen.as_ref().map_or(Ok(()), |it| self.screen.apply(it)));
+        let screen = attempt(&before.screen, |_| {
+            let device = wanted.screen.as_ref().filter(|_| !version.never_had_rules());
+            device.map_or(Ok(()), |device| self.screen.apply(device))
+        });
         let egress = attempt(&before.egress, |problems| {
             let Some(egress) = &wanted.egress else { return Ok(()) };
             self.own_table.apply(egress, devices)?;
