@@ -10,7 +10,7 @@ use crate::model::{Answer, Host, LEVEL, LockedOut, Member};
 use crate::steps::Cluster;
 
 /// What an ephemeral worker logs when no manager lets it return, and when one has.
-const REFUSALS: [&str; 2] = ["this ephemeral worker cannot join again yet", "trust different CAs"];
+const REFUSALS: [&str; 2] = ["this worker cannot join again yet", "trust different CAs"];
 const RETURNED: &str = "this ephemeral worker had been removed, and has joined again";
 
 /// Checks that all members are ready, agree, and are as the operator has left them.
