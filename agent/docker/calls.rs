@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
-use overlay_api::model::{MacAddr, NetworkId, PortRange, Protocol, Publish, PublishMode};
+use overlay_api::model::{MacAddr, NetworkId, Protocol, Publish};
 use overlay_core::containers::docker_ports;
 use serde::Deserialize;
 use serde_json::Value;
@@ -136,10 +136,7 @@ impl CreateEndpoint {
 
     /// The ports of the host that Docker will open. Those that it chooses itself have no number yet.
     pub(crate) fn host_ports(&self) -> Vec<Publish> {
-        let publish = |binding: &PortBinding| {
-            let port = PortRange::new(binding.host_port, binding.host_port).ok()?;
-            Publish::new(port, port.first(), binding.protocol(), PublishMode::Host).ok()
-        };
+        let publish = |it: &PortBinding| docker_ports::binding(it.protocol(), it.address(), it.host_port);
         self.options.iter().flat_map(Options::ports).filter_map(publish).collect()
     }
 }

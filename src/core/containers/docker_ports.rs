@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{AllowFrom, Labels, NodeId, PortRange, ServiceDeclaration};
+use overlay_api::model::{
+    AllowFrom, Labels, NodeId, PortRange, Protocol, Publish, PublishMode, ServiceDeclaration,
+};
 
 use crate::bans::BanKey;
 use crate::cluster::intent::Intent;
@@ -45,6 +47,24 @@ pub fn label(bindings: impl Iterator<Item = (u8, Option<IpAddr>, u16, u16)>) -> 
     let ports: Vec<DockerPorts> = groups.collect();
     let value = serde_json::to_string(&ports).ok().filter(|_| !ports.is_empty())?;
     Some((DOCKER_PORTS_LABEL.to_owned(), value))
+}
+
+/// Returns the port that Docker opens at an address of its host, or at all of them. Port 0 has no number yet.
+pub fn binding(protocol: Protocol, at: Option<IpAddr>, port: u16) -> Option<Publish> {
+    let open = Publish::new(PortRange::new(port, port).ok()?, port, protocol, PublishMode::Host).ok()?;
+    Some(at.and_then(|at| open.on_address(at).ok()).unwrap_or(open))
+}
+
+/// Returns the first of Docker's `bindings` whose clients would go to one of the `published` ports instead. A port on a loopback
+/// address keeps its clients, unless it is published on exactly that address.
+pub fn first_shadowed(bindings: &[Publish], published: &[Publish]) -> Option<u16> {
+    bindings.iter().find_map(|own| {
+        let is_loopback = own.address().is_some_and(|at| at.is_loopback());
+        published
+            .iter()
+            .filter(|it| !is_loopback || it.address().is_some())
+            .find_map(|it| own.shared_port(it))
+    })
 }
 
 impl PortGuard {

@@ -16,6 +16,7 @@ use super::{Halt, Machine, Need, StepError};
 use crate::cluster::intent::IntentError;
 use crate::cluster::model::{Attachment, Lease, NetnsRef, Network};
 use crate::containers::attach::{self, AttachContext, AttachDecision, AttachError, Random};
+use crate::containers::docker_ports;
 use crate::services::declared::Members;
 
 /// What a start wants of its reservation.
@@ -226,7 +227,7 @@ impl Machine<'_> {
         }
         let members = Members::of(intent, view.endpoints_with(me, &self.present));
         intent.services_publishing(ports).try_for_each(|service| {
-            let port = Publish::first_shared(ports, &members.open_ports(service));
+            let port = docker_ports::first_shadowed(ports, &members.open_ports(service));
             port.map_or(Ok(()), |port| {
                 Err(StepError::PortPublished { port, service: service.name.clone() }.into())
             })

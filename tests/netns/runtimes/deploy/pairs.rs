@@ -87,6 +87,12 @@ fn a_sidecar_a_renamed_network_an_idle_port_and_a_quorum_deploy() {
     play_all(&Vec::from_iter(files::all().iter().filter(|pair| edits.contains(&(&pair.edit, pair.shape)))));
 }
 
+#[test]
+fn a_public_port_of_several_replicas_goes_to_loopback_and_back() {
+    let is_chosen = |pair: &&Pair| pair.edit == "port gets an address" && pair.shape == 1;
+    play_all(&Vec::from_iter(files::all().iter().filter(is_chosen)));
+}
+
 /// The model's letter for a pair.
 fn recorded(pair: &Pair) -> char {
     let line =

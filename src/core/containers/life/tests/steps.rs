@@ -103,6 +103,9 @@ fn what_others_have_is_refused_before_the_join() {
     let mut start = Start::unnamed("web", 3);
     start.admit.host_ports = vec![publish("8080", 80)];
     start.is_refused(&mut agent, "the service site publishes port 8080");
+    let mut start = Start::unnamed("web", 4);
+    start.admit.host_ports = vec!["127.0.0.1:8080:80".parse().unwrap()];
+    start.run(&mut agent);
 }
 
 #[test]

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use overlay_api::model::{
     CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, Health, HealthState, ImageLabels, Labels, Level,
-    MacAddr, Name, NetworkId, Publish, ServiceId, ServiceMembership, Weight,
+    MacAddr, Name, NetworkId, Protocol, ServiceId, ServiceMembership, Weight,
 };
 use overlay_api::{EndpointSockets, NetworkCreate, ServiceDetail, ServiceUpdate};
 use overlay_core::cluster::intent::{
     Cluster, Command, CreateNetwork, CreateService, Intent, ServiceChange, State, apply,
 };
 use overlay_core::cluster::model::Service;
+use overlay_core::containers::docker_ports;
 use overlay_core::services::backends::{Fitness, fitness_for};
 use overlay_core::services::declared::{self, ContainerLabels, Members};
 use overlay_core::services::health::{Checks, Failure, Tracker};
@@ -124,11 +125,12 @@ impl Agents {
         if networks.is_empty() {
             return Ok(());
         }
-        let reachable = container.host_ports().filter(|(at, ..)| !at.starts_with("127."));
-        let on_host =
-            Vec::from_iter(reachable.filter_map(|(_, port, target)| format!("{port}:{target}").parse().ok()));
+        let binding = |(at, port, _): (&str, &str, &str)| {
+            docker_ports::binding(Protocol::Tcp, at.parse().ok(), port.parse().ok()?)
+        };
+        let on_host = Vec::from_iter(container.host_ports().filter_map(binding));
         let is_open = |service: &Service| {
-            Publish::first_shared(&on_host, &self.members().open_ports(service)).is_some()
+            docker_ports::first_shadowed(&on_host, &self.members().open_ports(service)).is_some()
         };
         if self.intent().services.values().any(is_open) {
             return Err(format!("a service publishes a port of {}", container.name()));
