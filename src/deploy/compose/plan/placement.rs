@@ -94,7 +94,12 @@ impl<'a> Planner<'a> {
                 })?;
             }
             for address in service.ports.addresses() {
-                narrow(&mut allowed, |host| hosts[host].node.addr == address);
+                let Some(owner) = hosts.iter().find(|host| host.node.addr == address) else { continue };
+                let hint = format!(
+                    "let it run on {}; or publish the port with the label overlay.publish, which works from any host",
+                    owner.name()
+                );
+                require("ports", format!("has the address {address}"), hint, &|it| it.node.addr == address)?;
             }
         }
         let is_barred = |host: &usize| self.mark(&hosts[*host], group).is_some();

@@ -1,7 +1,7 @@
 //! The ports of a service. Overlay publishes them on all hosts, but for those that make sense only on the container's own.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use overlay_api::model::{PortRange, Protocol, Publish, PublishMode};
 use overlay_core::services::families::{self, Families};
@@ -203,6 +203,25 @@ pub(super) fn bind_to_networks(document: &mut Value) -> Result<(), ComposeError>
         }
     }
     Ok(())
+}
+
+/// Moves the ports of a service that have one of these addresses into its label `overlay.publish`.
+pub(super) fn move_to_label(settings: &mut Value, addresses: &BTreeSet<IpAddr>) {
+    let mut words = Vec::new();
+    let Some(entries) = settings.get_mut("ports").and_then(Value::as_array_mut) else { return };
+    entries.retain(|entry| {
+        let Some((at, port)) = address(entry).filter(|at| addresses.contains(at)).zip(fixed_port(entry))
+        else {
+            return true;
+        };
+        let protocol = entry["protocol"].as_str().unwrap_or("tcp");
+        words.push(format!("{}:{}/{protocol}", SocketAddr::new(at, port), entry["target"]));
+        false
+    });
+    if !words.is_empty() {
+        let label = &mut settings["labels"]["overlay.publish"];
+        *label = format!("{},{}", text(label), words.join(",")).into();
+    }
 }
 
 fn address(entry: &Value) -> Option<IpAddr> {

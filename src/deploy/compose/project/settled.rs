@@ -1,12 +1,13 @@
 //! Corrects a project by what its hosts have. The file does not tell whether a tool has run, nor whose home `~` is.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::Path;
 
 use overlay_core::services::manifest::Strictness;
 use serde_json::Value;
 
-use super::{Project, Store};
+use super::{Project, Store, ports};
 use crate::compose::json::{entries, escape, items, text};
 use crate::compose::survey::Presence;
 use crate::compose::{ComposeError, SurveyedHost, record_of};
@@ -65,8 +66,29 @@ impl Project {
         }
         let idle: BTreeSet<Store> =
             self.tool_data.iter().filter(|store| !self.may_be_written(store, hosts)).cloned().collect();
+        self.read_again(&config, &idle)
+    }
+
+    /// Whether a port has an address that may be a floating IP.
+    pub fn may_use_floating_ips(&self) -> bool {
+        self.services.values().flat_map(|it| it.ports.addresses()).any(|address| !address.is_loopback())
+    }
+
+    /// The project with its ports on these floating IPs published by the cluster. No host's Docker could keep them open.
+    ///
+    /// # Errors
+    /// As [`Project::read`].
+    pub fn with_floating_ips(&self, floating: &BTreeSet<IpAddr>) -> Result<Self, ComposeError> {
+        let mut config: Value = serde_json::from_str(&self.outputs[0]).unwrap_or_default();
+        let services = config["services"].as_object_mut().into_iter().flat_map(|all| all.values_mut());
+        services.for_each(|settings| ports::move_to_label(settings, floating));
+        self.read_again(&config, &BTreeSet::new())
+    }
+
+    /// Reads a corrected output of Compose, and keeps what the command has set.
+    fn read_again(&self, config: &Value, idle: &BTreeSet<Store>) -> Result<Self, ComposeError> {
         let mut settled =
-            Self::read_as(&config.to_string(), &self.outputs[1], &self.folder, Strictness::AsWritten, &idle)?;
+            Self::read_as(&config.to_string(), &self.outputs[1], &self.folder, Strictness::AsWritten, idle)?;
         for (name, service) in &mut settled.services {
             service.deploy = self.services[name].deploy.clone();
         }

@@ -54,6 +54,8 @@ mod team;
 #[cfg(feature = "runtimes")]
 mod trust;
 #[cfg(feature = "runtimes")]
+mod way_back;
+#[cfg(feature = "runtimes")]
 mod widening;
 
 use std::process::Command;

@@ -47,13 +47,18 @@ impl<'a> Deployer<'a> {
         Ok(Self { lock, manager, image_builder: ImageBuilder::new(logins.host(0)?), logins })
     }
 
-    /// Corrects a project by what its hosts have, if the file alone does not tell where its data is.
+    /// Corrects a project by what its hosts have, if the file alone does not tell where its data is, or whose its addresses are.
     pub(crate) fn settle(
         &self,
         source: &Source<'_>,
-        project: Project,
+        mut project: Project,
         progress: &mut dyn Write,
     ) -> Result<Project, Error> {
+        if project.may_use_floating_ips() {
+            let rows = self.manager.call(routes::LIST_FLOATING.request())?;
+            let floating = rows.into_iter().flat_map(|row| row.address.ips).collect();
+            project = project.with_floating_ips(&floating).map_err(|error| source.blame(&error))?;
+        }
         if !project.depends_on_hosts() {
             return Ok(project);
         }

@@ -2,6 +2,7 @@
 //! addition, one with the variable `CRASH` exits that many seconds after each start, and Docker restarts it.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::EndpointSockets;
@@ -13,6 +14,8 @@ use super::super::places::world::{World, place_at};
 use super::super::*;
 use super::agents::Agents;
 use crate::compose::json::{entries, text};
+
+pub(super) const FLOATING_IP: &str = "198.51.100.50";
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -80,7 +83,7 @@ impl Model {
 
     /// Runs `up --remove-orphans`.
     pub(super) fn up(&mut self, file: &Value, mut options: UpOptions) -> Result<Report, ComposeError> {
-        let project = super::read(file)?;
+        let project = super::read(file)?.with_floating_ips(&[FLOATING_IP.parse().unwrap()].into())?;
         let cluster = &self.survey(&project);
         let mut project = project.settled(&cluster.hosts)?;
         if options.is_rollback {
@@ -451,7 +454,9 @@ impl Model {
                         .fixed_host_ports()
                         .any(|port| container.fixed_host_ports().any(|own| own == port))
             };
+            let is_foreign = |at: IpAddr| !at.is_loopback() && at != node(host as u8 + 1).addr;
             if others.iter().any(is_taken)
+                || container.host_ports().any(|(at, ..)| at.parse().is_ok_and(is_foreign))
                 || !container.joined().all(|id| others.iter().any(|it| it.id == id))
             {
                 return Err(format!("Docker cannot start {service}"));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::super::*;
-use super::docker::{Model, Report};
+use super::docker::{FLOATING_IP, Model, Report};
 
 fn web(environment: &Value, update: &Value) -> Value {
     let deploy = json!({"replicas": 3, "update_config": update});
@@ -155,4 +155,21 @@ fn a_renamed_service_gets_its_fixed_address_only_from_an_orphan_that_goes() {
     assert!(plan(&project, &cluster, &options).unwrap_err().hint().contains("--remove-orphans"));
     options.removed.insert("old".to_owned());
     assert_eq!(plan(&project, &cluster, &options).unwrap().services[0].takes_ports_of, ["old"].into());
+}
+
+/// A file whose only container is on the first host, and has its port at an address.
+fn at(address: &str) -> Value {
+    let port = json!({"host_ip": address, "published": "8080", "target": 80});
+    let deploy = json!({"placement": {"constraints": ["node.hostname==n1"]}});
+    json!({"services": {"web": {"image": "app", "ports": [port], "deploy": deploy}}})
+}
+
+#[test]
+fn a_port_goes_to_a_floating_ip_and_not_to_the_address_of_an_excluded_node() {
+    let mut model = deployed(&at(""));
+    let refusal = model.up(&at("192.0.2.2"), UpOptions::default()).unwrap_err();
+    assert!(refusal.hint().contains("overlay.publish"), "{refusal}");
+    assert!(up(&mut model, &at(FLOATING_IP)).has_succeeded);
+    assert!(model.outcome().contains(&format!("Some({FLOATING_IP}) }} by 1")), "{}", model.outcome());
+    roll_back(&mut model, &at(""));
 }

@@ -1,0 +1,50 @@
+//! An edit deploys, is refused, or fails with the former release serving. Plain Compose, on the laptop, is the control.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use overlay_harness::eventually;
+
+use super::{PATIENCE, Stage, page};
+use crate::steps::TIMEOUT;
+
+const FLOATING_IP: &str = "198.51.100.50";
+
+/// The release `broken` exits.
+const FILE: &str = r#"
+services:
+  web:
+    image: busybox
+    init: true
+    command: sh -ec 'echo $$RELEASE >/index.html; [ $$RELEASE != broken ]; exec httpd -f'
+    environment: {RELEASE: "${RELEASE:-one}"}
+    ports: ["${AT:-}8080:80"]
+    deploy: {placement: {constraints: ["${WHERE:-node.platform.os==linux}"]}}
+"#;
+
+fn page_at(stage: &Stage, address: &str) -> Result<String> {
+    let url = format!("http://{address}:8080/");
+    stage.external.client().output(Command::new("curl").args(["-sSf", "-m", "20", &url]))
+}
+
+#[test]
+fn a_port_goes_to_a_floating_ip_or_to_another_node() {
+    Stage::run(|stage| {
+        let n2 = stage.hosts[1].address().to_string();
+        stage.write("compose.yaml", FILE)?;
+        stage.sh(&format!("overlayctl address create front {FLOATING_IP}; compose up"))?;
+        stage.expect(&format!("! AT={n2}: docker compose up -d"), &["assign requested address"])?;
+        stage.expect(&format!("! AT={n2}: WHERE=node.hostname==n1 compose up"), &["overlay.publish"])?;
+        ensure!(page(stage, PATIENCE)? == "one\n");
+
+        stage.sh(&format!("AT={FLOATING_IP}: RELEASE=two compose up"))?;
+        ensure!(eventually("the floating IP answers", TIMEOUT, || page_at(stage, FLOATING_IP))? == "two\n");
+        ensure!(page_at(stage, &n2).is_err(), "the port is still public");
+        stage.sh("compose rollback")?;
+        ensure!(page(stage, PATIENCE)? == "one\n");
+
+        stage.sh(&format!("AT={n2}: RELEASE=three compose up"))?;
+        ensure!(page_at(stage, &n2)? == "three\n");
+        Ok(())
+    });
+}
