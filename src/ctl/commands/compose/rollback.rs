@@ -60,6 +60,33 @@ pub(super) fn run(
         failure(error.to_string(), "a rollback needs no file if you name the project with --project-name")
     })?;
     let deployer = &Deployer::open(client, name, !args.dry_run, progress)?;
+    deploy(deployer, source, name, args, out, progress)
+}
+
+/// Takes back the `up` that has just failed, and whose lock the `deployer` has.
+pub(super) fn after_failure(
+    mut deployer: Deployer<'_>,
+    source: &SourceArgs,
+    name: &str,
+    wait_timeout: Option<Duration>,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    writeln!(progress, "the deployment has failed, and is taken back").ok();
+    deployer.logins.refresh()?;
+    deploy(&deployer, source, name, &RollbackArgs { dry_run: false, wait_timeout }, out, progress)?;
+    // The `up` has still failed. A pipeline's `|| rollback` must not go back any further.
+    attempt::record(&deployer.manager, name)
+}
+
+fn deploy(
+    deployer: &Deployer<'_>,
+    source: &SourceArgs,
+    name: &str,
+    args: &RollbackArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
     let mut hosts = Reporter::show(progress, |_| deployer.logins.survey(name, None))?;
     check_access(&hosts, None, &[])?;
     deployer.logins.warn_if_unknown(name, &hosts, progress)?;

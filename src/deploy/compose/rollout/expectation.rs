@@ -120,6 +120,12 @@ impl<'a> Expectation<'a> {
         self.whole.services.iter().filter(|it| it.service.is_in_network_of(&self.plan.service.name))
     }
 
+    /// The fingerprint of the image that new containers get on a host, or an empty text.
+    pub(super) fn image_on(self, host: usize) -> String {
+        let image = self.cluster.hosts[host].survey().and_then(|it| it.images.get(&self.plan.service.image));
+        image.map(Image::fingerprint).unwrap_or_default()
+    }
+
     /// What a host's footprint keeps until the service has succeeded.
     pub(super) fn starting(self, listened: &BTreeSet<u16>) -> Starting {
         let ports = match self.ports(listened).0 {

@@ -7,12 +7,14 @@
 //! | `operation` | the operations and their answers |
 //! | `expectation` | what new containers must do, and whether they may be writing data meanwhile |
 //! | `service` | the phases of one service |
+//! | `way_back` | whether the whole release is taken back after a failure |
 //! | `site` | the steps of one service on one host, and what follows a failure |
 
 mod expectation;
 mod operation;
 mod service;
 mod site;
+mod way_back;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

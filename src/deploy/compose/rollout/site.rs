@@ -47,7 +47,7 @@ pub(super) struct HostRollout<'a> {
     is_restoring: bool,
     /// The old containers that have lost their clients and are still there, and the ids of those that are gone.
     displaced: Vec<ComposeContainer>,
-    gone: BTreeSet<String>,
+    pub(super) gone: BTreeSet<String>,
     /// The containers that it has given clients, and that the rollout watches.
     pub(super) admitted: Vec<ComposeContainer>,
     /// Whether other containers may join the network namespace of a new one here.

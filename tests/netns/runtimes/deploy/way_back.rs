@@ -48,3 +48,21 @@ fn a_port_goes_to_a_floating_ip_or_to_another_node() {
         Ok(())
     });
 }
+
+#[test]
+fn a_broken_release_with_the_first_volume_leaves_the_former_one_serving() {
+    Stage::run(|stage| {
+        stage.write("compose.yaml", FILE)?;
+        stage.sh("compose up; docker compose up -d")?;
+        stage.write("compose.yaml", &format!("{FILE}    volumes: [\"data:/data\"]\nvolumes: {{data: }}"))?;
+        stage.sh("! RELEASE=broken docker compose up --exit-code-from web")?;
+        stage.expect("! RELEASE=broken compose up", &["the container before it runs again"])?;
+        ensure!(page(stage, PATIENCE)? == "one\n");
+
+        // Version 0.6.0 has not kept the file of such a container.
+        stage.hosts[0].run("rm -r /var/lib/overlay-compose/shop/revisions")?;
+        stage.expect("! RELEASE=broken compose up", &["is taken back", "is rolled back"])?;
+        ensure!(page(stage, PATIENCE)? == "one\n");
+        stage.expect("compose rollback", &["already runs"])
+    });
+}

@@ -102,12 +102,16 @@ impl<'a> ServiceOnHost<'a> {
         let file = self.deployment.file(self.plan, self.index)?;
         let with_data = with_volumes(&file, &self.plan.hosts[&self.index].anonymous)
             .ok_or_else(|| self.host.error(&format!("start {}", self.name), "its settings are invalid"))?;
-        let is_kept = self.plan.stops_first.is_some() || self.plan.service.has_exec_hooks();
+        let is_needed = self.plan.stops_first.is_some() || self.plan.service.has_exec_hooks();
         thread::scope(|scope| {
-            let keeper =
-                is_kept.then(|| scope.spawn(|| self.folder()?.keep_revision(&self.plan.revision, &file)));
+            let keeper = scope.spawn(|| self.folder()?.keep_revision(&self.plan.revision, &file));
             self.create_from(&with_data, creation, if starts { "--detach" } else { "--no-start" })?;
-            keeper.map_or(Ok(()), |keeper| keeper.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
+            match keeper.join().unwrap_or_else(|panic| panic::resume_unwind(panic)) {
+                // A full disk must not stop the deployment that mends it.
+                Err(error) if !is_needed => self.clients.reporter.warn(error.to_string()),
+                kept => kept?,
+            }
+            Ok(())
         })
     }
 

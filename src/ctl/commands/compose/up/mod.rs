@@ -49,10 +49,11 @@ use overlay_deploy::quoted;
 pub(super) use self::copies::Folder;
 pub(super) use self::deployer::Deployer;
 pub(super) use self::deployment::Deployment;
+use self::rollout::Ending;
 use super::clients::Clients;
 use super::history::{self, Archive, attempt};
-use super::policies;
 use super::source::{Source, SourceArgs};
+use super::{policies, rollback};
 use crate::client::Client;
 use crate::error::Error;
 use crate::parse;
@@ -156,7 +157,12 @@ pub(super) fn run(
         true => Deployer::open(client, &input.project.name, false, progress)?,
         false => begin(client, node, &input.project.name, progress)?,
     };
-    deploy(&deployer, input, args, out, progress)
+    let name = input.project.name.clone();
+    let Ending::NeedsRollback(mut errors) = deploy(&deployer, input, args, out, progress)? else {
+        return Ok(());
+    };
+    errors.extend(rollback::after_failure(deployer, source, &name, args.wait_timeout, out, progress).err());
+    Err(Error::Several(errors))
 }
 
 fn read<'a>(source: &'a SourceArgs, args: &UpArgs, progress: &mut dyn Write) -> Result<Input<'a>, Error> {
@@ -199,7 +205,7 @@ fn deploy(
     args: &UpArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
-) -> Result<(), Error> {
+) -> Result<Ending, Error> {
     let Input { ref source, project, mut options, mut cluster } = input;
     let blame = |error: ComposeError| source.blame(&error);
     let may_change = project.depends_on_hosts();
@@ -219,9 +225,9 @@ fn deploy(
     out.write_all(text::plan(project, &cluster, &first_plan, &orphans, args.remove_orphans).as_bytes())?;
     out.flush()?;
     policies::preview(&deployer.manager, [&first_plan.policies], args.dry_run, progress)?;
-    let Some(lock) = &deployer.lock else { return Ok(()) };
+    let Some(lock) = &deployer.lock else { return Ok(Ending::Deployed) };
 
-    let summary = Reporter::show(progress, |reporter| {
+    let (ending, summary) = Reporter::show(progress, |reporter| {
         // Only an image itself tells whether it has volumes, so the plan is made again with those that were missing.
         let mut cluster = deployer.distribute(project, &cluster, &options, &first_plan, reporter)?;
         let archive = Archive::read(logins, &project.name, &cluster.hosts)?;
@@ -236,11 +242,16 @@ fn deploy(
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
         let clients = Clients { manager: &deployer.manager, reporter, stop_timeout: args.timeout };
         let deployment = Deployment::new(source, project, &cluster, logins, clients, lock, args.wait_timeout);
-        deployment.run(&plan, &options.removed)?;
-        entry.finish(&deployer.manager, lock, &cluster.hosts, reporter)?;
-        Ok::<_, Error>(text::summary(project, &cluster, &plan))
+        let ending = deployment.run_release(&plan, &options.removed, archive.history.has_release())?;
+        let mut summary = String::new();
+        if matches!(ending, Ending::Deployed) {
+            entry.finish(&deployer.manager, lock, &cluster.hosts, reporter)?;
+            summary = text::summary(project, &cluster, &plan);
+        }
+        Ok::<_, Error>((ending, summary))
     })?;
-    Ok(out.write_all(summary.as_bytes())?)
+    out.write_all(summary.as_bytes())?;
+    Ok(ending)
 }
 
 /// The services with containers that the file does not have, in any profile.

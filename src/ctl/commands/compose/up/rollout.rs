@@ -24,8 +24,17 @@ const SLOW_HINT: &str = "it goes on running, because it may be writing data, and
 const LATE_HINT: &str = "if the program only needs more time, raise --wait-timeout; if it is not meant to listen there, \
                          let `ports` and `expose` name only the ports on which it does";
 
+const RETRY_HINT: &str = "correct the file, and run this again";
+
 const ROLLBACK_HINT: &str = "`overlayctl compose rollback` goes back to the last release that has succeeded, and \
                              `overlayctl compose up` goes on, as with a corrected file";
+
+/// The end of a rollout that leaves nothing for the user to repair.
+pub(super) enum Ending {
+    Deployed,
+    /// It has failed with these errors, and the caller must deploy the last release again.
+    NeedsRollback(Vec<Error>),
+}
 
 /// A failure during a rollout.
 enum Fault {
@@ -42,6 +51,16 @@ enum Fault {
 impl Deployment<'_> {
     /// Carries out a plan. The containers of the `orphans` go last, unless another service needs their ports.
     pub(crate) fn run(&self, plan: &ProjectPlan<'_>, orphans: &BTreeSet<String>) -> Result<(), Error> {
+        self.run_release(plan, orphans, false).map(drop)
+    }
+
+    /// As [`Self::run`], for a caller that `can_go_back` to the last release.
+    pub(super) fn run_release(
+        &self,
+        plan: &ProjectPlan<'_>,
+        orphans: &BTreeSet<String>,
+        can_go_back: bool,
+    ) -> Result<Ending, Error> {
         let mut rollout = Rollout::new(self.project, self.cluster, plan, orphans, self.timeout);
         let mut faults = Vec::new();
         thread::scope(|scope| {
@@ -75,14 +94,22 @@ impl Deployment<'_> {
         let settled = self.settle_restrictions(plan);
         if rollout.has_succeeded() {
             let marks = marks_of_removal(&self.project.name, &self.cluster.hosts, |it| orphans.contains(it));
-            return self.mark(marks).and(settled);
+            return self.mark(marks).and(settled).map(|()| Ending::Deployed);
+        }
+        if can_go_back && rollout.needs_rollback() {
+            let hint = |_, _, is_late| if is_late { LATE_HINT } else { RETRY_HINT }.to_owned();
+            return Ok(Ending::NeedsRollback(errors(faults, hint)));
         }
         if plan.policies.takes_away() {
             self.clients
                 .reporter
                 .warn("the policies and rules that the file no longer has stay until a run succeeds");
         }
-        let mut errors = errors(&rollout, plan, faults);
+        let mut errors = errors(faults, |service, host, is_late| {
+            let is_update = plan.services[service].hosts.values().any(|it| it.reason.is_some());
+            let is_half_way = rollout.releases()[0].iter().any(|(other, _)| *other == service);
+            hint(rollout.failure_state(service, host), is_late, is_update, is_half_way)
+        });
         errors.extend(settled.err().into_iter().chain(self.half_way(&rollout, plan)));
         Err(Error::Several(errors))
     }
@@ -181,15 +208,11 @@ impl Deployment<'_> {
 }
 
 /// The errors for the user. One cause, such as a lost lock, fails many operations.
-fn errors(rollout: &Rollout<'_>, plan: &ProjectPlan<'_>, faults: Vec<Fault>) -> Vec<Error> {
+fn errors(faults: Vec<Fault>, hint: impl Fn(usize, usize, bool) -> String) -> Vec<Error> {
     let mut told = BTreeSet::new();
     let errors = faults.into_iter().map(|fault| match fault {
         Fault::Operation(error) => error,
-        Fault::Container { service, host, cause, is_late } => {
-            let is_update = plan.services[service].hosts.values().any(|it| it.reason.is_some());
-            let is_half_way = rollout.releases()[0].iter().any(|(other, _)| *other == service);
-            failure(cause, hint(rollout.failure_state(service, host), is_late, is_update, is_half_way))
-        }
+        Fault::Container { service, host, cause, is_late } => failure(cause, hint(service, host, is_late)),
     });
     let mut errors = Vec::from_iter(errors.filter(|error| told.insert(error.to_string())));
     if errors.is_empty() {

@@ -32,8 +32,12 @@ pub(super) struct Model {
     world: World,
     pub(super) agents: Agents,
     programs: BTreeMap<String, Program>,
-    /// The file of each revision, for a container that is restored.
-    revisions: BTreeMap<String, String>,
+    /// The file of each revision on each host, for a container that is restored. Version 0.6.0 has not kept them all.
+    pub(super) revisions: BTreeMap<(usize, String), String>,
+    /// The step of the next rollout that fails, among those that start or await containers.
+    pub(super) failing_step: Option<usize>,
+    /// When the last rollout has begun.
+    begun: Duration,
     now: Duration,
 }
 
@@ -55,6 +59,7 @@ pub(super) struct Report {
     /// As [`Rollout::releases`].
     pub(super) releases: [Vec<(usize, Vec<usize>)>; 2],
     pub(super) has_removed_any: bool,
+    pub(super) needs_rollback: bool,
 }
 
 /// One run of `up`.
@@ -71,7 +76,7 @@ struct Run<'a> {
 impl Model {
     pub(super) fn new() -> Self {
         let (world, programs, revisions, now) = Default::default();
-        Self { world, agents: Agents::new(), programs, revisions, now }
+        Self { world, agents: Agents::new(), programs, revisions, failing_step: None, begun: now, now }
     }
 
     pub(super) fn survey(&self, project: &Project) -> ClusterSurvey {
@@ -104,6 +109,7 @@ impl Model {
         let mut run = Run { project, cluster, plan, waits, holds, report };
         let mut rollout = Rollout::new(project, cluster, plan, &options.removed, None);
         let start = self.now;
+        self.begun = start;
         let mut open = Vec::from_iter(rollout.start().into_iter().map(|it| (it, start)));
         let mut waiting = Vec::new();
         while !open.is_empty() {
@@ -129,6 +135,7 @@ impl Model {
             has_succeeded,
             releases,
             has_removed_any,
+            needs_rollback: rollout.needs_rollback(),
             time: self.now.saturating_sub(start + TICK),
             ..run.report
         })
@@ -274,11 +281,31 @@ impl Model {
         since: Duration,
     ) -> Result<Option<Answer>, String> {
         let name = &plan.service.name;
+        if since == self.now && self.is_failing(action) {
+            return match action {
+                ContainerAction::Create { creation, .. } => {
+                    // Compose stops the old containers before it finds that Docker cannot start the new ones.
+                    if matches!(creation, Creation::Recreate(_)) {
+                        self.remove(host, &self.world.hosts[host].containers_of("shop", name));
+                    }
+                    Err(format!("Docker cannot start {name}"))
+                }
+                _ => Ok(Some(Answer::Progress(Progress::Failed("it has exited".to_owned())))),
+            };
+        }
         match action {
             ContainerAction::List => {}
             ContainerAction::Create { creation, .. } => {
+                if plan
+                    .service
+                    .joins
+                    .iter()
+                    .any(|it| self.world.hosts[host].containers_of("shop", it).is_empty())
+                {
+                    return Err(format!("{name} has no container to join"));
+                }
                 let file = self.render(run, plan, host);
-                self.revisions.insert(plan.revision.clone(), file.clone());
+                self.revisions.insert((host, plan.revision.clone()), file.clone());
                 self.create(
                     host,
                     name,
@@ -288,12 +315,20 @@ impl Model {
             }
             ContainerAction::Restore { former, count, awaited } => {
                 self.agents.ensure(plan, Some(awaited))?;
-                self.create(
-                    host,
-                    name,
-                    &self.revisions[former.revision()].clone(),
-                    Creation::Recreate(*count),
-                )?;
+                let file =
+                    self.revisions.get(&(host, former.revision().to_owned())).ok_or("its file is gone")?;
+                let mut file = with_volumes(file, &former.anonymous_volumes()).unwrap();
+                for old in run.cluster.hosts[host]
+                    .containers()
+                    .iter()
+                    .filter(|it| former.joined().any(|id| id == it.id))
+                {
+                    if let [new] = &self.world.hosts[host].containers_of("shop", old.service())[..] {
+                        file =
+                            file.replace(&format!("container:{}", old.id), &format!("container:{}", new.id));
+                    }
+                }
+                self.create(host, name, &file, Creation::Recreate(*count))?;
             }
             ContainerAction::Await(container, criteria) => {
                 if since == self.now {
@@ -312,6 +347,17 @@ impl Model {
             }
         }
         Ok(Some(Answer::Containers(self.world.hosts[host].containers_of("shop", name))))
+    }
+
+    /// Counts the steps down to the one that fails. The containers that a release does not change go on serving.
+    fn is_failing(&mut self, action: &ContainerAction) -> bool {
+        let counts = match action {
+            ContainerAction::Await(container, _) => self.programs[&container.id].started >= self.begun,
+            other => matches!(other, ContainerAction::Create { .. }),
+        };
+        let Some(left) = self.failing_step.filter(|_| counts) else { return false };
+        self.failing_step = left.checked_sub(1);
+        left == 0
     }
 
     fn change(

@@ -173,3 +173,17 @@ fn a_port_goes_to_a_floating_ip_and_not_to_the_address_of_an_excluded_node() {
     assert!(model.outcome().contains(&format!("Some({FLOATING_IP}) }} by 1")), "{}", model.outcome());
     roll_back(&mut model, &at(""));
 }
+
+#[test]
+fn a_release_that_cannot_be_restored_in_place_is_deployed_again() {
+    let mut broken = at("");
+    broken["services"]["web"]["volumes"] = json!(["/srv/web:/data"]);
+    broken["services"]["web"]["environment"] = json!({"CRASH": "1"});
+    for has_files in [true, false] {
+        let mut model = deployed(&at(""));
+        model.revisions.retain(|_, _| has_files);
+        let report = up(&mut model, &broken);
+        assert_eq!((report.has_succeeded, report.needs_rollback), (false, !has_files));
+        assert_eq!(model.outcome().contains("} by 1"), has_files);
+    }
+}

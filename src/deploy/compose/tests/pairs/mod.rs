@@ -52,6 +52,46 @@ fn each_edit_of_each_shape_deploys_and_rolls_back_or_is_refused_with_a_way_that_
     insta::assert_snapshot!("pairs", record);
 }
 
+/// Each start and each wait of a rollout fails in turn. Each edit is played with every sixth shape.
+#[test]
+fn whichever_step_fails_the_ports_stay_open_and_a_rollback_gives_the_former_release() {
+    let pairs = files::all();
+    let of_edits = pairs.chunk_by(|one, other| one.edit == other.edit).enumerate();
+    let sample = of_edits.flat_map(|(number, pairs)| pairs.iter().skip(number % 6).step_by(6));
+    let fault =
+        |pair: &Pair| Some(format!("{}, shape {}: {}", pair.edit, pair.shape, fail_each_step(pair).err()?));
+    let faults = Vec::from_iter(sample.filter_map(fault));
+    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+}
+
+fn fail_each_step(pair: &Pair) -> Result<(), String> {
+    for step in 0.. {
+        let Some(mut model) = first_up(&pair.before)? else { break };
+        let first = model.outcome();
+        model.failing_step = Some(step);
+        let Ok(report) = model.up(&pair.after, UpOptions::default()) else { break };
+        if model.failing_step.take().is_some() {
+            break;
+        }
+        let left = model.outcome();
+        let (before, after) = (open_ports(&first), open_ports(&left));
+        let is_down = before.values().any(|answers| *answers) && !after.values().any(|answers| *answers)
+            || after.iter().any(|(port, answers)| !answers && before.get(port) == Some(&true));
+        if report.has_succeeded || is_down && !report.needs_rollback {
+            return Err(format!("step {step} leaves\n{left}\n{report:?}"));
+        }
+        change(&mut model, &pair.before, true, first, &Data::new())
+            .map_err(|fault| format!("rollback after step {step}: {fault}"))?;
+    }
+    Ok(())
+}
+
+/// The published ports in an outcome, each with whether a backend answers there.
+fn open_ports(outcome: &str) -> BTreeMap<&str, bool> {
+    let ports = outcome.split("Publish {").skip(1).filter_map(|text| text.split_once(" by "));
+    ports.map(|(port, count)| (port, !count.starts_with('0'))).collect()
+}
+
 fn play(pair: &Pair) -> Result<char, String> {
     let (Some(mut model), Some(mut fresh)) = (first_up(&pair.before)?, first_up(&pair.after)?) else {
         return Ok('-');

@@ -1,0 +1,76 @@
+//! Decides whether a failed `up` takes its whole release back. It never does so while a container may be at work, and never starts
+//! a former image on data that another image has had.
+
+use super::site::{HostRollout, old_containers};
+use super::{FailureState, Rollout, Stage};
+use crate::compose::{ComposeContainer, ServicePlan};
+
+impl Rollout<'_> {
+    /// Whether the rollout has failed, and the last release must be deployed again.
+    pub fn needs_rollback(&self) -> bool {
+        let mut sites = self.services.iter().flat_map(|it| it.sites.values());
+        let is_known =
+            sites.all(|it| it.is_stranded() || it.failure_state.is_none_or(FailureState::is_settled));
+        let mut failed =
+            (0..self.services.len()).filter(|index| self.services[*index].stage == Stage::Failed);
+        !self.plan.is_rollback
+            && is_known
+            && failed.any(|index| self.is_down(index))
+            && !self.has_upgraded_data()
+    }
+
+    /// Whether nothing is left for the clients of a failed service, or for those of the service whose place it was to take.
+    fn is_down(&self, index: usize) -> bool {
+        let has_made_way = |name: &str| {
+            let mut all = self.plan.services.iter().zip(&self.services);
+            self.removed.contains(name)
+                || all.any(|(plan, it)| plan.service.name == name && it.stage.has_succeeded())
+        };
+        let sites = || self.services[index].sites.values();
+        let serves =
+            |site: &HostRollout<'_>| site.runs_former() || site.runs_new() && site.failure_state.is_none();
+        self.has_cut_off_sidecar(index)
+            || !sites().any(serves)
+                && (sites().any(HostRollout::has_lost_any)
+                    || self.plan.services[index].predecessors().any(has_made_way))
+    }
+
+    /// Whether an orphan is in the namespaces of one that a failed service has replaced.
+    fn has_cut_off_sidecar(&self, index: usize) -> bool {
+        self.services[index].sites.iter().any(|(host, site)| {
+            let mut orphans = self.cluster.hosts[*host]
+                .containers()
+                .iter()
+                .filter(|it| self.orphans.contains(it.service()));
+            orphans.any(|orphan| orphan.joined().any(|id| site.gone.contains(id)))
+        })
+    }
+
+    fn removed_orphans(&self) -> impl Iterator<Item = (usize, &ComposeContainer)> {
+        let all = self
+            .cluster
+            .hosts
+            .iter()
+            .enumerate()
+            .flat_map(|(index, host)| host.containers().iter().map(move |it| (index, it)));
+        all.filter(|(_, container)| self.removed.contains(container.service()))
+    }
+
+    /// Whether a container with data is gone, and another image may have written to that data since.
+    fn has_upgraded_data(&self) -> bool {
+        let has_data = |container: &ComposeContainer| container.written_mounts().next().is_some();
+        let is_upgraded = |plan: &ServicePlan<'_>, host: usize| {
+            let image = self.expectation(plan).image_on(host);
+            old_containers(&plan.hosts[&host]).any(|it| has_data(it) && it.image_fingerprint() != image)
+        };
+        let is_inherited = |host: usize, orphan: &ComposeContainer| {
+            let mut heirs =
+                self.plan.services.iter().filter(|it| it.takes_data_of.contains(orphan.service()));
+            heirs.any(|heir| self.expectation(heir).image_on(host) != orphan.image_fingerprint())
+        };
+        self.removed_orphans().any(|(host, orphan)| is_inherited(host, orphan))
+            || self.plan.services.iter().zip(&self.services).any(|(plan, rollout)| {
+                rollout.sites.iter().any(|(host, site)| site.has_lost_any() && is_upgraded(plan, *host))
+            })
+    }
+}
