@@ -1,5 +1,5 @@
-//! Decides whether the user's edits reach a file or directory that containers can write to. They do only while the host has exactly
-//! what it has recorded of our copy, so nothing that a container has written is ever overwritten. Only a rollback removes
+//! Decides whether the user's edits reach a file or directory that containers can write to. A file is replaced only while the host has
+//! exactly what it has recorded of our copy, so nothing that a container has written is ever overwritten. Only a rollback removes
 //! files: those that an edit has added.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{DataFolder, Planner, ServicePlan};
 use crate::compose::project::data_path;
-use crate::compose::{ComposeService, Fingerprint, Store, SurveyedHost};
+use crate::compose::{ComposeError, ComposeService, Fingerprint, Store, SurveyedHost};
 
 /// The files that only keep an empty directory in a repository.
 pub const PLACEHOLDERS: [&str; 5] = [".gitignore", ".gitkeep", ".keep", "README", "README.md"];
@@ -47,7 +47,7 @@ pub struct Copied {
     pub found: FileSums,
     /// How many files it has in all.
     pub count: usize,
-    /// Whether some of them are another user's, and this one is not root.
+    /// Whether some of the recorded files are another user's, and this one is not root.
     pub is_locked: bool,
 }
 
@@ -65,6 +65,18 @@ pub struct FolderEdit {
     /// The ids of the containers that mount one of them. The host keeps these, so that a later run still replaces them.
     pub containers: Vec<String>,
 }
+
+/// What becomes of a file that the user has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    Arrives,
+    /// It may be no edit at all, for this reason.
+    Skipped(&'static str),
+    /// It is an edit, and cannot arrive for this reason.
+    Blocked(&'static str),
+}
+
+type Verdicts<'s> = BTreeMap<Verdict, Vec<&'s PathBuf>>;
 
 /// A host's copy that has the user's files once a plan is carried out.
 #[derive(Debug, Clone)]
@@ -158,32 +170,42 @@ impl Copied {
         own.0.iter().filter(differs).map(|(path, _)| path).collect()
     }
 
-    /// Why the user's changes stay away from this copy. `has_writer` says that an active service writes to it.
-    fn blocker(&self, seed: &Seed, own: &FileSums, has_writer: bool) -> Option<&'static str> {
-        let Some(record) = &self.record else { return Some("nothing records what was copied there") };
-        if self.count != record.0.len()
-            || record.0.iter().any(|(path, sum)| self.found.0.get(path) != Some(sum))
-        {
-            return Some("it has been written to there");
-        }
+    /// Judges each of the user's changes. `has_writer` says that an active service writes to the copy.
+    fn judge<'s>(&self, seed: &Seed, own: &'s FileSums, has_writer: bool) -> Verdicts<'s> {
         let changed = self.changed(own);
+        let Some(record) = &self.record else {
+            return [(Verdict::Skipped("nothing records what was copied there"), changed)].into();
+        };
+        let is_written = |path: &Path| self.found.sum(path) != record.sum(path);
+        let is_in_use = self.count != record.0.len() || record.paths().any(is_written);
         // A directory that began empty is for data, and a database that the user has tried out is not text.
-        let may_be_data = |path: &&PathBuf| match record.0.get(*path) {
-            Some(sum) => sum == EMPTY_SUM && seed.binary.contains(*path),
-            None => !record.has_content() || seed.binary.contains(*path),
+        let is_data = |path: &&&PathBuf| match record.0.get(**path) {
+            Some(sum) => (sum == EMPTY_SUM || is_in_use) && seed.binary.contains(**path),
+            None => !record.has_content() || seed.binary.contains(**path),
         };
+        let data = changed.iter().filter(|_| has_writer && !seed.is_of_release).filter(is_data);
+        let data_folders = BTreeSet::from_iter(data.map(|path| path.parent().unwrap_or(path)));
         let is_regular = |sum: &String| sum.len() == EMPTY_SUM.len() || sum == ABSENT;
-        let changes_kind = |path: &&PathBuf| {
-            ![own, record].iter().filter_map(|sums| sums.0.get(*path)).all(is_regular)
-                || record.paths().any(|it| it != *path && (it.starts_with(path) || path.starts_with(it)))
+        let changes_kind = |path: &PathBuf| {
+            ![own, record].iter().filter_map(|sums| sums.0.get(path)).all(is_regular)
+                || record.paths().any(|it| it != path && (it.starts_with(path) || path.starts_with(it)))
         };
-        if has_writer && !seed.is_of_release && changed.iter().any(may_be_data) {
-            Some("your new files may be data")
-        } else if changed.iter().any(changes_kind) {
-            Some("only regular files take edits")
-        } else {
-            self.is_locked.then_some("it belongs to another user there")
+        let mut verdicts = Verdicts::new();
+        for path in changed.iter().copied() {
+            let verdict = if path.ancestors().any(|folder| data_folders.contains(folder)) {
+                Verdict::Skipped("your new files may be data")
+            } else if changes_kind(path) {
+                Verdict::Skipped("only regular files take edits")
+            } else if is_written(path) {
+                Verdict::Blocked("it has been written to there")
+            } else if self.is_locked {
+                Verdict::Blocked("it belongs to another user there")
+            } else {
+                Verdict::Arrives
+            };
+            verdicts.entry(verdict).or_default().push(path);
         }
+        verdicts
     }
 }
 
@@ -214,13 +236,14 @@ impl<'a> Planner<'a> {
         let Some(survey) = host.survey() else { return Vec::new() };
         let mut folders = Vec::new();
         for (origin, seed, own, copied) in self.comparisons(service, host) {
-            let changed = copied.changed(own);
+            let mut verdicts = copied.judge(seed, own, self.has_writer(origin));
+            let changed = verdicts.remove(&Verdict::Arrives).unwrap_or_default();
             let sees = |service: &ComposeService| {
                 let is_changed =
                     |path: &Path| changed.iter().any(|file| path_in(origin, file).starts_with(path));
                 service.written_paths().any(is_changed)
             };
-            if !sees(service) || copied.blocker(seed, own, self.has_writer(origin)).is_some() {
+            if !sees(service) {
                 continue;
             }
             let mut record = copied.record.clone().unwrap_or_default();
@@ -280,8 +303,8 @@ impl<'a> Planner<'a> {
         states
     }
 
-    /// Names the user's changes that do not reach the hosts.
-    pub(super) fn withheld_edits(self, plans: &[ServicePlan<'a>]) -> BTreeSet<String> {
+    /// Names the user's changes that do not reach the hosts. An edit among them is an error, except in a rollback.
+    pub(super) fn withheld_edits(self, plans: &[ServicePlan<'a>]) -> Result<BTreeSet<String>, ComposeError> {
         let mut notes = BTreeSet::new();
         for plan in plans {
             for (_, host) in self.hosts().filter(|(index, _)| plan.runs_on(*index)) {
@@ -292,35 +315,48 @@ impl<'a> Planner<'a> {
                         list(&Vec::from_iter(files.into_iter().map(|it| self.describe_file(origin, it))), 5)
                     };
                     let path = data_path(&survey.folder, &self.project.folder, origin);
-                    let changed = copied.changed(own);
                     let path = path.display();
                     let recorded = copied.record.iter().flat_map(|record| record.0.keys());
                     let dropped = Vec::from_iter(
                         recorded.filter(|it| !own.0.contains_key(*it) && copied.found.0.contains_key(*it)),
                     );
-                    let blocker = copied.blocker(seed, own, self.has_writer(origin));
-                    let withheld = blocker.filter(|_| !changed.is_empty());
-                    if seed.is_of_release {
-                        notes.extend(withheld.map(|why| {
-                            format!("the edit of {} is NOT taken back in {path} on {name}, because {why}. Change it there", names(changed))
-                        }));
-                    } else if let Some(why) = withheld {
-                        let verb = if changed.len() == 1 { "differs" } else { "differ" };
-                        notes.insert(format!(
-                            "your {} {verb} from what {name} has in {path}. That is not changed, because {why}. \
-                             Change it there, or mount it with `:ro`",
-                            names(changed)
-                        ));
-                    } else if blocker.is_none() && !dropped.is_empty() && own.has_content() {
+                    let verdicts = copied.judge(seed, own, self.has_writer(origin));
+                    if verdicts.keys().all(|it| *it == Verdict::Arrives)
+                        && !seed.is_of_release
+                        && !dropped.is_empty()
+                        && own.has_content()
+                    {
                         notes.insert(format!(
                             "you no longer have {}, which {name} keeps in {path}",
                             names(dropped)
                         ));
                     }
+                    for (verdict, files) in verdicts.into_iter().filter(|(_, files)| !files.is_empty()) {
+                        let verb = if files.len() == 1 { "differs" } else { "differ" };
+                        let files = names(files);
+                        notes.insert(match verdict {
+                            Verdict::Arrives => continue,
+                            Verdict::Skipped(why) | Verdict::Blocked(why) if seed.is_of_release => format!(
+                                "the edit of {files} is NOT taken back in {path} on {name}, because {why}. Change it there"
+                            ),
+                            Verdict::Skipped(why) => format!(
+                                "your {files} {verb} from what {name} has in {path}. That is not changed, because {why}. \
+                                 Change it there, or mount it with `:ro`"
+                            ),
+                            Verdict::Blocked(why) => {
+                                let cause = format!("your edit of {files} cannot go to {name}, because {why}");
+                                let hint = format!(
+                                    "make the edit in {path} on {name}, copy the result over yours, and run \
+                                     `overlayctl compose up --force-recreate`"
+                                );
+                                return Err(ComposeError::of_service(&plan.service.name, "volumes", cause, hint));
+                            }
+                        });
+                    }
                 }
             }
         }
-        notes
+        Ok(notes)
     }
 
     /// Each writable path of a service that both the user and a host have.

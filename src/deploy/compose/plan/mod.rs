@@ -270,7 +270,7 @@ impl<'a> Planner<'a> {
         }
         self.check_writers(&mut services)?;
         notes.extend(self.detached_data());
-        let withheld = self.withheld_edits(&services);
+        let withheld = self.withheld_edits(&services)?;
         let withholds_edits = !withheld.is_empty();
         notes.extend(withheld);
         let folders = self.folder_states(&services);

@@ -189,12 +189,25 @@ fn a_copy_that_is_as_recorded_gets_the_edit() {
 }
 
 #[test]
+fn each_file_is_judged_and_one_that_both_sides_have_changed_is_refused() {
+    for (on_host, own) in [("a=1 b=1 rows=3", "a=2 b=1"), ("a=1 b=3", "a=2 b=1"), ("a=1", "a=2 b=1")] {
+        let mut stage = with_copy(Some("a=1 b=1"), on_host, own);
+        let edit = stage.with_plan(|_, plan| plan.services[1].hosts[&0].folders[0].edit.clone());
+        assert_eq!(edit.unwrap().unwrap().files, sums("a=2"));
+        assert_eq!(stage.up(), "web!@1");
+    }
+    for (record, on_host, own) in
+        [(".=1", ".=3", ".=2"), ("a=1", "a=1 new=3", "a=1 new=2"), ("a=1", "", "a=2")]
+    {
+        assert!(with_copy(Some(record), on_host, own).refusal().contains("it has been written to"));
+    }
+}
+
+#[test]
 fn what_may_be_data_is_only_named() {
     for (record, on_host, own, why) in [
         (None, "a=1", "a=2", "nothing records what was copied"),
-        (Some(".=1"), ".=3", ".=2", "it has been written to"),
-        (Some("a=1"), "a=1 rows=3", "a=2", "it has been written to"),
-        (Some("a=1 b=1"), "a=1", "a=2 b=1", "it has been written to"),
+        (Some("a=1 db=1"), "a=1 db=3", "a=2 db=2", "may be data"),
         (Some(""), "", "rows=2", "may be data"),
         (Some(".gitignore=1"), ".gitignore=1", ".gitignore=1 rows=2", "may be data"),
         (Some("a=1"), "a=1", "a=2 db=2", "may be data"),

@@ -73,7 +73,9 @@ fn data_stays_on_its_host_and_files_and_images_are_copied() {
         stage.expect("OVERLAY_HOST=ssh://n2 compose up --build", &["is up to date"])?;
         ensure!(stage.containers("")? == first, "the job has run again, or another container");
 
-        stage.sh("compose exec db sh -c 'for place in data state anonymous; do echo kept >>/$place/file; done'; echo other >state/file")?;
+        stage.sh(
+            "compose exec db sh -c 'for place in data state anonymous; do echo kept >>/$place/file; done'",
+        )?;
         let failed = [
             "db: the old container stops before",
             "exited with code 3",

@@ -92,18 +92,14 @@ fn edits_reach_only_the_files_that_no_container_has_written() {
         stage.sh("compose exec web touch /state/written")?;
 
         stage.sh("echo two >app.conf; echo A >conf/a; echo b >conf/b; echo mine >state/file; mkdir data; echo mine >data/rows")?;
-        let plan = [
-            "you have edited ./app.conf, ./conf/a and ./conf/b",
-            "web: it pauses",
-            "your ./state/file differs",
-            "your ./data/rows differs",
-        ];
+        let plan =
+            ["you have edited ./app.conf, ./conf/a, ./conf/b", "web: it pauses", "your ./data/rows differs"];
         stage.expect("compose up", &plan)?;
         stage.expect(
             "compose exec web sh -c 'cat /seen /state/file; ls /data; echo end'",
-            &["two\nA\nb\nseed\nend"],
+            &["two\nA\nb\nmine\nend"],
         )?;
-        stage.expect("compose up", &["is up to date", "your ./state/file differs"])?;
+        stage.expect("compose up", &["is up to date", "your ./data/rows differs"])?;
 
         // A copy of 0.2.0 has no record.
         stage.hosts[0].run("rm -r /var/lib/overlay-compose/shop/copied")?;

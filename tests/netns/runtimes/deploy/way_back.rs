@@ -66,3 +66,19 @@ fn a_broken_release_with_the_first_volume_leaves_the_former_one_serving() {
         stage.expect("compose rollback", &["already runs"])
     });
 }
+
+#[test]
+fn an_edit_arrives_beside_a_file_that_the_container_has_written() {
+    Stage::run(|stage| {
+        let file = FILE.replace("exec httpd", "echo row >>/conf/log; exec httpd");
+        stage.write("compose.yaml", &format!("{file}    volumes: [\"./conf:/conf\"]"))?;
+        stage.sh("mkdir conf; echo ann bob >conf/users; cp -r . /root/plain; compose up")?;
+        let edit = "echo ann >conf/users; $compose up -d; echo \"<$($compose exec web cat /conf/users)>\"";
+        stage.expect(&format!("cd /root/plain; compose='docker compose'; {edit}"), &["<ann>"])?;
+        stage.expect(&format!("compose=compose; {edit}"), &["you have edited ./conf/users", "<ann>"])?;
+
+        stage.sh("compose exec web sh -c 'echo eve >>/conf/users'; echo root >conf/users")?;
+        stage.expect("! compose up", &["your edit of ./conf/users cannot go to n1", "hint: "])?;
+        stage.sh("compose exec web sh -c 'echo root >/conf/users'; compose up --force-recreate").map(drop)
+    });
+}

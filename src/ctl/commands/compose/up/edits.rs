@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn what_a_container_has_written_is_neither_replaced_nor_removed() {
-        for written in ["a", ADDED, "other"] {
+        for written in ["a", ADDED] {
             let (dir, forth, back) = edited();
             apply(&dir, &forth, usize::MAX).unwrap();
             fs::write(dir.path().join("copy").join(written), "row").unwrap();
@@ -220,6 +220,17 @@ mod tests {
             assert!(apply(&dir, &back, usize::MAX).unwrap_err().to_string().contains("has been written to"));
             assert_eq!([sums(&dir, "copy"), sums(&dir, "kept")], before);
         }
+    }
+
+    #[test]
+    fn an_edit_arrives_beside_what_a_container_has_written_and_follows_no_link_of_it() {
+        let (dir, forth, back) = edited();
+        fs::write(dir.path().join("copy/other"), "row").unwrap();
+        apply(&dir, &forth, usize::MAX).unwrap();
+        assert_eq!(fs::read_to_string(dir.path().join("copy/a")).unwrap(), "two");
+        fs::rename(dir.path().join("copy/sub"), dir.path().join("outside")).unwrap();
+        std::os::unix::fs::symlink("../outside", dir.path().join("copy/sub")).unwrap();
+        assert!(apply(&dir, &back, usize::MAX).unwrap_err().to_string().contains("has been written to"));
     }
 
     #[test]

@@ -2,12 +2,13 @@
 # Compares and edits a host's copy of a writable mount. sums.sh comes before this.
 set -e
 
-# compare COPY RECORD MAX_FILES MAX_SIZE: prints the number of files, whether one is another user's, the record, an empty line,
-# and the sums of the recorded files and of those on its input. So it never reads all of a database. A file that cannot be read
+# compare COPY RECORD MAX_FILES MAX_SIZE: prints the number of files, whether a recorded one is another user's, the record, an empty
+# line, and the sums of the recorded files and of those on its input. So it never reads all of a database. A file that cannot be read
 # has no sum, and so counts as written to.
 compare() {
     find -H "$1" ! -type d 2>&1 | head -n "$3" | wc -l
-    if [ "$(id -u)" != 0 ] && [ -n "$(find -H "$1" ! -user "$(id -u)" -print -quit 2>&1)" ]; then echo locked; else echo open; fi
+    copy=$1
+    if [ "$(id -u)" != 0 ] && [ -f "$2" ] && [ -n "$(each print_foreign <"$2")" ]; then echo locked; else echo open; fi
     if [ -f "$2" ]; then echo recorded; cat "$2"; else echo unrecorded; fi
     echo
     if [ -d "$1" ]; then
@@ -40,10 +41,7 @@ edit() {
     if [ "$(cat "$new/record")" = "$(cat "$2")" ]; then return; fi
     each keep_file <"$new/replaced"
     each stage_file <"$new/files"
-    if [ "$(sums "$copy" | LC_ALL=C sort)" != "$(LC_ALL=C sort "$2")" ]; then
-        echo 'it has been written to since the plan was made, and stays as it is' >&2
-        exit 1
-    fi
+    each check_file <"$new/replaced"
     # Only now is it known that those files have the content of their sums.
     find "$new/kept" -type f -exec sh -c 'mv -f "$@" "$0"' "$kept" {} +
     # From here on, the end of the login does not end the script.
@@ -58,6 +56,21 @@ each() {
     while IFS= read -r line; do
         "$1" "${line%% *}" "$copy${line#*  .}" "$new/content${line#*  .}"
     done
+}
+
+print_foreign() {
+    if [ -e "$2" ] && [ ! -O "$2" ]; then echo "$2"; fi
+}
+
+# A container may also have put a link in the place of the file, or of a directory above it.
+check_file() {
+    path=$2 found=absent
+    while [ "$path" != "$copy" ] && [ ! -L "$path" ]; do path=${path%/*}; done
+    if [ -f "$2" ]; then found=$(sha256sum <"$2"); elif [ -e "$2" ] && [ ! -d "$2" ]; then found=other; fi
+    if [ "$path" != "$copy" ] || [ "${found%% *}" != "$1" ]; then
+        echo "$2 has been written to since the plan was made, and stays as it is" >&2
+        exit 1
+    fi
 }
 
 keep_file() {
