@@ -158,10 +158,17 @@ impl<'a> Planner<'a> {
     fn together(
         self,
         group: &[&'a ComposeService],
-        allowed: Vec<usize>,
+        mut allowed: Vec<usize>,
     ) -> Result<Vec<(&'a str, Placement)>, ComposeError> {
         let hosts = &self.cluster.hosts;
         let home = self.home(group, &allowed)?;
+        // An autoscaler destroys an ephemeral worker with its data. An anonymous volume may have only libraries.
+        let is_permanent = |host: usize| hosts[host].node.ephemeral.is_none();
+        if group.iter().any(|it| self.local_data(it).next().is_some()) {
+            narrow(&mut allowed, is_permanent);
+        } else if group.iter().any(|it| self.anonymous_volume(it).is_some()) {
+            narrow(&mut allowed, |host| is_permanent(host) && hosts[host].takes_containers());
+        }
         let containers = |host: usize| group.iter().flat_map(move |it| hosts[host].containers_of(&it.name));
         let present = allowed
             .iter()

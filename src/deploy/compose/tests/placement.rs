@@ -226,3 +226,18 @@ proptest! {
         prop_assert_eq!(stage.cluster.hosts.iter().filter(|it| !it.survey().unwrap().volumes.is_empty()).count(), 1);
     }
 }
+
+#[test]
+fn new_data_goes_to_an_ephemeral_worker_only_if_the_constraints_leave_no_other_host() {
+    let with_drained = |drained: &[usize]| {
+        let mut stage = Stage::new(json!({"db": {"volumes": [volume("data")]}}));
+        stage.cluster.hosts[1].node.ephemeral = "10m".parse().ok();
+        drained.iter().for_each(|host| stage.cluster.hosts[*host].node.availability = Availability::Drain);
+        stage
+    };
+    assert_eq!(with_drained(&[0]).up(), "db+1@3");
+    let mut stage = with_drained(&[0, 2]);
+    assert!(stage.refusal().contains("it needs host-1"));
+    stage.set("db", "deploy", on(2));
+    assert_eq!(stage.up(), "db+1@2");
+}
