@@ -109,6 +109,9 @@ pub const PROJECT_LABEL: &str = overlay_core::projects::PROJECT_LABEL;
 /// The label with the name of a container's service in its Compose file.
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 
+/// The label with the digest of the variables of a container's secrets and configs.
+const SECRETS_LABEL: &str = "overlay.compose.secrets";
+
 /// The key of a Compose file that has the project's policies.
 pub const POLICIES_KEY: &str = overlay_core::services::manifest::COMPOSE_KEY;
 

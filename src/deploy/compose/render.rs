@@ -13,7 +13,7 @@ use super::json::{escape, items, section, text};
 use super::project::{NAMESPACE_KEYS, Source, data_path};
 use super::{
     ComposeContainer, ComposeService, DRAIN_TIME, Fingerprint, HostSurvey, IMAGE_LABEL, Image, Project,
-    REVISION_LABEL, ServicePlan,
+    REVISION_LABEL, SECRETS_LABEL, ServicePlan,
 };
 
 /// The host-specific inputs for rendering a service's file.
@@ -58,6 +58,9 @@ pub fn render(project: &Project, plan: &ServicePlan<'_>, render_input: &RenderIn
     };
     label(REVISION_LABEL, &plan.revision);
     label(IMAGE_LABEL, render_input.image);
+    if let Some(digest) = project.secrets_digest(plan) {
+        label(SECRETS_LABEL, &digest);
+    }
     if let Some(cluster_service) = &plan.cluster_service {
         label("overlay.service", cluster_service.name.as_str());
         // The nodes must not reset connections while the program may still end them.
@@ -79,7 +82,9 @@ pub fn with_image(rendered: &str, container: &ComposeContainer) -> Option<String
     let mut document: Value = serde_json::from_str(rendered).ok()?;
     let settings = document.get_mut("services")?.get_mut(container.service())?.as_object_mut()?;
     settings.insert("image".to_owned(), container.image.as_str().into());
-    section(settings, "labels").insert(IMAGE_LABEL.to_owned(), container.image_fingerprint().into());
+    for key in [IMAGE_LABEL, SECRETS_LABEL] {
+        section(settings, "labels").insert(key.to_owned(), container.label(key).into());
+    }
     Some(document.to_string())
 }
 

@@ -14,6 +14,7 @@ use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, Pr
 use overlay_deploy::policy_files::{self, Surroundings};
 use overlay_deploy::quoted;
 use serde::de::IgnoredAny;
+use serde_json::{Value, json};
 
 use super::hosts::DOCKER;
 use crate::error::{Error, failure};
@@ -213,9 +214,10 @@ impl<'a> Source<'a> {
                 self.config(&[UNRESOLVED], &services).unwrap_or_default()
             }
         };
-        let project =
+        let mut project =
             Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))?;
         warn(&project.warnings, progress)?;
+        project.variables = secret_variables(self, &project)?;
         Ok(project)
     }
 
@@ -424,4 +426,37 @@ fn absolute(path: &Path) -> PathBuf {
         }
     }
     clean
+}
+
+/// Lets Compose put the variables of configs and secrets into a file, since only it knows all places where they may be set. Returns
+/// those that are set.
+fn secret_variables(source: &Source<'_>, project: &Project) -> Result<BTreeMap<String, String>, Error> {
+    let mut names = project.secret_variables();
+    names.retain(|name| {
+        !name.starts_with(|it: char| it.is_ascii_digit())
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+    });
+    if names.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let labels = BTreeMap::from_iter(names.iter().map(|name| (*name, format!("${{{name}+=}}${{{name}-}}"))));
+    let file = json!({"services": {"all": {"image": "none", "labels": labels}}}).to_string();
+    let mut command = source.for_rendered(&project.name)?;
+    let output =
+        capture(command.args(["config", "--format=json"]), &mut |input| input.write_all(file.as_bytes()))
+            .map_err(|cause| {
+                failure(
+                    format!("Compose cannot read the variables of the secrets: {cause}"),
+                    "check the file .env",
+                )
+            })?;
+    // Compose prints a file that it could read again.
+    let document: Value = serde_json::from_str(&output.replace("$$", "$")).map_err(|error| {
+        failure(
+            format!("Compose has printed no JSON for the variables of the secrets: {error}"),
+            "check that `docker compose config --format json` works",
+        )
+    })?;
+    let value = |name: &str| document["services"]["all"]["labels"][name].as_str()?.strip_prefix('=');
+    Ok(names.into_iter().filter_map(|name| Some((name.to_owned(), value(name)?.to_owned()))).collect())
 }

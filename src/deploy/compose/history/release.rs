@@ -14,8 +14,8 @@ use crate::compose::json::{entries, items, text};
 use crate::compose::project::Scale;
 use crate::compose::revision::is_same;
 use crate::compose::{
-    ClusterSurvey, ComposeContainer, ComposeError, Fingerprint, POLICIES_KEY, Project, ProjectPlan,
-    ServicePlan, SurveyedHost,
+    ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Fingerprint, POLICIES_KEY, Project,
+    ProjectPlan, SECRETS_LABEL, ServicePlan, SurveyedHost, sha256,
 };
 
 /// What a project ran after an `up` that succeeded.
@@ -161,6 +161,22 @@ impl Release {
         self.services().into_iter().filter(|name| differs(name) == Some(true)).cloned().collect()
     }
 
+    /// The values of the variables of a service's secrets and configs.
+    pub fn variables_of(&self, service: &str) -> Option<&BTreeMap<String, String>> {
+        self.part_with(service).map(|part| &part.variables)
+    }
+
+    /// The services whose secrets have other values in the project, and whose containers are too old to have a label that tells.
+    pub fn with_former_secrets(&self, project: &Project, hosts: &[SurveyedHost]) -> BTreeSet<String> {
+        let differs = |service: &&ComposeService| {
+            let mut containers = hosts.iter().flat_map(|host| host.containers_of(&service.name));
+            let values = |name| project.variables.get(name).zip(self.variables_of(&service.name)?.get(name));
+            containers.any(|it| it.label(SECRETS_LABEL).is_empty())
+                && project.variables_of(service).filter_map(values).any(|(now, then)| now != then)
+        };
+        project.services.values().filter(differs).map(|service| service.name.clone()).collect()
+    }
+
     fn part_with(&self, service: &str) -> Option<&ReleasePart> {
         self.parts.iter().find(|part| part.has(service))
     }
@@ -206,6 +222,7 @@ impl ReleasePart {
             outputs: project.outputs.clone(),
             folder: project.folder.clone(),
             copies: cluster.copies.clone(),
+            variables: project.variables.clone(),
             policies: Fingerprint::of(project.document[POLICIES_KEY].clone()),
             is_whole: plan.services.len() == project.services.len(),
             services: plan.services.iter().map(service).collect(),
@@ -222,6 +239,7 @@ impl ReleasePart {
         let [config, unresolved] = &self.outputs;
         let mut project =
             Project::read_as(config, unresolved, &self.folder, Strictness::AsWritten, &BTreeSet::new())?;
+        project.variables.clone_from(&self.variables);
         for (name, service) in &self.services {
             project.service(name)?;
             service.replicas.map_or(Ok(()), |replicas| project.scale(name, replicas))?;
@@ -304,9 +322,6 @@ impl DeployedService {
         }
         let (images, other_images) = images.into_values().partition(|image| image.name == service.image);
         let deploy = &project.document["services"][&service.name]["deploy"];
-        let definitions = ["configs", "secrets"].into_iter().flat_map(|kind| {
-            items(service.setting(kind)).iter().map(move |it| &project.document[kind][text(&it["source"])])
-        });
         Self {
             digest: String::new(),
             revision: plan.revision.clone(),
@@ -317,7 +332,7 @@ impl DeployedService {
             },
             images,
             other_images,
-            variables: definitions.filter_map(|it| it["environment"].as_str().map(str::to_owned)).collect(),
+            variables: project.variables_of(service).map(str::to_owned).collect(),
         }
     }
 
@@ -351,5 +366,29 @@ impl Project {
     pub fn secret_variables(&self) -> BTreeSet<&str> {
         let definitions = ["configs", "secrets"].into_iter().flat_map(|kind| entries(&self.document[kind]));
         definitions.filter_map(|(_, definition)| definition["environment"].as_str()).collect()
+    }
+
+    fn variables_of<'a>(&'a self, service: &'a ComposeService) -> impl Iterator<Item = &'a str> {
+        let definitions = ["configs", "secrets"].into_iter().flat_map(move |kind| {
+            items(service.setting(kind)).iter().map(move |it| &self.document[kind][text(&it["source"])])
+        });
+        definitions.filter_map(|definition| definition["environment"].as_str())
+    }
+
+    /// The digest of the variables of a service's secrets and configs, unless it has none or one is not set. The revision salts it.
+    pub(in crate::compose) fn secrets_digest(&self, plan: &ServicePlan<'_>) -> Option<String> {
+        let values = self.variables_of(plan.service).map(|name| self.variables.get(name));
+        let values = values.collect::<Option<Vec<_>>>().filter(|values| !values.is_empty())?;
+        Some(sha256(json!([plan.revision, values]).to_string()))
+    }
+
+    /// Whether a container is known to have got other values than these.
+    pub(in crate::compose) fn has_new_secrets(
+        &self,
+        plan: &ServicePlan<'_>,
+        container: &ComposeContainer,
+    ) -> bool {
+        let had = container.label(SECRETS_LABEL);
+        !had.is_empty() && self.secrets_digest(plan).is_some_and(|digest| digest != had)
     }
 }

@@ -94,7 +94,9 @@ impl<'a> Planner<'a> {
                 _ if container.status() == "created" => "it has never started".to_owned(),
                 _ if container.revision() != plan.revision => "its settings or files have changed".to_owned(),
                 _ if !edits.is_empty() => self.describe_edits(&edits),
-                _ if self.options.recreated.contains(&service.name) => {
+                _ if self.options.recreated.contains(&service.name)
+                    || self.project.has_new_secrets(plan, container) =>
+                {
                     "its secrets, configs or mounted images have changed".to_owned()
                 }
                 _ if is_stale(&container.id) => "it has started before its files were edited".to_owned(),

@@ -141,6 +141,7 @@ impl<'a> Planner<'a> {
         let is_current = |container: &ComposeContainer| {
             !self.options.force_recreate
                 && !self.options.recreated.contains(&service.name)
+                && !self.project.has_new_secrets(plan, container)
                 && container.is_complete_spare()
                 // The spares of 0.3.0 have the health check of the file.
                 && (container.runs() || !container.has_slow_check())

@@ -61,6 +61,8 @@ pub struct Project {
     pub services: BTreeMap<String, ComposeService>,
     /// The subnets of its networks that are read otherwise than they are written.
     pub warnings: Vec<String>,
+    /// The values of those [`Project::secret_variables`] that are set.
+    pub variables: BTreeMap<String, String>,
     /// The services of inactive profiles, each with what it writes to.
     pub(super) inactive: BTreeMap<String, BTreeSet<Store>>,
     /// The stores that are data only because those services write to them.
@@ -147,6 +149,7 @@ impl Project {
             folder: folder.to_owned(),
             services: BTreeMap::new(),
             warnings: Vec::new(),
+            variables: BTreeMap::new(),
             inactive: BTreeMap::new(),
             tool_data: BTreeSet::new(),
             has_idle_tools: !idle.is_empty(),

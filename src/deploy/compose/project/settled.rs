@@ -92,7 +92,7 @@ impl Project {
         for (name, service) in &mut settled.services {
             service.deploy = self.services[name].deploy.clone();
         }
-        Ok(Self { policies: self.policies.clone(), ..settled })
+        Ok(Self { policies: self.policies.clone(), variables: self.variables.clone(), ..settled })
     }
 
     /// The directory that `~` stands for, if a mount has it.

@@ -237,3 +237,14 @@ fn an_attempt_lapses_when_an_older_client_deploys_and_goes_with_the_project() {
     assert!(!ATTEMPT.is_open(hosts));
     assert_eq!(obsolete_marks("shop", &hosts[0], &Footprint::default()), [HostChange::Attempt(None)]);
 }
+
+#[test]
+fn the_history_tells_of_a_new_secret_for_a_container_without_the_label() {
+    let world = World::new(&with_files("a=1"));
+    let release = world.history.releases().next().unwrap();
+    for (value, is_new) in [(Some("0"), false), (None, false), (Some("1"), true)] {
+        let mut project = world.stage.project().unwrap();
+        project.variables.extend(value.map(|value| ("TOKEN".to_owned(), value.to_owned())));
+        assert_eq!(release.with_former_secrets(&project, &world.stage.cluster.hosts).contains("web"), is_new);
+    }
+}

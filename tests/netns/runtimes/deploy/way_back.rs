@@ -82,3 +82,21 @@ fn an_edit_arrives_beside_a_file_that_the_container_has_written() {
         stage.sh("compose exec web sh -c 'echo root >/conf/users'; compose up --force-recreate").map(drop)
     });
 }
+
+#[test]
+fn a_new_value_of_a_secret_is_deployed_and_a_restored_container_has_the_former_one() {
+    Stage::run(|stage| {
+        let file = FILE.replace("'echo", "'RELEASE=$$(cat /run/secrets/token); echo");
+        let secret = "    container_name: web\n    secrets: [token]\nsecrets: {token: {environment: TOKEN}}";
+        stage.write("compose.yaml", &format!("{file}{secret}"))?;
+        stage.expect("TOKEN=one compose up; TOKEN=two compose up", &["its secrets, configs or"])?;
+        stage.expect("TOKEN=two compose up", &["is up to date"])?;
+        stage.expect("compose up", &["is up to date"])?;
+        stage.expect("! TOKEN=broken compose up", &["the container before it runs again"])?;
+        ensure!(page(stage, PATIENCE)? == "two\n");
+        stage.expect("TOKEN=two compose up", &["is up to date"])?;
+        stage.sh("compose rollback")?;
+        ensure!(page(stage, PATIENCE)? == "one\n");
+        Ok(())
+    });
+}

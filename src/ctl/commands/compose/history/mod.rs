@@ -19,16 +19,13 @@ use overlay_deploy::compose::{
     ClusterSurvey, History, Project, ProjectPlan, ReleasePart, StoredHistory, SurveyedHost, is_trusted,
     record_of,
 };
-use serde_json::{Value, json};
 
 use self::release_store::ReleaseStore;
 pub(super) use self::release_store::{KEPT_FILES, forget};
 pub(super) use self::restore::Renames;
 use super::hosts::{Host, Logins};
 use super::lock::ProjectLock;
-use super::source::Source;
 use crate::error::{Error, failure};
-use crate::shell::process::capture;
 use crate::steps::{self, Reporter};
 
 /// The release history and release stores of a project's hosts.
@@ -248,50 +245,11 @@ impl Entry<'_> {
 }
 
 /// Returns the part of a release that `up` deploys with a plan.
-pub(super) fn part(
-    source: &Source<'_>,
-    project: &Project,
-    cluster: &ClusterSurvey,
-    plan: &ProjectPlan<'_>,
-) -> Result<ReleasePart, Error> {
+pub(super) fn part(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> ReleasePart {
     let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let time =
         chrono::DateTime::from_timestamp(seconds.try_into().unwrap_or_default(), 0).unwrap_or_default();
     let mut part = ReleasePart::new(project, cluster, plan);
     part.time = time.format("%F %T UTC").to_string();
-    part.variables = variables(source, project)?;
-    Ok(part)
-}
-
-/// Lets Compose put the variables of configs and secrets into a file, since only it knows all places where they may be set.
-pub(super) fn variables(source: &Source<'_>, project: &Project) -> Result<BTreeMap<String, String>, Error> {
-    let mut names = project.secret_variables();
-    names.retain(|name| {
-        !name.starts_with(|it: char| it.is_ascii_digit())
-            && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
-    });
-    if names.is_empty() {
-        return Ok(BTreeMap::new());
-    }
-    let labels = BTreeMap::from_iter(names.iter().map(|name| (*name, format!("${{{name}-}}"))));
-    let file = json!({"services": {"all": {"image": "none", "labels": labels}}}).to_string();
-    let mut command = source.for_rendered(&project.name)?;
-    let output =
-        capture(command.args(["config", "--format=json"]), &mut |input| input.write_all(file.as_bytes()))
-            .map_err(|cause| {
-                failure(
-                    format!("Compose cannot read the variables of the secrets: {cause}"),
-                    "check the file .env",
-                )
-            })?;
-    // Compose prints a file that it could read again.
-    let document: Value = serde_json::from_str(&output.replace("$$", "$")).map_err(|error| {
-        failure(
-            format!("Compose has printed no JSON for the variables of the secrets: {error}"),
-            "check that `docker compose config --format json` works",
-        )
-    })?;
-    let value =
-        |name: &str| document["services"]["all"]["labels"][name].as_str().unwrap_or_default().to_owned();
-    Ok(names.into_iter().map(|name| (name.to_owned(), value(name))).collect())
+    part
 }

@@ -1,5 +1,6 @@
 //! Carries out the operations for the containers of one service on one host.
 
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 use std::{panic, thread};
@@ -163,7 +164,17 @@ impl<'a> ServiceOnHost<'a> {
             self.plan,
             Some(awaited),
         )?;
-        self.compose(&file, &["--detach", "--force-recreate"], count)
+        let mut command = self.deployment.source.for_rendered(&self.deployment.project.name)?;
+        command.envs(self.deployment.former.and_then(|it| it.variables_of(self.name)).into_iter().flatten());
+        run_up(
+            command,
+            self.deployment,
+            &self.host,
+            self.name,
+            &file,
+            &["--detach", "--force-recreate"],
+            count,
+        )
     }
 
     fn compose(&self, file: &str, options: &[&str], scale: usize) -> Result<(), Error> {
@@ -235,7 +246,26 @@ pub(super) fn compose_up(
     options: &[&str],
     scale: usize,
 ) -> Result<(), Error> {
-    let mut command = deployment.source.for_rendered(&deployment.project.name)?;
+    run_up(
+        deployment.source.for_rendered(&deployment.project.name)?,
+        deployment,
+        host,
+        name,
+        file,
+        options,
+        scale,
+    )
+}
+
+fn run_up(
+    mut command: Command,
+    deployment: &Deployment<'_>,
+    host: &Host,
+    name: &str,
+    file: &str,
+    options: &[&str],
+    scale: usize,
+) -> Result<(), Error> {
     host.lend_docker(&mut command)?.args(["--progress=quiet", "up", "--no-build", "--pull=never"]);
     command
         .args(Clients::stop_option(deployment.clients.stop_timeout))

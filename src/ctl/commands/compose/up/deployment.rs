@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use overlay_api::routes;
 use overlay_deploy::compose::{
-    ClusterSurvey, ComposeContainer, HostPlan, HostSurvey, Project, ProjectPlan, RenderInput, ServicePlan,
-    Wait, render,
+    ClusterSurvey, ComposeContainer, HostPlan, HostSurvey, Project, ProjectPlan, Release, RenderInput,
+    ServicePlan, Wait, render,
 };
 use parking_lot::Mutex;
 
@@ -27,6 +27,8 @@ pub(in crate::commands::compose) struct Deployment<'a> {
     pub(super) clients: Clients<'a>,
     pub(super) lock: &'a ProjectLock,
     pub(super) timeout: Option<Duration>,
+    /// The release whose secrets a restored container gets.
+    pub(super) former: Option<&'a Release>,
     /// The holds by their services, each with the host whose new containers end it. Without one, any host's do.
     pub(super) holds: Mutex<BTreeMap<(String, Option<usize>), Hold>>,
     /// When the clients of the holds that have ended are all through.
@@ -57,6 +59,7 @@ impl<'a> Deployment<'a> {
             clients,
             lock,
             timeout,
+            former: None,
             holds: Mutex::default(),
             retried: Mutex::default(),
             waits: Mutex::default(),

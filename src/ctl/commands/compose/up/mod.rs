@@ -219,6 +219,13 @@ fn deploy(
     deployer.renew(source, project, &mut options, &mut cluster, request, progress)?;
     Reporter::show(progress, |_| edits::compare(logins, project, &mut cluster))?;
 
+    if !project.variables.is_empty() {
+        let archive = Reporter::show(progress, |_| Archive::read(logins, &project.name, &cluster.hosts))?;
+        let current = archive.history.releases().next();
+        options.recreated =
+            current.map(|it| it.with_former_secrets(project, &cluster.hosts)).unwrap_or_default();
+    }
+
     let orphans = orphans(source, project, &cluster)?;
     options.removed.extend(orphans.iter().filter(|_| args.remove_orphans).cloned());
     let first_plan = deployer.plan(source, project, &cluster, &options)?;
@@ -232,7 +239,7 @@ fn deploy(
         let mut cluster = deployer.distribute(project, &cluster, &options, &first_plan, reporter)?;
         let archive = Archive::read(logins, &project.name, &cluster.hosts)?;
         let planned = plan(project, &cluster, &options).map_err(blame)?;
-        let part = history::part(source, project, &cluster, &planned)?;
+        let part = history::part(project, &cluster, &planned);
         let histories = archive.history.around_up(&cluster.hosts, &planned, &options.removed, part);
         let entry = archive.entry(histories, &cluster.hosts, &[&planned]);
         entry.begin(&deployer.manager, lock, &mut cluster.hosts, reporter)?;
@@ -241,7 +248,9 @@ fn deploy(
         let plan = plan(project, &cluster, &options).map_err(blame)?;
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
         let clients = Clients { manager: &deployer.manager, reporter, stop_timeout: args.timeout };
-        let deployment = Deployment::new(source, project, &cluster, logins, clients, lock, args.wait_timeout);
+        let mut deployment =
+            Deployment::new(source, project, &cluster, logins, clients, lock, args.wait_timeout);
+        deployment.former = archive.history.releases().next();
         let ending = deployment.run_release(&plan, &options.removed, archive.history.has_release())?;
         let mut summary = String::new();
         if matches!(ending, Ending::Deployed) {

@@ -13,7 +13,7 @@ use overlay_deploy::compose::{
 use super::containers::compose_up;
 use super::deployment::Deployment;
 use crate::commands::compose::hosts::Host;
-use crate::commands::compose::{history, spares};
+use crate::commands::compose::spares;
 use crate::error::{Error, failure};
 
 /// How long an agent may take to find a spare, and to get addresses for it.
@@ -77,8 +77,7 @@ impl Deployment<'_> {
             host.containers(&self.project.name, Some(service))?.into_iter().find(ComposeContainer::is_spare);
         let created =
             created.ok_or_else(|| host.error(&doing, "the host has another container of the service"))?;
-        for file in self.project.injected_files(plan.service, &history::variables(self.source, self.project)?)
-        {
+        for file in self.project.injected_files(plan.service, &self.project.variables) {
             inject(host, &created, &file)?;
         }
         // The name tells the agent and the next run that nothing is missing.
