@@ -483,6 +483,14 @@ impl ComposeContainer {
         self.mounts.iter().any(|mount| mount.is_writable && mount.kind != "tmpfs")
     }
 
+    /// The paths of the host that both containers can write to.
+    pub fn data_shared_with<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a PathBuf> {
+        let is_shared = |own: &&MountPoint| {
+            other.written_mounts().any(|it| (&it.name, &it.source) == (&own.name, &own.source))
+        };
+        self.written_mounts().filter(is_shared).map(|mount| &mount.source)
+    }
+
     /// The paths of the host that it mounts.
     pub fn mounted_paths(&self) -> impl Iterator<Item = &PathBuf> {
         self.mounts.iter().map(|mount| &mount.source)

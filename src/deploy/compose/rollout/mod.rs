@@ -105,6 +105,8 @@ pub enum FailureState {
     Slow,
     /// The containers that have failed are still there.
     Down,
+    /// They are still there, because another image than the former one has written to the data.
+    Written,
     /// An operation had no answer, and nothing was taken back.
     Unknown,
 }

@@ -125,6 +125,13 @@ pub enum ContainerAction {
     Await(Box<ComposeContainer>, ReadinessCriteria),
     /// Asks whether a container has [connections](Answer::Connected), through which it may be writing data.
     AskConnections(Box<ComposeContainer>),
+    /// Asks whether the data of a stopped container has been [written to](Answer::Written) since.
+    AskWrites {
+        /// That container.
+        former: Box<ComposeContainer>,
+        /// The one that has replaced it.
+        new: Box<ComposeContainer>,
+    },
     /// Waits until all nodes know the names of a container.
     Introduce(Box<ComposeContainer>),
     /// Waits until all nodes send clients to a container, and gives the published ports its targets.
@@ -174,6 +181,8 @@ pub enum Answer {
     Progress(Progress),
     /// Whether a container has a connection.
     Connected(bool),
+    /// Whether data has been written to.
+    Written(bool),
     /// These containers have stopped serving, each as [`Progress::Failed`] or [`Progress::TimedOut`] says.
     Relapsed(Vec<(Watched, Progress)>),
 }
@@ -181,14 +190,14 @@ pub enum Answer {
 impl Operation {
     /// Whether only the holder of the project's lock may do it.
     pub const fn needs_lock(&self) -> bool {
-        use ContainerAction::{AskConnections, Await, Introduce, List, Release};
+        use ContainerAction::{AskConnections, AskWrites, Await, Introduce, List, Release};
         use ServiceAction::{AskPorts, AwaitFreePorts, Delay, Skip};
         !matches!(
             self,
             Self::Watch(..)
                 | Self::Service(_, AskPorts(_) | Skip(_) | AwaitFreePorts | Delay)
                 | Self::Containers {
-                    action: List | Await(..) | AskConnections(_) | Introduce(_) | Release,
+                    action: List | Await(..) | AskConnections(_) | AskWrites { .. } | Introduce(_) | Release,
                     ..
                 }
         )

@@ -299,6 +299,8 @@ impl<'a> HostRollout<'a> {
             }
             (Action::AskConnections(container), Answer::Connected(false)) => self.failed.push(*container),
             (Action::AskConnections(container), _) => self.slow.push(*container),
+            (Action::AskWrites { former, .. }, Answer::Written(false)) => self.restore(former),
+            (Action::AskWrites { .. }, Answer::Written(true)) => self.give_up(FailureState::Written),
             (Action::Release, Answer::Unknown) => {
                 self.steps.clear();
                 self.failure_state.get_or_insert(FailureState::Unknown);
@@ -467,16 +469,28 @@ impl<'a> HostRollout<'a> {
             self.retire(failed);
         } else if let Some(former) = self.stopped.iter().find(|it| it.runs()).filter(|_| self.slow.is_empty())
         {
-            let awaited = match self.terms.first_goal {
-                // The containers that may have served its ports join it later.
-                Some(Goal::Running | Goal::Healthy) => Awaited::AnyPort,
-                _ => Awaited::after(&self.terms.listened, &[].into(), &former.exposed()),
+            // A former image may damage what a newer one has written.
+            let is_upgrade = |new: &&ComposeContainer| {
+                new.status() != "created"
+                    && new.image_fingerprint() != former.image_fingerprint()
+                    && former.data_shared_with(new).next().is_some()
             };
-            let restore =
-                Action::Restore { former: former.clone().into(), count: self.stopped.len(), awaited };
-            self.is_restoring = true;
-            self.first(vec![restore]);
+            let former = Box::new(former.clone());
+            match self.new.iter().chain(&self.failed).find(is_upgrade) {
+                Some(new) => self.first(vec![Action::AskWrites { former, new: new.clone().into() }]),
+                None => self.restore(former),
+            }
         }
+    }
+
+    fn restore(&mut self, former: Box<ComposeContainer>) {
+        let awaited = match self.terms.first_goal {
+            // The containers that may have served its ports join it later.
+            Some(Goal::Running | Goal::Healthy) => Awaited::AnyPort,
+            _ => Awaited::after(&self.terms.listened, &[].into(), &former.exposed()),
+        };
+        self.is_restoring = true;
+        self.first(vec![Action::Restore { former, count: self.stopped.len(), awaited }]);
     }
 
     fn outcome(&self) -> FailureState {

@@ -100,3 +100,24 @@ fn a_new_value_of_a_secret_is_deployed_and_a_restored_container_has_the_former_o
         Ok(())
     });
 }
+
+#[test]
+fn a_former_image_starts_by_itself_only_on_data_that_the_new_one_has_left_alone() {
+    const DATABASE: &str = r#"
+services:
+  db:
+    image: ${IMAGE:-busybox}
+    restart: always
+    command: sh -c 'trap "date >/data/closed; exit" TERM; ${START:-} httpd -f & wait'
+    volumes: ["data:/data"]
+volumes: {data: }
+"#;
+    Stage::run(|stage| {
+        stage.write("compose.yaml", DATABASE)?;
+        stage.sh("docker import --change 'ENV A=2' /tmp/image.tar db:2; compose up")?;
+        stage.expect("! IMAGE=db:2 START='exit 1;' compose up", &["the container before it runs again"])?;
+        let migrates = "! IMAGE=db:2 START='[ -e /data/new ] || touch /data/new; exit 1;' compose up";
+        stage.expect(migrates, &["the new image has written to its data"])?;
+        stage.expect("compose rollback; compose exec db ls /data", &["is rolled back", "new\n"])
+    });
+}

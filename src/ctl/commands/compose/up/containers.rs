@@ -30,6 +30,14 @@ const HAS_CONNECTION: &str = r#"net=/proc/$(docker container inspect -f '{{.Stat
         case $peer in *7F:* | *01000000:*) ;; *) [ "$state" != 01 ] || echo yes ;; esac
     done"#;
 
+/// Prints when the container `$1` has ended, as long as Docker remembers that.
+const END_TIME: &str = r#"docker events --since 1 --until "$(date +%s.%N)" -f "container=$1" -f event=die --format '{{.TimeNano}}' |
+    tail -n 1 | sed -E 's/(.{9})$/.\1/'"#;
+
+/// Prints a file that has got new content after the time `$1`, in one of the other arguments.
+const NEWER_FILE: &str = r#"time=$1; shift
+    find -H "$@" -xdev -ignore_readdir_race -type f -newermt "@$time" -print -quit"#;
+
 /// A service on one host.
 pub(super) struct ServiceOnHost<'a> {
     deployment: &'a Deployment<'a>,
@@ -70,6 +78,9 @@ impl<'a> ServiceOnHost<'a> {
             ContainerAction::AskConnections(container) => {
                 let answer = host.script("look for connections", HAS_CONNECTION, &[&container.id])?;
                 return Ok(Answer::Connected(!answer.trim().is_empty()));
+            }
+            ContainerAction::AskWrites { former, new } => {
+                return self.has_written(former, new).map(Answer::Written);
             }
             ContainerAction::ClearHooks => hooks::clear(host, &deployment.project.name, self.name)?,
             ContainerAction::Introduce(container) => clients.await_known(host, container, false)?,
@@ -139,6 +150,18 @@ impl<'a> ServiceOnHost<'a> {
                 self.compose(file, &[start, "--force-recreate", &renew], number)
             }
         }
+    }
+
+    fn has_written(&self, former: &ComposeContainer, new: &ComposeContainer) -> Result<bool, Error> {
+        let doing = format!("find out whether {} has written to its data", new.name());
+        // The start of a container that Docker has restarted is later than its first writes.
+        let ended = self.host.script(&doing, END_TIME, &[&former.id])?;
+        let started = new.started().unwrap_or_default();
+        let started = format!("{}.{:03}", started / 1000, started % 1000);
+        let since = ended.lines().next().unwrap_or(&started);
+        let paths = former.data_shared_with(new).filter_map(|path| path.to_str());
+        let arguments = Vec::from_iter([since].into_iter().chain(paths));
+        Ok(!self.host.script_as_root(&doing, NEWER_FILE, &arguments)?.is_empty())
     }
 
     fn restore(&self, former: &ComposeContainer, count: usize, awaited: &Awaited) -> Result<(), Error> {

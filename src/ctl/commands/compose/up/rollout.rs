@@ -230,6 +230,10 @@ fn hint(failure_state: Option<FailureState>, is_late: bool, is_update: bool, is_
         Some(FailureState::OldServes) if is_half_way => "it was removed",
         Some(FailureState::OldServes) => "the containers before it go on serving",
         Some(FailureState::Restored) => "the container before it runs again",
+        Some(FailureState::Written) => {
+            "the container before it was not started, because the new image has written to its data. If the former image can \
+             read that, run `overlayctl compose rollback`; otherwise deploy a corrected release"
+        }
         _ if is_update => {
             "it was left as it is; correct the file and run this again, or run `overlayctl compose rollback`"
         }

@@ -1,5 +1,6 @@
 //! Three hosts with Docker, which carry out a rollout in simulated time. The programs are those of `compose-edits.yaml`. In
-//! addition, one with the variable `CRASH` exits that many seconds after each start, and Docker restarts it.
+//! addition, one with the variable `CRASH` exits that many seconds after each start, and Docker restarts it. One with `MIGRATE`
+//! writes to its data at once.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -337,6 +338,10 @@ impl Model {
                 return self.await_start(run, plan, host, &container.id).map(|it| it.map(Answer::Progress));
             }
             ContainerAction::AskConnections(_) => return Ok(Some(Answer::Connected(false))),
+            ContainerAction::AskWrites { new, .. } => {
+                let settings = &self.programs[&new.id].settings;
+                return Ok(Some(Answer::Written(!settings["environment"]["MIGRATE"].is_null())));
+            }
             ContainerAction::Drain(all) => {
                 all.iter().for_each(|it| self.programs.get_mut(&it.id).unwrap().is_drained = true);
                 return Ok((self.now >= since + DRAIN_TIME).then_some(Answer::Done));

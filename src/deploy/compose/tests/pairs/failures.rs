@@ -187,3 +187,18 @@ fn a_release_that_cannot_be_restored_in_place_is_deployed_again() {
         assert_eq!(model.outcome().contains("} by 1"), has_files);
     }
 }
+
+#[test]
+fn a_former_image_does_not_start_by_itself_on_what_another_one_has_written() {
+    let file = |image: &str, environment: Value| json!({"services": {"db": {"image": image, "environment": environment, "volumes": ["/srv/db:/data"]}}});
+    let good = file("app:1", json!({"RELEASE": "one"}));
+    for (image, migrate, left) in
+        [("app:2", json!("1"), "two"), ("app:2", Value::Null, "one"), ("app:1", json!("1"), "one")]
+    {
+        let mut model = deployed(&good);
+        let report =
+            up(&mut model, &file(image, json!({"RELEASE": "two", "CRASH": "1", "MIGRATE": migrate})));
+        assert_eq!((model.releases("db").as_str(), report.needs_rollback), (left, false));
+        roll_back(&mut model, &good);
+    }
+}

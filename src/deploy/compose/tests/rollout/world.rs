@@ -267,6 +267,7 @@ impl World {
                     .find(host, container)
                     .map_or(Answer::Unknown, |it| Answer::Connected(it.is_writing())));
             }
+            ContainerAction::AskWrites { .. } => return Ok(Answer::Written(false)),
             ContainerAction::Admit(container) => {
                 self.find(host, container).into_iter().for_each(|it| it.is_drained = false);
             }
