@@ -29,6 +29,9 @@ pub(super) struct RollbackArgs {
     /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Deploy the last release that has succeeded, and never the one before it; use this in a pipeline
+    #[arg(long)]
+    last_good: bool,
     /// How long a container may take until it serves [default: 60, or until its health check fails]
     #[arg(long, value_name = "TIME", value_parser = parse::seconds)]
     wait_timeout: Option<Duration>,
@@ -74,7 +77,14 @@ pub(super) fn after_failure(
 ) -> Result<(), Error> {
     writeln!(progress, "the deployment has failed, and is taken back").ok();
     deployer.logins.refresh()?;
-    deploy(&deployer, source, name, &RollbackArgs { dry_run: false, wait_timeout }, out, progress)?;
+    deploy(
+        &deployer,
+        source,
+        name,
+        &RollbackArgs { dry_run: false, last_good: true, wait_timeout },
+        out,
+        progress,
+    )?;
     // The `up` has still failed. A pipeline's `|| rollback` must not go back any further.
     attempt::record(&deployer.manager, name)
 }
@@ -92,7 +102,7 @@ fn deploy(
     deployer.logins.warn_if_unknown(name, &hosts, progress)?;
     let archive = &Reporter::show(progress, |_| Archive::read(&deployer.logins, name, &hosts))?;
     archive.check_complete(&hosts)?;
-    let history = match attempt::has_failed(&deployer.manager, name)? {
+    let history = match args.last_good || attempt::has_failed(&deployer.manager, name)? {
         true => &archive.history.after_failed_up(),
         false => &archive.history,
     };

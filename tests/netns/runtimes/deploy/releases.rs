@@ -128,12 +128,13 @@ fn a_rollback_gives_what_last_worked_wherever_an_up_has_failed() {
         )?;
         let serving = stage.containers("web")?;
         stage.hosts[0].let_log_in_on(&stage.hosts[1..])?;
-        // Only the laptop can know of the last three failures.
+        // Only the laptop can know of the last four failures.
         let elsewhere = "ssh n1 overlayctl compose -p shop rollback";
         for (up, rollback) in [
             ("IMAGE=localhost:1/missing compose up --pull always", elsewhere),
             ("WHERE=node.hostname==n9 compose up", elsewhere),
             ("compose up misspelt", elsewhere),
+            ("compose up --scale web=", &format!("{elsewhere} --last-good")),
             ("compose up --scale web=", "compose rollback"),
             ("IMAGE= compose up", "compose -p shop rollback"),
             ("compose -H ssh://nobody@n1 up", "compose rollback"),
