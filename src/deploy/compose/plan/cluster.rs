@@ -9,7 +9,7 @@ use overlay_core::services::declared::check_obeyed;
 
 use super::{Planner, ServicePlan};
 use crate::compose::project::ProjectNetwork;
-use crate::compose::{ComposeContainer, ComposeError, ComposeService};
+use crate::compose::{ComposeContainer, ComposeError, ComposeService, PROJECT_LABEL};
 
 impl<'a> Planner<'a> {
     pub(super) fn network(self, name: &str) -> Option<&'a Network> {
@@ -91,6 +91,11 @@ impl<'a> Planner<'a> {
                             format!("the network {name} exists with other settings"),
                             hint.to_owned(),
                         );
+                    }
+                    if let Some(setting) = unapplied(wanted, found) {
+                        notes.push(format!(
+                            "the network {name} does NOT get the file's {setting}, until `overlayctl compose down` removes it"
+                        ));
                     }
                     let multicast = Multicast::of_labels(&wanted.labels);
                     if multicast != Ok(None) && multicast != Ok(found.multicast.clone()) {
@@ -285,6 +290,24 @@ impl ServicePlan<'_> {
             && (Publish::first_shared(&ports.everywhere, &other.publish).is_some()
                 || other.publish.iter().any(|port| ports.first_on_host(port).is_some()))
     }
+}
+
+/// A setting of the file that an existing network lacks. None of them restricts anything, so the services can run without it.
+fn unapplied(wanted: &NetworkCreate, found: &Network) -> Option<&'static str> {
+    let has_ipv6 = found.subnets.iter().any(|it| it.net.addr().is_ipv6());
+    let has_gateway = |gateway| found.subnets.iter().any(|it| it.gateway == gateway);
+    // Another project may have made the network, and multicast has a note of its own.
+    let is_own = wanted.labels.get(PROJECT_LABEL) == found.labels.get(PROJECT_LABEL);
+    let lacks_label = |(key, value): (&String, &String)| {
+        !key.starts_with("overlay.multicast") && found.labels.get(key) != Some(value)
+    };
+    let differences = [
+        ("MTU", wanted.options.mtu.is_some() && wanted.options.mtu != found.options.mtu),
+        ("gateway", !wanted.gateways.iter().copied().all(has_gateway)),
+        ("enable_ipv6", is_own && has_ipv6 && wanted.subnets.iter().all(|it| it.addr().is_ipv4())),
+        ("labels and options", is_own && wanted.labels.iter().any(lacks_label)),
+    ];
+    differences.into_iter().find(|(_, differs)| *differs).map(|(setting, _)| setting)
 }
 
 fn is_loopback(address: &str) -> bool {

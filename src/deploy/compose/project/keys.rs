@@ -252,6 +252,16 @@ pub fn is_classified(key: &str) -> bool {
     true
 }
 
+/// The keys that are obeyed, each with its path.
+#[cfg(test)]
+pub(crate) fn obeyed_keys() -> impl Iterator<Item = String> {
+    let rows = TABLE
+        .iter()
+        .flat_map(|(paths, rows)| paths.iter().flat_map(move |path| rows.iter().map(move |row| (path, row))));
+    let obeyed = rows.filter(|(_, (_, treatment))| matches!(treatment, OnHost | Own | Adapted(_)));
+    obeyed.flat_map(|(path, (keys, _))| keys.split_whitespace().map(|key| below(path, key)))
+}
+
 /// Returns the cause and the hint if a key below a path of the table is refused with this value.
 pub(crate) fn refusal(path: &str, key: &str, value: &Value) -> Option<(&'static str, &'static str)> {
     // The keys of labels, variables and options are the user's own.

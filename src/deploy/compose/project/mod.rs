@@ -40,6 +40,8 @@ pub(super) use self::deploy::{HostConstraint, Scale};
 pub use self::hooks::{HOOK_LABEL, Hook, PreStart};
 use self::keys::Remarks;
 pub use self::keys::is_classified;
+#[cfg(test)]
+pub(crate) use self::keys::obeyed_keys;
 pub(crate) use self::keys::refusal as refused_key;
 pub use self::mounts::Store;
 pub(super) use self::mounts::{Source, data_path};

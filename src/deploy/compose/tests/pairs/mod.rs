@@ -6,12 +6,14 @@
 //! | `agents` | the cluster's networks and services, and the health of backends, by the agents' own rules |
 //! | `docker` | the containers and their programs, and the operations of a rollout in simulated time |
 //! | `failures` | releases that crash |
+//! | `keys` | an edit of each key that is obeyed |
 
 mod agents;
 mod docker;
 mod failures;
 #[path = "../../../../../tests/fixtures/compose_pairs.rs"]
 mod files;
+mod keys;
 
 use std::fmt::Write as _;
 use std::time::Duration;
