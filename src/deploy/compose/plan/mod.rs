@@ -59,7 +59,7 @@ pub use self::policies::PolicyPlan;
 pub use self::spares::SparePlan;
 pub use self::volumes::VolumeDriver;
 use super::outline::Declarations;
-use super::project::{Scale, Store};
+use super::project::{Pace, Scale, Store};
 use super::{
     Access, ComposeError, ComposeService, Footprint, Image, Project, SurveyedHost, render, revision,
 };
@@ -403,9 +403,9 @@ impl<'a> Planner<'a> {
             takes_data_of: BTreeSet::new(),
             is_job,
             renews_volumes: anonymous.is_some() && self.options.renew_volumes.contains(&service.name),
-            parallelism: service.deploy.parallelism,
-            delay: service.deploy.delay,
-            monitor: service.deploy.monitor,
+            parallelism: self.pace(service).parallelism,
+            delay: self.pace(service).delay,
+            monitor: self.pace(service).monitor,
             networks,
             notes: [service.notes.clone(), placement.notes].concat(),
             unused_data: None,
@@ -432,6 +432,10 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
+    const fn pace(self, service: &ComposeService) -> Pace {
+        if self.options.is_rollback { service.deploy.rollback } else { service.deploy.update }
+    }
+
     /// Why a container of the service is one of a kind, so that no other can stand in for it.
     fn identity(self, service: &ComposeService, anonymous: Option<&str>) -> Option<String> {
         let written =
@@ -451,7 +455,7 @@ impl<'a> Planner<'a> {
         let port = service.ports.fixed_on_host().or_else(held);
         (port.map(|port| format!("it has port {port} of its host")))
             .or((service.setting("network_mode") == "host").then(|| "it has its host's network".to_owned()))
-            .or(service.deploy.stops_first.then(|| "the file says stop-first".to_owned()))
+            .or(self.pace(service).stops_first.then(|| "the file says stop-first".to_owned()))
     }
 }
 

@@ -33,14 +33,40 @@ pub(crate) struct Deploy {
     pub(crate) constraints: Vec<HostConstraint>,
     /// The host to which `move` brings it. Its spares need not meet this.
     pub(crate) pin: Option<HostConstraint>,
+    pub(crate) update: Pace,
+    /// The pace at which a rollback returns to this release.
+    pub(crate) rollback: Pace,
+    /// Whether a failed update is taken back.
+    pub(crate) rolls_back: bool,
+    /// Whether the service's name must lead to its containers, and not to a virtual address.
+    pub(crate) is_dnsrr: bool,
+}
+
+/// How containers are replaced.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
     pub(crate) stops_first: bool,
     /// How many containers are replaced at once, and the pause after them.
     pub(crate) parallelism: usize,
     pub(crate) delay: Duration,
     /// How long a new container must serve before the update goes on, if the file says so.
     pub(crate) monitor: Option<Duration>,
-    /// Whether the service's name must lead to its containers, and not to a virtual address.
-    pub(crate) is_dnsrr: bool,
+}
+
+impl Pace {
+    fn read(config: &Value) -> Self {
+        Self {
+            stops_first: config["order"] == "stop-first",
+            parallelism: number(&config["parallelism"])
+                .map_or(1, |count| if count == 0 { usize::MAX } else { count }),
+            delay: parse_duration(text(&config["delay"])).unwrap_or_default(),
+            monitor: parse_duration(text(&config["monitor"])),
+        }
+    }
+}
+
+fn number(value: &Value) -> Option<usize> {
+    value.as_u64().map(|count| usize::try_from(count).unwrap_or(usize::MAX))
 }
 
 impl Deploy {
@@ -48,7 +74,6 @@ impl Deploy {
         let deploy = &settings["deploy"];
         let placement = &deploy["placement"];
         let update = &deploy["update_config"];
-        let number = |value: &Value| value.as_u64().map(|count| usize::try_from(count).unwrap_or(usize::MAX));
         let scale = match text(&deploy["mode"]) {
             "" | "replicated" => {
                 Scale::Replicas(number(&deploy["replicas"]).or(number(&settings["scale"])).unwrap_or(1))
@@ -72,11 +97,9 @@ impl Deploy {
             max_per_host: number(&placement["max_replicas_per_node"]).filter(|max| *max > 0),
             constraints: constraints.collect::<Result<_, _>>()?,
             pin: None,
-            stops_first: update["order"] == "stop-first",
-            parallelism: number(&update["parallelism"])
-                .map_or(1, |count| if count == 0 { usize::MAX } else { count }),
-            delay: parse_duration(text(&update["delay"])).unwrap_or_default(),
-            monitor: parse_duration(text(&update["monitor"])),
+            update: Pace::read(update),
+            rollback: Pace::read(deploy.get("rollback_config").unwrap_or(update)),
+            rolls_back: update["failure_action"] == "rollback",
             is_dnsrr: deploy["endpoint_mode"] == "dnsrr",
         })
     }

@@ -83,11 +83,10 @@ const TABLE: &[Section] = &[
     (&["services.*.credential_spec"], &[("config file registry", OnHost)]),
     (&["services.*.depends_on.*"], &[("condition required restart", Own)]),
     (&["services.*.deploy"], &[
-        ("endpoint_mode mode placement replicas update_config", Own),
+        ("endpoint_mode mode placement replicas rollback_config update_config", Own),
         ("resources restart_policy", OnHost),
         // `labels::check_restrictions` refuses those that restrict.
         ("labels", Differs(is_set, "is ignored; proxies read the setting labels")),
-        ("rollback_config", Differs(is_set, "is ignored: `compose rollback` follows update_config")),
     ]),
     (&["services.*.deploy.placement"], &[
         ("constraints max_replicas_per_node", Own),
@@ -104,9 +103,14 @@ const TABLE: &[Section] = &[
         ("condition max_attempts", OnHost),
         ("delay window", Differs(is_set, "is ignored, as by Compose")),
     ]),
+    (&["services.*.deploy.rollback_config"], &[
+        ("delay monitor order parallelism", Own),
+        ("failure_action", Differs(|it| *it != "pause", "is ignored: a rollback ends at its first failure")),
+        ("max_failure_ratio", Differs(|it| *it != 0, "is ignored: a rollback ends at its first failure")),
+    ]),
     (&["services.*.deploy.update_config"], &[
         ("delay monitor order parallelism", Own),
-        ("failure_action", Differs(|it| *it != "pause", "is ignored: an update ends at its first failure, and replaced containers stay new")),
+        ("failure_action", Differs(|it| *it != "pause" && *it != "rollback", "is ignored: an update ends at its first failure")),
         ("max_failure_ratio", Differs(|it| *it != 0, "is ignored: an update ends at its first failure")),
     ]),
     (&["services.*.devices"], &[("source", Own), ("permissions target", OnHost)]),

@@ -36,7 +36,7 @@ use overlay_core::services::manifest::Strictness;
 use serde_json::Value;
 
 pub use self::dependencies::Dependencies;
-pub(super) use self::deploy::{HostConstraint, Scale};
+pub(super) use self::deploy::{HostConstraint, Pace, Scale};
 pub use self::hooks::{HOOK_LABEL, Hook, PreStart};
 use self::keys::Remarks;
 pub use self::keys::is_classified;

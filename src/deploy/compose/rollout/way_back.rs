@@ -1,5 +1,5 @@
-//! Decides whether a failed `up` takes its whole release back. It never does so while a container may be at work, and never starts
-//! a former image on data that another image has had.
+//! Decides whether a failed `up` takes its whole release back. It does if a service is down, or its file asks for that. It never does
+//! while a container may be at work, and starts a former image on data that another image has had only if that service asks for it.
 
 use super::site::{HostRollout, old_containers};
 use super::{FailureState, Rollout, Stage};
@@ -15,7 +15,7 @@ impl Rollout<'_> {
             (0..self.services.len()).filter(|index| self.services[*index].stage == Stage::Failed);
         !self.plan.is_rollback
             && is_known
-            && failed.any(|index| self.is_down(index))
+            && failed.any(|index| self.plan.services[index].service.deploy.rolls_back || self.is_down(index))
             && !self.has_upgraded_data()
     }
 
@@ -70,7 +70,11 @@ impl Rollout<'_> {
         };
         self.removed_orphans().any(|(host, orphan)| is_inherited(host, orphan))
             || self.plan.services.iter().zip(&self.services).any(|(plan, rollout)| {
-                rollout.sites.iter().any(|(host, site)| site.has_lost_any() && is_upgraded(plan, *host))
+                !plan.service.deploy.rolls_back
+                    && rollout
+                        .sites
+                        .iter()
+                        .any(|(host, site)| site.has_lost_any() && is_upgraded(plan, *host))
             })
     }
 }

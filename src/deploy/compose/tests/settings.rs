@@ -39,7 +39,7 @@ fn an_unknown_key_is_refused() {
 #[test]
 fn a_key_that_works_differently_is_named_only_for_such_values() {
     let settings = |action: &str, attach: bool, host: &str| json!({"attach": attach, "extra_hosts": [host], "deploy": {"update_config": {"failure_action": action}}});
-    let differing = settings("rollback", false, "h=host-gateway");
+    let differing = settings("continue", false, "h=host-gateway");
     let stage =
         Stage::new(json!({"a": differing, "b": differing, "c": settings("pause", true, "h=192.0.2.1")}));
     let notes = remarks(&stage, &["a", "b", "c"]);

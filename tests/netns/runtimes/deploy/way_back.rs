@@ -121,3 +121,24 @@ volumes: {data: }
         stage.expect("compose rollback; compose exec db ls /data", &["is rolled back", "new\n"])
     });
 }
+
+#[test]
+fn the_failure_action_takes_the_whole_release_back() {
+    const SERVICES: &str = r#"
+  check:
+    image: busybox
+    init: true
+    command: sh -ec '[ ${RELEASE:-one} != three ]; exec httpd -f'
+    depends_on: [web]
+    deploy: {update_config: {failure_action: rollback}, rollback_config: {parallelism: 0}}
+"#;
+    Stage::run(|stage| {
+        stage.write("compose.yaml", &format!("{FILE}{SERVICES}"))?;
+        stage.sh("compose up; RELEASE=two compose up")?;
+        super::under_load(stage, PATIENCE, || {
+            stage.expect("RELEASE=three compose up || echo code $?", &["is rolled back", "code 1\n"])
+        })?;
+        ensure!(page(stage, PATIENCE)? == "two\n");
+        stage.expect("compose rollback", &["already runs"])
+    });
+}

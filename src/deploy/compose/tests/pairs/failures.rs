@@ -202,3 +202,37 @@ fn a_former_image_does_not_start_by_itself_on_what_another_one_has_written() {
         roll_back(&mut model, &good);
     }
 }
+
+#[test]
+fn the_failure_action_takes_a_release_back_at_the_pace_of_rollback_config() {
+    let file = |environment: Value| {
+        let mut file = web(&environment, &json!({"failure_action": "rollback"}));
+        file["services"]["web"]["deploy"]["rollback_config"] = json!({"monitor": "100s"});
+        file
+    };
+    let good = file(json!({"RELEASE": "one"}));
+    let mut model = deployed(&good);
+    let report = up(&mut model, &file(json!({"RELEASE": "two", "CRASH": "8"})));
+    assert!(report.needs_rollback && report.time < Duration::from_secs(100), "{report:?}");
+    roll_back(&mut model, &good);
+
+    assert!(!up(&mut model, &file(json!({"RELEASE": "two"}))).needs_rollback);
+    let report = model.up(&good, UpOptions { is_rollback: true, ..UpOptions::default() }).unwrap();
+    assert!(report.time > Duration::from_secs(200), "{report:?}");
+}
+
+#[test]
+fn the_failure_action_of_one_service_gives_no_former_image_the_data_of_another() {
+    let file = |image: &str, environment: Value, of_db: &str| {
+        let mut file = web(&environment, &json!({"failure_action": "rollback"}));
+        file["services"]["web"]["depends_on"] = json!({"db": {}});
+        file["services"]["db"] = json!({"image": image, "volumes": ["/srv/db:/data"], "deploy": {"update_config": {"failure_action": of_db}}});
+        file
+    };
+    for (image, of_db, goes_back) in
+        [("app:1", "pause", true), ("app:2", "pause", false), ("app:2", "rollback", true)]
+    {
+        let mut model = deployed(&file("app:1", json!({}), of_db));
+        assert_eq!(up(&mut model, &file(image, json!({"CRASH": "1"}), of_db)).needs_rollback, goes_back);
+    }
+}
