@@ -275,6 +275,7 @@ impl<'a> Planner<'a> {
         let stays = |host: &usize| hosts[*host].takes_containers() || has_data;
         let mut counts: BTreeMap<usize, usize> =
             allowed.iter().copied().filter(stays).map(|it| (it, present(it).min(max))).collect();
+        let zones = Vec::from_iter(hosts.iter().map(|host| service.deploy.zones(host)));
         let mut total: usize = counts.values().sum();
         while total > wanted {
             // A run that was interrupted has left containers of two revisions on one host.
@@ -286,9 +287,11 @@ impl<'a> Planner<'a> {
                     .len()
             };
             let idle = |host: usize| hosts[host].containers_of(&service.name).filter(|it| !it.runs()).count();
-            let fullest =
-                counts.iter_mut().max_by_key(|(host, count)| (**count, revisions(**host), idle(**host)));
-            fullest.into_iter().for_each(|(_, count)| *count -= 1);
+            let used = counts.iter().filter(|(_, count)| **count > 0).map(|(host, _)| *host);
+            let fullest = used.max_by_key(|host| {
+                (load(&zones, &counts, *host), counts[host], revisions(*host), idle(*host))
+            });
+            fullest.and_then(|host| counts.get_mut(&host)).into_iter().for_each(|count| *count -= 1);
             total -= 1;
         }
         let mut candidates = Vec::new();
@@ -303,8 +306,9 @@ impl<'a> Planner<'a> {
         for placed in total..wanted {
             let count = |host: &usize| counts.get(host).copied().unwrap_or_default();
             let free = candidates.iter().filter(|host| count(host) < max);
-            let Some(emptiest) = free.min_by_key(|host| (count(host), !self.holds(&hosts[**host], service)))
-            else {
+            let Some(emptiest) = free.min_by_key(|host| {
+                (load(&zones, &counts, **host), count(host), !self.holds(&hosts[**host], service))
+            }) else {
                 // The loss of a host must not keep the rest from being deployed.
                 if wanted - placed <= self.lost_room(service) {
                     placement.notes.push(format!(
@@ -321,6 +325,7 @@ impl<'a> Planner<'a> {
             };
             *counts.entry(*emptiest).or_default() += 1;
         }
+        even_out(&zones, &mut counts, &placement.open, max);
         counts.retain(|_, count| *count > 0);
         Ok(Placement { counts, ..placement })
     }
@@ -351,5 +356,37 @@ impl<'a> Planner<'a> {
             ),
         };
         ComposeError::of_service(&service.name, "", format!("it needs {name}, which {cause}"), hint)
+    }
+}
+
+/// The number of containers in each of a host's zones. `zones` has those of each host, and each lies within the one before it.
+fn load(zones: &[Vec<Option<&str>>], counts: &BTreeMap<usize, usize>, host: usize) -> Vec<usize> {
+    let within = |depth: usize| {
+        counts
+            .iter()
+            .filter(|(other, _)| zones[**other][..=depth] == zones[host][..=depth])
+            .map(|it| it.1)
+            .sum()
+    };
+    (0..zones[host].len()).map(within).collect()
+}
+
+/// Moves containers from the fullest zones to `open` hosts of emptier ones, for as long as that makes the zones more even.
+fn even_out(zones: &[Vec<Option<&str>>], counts: &mut BTreeMap<usize, usize>, open: &[usize], max: usize) {
+    loop {
+        let used = counts.iter().filter(|(_, count)| **count > 0);
+        let Some((_, _, from)) = used.map(|(host, count)| (load(zones, counts, *host), *count, *host)).max()
+        else {
+            return;
+        };
+        let mut moved = counts.clone();
+        moved.entry(from).and_modify(|count| *count -= 1);
+        let count = |host: usize| moved.get(&host).copied().unwrap_or_default();
+        let free = open.iter().filter(|host| count(**host) < max);
+        match free.map(|host| (load(zones, &moved, *host), count(*host), *host)).min() {
+            Some((there, _, to)) if there < load(zones, &moved, from) => *moved.entry(to).or_default() += 1,
+            _ => return,
+        }
+        *counts = moved;
     }
 }

@@ -4,7 +4,7 @@ use super::{Planner, ServicePlan};
 use crate::compose::ComposeError;
 
 impl<'a> Planner<'a> {
-    /// Moves replacements from the fullest hosts to the emptiest of the `open` ones. No host loses its last container.
+    /// Moves replacements from the fullest hosts to the emptiest of the `open` ones in their zones. No host loses its last container.
     pub(super) fn respread(
         self,
         plan: &mut ServicePlan<'a>,
@@ -18,9 +18,11 @@ impl<'a> Planner<'a> {
             let replacing =
                 plan.hosts.iter().filter(|(_, it)| it.reason.is_some() && it.count > it.kept.len());
             let fullest = replacing.map(|(host, it)| (it.count, *host)).max();
-            let emptiest =
-                open.iter().map(|host| (plan.hosts.get(host).map_or(0, |it| it.count), *host)).min();
-            let Some(((most, from), (fewest, to))) = fullest.zip(emptiest) else { return Ok(()) };
+            let Some((most, from)) = fullest else { return Ok(()) };
+            let zones = |host: usize| plan.service.deploy.zones(&self.cluster.hosts[host]);
+            let near = open.iter().filter(|host| zones(**host) == zones(from));
+            let emptiest = near.map(|host| (plan.hosts.get(host).map_or(0, |it| it.count), *host)).min();
+            let Some((fewest, to)) = emptiest else { return Ok(()) };
             if most < fewest + 2 {
                 return Ok(());
             }

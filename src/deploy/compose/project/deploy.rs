@@ -31,6 +31,8 @@ pub(crate) struct Deploy {
     pub(crate) scale: Scale,
     pub(crate) max_per_host: Option<usize>,
     pub(crate) constraints: Vec<HostConstraint>,
+    /// The labels over whose values its containers spread, such as `node.labels.zone`. The first one counts most.
+    pub(crate) preferences: Vec<String>,
     /// The host to which `move` brings it. Its spares need not meet this.
     pub(crate) pin: Option<HostConstraint>,
     pub(crate) update: Pace,
@@ -92,8 +94,10 @@ impl Deploy {
         };
         let constraints =
             items(&placement["constraints"]).iter().map(|it| HostConstraint::parse(service, text(it)));
+        let preferences = items(&placement["preferences"]).iter().map(|it| text(&it["spread"]).to_owned());
         Ok(Self {
             scale,
+            preferences: preferences.collect(),
             max_per_host: number(&placement["max_replicas_per_node"]).filter(|max| *max > 0),
             constraints: constraints.collect::<Result<_, _>>()?,
             pin: None,
@@ -102,6 +106,18 @@ impl Deploy {
             rolls_back: update["failure_action"] == "rollback",
             is_dnsrr: deploy["endpoint_mode"] == "dnsrr",
         })
+    }
+
+    /// A host's value for each of the preferences. The hosts without a label form a zone of their own, as in Swarm.
+    pub(crate) fn zones<'a>(&self, host: &'a SurveyedHost) -> Vec<Option<&'a str>> {
+        let value = |label: &String| match label.strip_prefix("engine.labels.") {
+            Some(key) => {
+                let mut labels = host.survey()?.engine.labels.iter().flatten();
+                labels.find_map(|it| it.strip_prefix(key)?.strip_prefix('='))
+            }
+            None => host.node.labels.get(label.strip_prefix("node.labels.")?).map(String::as_str),
+        };
+        self.preferences.iter().map(value).collect()
     }
 
     /// Whether the file asks for containers on several hosts, so that each of them has data of its own.

@@ -89,8 +89,11 @@ const TABLE: &[Section] = &[
         ("labels", Differs(is_set, "is ignored; proxies read the setting labels")),
     ]),
     (&["services.*.deploy.placement"], &[
-        ("constraints max_replicas_per_node", Own),
-        ("preferences", Differs(is_set, "is ignored: containers spread evenly over the hosts")),
+        ("constraints max_replicas_per_node preferences", Own),
+    ]),
+    (&["services.*.deploy.placement.preferences"], &[
+        ("spread", Refused(|it| !["node.labels.", "engine.labels."].iter().any(|start| text(it).starts_with(start)),
+            "it is no label of a node or of its Docker", "write it as in node.labels.zone")),
     ]),
     (&["services.*.deploy.resources"], &[("limits reservations", OnHost)]),
     (&["services.*.deploy.resources.limits"], &[("cpus memory pids", OnHost)]),

@@ -241,3 +241,23 @@ fn new_data_goes_to_an_ephemeral_worker_only_if_the_constraints_leave_no_other_h
     stage.set("db", "deploy", on(2));
     assert_eq!(stage.up(), "db+1@2");
 }
+
+#[test]
+fn a_preference_spreads_replicas_over_the_values_of_a_label() {
+    let mut stage = Stage::new(json!({"web": {"scale": 2}}));
+    for (host, zone) in stage.cluster.hosts.iter_mut().zip(["a", "a", "b"]) {
+        host.node.labels.insert("zone".to_owned(), zone.to_owned());
+    }
+    assert_eq!(stage.up(), "web+1@1 web+1@2");
+    let spread = |label: &str| json!({"placement": {"preferences": [{"spread": label}]}});
+    stage.set("web", "deploy", spread("node.labels.zone"));
+    assert_eq!((stage.up().as_str(), stage.up().as_str()), ("web-@2 web+1@3", ""));
+    stage.set("web", "scale", json!(6));
+    assert_eq!(stage.up(), "web+1@1 web+1@2 web+2@3");
+    stage.set("web", "command", json!("other"));
+    assert_eq!(stage.up(), "web~@1 web~@1 web~@2 web~@3 web~@3 web~@3");
+    stage.set("web", "scale", json!(2));
+    assert_eq!(stage.up(), "web-@1 web-@2 web-@3 web-@3");
+    stage.set("web", "deploy", spread("zone"));
+    assert!(stage.refusal().contains("no label of a node"));
+}

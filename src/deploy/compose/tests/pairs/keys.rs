@@ -4,7 +4,7 @@ use super::super::*;
 use super::agents::Agents;
 use crate::compose::project::obeyed_keys;
 
-/// The keys that only steer a command, have no meaning for a running project, or only hold other keys.
+/// The keys that only steer a command or a placement, have no meaning for a running project, or only hold other keys.
 const WITHOUT_EFFECT: &str = "name services networks volumes configs secrets \
     services.*.depends_on services.*.pull_policy services.*.pull_refresh_after services.*.deploy.update_config \
     services.*.deploy.rollback_config services.*.deploy.placement.preferences \
