@@ -86,10 +86,10 @@ pub use self::plan::{
     ImageSource, PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions,
     VolumeDriver, path_in, plan,
 };
-pub(crate) use self::project::refused_key;
 pub use self::project::{
     ComposeService, Condition, Dependencies, HOOK_LABEL, Hook, PreStart, Project, Store, is_classified,
 };
+pub(crate) use self::project::{differing_key, refused_key};
 pub use self::render::{RenderInput, render, with_image};
 pub use self::rollout::{
     Answer, ClusterAction, ContainerAction, Creation, Event, FailureState, HostAction, Operation, Rollout,

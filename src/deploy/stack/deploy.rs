@@ -2,6 +2,7 @@
 
 use super::conversion::Conversion;
 use super::error::StackError;
+use crate::compose::differing_key;
 use overlay_core::services::yaml::{Map, Value};
 
 /// What `deploy` and `restart` say about a service.
@@ -62,14 +63,12 @@ pub(super) fn convert(
                 remark_on_constraints(&path, value, conversion);
                 kept.insert(key.to_owned(), value.clone());
             }
-            "update_config" => kept.extend([(key.to_owned(), value.clone())]),
-            "rollback_config" => {
-                conversion.remark(&path, "left out: to go back, deploy the former file again");
-            }
+            "update_config" | "rollback_config" => kept.extend([(key.to_owned(), value.clone())]),
             _ if key.starts_with("x-") => {}
             _ => conversion.remark(&path, "neither Compose nor Overlay has such a setting"),
         }
     }
+    remark_on_differences(&format!("{service_path}.deploy"), "services.*.deploy", &kept, conversion);
     let restart = match deploy.get("restart_policy") {
         Some(policy) => restart_policy(&format!("{service_path}.deploy.restart_policy"), policy, conversion)?,
         None => plain_restart(&format!("{service_path}.restart"), restart, conversion)?,
@@ -79,10 +78,26 @@ pub(super) fn convert(
     Ok(Deploy { kept, restart, is_dnsrr })
 }
 
+/// Names the settings that stay in the file, and that `compose up` does not obey. `row` is their path in that command's table of keys.
+fn remark_on_differences(path: &str, row: &str, settings: &Map, conversion: &mut Conversion<'_>) {
+    for (key, value) in settings {
+        let path = format!("{path}.{key}");
+        if let Value::Map(below) = value {
+            remark_on_differences(&path, &format!("{row}.{key}"), below, conversion);
+            continue;
+        }
+        let text = conversion.expanded(&value.text().unwrap_or_default());
+        if let Some(how) = differing_key(row, key, &text.parse().unwrap_or(text.into())) {
+            conversion.remark(&path, &format!("it {how}"));
+        }
+    }
+}
+
 /// Overlay's nodes have labels, roles and ids of their own.
 fn remark_on_constraints(path: &str, placement: &Value, conversion: &mut Conversion<'_>) {
-    for constraint in placement.get("constraints").into_iter().flat_map(Value::items).filter_map(Value::text)
-    {
+    let listed = |key| placement.get(key).into_iter().flat_map(Value::items);
+    let spreads = listed("preferences").filter_map(|it| it.get("spread"));
+    for constraint in listed("constraints").chain(spreads).filter_map(Value::text) {
         let what = match conversion.expanded(&constraint).trim_start() {
             it if it.starts_with("node.labels.") => {
                 "give the nodes their labels, with `overlayctl node update --label-add`"

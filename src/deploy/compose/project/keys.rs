@@ -279,6 +279,14 @@ pub(crate) fn refusal(path: &str, key: &str, value: &Value) -> Option<(&'static 
     }
 }
 
+/// Says how a key below a path of the table works differently with this value, if it does.
+pub(crate) fn difference(path: &str, key: &str, value: &Value) -> Option<&'static str> {
+    match treatment(path, key)? {
+        Differs(applies, how) if applies(value) => Some(how),
+        _ => None,
+    }
+}
+
 /// What the plan says about the keys of a file.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Remarks {

@@ -42,7 +42,7 @@ use self::keys::Remarks;
 pub use self::keys::is_classified;
 #[cfg(test)]
 pub(crate) use self::keys::obeyed_keys;
-pub(crate) use self::keys::refusal as refused_key;
+pub(crate) use self::keys::{difference as differing_key, refusal as refused_key};
 pub use self::mounts::Store;
 pub(super) use self::mounts::{Source, data_path};
 pub(super) use self::networks::ProjectNetwork;

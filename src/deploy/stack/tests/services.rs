@@ -46,6 +46,20 @@ fn containers_restart_as_in_swarm() {
 }
 
 #[test]
+fn what_a_deployment_ignores_is_named() {
+    let obeyed = "{update_config: {failure_action: rollback, max_failure_ratio: 0}, rollback_config: {parallelism: 2}}";
+    let converted = web(&format!("deploy: {obeyed}"));
+    assert_eq!((converted.web("deploy"), converted.remarks_on("is ignored")), (yaml(obeyed), false));
+    for setting in ["update_config: {failure_action: continue}", "rollback_config: {max_failure_ratio: 0.2}"]
+    {
+        assert!(web(&format!("deploy: {{{setting}}}")).remarks_on("is ignored"), "{setting}");
+    }
+    assert!(
+        web("deploy: {placement: {preferences: [{spread: node.labels.zone}]}}").remarks_on("--label-add")
+    );
+}
+
+#[test]
 fn the_placement_stays_for_the_deployment() {
     for deploy in [
         "{replicas: 0}",
