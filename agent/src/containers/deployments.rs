@@ -5,7 +5,6 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 use overlay_api::{EndpointsConfirm, LockRequest};
 use overlay_core::containers::locks::Locks;
-use overlay_core::services::status::BackendStatus;
 use parking_lot::Mutex;
 
 use crate::node::state::{AgentState, STARTING};
@@ -17,8 +16,10 @@ pub(crate) fn knows_endpoints(state: &AgentState, request: &EndpointsConfirm) ->
     let snapshot = member.snapshot();
     let known = snapshot.view.endpoints_with(member.node, &state.attachments).filter(|(node, endpoint)| {
         let serves = || {
+            // One with the weight 0 is ready, although it gets no clients.
+            let service = endpoint.service.as_ref().and_then(|it| intent.service_named(&it.service));
             endpoint.is_healthy()
-                && BackendStatus::announced(&intent, &snapshot.view, *node, endpoint).is_active
+                && service.is_none_or(|service| intent.is_active(service, endpoint.id, *node))
         };
         // Docker tells the names of a container after its start.
         let has_names = || !endpoint.is_joined_by_docker() || endpoint.dns_names().next().is_some();

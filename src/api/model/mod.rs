@@ -63,6 +63,7 @@ pub use service::options::{
 pub use service::publish::{PortRange, Protocol, Publish, PublishMode};
 pub use service::publish_text::split_protocol;
 pub use service::values::{ChosenVips, Egress, OrNone, ResetAfter};
+pub use service::weights::{WEIGHT_LABEL, Weights};
 pub use service::{Service, ServiceMembership, VIP_LABEL, Vip, Weight};
 pub use severity::Severity;
 pub use tunnel::{Nat, Tunnel, TunnelKey, TunnelStage};

@@ -10,7 +10,7 @@ use crate::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use crate::http::routes;
 use crate::model::{
     Constraint, EndpointId, HealthState, Invalid, Labels, Name, NodeId, PortRange, Protocol, Publish,
-    Seconds, Service, ServiceOptions, ServiceOptionsChange, Weight, split_protocol,
+    Seconds, Service, ServiceOptions, ServiceOptionsChange, split_protocol,
 };
 
 routes! {
@@ -170,8 +170,8 @@ pub struct BackendRow {
     pub node: NodeId,
     /// The host name of the endpoint's node.
     pub hostname: String,
-    /// The backend's share of new flows, relative to the other backends.
-    pub weight: Weight,
+    /// The backend's share of new flows, relative to the other backends. With 0, it gets none.
+    pub weight: u16,
     /// Whether the backend takes new flows.
     pub state: BackendState,
     /// What the checks have found out, if the backend is checked.

@@ -10,6 +10,7 @@
 //! | [`stand_in`] | a service that hides the replacement of containers from those who know them by an alias |
 //! | [`outdated`] | containers of an earlier release, which get clients only if no current one serves |
 //! | [`outliers`] | which backends are out on a suspicion, and the limit on their number |
+//! | [`weights`] | a backend's share of new clients |
 //! | [`status`] | whether a backend gets clients, from all of the above |
 //! | [`preference`] | which backends a node prefers: its own, or the nearest |
 //! | [`lb`] | load balancing: Maglev tables, and the allocation of slots and regions in the BPF arrays |
@@ -28,4 +29,5 @@ pub mod outliers;
 pub mod preference;
 pub mod stand_in;
 pub mod status;
+pub mod weights;
 pub mod yaml;

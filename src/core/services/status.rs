@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use overlay_api::model::{Endpoint, EndpointId, NodeId};
 
 use super::backends::{Fitness, fitness};
-use super::outdated;
 use super::outliers::{Ejection, Siblings, Standing};
+use super::{outdated, weights};
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::model::Service;
@@ -15,7 +15,7 @@ use crate::cluster::model::Service;
 /// All that speaks for or against giving new clients to an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackendStatus {
-    /// Whether neither a drain nor a constraint takes it out.
+    /// Whether no drain, no constraint and no weight of 0 takes it out.
     pub is_active: bool,
     /// The result of its checks and of its container's state.
     pub fitness: Fitness,
@@ -44,7 +44,9 @@ impl BackendStatus {
         endpoint: &Endpoint,
     ) -> Self {
         Self {
-            is_active: service.is_none_or(|service| intent.is_active(service, endpoint.id, node)),
+            is_active: service.is_none_or(|service| {
+                intent.is_active(service, endpoint.id, node) && weights::of_backend(service, endpoint) > 0
+            }),
             fitness: fitness(endpoint),
             presence: view.presence(node),
             ejection: view.is_ejected(node, endpoint.backend_id()).then_some(Ejection::Unanswered),
@@ -119,6 +121,11 @@ impl<'a> Pool<'a> {
 
     /// Why other members get the clients of a healthy one, for users.
     pub fn standby(&self, node: NodeId, endpoint: &Endpoint) -> Option<String> {
+        if service_of(self.intent, endpoint)
+            .is_some_and(|service| weights::of_backend(service, endpoint) == 0)
+        {
+            return Some(weights::STANDBY.to_owned());
+        }
         let status = self.status(node, endpoint);
         let doubt = status.presence.doubt().or(status.is_outdated.then_some(outdated::STANDBY));
         self.standing.ejection(endpoint.backend_id()).or_else(|| doubt.map(str::to_owned))

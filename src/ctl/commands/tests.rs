@@ -7,7 +7,6 @@ use std::time::Duration;
 use overlay_api::model::{
     Availability, Endpoint, EndpointId, EndpointMode, HealthState, Network, NetworkId, NetworkOptions,
     NodeId, Protocol, Publish, PublishMode, Role, Service, ServiceId, ServiceOptions, Subnet, Vip, Vni,
-    Weight,
 };
 use overlay_api::{
     ApiError, BackendHealth, BackendRow, BackendState, BackendStats, ClusterInitialized, ClusterJoined,
@@ -174,7 +173,7 @@ fn backend_rows() -> Vec<BackendRow> {
         addresses: vec![[10, 1, 0, byte].into(), "fd00:1::5e".parse().unwrap()],
         node: NodeId::from_bytes([0x2b; 16]),
         hostname: "web-2.example.org".into(),
-        weight: Weight::default(),
+        weight: 1,
         state,
         health: None,
         standby: None,
@@ -185,7 +184,7 @@ fn backend_rows() -> Vec<BackendRow> {
         Some(BackendHealth { state, seconds, error: error.map(str::to_owned) })
     };
     vec![
-        BackendRow { weight: Weight::new(1000).unwrap(), ..row(0x5e, "web1", BackendState::Active) },
+        BackendRow { weight: 1000, ..row(0x5e, "web1", BackendState::Active) },
         BackendRow {
             health: health(HealthState::Healthy, 90, None),
             ..row(0x8f, "web4", BackendState::Active)

@@ -1,19 +1,22 @@
-//! The tags, the limits on bandwidth and the egress IP that a runtime gives a container. They have the keys of Docker's labels.
+//! The tags, the limits on bandwidth, the egress IP and the weight that a runtime gives a container. They have the keys of Docker's labels.
 
-use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, TAG_LABEL};
+use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, TAG_LABEL, WEIGHT_LABEL, Weights};
 use overlay_api::text::Hinted;
 use overlay_core::services::declared::{check_identity, meant_restriction};
 
 /// The keys, for hints.
 pub(super) const KEYS: &str =
-    "overlay.tag.KEY, overlay.egress, overlay.bandwidth.in and overlay.bandwidth.out";
+    "overlay.tag.KEY, overlay.egress, overlay.weight, overlay.bandwidth.in and overlay.bandwidth.out";
 
 /// Whether a key is meant as one of these labels. It may still be misspelled.
 pub(super) fn is_meant(key: &str) -> bool {
-    key.starts_with("overlay.tag") || key.starts_with("overlay.bandwidth") || key.starts_with(EGRESS_LABEL)
+    key.starts_with("overlay.tag")
+        || key.starts_with("overlay.bandwidth")
+        || key.starts_with(EGRESS_LABEL)
+        || key.starts_with(WEIGHT_LABEL)
 }
 
-/// Picks the labels from all that a runtime tells. Of several limits for one direction, the lowest counts.
+/// Picks the labels from all that a runtime tells. Of several limits for one direction, the lowest counts, and of several weights the last.
 ///
 /// # Errors
 /// A label is invalid, or a tag has two values. So a container cannot replace a tag that its network gives it.
@@ -29,6 +32,10 @@ pub(super) fn pick<'a>(told: impl IntoIterator<Item = (&'a str, &'a str)>) -> Re
                 .map_err(|error| Hinted::new(format!("{key}: {error}"), "correct or remove it"))?;
             let earlier = Bandwidth::of_labels(&labels, direction).ok().flatten();
             labels.insert(key.to_owned(), earlier.unwrap_or(limit).min(limit).to_string());
+        } else if key == WEIGHT_LABEL {
+            let weight = Weights::parse_one(value)
+                .map_err(|error| Hinted::new(format!("{key}: {error}"), "correct or remove it"))?;
+            labels.insert(key.to_owned(), weight.to_string());
         } else if !key.starts_with(TAG_LABEL) && key != EGRESS_LABEL {
             return Err(Hinted::new(
                 format!("Overlay has no label {key:?} for this runtime"),

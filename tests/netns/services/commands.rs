@@ -200,7 +200,7 @@ fn wait_for_listed_backends(nodes: &[&Node], wanted: &[(&str, &str, u16)]) -> Re
         eventually(&format!("{} lists the backends {wanted:?}", node.name()), TIMEOUT, || {
             let rows: Vec<BackendRow> = node.ctl_json(&["service", "ps", "web"])?;
             let listed: Vec<_> =
-                rows.iter().map(|row| (row.name.as_str(), row.hostname.as_str(), row.weight.get())).collect();
+                rows.iter().map(|row| (row.name.as_str(), row.hostname.as_str(), row.weight)).collect();
             ensure!(listed == wanted, "it lists {listed:?}");
             Ok(())
         })?;

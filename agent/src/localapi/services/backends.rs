@@ -11,6 +11,7 @@ use overlay_core::cluster::reachability::RoundTrips;
 use overlay_core::services::health::shown_state;
 use overlay_core::services::preference::keep_preferred;
 use overlay_core::services::status::Pool;
+use overlay_core::services::weights;
 use overlayd_kernel::clock;
 
 /// Returns the service's backends, sorted by node and name.
@@ -41,7 +42,7 @@ pub(crate) fn rows(intent: &Intent, view: &View, rows: &[EndpointRow], service: 
             addresses: row.endpoint.addresses().collect(),
             node: row.node,
             hostname: row.hostname.clone(),
-            weight: row.endpoint.service.as_ref().map(|membership| membership.weight).unwrap_or_default(),
+            weight: weights::of_backend(service, &row.endpoint),
             state: backend_state(intent, row, service),
             health: backend_health(&row.endpoint, service),
             standby: None,

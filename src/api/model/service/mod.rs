@@ -7,6 +7,7 @@ pub(crate) mod options;
 pub(crate) mod publish;
 pub(crate) mod publish_text;
 pub(crate) mod values;
+pub(crate) mod weights;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     AllowFrom, Bandwidth, ChosenVips, Constraint, Direction, EGRESS_LABEL, Egress, HealthCheck, Invalid,
-    Name, OrNone, PREFER_LABEL, ResetAfter, Seconds, VIP_LABEL, is_default, serde_as_text, text_enum,
+    Name, OrNone, PREFER_LABEL, ResetAfter, Seconds, VIP_LABEL, Weights, is_default, serde_as_text,
+    text_enum,
 };
 
 /// One option, for code that treats all of them alike. Its values are written as for its flag.
@@ -139,6 +140,9 @@ service_options! {
     /// How long connections wait for a backend whose node does not answer, such as `1m`. With `none`, its containers choose.
     #[serde(skip_serializing_if = "is_default")]
     reset_after: OrNone<ResetAfter> = OrNone(None), ResetAfter::LABEL;
+    /// The weights of backends, such as `blue=0,green=1`, or `none`. They come before the backends' own.
+    #[serde(skip_serializing_if = "is_default")]
+    weights: Weights = Weights::default(), "overlay.weights";
 }
 
 fn word<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, String> {

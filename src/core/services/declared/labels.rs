@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{
     AllowFrom, Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, Prefix, ResetAfter, ServiceDeclaration,
-    ServiceOptions, ServiceOptionsChange,
+    ServiceOptions, ServiceOptionsChange, WEIGHT_LABEL, Weights,
 };
 use overlay_api::text::{Hinted, items, shorten};
 
@@ -144,6 +144,9 @@ impl<'a> ContainerLabels<'a> {
         let wait = label(ResetAfter::LABEL).map(str::parse::<ResetAfter>).transpose();
         let wait = wait.map_err(|error| invalid(ResetAfter::LABEL, &error))?;
         labels.extend(wait.map(|time| (ResetAfter::LABEL.to_owned(), time.to_string())));
+        let weight = label(WEIGHT_LABEL).map(Weights::parse_one).transpose();
+        let weight = weight.map_err(|error| invalid(WEIGHT_LABEL, &error))?;
+        labels.extend(weight.map(|weight| (WEIGHT_LABEL.to_owned(), weight.to_string())));
         let networks = networks.filter_map(|name| name.parse().ok()).collect();
         let project = compose("project").map(str::to_owned);
         Ok(Declared {
@@ -202,7 +205,7 @@ impl<'a> ContainerLabels<'a> {
 pub fn is_declared(key: &str) -> bool {
     [INHERITED_LABEL, EMPTY_LABEL, MISSPELLED_LABEL, IMAGE_LABELS_LABEL, RELEASE_LABEL, ResetAfter::LABEL]
         .contains(&key)
-        || key == HOST_BITS_LABEL
+        || [HOST_BITS_LABEL, WEIGHT_LABEL].contains(&key)
         || identity::is_own(key)
         || [spelling::DOCKER_PORTS_LABEL, families::LABEL].contains(&key)
         || OPTION_LABELS.iter().any(|label| label.key == key)
@@ -425,7 +428,7 @@ mod tests {
             let admitted = given.read_admitted("web1", [].into_iter(), ImageLabels::Ignore).unwrap();
             assert_eq!(admitted.labels[MISSPELLED_LABEL], key);
         }
-        for key in ["overlay.helth", "overlay.weight", "traefik.http.middlewares.a.ipallowlist.sourcerange"] {
+        for key in ["overlay.helth", "overlay.colour", "traefik.http.middlewares.a.ipallowlist.sourcerange"] {
             declared(&[&[(key, "x")]]).unwrap();
         }
     }

@@ -2,6 +2,7 @@
 
 use overlay_api::model::{
     Bandwidth, Direction, EGRESS_LABEL, Labels, Prefix, ResetAfter, Seconds, ServiceOptions, TAG_LABEL,
+    WEIGHT_LABEL,
 };
 use overlay_api::text::Hinted;
 
@@ -41,6 +42,7 @@ fn keys_of_service() -> impl Iterator<Item = &'static str> {
         PUBLISH_LABEL,
         IMAGE_LABELS_LABEL,
         ResetAfter::LABEL,
+        WEIGHT_LABEL,
     ])
 }
 

@@ -5,22 +5,26 @@ pub(super) mod lists;
 mod options;
 pub(super) mod stats;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::former::ServiceBody;
+use overlay_api::model::Weights;
 use overlay_api::model::{Constraint, Name, Publish, ServiceOptions};
 use overlay_api::{BackendUpdate, ServiceChanged, ServiceCreate, ServiceUpdate, Unpublish, routes};
+use overlay_core::cluster::model::Service;
 use overlay_core::cluster::upgrade::options::{label_change, label_options};
 use overlay_core::services::manifest;
+use overlay_core::services::weights;
 
 use self::options::OptionArgs;
 use super::existing::{create_or_find, objects};
 use super::wait::{WaitArgs, wait_for_nodes};
 use super::{for_each, warn_of_ignored};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::list::LsArgs;
 use crate::output::{NewArgs, NewFormat, json, warn};
 use crate::parse;
@@ -219,7 +223,8 @@ Examples:
   overlayctl service update web --publish-add 8443:443
   overlayctl service update web --publish-rm 8080 --source-ip snat
   overlayctl service update web --bandwidth-out 10mbit --bandwidth-in none
-  overlayctl service update api --egress front";
+  overlayctl service update api --egress front
+  overlayctl service update web --weights blue=0,green=1";
 
 fn update(
     client: &Client,
@@ -238,6 +243,9 @@ fn update(
         labels_add: args.labels_add.iter().cloned().collect(),
         labels_rm: args.labels_rm.clone(),
     };
+    if let Some(weights) = &args.options.weights {
+        check_weights(client, &args.service, weights)?;
+    }
     label_change(&mut request.options, &mut request.labels_rm, &mut request.labels_add);
     let changed = client.call(routes::UPDATE_SERVICE.request(&args.service, &request))?;
     warn(&changed.warnings, progress)?;
@@ -245,6 +253,20 @@ fn update(
         warn_of_ignored(client, progress)?;
     }
     Ok(writeln!(out, "{}", args.service)?)
+}
+
+/// Refuses a name that no backend has. A switch to such a name could leave no backend with a weight.
+fn check_weights(client: &Client, service: &str, weights: &Weights) -> Result<(), Error> {
+    let service = Service::from(client.call(routes::INSPECT_SERVICE.request(service))?.service);
+    let rows = client.call(routes::LIST_ENDPOINTS.request())?;
+    let backends = rows.iter().map(|row| &row.endpoint).filter(|it| service.is_backend(it));
+    let known = BTreeSet::from_iter(backends.flat_map(weights::names));
+    let Some(name) = weights.0.keys().find(|name| !known.contains(name.as_str())) else { return Ok(()) };
+    let hint = match known.is_empty() {
+        true => "start the backends first".to_owned(),
+        false => format!("choose among {}", overlay_api::text::list(&Vec::from_iter(known), 20)),
+    };
+    Err(failure(format!("no backend of {} has the name {name}", service.name), hint))
 }
 
 const RM_EXAMPLES: &str = "\

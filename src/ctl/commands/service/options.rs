@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use clap::Args;
 use overlay_api::model::{
     Affinity, AllowFrom, Bandwidth, ChosenVips, Egress, EndpointMode, HealthCheck, OrNone, Preference,
-    ResetAfter, ReturnPath, Seconds, ServiceOptionsChange, SourceIp, Unavailable,
+    ResetAfter, ReturnPath, Seconds, ServiceOptionsChange, SourceIp, Unavailable, Weights,
 };
 
 use crate::parse::{self, words};
@@ -38,6 +38,10 @@ pub(crate) struct OptionArgs {
     /// trip (nearest), or all (none, the default)
     #[arg(long, value_name = "BACKENDS", ignore_case = true, value_parser = words::<Preference>(Preference::VALUES))]
     prefer: Option<Preference>,
+    /// Shares of new clients, as in blue=0,green=1, by the names of backends, Compose services or Compose projects. They replace
+    /// the former list, and come before the label overlay.weight; "none" (the default) leaves the weights to that
+    #[arg(long, value_name = "NAME=WEIGHT,...")]
+    pub(super) weights: Option<Weights>,
     /// How long existing flows of a drained backend continue, by default 10s; then connections are reset
     #[arg(long, value_name = "TIME")]
     stop_grace_period: Option<Seconds>,
@@ -104,6 +108,7 @@ impl OptionArgs {
             egress: self.egress.clone(),
             vip: self.vip.clone(),
             reset_after: self.reset_after,
+            weights: self.weights.clone(),
         }
     }
 }

@@ -181,6 +181,13 @@ fn garbage_collection_keeps_what_the_runtime_names() {
 }
 
 #[test]
+fn a_weight_reaches_the_agent_as_a_label() {
+    let config = json!({ "cniVersion": "1.1.0", "name": "mynet" });
+    assert_eq!(request(&[("CNI_ARGS", "overlay.weight=0")], &config).unwrap().labels["overlay.weight"], "0");
+    request(&[("CNI_ARGS", "overlay.weight=1001")], &config).unwrap_err();
+}
+
+#[test]
 fn an_empty_restriction_is_refused() {
     let with = |key: &str, value: Value| json!({ "cniVersion": "1.1.0", "name": "mynet", key: value });
     for key in ["ingressRate", "egressRate"] {

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::TAG_LABEL;
+use overlay_api::model::{Level, TAG_LABEL, WEIGHT_LABEL};
 use overlay_core::cluster::intent::EncryptionError;
 use overlay_core::containers::docker_ports::HOST_BINDING;
 use overlay_core::services::declared::meant_restriction;
@@ -10,7 +10,7 @@ use overlay_core::services::declared::meant_restriction;
 use super::Planner;
 use crate::compose::json::{entries, text};
 use crate::compose::project::ProjectNetwork;
-use crate::compose::{ComposeError, ComposeService};
+use crate::compose::{ComposeError, ComposeService, SurveyedHost};
 
 impl Planner<'_> {
     pub(super) fn check_restrictions(self, service: &ComposeService) -> Result<(), ComposeError> {
@@ -29,6 +29,19 @@ impl Planner<'_> {
             let hint =
                 format!("write it as in {address}:8080:80, or as in 0.0.0.0:8080:80 to make it public");
             return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
+        }
+        let is_older = |host: &&SurveyedHost| Level::of_version(&host.node.version) < Level::EIGHTH;
+        if let Some(host) = self.cluster.hosts.iter().find(is_older)
+            && service.setting("labels").get(WEIGHT_LABEL).is_some()
+            && !self.options.is_rollback
+        {
+            let cause = format!("{} has an earlier release, which ignores {WEIGHT_LABEL}", host.name());
+            return Err(ComposeError::of_service(
+                &service.name,
+                "labels",
+                cause,
+                "run `overlayctl node upgrade --all` first",
+            ));
         }
         // Outside of the cluster's networks, no restriction holds from the container's start on. A tag alone restricts nothing.
         let restricts = |(key, value): &(&String, &_)| {

@@ -195,3 +195,12 @@ fn a_port_that_an_operator_has_made_public_is_not_bound_to_an_address() {
     stage.set("web", "ports", json!([at("127.0.0.1", 5433)]));
     assert_eq!(stage.up(), "web+1@1");
 }
+
+#[test]
+fn a_weight_is_refused_while_a_node_would_ignore_it() {
+    let mut stage = Stage::new(json!({"web": {"labels": {"overlay.weight": "0"}}}));
+    assert!(stage.refusal().contains("ignores overlay.weight"));
+    let version = overlay_api::model::Level::version_of_build("0");
+    stage.cluster.hosts.iter_mut().for_each(|host| host.node.version.clone_from(&version));
+    assert_eq!(stage.up(), "web+1@1");
+}

@@ -56,6 +56,8 @@ mod trust;
 #[cfg(feature = "runtimes")]
 mod way_back;
 #[cfg(feature = "runtimes")]
+mod weights;
+#[cfg(feature = "runtimes")]
 mod widening;
 
 use std::process::Command;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Endpoint, EndpointId, Name, NodeId, Publish, ResetAfter, ReturnPath, ServiceId, Vni,
+    Endpoint, EndpointId, Name, NodeId, Publish, ResetAfter, ReturnPath, ServiceId, Vni, Weight,
 };
 
 use crate::cluster::facts::{Presence, View};
@@ -17,8 +17,8 @@ use crate::datapath::reconcile::tables::{BackendEntry, BackendLocation};
 use crate::services::backends::{self, Fitness};
 use crate::services::lb::{Generation, ServiceSlot};
 use crate::services::outliers::Standing;
-use crate::services::stand_in;
 use crate::services::status::{BackendStatus, Pool};
+use crate::services::{stand_in, weights};
 
 /// The backends of each service.
 pub(super) type Backends<'a> = BTreeMap<ServiceId, BTreeMap<EndpointId, Candidate<'a>>>;
@@ -130,7 +130,8 @@ pub(super) fn known_backends<'a>(
             ip4: endpoint.ip4,
             ip6: endpoint.ip6,
             location,
-            weight: membership.weight,
+            // With the weight 0 it is not active, and so in no table.
+            weight: Weight::new(weights::of_backend(service, endpoint)).unwrap_or_default(),
             accepts,
             vip_only: accepts && !is_published,
         };

@@ -145,3 +145,16 @@ fn an_ejected_backend_keeps_its_flows_and_gets_new_ones_only_if_no_other_can() {
     eject(&mut world, 1, 11);
     assert_eq!(chosen(&world), [11, 12]);
 }
+
+#[test]
+fn a_backend_with_the_weight_0_keeps_its_flows_and_the_option_comes_before_the_label() {
+    let mut world = world();
+    let mut idle = backend(13, &world.network("mynet"), 1, 1);
+    idle.endpoint.labels.insert("overlay.weight".to_owned(), "0".to_owned());
+    world.add_remote(3, idle);
+    assert_eq!((chosen(&world), kept(&world)), (vec![11, 12], vec![11, 12, 13]));
+    service_mut(&mut world, 1).options.weights = "c11=0,c13=7".parse().unwrap();
+    assert_eq!((chosen(&world), kept(&world)), (vec![12, 13], vec![11, 12, 13]));
+    let backends = desired(&world, &ServiceTables::default(), true).tables.backends;
+    assert_eq!(backends.values().map(|backend| backend.weight.get()).max(), Some(7));
+}
