@@ -33,7 +33,7 @@ pub use address::subnet::Subnet;
 pub use address::vni::Vni;
 pub use ban::{Ban, BanTarget};
 pub use bandwidth::Bandwidth;
-pub use cluster_options::{AllowedPorts, ClearText, ClusterOption, ClusterOptions, ImageLabels};
+pub use cluster_options::{AddressPool, AllowedPorts, ClearText, ClusterOption, ClusterOptions, ImageLabels};
 pub use constraint::{Constraint, NodeAttribute};
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
 pub use docker::{

@@ -60,11 +60,10 @@ fn network_in(reply: Reply) -> Result<Network, ApiError> {
 async fn propose_with_subnet(member: &MemberHandle, asked: &CreateNetwork) -> Result<Reply, ApiError> {
     let choose = || {
         let mut network = asked.clone();
-        member.intent().choose_subnets(std::slice::from_mut(&mut network));
-        network
+        member.intent().choose_subnets(std::slice::from_mut(&mut network)).map(|()| network)
     };
     loop {
-        let network = choose();
+        let network = choose()?;
         let outcome = member.log.propose(Command::CreateNetwork(network.clone())).await;
         let overlaps = matches!(
             outcome,
@@ -76,7 +75,7 @@ async fn propose_with_subnet(member: &MemberHandle, asked: &CreateNetwork) -> Re
             // If this fails, that is the cause to name: the user has not chosen the subnet.
             consistency::sync_replica(member).await?;
         }
-        if !overlaps || choose() == network {
+        if !overlaps || choose()? == network {
             return Ok(outcome?);
         }
     }

@@ -4,9 +4,11 @@
 //! update`, its place in their requests, in the command and in the stored cluster, its line in `status`, and its mention in the
 //! report of a recovery. Only managers may change an option. Code reads it as `intent.options().KEY()`.
 
+mod address_pool;
 mod allowed_ports;
 mod table;
 
+pub use address_pool::AddressPool;
 pub use allowed_ports::AllowedPorts;
 pub use table::ClusterOption;
 
@@ -48,6 +50,17 @@ cluster_options! {
             meaning: "between which addresses packets may travel in clear",
             shown_as: ("Packets", "may travel in clear between these addresses"),
             example: "any",
+        };
+        /// The ranges from which a new network gets its IPv4 subnet if it names none.
+        default_addr_pool: AddressPool = AddressPool::default(), ClusterOption {
+            level: Level::EIGHTH,
+            flag: "default-addr-pool",
+            value_name: "SUBNETS",
+            help: "IPv4 ranges, with commas, from which a new network without a subnet gets a /20, or a sixteenth of a range below \
+                /16, and at least a /24; or \"auto\", which begins at 10.72.0.0/13",
+            meaning: "the ranges from which new networks get their subnets",
+            shown_as: ("Networks", "get their subnets from"),
+            example: "10.20.0.0/16",
         };
     }
 }

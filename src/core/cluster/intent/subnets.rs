@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
-use overlay_api::model::Subnet;
+use overlay_api::model::{AddressPool, Subnet};
 use overlay_api::text::Hinted;
 
 use super::{CreateNetwork, Intent, IntentError};
@@ -43,21 +43,35 @@ pub fn warning_of_docker_pool(subnets: &[IpNet]) -> Option<Hinted> {
 }
 
 impl Intent {
-    /// Gives each of these new networks an IPv4 subnet that few hosts use, unless it names one or an IPv4 gateway. Call this
+    /// Gives each of these new networks an IPv4 subnet of the cluster's pool, unless it names one or an IPv4 gateway. Call this
     /// before proposing: `apply` must decide as it does in all releases, and begins at 10.0.0.0.
-    pub fn choose_subnets(&self, networks: &mut [CreateNetwork]) {
+    ///
+    /// # Errors
+    /// The operator has chosen a pool, and it is used up.
+    pub fn choose_subnets(&self, networks: &mut [CreateNetwork]) -> Result<(), IntentError> {
+        let AddressPool(chosen) = self.options().default_addr_pool();
+        let pools = if chosen.is_empty() { &[RARE_POOL][..] } else { &chosen };
         let mut named: Vec<IpNet> = networks.iter().flat_map(|network| network.subnets.clone()).collect();
         for network in networks {
             let mut addresses =
                 network.subnets.iter().map(IpNet::addr).chain(network.gateways.iter().copied());
-            if !addresses.any(|address| address.is_ipv4())
-                && let Some(subnet) = free_subnet(self, RARE_POOL, &named)
-            {
+            if addresses.any(|address| address.is_ipv4()) {
+                continue;
+            }
+            if let Some(subnet) = pools.iter().find_map(|pool| free_subnet(self, *pool, &named)) {
                 network.subnets.push(subnet);
                 named.push(subnet);
+            } else if let Some(pool) = chosen.last() {
+                return Err(IntentError::PoolExhausted { pool: (*pool).into(), prefix: prefix_in(*pool) });
             }
         }
+        Ok(())
     }
+}
+
+/// The prefix length of the subnets from a pool. A small pool gives smaller ones, so that it has room for several networks.
+fn prefix_in(pool: Ipv4Net) -> u8 {
+    (pool.prefix_len() + 4).clamp(DEFAULT_PREFIX, AddressPool::MAX_PREFIX)
 }
 
 /// The subnets of a new network with their gateways, IPv4 first.
@@ -95,7 +109,7 @@ fn free_subnet(intent: &Intent, pool: Ipv4Net, others: &[IpNet]) -> Option<IpNet
     let networks = intent.networks.values().flat_map(|network| &network.subnets).map(|subnet| subnet.net);
     let underlays = intent.nodes.values().flat_map(|node| &node.underlay).chain(others).copied();
     let taken: Vec<IpNet> = IpNet::aggregate(&networks.chain(underlays).map(|net| net.trunc()).collect());
-    let mut candidates = pool.subnets(DEFAULT_PREFIX).ok()?.map(IpNet::from);
+    let mut candidates = pool.subnets(prefix_in(pool)).ok()?.map(IpNet::from);
     candidates.find(|candidate| !taken.iter().any(|taken| overlap(candidate, taken)))
 }
 
@@ -156,8 +170,22 @@ mod tests {
         network(&mut intent, create(9, "old", &["10.72.16.0/24"])).unwrap();
         let mut new =
             [create(1, "a", &[]), create(2, "b", &["10.72.32.0/24"]), create(3, "c", &["fd00::/64"])];
-        intent.choose_subnets(&mut new);
+        intent.choose_subnets(&mut new).unwrap();
         let subnets = new.map(|network| format!("{:?}", network.subnets));
         assert_eq!(subnets, ["[10.72.48.0/20]", "[10.72.32.0/24]", "[fd00::/64, 10.72.64.0/20]"]);
+    }
+
+    #[test]
+    fn an_operators_pool_is_the_only_one() {
+        let mut intent = cluster(1);
+        let options = &mut intent.cluster.as_mut().unwrap().later_options;
+        options.default_addr_pool = Some("172.30.0.0/23, 10.20.0.0/24".parse().unwrap());
+        let mut new = [1, 2, 3, 4].map(|number| create(number, "a", &[]));
+        assert!(matches!(intent.choose_subnets(&mut new), Err(super::IntentError::PoolExhausted { .. })));
+        let subnets = new.map(|network| format!("{:?}", network.subnets));
+        assert_eq!(subnets, ["[172.30.0.0/24]", "[172.30.1.0/24]", "[10.20.0.0/24]", "[]"]);
+        for invalid in ["", "fd00::/16", "10.0.0.0/25", "10.20.0.1/16"] {
+            invalid.parse::<super::AddressPool>().unwrap_err();
+        }
     }
 }

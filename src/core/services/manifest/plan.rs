@@ -83,7 +83,7 @@ pub fn plan(
     }
     planner.adapt_services_of_labels();
     let mut plan = planner.plan;
-    intent.choose_subnets(&mut plan.batch.create_networks);
+    intent.choose_subnets(&mut plan.batch.create_networks)?;
     // The pool must not hand out a subnet that a later network names, and only the later one of two may allow an overlap.
     let has_ipv4 = |network: &CreateNetwork| network.subnets.iter().any(|net| net.addr().is_ipv4());
     plan.batch.create_networks.sort_by_key(|network| (!has_ipv4(network), network.options.allow_overlap));
