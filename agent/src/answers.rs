@@ -169,4 +169,8 @@ fn add_trace(answers: &mut Answers, context: &Arc<Context>) {
         context.started()?;
         Ok(questions::way_out(request.address).await?)
     });
+    answers.add(table::TRACE_OWN_ADDRESS, context, |context, request, _| async move {
+        context.started()?;
+        Ok(questions::own_address(request.address).await?)
+    });
 }

@@ -181,4 +181,6 @@ requests! {
     pub TRACE_COLLECT: "/v1/trace/collect", CollectRequest => Vec<PacketEvent>, Member, 3 s, with_errors_in_body();
     /// What keeps the host from sending to an address outside.
     pub TRACE_WAY_OUT: "/v1/trace/way-out", WayOutRequest => Option<DeadEnd>, Member, 3 s, with_errors_in_body();
+    /// The host's own address towards an address outside.
+    pub TRACE_OWN_ADDRESS: "/v1/trace/own-address", WayOutRequest => std::net::IpAddr, Member, 3 s, with_errors_in_body();
 }

@@ -85,6 +85,7 @@ const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/trace/collect", MEMBERS, 3, IN_BODY),
     ("/v1/trace/inspect", MEMBERS, 3, IN_BODY),
     ("/v1/trace/look-up", MANAGERS_BY_INTENT, 9, IN_BODY),
+    ("/v1/trace/own-address", MEMBERS, 3, IN_BODY),
     ("/v1/trace/send", MANAGERS_BY_INTENT, 9, IN_BODY),
     ("/v1/trace/watch", MEMBERS, 3, IN_BODY),
     ("/v1/trace/way-out", MEMBERS, 3, IN_BODY),

@@ -16,6 +16,21 @@ fn trace_follows_a_packet_and_monitor_shows_it() {
     Lab::run(Topology::of(2), |lab| trace_and_monitor(lab, &cluster_with_client(lab)?));
 }
 
+#[test]
+fn a_client_asks_a_named_node_at_its_address_of_the_same_family() {
+    Lab::run(Topology::of(2), |lab| {
+        let external = cluster_with_client(lab)?;
+        let [manager, _] = lab.nodes();
+        create_service(manager, "db", 8080)?;
+        let _db1 = attach_backend(lab, manager, "db", "db1", "1")?;
+        for to in ["n2:8080", ":8080", "db"] {
+            let ends = format!("{} {to}", external.address(true));
+            expect(manager, &ends, TraceVerdict::Ok, &["n1 delivers it to db1"])?;
+        }
+        Ok(())
+    });
+}
+
 /// The lab's two nodes are a cluster with the network `blue`.
 pub(crate) fn trace_and_monitor(lab: &Lab, external: &ExternalNetwork) -> Result<()> {
     let [manager, worker] = lab.nodes();

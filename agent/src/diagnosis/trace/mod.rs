@@ -19,7 +19,7 @@ use overlay_core::diagnosis::events::Roster;
 use overlay_core::diagnosis::trace::{Path, Plan, Report, Sender, Sent, Sightings, Target};
 use overlay_core::services::lb::BackendSlot;
 use overlayd_cluster::peers::table::{
-    TRACE_COLLECT, TRACE_INSPECT, TRACE_LOOK_UP, TRACE_SEND, TRACE_WATCH, TRACE_WAY_OUT,
+    TRACE_COLLECT, TRACE_INSPECT, TRACE_LOOK_UP, TRACE_OWN_ADDRESS, TRACE_SEND, TRACE_WATCH, TRACE_WAY_OUT,
 };
 use overlayd_cluster::peers::wire::{
     CollectRequest, InspectRequest, LookUpRequest, SendProbeRequest, WatchProbeRequest, WayOutRequest,
@@ -78,6 +78,10 @@ pub(crate) async fn run(
             Ok(found) => address = Some(found),
             Err(trace) => return Ok(trace.into()),
         }
+    }
+    if let Some((node, client)) = report.node_of_other_family(&target) {
+        let own = ask(member, node, TRACE_OWN_ADDRESS, WayOutRequest { address: client }).await;
+        report.other_address = own.ok().map(|address| (node, address));
     }
     let plan = report.plan(&target, address, rand::random())?;
     if let Ingress::Here(Some(backend)) = ingress {

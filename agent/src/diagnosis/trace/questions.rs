@@ -92,6 +92,12 @@ pub(crate) async fn way_out(address: IpAddr) -> Result<Option<DeadEnd>> {
     Ok(Netlink::open()?.dead_end(address, true).await)
 }
 
+/// Returns the address from which this host would answer a client.
+pub(crate) async fn own_address(client: IpAddr) -> Result<IpAddr> {
+    let _permit = INSPECTIONS.acquire().await?;
+    Netlink::open()?.source_towards(Some(client)).await
+}
+
 fn attachment(state: &AgentState, endpoint: EndpointId) -> Result<&Attachment> {
     state.attachments.get(&endpoint).context("the endpoint is gone from its node")
 }

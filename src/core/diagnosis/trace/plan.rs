@@ -71,6 +71,18 @@ impl<'a> Plan<'a> {
 }
 
 impl<'a> Report<'a> {
+    /// The node that a target stands for, and the client, if the node advertises an address of another family than the client's.
+    /// Only that node knows its other addresses.
+    pub fn node_of_other_family(&self, target: &Target) -> Option<(NodeId, IpAddr)> {
+        let Sender::Client(client) = self.sender else { return None };
+        let (address, _) = self.address_of(target).ok()?;
+        let is_named = !matches!(target.host, Host::Address(_));
+        Some((
+            self.roster.node_at(address).filter(|_| is_named && address.is_ipv4() != client.is_ipv4())?,
+            client,
+        ))
+    }
+
     /// Plans the packet. `looked_up` is the address of the target's name, if the sender has looked it up.
     ///
     /// # Errors
@@ -85,6 +97,7 @@ impl<'a> Report<'a> {
             Some(address) => (address, target.port),
             None => self.address_of(target)?,
         };
+        let (asked, address) = self.other_address.map_or((None, address), |(node, own)| (Some(node), own));
         let roster = self.roster;
         let networks = self.sender.networks(self.roster);
         let network = networks.into_iter().find(|network| network.subnet_of(address).is_some());
@@ -96,7 +109,7 @@ impl<'a> Report<'a> {
         let port = port.or_else(|| vip?.publish.first().map(|it| (it.protocol(), it.targets().first())));
         let to = SocketAddr::new(address, port.map_or(0, |(_, port)| port));
         let published = port.and_then(|(protocol, _)| roster.publisher(protocol, to));
-        let ingress = roster.node_at(address).or_else(|| self.node_for_floating(address));
+        let ingress = asked.or(roster.node_at(address)).or_else(|| self.node_for_floating(address));
         let goal = match (network, vip, ingress, &self.sender) {
             (_, Some(service), ..) => Goal::Vip(service),
             (Some(_), ..) if endpoint.is_some() || sharing.is_some() => Goal::Endpoint,

@@ -1,5 +1,7 @@
 //! The steps of a trace so far, and its verdict.
 
+use std::net::IpAddr;
+
 use std::time::Duration;
 
 use overlay_api::model::{Endpoint, NodeId};
@@ -27,6 +29,8 @@ pub struct Report<'a> {
     pub dead_end: Option<DeadEnd>,
     /// Whether a client's packet for a floating address arrives on this node, whichever node announces the address.
     pub arrives_here: bool,
+    /// The [node](Report::node_of_other_family) that a client asks, with its address of the client's family.
+    pub other_address: Option<(NodeId, IpAddr)>,
 }
 
 /// Why something does not work, and what to do.
@@ -78,6 +82,7 @@ impl<'a> Report<'a> {
             egress: None,
             dead_end: None,
             arrives_here: false,
+            other_address: None,
         }
     }
 
