@@ -48,12 +48,16 @@ pub(crate) fn judged_ports(state: &AgentState) -> Vec<(Option<Name>, Publish)> {
     all.filter(|(_, port)| !port.address().is_some_and(|address| address.is_loopback())).collect()
 }
 
-/// As [`review`], for those ports that the `commands` open and leave to the firewalls.
+/// As [`review`], for those ports that the `commands` open and leave to the firewalls. Commands that raise the level must pass
+/// [`check_rise`].
 pub(crate) async fn review_commands(
     member: &MemberHandle,
     commands: &[Command],
     opens: &[Publish],
 ) -> Result<Vec<String>, ApiError> {
+    if commands.iter().any(|command| command.level() > member.intent().level().max(Level::SEVENTH)) {
+        check_rise(member).await?;
+    }
     if opens.is_empty() {
         return Ok(Vec::new());
     }

@@ -86,10 +86,10 @@ pub use self::plan::{
     ImageSource, PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions,
     VolumeDriver, path_in, plan,
 };
-pub(crate) use self::project::refused_key;
 pub use self::project::{
     ComposeService, Condition, Dependencies, HOOK_LABEL, Hook, PreStart, Project, Store, is_classified,
 };
+pub(crate) use self::project::{differing_key, refused_key};
 pub use self::render::{RenderInput, render, with_image};
 pub use self::rollout::{
     Answer, ClusterAction, ContainerAction, Creation, Event, FailureState, HostAction, Operation, Rollout,
@@ -108,6 +108,9 @@ pub use self::wait::Wait;
 pub const PROJECT_LABEL: &str = overlay_core::projects::PROJECT_LABEL;
 /// The label with the name of a container's service in its Compose file.
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
+
+/// The label with the digest of the variables of a container's secrets and configs.
+const SECRETS_LABEL: &str = "overlay.compose.secrets";
 
 /// The key of a Compose file that has the project's policies.
 pub const POLICIES_KEY: &str = overlay_core::services::manifest::COMPOSE_KEY;

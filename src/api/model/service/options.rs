@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     AllowFrom, Bandwidth, ChosenVips, Constraint, Direction, EGRESS_LABEL, Egress, HealthCheck, Invalid,
-    Name, OrNone, PREFER_LABEL, ResetAfter, Seconds, VIP_LABEL, is_default, serde_as_text, text_enum,
+    Name, OrNone, PREFER_LABEL, ResetAfter, Seconds, VIP_LABEL, Weights, is_default, serde_as_text,
+    text_enum,
 };
 
 /// One option, for code that treats all of them alike. Its values are written as for its flag.
@@ -142,6 +143,9 @@ service_options! {
     /// Whether the nodes' firewalls judge the new clients of its published ports.
     #[serde(skip_serializing_if = "is_default")]
     firewall: Firewall = Firewall::Obey, Firewall::LABEL;
+    /// The weights of backends, such as `blue=0,green=1`, or `none`. They come before the backends' own.
+    #[serde(skip_serializing_if = "is_default")]
+    weights: Weights = Weights::default(), "overlay.weights";
 }
 
 fn word<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, String> {

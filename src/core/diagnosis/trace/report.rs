@@ -1,5 +1,7 @@
 //! The steps of a trace so far, and its verdict.
 
+use std::net::IpAddr;
+
 use std::time::Duration;
 
 use overlay_api::model::{Endpoint, NodeId};
@@ -30,6 +32,8 @@ pub struct Report<'a> {
     pub shut: Option<ShutPort>,
     /// Whether a client's packet for a floating address arrives on this node, whichever node announces the address.
     pub arrives_here: bool,
+    /// The [node](Report::node_of_other_family) that a client asks, with its address of the client's family.
+    pub other_address: Option<(NodeId, IpAddr)>,
 }
 
 /// Why something does not work, and what to do.
@@ -82,6 +86,7 @@ impl<'a> Report<'a> {
             dead_end: None,
             shut: None,
             arrives_here: false,
+            other_address: None,
         }
     }
 

@@ -83,15 +83,17 @@ const TABLE: &[Section] = &[
     (&["services.*.credential_spec"], &[("config file registry", OnHost)]),
     (&["services.*.depends_on.*"], &[("condition required restart", Own)]),
     (&["services.*.deploy"], &[
-        ("endpoint_mode mode placement replicas update_config", Own),
+        ("endpoint_mode mode placement replicas rollback_config update_config", Own),
         ("resources restart_policy", OnHost),
         // `labels::check_restrictions` refuses those that restrict.
         ("labels", Differs(is_set, "is ignored; proxies read the setting labels")),
-        ("rollback_config", Differs(is_set, "is ignored: `compose rollback` follows update_config")),
     ]),
     (&["services.*.deploy.placement"], &[
-        ("constraints max_replicas_per_node", Own),
-        ("preferences", Differs(is_set, "is ignored: containers spread evenly over the hosts")),
+        ("constraints max_replicas_per_node preferences", Own),
+    ]),
+    (&["services.*.deploy.placement.preferences"], &[
+        ("spread", Refused(|it| !["node.labels.", "engine.labels."].iter().any(|start| text(it).starts_with(start)),
+            "it is no label of a node or of its Docker", "write it as in node.labels.zone")),
     ]),
     (&["services.*.deploy.resources"], &[("limits reservations", OnHost)]),
     (&["services.*.deploy.resources.limits"], &[("cpus memory pids", OnHost)]),
@@ -104,9 +106,14 @@ const TABLE: &[Section] = &[
         ("condition max_attempts", OnHost),
         ("delay window", Differs(is_set, "is ignored, as by Compose")),
     ]),
+    (&["services.*.deploy.rollback_config"], &[
+        ("delay monitor order parallelism", Own),
+        ("failure_action", Differs(|it| *it != "pause", "is ignored: a rollback ends at its first failure")),
+        ("max_failure_ratio", Differs(|it| *it != 0, "is ignored: a rollback ends at its first failure")),
+    ]),
     (&["services.*.deploy.update_config"], &[
         ("delay monitor order parallelism", Own),
-        ("failure_action", Differs(|it| *it != "pause", "is ignored: an update ends at its first failure, and replaced containers stay new")),
+        ("failure_action", Differs(|it| *it != "pause" && *it != "rollback", "is ignored: an update ends at its first failure")),
         ("max_failure_ratio", Differs(|it| *it != 0, "is ignored: an update ends at its first failure")),
     ]),
     (&["services.*.devices"], &[("source", Own), ("permissions target", OnHost)]),
@@ -252,12 +259,30 @@ pub fn is_classified(key: &str) -> bool {
     true
 }
 
+/// The keys that are obeyed, each with its path.
+#[cfg(test)]
+pub(crate) fn obeyed_keys() -> impl Iterator<Item = String> {
+    let rows = TABLE
+        .iter()
+        .flat_map(|(paths, rows)| paths.iter().flat_map(move |path| rows.iter().map(move |row| (path, row))));
+    let obeyed = rows.filter(|(_, (_, treatment))| matches!(treatment, OnHost | Own | Adapted(_)));
+    obeyed.flat_map(|(path, (keys, _))| keys.split_whitespace().map(|key| below(path, key)))
+}
+
 /// Returns the cause and the hint if a key below a path of the table is refused with this value.
 pub(crate) fn refusal(path: &str, key: &str, value: &Value) -> Option<(&'static str, &'static str)> {
     // The keys of labels, variables and options are the user's own.
     let is_own = key.starts_with("x-") || rows(path).is_none();
     match treatment(path, key).or((!is_own).then_some(UNKNOWN))? {
         Refused(applies, cause, hint) if applies(value) => Some((cause, hint)),
+        _ => None,
+    }
+}
+
+/// Says how a key below a path of the table works differently with this value, if it does.
+pub(crate) fn difference(path: &str, key: &str, value: &Value) -> Option<&'static str> {
+    match treatment(path, key)? {
+        Differs(applies, how) if applies(value) => Some(how),
         _ => None,
     }
 }

@@ -36,11 +36,13 @@ use overlay_core::services::manifest::Strictness;
 use serde_json::Value;
 
 pub use self::dependencies::Dependencies;
-pub(super) use self::deploy::{HostConstraint, Scale};
+pub(super) use self::deploy::{HostConstraint, Pace, Scale};
 pub use self::hooks::{HOOK_LABEL, Hook, PreStart};
 use self::keys::Remarks;
 pub use self::keys::is_classified;
-pub(crate) use self::keys::refusal as refused_key;
+#[cfg(test)]
+pub(crate) use self::keys::obeyed_keys;
+pub(crate) use self::keys::{difference as differing_key, refusal as refused_key};
 pub use self::mounts::Store;
 pub(super) use self::mounts::{Source, data_path};
 pub(super) use self::networks::ProjectNetwork;
@@ -61,6 +63,8 @@ pub struct Project {
     pub services: BTreeMap<String, ComposeService>,
     /// The subnets of its networks that are read otherwise than they are written.
     pub warnings: Vec<String>,
+    /// The values of those [`Project::secret_variables`] that are set.
+    pub variables: BTreeMap<String, String>,
     /// The services of inactive profiles, each with what it writes to.
     pub(super) inactive: BTreeMap<String, BTreeSet<Store>>,
     /// The stores that are data only because those services write to them.
@@ -147,6 +151,7 @@ impl Project {
             folder: folder.to_owned(),
             services: BTreeMap::new(),
             warnings: Vec::new(),
+            variables: BTreeMap::new(),
             inactive: BTreeMap::new(),
             tool_data: BTreeSet::new(),
             has_idle_tools: !idle.is_empty(),

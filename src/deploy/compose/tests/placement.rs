@@ -226,3 +226,38 @@ proptest! {
         prop_assert_eq!(stage.cluster.hosts.iter().filter(|it| !it.survey().unwrap().volumes.is_empty()).count(), 1);
     }
 }
+
+#[test]
+fn new_data_goes_to_an_ephemeral_worker_only_if_the_constraints_leave_no_other_host() {
+    let with_drained = |drained: &[usize]| {
+        let mut stage = Stage::new(json!({"db": {"volumes": [volume("data")]}}));
+        stage.cluster.hosts[1].node.ephemeral = "10m".parse().ok();
+        drained.iter().for_each(|host| stage.cluster.hosts[*host].node.availability = Availability::Drain);
+        stage
+    };
+    assert_eq!(with_drained(&[0]).up(), "db+1@3");
+    let mut stage = with_drained(&[0, 2]);
+    assert!(stage.refusal().contains("it needs host-1"));
+    stage.set("db", "deploy", on(2));
+    assert_eq!(stage.up(), "db+1@2");
+}
+
+#[test]
+fn a_preference_spreads_replicas_over_the_values_of_a_label() {
+    let mut stage = Stage::new(json!({"web": {"scale": 2}}));
+    for (host, zone) in stage.cluster.hosts.iter_mut().zip(["a", "a", "b"]) {
+        host.node.labels.insert("zone".to_owned(), zone.to_owned());
+    }
+    assert_eq!(stage.up(), "web+1@1 web+1@2");
+    let spread = |label: &str| json!({"placement": {"preferences": [{"spread": label}]}});
+    stage.set("web", "deploy", spread("node.labels.zone"));
+    assert_eq!((stage.up().as_str(), stage.up().as_str()), ("web-@2 web+1@3", ""));
+    stage.set("web", "scale", json!(6));
+    assert_eq!(stage.up(), "web+1@1 web+1@2 web+2@3");
+    stage.set("web", "command", json!("other"));
+    assert_eq!(stage.up(), "web~@1 web~@1 web~@2 web~@3 web~@3 web~@3");
+    stage.set("web", "scale", json!(2));
+    assert_eq!(stage.up(), "web-@1 web-@2 web-@3 web-@3");
+    stage.set("web", "deploy", spread("zone"));
+    assert!(stage.refusal().contains("no label of a node"));
+}

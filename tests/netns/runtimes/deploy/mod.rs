@@ -54,6 +54,10 @@ mod team;
 #[cfg(feature = "runtimes")]
 mod trust;
 #[cfg(feature = "runtimes")]
+mod way_back;
+#[cfg(feature = "runtimes")]
+mod weights;
+#[cfg(feature = "runtimes")]
 mod widening;
 
 use std::process::Command;

@@ -1,5 +1,6 @@
 //! Carries out the operations for the containers of one service on one host.
 
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 use std::{panic, thread};
@@ -28,6 +29,14 @@ const HAS_CONNECTION: &str = r#"net=/proc/$(docker container inspect -f '{{.Stat
     echo "$sockets" | while read -r _ _ peer state _; do
         case $peer in *7F:* | *01000000:*) ;; *) [ "$state" != 01 ] || echo yes ;; esac
     done"#;
+
+/// Prints when the container `$1` has ended, as long as Docker remembers that.
+const END_TIME: &str = r#"docker events --since 1 --until "$(date +%s.%N)" -f "container=$1" -f event=die --format '{{.TimeNano}}' |
+    tail -n 1 | sed -E 's/(.{9})$/.\1/'"#;
+
+/// Prints a file that has got new content after the time `$1`, in one of the other arguments.
+const NEWER_FILE: &str = r#"time=$1; shift
+    find -H "$@" -xdev -ignore_readdir_race -type f -newermt "@$time" -print -quit"#;
 
 /// A service on one host.
 pub(super) struct ServiceOnHost<'a> {
@@ -70,6 +79,9 @@ impl<'a> ServiceOnHost<'a> {
                 let answer = host.script("look for connections", HAS_CONNECTION, &[&container.id])?;
                 return Ok(Answer::Connected(!answer.trim().is_empty()));
             }
+            ContainerAction::AskWrites { former, new } => {
+                return self.has_written(former, new).map(Answer::Written);
+            }
             ContainerAction::ClearHooks => hooks::clear(host, &deployment.project.name, self.name)?,
             ContainerAction::Introduce(container) => clients.await_known(host, container, false)?,
             ContainerAction::Admit(container) => self.admit(container)?,
@@ -102,12 +114,16 @@ impl<'a> ServiceOnHost<'a> {
         let file = self.deployment.file(self.plan, self.index)?;
         let with_data = with_volumes(&file, &self.plan.hosts[&self.index].anonymous)
             .ok_or_else(|| self.host.error(&format!("start {}", self.name), "its settings are invalid"))?;
-        let is_kept = self.plan.stops_first.is_some() || self.plan.service.has_exec_hooks();
+        let is_needed = self.plan.stops_first.is_some() || self.plan.service.has_exec_hooks();
         thread::scope(|scope| {
-            let keeper =
-                is_kept.then(|| scope.spawn(|| self.folder()?.keep_revision(&self.plan.revision, &file)));
+            let keeper = scope.spawn(|| self.folder()?.keep_revision(&self.plan.revision, &file));
             self.create_from(&with_data, creation, if starts { "--detach" } else { "--no-start" })?;
-            keeper.map_or(Ok(()), |keeper| keeper.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
+            match keeper.join().unwrap_or_else(|panic| panic::resume_unwind(panic)) {
+                // A full disk must not stop the deployment that mends it.
+                Err(error) if !is_needed => self.clients.reporter.warn(error.to_string()),
+                kept => kept?,
+            }
+            Ok(())
         })
     }
 
@@ -136,6 +152,18 @@ impl<'a> ServiceOnHost<'a> {
         }
     }
 
+    fn has_written(&self, former: &ComposeContainer, new: &ComposeContainer) -> Result<bool, Error> {
+        let doing = format!("find out whether {} has written to its data", new.name());
+        // The start of a container that Docker has restarted is later than its first writes.
+        let ended = self.host.script(&doing, END_TIME, &[&former.id])?;
+        let started = new.started().unwrap_or_default();
+        let started = format!("{}.{:03}", started / 1000, started % 1000);
+        let since = ended.lines().next().unwrap_or(&started);
+        let paths = former.data_shared_with(new).filter_map(|path| path.to_str());
+        let arguments = Vec::from_iter([since].into_iter().chain(paths));
+        Ok(!self.host.script_as_root(&doing, NEWER_FILE, &arguments)?.is_empty())
+    }
+
     fn restore(&self, former: &ComposeContainer, count: usize, awaited: &Awaited) -> Result<(), Error> {
         let mut file = with_image(&self.folder()?.revision(former.revision())?, former);
         // Compose passes on only the volumes that the failed container has had.
@@ -159,7 +187,17 @@ impl<'a> ServiceOnHost<'a> {
             self.plan,
             Some(awaited),
         )?;
-        self.compose(&file, &["--detach", "--force-recreate"], count)
+        let mut command = self.deployment.source.for_rendered(&self.deployment.project.name)?;
+        command.envs(self.deployment.former.and_then(|it| it.variables_of(self.name)).into_iter().flatten());
+        run_up(
+            command,
+            self.deployment,
+            &self.host,
+            self.name,
+            &file,
+            &["--detach", "--force-recreate"],
+            count,
+        )
     }
 
     fn compose(&self, file: &str, options: &[&str], scale: usize) -> Result<(), Error> {
@@ -231,7 +269,26 @@ pub(super) fn compose_up(
     options: &[&str],
     scale: usize,
 ) -> Result<(), Error> {
-    let mut command = deployment.source.for_rendered(&deployment.project.name)?;
+    run_up(
+        deployment.source.for_rendered(&deployment.project.name)?,
+        deployment,
+        host,
+        name,
+        file,
+        options,
+        scale,
+    )
+}
+
+fn run_up(
+    mut command: Command,
+    deployment: &Deployment<'_>,
+    host: &Host,
+    name: &str,
+    file: &str,
+    options: &[&str],
+    scale: usize,
+) -> Result<(), Error> {
     host.lend_docker(&mut command)?.args(["--progress=quiet", "up", "--no-build", "--pull=never"]);
     command
         .args(Clients::stop_option(deployment.clients.stop_timeout))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::super::*;
-use super::docker::{Model, Report};
+use super::docker::{FLOATING_IP, Model, Report};
 
 fn web(environment: &Value, update: &Value) -> Value {
     let deploy = json!({"replicas": 3, "update_config": update});
@@ -155,4 +155,84 @@ fn a_renamed_service_gets_its_fixed_address_only_from_an_orphan_that_goes() {
     assert!(plan(&project, &cluster, &options).unwrap_err().hint().contains("--remove-orphans"));
     options.removed.insert("old".to_owned());
     assert_eq!(plan(&project, &cluster, &options).unwrap().services[0].takes_ports_of, ["old"].into());
+}
+
+/// A file whose only container is on the first host, and has its port at an address.
+fn at(address: &str) -> Value {
+    let port = json!({"host_ip": address, "published": "8080", "target": 80});
+    let deploy = json!({"placement": {"constraints": ["node.hostname==n1"]}});
+    json!({"services": {"web": {"image": "app", "ports": [port], "deploy": deploy}}})
+}
+
+#[test]
+fn a_port_goes_to_a_floating_ip_and_not_to_the_address_of_an_excluded_node() {
+    let mut model = deployed(&at(""));
+    let refusal = model.up(&at("192.0.2.2"), UpOptions::default()).unwrap_err();
+    assert!(refusal.hint().contains("overlay.publish"), "{refusal}");
+    assert!(up(&mut model, &at(FLOATING_IP)).has_succeeded);
+    assert!(model.outcome().contains(&format!("Some({FLOATING_IP}) }} by 1")), "{}", model.outcome());
+    roll_back(&mut model, &at(""));
+}
+
+#[test]
+fn a_release_that_cannot_be_restored_in_place_is_deployed_again() {
+    let mut broken = at("");
+    broken["services"]["web"]["volumes"] = json!(["/srv/web:/data"]);
+    broken["services"]["web"]["environment"] = json!({"CRASH": "1"});
+    for has_files in [true, false] {
+        let mut model = deployed(&at(""));
+        model.revisions.retain(|_, _| has_files);
+        let report = up(&mut model, &broken);
+        assert_eq!((report.has_succeeded, report.needs_rollback), (false, !has_files));
+        assert_eq!(model.outcome().contains("} by 1"), has_files);
+    }
+}
+
+#[test]
+fn a_former_image_does_not_start_by_itself_on_what_another_one_has_written() {
+    let file = |image: &str, environment: Value| json!({"services": {"db": {"image": image, "environment": environment, "volumes": ["/srv/db:/data"]}}});
+    let good = file("app:1", json!({"RELEASE": "one"}));
+    for (image, migrate, left) in
+        [("app:2", json!("1"), "two"), ("app:2", Value::Null, "one"), ("app:1", json!("1"), "one")]
+    {
+        let mut model = deployed(&good);
+        let report =
+            up(&mut model, &file(image, json!({"RELEASE": "two", "CRASH": "1", "MIGRATE": migrate})));
+        assert_eq!((model.releases("db").as_str(), report.needs_rollback), (left, false));
+        roll_back(&mut model, &good);
+    }
+}
+
+#[test]
+fn the_failure_action_takes_a_release_back_at_the_pace_of_rollback_config() {
+    let file = |environment: Value| {
+        let mut file = web(&environment, &json!({"failure_action": "rollback"}));
+        file["services"]["web"]["deploy"]["rollback_config"] = json!({"monitor": "100s"});
+        file
+    };
+    let good = file(json!({"RELEASE": "one"}));
+    let mut model = deployed(&good);
+    let report = up(&mut model, &file(json!({"RELEASE": "two", "CRASH": "8"})));
+    assert!(report.needs_rollback && report.time < Duration::from_secs(100), "{report:?}");
+    roll_back(&mut model, &good);
+
+    assert!(!up(&mut model, &file(json!({"RELEASE": "two"}))).needs_rollback);
+    let report = model.up(&good, UpOptions { is_rollback: true, ..UpOptions::default() }).unwrap();
+    assert!(report.time > Duration::from_secs(200), "{report:?}");
+}
+
+#[test]
+fn the_failure_action_of_one_service_gives_no_former_image_the_data_of_another() {
+    let file = |image: &str, environment: Value, of_db: &str| {
+        let mut file = web(&environment, &json!({"failure_action": "rollback"}));
+        file["services"]["web"]["depends_on"] = json!({"db": {}});
+        file["services"]["db"] = json!({"image": image, "volumes": ["/srv/db:/data"], "deploy": {"update_config": {"failure_action": of_db}}});
+        file
+    };
+    for (image, of_db, goes_back) in
+        [("app:1", "pause", true), ("app:2", "pause", false), ("app:2", "rollback", true)]
+    {
+        let mut model = deployed(&file("app:1", json!({}), of_db));
+        assert_eq!(up(&mut model, &file(image, json!({"CRASH": "1"}), of_db)).needs_rollback, goes_back);
+    }
 }
