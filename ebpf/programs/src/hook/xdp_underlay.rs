@@ -15,7 +15,7 @@ use super::{xdp_snat_reply, xdp_vlan};
 use crate::packet::outer::{self, Fields, Template};
 use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
-use crate::service::{bans, port, select};
+use crate::service::{bans, held, port, select};
 use crate::stage::report;
 use crate::state::next_hop::{self, XDP_RENEWAL_INTERVAL};
 use crate::state::{attempts, events, flow};
@@ -85,7 +85,7 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     } else if let ban @ 1.. = ban(packet) {
         return Some(exclude(ctx, packet, ban));
     } else {
-        select_backend(packet)
+        select_backend(ctx, packet)
     };
     let backend = maps::live_backend(slot)?;
     let length = usize::from(packet.length);
@@ -118,6 +118,13 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     Some(next_hop::transmit_from_xdp(node, next_hop.device()))
 }
 
+/// Whether the packet is for an address of this host, at which no process [holds](held) the port.
+#[inline(always)]
+fn is_for_service(ctx: &XdpContext, packet: &ClientPacket) -> bool {
+    maps::is_host_address(packet.key.destination)
+        && !held::is_held_in_xdp(ctx.ctx, &raw const packet.key, packet.port)
+}
+
 /// The id of the client's ban, or 0.
 #[inline(always)]
 fn ban(packet: &ClientPacket) -> u32 {
@@ -128,12 +135,10 @@ fn ban(packet: &ClientPacket) -> u32 {
     }
 }
 
-/// Drops the packet of a client that may not use the port, unless the host only forwards it. `ban` is the id of its ban, or 0.
+/// Drops the packet of a client that may not use the port, unless it is for the host, or the host only forwards it. `ban` is the id of its ban, or 0.
 #[inline(never)]
 fn exclude(ctx: &XdpContext, packet: &ClientPacket, ban: u32) -> xdp_action::Type {
-    if !maps::is_host_address(packet.key.destination)
-        || !xdp::has_length(ctx, IP_AT + usize::from(packet.length))
-    {
+    if !is_for_service(ctx, packet) || !xdp::has_length(ctx, IP_AT + usize::from(packet.length)) {
         return xdp_action::XDP_PASS;
     }
     if ban == 0 {
@@ -193,7 +198,7 @@ fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize) -> Option<Client
 
 /// The slot of the backend that the flow already has, or of a new one; and the port that SNAT has given to the client, or 0.
 #[inline(always)]
-fn select_backend(packet: &ClientPacket) -> (u32, u16) {
+fn select_backend(ctx: &XdpContext, packet: &ClientPacket) -> (u32, u16) {
     let snat = port::has_snat(packet.port);
     let known = if !snat && select::is_new_at_a_glance(&packet.key, &packet.transport, packet.port) {
         (0, 0)
@@ -203,7 +208,7 @@ fn select_backend(packet: &ClientPacket) -> (u32, u16) {
     };
     match known {
         // tc finds the port for a new flow with SNAT.
-        (0, _) if !snat && maps::is_host_address(packet.key.destination) => {
+        (0, _) if !snat && is_for_service(ctx, packet) => {
             (select::new_backend(&packet.key, &packet.transport, packet.port, false), 0)
         }
         known => known,

@@ -11,7 +11,7 @@ use overlay_packet::ethernet;
 use overlay_packet::transport::tcp;
 
 use super::select::{self, BACKEND_GONE};
-use super::{backend, bans, loopback, outbound, port, snat};
+use super::{backend, bans, held, loopback, outbound, port, snat};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
@@ -56,14 +56,21 @@ fn is_from_underlay(ctx: &TcContext) -> bool {
 #[inline(always)]
 fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Outcome {
     let is_from_this_host = is_from_this_host(ctx);
-    if !is_allowed(packet, port, is_from_this_host) {
-        return Err(DropReason::NotAllowed);
-    }
-    if bans::exist() && is_client_banned(packet, port.service, is_from_this_host) {
-        return Err(DropReason::Banned);
+    let is_allowed = is_allowed(packet, port, is_from_this_host);
+    let ban =
+        if is_allowed && bans::exist() { ban_of_client(packet, port.service, is_from_this_host) } else { 0 };
+    if !is_allowed || ban != 0 {
+        // The service's restrictions are not those of the host's process.
+        if held::is_held_in_tc(ctx.skb.skb, packet, port) {
+            return Ok(Verdict::Pass);
+        }
+        if ban != 0 {
+            bans::count_drop(port.service, ban);
+        }
+        return Err(if ban == 0 { DropReason::NotAllowed } else { DropReason::Banned });
     }
     fragment::store_ports(packet, 0);
-    let slot = find_backend(packet, port, is_from_this_host);
+    let slot = find_backend(ctx.skb.skb, packet, port, is_from_this_host);
     if slot == outbound::FOR_HOST {
         return Ok(Verdict::Pass);
     }
@@ -179,23 +186,19 @@ fn is_allowed(packet: &PacketContext, port: &Port, from_this_host: bool) -> bool
     }
 }
 
-/// Whether a ban drops the packet. As in [`is_allowed`], processes and endpoints of a node count as the node.
+/// The id of the client's ban, or 0. As in [`is_allowed`], processes and endpoints of a node count as the node.
 ///
 /// A [`global`] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn is_client_banned(packet: *mut PacketContext, service: u32, from_this_host: bool) -> bool {
+extern "C" fn ban_of_client(packet: *mut PacketContext, service: u32, from_this_host: bool) -> u32 {
     // SAFETY: the caller lends its context.
-    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return false };
+    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return 0 };
     let client = match maps::node() {
         Some(node) if from_this_host => node.vtep.copy_by_words(),
         _ => packet.source().0,
     };
-    let ban = bans::find_ban(&raw const client, service, packet.transport.now);
-    if ban != 0 {
-        bans::count_drop(service, ban);
-    }
-    ban != 0
+    bans::find_ban(&raw const client, service, packet.transport.now)
 }
 
 /// The slot of the packet's backend; 0 if there is none, [`BACKEND_GONE`] or [`outbound::FOR_HOST`]. A flow has SNAT, or not, for as long
@@ -203,7 +206,12 @@ extern "C" fn is_client_banned(packet: *mut PacketContext, service: u32, from_th
 ///
 /// A [global](crate::packet::global) function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
-extern "C" fn find_backend(packet: *mut PacketContext, port: *const Port, from_this_host: bool) -> u32 {
+extern "C" fn find_backend(
+    skb: *mut __sk_buff,
+    packet: *mut PacketContext,
+    port: *const Port,
+    from_this_host: bool,
+) -> u32 {
     // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
     let (Some(packet), Some(port)) = (unsafe { (context::of_caller(packet), port.as_ref()) }) else {
         return 0;
@@ -215,6 +223,9 @@ extern "C" fn find_backend(packet: *mut PacketContext, port: *const Port, from_t
     if slot != 0 {
         (packet.snat, packet.snat_port) = (snat_port != 0, snat_port);
         return slot;
+    }
+    if held::is_held_in_tc(skb, packet, port) {
+        return outbound::FOR_HOST;
     }
     (packet.snat, packet.snat_port) = (snat, 0);
     select::new_backend(&packet.key, &packet.transport, port, packet.snat)

@@ -13,6 +13,7 @@
 //! | `port` | finds a published port, and who may use it | ingress node, backend's node |
 //! | `select` | finds or selects the backend of a flow, for tc and XDP | ingress node |
 //! | `ingress` | sends a client's packet to its backend | ingress node |
+//! | `held` | leaves a port to the process of the host that has it | ingress node |
 //! | `bans` | finds the ban of a client | ingress node, backend's node |
 //! | `snat` | puts the node's address in the client's place, and back | ingress node |
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
@@ -31,6 +32,7 @@ pub mod bans;
 pub mod collision;
 pub mod egress_ip;
 pub mod floating;
+pub mod held;
 pub mod ingress;
 mod loopback;
 pub mod outbound;

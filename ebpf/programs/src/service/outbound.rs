@@ -24,7 +24,7 @@ use crate::packet::context::{self, PacketContext};
 use crate::packet::{address, skb};
 use crate::state::notes;
 
-/// In place of a slot: the packet answers a connection of the host's NAT.
+/// In place of a slot: the packet is for a socket of the host, or answers a connection of its NAT.
 pub const FOR_HOST: u32 = u32::MAX - 1;
 
 /// For how many seconds an answer finds its backend.

@@ -1,6 +1,7 @@
-//! Looks for a socket in the network namespace of an endpoint.
+//! Looks for a socket in the network namespace of an endpoint, or of the host.
 
 use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC, bpf_sock};
+use aya_ebpf::cty::c_void;
 use aya_ebpf::helpers::{bpf_sk_lookup_udp, bpf_sk_release, bpf_skc_lookup_tcp};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
@@ -24,10 +25,32 @@ static NAMESPACES: LpmTrie<u32, u32> = LpmTrie::with_max_entries(ENDPOINTS_SIZE,
 pub fn state<const TCP: bool>(
     skb: *mut __sk_buff,
     endpoint: u32,
-    (source, source_port): (&Address, u16),
-    (destination, destination_port): (&Address, u16),
+    from: (&Address, u16),
+    to: (&Address, u16),
 ) -> u32 {
     let namespace = NAMESPACES.get(Key::new(u32::BITS, endpoint)).map_or(HOST_NAMESPACE, |id| u64::from(*id));
+    // SAFETY: the lookup has taken a reference to the socket.
+    find(skb.cast(), !TCP, namespace, from, to, |socket| unsafe {
+        (&raw const (*socket).state).read_volatile()
+    })
+    .unwrap_or(NONE)
+}
+
+/// Whether a socket of the host would get a packet from one address and port to another. `ctx` is the context of tc or of XDP.
+#[inline(always)]
+pub fn exists_on_host(ctx: *mut c_void, is_udp: bool, from: (&Address, u16), to: (&Address, u16)) -> bool {
+    find(ctx, is_udp, HOST_NAMESPACE, from, to, |_| ()).is_some()
+}
+
+#[inline(always)]
+fn find<T>(
+    ctx: *mut c_void,
+    is_udp: bool,
+    namespace: u64,
+    (source, source_port): (&Address, u16),
+    (destination, destination_port): (&Address, u16),
+    read: impl FnOnce(*mut bpf_sock) -> T,
+) -> Option<T> {
     let ([a, b, c, d], [e, f, g, h]) = (*source.as_words(), *destination.as_words());
     let ports = (u32::from(source_port) << 16 | u32::from(destination_port)).to_be();
     // This is a `struct bpf_sock_tuple`, whose length tells the address family.
@@ -40,13 +63,16 @@ pub fn state<const TCP: bool>(
     };
     // SAFETY: the context is valid, and the tuple has this length. The lookup takes a reference to the socket.
     unsafe {
-        let look_up = if TCP { bpf_skc_lookup_tcp } else { bpf_sk_lookup_udp };
-        let socket: *mut bpf_sock = look_up(skb.cast(), tuple.as_mut_ptr().cast(), length, namespace, 0);
+        let socket: *mut bpf_sock = if is_udp {
+            bpf_sk_lookup_udp(ctx, tuple.as_mut_ptr().cast(), length, namespace, 0)
+        } else {
+            bpf_skc_lookup_tcp(ctx, tuple.as_mut_ptr().cast(), length, namespace, 0)
+        };
         if socket.is_null() {
-            return NONE;
+            return None;
         }
-        let state = (&raw const (*socket).state).read_volatile();
+        let value = read(socket);
         bpf_sk_release(socket.cast());
-        state
+        Some(value)
     }
 }

@@ -299,7 +299,7 @@ impl HostObservation {
         self.held_ports.iter().map(|HeldPort { service, protocol, port, holder }| {
             let text =
                 format!("the host has another use for port {port}/{protocol}, which {service} publishes");
-            let affected = format!("its clients get to {service} instead");
+            let affected = format!("the clients of {service} on this host if a process has the port, or else those of the other use");
             let hint = "give one of the two another port; a DNAT rule may belong to a container, a pod's hostPort or a NodePort";
             Symptom {
                 service: Some(service.to_string()),

@@ -14,6 +14,7 @@ pub(crate) mod grace_period;
 mod hooks;
 mod host_clients;
 mod host_mode;
+mod host_programs;
 mod mtu;
 mod new_backends;
 mod port_ranges;
