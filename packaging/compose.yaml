@@ -20,7 +20,8 @@ services:
     # SYS_ADMIN loads BPF programs and enters network namespaces. NET_ADMIN and NET_RAW create devices and send packets.
     # SYS_PTRACE, SYS_CHROOT and DAC_READ_SEARCH reach other containers and the host's programs.
     # CHOWN is for socket_group, and SYS_NICE keeps a busy host from delaying the agent.
-    cap_add: [CHOWN, DAC_READ_SEARCH, NET_ADMIN, NET_BROADCAST, NET_RAW, SYS_ADMIN, SYS_CHROOT, SYS_NICE, SYS_PTRACE]
+    # NET_BIND_SERVICE keeps the host's programs off published ports below 1024.
+    cap_add: [CHOWN, DAC_READ_SEARCH, NET_ADMIN, NET_BIND_SERVICE, NET_BROADCAST, NET_RAW, SYS_ADMIN, SYS_CHROOT, SYS_NICE, SYS_PTRACE]
     security_opt:
       # Docker's AppArmor profile forbids to enter other containers' networks.
       - apparmor=unconfined

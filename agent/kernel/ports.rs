@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use netlink_packet_sock_diag::{TCP_ESTABLISHED, TCP_LISTEN, TCP_SYN_SENT, TCP_TIME_WAIT};
@@ -11,6 +12,7 @@ use overlay_abi::policies::FIRST_CLIENT_PORT;
 use overlay_api::EndpointSockets;
 use overlay_api::model::{Direction, Ports, Protocol, Publish};
 use overlay_core::diagnosis::doctor::Listener;
+use socket2::{Domain, Socket, Type};
 
 use crate::sock_diag::{self, Row, Sums};
 
@@ -51,6 +53,21 @@ pub fn lowest_ports_in_use(publish: &[Publish]) -> Vec<(Protocol, u16, PortHolde
     let holder =
         |inode| processes.get(&inode).map_or(PortHolder::Unknown, |process| PortHolder::Process(*process));
     held.into_iter().map(|(protocol, socket)| (protocol, socket.port, holder(socket.inode))).collect()
+}
+
+/// Binds a port with a socket that gets no packets: one of TCP does not listen, and one of UDP is connected to itself.
+///
+/// # Errors
+/// A process has the port, the host lacks the address, or the agent lacks `CAP_NET_BIND_SERVICE`.
+pub fn reserve(protocol: Protocol, address: SocketAddr) -> io::Result<OwnedFd> {
+    let is_tcp = protocol == Protocol::Tcp;
+    let socket =
+        Socket::new(Domain::for_address(address), if is_tcp { Type::STREAM } else { Type::DGRAM }, None)?;
+    // The closed connections of a former server must not keep the port.
+    socket.set_reuse_address(is_tcp)?;
+    socket.bind(&address.into())?;
+    if is_tcp { socket.set_reuse_address(false) } else { socket.connect(&address.into()) }?;
+    Ok(socket.into())
 }
 
 /// The UDP ports that sockets are bound to.
@@ -194,13 +211,14 @@ pub fn program_of(process: i32) -> Option<String> {
 
 impl Row {
     /// Returns whether the socket would get no more packets if these ports were published. A socket on a loopback address
-    /// keeps its packets, unless the ports are published on exactly this address.
+    /// keeps its packets, unless the ports are published on exactly this address. A [reservation](reserve) gets none anyway.
     fn conflicts_with(&self, publish: &Publish) -> bool {
         let is_same_address = match publish.address() {
             Some(address) => self.address == address || self.address.is_unspecified(),
             None => !self.address.is_loopback(),
         };
-        is_same_address && publish.published().contains(self.port)
+        let is_reservation = self.other == SocketAddr::new(self.address, self.port);
+        is_same_address && publish.published().contains(self.port) && !is_reservation
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) use self::file::{
 };
 pub use self::format::{FILE, LOG_FILE, NewerFormat};
 use self::format::{FORMAT_KEY, VALUES, WRITER_KEY};
-pub use self::names::is_own;
+pub use self::names::{YIELDED_PORTS_FILE, is_own};
 use crate::version;
 
 /// The size of redb's cache, in bytes. With its default of 1 GiB, it keeps large values in memory that are read only once.

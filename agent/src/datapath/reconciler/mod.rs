@@ -19,6 +19,7 @@ mod links;
 mod moves;
 mod observation;
 mod policies;
+mod reservations;
 mod stranded;
 mod tables;
 mod takeovers;
@@ -62,6 +63,7 @@ pub use self::host_stack::HostStack;
 use self::links::Devices;
 pub use self::observation::Kernel;
 pub use self::policies::Policies;
+use self::reservations::Reservations;
 use self::tables::{EndpointTables, Services};
 use self::tunnel::Tunnel;
 use self::visits::Visits;
@@ -132,6 +134,7 @@ pub struct Reconciler {
     services: Services,
     floating: FloatingIps,
     pub(crate) host_stack: HostStack,
+    reservations: Reservations,
     hooks: Hooks,
     egress: Egress,
     failures: Failures,
@@ -140,7 +143,7 @@ pub struct Reconciler {
 impl Reconciler {
     /// Continues with what an earlier run left in the kernel. `mark` is the mark of the data path's own packets.
     pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32, bans: Bans) -> Self {
-        let host_stack = HostStack::start(&config);
+        let (host_stack, reservations) = (HostStack::start(&config), Reservations::start(&config));
         Self {
             kernel: Kernel::new(config, netlink, data_path, mark),
             visits: Visits::default(),
@@ -154,6 +157,7 @@ impl Reconciler {
             services: Services::default(),
             floating: FloatingIps::default(),
             host_stack,
+            reservations,
             hooks: Hooks::default(),
             egress: Egress::default(),
             failures: Failures::default(),
@@ -350,6 +354,7 @@ impl Reconciler {
             pass.record_failure("read the service tables", &error);
             false
         });
+        self.reservations.apply(input, services.observed.as_ref(), pass);
         self.floating.apply(kernel, input, pass).await?;
 
         host_stack.mark_subnets(kernel, input, &observed.links, pass).await;

@@ -13,6 +13,7 @@ pub mod host_access;
 pub mod links;
 pub mod mesh;
 pub mod plan;
+pub mod reservations;
 pub mod scope;
 pub mod tables;
 

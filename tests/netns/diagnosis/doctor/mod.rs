@@ -74,7 +74,9 @@ fn faults_of_services_containers_and_agents_are_named() {
         drop(server);
         let _server = EchoServer::start(&web.netns, "web1", 80)?;
 
-        let holder = n2.netns().run(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080))?))?;
+        n2.stop()?;
+        let holder = n2.netns().run(|| overlay_harness::socket::listen((Ipv4Addr::UNSPECIFIED, 8080)))?;
+        n2.start()?;
         expect_finding(n1, "port_held", &[n2], &["8080/tcp", "it is process "])?;
         drop(holder);
         let nft = |script| n2.netns().output(std::process::Command::new("nft").arg(script));

@@ -1,12 +1,14 @@
 //! The hosts' own programs keep their ports, their clients and their answers, although a service publishes these ports.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::{Result, ensure};
 use overlay_harness::client::ask_often;
-use overlay_harness::{EchoServer, ExternalNetwork, Lab, eventually, socket};
+use overlay_harness::{EchoServer, ExternalNetwork, Lab, Topology, eventually, socket};
 
 use super::{Hook, attach_backend, cluster_with_client, create_service, targets, wait_for_backends};
+use crate::diagnosis::doctor::expect_quiet;
 use crate::steps::{TIMEOUT, create_network};
 
 const PORT: u16 = 5432;
@@ -91,4 +93,51 @@ fn gets_its_answers(lab: &Lab) -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[test]
+fn a_later_bind_fails_unless_the_process_had_the_port_before() {
+    Lab::run(Topology::of(1), |lab| {
+        let (external, [node]) = (cluster_with_client(lab)?, lab.nodes());
+        let is_taken = |address: IpAddr| {
+            let bind = || [TcpListener::bind((address, PORT)).err(), UdpSocket::bind((address, PORT)).err()];
+            let errors = node.netns().run(|| Ok(bind()))?;
+            anyhow::Ok(errors.map(|error| error.is_some_and(|it| it.kind() == ErrorKind::AddrInUse)))
+        };
+        let any = IpAddr::from(Ipv6Addr::UNSPECIFIED);
+        let publish = || {
+            create_service(node, "db", PORT)?;
+            // A bind that came before the agent's would win the port.
+            node.ctl(&["service", "update", "db", "--allow-from=any", "--wait"])?;
+            eventually("the port is taken", TIMEOUT, || {
+                for address in [any, Ipv4Addr::UNSPECIFIED.into(), node.address(false), node.address(true)] {
+                    ensure!(is_taken(address)? == [true; 2], "{address}");
+                }
+                Ok(())
+            })
+        };
+        publish()?;
+        ensure!(is_taken(Ipv4Addr::LOCALHOST.into())? == [false; 2]);
+        node.ctl(&["service", "rm", "db"])?;
+        drop(EchoServer::start(node.netns(), "own", PORT)?);
+        publish()?;
+        let _backend = attach_backend(lab, node, "db", "cluster", "1")?;
+        let served_by = |name| wait_for_backends(&external, &targets(&[node], PORT), &[name]);
+        served_by("cluster")?;
+        expect_quiet(node)?;
+
+        node.stop()?;
+        let own = EchoServer::start(node.netns(), "own", PORT)?;
+        node.start()?;
+        node.wait_ready(TIMEOUT)?;
+        served_by("own")?;
+
+        // As after a boot, the agent starts before the host's server.
+        node.stop()?;
+        drop(own);
+        node.start()?;
+        node.wait_ready(TIMEOUT)?;
+        let _own = EchoServer::start(node.netns(), "own", PORT)?;
+        served_by("own")
+    });
 }
