@@ -16,10 +16,16 @@ pub fn published(protocol: u8, asked: &(Address, u16)) -> Option<&'static Port> 
     }
 }
 
+/// Whether the port's service lists its clients.
+#[inline(always)]
+pub fn is_restricted(port: &Port) -> bool {
+    port.flags & port_flag::RESTRICTED != 0
+}
+
 /// Whether a client may use the port.
 #[inline(always)]
 pub fn is_allowed(port: &Port, client: &Address) -> bool {
-    port.flags & port_flag::RESTRICTED == 0 || maps::is_allowed(port.service, client)
+    !is_restricted(port) || maps::is_allowed(port.service, client)
 }
 
 /// Whether the port's backends see the ingress node's address in the client's place.

@@ -63,8 +63,9 @@ pub fn is_new_at_a_glance(key: &FlowKey, transport: &Transport, port: &Port) -> 
     transport.opens() && glance::is_missing(key, || attempts::prefetch(key)) && never_had_snat(port)
 }
 
+/// Whether no client outside has a flow with SNAT to the port's service.
 #[inline(always)]
-fn never_had_snat(port: &Port) -> bool {
+pub fn never_had_snat(port: &Port) -> bool {
     maps::service(port.service).is_some_and(|service| service.flags & service_flag::NEVER_SNAT != 0)
 }
 

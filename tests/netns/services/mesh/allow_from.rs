@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
-use overlay_harness::client::{ExpectedSource, ask_often_expecting, is_closed};
-use overlay_harness::{Lab, Netns, Node, eventually};
+use overlay_harness::client::{Conversation, ExpectedSource, ask_often_expecting, is_closed};
+use overlay_harness::{Lab, Netns, Node, Topology, eventually};
 
-use super::{Hook, attach_backend, cluster_with_client, create_service, targets};
+use super::{Hook, attach_backend, cluster_with_client, create_service, targets, wait_for_backends};
 use crate::steps::TIMEOUT;
 
 const PORT: u16 = 8080;
@@ -83,5 +83,43 @@ fn a_list_is_part_of_the_service_from_the_start() {
             ensure!(nodes[0].status()?.drops.contains_key("not_allowed"), "no drops");
             Ok(())
         })
+    });
+}
+
+#[test]
+fn the_backends_node_drops_the_clients_that_a_node_without_its_agent_admits() {
+    Lab::run(Topology::of(2), |lab| {
+        let (external, [n1, n2]) = (cluster_with_client(lab)?, lab.nodes());
+        create_service(n1, "web", PORT)?;
+        let _backend = attach_backend(lab, n1, "web", "web1", "1")?;
+        let targets = targets(&[n2], PORT);
+        wait_for_backends(&external, &targets, &["web1"])?;
+        let mut open = external.client().run(|| Conversation::open(Protocol::Tcp, targets[0].1, TIMEOUT))?;
+        (0..20).try_for_each(|_| open.ask(b"enough for the cache").map(drop))?;
+        n2.kill()?;
+        let expect_drops = |client: &Netns, reason: &str| {
+            let drops = || anyhow::Ok(n1.status()?.drops.get(reason).copied());
+            targets.iter().try_for_each(|(protocol, target)| {
+                eventually(&format!("{protocol} from {client} to {target} is dropped"), TIMEOUT, || {
+                    let before = drops()?;
+                    ensure!(is_closed(client, *protocol, *target)? && drops()? > before);
+                    Ok(())
+                })
+            })
+        };
+
+        n1.ctl(&["service", "update", "web", "--allow-from=203.0.113.0/24"])?;
+        expect_drops(external.client(), "not_allowed")?;
+        expect_drops(n2.netns(), "not_allowed")?;
+        ensure!(open.waiting(TIMEOUT / 10)?.ask(b"still there?").is_err(), "an open connection goes on");
+
+        n1.ctl(&["service", "update", "web", "--allow-from=any"])?;
+        wait_for_backends(&external, &targets, &["web1"])?;
+        let [ip4, ip6] = [false, true].map(|ipv6| external.address(ipv6).to_string());
+        n1.ctl(&["ban", "add", &ip4, &ip6])?;
+        expect_drops(external.client(), "banned")?;
+        let stats = n1.ctl(&["ban", "ls"])?;
+        println!("{stats}");
+        Ok(())
     });
 }
