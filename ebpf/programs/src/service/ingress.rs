@@ -224,7 +224,10 @@ extern "C" fn find_backend(
         (packet.snat, packet.snat_port) = (snat_port != 0, snat_port);
         return slot;
     }
-    if held::is_held_in_tc(skb, packet, port) {
+    // Without a flow, the datagram that an error quotes has left by the host's NAT, which alone can translate the error.
+    if packet.is_icmp_error() && outbound::waiting_backend(&packet.key, port) != 0
+        || held::is_held_in_tc(skb, packet, port)
+    {
         return outbound::FOR_HOST;
     }
     (packet.snat, packet.snat_port) = (snat, 0);

@@ -116,6 +116,28 @@ fn speaks_first(lab: &Lab) -> Result<()> {
     expect_published(&b, &external, floating)
 }
 
+#[test]
+fn a_server_that_speaks_first_learns_the_mtu_of_the_path() {
+    Lab::run(Topology::of(1), |lab| {
+        let (external, [n1]) = (cluster_with_client(lab)?, lab.nodes());
+        n1.ctl(&["service", "create", "pbx", "--network=blue", "--publish=5060:5060/udp", "--health=none"])?;
+        let server = bind(&lab.attach(n1, "blue", "a", &["--service=pbx"])?.netns, SIP)?;
+        expect_published(&server, &external, [false, true].map(|ipv6| n1.address(ipv6)))?;
+        external.narrow_path(1300)?;
+        for ipv6 in [false, true] {
+            let partner = bind(external.client(), 7000 + u16::from(ipv6))?;
+            let to = mapped(external.address(ipv6), partner.local_addr()?.port());
+            eventually(&format!("a large datagram reaches {to}"), TIMEOUT, || {
+                server.send_to(&[0; 1350], to)?;
+                let (length, source) = partner.recv_from(&mut [0; 1500])?;
+                ensure!((length, source.port()) == (1350, SIP), "{length} bytes from {source}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    });
+}
+
 /// Sends one datagram, and returns the port from which it has come. The answer must reach the sender.
 fn heartbeat(server: &UdpSocket, list: &UdpSocket, to: SocketAddr) -> Result<u16> {
     server.send_to(b"alive", to)?;
