@@ -124,6 +124,32 @@ fn a_service_leads_to_its_virtual_address_and_its_backends() {
     });
 }
 
+/// HAProxy offers 8,192 bytes, and never asks over TCP.
+#[test]
+fn a_response_is_as_large_as_its_client_offers() {
+    const BACKENDS: usize = 50;
+    Lab::run(Topology::of(1), |lab| {
+        let [node] = lab.nodes();
+        lab.form_cluster()?;
+        create_network(node, "blue", &[], &[node])?;
+        node.ctl(&["service", "create", "shop", "--network=blue", "--health=none"])?;
+        for number in 0..BACKENDS {
+            lab.attach(node, "blue", &format!("shop{number}"), &["--service=shop"])?;
+        }
+        let proxy = lab.attach(node, "blue", "proxy", &[])?;
+        for subnet in node.network("blue")?.network.subnets {
+            let gateway = format!("@{}", subnet.gateway);
+            eventually("all backends are found", TIMEOUT, || {
+                let dig = ["dig", &gateway, "+short", "+bufsize=8192", "+ignore", "AAAA", "tasks.shop"];
+                let found = run_in(&proxy, &dig)?;
+                ensure!(found.lines().count() == BACKENDS, "{found}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    });
+}
+
 /// Two nodes that can't reach each other may give away the same name.
 #[test]
 fn a_name_that_two_nodes_gave_away_leads_to_both_endpoints() {

@@ -3,11 +3,18 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-use etherparse::{EtherType, Ethernet2Header, NetSlice, PacketBuilder, SlicedPacket, TransportSlice};
+use etherparse::{
+    EtherType, Ethernet2Header, IpFragOffset, IpNumber, Ipv4Header, Ipv6FragmentHeader, Ipv6Header, NetSlice,
+    PacketBuilder, SlicedPacket, TransportSlice, UdpHeader,
+};
 use overlay_abi::vni_of_gateway;
 
 /// The hop limit of the gateway's packets.
 pub(super) const HOP_LIMIT: u8 = 64;
+
+/// The bytes of a datagram in one packet. With its headers, that fits into the 1,280 bytes that every endpoint takes.
+const MAX_WHOLE: usize = 1240;
+const MAX_FRAGMENT: usize = MAX_WHOLE - Ipv6FragmentHeader::LEN;
 
 /// A packet from an endpoint to the gateway of one of its networks.
 pub(super) struct Request<'a> {
@@ -66,8 +73,8 @@ impl<'a> Request<'a> {
         Request { packet: &[], datagram, ..*self }
     }
 
-    /// Makes the frame with the response to a UDP packet.
-    pub(super) fn respond(&self, payload: &[u8]) -> Option<Vec<u8>> {
+    /// Makes the frames with the response to a UDP packet.
+    pub(super) fn respond(&self, payload: &[u8]) -> Option<Vec<Vec<u8>>> {
         let Datagram { source_port, destination_port, .. } = *self.datagram.as_ref()?;
         let ethernet = PacketBuilder::ethernet2(overlay_abi::gateway_mac(self.vni), self.client);
         let packet = match (self.destination, self.source) {
@@ -78,8 +85,36 @@ impl<'a> Request<'a> {
         let packet = packet.udp(destination_port, source_port);
         let mut frame = Vec::with_capacity(packet.size(payload.len()));
         packet.write(&mut frame, payload).ok()?;
-        Some(frame)
+        if UdpHeader::LEN + payload.len() <= MAX_WHOLE { Some(vec![frame]) } else { fragments(&frame) }
     }
+}
+
+/// Cuts the IP packet in a frame into fragments (RFC 791, RFC 8200).
+fn fragments(frame: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (ethernet, packet) = frame.split_at(Ethernet2Header::LEN);
+    let is_v4 = packet.first()? >> 4 == 4;
+    let (header, datagram) = packet.split_at(if is_v4 { Ipv4Header::MIN_LEN } else { Ipv6Header::LEN });
+    let identification: u32 = rand::random();
+    let fragment = |(number, data): (usize, &[u8])| {
+        let offset = IpFragOffset::try_new((number * MAX_FRAGMENT / 8).try_into().ok()?).ok()?;
+        let more = (number + 1) * MAX_FRAGMENT < datagram.len();
+        let headers = if is_v4 {
+            let mut ip = Ipv4Header::from_slice(header).ok()?.0;
+            (ip.identification, ip.dont_fragment) = (identification as u16, false);
+            (ip.fragment_offset, ip.more_fragments) = (offset, more);
+            ip.set_payload_len(data.len()).ok()?;
+            ip.header_checksum = ip.calc_header_checksum();
+            ip.to_bytes().to_vec()
+        } else {
+            let mut ip = Ipv6Header::from_slice(header).ok()?.0;
+            let extension = Ipv6FragmentHeader::new(ip.next_header, offset, more, identification);
+            ip.next_header = IpNumber::IPV6_FRAGMENTATION_HEADER;
+            ip.set_payload_length(Ipv6FragmentHeader::LEN + data.len()).ok()?;
+            [&ip.to_bytes()[..], &extension.to_bytes()].concat()
+        };
+        Some([ethernet, &headers, data].concat())
+    };
+    datagram.chunks(MAX_FRAGMENT).enumerate().map(fragment).collect()
 }
 
 /// Makes the frame of an IP packet to one of these endpoints.

@@ -132,7 +132,7 @@ impl Server {
 }
 
 fn respond(request: &Request<'_>, message: &[u8], tap: &Tap) {
-    if let Some(frame) = request.respond(message) {
+    for frame in request.respond(message).into_iter().flatten() {
         tap.send(&frame);
     }
 }

@@ -12,8 +12,10 @@ use overlay_core::containers::names::{Asker, Directory, Owners};
 use rand::seq::SliceRandom as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// The largest response over UDP. It fits into one packet on any path (the recommendation of DNS Flag Day 2020).
-const MAX_UDP: u16 = 1232;
+/// The largest query over UDP. It fits into one packet on any path (the recommendation of DNS Flag Day 2020).
+const MAX_QUERY: u16 = 1232;
+/// The largest payload of a datagram. A response has the size that its client offers, because some never ask over TCP.
+const MAX_UDP: u16 = 65_507;
 
 /// The names of a container's own host.
 const HOST: [&str; 2] = ["host.docker.internal.", "host.containers.internal."];
@@ -72,7 +74,7 @@ impl Zone {
         message.add_queries(query.queries.iter().cloned());
         if let Some(asked) = &query.edns {
             let mut edns = Edns::new();
-            edns.set_max_payload(MAX_UDP).set_dnssec_ok(asked.flags().dnssec_ok);
+            edns.set_max_payload(MAX_QUERY).set_dnssec_ok(asked.flags().dnssec_ok);
             message.set_edns(edns);
         }
         let mut response =

@@ -68,7 +68,7 @@ fn malformed_and_unusual_messages_get_an_error_or_nothing() {
 #[test]
 fn a_response_that_does_not_fit_is_truncated() {
     let mut request = query("web.", RecordType::A);
-    for (edns_payload, limit) in [(None, 512), (Some(4096), 1232), (Some(100), 512)] {
+    for (edns_payload, limit) in [(None, 512), (Some(1232), 1232), (Some(3000), 3000), (Some(100), 512)] {
         request.edns = edns_payload.map(|size| {
             let mut edns = Edns::new();
             edns.set_max_payload(size);
