@@ -130,6 +130,21 @@ fn a_backend_that_never_answers_is_found_and_waiting_clients_are_not() {
 }
 
 #[test]
+fn a_backend_that_is_too_slow_for_half_of_its_clients_is_found() {
+    Lab::run(Topology::of(2).without_capture(), |lab| {
+        let site = Site::start(lab)?;
+        site.webs[1].1.behave(Manner::LateEachSecond);
+        let _clients = [(); 2].map(|()| Clients::start(site.external.client(), site.published(), SMALL));
+        eventually("late answers make it certain", TIMEOUT * 4, || {
+            let finding =
+                expect_finding(site.n1, "requests_unanswered", &[site.n2], &["web2", "too slowly"])?;
+            ensure!(finding.severity == Severity::Error, "{finding:#?}");
+            Ok(())
+        })
+    });
+}
+
+#[test]
 fn a_udp_buffer_that_overflows_is_found() {
     Lab::run(Topology::of(2).without_capture(), |lab| {
         let site = Site::start(lab)?;

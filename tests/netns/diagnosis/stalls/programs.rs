@@ -34,6 +34,8 @@ pub(super) enum Manner {
     Resets,
     ResetsEachTenth,
     Closes,
+    Late,
+    LateEachSecond,
 }
 
 /// Threads that end when this is dropped.
@@ -82,8 +84,11 @@ impl Server {
                 return sleep(Duration::from_millis(5));
             };
             accepted += 1;
-            let is_tenth = manner == Manner::ResetsEachTenth && accepted.is_multiple_of(10);
-            let manner = if is_tenth { Manner::Resets } else { manner };
+            let manner = match manner {
+                Manner::ResetsEachTenth if accepted.is_multiple_of(10) => Manner::Resets,
+                Manner::LateEachSecond if accepted.is_multiple_of(2) => Manner::Late,
+                _ => manner,
+            };
             let leaked = Arc::clone(&leaked);
             thread::spawn(move || {
                 let kept = serve(stream, manner).ok().flatten();
@@ -109,6 +114,10 @@ fn serve(mut stream: TcpStream, manner: Manner) -> io::Result<Option<TcpStream>>
     match (manner, request[0]) {
         (Manner::ReadsAndHangs, _) => return Ok(Some(stream)),
         (Manner::Closes, _) => {}
+        (Manner::Late, _) => {
+            sleep(PATIENCE * 3 / 2);
+            stream.write_all(&request)?;
+        }
         (Manner::WaitsForClose, _) | (_, NOTHING) => drop(io::copy(&mut stream, &mut io::sink())?),
         (_, DOWNLOAD) => stream.write_all(&vec![0; DOWNLOAD_SIZE])?,
         (_, ENDLESS) => drop(io::copy(&mut io::repeat(0), &mut stream)?),

@@ -159,6 +159,11 @@ impl Container {
                 "got no byte in answer to a request, and clients give up",
                 hangs,
             ),
+            ServerFault::Slow => (
+                "answers too slowly",
+                "were given up before the answer came",
+                "the program is overloaded or waits for something else: look at its CPU limit, its log and the servers that it needs, or add backends",
+            ),
             ServerFault::Reset => (
                 "ends connections without an answer",
                 "were reset by the program before it sent a byte",

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `socket` | what the kernel tells |
 //! | `serving` | finds programs that leave their clients without an answer |
+//! | `slow` | finds programs whose clients give up before the answer |
 //! | `unread` | finds programs that have stopped reading |
 //! | `turns` | chooses the containers that a routine looks into without a symptom |
 //! | `transfers`, `conversation` | find data that the network does not deliver |
@@ -14,6 +15,7 @@ mod container;
 mod conversation;
 mod reach;
 mod serving;
+mod slow;
 mod socket;
 #[cfg(test)]
 mod tests;

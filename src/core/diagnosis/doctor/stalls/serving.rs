@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::slow::FirstRequests;
 use super::socket::{AcceptQueue, Phase, TcpSocket};
 use super::unread::ReceiveQueues;
 use super::{MAX_CLIENT_WAIT, MIN_AFFECTED, MIN_CLIENT_WAIT, RECENT};
@@ -49,6 +50,8 @@ pub(super) enum ServerFault {
     Held,
     /// The client gives up.
     Unanswered,
+    /// It answers, but many clients give up first.
+    Slow,
     /// It resets the connection without a byte.
     Reset,
     /// It closes the connection without a byte.
@@ -98,6 +101,7 @@ struct Port {
     has_patient_clients: bool,
     outcomes: Outcomes,
     receive_queues: ReceiveQueues,
+    first_requests: FirstRequests,
 }
 
 /// How connections have ended in the last looks: after an answer, or with a reset in its place.
@@ -135,6 +139,7 @@ impl Serving {
             let port = self.ports.entry(queue.port).or_insert_with(|| {
                 let mut port = before.remove(&queue.port).unwrap_or_default();
                 port.receive_queues.list();
+                port.first_requests.forget_old(now);
                 port.failures.retain(|_, failure| now < failure.at + RECENT);
                 if port.outcomes.reset_at.is_none_or(|at| now >= at + RECENT) {
                     port.outcomes = Outcomes::default();
@@ -179,7 +184,7 @@ impl Serving {
             // A client that has left at once without a word only wanted to know whether the port is open.
             if socket.phase == Phase::Open
                 || socket.segments_received > 0
-                || client_wait(socket) >= MIN_CLIENT_WAIT
+                || socket.client_wait() >= MIN_CLIENT_WAIT
             {
                 port.queued.insert(socket.id, *socket);
             }
@@ -187,6 +192,7 @@ impl Serving {
         }
         port.accepts |= port.queued.remove(&socket.id).is_some() || socket.phase == Phase::Aborted;
         port.receive_queues.see(socket);
+        port.first_requests.see(socket);
         let listed = self.in_use.remove(&socket.id);
         let has_request = socket.received > 0 && socket.since_received <= MAX_CLIENT_WAIT;
         if matches!(socket.phase, Phase::Ended | Phase::Aborted) {
@@ -211,7 +217,13 @@ impl Serving {
                 || port.unaccepted().is_some()
                 || port.receive_queues.is_suspect(port.sent_at)
                 || port.failures(now).any(|failure| can_compare || failure.how != ServerFault::Closed)
-                || can_compare && is_silent(port) && !port.waiting.is_empty() && !port.has_patient_clients
+                || port.slow().is_some()
+                || can_compare
+                    && !port.has_patient_clients
+                    && port
+                        .waiting
+                        .iter()
+                        .any(|(_, since)| is_silent(port) || now >= *since + MIN_CLIENT_WAIT)
         };
         self.ports.iter().any(|(number, port)| is_suspect(port) || is_silent(port) && self.has_reset(*number))
             || self.resets_some(now)
@@ -253,8 +265,11 @@ impl Serving {
 
     pub(super) fn unserved(&self, now: Duration) -> impl Iterator<Item = UnservedPort> {
         self.ports.iter().filter_map(move |(number, port)| {
-            let (how, clients, is_certain) =
-                port.unaccepted().or_else(|| port.unanswered(now)).or_else(|| port.unread())?;
+            let (how, clients, is_certain) = port
+                .unaccepted()
+                .or_else(|| port.unanswered(now))
+                .or_else(|| port.unread())
+                .or_else(|| port.slow())?;
             let is_queue_full = port.is_queue_full;
             let sibling_answers = port.sibling_answers(now);
             Some(UnservedPort { port: *number, how, clients, is_certain, is_queue_full, sibling_answers })
@@ -300,7 +315,7 @@ impl Port {
             return;
         }
         let waited = socket.since_received;
-        let client_wait = client_wait(socket);
+        let client_wait = socket.client_wait();
         let has_given_up = (MIN_CLIENT_WAIT..=MAX_CLIENT_WAIT).contains(&client_wait);
         let is_stuck = waited >= PROMPT && socket.since_heard >= MIN_CLIENT_WAIT;
         match socket.phase {
@@ -353,7 +368,7 @@ impl Port {
     fn unaccepted(&self) -> Option<(ServerFault, Vec<IpAddr>, bool)> {
         let longest = self.queued.values().map(|it| it.since_received).max()?;
         let has_given_up =
-            |it: &TcpSocket| it.phase == Phase::PeerClosed && client_wait(it) >= MIN_CLIENT_WAIT;
+            |it: &TcpSocket| it.phase == Phase::PeerClosed && it.client_wait() >= MIN_CLIENT_WAIT;
         let given_up = self.queued.values().filter(|it| has_given_up(it)).count();
         let is_certain = self.is_queue_full || longest > MAX_CLIENT_WAIT || given_up > 0;
         let clients = Vec::from_iter(self.queued.values().map(|it| it.other.ip()));
@@ -366,6 +381,12 @@ impl Port {
         let clients = self.receive_queues.stalled_clients(self.sent_at)?;
         let is_certain = clients.len() >= MIN_AFFECTED;
         Some((ServerFault::StoppedReading, clients, is_certain))
+    }
+
+    /// While the program sends nothing, [`Self::unanswered`] judges it. Clients that leave a long poll are no fault.
+    fn slow(&self) -> Option<(ServerFault, Vec<IpAddr>, bool)> {
+        let (clients, is_certain) = self.first_requests.impatient_clients()?;
+        (is_certain || !self.has_patient_clients).then_some((ServerFault::Slow, clients, is_certain))
     }
 
     fn unanswered(&self, now: Duration) -> Option<(ServerFault, Vec<IpAddr>, bool)> {
@@ -405,9 +426,4 @@ fn has_unanswered_request(socket: &TcpSocket) -> bool {
         && socket.pending <= 1
         && socket.received <= MAX_REQUEST_BYTES
         && (1..=MAX_REQUEST_SEGMENTS).contains(&socket.segments_received)
-}
-
-/// How long a client that has closed has waited after its request.
-const fn client_wait(socket: &TcpSocket) -> Duration {
-    socket.since_received.saturating_sub(socket.since_heard)
 }

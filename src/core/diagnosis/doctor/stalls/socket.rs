@@ -81,6 +81,11 @@ impl TcpSocket {
     pub(super) const fn at(&self, ago: Duration) -> Duration {
         self.seen_at.saturating_sub(ago)
     }
+
+    /// How long a client that has closed has waited after its request.
+    pub(super) const fn client_wait(&self) -> Duration {
+        self.since_received.saturating_sub(self.since_heard)
+    }
 }
 
 /// A listening socket.

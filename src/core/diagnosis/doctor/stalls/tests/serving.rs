@@ -111,6 +111,27 @@ fn one_client_that_keeps_giving_up_is_a_warning_if_other_backends_answer() {
 }
 
 #[test]
+fn a_program_is_too_slow_if_a_quarter_of_its_clients_give_up() {
+    const SLOW: &str = "a backend of web answers too slowly on port 80";
+    let found = |given_up, answered, change: fn(TcpSocket) -> TcpSocket| {
+        let mut case = Case::new();
+        case.see(given_up, change(TcpSocket { since_heard: ms(500), ..case.ended(1500) }));
+        case.see(answered, TcpSocket { phase: Phase::Ended, ..case.answered(0) });
+        let found = case.found();
+        case.look_again(ms(15_000));
+        assert_eq!(case.found(), "");
+        found
+    };
+    let late = |it| TcpSocket { sent: 200, acked: 0, since_sent: ms(0), ..it };
+    assert_eq!(found(52, 47, |it| it), format!("Warning: {SLOW}"));
+    assert_eq!([found(52, 47, late), found(9, 0, late)], [0; 2].map(|_| format!("Error: {SLOW}")));
+    assert_eq!([found(4, 4, late), found(24, 75, late)], ["", ""]);
+    let lost = |it| TcpSocket { sent: 200, acked: 0, has_retransmitted: true, ..it };
+    let half_closed = |it| TcpSocket { since_heard: ms(1500), ..it };
+    assert_eq!([found(52, 47, lost), found(52, 47, half_closed)], ["", ""]);
+}
+
+#[test]
 fn a_late_answer_of_another_backend_may_be_that_of_a_long_poll() {
     let mut case = Case::new();
     case.see(1, TcpSocket { since_sent: ms(0), ..case.answered(9000) });
