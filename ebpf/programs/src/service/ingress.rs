@@ -14,8 +14,8 @@ use super::select::{self, BACKEND_GONE};
 use super::{backend, bans, held, loopback, outbound, port, snat};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
-use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
+use crate::packet::{global, rewrite};
 use crate::reply::reject;
 use crate::state::{attempts, flow, flow_table, fragment};
 use crate::tunnel::encap::{self, Passage};
@@ -170,7 +170,12 @@ fn deliver(
     port: &Port,
     backend: &Backend,
 ) -> Result<(), DropReason> {
-    backend::translate(ctx, packet, backend, port, &Address::NONE)?;
+    // A datagram that a backend has sent first has no flow until its answer, but an error may come in the answer's place.
+    let is_awaited = packet.is_icmp_error() && outbound::waiting_backend(&packet.key, port) != 0;
+    match backend::translate(ctx, packet, backend, port, &Address::NONE) {
+        Err(DropReason::UnknownError) if is_awaited => rewrite::apply(ctx, packet)?,
+        translated => translated?,
+    }
     packet.headers.write(ctx)?;
     packet.receiver = backend.ifindex;
     skb::redirect_to_endpoint(ctx, backend.ifindex);
@@ -224,10 +229,7 @@ extern "C" fn find_backend(
         (packet.snat, packet.snat_port) = (snat_port != 0, snat_port);
         return slot;
     }
-    // Without a flow, the datagram that an error quotes has left by the host's NAT, which alone can translate the error.
-    if packet.is_icmp_error() && outbound::waiting_backend(&packet.key, port) != 0
-        || held::is_held_in_tc(skb, packet, port)
-    {
+    if held::is_held_in_tc(skb, packet, port) {
         return outbound::FOR_HOST;
     }
     (packet.snat, packet.snat_port) = (snat, 0);

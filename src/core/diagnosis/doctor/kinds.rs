@@ -290,7 +290,7 @@ kinds! {
         OutsideUnanswered = "outside_unanswered", Error, "A container's connections to the host or the outside fail.",
             mild if "other addresses there answer, or the server refuses them";
         RequestsUnanswered = "requests_unanswered", Error,
-            "A container's program does not accept its clients, stops reading, never answers them, or ends their connections without a byte.",
+            "A container's program does not accept its clients, stops reading, answers them too late or never, or ends their connections without a byte.",
             mild if "the program may be busy or resets only some connections, or its clients may be giving up a long poll";
         LargePacketsLost = "large_packets_lost", Error,
             "Connections stall because full-size packets are lost without an ICMP error, while small ones pass.",

@@ -4,7 +4,7 @@
 #[cfg(feature = "long")]
 mod long;
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 
 use anyhow::{Result, ensure};
 use overlay_api::{Diagnosis, Finding};

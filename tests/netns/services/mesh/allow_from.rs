@@ -98,7 +98,7 @@ fn the_backends_node_drops_the_clients_that_a_node_without_its_agent_admits() {
         (0..20).try_for_each(|_| open.ask(b"enough for the cache").map(drop))?;
         n2.kill()?;
         let expect_drops = |client: &Netns, reason: &str| {
-            let drops = || anyhow::Ok(n1.status()?.drops.get(reason).copied());
+            let drops = || anyhow::Ok(n1.status()?.drops.get(reason).map(|it| it.packets));
             targets.iter().try_for_each(|(protocol, target)| {
                 eventually(&format!("{protocol} from {client} to {target} is dropped"), TIMEOUT, || {
                     let before = drops()?;
@@ -117,9 +117,6 @@ fn the_backends_node_drops_the_clients_that_a_node_without_its_agent_admits() {
         wait_for_backends(&external, &targets, &["web1"])?;
         let [ip4, ip6] = [false, true].map(|ipv6| external.address(ipv6).to_string());
         n1.ctl(&["ban", "add", &ip4, &ip6])?;
-        expect_drops(external.client(), "banned")?;
-        let stats = n1.ctl(&["ban", "ls"])?;
-        println!("{stats}");
-        Ok(())
+        expect_drops(external.client(), "banned")
     });
 }

@@ -4,7 +4,8 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::{Result, ensure};
-use overlay_harness::client::ask_often;
+use overlay_api::model::Protocol;
+use overlay_harness::client::{ask_often, is_closed};
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, Topology, eventually, socket};
 
 use super::{Hook, attach_backend, cluster_with_client, create_service, targets, wait_for_backends};
@@ -25,13 +26,14 @@ fn a_host_that_joins_keeps_its_servers_clients_in_xdp() {
 
 fn keeps_its_clients(lab: &Lab) -> Result<()> {
     let (external, [n1, n2, n3]) = (ExternalNetwork::of(lab)?, lab.nodes());
-    let token = n1.init_cluster()?;
+    let token = lab.form_cluster_of(&[n1])?;
     create_network(n1, "blue", &[], &[n1])?;
     create_service(n1, "db", PORT)?;
     create_service(n1, "web", 8080)?;
     let _backends =
         [attach_backend(lab, n1, "db", "cluster", "1")?, attach_backend(lab, n1, "web", "web", "1")?];
     let own = EchoServer::start(n2.netns(), "own", PORT)?;
+    n2.start()?;
     n2.join_cluster(&token, n1)?;
     wait_for_backends(&external, &targets(&[n2], 8080), &["web"])?;
     let expect_own = || {
@@ -46,9 +48,18 @@ fn keeps_its_clients(lab: &Lab) -> Result<()> {
     expect_own()?;
     wait_for_backends(&external, &targets(&[n1], PORT), &["cluster"])?;
 
-    n1.ctl(&["service", "update", "db", "--allow-from=203.0.113.0/24", "--wait"])?;
+    let allow = |clients| {
+        ["db", "web"]
+            .into_iter()
+            .try_for_each(|it| n1.ctl(&["service", "update", it, "--allow-from", clients]).map(drop))
+    };
+    allow("203.0.113.0/24")?;
+    eventually("the node has the lists", TIMEOUT, || {
+        ensure!(is_closed(external.client(), Protocol::Tcp, (n2.addr(), 8080).into())?);
+        Ok(())
+    })?;
     expect_own()?;
-    n1.ctl(&["service", "update", "db", "--allow-from=any", "--wait"])?;
+    allow("any")?;
 
     // The host's server does not listen on a floating IP.
     let floating = SocketAddr::from(([198, 51, 100, 50], PORT));
@@ -104,27 +115,20 @@ fn a_later_bind_fails_unless_the_process_had_the_port_before() {
             let errors = node.netns().run(|| Ok(bind()))?;
             anyhow::Ok(errors.map(|error| error.is_some_and(|it| it.kind() == ErrorKind::AddrInUse)))
         };
-        let any = IpAddr::from(Ipv6Addr::UNSPECIFIED);
-        let publish = || {
-            create_service(node, "db", PORT)?;
-            // A bind that came before the agent's would win the port.
-            node.ctl(&["service", "update", "db", "--allow-from=any", "--wait"])?;
-            eventually("the port is taken", TIMEOUT, || {
-                for address in [any, Ipv4Addr::UNSPECIFIED.into(), node.address(false), node.address(true)] {
-                    ensure!(is_taken(address)? == [true; 2], "{address}");
-                }
-                Ok(())
-            })
-        };
-        publish()?;
-        ensure!(is_taken(Ipv4Addr::LOCALHOST.into())? == [false; 2]);
-        node.ctl(&["service", "rm", "db"])?;
-        drop(EchoServer::start(node.netns(), "own", PORT)?);
-        publish()?;
+        create_service(node, "db", PORT)?;
         let _backend = attach_backend(lab, node, "db", "cluster", "1")?;
         let served_by = |name| wait_for_backends(&external, &targets(&[node], PORT), &[name]);
         served_by("cluster")?;
+        let any = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+        for address in any.into_iter().chain([false, true].map(|ipv6| node.address(ipv6))) {
+            ensure!(is_taken(address)? == [true; 2], "{address} is free");
+        }
+        ensure!(is_taken(Ipv4Addr::LOCALHOST.into())? == [false; 2]);
         expect_quiet(node)?;
+
+        create_service(node, "other", PORT + 1)?;
+        node.ctl(&["service", "rm", "other"])?;
+        drop(EchoServer::start(node.netns(), "own", PORT + 1)?);
 
         node.stop()?;
         let own = EchoServer::start(node.netns(), "own", PORT)?;

@@ -123,18 +123,25 @@ fn a_server_that_speaks_first_learns_the_mtu_of_the_path() {
         n1.ctl(&["service", "create", "pbx", "--network=blue", "--publish=5060:5060/udp", "--health=none"])?;
         let server = bind(&lab.attach(n1, "blue", "a", &["--service=pbx"])?.netns, SIP)?;
         expect_published(&server, &external, [false, true].map(|ipv6| n1.address(ipv6)))?;
-        external.narrow_path(1300)?;
-        for ipv6 in [false, true] {
-            let partner = bind(external.client(), 7000 + u16::from(ipv6))?;
-            let to = mapped(external.address(ipv6), partner.local_addr()?.port());
-            eventually(&format!("a large datagram reaches {to}"), TIMEOUT, || {
-                server.send_to(&[0; 1350], to)?;
-                let (length, source) = partner.recv_from(&mut [0; 1500])?;
-                ensure!((length, source.port()) == (1350, SIP), "{length} bytes from {source}");
-                Ok(())
-            })?;
-        }
-        Ok(())
+        let learns = |mtu: u16| {
+            external.narrow_path(mtu)?;
+            let large = vec![0; mtu.into()];
+            [false, true].into_iter().try_for_each(|ipv6| {
+                let partner = bind(external.client(), 7000 + mtu + u16::from(ipv6))?;
+                let to = mapped(external.address(ipv6), partner.local_addr()?.port());
+                eventually(&format!("{mtu} bytes reach {to}"), TIMEOUT, || {
+                    server.send_to(&large, to)?;
+                    let (length, source) = partner.recv_from(&mut [0; 1500])?;
+                    ensure!((length, source.port()) == (large.len(), SIP), "{length} bytes from {source}");
+                    Ok(())
+                })
+            })
+        };
+        learns(1360)?;
+        n1.ctl(&["address", "create", "out", FLOATING[0], FLOATING[1]])?;
+        n1.ctl(&["service", "update", "pbx", "--egress=out"])?;
+        expect_published(&server, &external, [FLOATING[0].parse()?, FLOATING[1].parse()?])?;
+        learns(1300)
     });
 }
 
