@@ -11,10 +11,11 @@ use overlay_packet::ethernet;
 use overlay_packet::transport::tcp;
 
 use super::select::{self, BACKEND_GONE};
-use super::{backend, bans, firewall, loopback, outbound, port, snat};
+use super::{backend, bans, firewall, held, loopback, outbound, port, snat};
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::skb::{self, Outcome, Verdict};
+use crate::packet::{global, rewrite};
 use crate::reply::reject;
 use crate::state::{attempts, flow, flow_table, fragment};
 use crate::tunnel::encap::{self, Passage};
@@ -55,11 +56,18 @@ fn is_from_underlay(ctx: &TcContext) -> bool {
 #[inline(always)]
 fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Outcome {
     let is_from_this_host = is_from_this_host(ctx);
-    if !is_allowed(packet, port, is_from_this_host) {
-        return Err(DropReason::NotAllowed);
-    }
-    if bans::exist() && is_client_banned(packet, port.service, is_from_this_host) {
-        return Err(DropReason::Banned);
+    let is_allowed = is_allowed(packet, port, is_from_this_host);
+    let ban =
+        if is_allowed && bans::exist() { ban_of_client(packet, port.service, is_from_this_host) } else { 0 };
+    if !is_allowed || ban != 0 {
+        // The service's restrictions are not those of the host's process.
+        if held::is_held_in_tc(ctx.skb.skb, packet, port) {
+            return Ok(Verdict::Pass);
+        }
+        if ban != 0 {
+            bans::count_drop(port.service, ban);
+        }
+        return Err(if ban == 0 { DropReason::NotAllowed } else { DropReason::Banned });
     }
     fragment::store_ports(packet, 0);
     let admission = match skb::take_origin(ctx, skb::FROM_FIREWALL) {
@@ -69,7 +77,7 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Outcome {
         }
         false => Admission::Needed,
     };
-    match find_backend(packet, port, is_from_this_host, admission) {
+    match find_backend(ctx, packet, port, is_from_this_host, admission) {
         outbound::FOR_HOST => Ok(Verdict::Pass),
         firewall::UNJUDGED => Ok(firewall::ask(ctx, packet)),
         slot => send(ctx, packet, port, slot).map(|()| Verdict::Redirect),
@@ -162,7 +170,12 @@ fn deliver(
     port: &Port,
     backend: &Backend,
 ) -> Result<(), DropReason> {
-    backend::translate(ctx, packet, backend, port, &Address::NONE)?;
+    // A datagram that a backend has sent first has no flow until its answer, but an error may come in the answer's place.
+    let is_awaited = packet.is_icmp_error() && outbound::waiting_backend(&packet.key, port) != 0;
+    match backend::translate(ctx, packet, backend, port, &Address::NONE) {
+        Err(DropReason::UnknownError) if is_awaited => rewrite::apply(ctx, packet)?,
+        translated => translated?,
+    }
     packet.headers.write(ctx)?;
     packet.receiver = backend.ifindex;
     skb::redirect_to_endpoint(ctx, backend.ifindex);
@@ -178,24 +191,26 @@ fn is_allowed(packet: &PacketContext, port: &Port, from_this_host: bool) -> bool
     }
 }
 
-/// Whether a ban drops the packet. As in [`is_allowed`], processes and endpoints of a node count as the node.
+/// The id of the client's ban, or 0. As in [`is_allowed`], processes and endpoints of a node count as the node.
 #[inline(never)]
-fn is_client_banned(packet: &PacketContext, service: u32, from_this_host: bool) -> bool {
+fn ban_of_client(packet: &PacketContext, service: u32, from_this_host: bool) -> u32 {
     let client = match maps::node() {
         Some(node) if from_this_host => node.vtep.copy_by_words(),
         _ => packet.source().0,
     };
-    let ban = bans::find_ban(&raw const client, service, packet.transport.now);
-    if ban != 0 {
-        bans::count_drop(service, ban);
-    }
-    ban != 0
+    bans::find_ban(&raw const client, service, packet.transport.now)
 }
 
 /// The slot of the packet's backend; 0 if there is none, [`BACKEND_GONE`], [`outbound::FOR_HOST`] or [`firewall::UNJUDGED`]. A flow
 /// has SNAT, or not, for as long as it lives. A process of this host always gets it, because nothing else would bring the reply back here.
 #[inline(never)]
-fn find_backend(packet: &mut PacketContext, port: &Port, from_this_host: bool, admission: Admission) -> u32 {
+fn find_backend(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    port: &Port,
+    from_this_host: bool,
+    admission: Admission,
+) -> u32 {
     let asked = (loopback::replace(packet.ip().destination()), packet.transport.destination_port);
     packet.key = FlowKey::new(scope::INGRESS, 0, packet.transport.protocol, packet.source(), asked);
     let snat = port::has_snat(port) || from_this_host;
@@ -203,6 +218,9 @@ fn find_backend(packet: &mut PacketContext, port: &Port, from_this_host: bool, a
     if slot != 0 {
         (packet.snat, packet.snat_port) = (snat_port != 0, snat_port);
         return slot;
+    }
+    if held::is_held_in_tc(ctx.skb.skb, packet, port) {
+        return outbound::FOR_HOST;
     }
     // The answer to a backend's own datagram is no new client.
     if admission == Admission::Needed && outbound::waiting_backend(&packet.key, port) == 0 {

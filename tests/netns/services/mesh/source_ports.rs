@@ -116,6 +116,35 @@ fn speaks_first(lab: &Lab) -> Result<()> {
     expect_published(&b, &external, floating)
 }
 
+#[test]
+fn a_server_that_speaks_first_learns_the_mtu_of_the_path() {
+    Lab::run(Topology::of(1), |lab| {
+        let (external, [n1]) = (cluster_with_client(lab)?, lab.nodes());
+        n1.ctl(&["service", "create", "pbx", "--network=blue", "--publish=5060:5060/udp", "--health=none"])?;
+        let server = bind(&lab.attach(n1, "blue", "a", &["--service=pbx"])?.netns, SIP)?;
+        expect_published(&server, &external, [false, true].map(|ipv6| n1.address(ipv6)))?;
+        let learns = |mtu: u16| {
+            external.narrow_path(mtu)?;
+            let large = vec![0; mtu.into()];
+            [false, true].into_iter().try_for_each(|ipv6| {
+                let partner = bind(external.client(), 7000 + mtu + u16::from(ipv6))?;
+                let to = mapped(external.address(ipv6), partner.local_addr()?.port());
+                eventually(&format!("{mtu} bytes reach {to}"), TIMEOUT, || {
+                    server.send_to(&large, to)?;
+                    let (length, source) = partner.recv_from(&mut [0; 1500])?;
+                    ensure!((length, source.port()) == (large.len(), SIP), "{length} bytes from {source}");
+                    Ok(())
+                })
+            })
+        };
+        learns(1360)?;
+        n1.ctl(&["address", "create", "out", FLOATING[0], FLOATING[1]])?;
+        n1.ctl(&["service", "update", "pbx", "--egress=out"])?;
+        expect_published(&server, &external, [FLOATING[0].parse()?, FLOATING[1].parse()?])?;
+        learns(1300)
+    });
+}
+
 /// Sends one datagram, and returns the port from which it has come. The answer must reach the sender.
 fn heartbeat(server: &UdpSocket, list: &UdpSocket, to: SocketAddr) -> Result<u16> {
     server.send_to(b"alive", to)?;
