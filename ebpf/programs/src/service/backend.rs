@@ -47,8 +47,7 @@ pub fn receive_from_peer(
     let port = find_port(packet, backend.service).ok_or(DropReason::NotPublished)?;
     packet.ingress = peer.copy_by_words();
     if port::is_restricted(port) || bans::exist() {
-        global::from_number(check_client(packet, port))
-            .inspect_err(|reason| maps::count_service_drop(port.service, *reason))?;
+        check_client(packet, port).inspect_err(|reason| maps::count_service_drop(port.service, *reason))?;
     }
     fragment::store_ports(packet, vni);
     let returns = packet.headers.ethernet.source != gateway_mac(vni);
@@ -60,32 +59,25 @@ pub fn receive_from_peer(
 }
 
 /// Judges the client as the ingress node has, whose lists are out of date if its agent is away.
-///
-/// A [`global`] function, so the kernel verifies it only once.
-#[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn check_client(packet: *mut PacketContext, port: *const Port) -> u32 {
-    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
-    let (Some(packet), Some(port)) = (unsafe { (context::of_caller(packet), port.as_ref()) }) else {
-        return 0;
-    };
+fn check_client(packet: &PacketContext, port: &Port) -> Result<(), DropReason> {
     let client = if !snat::is_translated(packet) {
         packet.source().0
     } else if select::never_had_snat(port) {
         // Then only the ingress node's own processes and endpoints get SNAT, and they count as that node.
         packet.ingress.copy_by_words()
     } else {
-        return global::to_number(Ok(()));
+        return Ok(());
     };
     if !port::is_allowed(port, &client) {
-        return global::to_number(Err(DropReason::NotAllowed));
+        return Err(DropReason::NotAllowed);
     }
     let ban =
         if bans::exist() { bans::find_ban(&raw const client, port.service, packet.transport.now) } else { 0 };
     if ban != 0 {
         bans::count_drop(port.service, ban);
     }
-    global::to_number(if ban == 0 { Ok(()) } else { Err(DropReason::Banned) })
+    if ban == 0 { Ok(()) } else { Err(DropReason::Banned) }
 }
 
 /// The published port of the service that the client has asked.
