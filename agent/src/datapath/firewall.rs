@@ -1,13 +1,13 @@
 //! Finds out what the nodes' firewalls do to published ports, so that commands and `doctor` can tell.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use overlay_api::model::{Firewall, Level, Name, Publish, PublishMode};
+use overlay_api::model::{Firewall, Level, Name, Publish, PublishMode, ServiceOptionsChange};
 use overlay_api::text::list;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::facts::Presence;
-use overlay_core::cluster::intent::{self, Command, Intent, apply};
+use overlay_core::cluster::intent::{self, Command, Intent, ServiceChange, apply};
 use overlay_core::cluster::model::Service;
 use overlay_core::datapath::firewall::{Closure, ShutPort};
 use overlayd_cluster::peers::table::FIREWALL;
@@ -56,7 +56,7 @@ pub(crate) async fn review_commands(
     opens: &[Publish],
 ) -> Result<Vec<String>, ApiError> {
     if commands.iter().any(|command| command.level() > member.intent().level().max(Level::SEVENTH)) {
-        check_rise(member).await?;
+        check_rise(member, None).await?;
     }
     if opens.is_empty() {
         return Ok(Vec::new());
@@ -91,23 +91,45 @@ pub(crate) async fn review(member: &MemberHandle, ports: Vec<Publish>) -> Result
     Ok(warnings)
 }
 
-/// Refuses the rise to level 8, from which the firewalls count, while that would close a port.
-pub(crate) async fn check_rise(member: &MemberHandle) -> Result<(), ApiError> {
-    member.intent().check_level(Level::EIGHTH)?;
-    let Answers { shut, silent } = ask(member, None, Closure::ToStrangers).await;
+/// Refuses the rise to level 8, from which the firewalls count, while that would close a port against the operator's `decision`. Returns
+/// the commands that must follow the rise.
+pub(crate) async fn check_rise(
+    member: &MemberHandle,
+    decision: Option<Firewall>,
+) -> Result<Vec<Command>, ApiError> {
+    let intent = member.intent();
+    intent.check_level(Level::EIGHTH)?;
+    if decision == Some(Firewall::Obey) {
+        return Ok(Vec::new());
+    }
+    let Answers { mut shut, silent } = ask(member, None, Closure::ToStrangers).await;
+    let mut exempt = BTreeSet::new();
+    if decision == Some(Firewall::Ignore) {
+        // The port of a single container has no service, and stays an obstacle.
+        shut.retain(|(_, it)| {
+            let services = Vec::from_iter(intent.services_publishing(&[it.port]).map(|service| service.id));
+            exempt.extend(services.iter().copied());
+            services.is_empty()
+        });
+    }
     let closing =
         shut.iter().map(|(nodes, it)| format!("on {nodes}, {} (`{}` changes that)", it.cause(), it.command));
     let unknown =
         (!silent.is_empty()).then(|| format!("the firewall of {} is unknown", list(&silent, MAX_NAMES)));
     let obstacles = Vec::from_iter(closing.chain(unknown));
     if obstacles.is_empty() {
-        return Ok(());
+        let options = ServiceOptionsChange { firewall: Some(Firewall::Ignore), ..Default::default() };
+        let change = ServiceChange { options, ..ServiceChange::default() };
+        return Ok(exempt
+            .into_iter()
+            .map(|id| Command::UpdateService { id, change: change.clone() })
+            .collect());
     }
     let cause = format!("from level 8 on, published ports obey the firewalls: {}", obstacles.join("; "));
     let code = if shut.is_empty() { ErrorCode::Unavailable } else { ErrorCode::Conflict };
     Err(ApiError::new(code, cause).hint(
-        "open these ports, or give their services `--firewall ignore`; if they are meant to close, \
-         run `overlayctl cluster update --level 8 --close-ports`",
+        "open these ports; or run `overlayctl cluster update --level 8` with `--firewall obey` to close them, \
+         or with `--firewall ignore` to let their services bypass the firewalls",
     ))
 }
 

@@ -185,9 +185,10 @@ pub struct ClusterLeft {
 pub struct ClusterLevel {
     /// The level.
     pub level: Level,
-    /// Lets the level rise although the nodes' firewalls then close published ports.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub close_ports: bool,
+    /// The decision on the published ports that the nodes' firewalls would close: `obey` closes them, and `ignore` gives their services
+    /// that option. Without it, the level does not rise while there is such a port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub firewall: Option<crate::model::Firewall>,
 }
 
 /// Gives this node another address. It keeps its id, its role and its endpoints.

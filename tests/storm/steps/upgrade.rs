@@ -36,7 +36,7 @@ impl Action for UpgradeStep {
     }
 
     fn run(&self, cluster: &mut Cluster<'_>) -> Result<()> {
-        let line = format!("cluster update --level {LEVEL} --close-ports");
+        let line = format!("cluster update --level {LEVEL} --firewall obey");
         match (self, cluster.model.older_node) {
             (Self::Install, older) => older.map_or(Ok(()), |host| install(cluster, host)),
             (Self::RaiseLevel, Some(older)) => {

@@ -22,7 +22,7 @@ pub(crate) async fn update(
     let intent = member.intent();
     if let Some(command) = intent.command_for(wanted.clone()) {
         if command.level() > intent.level().max(Level::SEVENTH) {
-            firewall::check_rise(&member).await?;
+            firewall::check_rise(&member, None).await?;
         }
         member.log.propose(command).await?;
     }
@@ -31,7 +31,7 @@ pub(crate) async fn update(
 
 pub(crate) async fn raise_level(
     context: Context,
-    ClusterLevel { level, close_ports }: ClusterLevel,
+    ClusterLevel { level, firewall: decision }: ClusterLevel,
 ) -> Result<ClusterLevel, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
@@ -42,10 +42,11 @@ pub(crate) async fn raise_level(
         return Err(ApiError::new(ErrorCode::Invalid, cause).hint(hint));
     }
     if level > current {
-        if level >= Level::EIGHTH && !close_ports {
-            firewall::check_rise(&member).await?;
+        let exemptions =
+            if level < Level::EIGHTH { Vec::new() } else { firewall::check_rise(&member, decision).await? };
+        for command in [Command::RaiseLevel(level)].into_iter().chain(exemptions) {
+            member.log.propose(command).await?;
         }
-        member.log.propose(Command::RaiseLevel(level)).await?;
     }
-    Ok(ClusterLevel { level, close_ports: false })
+    Ok(ClusterLevel { level, firewall: None })
 }

@@ -142,7 +142,7 @@ service_options! {
     reset_after: OrNone<ResetAfter> = OrNone(None), ResetAfter::LABEL;
     /// Whether the nodes' firewalls judge the new clients of its published ports.
     #[serde(skip_serializing_if = "is_default")]
-    firewall: Firewall = Firewall::Obey, Firewall::LABEL;
+    firewall: Firewall = Firewall::Obey, "overlay.firewall";
     /// The weights of backends, such as `blue=0,green=1`, or `none`. They come before the backends' own.
     #[serde(skip_serializing_if = "is_default")]
     weights: Weights = Weights::default(), "overlay.weights";
@@ -243,11 +243,6 @@ text_enum! {
         /// Clients are served before it sees them.
         Ignore = "ignore",
     }
-}
-
-impl Firewall {
-    /// The key of its label.
-    pub const LABEL: &str = "overlay.firewall";
 }
 
 /// Session affinity: whether all flows of a client go to the same backend. Users write `none`, `client-ip` or

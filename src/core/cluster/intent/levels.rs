@@ -72,7 +72,7 @@ impl Batch {
 /// The level for those options of a service that are set.
 fn of_options(is_set: impl Fn(&ServiceOption) -> bool) -> Level {
     /// The number of rows that level 7 has, as fields or as labels.
-    const OF_SEVENTH: usize = 20;
+    const OF_SEVENTH: usize = 19;
     if ServiceOption::ALL[OF_SEVENTH..].iter().any(is_set) { Level::EIGHTH } else { Level::SEVENTH }
 }
 

@@ -4,7 +4,7 @@
 //! refuses it, and `doctor` reports one that is stored already.
 
 use overlay_api::model::{
-    Bandwidth, ChosenVips, Direction, EGRESS_LABEL, Firewall, Labels, OrNone, ResetAfter, ServiceOption,
+    Bandwidth, ChosenVips, Direction, EGRESS_LABEL, Labels, OrNone, ResetAfter, ServiceOption,
     ServiceOptions, ServiceOptionsChange, VIP_LABEL,
 };
 
@@ -45,16 +45,9 @@ impl LabelledFields {
     const OF_CONTAINER: [&str; 4] =
         [Bandwidth::label(Direction::In), Bandwidth::label(Direction::Out), EGRESS_LABEL, ResetAfter::LABEL];
 
-    /// The options of a service that have such a label.
+    /// The options of a service that have such a label. For each other option, the label of a container chooses.
     pub fn options() -> impl Iterator<Item = &'static ServiceOption> {
-        ServiceOption::ALL
-            .iter()
-            .filter(|it| it.label == Firewall::LABEL || !Self::is_chosen_by_containers(it))
-    }
-
-    /// Whether the label of a container chooses this option of its service.
-    pub fn is_chosen_by_containers(option: &ServiceOption) -> bool {
-        option.label != VIP_LABEL && !Self::OF_CONTAINER.contains(&option.label)
+        ServiceOption::ALL.iter().filter(|it| it.label == VIP_LABEL || Self::OF_CONTAINER.contains(&it.label))
     }
 
     /// Reads the labels of a container.
@@ -79,7 +72,6 @@ impl LabelledFields {
         };
         fields.options.vip =
             fields.read(labels, VIP_LABEL, "give IP addresses, separated by commas", ChosenVips::of_list);
-        fields.options.firewall = fields.read(labels, Firewall::LABEL, "give obey or ignore", str::parse);
         let awaited = fields.read(labels, AWAIT_LABEL, "give TCP ports such as 80,443, or any", str::parse);
         fields.awaited = labels.get(AWAIT_LABEL).map(|_| awaited.unwrap_or(Awaited::AnyPort));
         fields.takes_aliases =

@@ -8,8 +8,6 @@ use std::fmt;
 
 use overlay_api::model::{Labels, Publish};
 
-use crate::cluster::projects::HostProjects;
-
 /// The label of a container with the digest of its settings, and a random id behind that.
 pub const REVISION_LABEL: &str = "overlay.compose.revision";
 /// The label of a container with the fingerprint of its image.
@@ -108,11 +106,6 @@ impl<'a> Mark<'a> {
 
     /// The text of a mark for a service that was removed while the node was away.
     pub const REMOVED: &'static str = "removed// new-settings";
-
-    /// The mark of a service on a node.
-    pub fn of(host: &'a HostProjects, project: &str, service: &str) -> Option<Self> {
-        Self::parse(host.projects.get(project)?.current.get(service)?)
-    }
 
     /// Unknown words are skipped. A text without any release is no mark, so it outdates nothing.
     pub fn parse(text: &'a str) -> Option<Self> {

@@ -7,6 +7,7 @@ use overlay_api::model::{Labels, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::Footprint;
+use crate::cluster::model::release::Mark;
 
 /// What all projects have on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +34,7 @@ pub struct ProjectOnHost {
     /// What the node's spares are for, by their services.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub spares: BTreeMap<String, Assignment>,
-    /// The [current releases](crate::cluster::model::release::Mark) of the services whose deployment has missed the node.
+    /// The [current releases](Mark) of the services whose deployment has missed the node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub current: BTreeMap<String, String>,
     /// The serial number of the history after which an `up` has begun and not succeeded.
@@ -92,6 +93,13 @@ impl HostProjects {
         self.projects.iter().flat_map(|(name, project)| {
             project.spares.iter().map(move |(service, assignment)| (format!("{name}/{service}"), assignment))
         })
+    }
+}
+
+impl<'a> Mark<'a> {
+    /// The mark of a service on a node.
+    pub fn of(host: &'a HostProjects, project: &str, service: &str) -> Option<Self> {
+        Self::parse(host.projects.get(project)?.current.get(service)?)
     }
 }
 

@@ -297,7 +297,14 @@ impl HostObservation {
                 Closure::ToStrangers | Closure::Perhaps => return None,
             };
             let service = service.as_ref().map(Name::to_string);
-            Some(Symptom { service, ..symptom(kind, [&text, affected, &shut.hint()]) })
+            let hint = match kind {
+                FindingKind::PortWillClose => format!(
+                    "run `{}` there, or decide by `overlayctl cluster update --level 8 --firewall obey` or `ignore`",
+                    shut.command
+                ),
+                _ => shut.hint(),
+            };
+            Some(Symptom { service, ..symptom(kind, [&text, affected, &hint]) })
         })
     }
 

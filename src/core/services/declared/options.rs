@@ -20,7 +20,8 @@ pub struct OptionLabel {
 
 /// All such options.
 pub static OPTION_LABELS: LazyLock<Vec<OptionLabel>> = LazyLock::new(|| {
-    let chosen = ServiceOption::ALL.iter().filter(|option| LabelledFields::is_chosen_by_containers(option));
+    let chosen =
+        ServiceOption::ALL.iter().filter(|option| LabelledFields::options().all(|it| it.name != option.name));
     chosen.map(|option| OptionLabel { key: option.label, option }).collect()
 });
 

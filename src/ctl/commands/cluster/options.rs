@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clap::{Arg, ArgGroup, ArgMatches, Args, Command, FromArgMatches};
 use overlay_api::http::Extended;
-use overlay_api::model::{ClusterOption, ClusterOptions, Level};
+use overlay_api::model::{ClusterOption, ClusterOptions, Firewall, Level};
 use overlay_api::{ClusterLevel, ClusterUpdate, Status, routes};
 
 use crate::client::Client;
@@ -50,9 +50,10 @@ pub(crate) struct UpdateArgs {
     /// Raise the cluster's level; nodes can then no longer go back to a version without it
     #[arg(long, value_name = "NUMBER", group = GROUP)]
     level: Option<u8>,
-    /// Raise the level although the nodes' firewalls then close published ports
-    #[arg(long, requires = "level")]
-    close_ports: bool,
+    /// For the published ports that the nodes' firewalls would close from level 8 on: close them (obey), or give their services
+    /// "--firewall ignore" (ignore)
+    #[arg(long, value_name = "MODE", requires = "level", value_parser = crate::parse::words::<Firewall>(Firewall::VALUES))]
+    firewall: Option<Firewall>,
 }
 
 pub(super) const UPDATE_EXAMPLES: &str = "\
@@ -64,7 +65,7 @@ Examples:
 
 pub(super) fn update(
     client: &Client,
-    UpdateArgs { options: OptionFlags(options), level, close_ports }: &UpdateArgs,
+    UpdateArgs { options: OptionFlags(options), level, firewall }: &UpdateArgs,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
     let request = Extended { base: ClusterUpdate::default(), more: options.clone() };
@@ -73,7 +74,7 @@ pub(super) fn update(
         writeln!(out, "{subject} {words}: {value}")?;
     }
     if let Some(level) = level.map(Level) {
-        client.call(routes::RAISE_LEVEL.request(&ClusterLevel { level, close_ports: *close_ports }))?;
+        client.call(routes::RAISE_LEVEL.request(&ClusterLevel { level, firewall: *firewall }))?;
         writeln!(out, "The cluster has level {level}.")?;
     }
     Ok(())

@@ -176,7 +176,7 @@ fn offer_level(
     out.flush()?;
     let question = format!("Raise the cluster to level {level}? No node can go back to 0.6.0 then. [y/N] ");
     if !yes && matches!(consent::answer(&question, progress)?.as_deref(), Some("y" | "yes")) {
-        entry.call(routes::RAISE_LEVEL.request(&ClusterLevel { level, close_ports: false }))?;
+        entry.call(routes::RAISE_LEVEL.request(&ClusterLevel { level, firewall: None }))?;
         return Ok(writeln!(out, "The cluster has level {level}.")?);
     }
     let command = format!("overlayctl cluster update --level {level}");

@@ -312,17 +312,22 @@ fn long_the_level_rises_only_when_the_operator_has_decided_on_closing_ports() {
         expect_error(
             node,
             &raise,
-            &["only some clients to 9090/tcp", "all clients of 9091/udp", "--close-ports"],
+            &["only some clients to 9090/tcp", "all clients of 9091/udp", "--firewall obey"],
         )?;
         ensure!(
             node.ctl_fails(&["doctor", "-o", "json"]).is_ok()
                 && said(node, &["doctor"])?.contains("from level 8 on")
         );
-        node.ctl(&["service", "update", "open", "--firewall", "ignore"])?;
-        let refusal = node.ctl_fails(&raise)?;
+        deny_by_default(
+            lab,
+            node,
+            &format!("ip saddr 192.0.2.1 th dport {PORT} accept; th dport {} accept", PORT + 1),
+        )?;
+        let refusal = node.ctl_fails(&["service", "update", "web", "--firewall", "obey"])?;
         ensure!(refusal.contains("9090/tcp") && !refusal.contains("9091"), "{refusal}");
-        node.ctl(&[&raise[..], &["--close-ports"]].concat())?;
-        wait_until_closed(&external, &web)?;
-        wait_for_backends(&external, &open, &["b"])
+        node.ctl(&[&raise[..], &["--firewall", "ignore"]].concat())?;
+        deny_by_default(lab, node, "")?;
+        wait_until_closed(&external, &open)?;
+        wait_for_backends(&external, &web, &["a"])
     });
 }

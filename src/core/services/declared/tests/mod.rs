@@ -315,7 +315,7 @@ fn no_worker_changes_constraints_and_containers_outside_them_do_not_count() {
 }
 
 /// A value for each option that is not its default, in the order of [`OPTION_LABELS`].
-const VALUES: [&str; 15] = [
+const VALUES: [&str; 16] = [
     "dnsrr",
     "snat",
     "ingress",
@@ -330,6 +330,7 @@ const VALUES: [&str; 15] = [
     "2m",
     "local",
     "node.hostname!=elsewhere",
+    "ignore",
     "blue=0",
 ];
 
