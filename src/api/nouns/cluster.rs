@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::routes;
 use crate::model::{
-    ClusterOptions, HostAddress, Level, ManagerAddress, ManagerHost, NodeId, PortRange, Role, Seconds,
+    ClusterOptions, Firewall, HostAddress, Level, ManagerAddress, ManagerHost, NodeId, PortRange, Role,
+    Seconds,
 };
 use crate::schema::SocketAddrText;
 
@@ -188,7 +189,8 @@ pub struct ClusterLevel {
     /// The decision on the published ports that the nodes' firewalls would close: `obey` closes them, and `ignore` gives their services
     /// that option. Without it, the level does not rise while there is such a port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub firewall: Option<crate::model::Firewall>,
+    #[schemars(with = "Firewall")]
+    pub firewall: Option<Firewall>,
 }
 
 /// Gives this node another address. It keeps its id, its role and its endpoints.
