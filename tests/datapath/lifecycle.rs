@@ -290,7 +290,8 @@ fn an_earlier_builds_stages_stay_until_its_last_hook_is_replaced() {
 fn a_packet_whose_stage_is_missing_is_dropped_and_counted() {
     let mut node = TestNode::growing(false);
     let (program, case) = Packet::new(Way::Direct(LOCAL)).case();
-    assert_eq!(node.run(program, &case, &case.packet).verdict, REDIRECT);
+    // On the same node, this packet would fill the cache.
+    assert_eq!(TestNode::growing(false).run(program, &case, &case.packet).verdict, REDIRECT);
     let array = Map::ProgramArray(MapData::from_pin(&stage_pins(&node.bpffs)[0]).unwrap());
     ProgramArray::try_from(array).unwrap().clear_index(&(Stage::Delivery as u32)).unwrap();
     let output = node.run(program, &case, &case.packet);

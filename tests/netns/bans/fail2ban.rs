@@ -76,11 +76,12 @@ fn fail2ban_on_a_worker_keeps_a_client_from_all_nodes_and_repeats_a_lost_ban() {
         };
         for (jail, seconds) in [("login", 600), ("admin", 30 * 24 * 3600)] {
             let ban = offend_until_banned(jail)?;
+            // For an offence that was logged before the ban held, fail2ban prolongs it by the time in between.
             let lasts = ban.until.unwrap_or_default() - ban.since;
             ensure!(
                 ban.target.to_string() == v4
                     && ban.author == format!("fail2ban-{jail}@n2")
-                    && lasts.abs_diff(seconds) <= 1,
+                    && (seconds - 1..seconds + 60).contains(&lasts),
                 "{ban:?}"
             );
             let addresses = nodes.map(|node| node.addr());

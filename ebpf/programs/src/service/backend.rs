@@ -7,10 +7,10 @@ use overlay_packet::transport::tcp;
 
 use super::{bans, floating, port, select, snat, way_back};
 use crate::clock::{MILLISECOND, since};
-use crate::packet::context::{Change, End, PacketContext};
+use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::skb::{Outcome, Verdict};
 use crate::packet::transport::{Part, Transport};
-use crate::packet::{mss, rewrite};
+use crate::packet::{global, mss, rewrite};
 use crate::reply::gateway;
 use crate::state::flow_table::{self, Found};
 use crate::state::{flow, fragment};
@@ -105,7 +105,7 @@ pub fn translate(
     via: &Address,
 ) -> Result<(), DropReason> {
     packet.via = via.copy_by_words();
-    find_flow(packet, backend, port.target)?;
+    global::from_number(prepare_change(packet, backend, port.target))?;
     if packet.shares_port {
         return translate_both_ends(ctx, packet);
     }
@@ -115,12 +115,25 @@ pub fn translate(
 /// Changes the client's port as well, because the client has another connection to the same backend from it.
 #[inline(never)]
 fn translate_both_ends(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
-    find_other_port(packet)?;
+    global::from_number(find_port_for_client(packet))?;
     rewrite::apply(ctx, packet)?;
     rewrite::change_port(ctx, packet, End::Source, packet.snat_port)
 }
 
+/// Fills in the change of the destination to a port of the backend, and stores the flow of the replies.
+///
+/// A [`global`] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
+extern "C" fn prepare_change(packet: *mut PacketContext, backend: *const Backend, port: u16) -> u32 {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    match unsafe { (context::of_caller(packet), backend.as_ref()) } {
+        (Some(packet), Some(backend)) => global::to_number(find_flow(packet, backend, port)),
+        _ => 0,
+    }
+}
+
+#[inline(always)]
 fn find_flow(packet: &mut PacketContext, backend: &Backend, port: u16) -> Result<(), DropReason> {
     let own = if packet.ip().is_v4() { backend.ip4 } else { backend.ip6 };
     if own.is_none() {
@@ -223,9 +236,17 @@ pub fn same_port_key(packet: &PacketContext) -> FlowKey {
     FlowKey::new(scope::SAME_PORT, vni, protocol, packet.source(), packet.destination())
 }
 
+/// A [`global`] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn find_port_for_client(packet: *mut PacketContext) -> u32 {
+    // SAFETY: the caller lends its context.
+    unsafe { context::of_caller(packet) }.map_or(0, |packet| global::to_number(find_other_port(packet)))
+}
+
 /// Finds another port for a client, with which the backend can tell its connections apart. It is in `packet.snat_port` then. The replies
 /// take the way in `packet.via`.
-#[inline(never)]
+#[inline(always)]
 fn find_other_port(packet: &mut PacketContext) -> Result<(), DropReason> {
     let known_port = known_port(packet);
     if known_port == 0 && packet.is_icmp_error() {

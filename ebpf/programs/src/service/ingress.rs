@@ -1,6 +1,6 @@
 //! The ingress node of a published port: sends a client's packet to a backend on any node.
 
-use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
+use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use aya_ebpf::programs::TcContext;
@@ -13,9 +13,9 @@ use overlay_packet::transport::tcp;
 use super::select::{self, BACKEND_GONE};
 use super::{backend, bans, firewall, held, loopback, outbound, port, snat};
 use crate::maps;
-use crate::packet::context::PacketContext;
-use crate::packet::rewrite;
+use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
+use crate::packet::{global, rewrite};
 use crate::reply::reject;
 use crate::state::{attempts, flow, flow_table, fragment};
 use crate::tunnel::encap::{self, Passage};
@@ -70,27 +70,11 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Outcome {
         return Err(if ban == 0 { DropReason::NotAllowed } else { DropReason::Banned });
     }
     fragment::store_ports(packet, 0);
-    let admission = match skb::take_origin(ctx, skb::FROM_FIREWALL) {
-        true => Admission::Given,
-        false if is_from_this_host || packet.is_icmp_error() || !firewall::screens(port) => {
-            Admission::Needless
-        }
-        false => Admission::Needed,
-    };
-    match find_backend(ctx, packet, port, is_from_this_host, admission) {
+    match find_backend(ctx.skb.skb, packet, port, is_from_this_host) {
         outbound::FOR_HOST => Ok(Verdict::Pass),
         firewall::UNJUDGED => Ok(firewall::ask(ctx, packet)),
         slot => send(ctx, packet, port, slot).map(|()| Verdict::Redirect),
     }
-}
-
-/// Whether a new flow waits for the host's firewall.
-#[repr(u32)]
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Admission {
-    Needless,
-    Needed,
-    Given,
 }
 
 #[inline(always)]
@@ -106,9 +90,9 @@ fn send(ctx: &TcContext, packet: &mut PacketContext, port: &Port, slot: u32) -> 
         return reject::too_big_for_service(ctx, packet, backend.mtu);
     };
     maps::count_packets(slot, skb::packets(ctx), skb::bytes(ctx));
-    translate(ctx, packet, slot, backend)?;
+    global::from_number(address_to_backend(ctx.skb.skb, packet, slot, backend))?;
     if backend.ifindex != 0 {
-        return deliver(ctx, packet, port, backend);
+        return global::from_number(deliver_to_backend(ctx.skb.skb, packet, port, slot));
     }
     encap::send(ctx, packet, backend.vni, &backend.vtep, passage)
 }
@@ -146,8 +130,24 @@ fn note_attempt(ctx: &TcContext, packet: &PacketContext, slot: u32) {
     }
 }
 
-/// Addresses the packet to its backend, and puts the node's address in the client's place if the flow needs that.
+/// A [`global`] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
+extern "C" fn address_to_backend(
+    skb: *mut __sk_buff,
+    packet: *mut PacketContext,
+    slot: u32,
+    backend: *const Backend,
+) -> u32 {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    let (Some(packet), Some(backend)) = (unsafe { (context::of_caller(packet), backend.as_ref()) }) else {
+        return 0;
+    };
+    global::to_number(translate(&TcContext::new(skb), packet, slot, backend))
+}
+
+/// Addresses the packet to its backend, and puts the node's address in the client's place if the flow needs that.
+#[inline(always)]
 fn translate(
     ctx: &TcContext,
     packet: &mut PacketContext,
@@ -162,8 +162,24 @@ fn translate(
     if packet.snat { snat::translate(ctx, packet, slot, backend) } else { Ok(()) }
 }
 
-/// Delivers the packet to a backend on this node.
+/// A [`global`] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
+extern "C" fn deliver_to_backend(
+    skb: *mut __sk_buff,
+    packet: *mut PacketContext,
+    port: *const Port,
+    slot: u32,
+) -> u32 {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    global::to_number(match unsafe { (context::of_caller(packet), port.as_ref(), maps::backend(slot)) } {
+        (Some(packet), Some(port), Some(backend)) => deliver(&TcContext::new(skb), packet, port, backend),
+        _ => Err(DropReason::BackendGone),
+    })
+}
+
+/// Delivers the packet to a backend on this node.
+#[inline(always)]
 fn deliver(
     ctx: &TcContext,
     packet: &mut PacketContext,
@@ -192,8 +208,13 @@ fn is_allowed(packet: &PacketContext, port: &Port, from_this_host: bool) -> bool
 }
 
 /// The id of the client's ban, or 0. As in [`is_allowed`], processes and endpoints of a node count as the node.
+///
+/// A [`global`] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn ban_of_client(packet: &PacketContext, service: u32, from_this_host: bool) -> u32 {
+extern "C" fn ban_of_client(packet: *mut PacketContext, service: u32, from_this_host: bool) -> u32 {
+    // SAFETY: the caller lends its context.
+    let Some(packet) = (unsafe { context::of_caller(packet) }) else { return 0 };
     let client = match maps::node() {
         Some(node) if from_this_host => node.vtep.copy_by_words(),
         _ => packet.source().0,
@@ -203,14 +224,21 @@ fn ban_of_client(packet: &PacketContext, service: u32, from_this_host: bool) -> 
 
 /// The slot of the packet's backend; 0 if there is none, [`BACKEND_GONE`], [`outbound::FOR_HOST`] or [`firewall::UNJUDGED`]. A flow
 /// has SNAT, or not, for as long as it lives. A process of this host always gets it, because nothing else would bring the reply back here.
+///
+/// A [`global`] function, so the kernel verifies it only once.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn find_backend(
-    ctx: &TcContext,
-    packet: &mut PacketContext,
-    port: &Port,
+extern "C" fn find_backend(
+    skb: *mut __sk_buff,
+    packet: *mut PacketContext,
+    port: *const Port,
     from_this_host: bool,
-    admission: Admission,
 ) -> u32 {
+    // SAFETY: the caller lends its context, and passes a reference. The verifier demands the check for null.
+    let (Some(packet), Some(port)) = (unsafe { (context::of_caller(packet), port.as_ref()) }) else {
+        return 0;
+    };
+    let is_admitted = skb::take_origin(&TcContext::new(skb), skb::FROM_FIREWALL);
     let asked = (loopback::replace(packet.ip().destination()), packet.transport.destination_port);
     packet.key = FlowKey::new(scope::INGRESS, 0, packet.transport.protocol, packet.source(), asked);
     let snat = port::has_snat(port) || from_this_host;
@@ -219,15 +247,24 @@ fn find_backend(
         (packet.snat, packet.snat_port) = (snat_port != 0, snat_port);
         return slot;
     }
-    if held::is_held_in_tc(ctx.skb.skb, packet, port) {
+    if held::is_held_in_tc(skb, packet, port) {
         return outbound::FOR_HOST;
     }
     // The answer to a backend's own datagram is no new client.
-    if admission == Admission::Needed && outbound::waiting_backend(&packet.key, port) == 0 {
+    if !is_admitted
+        && is_judged(packet, port, from_this_host)
+        && outbound::waiting_backend(&packet.key, port) == 0
+    {
         return firewall::UNJUDGED;
     }
     (packet.snat, packet.snat_port) = (snat, 0);
-    select::new_backend(&packet.key, &packet.transport, port, packet.snat, admission == Admission::Given)
+    select::new_backend(&packet.key, &packet.transport, port, packet.snat, is_admitted)
+}
+
+/// Whether the host's firewall decides on the packet's flow.
+#[inline(always)]
+fn is_judged(packet: &PacketContext, port: &Port, from_this_host: bool) -> bool {
+    firewall::screens(port) && !from_this_host && !packet.is_icmp_error()
 }
 
 /// Rejects a packet of a service that has no backend for it. `slot` is 0 or [`BACKEND_GONE`]; in the second case the flow ends.
