@@ -292,6 +292,7 @@ fn a_packet_whose_stage_is_missing_is_dropped_and_counted() {
     let (program, case) = Packet::new(Way::Direct(LOCAL)).case();
     // On the same node, this packet would fill the cache.
     assert_eq!(TestNode::growing(false).run(program, &case, &case.packet).verdict, REDIRECT);
+    node.data_path.load_program(program).unwrap();
     let array = Map::ProgramArray(MapData::from_pin(&stage_pins(&node.bpffs)[0]).unwrap());
     ProgramArray::try_from(array).unwrap().clear_index(&(Stage::Delivery as u32)).unwrap();
     let output = node.run(program, &case, &case.packet);
