@@ -8,8 +8,8 @@ use super::networks::draw_constraint;
 use super::{Action, Cluster};
 use crate::dice::Dice;
 use crate::model::{
-    Config, GRACE_PERIOD, Model, PATIENT_RESET_AFTER, PORT, PortMode, Protocol, ReturnPath, Service,
-    ServiceName, Visitor,
+    Answer, Config, ContainerId, GRACE_PERIOD, Model, PATIENT_RESET_AFTER, PORT, PortMode, Protocol,
+    ReturnPath, Service, ServiceName, Visitor,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,8 @@ pub(crate) enum ServiceStep {
     /// Creates or updates a service.
     Set(ServiceName, Service),
     Remove(ServiceName),
+    /// Gives a backend ten times the clients of the others. No open connection may notice.
+    Favour(ServiceName, ContainerId),
 }
 
 /// Draws a new service, or one change of an existing one.
@@ -104,6 +106,8 @@ impl Action for ServiceStep {
         let name = dice.pick(ServiceName::ALL);
         Some(if dice.one_in(12) {
             Self::Remove(name)
+        } else if dice.one_in(6) {
+            Self::Favour(name, dice.choose(model.present().filter(|it| it.service == Some(name)))?.id)
         } else {
             Self::Set(name, draw(dice, model.config(), name)?)
         })
@@ -114,6 +118,9 @@ impl Action for ServiceStep {
             && match self {
                 Self::Set(name, service) => is_possible(model.config(), *name, service),
                 Self::Remove(name) => model.config().services.contains_key(name),
+                Self::Favour(name, _) => {
+                    model.is_raised == Answer::Yes && model.config().services.contains_key(name)
+                }
             }
     }
 
@@ -122,6 +129,9 @@ impl Action for ServiceStep {
             Self::Set(name, service) => {
                 let line = command(name, cluster.model.config().services.get(&name), &service);
                 cluster.change(&line, |config| _ = config.services.insert(name, service))
+            }
+            Self::Favour(name, id) => {
+                cluster.change(&format!("service update {name} --weights {id}=10"), |_| ())
             }
             Self::Remove(name) => {
                 let containers = cluster.model.containers.values();
