@@ -20,7 +20,7 @@ use crate::services::full_table::{connect, listen};
 use crate::services::mesh::{
     attach_backend, cluster_with_client, create_service, targets, wait_for_backends,
 };
-use crate::steps::{TIMEOUT, create_network};
+use crate::steps::{TIMEOUT, create_network, wait_for_log};
 
 /// Makes the switch drop the packets from each first node to the second one that match `selector`.
 fn block(lab: &Lab, pairs: &[(&Node, &Node)], selector: &str) -> Result<()> {
@@ -163,6 +163,7 @@ fn a_lost_majority_is_cured_as_status_says() {
     Lab::run(Topology::of(2), |lab| {
         let [n1, n2] = lab.nodes();
         lab.form_managers()?;
+        wait_for_log(n1, "changed the members of the Raft group change=AddVoter", 1)?;
         n2.kill()?;
         lab.disconnect(n2)?;
         let hint = eventually("status names the cure", TIMEOUT * 4, || {
