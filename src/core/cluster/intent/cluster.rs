@@ -20,7 +20,8 @@ pub struct Cluster {
     pub ca_cert: String,
     /// During a rotation of the CA: the certificate of the next CA, PEM. Nodes trust it already.
     pub next_ca_cert: Option<String>,
-    /// During a rotation of the CA: the certificate of the previous CA, PEM. Nodes still trust it.
+    /// During a rotation of the CA: the certificate of the previous CA, PEM. Nodes still trust it. After a worker has taken
+    /// over, it has the certificates of all CAs that were trusted then.
     pub old_ca_cert: Option<String>,
     /// The number of the current CA; the first CA has the number 1. [`crate::cluster::model::Node::ca_generation`] refers to it.
     pub ca_generation: u64,

@@ -95,7 +95,10 @@ pub use membership::{
     AbsentNode, AbsentNodes, MemberState, Transition, WitnessSets, Witnesses, labels_with_fields, user_labels,
 };
 pub use policies::{MAX_POLICIES, MAX_RULES, PolicyCommand};
-pub use recovery::{Leftovers, LostRestrictions, Recovered, Restrictions, Witness, recover};
+pub use recovery::{
+    Leftovers, LostRestrictions, Recovered, Restrictions, Testimony, Witness, check_successor,
+    check_takeover, recover, take_over,
+};
 pub(crate) use recovery::{report_if_unknown, report_projects_of};
 pub use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};

@@ -13,6 +13,7 @@
 //! | `narrowing` | which restrictions come back on one node's word |
 //! | `losses` | what users are told that the recovery takes back |
 //! | `leftovers` | what a node keeps for its endpoints although the new epoch lacks it |
+//! | `takeover` | when a worker may become the manager without a backup, and when a node may follow it |
 
 mod grants;
 mod labels;
@@ -22,6 +23,7 @@ mod narrowing;
 mod nodes;
 mod restrictions;
 mod sources;
+mod takeover;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +34,7 @@ pub use self::leftovers::Leftovers;
 pub(crate) use self::losses::report_if_unknown;
 pub use self::restrictions::{LostRestrictions, Restrictions};
 pub use self::sources::Witness;
+pub use self::takeover::{Testimony, check_successor, check_takeover, take_over};
 use overlay_api::model::{Level, Name, NodeId, Subnet};
 use overlay_api::{RecoveryReport, hex};
 
