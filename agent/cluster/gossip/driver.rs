@@ -227,7 +227,7 @@ pub(super) async fn initiate(
 ) -> anyhow::Result<()> {
     let connect = async {
         let stream = TcpStream::connect(peer.addr).await?;
-        TlsConnector::from(credentials.client_config()).connect(server_name(), stream).await
+        TlsConnector::from(credentials.gossip_client_config()).connect(server_name(), stream).await
     };
     let mut stream = timeout(CONNECT_TIMEOUT, connect).await??;
     let node = peer_node(stream.get_ref().1.peer_certificates());

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
@@ -33,11 +34,21 @@ pub struct CredentialsSnapshot {
     /// Server settings that also accept clients without a certificate.
     open: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    /// The identity from before a takeover, while its CA is trusted.
+    former: Option<Arc<Self>>,
 }
 
 impl CredentialsSnapshot {
-    fn new(identity: Identity, revoked: &RevokedNodes) -> Result<Self, IdentityError> {
+    fn new(
+        identity: Identity,
+        former: Option<&Identity>,
+        revoked: &RevokedNodes,
+    ) -> Result<Self, IdentityError> {
+        let former = former.map(|former| Identity { ca: identity.ca.clone(), ..former.clone() });
+        let former =
+            former.filter(Identity::trusts_own_issuer).map(|former| Self::new(former, None, revoked));
         Ok(Self {
+            former: former.transpose()?.map(Arc::new),
             certificate: identity.certificate()?,
             members_only: identity.server(ClientCertificate::Required, revoked)?,
             open: identity.server(ClientCertificate::Optional, revoked)?,
@@ -53,8 +64,16 @@ impl Credentials {
     /// # Errors
     /// The certificate, the private key and the CAs do not match.
     pub fn new(identity: Identity) -> Result<Arc<Self>, IdentityError> {
+        Self::with_former(identity, None)
+    }
+
+    /// As [`Credentials::new`], with the identity that this node had before a worker took over.
+    ///
+    /// # Errors
+    /// The same as [`Credentials::new`].
+    pub fn with_former(identity: Identity, former: Option<&Identity>) -> Result<Arc<Self>, IdentityError> {
         let revoked = RevokedNodes::default();
-        let current = watch::Sender::new(Arc::new(CredentialsSnapshot::new(identity, &revoked)?));
+        let current = watch::Sender::new(Arc::new(CredentialsSnapshot::new(identity, former, &revoked)?));
         Ok(Arc::new(Self { current, revoked }))
     }
 
@@ -70,11 +89,25 @@ impl Credentials {
 
     /// TLS settings for a connection that is accepted now.
     pub fn server_config(&self, clients: ClientCertificate) -> Arc<ServerConfig> {
+        match clients {
+            ClientCertificate::Required => Arc::clone(&self.for_gossip().members_only),
+            ClientCertificate::Optional => Arc::clone(&self.current().open),
+        }
+    }
+
+    /// TLS settings for an exchange of gossip that is opened now.
+    pub fn gossip_client_config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.for_gossip().client)
+    }
+
+    /// Gossip shows the former certificate while that is of use, so that facts also reach the nodes that do not trust the new CA yet.
+    fn for_gossip(&self) -> Arc<CredentialsSnapshot> {
         let current = self.current();
-        Arc::clone(match clients {
-            ClientCertificate::Required => &current.members_only,
-            ClientCertificate::Optional => &current.open,
-        })
+        current
+            .former
+            .clone()
+            .filter(|former| former.certificate.is_valid_at(SystemTime::now()))
+            .unwrap_or(current)
     }
 
     /// TLS settings for a connection that is opened now.
@@ -136,7 +169,9 @@ impl Credentials {
         let mut outcome = Ok(());
         self.current.send_if_modified(|current| {
             let Some(identity) = change(&current.identity) else { return false };
-            outcome = CredentialsSnapshot::new(identity, &self.revoked).map(|new| *current = Arc::new(new));
+            let former = current.former.as_ref().map(|former| &former.identity);
+            let next = CredentialsSnapshot::new(identity, former, &self.revoked);
+            outcome = next.map(|new| *current = Arc::new(new));
             outcome.is_ok()
         });
         outcome

@@ -3,14 +3,16 @@
 
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::version::TLS13;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 
-use super::{CaDigest, IdentityError, tls::provider};
+use super::{CaDigest, Identity, IdentityError, tls::provider};
 
 /// TLS settings for a client without a certificate. It accepts a server if the server's chain contains the CA
 /// certificate with the digest `ca`, and if this CA signed the server's certificate. Otherwise the handshake fails with
@@ -19,12 +21,24 @@ use super::{CaDigest, IdentityError, tls::provider};
 /// # Errors
 /// None in practice, since the crypto provider supports TLS 1.3.
 pub fn joining_client_config(ca: CaDigest) -> Result<Arc<ClientConfig>, IdentityError> {
-    let config = ClientConfig::builder_with_provider(provider())
+    Ok(Arc::new(trusting(ca)?.with_no_client_auth()))
+}
+
+impl Identity {
+    /// As [`joining_client_config`], but the client shows this node's certificate.
+    ///
+    /// # Errors
+    /// The certificate and the private key do not match.
+    pub fn client_config_trusting(&self, ca: CaDigest) -> Result<Arc<ClientConfig>, IdentityError> {
+        Ok(Arc::new(trusting(ca)?.with_client_auth_cert(self.decoded_chain()?, self.private_key()?)?))
+    }
+}
+
+fn trusting(ca: CaDigest) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, IdentityError> {
+    Ok(ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(DigestVerifier { ca, provider: provider() }))
-        .with_no_client_auth();
-    Ok(Arc::new(config))
+        .with_custom_certificate_verifier(Arc::new(DigestVerifier { ca, provider: provider() })))
 }
 
 /// Accepts servers whose certificate was signed by the CA with a known digest.

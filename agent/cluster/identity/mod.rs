@@ -125,6 +125,12 @@ impl Identity {
         certificate.ok_or(IdentityError::NotTheNode { expected: self.node })
     }
 
+    /// Whether the CA at the end of the chain is among the trusted ones.
+    fn trusts_own_issuer(&self) -> bool {
+        let issuer = self.decoded_chain().ok().and_then(|mut chain| chain.pop());
+        CertificateDer::pem_slice_iter(self.ca.as_bytes()).flatten().any(|ca| Some(ca) == issuer)
+    }
+
     fn leaf(&self) -> Result<CertificateDer<'static>, IdentityError> {
         Ok(CertificateDer::from_pem_slice(self.chain.as_bytes())?)
     }

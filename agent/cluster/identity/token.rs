@@ -25,6 +25,11 @@ impl CaDigest {
         Self(sha256(certificate))
     }
 
+    /// Reads a digest in hexadecimal.
+    pub fn parse(text: &str) -> Option<Self> {
+        hex::decode(text).map(Self)
+    }
+
     /// Whether this is the digest of a certificate in PEM.
     pub fn is_of_pem(&self, pem: &str) -> bool {
         CertificateDer::from_pem_slice(pem.as_bytes())
@@ -108,7 +113,7 @@ impl FromStr for Token {
             return Err(TokenError::Malformed);
         }
         let (ca, secret) = rest.split_once('-').ok_or(TokenError::Malformed)?;
-        Ok(Self { ca: hex::decode(ca).map(CaDigest).ok_or(TokenError::Malformed)?, secret: secret.parse()? })
+        Ok(Self { ca: CaDigest::parse(ca).ok_or(TokenError::Malformed)?, secret: secret.parse()? })
     }
 }
 

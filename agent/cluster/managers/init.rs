@@ -105,6 +105,7 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
         // A clone that joins as a new node must not sign with its original's key.
         let keys = [
             Key::Identity,
+            Key::FormerIdentity,
             Key::FactsSecret,
             Key::TunnelKeys,
             Key::ListenAddr,

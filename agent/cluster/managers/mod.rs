@@ -14,7 +14,7 @@
 //! | `raft` | [`ManagerRole`]: the Raft log, its storage, and when it runs on this node |
 //! | `leader_tasks` | the leader's background tasks: rotation of the CA and of the gossip keys, and the watch for absent members |
 //! | `init` | creates a cluster with this node as its first manager, and deletes a node's membership |
-//! | `recovery` | restores a cluster from a backup, or from one manager after the majority was lost |
+//! | `recovery` | restores a cluster from a backup, from one manager after the majority was lost, or from a worker's replica |
 //! | `error` | why a cluster could not be created or recovered |
 
 mod admission;
@@ -37,6 +37,7 @@ pub use leader_tasks::{AbsenceWatch, CaRotation, GossipKeyRotation, raise_to_sev
 pub use pruning::prune_removed_nodes;
 pub use raft::{ManagerRole, ManagerRoleTask, RaftNodeStatus, RaftRequestError};
 pub use recovery::{
-    Inquiry, Recall, RecallTask, Restoration, backup, force_new_cluster, force_new_cluster_with,
+    Inquiry, Recall, RecallTask, Restoration, Succession, backup, become_manager, force_new_cluster,
+    force_new_cluster_with,
 };
 pub use routes::{EndpointOwnerLookup, serve};

@@ -41,13 +41,14 @@ impl Exclusion {
                  run `overlayctl cluster leave --force` on this node, and let it join again"
             }
             Self::OtherCa => {
-                "if the managers were restored from a backup older than the last rotation of the CA, restore a newer one; \
+                "if a worker has recovered the cluster, run `overlayctl cluster recover` there again, which tells this node; \
+                 if the managers were restored from a backup older than the last rotation of the CA, restore a newer one; \
                  otherwise run `overlayctl cluster leave --force` on this node, and let it join again"
             }
             Self::OtherCluster { .. } => {
                 "start a manager of this node's own cluster; if all have lost their state, `overlayctl cluster restore` on \
-                 this node brings the cluster back from a backup; only if there is none, run \
-                 `overlayctl cluster leave --force`, which cuts this node's containers off, and let it join again"
+                 this node brings the cluster back from a backup; if there is none, run \
+                 `overlayctl cluster recover` on one worker; `overlayctl cluster leave --force` would cut this node's containers off"
             }
         }
     }

@@ -109,6 +109,8 @@ requests! {
 
     /// The node's intent, for a manager that recovers the cluster.
     pub(crate) REPLICA: "/v1/replica", () => ReplicaResponse, ManagerCertificate, 10 s, ignoring_body();
+    /// The same for a member: a worker that is about to take over, or a node that is told to trust that worker.
+    pub(crate) MEMBER_REPLICA: "/v1/replica/member", () => ReplicaResponse, Member, 10 s, ignoring_body();
     /// Tells the node where its manager is. The answer is `None` until the node follows.
     pub(crate) RECALL: "/v1/recall", RecallRequest => Option<Leftovers>, ManagerCertificate, 10 s;
     /// Where the node's managers are. It names none unless they have a majority.

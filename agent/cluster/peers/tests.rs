@@ -81,6 +81,7 @@ const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/renew", MEMBERS, 10, AS_503),
     ("/v1/renew/late", ANYBODY, 10, AS_503),
     ("/v1/replica", CERTIFIED, 10, AS_503),
+    ("/v1/replica/member", MEMBERS, 10, AS_503),
     ("/v1/talks", MANAGERS_BY_INTENT, 3, IN_BODY),
     ("/v1/time", MEMBERS, 1, AS_503),
     ("/v1/trace/collect", MEMBERS, 3, IN_BODY),

@@ -51,6 +51,8 @@ pub enum Key {
     Writer,
     /// The node's id, certificate and private key.
     Identity,
+    /// The identity that this node had before a worker took over with a new CA.
+    FormerIdentity,
     /// This node's replica of the intent that the managers hold.
     IntentReplica,
     /// The changes to the intent since [`Key::IntentReplica`] was written.
@@ -135,6 +137,7 @@ impl Key {
             Self::WasMember => "was-member",
             Self::Home => "home",
             Self::Leftovers => "leftovers",
+            Self::FormerIdentity => "former-identity",
             Self::Forks => "forks",
             Self::Recall => "recall",
             Self::Journal => "journal",

@@ -15,7 +15,7 @@ use overlay_core::diagnosis::doctor::{LOST_MAJORITY_HINT, NO_AGREEMENT_HINT};
 use super::audit::{self, Policy};
 use super::cluster::{
     addresses, encryption, managers, membership, membership_check, nodes, recovery, rotation, set_address,
-    settings,
+    settings, takeover,
 };
 use super::containers::{deployments, endpoints, exposure, holds, networks, proxy, steps};
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
@@ -104,6 +104,8 @@ fn routes(
         .route(JOIN_TOKEN, managers::join_token)
         .route(BACKUP, managers::backup)
         .route(RESTORE_CLUSTER, recovery::restore)
+        .route(RECOVER_CLUSTER, takeover::recover)
+        .route(TRUST_MANAGER, takeover::trust)
         .route(SET_ADDRESS, set_address::set)
         .route(FIND_ADDRESS, addresses::find)
         .route(FIND_MANAGER, addresses::find_manager)

@@ -40,6 +40,10 @@ routes! {
     /// Restores a cluster from a backup, with this node as its only manager.
     RESTORE_CLUSTER: POST "/v1/cluster/restore",
         takes Json<ClusterRestore>, gives Json<ClusterInitialized>, takes_file, secrets(&["/backup"]), gives_secrets;
+    /// Makes this worker the only manager, from its replica and with a new CA. On a manager, it changes nothing.
+    RECOVER_CLUSTER: POST "/v1/cluster/recover", gives Json<ClusterRecovered>;
+    /// Makes this node trust the CA of a worker that has recovered the cluster, and follow that node.
+    TRUST_MANAGER: POST "/v1/cluster/trust", takes Json<ClusterTrust>, gives Json<ClusterJoined>;
     /// Gives this node another address.
     SET_ADDRESS: POST "/v1/cluster/set-address", takes Json<ClusterSetAddress>, gives Json<ClusterAddressSet>;
     /// Changes options of the cluster: all that are given, or none.
@@ -130,7 +134,7 @@ impl EphemeralJoin {
     }
 }
 
-/// The response to [`ClusterJoin`].
+/// The response to [`ClusterJoin`] and [`ClusterTrust`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterJoined {
     /// This node's id.
@@ -282,6 +286,37 @@ pub struct ClusterRestore {
     /// The address of an interface of this node, if a router or a cloud translates `advertise_addr` to it.
     #[serde(default)]
     pub listen_addr: Option<IpAddr>,
+}
+
+/// The result of a worker's recovery of its cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterRecovered {
+    /// The request that each other node needs.
+    pub trust: ClusterTrust,
+    /// The nodes that have no certificate from the new CA yet.
+    pub waiting_for: Vec<NodeId>,
+    /// What could not be recovered; nothing if this node was a manager already.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report: Option<RecoveryReport>,
+}
+
+/// Makes this node trust a new CA, and follow its manager.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterTrust {
+    /// The SHA-256 digest of the CA's certificate, hexadecimal.
+    pub ca: String,
+    /// The address of the manager, as `ADDR:PORT`.
+    #[schemars(with = "SocketAddrText")]
+    pub manager: SocketAddr,
+}
+
+impl ClusterTrust {
+    /// Returns the command of `overlayctl` that sends this request.
+    pub fn command(&self) -> String {
+        // An IPv6 address has brackets, which zsh would expand as a pattern.
+        let quote = if self.manager.is_ipv6() { "'" } else { "" };
+        format!("overlayctl cluster trust --ca {} {quote}{}{quote}", self.ca, self.manager)
+    }
 }
 
 /// Asks which IP address of this node a user means.

@@ -56,12 +56,14 @@ struct Options {
 }
 
 /// The commands that change the node on which they run. A remembered cluster would choose any node for them.
-const FOR_ONE_NODE: [&str; 11] = [
+const FOR_ONE_NODE: [&str; 13] = [
     "cluster init",
     "cluster join",
     "cluster leave",
+    "cluster recover",
     "cluster restore",
     "cluster set-address",
+    "cluster trust",
     "dial-stdio",
     "endpoint attach",
     "endpoint detach",

@@ -39,6 +39,18 @@ async fn connect(
     )
 }
 
+#[test]
+fn gossip_shows_the_former_certificate_while_its_ca_is_trusted() {
+    let [old, new] = [(); 2].map(|()| Authority::new("test").unwrap());
+    let both = Identity { ca: [new.cert(), old.cert()].concat(), ..identity(&new, true) };
+    let credentials = Credentials::with_former(both, Some(&identity(&old, false))).unwrap();
+    let shows_former = || !Arc::ptr_eq(&credentials.gossip_client_config(), &credentials.client_config());
+    credentials.renew(identity(&new, true)).unwrap();
+    assert!(shows_former());
+    credentials.update_trust(&intent_trusting(&new, None)).unwrap();
+    assert!(!shows_former());
+}
+
 fn intent_removing(n: u8) -> Intent {
     Intent { removed: BTreeSet::from([NodeId::from_bytes([n; 16])]), ..Intent::default() }
 }

@@ -8,19 +8,19 @@ use overlay_api::model::NodeId;
 use rustls::ClientConfig;
 
 use crate::identity::server_name;
-use crate::peers::Exclusion;
 use crate::peers::client::{ClientError, Connection};
-use crate::peers::table::REPLICA;
 use crate::peers::wire::ReplicaResponse;
+use crate::peers::{Exclusion, Route};
 
 /// Returns the node that answers at `addr`, and its replica.
 pub(super) async fn ask(
     tls: &Arc<ClientConfig>,
     addr: SocketAddr,
+    route: Route<(), ReplicaResponse>,
 ) -> Result<(NodeId, ReplicaResponse), ClientError> {
     let mut connection = Connection::open(addr, tls, server_name()).await?;
     let node = connection.node().ok_or_else(|| ClientError::NotSent("no node answers there".to_owned()))?;
-    Ok((node, connection.post(REPLICA, &()).await?))
+    Ok((node, connection.post(route, &()).await?))
 }
 
 /// Whether the error comes from a release that lacks the routes of recovery. To a stranger, it says that it is one.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, stream};
 use overlay_api::RecoveryReport;
 use overlay_api::model::NodeId;
-use overlay_core::cluster::intent::{Intent, Revision, Witness};
+use overlay_core::cluster::intent::{Intent, Revision, Testimony, Witness};
 use overlay_core::cluster::model::Node;
 
 use super::client::{ask, is_earlier_release};
@@ -15,6 +15,7 @@ use crate::follower::IntentLog;
 use crate::identity::{Identity, IdentityError};
 use crate::managers::ManagerRole;
 use crate::peers::client::ClientError;
+use crate::peers::table::{MEMBER_REPLICA, REPLICA};
 use crate::peers::wire::ReplicaResponse;
 use crate::peers::{Exclusion, MAX_CONCURRENT};
 
@@ -31,6 +32,8 @@ pub struct Inquiry {
     silent: BTreeMap<NodeId, (Node, String)>,
     /// The witnesses whose managers still have a majority.
     with_managers: BTreeSet<NodeId>,
+    /// What a worker must know of the answers before it takes over.
+    pub testimonies: Vec<(NodeId, Testimony)>,
 }
 
 impl Inquiry {
@@ -46,6 +49,7 @@ impl Inquiry {
         own: Option<&dyn IntentLog>,
     ) -> Result<Self, IdentityError> {
         let tls = identity.client_config_excusing(old.nodes.keys().copied().collect())?;
+        let route = if identity.certificate()?.manager { REPLICA } else { MEMBER_REPLICA };
         let mut inquiry = Self::default();
         inquiry.witnesses.extend(own.map(|log| Witness {
             node: me.id,
@@ -63,10 +67,11 @@ impl Inquiry {
             let nodes: Vec<Node> = nodes.take(old.nodes.len() + MAX_NEW_ADDRESSES).cloned().collect();
             let asking = nodes.into_iter().map(|node| {
                 let tls = Arc::clone(&tls);
-                async move { (ask(&tls, node.api_addr()).await, node) }
+                async move { (ask(&tls, node.api_addr(), route).await, node) }
             });
             let mut answers = stream::iter(asking).buffer_unordered(MAX_CONCURRENT);
             while let Some((answer, node)) = answers.next().await {
+                inquiry.testimonies.extend(testimony(&node, &answer));
                 let cause = match answer {
                     Ok((id, response)) => {
                         if !old.removed.contains(&id) && heard.insert(id) {
@@ -149,6 +154,23 @@ impl Inquiry {
             report.unrecovered.push("the other nodes still had managers with a majority".to_owned());
         }
         recall
+    }
+}
+
+fn testimony(
+    asked: &Node,
+    answer: &Result<(NodeId, ReplicaResponse), ClientError>,
+) -> Option<(NodeId, Testimony)> {
+    match answer {
+        Ok((id, response)) if response.has_managers => Some((*id, Testimony::HasManagers)),
+        Ok((id, response)) => Some((*id, Testimony::Replica(Revision::of(&response.intent)))),
+        Err(ClientError::Excluded(Exclusion::Removed)) => Some((asked.id, Testimony::Removed)),
+        Err(error @ ClientError::Untrusted(_))
+            if error.exclusion(asked.api_addr()) == Some(Exclusion::OtherCa) =>
+        {
+            Some((asked.id, Testimony::OtherCa))
+        }
+        Err(_) => None,
     }
 }
 

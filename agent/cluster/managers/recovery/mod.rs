@@ -1,4 +1,4 @@
-//! Recovers a cluster with one manager: from a backup, or from a manager that is left after the majority was lost.
+//! Recovers a cluster with one manager: from a backup, from a manager that is left after the majority was lost, or from a worker.
 //!
 //! | module | is |
 //! |---|---|
@@ -6,6 +6,7 @@
 //! | `inquiry` | asks the nodes for their replicas before the new epoch starts |
 //! | `recall` | tells the nodes afterwards where their manager is, and recovers from those that come late |
 //! | `roll_call` | lets the leader look after members that it does not hear |
+//! | `takeover` | makes a worker the manager with a new CA, and lets the other nodes trust it |
 //! | `client`, `routes` | how both ask a node, and how it answers |
 
 mod backup;
@@ -14,6 +15,7 @@ mod inquiry;
 mod recall;
 mod roll_call;
 mod routes;
+mod takeover;
 
 use std::time::SystemTime;
 
@@ -31,6 +33,7 @@ pub(super) use self::backup::state_of;
 pub use self::inquiry::Inquiry;
 pub use self::recall::{Recall, RecallTask};
 pub(super) use self::routes::add_answers;
+pub use self::takeover::{Succession, become_manager};
 use overlayd_kernel::clock::unix_seconds;
 
 use super::error::{BackupError, ClusterError};

@@ -23,7 +23,7 @@ use crate::identity::{Credentials, server_name};
 use crate::managers::ManagerRole;
 use crate::peers::MAX_CONCURRENT;
 use crate::peers::client::Connection;
-use crate::peers::table::RECALL;
+use crate::peers::table::{RECALL, REPLICA};
 use crate::peers::wire::RecallRequest;
 use crate::store::{Key, Store, StoreError};
 
@@ -59,6 +59,20 @@ impl Recall {
         let recovered = Some(Restrictions::of(intent));
         let mut recall = Self { newest, recovered, since: unix_seconds(), ..Self::default() };
         recall.add_members(me, intent);
+        recall
+    }
+
+    /// As [`Recall::of_members`], after a takeover. Each node answers only after `command` has run there.
+    pub(super) fn of_untrusting(me: NodeId, intent: &Intent, newest: Revision, command: &str) -> Self {
+        let mut recall = Self::of_members(me, intent, newest);
+        for Called { node, missing } in recall.nodes.values_mut() {
+            *missing = Some(format!(
+                "node {}, which does not trust this manager yet: run `{command}` there, or `overlayctl node rm --force {}` here if \
+                 it is lost for good",
+                node.display_name(),
+                node.id.short()
+            ));
+        }
         recall
     }
 
@@ -193,7 +207,7 @@ impl RecallTask {
 
     /// Makes a node a worker again, once it has proved by its certificate that it had joined.
     async fn admit(&self, named: &Node) -> anyhow::Result<Node> {
-        let (id, response) = ask(&self.credentials.client_config(), named.api_addr()).await?;
+        let (id, response) = ask(&self.credentials.client_config(), named.api_addr(), REPLICA).await?;
         let own = response.intent.nodes.get(&id).filter(|_| id == named.id);
         let own = own.ok_or_else(|| anyhow::anyhow!("another node answers there"))?;
         let node = Node { id, addr: named.addr, ..own.clone() };

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::client::ask;
 use super::recall::RecallTask;
 use crate::gossip::Snapshot;
+use crate::peers::table::REPLICA;
 use crate::peers::wire::HistoryRequest;
 
 /// The pause between two rounds.
@@ -40,7 +41,7 @@ impl RecallTask {
 
     async fn look_after(&self, intent: &Intent, node: &Node) -> Option<()> {
         let tls = self.credentials.client_config_excusing(node.id).ok()?;
-        let (id, answer) = ask(&tls, node.api_addr()).await.ok()?;
+        let (id, answer) = ask(&tls, node.api_addr(), REPLICA).await.ok()?;
         let replica = Position::of(&answer.intent);
         let descent = self.role.compare(id, HistoryRequest { replica, was_forked: false }).await.ok()?;
         // Only a recovery calls nodes into another epoch: this manager may be a test of a backup.

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::follower::IntentLog;
 use crate::managers::ManagerRole;
-use crate::peers::table::{MANAGERS, RECALL, REPLICA};
+use crate::peers::table::{MANAGERS, MEMBER_REPLICA, RECALL, REPLICA};
 use crate::peers::wire::{RecallRequest, ReplicaResponse};
 use crate::peers::{AnswerError, Answers, Asker};
 
@@ -27,6 +27,7 @@ struct Context {
 pub(in crate::managers) fn add_answers(answers: &mut Answers, log: Arc<dyn IntentLog>, role: ManagerRole) {
     let context = Context { log, role };
     answers.add(REPLICA, &context, replica);
+    answers.add(MEMBER_REPLICA, &context, replica);
     answers.add(RECALL, &context, recall);
     answers.add(MANAGERS, &context, |Context { log, .. }, (), _| async move {
         let has_managers = log.status().borrow().brings_changes();

@@ -14,3 +14,4 @@ pub(crate) mod rejoin;
 pub(crate) mod rotation;
 pub(crate) mod set_address;
 pub(crate) mod settings;
+pub(crate) mod takeover;

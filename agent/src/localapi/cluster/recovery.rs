@@ -119,7 +119,7 @@ pub(crate) async fn force_new_cluster(context: &Context) -> Result<ClusterInitia
     if !intent.is_manager(member.node) {
         let error = ApiError::new(ErrorCode::Conflict, "this node is not a manager of its cluster");
         return Err(error
-            .hint("run it on a remaining manager; if there is none, restore a backup with `overlayctl cluster restore`"));
+            .hint("run it on a remaining manager; if there is none, restore a backup with `overlayctl cluster restore`, or without one, run `overlayctl cluster recover`"));
     }
     let (identity, node) = (context.identity(&intent)?, own_description(&member, &intent)?);
     // The replica knows more than the log if only the log went back.
@@ -137,14 +137,14 @@ pub(crate) async fn force_new_cluster(context: &Context) -> Result<ClusterInitia
 }
 
 /// The manager role starts a moment after the membership. `status` shows an error that prevents it.
-async fn wait_for_role(member: &MemberHandle) {
+pub(super) async fn wait_for_role(member: &MemberHandle) {
     let mut role = member.role.status();
     let started = role.wait_for(|role| role.running || role.last_error.is_some());
     drop(tokio::time::timeout(ROLE_START_TIMEOUT, started).await);
 }
 
 /// The only manager elects itself a moment after its role has started.
-async fn wait_for_election(member: &MemberHandle) {
+pub(super) async fn wait_for_election(member: &MemberHandle) {
     let elected = async {
         while member.log.read().await.is_err() {
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -154,7 +154,7 @@ async fn wait_for_election(member: &MemberHandle) {
 }
 
 /// This node as the intent describes it, with the address that it has now.
-fn own_description(member: &MemberHandle, intent: &Intent) -> Result<Node, ApiError> {
+pub(super) fn own_description(member: &MemberHandle, intent: &Intent) -> Result<Node, ApiError> {
     let known = intent.nodes.get(&member.node);
     let known = known.ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))?;
     Ok(Node { addr: member.address.borrow().addresses.advertised, ..known.clone() })

@@ -94,7 +94,7 @@ impl Member {
     ) -> Result<Option<Self>, ApiError> {
         let Some(identity) = store.get::<Identity>(Key::Identity)? else { return Ok(None) };
         let node = identity.node;
-        let credentials = Credentials::new(identity)?;
+        let credentials = Credentials::with_former(identity, store.get(Key::FormerIdentity)?.as_ref())?;
         let address_watch = AddressWatch::new(config, store, &credentials).await?;
         let address = address_watch.state.subscribe();
         let check_address = Arc::clone(&address_watch.wake);

@@ -5,6 +5,7 @@ pub(super) mod encryption;
 pub(super) mod join;
 pub(super) mod membership;
 pub(super) mod options;
+mod takeover;
 
 use std::io::Write;
 use std::thread;
@@ -89,6 +90,19 @@ pub(crate) enum ClusterCommand {
     /// cluster. The other nodes find this one by themselves.
     #[command(after_help = backup::RESTORE_EXAMPLES)]
     Restore(backup::RestoreArgs),
+    /// Make this worker the only manager, if all managers are lost and there is no backup
+    ///
+    /// The worker uses its own replica of the cluster's state, and creates a new CA. Each other node must be told to trust
+    /// that CA: this command does so over SSH, and prints the command for the nodes that it cannot reach. Containers keep
+    /// running. Run it again on the same node for the nodes that were down.
+    #[command(after_help = takeover::RECOVER_EXAMPLES)]
+    Recover(takeover::RecoverArgs),
+    /// Trust the new CA of a recovered cluster, and follow its manager
+    ///
+    /// "overlayctl cluster recover" prints this command. It gives that manager full power over this node's networks, so take
+    /// it from no other source. The node keeps its id and its containers. A former manager becomes a worker.
+    #[command(after_help = takeover::TRUST_EXAMPLES)]
+    Trust(takeover::TrustArgs),
 }
 
 /// `rival` is what would win over a remembered cluster.
@@ -124,6 +138,8 @@ pub(crate) fn run(
         }
         ClusterCommand::Backup(args) => backup::backup(client, args, out),
         ClusterCommand::Restore(args) => backup::restore(client, args, out),
+        ClusterCommand::Recover(args) => takeover::recover(client, *args, out),
+        ClusterCommand::Trust(args) => takeover::trust(client, args, out),
     }
 }
 

@@ -25,8 +25,7 @@ use crate::steps;
 /// The time after which the user is told of a slow login.
 const LATE: Duration = Duration::from_secs(5);
 
-const RESTORE: &str =
-    "recover the cluster from a backup, with `overlayctl cluster restore FILE` on another node";
+const RESTORE: &str = "recover the cluster from a backup, with `overlayctl cluster restore FILE` on another node, or without one, with `overlayctl cluster recover` on a worker";
 
 /// The logins of one command.
 pub(in crate::commands::compose) struct Logins<'a> {
