@@ -7,6 +7,7 @@ use overlay_api::model::{Availability, NodeId};
 
 use super::examination::{Examination, Paths};
 use super::kinds::FindingKind;
+use super::majority::LOST_MANAGERS_HINT;
 use super::text::list;
 use crate::cluster::facts::{Knock, NodeFact, Path};
 use crate::datapath::tunnel::public_address;
@@ -95,18 +96,41 @@ fn absence(examination: &Examination<'_>, node: NodeId, paths: &[&Path]) -> Opti
 pub(super) fn findings(examination: &Examination<'_>, absent: &Absent) -> Vec<Finding> {
     let mut by_kind = BTreeMap::<Absence, Vec<NodeId>>::new();
     absent.iter().for_each(|(node, (absence, _))| by_kind.entry(*absence).or_default().push(*node));
-    let finding = |(absence, nodes): (Absence, Vec<NodeId>)| Finding {
-        seconds: examination.age(nodes.iter().map(|node| absent[node].1)),
-        ..match absence {
+    let has_manager = has_manager(examination, absent);
+    let finding = |(absence, nodes): (Absence, Vec<NodeId>)| {
+        let mut finding = match absence {
             Absence::Down if nodes.len() >= 2 && nodes.len() + 1 == examination.intent.nodes.len() => {
                 cut_off(examination)
             }
-            Absence::Down => down(examination, &nodes),
+            Absence::Down => down(examination, &nodes, has_manager),
             Absence::NeverArrived => never_arrived(examination, &nodes),
             _ => without_agent(examination, absence, &nodes),
+        };
+        if !has_manager && nodes.iter().any(|node| examination.intent.is_manager(*node)) {
+            finding.hint = format!("{}; {LOST_MANAGERS_HINT}", finding.hint);
         }
+        Finding { seconds: examination.age(nodes.iter().map(|node| absent[node].1)), ..finding }
     };
     by_kind.into_iter().map(finding).collect()
+}
+
+/// Whether the examining node is a manager, or some manager may answer.
+fn has_manager(Examination { me, intent, .. }: &Examination<'_>, absent: &Absent) -> bool {
+    let may_answer = |id| id == *me || absent.get(&id).is_none_or(|(absence, _)| *absence == Absence::Moved);
+    intent.managers().any(|manager| may_answer(manager.id))
+}
+
+/// While no manager answers, says so in the hints whose commands need one.
+pub(super) fn defer_hints(examination: &Examination<'_>, absent: &Absent, findings: &mut [Finding]) {
+    const NEED_A_MANAGER: [&str; 4] =
+        ["on a manager", "overlayctl compose", "overlayctl node rm", "overlayctl node update"];
+    if !has_manager(examination, absent) {
+        for finding in
+            findings.iter_mut().filter(|it| NEED_A_MANAGER.iter().any(|text| it.hint.contains(text)))
+        {
+            finding.hint.insert_str(0, "first bring a manager back, or recover the cluster; then ");
+        }
+    }
 }
 
 fn cut_off(examination: &Examination<'_>) -> Finding {
@@ -120,7 +144,7 @@ fn cut_off(examination: &Examination<'_>) -> Finding {
     }
 }
 
-fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
+fn down(examination: &Examination<'_>, nodes: &[NodeId], has_manager: bool) -> Finding {
     let place = examination.place(nodes.iter().copied());
     let is_drained = |node| examination.intent.nodes[node].availability == Availability::Drain;
     let is_behind_nat = |node| examination.intent.nodes[node].nat().is_some();
@@ -136,14 +160,14 @@ fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
     } else {
         "prune".to_owned()
     };
-    let hint = if nodes.iter().all(expires) {
+    let start = format!("start the host or fix its network{}", behind_nat.unwrap_or_default());
+    let hint = if !has_manager {
+        start
+    } else if nodes.iter().all(expires) {
         "the managers remove an ephemeral worker after its timeout; `overlayctl node prune` does that at once"
             .to_owned()
     } else {
-        format!(
-            "start the host or fix its network{}; if it is gone for good, run `overlayctl node {removal}` on a manager",
-            behind_nat.unwrap_or_default()
-        )
+        format!("{start}; if it is gone for good, run `overlayctl node {removal}` on a manager")
     };
     let verb = if nodes.len() == 1 { "is" } else { "are" };
     Finding {

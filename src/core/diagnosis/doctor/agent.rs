@@ -11,7 +11,7 @@ use overlay_api::{FailedAction, FirewallProblem, IgnoredLabels};
 
 use super::absent::ADDRESS_CHANGED;
 use super::kinds::FindingKind;
-use super::majority::{LOST_MAJORITY_HINT, NO_AGREEMENT_HINT};
+use super::majority::{LOST_MAJORITY_HINT, LOST_MANAGERS_HINT, NO_AGREEMENT_HINT};
 use super::stale::outdated_policies;
 use super::symptoms::{shown_by, symptom};
 use crate::cluster::facts::Symptom;
@@ -203,12 +203,12 @@ impl AgentObservation {
                 shown_by([cause.clone()], symptom(FindingKind::NoMajority, texts))
             }
             ManagerContact::Unreachable(addr, cause) => {
-                let texts = [
-                    "no manager can be followed",
-                    "changes to networks and services do not arrive",
-                    "run `overlayctl doctor` on a manager, and check that its port is open; if all managers were replaced, name a new one \
-                     in the setting `join_managers`, and restart the agent",
-                ];
+                let hint = format!(
+                    "check that a manager's agent runs, and that its port is open; if all managers were replaced, name a new one in the \
+                     setting `join_managers`, and restart the agent; {LOST_MANAGERS_HINT}"
+                );
+                let texts =
+                    ["no manager can be followed", "changes to networks and services do not arrive", &hint];
                 shown_by([format!("{addr}: {cause}")], symptom(FindingKind::NoManager, texts))
             }
             ManagerContact::Works | ManagerContact::NoneYet | ManagerContact::MajorityUnknown => None,

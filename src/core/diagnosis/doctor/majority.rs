@@ -16,6 +16,10 @@ pub const NO_AGREEMENT_HINT: &str = "try again; if it lasts, check the managers'
 pub const LOST_MAJORITY_HINT: &str = "start overlayd on the managers that do not answer, or repair the network between \
      them; if they are lost for good, run `overlayctl cluster init --force-new-cluster` on one that is left";
 
+/// The way on for a worker that reaches no manager.
+pub(super) const LOST_MANAGERS_HINT: &str = "if all managers are lost for good, run `overlayctl cluster restore FILE` with a backup, \
+     or else `overlayctl cluster recover` on one worker";
+
 /// Whether gossip confirms that some `managers` are left, but no majority. A manager is left if its agent is `alive`, unless it
 /// announces that its role does not run. So a slow disk or a closed port 2377 is no loss.
 pub fn is_majority_lost(managers: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>, view: &View) -> bool {

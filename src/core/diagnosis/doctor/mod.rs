@@ -168,6 +168,7 @@ fn explain(
     findings.extend(of_settings);
     symptoms::add_findings(examination, absent, &mut findings);
     let mut findings = [projects::findings(examination, absent, &findings), findings].concat();
+    absent::defer_hints(examination, absent, &mut findings);
     // These come before other errors, the last one first: an outdated intent or address makes much else look broken.
     let first = [
         FindingKind::AddressChanged,

@@ -43,6 +43,20 @@ fn kinds(symptoms: Vec<Symptom>) -> Vec<(String, Severity)> {
 }
 
 #[test]
+fn a_worker_without_managers_names_the_recovery_and_no_command_that_needs_a_manager() {
+    let hint = |manager| {
+        let is_down =
+            |path: &mut Path| *path = Path { is_silent: true, api: Knock::Silent, ..Path::new(path.to) };
+        let mut cluster = Cluster::healthy(4).without_report(2).with_paths(|_, to| to == 2, is_down);
+        cluster.intent.nodes.values_mut().for_each(|node| node.manager = node.id == node_id(manager));
+        cluster.findings().remove(0).hint
+    };
+    assert!(hint(2).contains("`overlayctl cluster recover`") && !hint(2).contains("node rm"), "{}", hint(2));
+    assert!(hint(3).contains("node rm") && !hint(3).contains("recover"), "{}", hint(3));
+    assert!(of_agent(&lost_manager())[0].hint.contains("`overlayctl cluster recover`"));
+}
+
+#[test]
 fn a_host_has_symptoms_only_near_its_limits() {
     let healthy = HostObservation::default;
     let conntrack =
