@@ -56,6 +56,28 @@ fn commands_reach_another_host_over_ssh_and_errors_name_what_has_failed() {
     });
 }
 
+#[test]
+fn a_worker_that_recovers_the_cluster_tells_the_nodes_on_which_the_user_can_log_in() {
+    Lab::run(Topology::of(3), |lab| {
+        let nodes @ [lost, heir, n3] = lab.nodes();
+        lab.form_cluster()?;
+        // The login for n1 leads to n3, as if that had got its address.
+        for node in ["n1", "n3"] {
+            lost.ctl(&["node", "update", node, "--label-add", "overlay.ssh=ssh://server"])?;
+        }
+        create_network(lost, "blue", &[], &nodes)?;
+        let desk = Desk::new(lab, n3, heir)?;
+        lost.kill()?;
+        let recover = format!("--socket {} cluster recover", heir.socket().display());
+        let said = desk.expect(&recover, 0, "n3 follows this manager")?;
+        ensure!(
+            said.contains("n1: ssh://server is not that node") && said.contains("cluster trust --ca"),
+            "{said}"
+        );
+        create_network(heir, "after", &["--allow-overlap"], &[n3])
+    });
+}
+
 fn logs_in_once_for_all_requests(desk: &Desk<'_>) -> Result<()> {
     let shown = desk.expect("-H ssh://server node inspect self n2 n1", 0, "n2")?;
     let nodes: serde_json::Value = serde_json::from_str(&shown)?;

@@ -18,6 +18,7 @@ mod replaced_managers;
 mod restores;
 mod snapshots;
 mod syn_flood;
+mod takeover;
 mod tracing;
 mod transfers;
 mod upgrade;
