@@ -1,4 +1,4 @@
-//! Backups, and the two recoveries of `docs/how-to/recover.md`.
+//! Backups, and the recoveries of `docs/how-to/recover.md`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -33,6 +33,12 @@ pub(crate) enum RecoveryStep {
     Restore(Host),
     /// The agents of all other managers are killed, and this one forces a new cluster.
     ForceNewCluster(Host),
+    /// The agents of all managers are killed, and the worker `host` recovers the cluster from its replica. The others are told to
+    /// trust it, the former managers after their return, with their logs or without.
+    TakeOver {
+        host: Host,
+        keeps_logs: bool,
+    },
     /// A restriction reaches only the managers and the worker `late`, and they all fail. The member `host` has missed it, and
     /// recovers the cluster: as a worker from a backup, and as a manager by force. Then `late` returns.
     Late {
@@ -91,9 +97,10 @@ impl Restriction {
 impl Action for RecoveryStep {
     fn draw(dice: &mut Dice, model: &Model) -> Option<Self> {
         let host = dice.pick(Host::ALL);
-        Some(match dice.below(10) {
+        Some(match dice.below(12) {
             0 => Self::Backup,
             1 => Self::ForceNewCluster(host),
+            10 | 11 => Self::TakeOver { host, keeps_logs: dice.one_in(2) },
             2 | 3 => {
                 let policy = Restriction::Policy(dice.pick(PolicyName::ALL), dice.pick(Tier::ALL));
                 let clients = Restriction::AllowFrom(dice.pick(ServiceName::ALL));
@@ -129,6 +136,18 @@ impl Action for RecoveryStep {
             Self::ForceNewCluster(host) => {
                 managers.len() > 1 && managers.contains(&host) && can_recover(host)
             }
+            // The last release has no command to trust a CA.
+            Self::TakeOver { host, .. } => {
+                model.older_node.is_none()
+                    && model.is_whole()
+                    && model.burst.is_calm()
+                    && !model.burst.has_new_trust
+                    && model.locked_out.is_empty()
+                    && model.members().all(|it| model.is_listed(it))
+                    && model.is_constant(|config| (config.members.clone(), config.is_encrypted))
+                    && model.is_member(host)
+                    && !managers.contains(&host)
+            }
             // The last release does not hand its restrictions over, and two managers have no quorum without one of them.
             Self::Late { host, late, restriction } => {
                 model.older_node.is_none()
@@ -152,6 +171,7 @@ impl Action for RecoveryStep {
             Self::Late { host, late, restriction } => {
                 return recover_behind(cluster, host, late, restriction);
             }
+            Self::TakeOver { host, keeps_logs } => return take_over(cluster, host, keeps_logs),
             Self::Backup => {
                 cluster.model.backup = Some(cluster.model.config().clone());
                 let backup = cluster.command("cluster backup -")?;
@@ -187,17 +207,53 @@ fn lose_logs(cluster: &mut Cluster<'_>, managers: &[Host]) -> Result<()> {
     Ok(())
 }
 
+fn wait_for_same_version(cluster: &Cluster<'_>) -> Result<()> {
+    eventually("all nodes have the same version", SPREAD_TIMEOUT, || {
+        let version = |host| Ok(cluster.site.node(host).status()?.intent_version);
+        let versions = cluster.model.members().map(version).collect::<Result<BTreeSet<_>>>()?;
+        ensure!(versions.len() == 1, "they have {versions:?}");
+        Ok(())
+    })
+}
+
+fn take_over(cluster: &mut Cluster<'_>, host: Host, keeps_logs: bool) -> Result<()> {
+    let managers = cluster.model.config().managers();
+    wait_for_same_version(cluster)?;
+    if keeps_logs {
+        managers.iter().try_for_each(|manager| Fault::Kill(*manager).run(cluster))?;
+    } else {
+        lose_logs(cluster, &managers)?;
+    }
+    let recover = |host| cluster.site.ctl(host, "cluster recover --no-ssh");
+    // A rotation may have made one more step, and the refusal then names the worker that has it.
+    let (host, output) = match recover(host) {
+        Ok(output) => (host, output),
+        Err(error) => {
+            let is_named =
+                |it: &Host| format!("{error:#}").contains(&format!("{it} has changes that this node lacks"));
+            let newer = Host::ALL.into_iter().find(is_named).ok_or(error)?;
+            (newer, recover(newer)?)
+        }
+    };
+    let trust = output.lines().find_map(|line| line.strip_prefix("    overlayctl ")).context("no command")?;
+    cluster.model.backup = None;
+    enter_only_manager(&mut cluster.model, host);
+    let workers: Vec<_> =
+        cluster.model.members().filter(|it| *it != host && !managers.contains(it)).collect();
+    for other in workers.into_iter().chain(managers) {
+        cluster.resume(other)?;
+        cluster.model.burst.unattended.insert(other);
+        cluster.site.ctl(other, trust)?;
+    }
+    Ok(())
+}
+
 fn recover_behind(cluster: &mut Cluster<'_>, host: Host, late: Host, restriction: Restriction) -> Result<()> {
     let mut managers = cluster.model.config().managers();
     let restores = !managers.contains(&host);
     managers.retain(|manager| *manager != host);
     let behind: Vec<_> = Host::ALL.into_iter().filter(|it| *it != late && !managers.contains(it)).collect();
-    eventually("all nodes have the same version", SPREAD_TIMEOUT, || {
-        let version = |host| Ok(cluster.site.node(host).status()?.intent_version);
-        let versions = Host::ALL.map(version).into_iter().collect::<Result<BTreeSet<_>>>()?;
-        ensure!(versions.len() == 1, "they have {versions:?}");
-        Ok(())
-    })?;
+    wait_for_same_version(cluster)?;
     RecoveryStep::Backup.run(cluster)?;
     behind.iter().try_for_each(|host| Fault::Kill(*host).run(cluster))?;
     restriction.step(&cluster.model).context("the cluster has the restriction already")?.run(cluster)?;
@@ -237,13 +293,20 @@ fn recover(cluster: &mut Cluster<'_>, host: Host, restores: bool) -> Result<()> 
             model.change(|config| _ = config.members.insert(worker, member));
         }
     }
+    if was_encrypted {
+        model.change(|config| config.is_encrypted = true);
+    }
+    enter_only_manager(model, host);
+    cluster.insist(|cluster, _| cluster.site.ctl(host, &line)).map(drop)
+}
+
+/// Enters into the model what each recovery does.
+fn enter_only_manager(model: &mut Model, host: Host) {
     model.replace_trust();
     model.has_new_token = true;
     model.burst.unattended.insert(host);
     model.change(|config| {
-        config.is_encrypted |= was_encrypted;
         config.members.iter_mut().for_each(|(member, said)| said.is_manager = *member == host);
         config.update_member(host, |member| member.is_ephemeral = false);
     });
-    cluster.insist(|cluster, _| cluster.site.ctl(host, &line)).map(drop)
 }
