@@ -65,14 +65,6 @@ impl Bandwidth {
         let read = labels.get(label).map(|text| Self::from_stored(text)).transpose();
         read.map_err(|error| Invalid::new(format!("the label {label}: {error}")))
     }
-
-    /// Checks the labels of both directions.
-    ///
-    /// # Errors
-    /// One is invalid.
-    pub fn check_labels(labels: &Labels) -> Result<(), Invalid> {
-        [Direction::In, Direction::Out].into_iter().try_for_each(|it| Self::of_labels(labels, it).map(drop))
-    }
 }
 
 impl fmt::Display for Bandwidth {

@@ -22,11 +22,6 @@ struct Lock {
 }
 
 impl Locks {
-    /// No locks.
-    pub const fn new() -> Self {
-        Self(BTreeMap::new())
-    }
-
     /// Carries out a request at the time `now`, or returns the holder that is in the way.
     pub fn change(&mut self, request: &LockRequest, now: Duration) -> Option<String> {
         let holder = &request.holder[..request.holder.floor_char_boundary(MAX_HOLDER)];
@@ -54,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_lock_has_one_holder_and_a_former_one_cannot_go_on() {
-        let mut locks = Locks::new();
+        let mut locks = Locks::default();
         for (second, holder, action, in_the_way) in [
             (0, "a", Take, None),
             (5, "b", Take, Some("a")),

@@ -90,11 +90,6 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// The sender.
-    pub const fn sender(&self) -> &Sender<'a> {
-        &self.sender
-    }
-
     pub(super) fn hostname(&self, node: NodeId) -> String {
         self.roster.intent.hostname(node)
     }

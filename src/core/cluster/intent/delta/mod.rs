@@ -143,15 +143,10 @@ impl IntentDelta {
         }
     }
 
-    /// The revision that the delta applies to.
-    pub const fn from(&self) -> Revision {
-        self.from
-    }
-
     /// Applies the delta, which turns the old intent into the new one.
     ///
     /// # Errors
-    /// [`WrongBase`] if `intent` does not have the revision [`from`](Self::from). It is unchanged then.
+    /// [`WrongBase`] if `intent` does not have the revision that the delta applies to. It is unchanged then.
     pub fn apply_to(self, intent: &mut Intent) -> Result<(), WrongBase> {
         let actual = Revision::of(intent);
         if actual != self.from {

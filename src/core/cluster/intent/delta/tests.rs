@@ -92,7 +92,6 @@ fn a_delta_applies_only_to_its_base_revision() {
     let mut later = intent(&sample()[..4]);
     let before = later.clone();
     let (from, actual) = (Revision { epoch: 1, version: 3 }, Revision { epoch: 1, version: 4 });
-    assert_eq!(delta.from(), from);
     assert_eq!(delta.clone().apply_to(&mut later), Err(WrongBase { from, actual }));
     assert_eq!(later, before);
 
