@@ -17,7 +17,7 @@ pub(crate) fn knows_endpoints(state: &AgentState, request: &EndpointsConfirm) ->
     let known = snapshot.view.endpoints_with(member.node, &state.attachments).filter(|(node, endpoint)| {
         let serves = || {
             // One with the weight 0 is ready, although it gets no clients.
-            let service = endpoint.service.as_ref().and_then(|it| intent.service_named(&it.service));
+            let service = intent.service_of(endpoint);
             endpoint.is_healthy()
                 && service.is_none_or(|service| intent.is_active(service, endpoint.id, *node))
         };

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{Ban, Endpoint, EndpointId, NetworkId, NodeId, Protocol, Publish};
+use overlay_api::model::{Ban, EndpointId, NetworkId, NodeId, Protocol, Publish};
 
 use crate::bans::BanTables;
 use crate::cluster::facts::View;
@@ -107,11 +107,6 @@ impl<'a> Roster<'a> {
     /// The service whose backends share this address.
     pub fn sharing(&self, network: &Network, address: IpAddr) -> Option<&'a Service> {
         self.intent.service_named(network.multicast.as_ref()?.shared.get(&address)?)
-    }
-
-    /// The service of which the endpoint is a backend.
-    pub fn service_of(&self, endpoint: &Endpoint) -> Option<&'a Service> {
-        self.intent.service_named(&endpoint.service.as_ref()?.service)
     }
 
     /// The service that publishes this port, preferably on this address.

@@ -32,7 +32,7 @@ pub struct BackendStatus {
 impl BackendStatus {
     /// The status by the word of the endpoint's own node. [`Pool::status`] also compares it with the other backends.
     pub fn announced(intent: &Intent, view: &View, node: NodeId, endpoint: &Endpoint) -> Self {
-        Self::in_service(intent, view, service_of(intent, endpoint), node, endpoint)
+        Self::in_service(intent, view, intent.service_of(endpoint), node, endpoint)
     }
 
     /// [`Self::announced`] for a caller that has looked up the endpoint's service.
@@ -87,7 +87,8 @@ impl<'a> Pool<'a> {
     pub fn new(intent: &'a Intent, view: &'a View, members: &[(NodeId, &Endpoint)]) -> Self {
         let mut standing = Standing::default();
         if members.iter().any(|(node, endpoint)| Standing::may_concern(view, *node, endpoint)) {
-            let service = service_of(intent, members[0].1)
+            let service = intent
+                .service_of(members[0].1)
                 .filter(|service| members.iter().all(|(_, endpoint)| service.is_backend(endpoint)));
             standing = Siblings::of(intent, view, service, members.iter().copied()).standing();
         }
@@ -121,8 +122,7 @@ impl<'a> Pool<'a> {
 
     /// Why other members get the clients of a healthy one, for users.
     pub fn standby(&self, node: NodeId, endpoint: &Endpoint) -> Option<String> {
-        if service_of(self.intent, endpoint)
-            .is_some_and(|service| weights::of_backend(service, endpoint) == 0)
+        if self.intent.service_of(endpoint).is_some_and(|service| weights::of_backend(service, endpoint) == 0)
         {
             return Some(weights::STANDBY.to_owned());
         }
@@ -130,8 +130,4 @@ impl<'a> Pool<'a> {
         let doubt = status.presence.doubt().or(status.is_outdated.then_some(outdated::STANDBY));
         self.standing.ejection(endpoint.backend_id()).or_else(|| doubt.map(str::to_owned))
     }
-}
-
-fn service_of<'a>(intent: &'a Intent, endpoint: &Endpoint) -> Option<&'a Service> {
-    intent.service_named(&endpoint.service.as_ref()?.service)
 }

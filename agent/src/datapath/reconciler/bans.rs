@@ -117,9 +117,7 @@ impl BanMaps {
 
     /// Starts to reset the backends' connections with banned clients, which would otherwise keep their sockets for hours.
     fn reset(&self, kernel: &Kernel, input: &ReconcileInput<'_>) -> Option<JoinHandle<()>> {
-        let service_of = |backend: &Attachment| {
-            Some(input.intent.service_named(&backend.endpoint.service.as_ref()?.service)?.id)
-        };
+        let service_of = |backend: &Attachment| Some(input.intent.service_of(&backend.endpoint)?.id);
         let backends: Vec<_> =
             input.attachments.values().filter(|it| it.serves()).map(|it| (it, service_of(it))).collect();
         let bans = Arc::clone(&self.written);

@@ -107,7 +107,7 @@ impl Intent {
     /// How long a host with these endpoints drains before it shuts down: the longest grace period of the services whose clients
     /// may use it. That is no time at all if there is no such service, or no other node.
     pub fn shutdown_drain<'a>(&self, endpoints: impl Iterator<Item = &'a Endpoint>) -> Duration {
-        let served = endpoints.filter_map(|endpoint| self.service_named(&endpoint.service.as_ref()?.service));
+        let served = endpoints.filter_map(|endpoint| self.service_of(endpoint));
         let is_published =
             |service: &&Service| service.publish.iter().any(|port| port.mode() == PublishMode::Ingress);
         let used = served.chain(self.services.values().filter(is_published));

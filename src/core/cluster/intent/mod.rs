@@ -60,7 +60,7 @@ mod trust;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{Ban, FloatingAddress};
+use overlay_api::model::{Ban, Endpoint, FloatingAddress};
 use overlay_api::model::{Name, NetworkId, NodeId, Policy, ServiceId, Subnet};
 use overlay_api::text::Hinted;
 use serde::{Deserialize, Serialize};
@@ -249,6 +249,11 @@ impl Intent {
     /// The service called `name`.
     pub fn service_named(&self, name: &Name) -> Option<&Service> {
         self.namesakes(name.as_str()).find(|service| service.name == *name)
+    }
+
+    /// The service that the endpoint has joined.
+    pub fn service_of(&self, endpoint: &Endpoint) -> Option<&Service> {
+        self.service_named(&endpoint.service.as_ref()?.service)
     }
 
     /// The granted block of `network` that contains `address`.

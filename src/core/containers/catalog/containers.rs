@@ -11,7 +11,7 @@ use overlay_api::model::{
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
-use crate::cluster::model::{Attachment, Network, Service};
+use crate::cluster::model::{Attachment, Network};
 use crate::cluster::shared::SharedMap;
 use crate::services::outdated;
 use crate::services::status::{BackendStatus, Pool};
@@ -196,7 +196,8 @@ impl<'a> CatalogInput<'a> {
     ) -> BTreeMap<EndpointId, HealthState> {
         let mut pools: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (node, endpoint) in containers.iter().flat_map(|(node, all)| all.iter().map(|it| (*node, *it))) {
-            let service = self.service(endpoint).filter(|it| it.is_backend(endpoint)).map(|it| it.id);
+            let service =
+                self.intent.service_of(endpoint).filter(|it| it.is_backend(endpoint)).map(|it| it.id);
             let replicas = if service.is_none() { outdated::compose_service(endpoint) } else { None };
             if service.is_some() || replicas.is_some() {
                 pools.entry((service, replicas)).or_default().push((node, endpoint));
@@ -218,17 +219,14 @@ impl<'a> CatalogInput<'a> {
         overruled
     }
 
-    fn service(&self, endpoint: &Endpoint) -> Option<&'a Service> {
-        self.intent.service_named(&endpoint.service.as_ref()?.service)
-    }
-
     /// The exposed ports, or else those to which the endpoint's service leads. A container of Docker has no ports while
     /// its labels are unknown, so that a proxy makes no default route to it.
     fn ports(&self, endpoint: &Endpoint) -> Vec<ExposedPort> {
         if let Some(info) = &endpoint.container_info {
             return info.exposed.clone();
         }
-        let service = self.service(endpoint).filter(|_| !endpoint.labels.contains_key(CONTAINER_LABEL));
+        let service =
+            self.intent.service_of(endpoint).filter(|_| !endpoint.labels.contains_key(CONTAINER_LABEL));
         let targets = service.into_iter().flat_map(|service| &service.publish).flat_map(|publish| {
             publish.targets().ports().map(|port| ExposedPort { port, protocol: publish.protocol() })
         });

@@ -39,7 +39,7 @@ impl HeldServers {
     pub fn explain(&self, attempt: &Attempt, intent: &Intent) -> bool {
         let is_its_server = |endpoint: &Endpoint| {
             // A container asks a published port like any port outside, so its node selects no backend for it.
-            let service = endpoint.service.as_ref().and_then(|it| intent.service_named(&it.service));
+            let service = intent.service_of(endpoint);
             let mut ports = service.into_iter().flat_map(|service| &service.publish);
             attempt.backend == Some(endpoint.id)
                 || endpoint.addresses().any(|address| address == attempt.server.ip())

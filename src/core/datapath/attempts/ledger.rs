@@ -233,7 +233,7 @@ impl Ledger {
 
     /// Adds the figures to a node's counters.
     pub fn add_figures(&self, traffic: &mut Traffic, intent: &Intent, attachments: &Attachments) {
-        let service_of = |id| intent.service_named(&attachments.get(id)?.endpoint.service.as_ref()?.service);
+        let service_of = |id| intent.service_of(&attachments.get(id)?.endpoint);
         for ((subject, way), outcomes) in &self.figures {
             match (subject, way) {
                 (Subject::Service(id), _) => *traffic.of_node.ingress.entry(*id).or_default() += *outcomes,

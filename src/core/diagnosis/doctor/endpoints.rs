@@ -219,7 +219,7 @@ impl Interface {
     }
 
     fn published_internally(&self, intent: &Intent, endpoint: &Endpoint) -> Option<Symptom> {
-        let service = intent.service_named(&endpoint.service.as_ref()?.service)?;
+        let service = intent.service_of(endpoint)?;
         let Hinted { cause, hint, .. } = intent.unanswerable(service).filter(|_| !self.routes_by_default)?;
         let found = symptom(
             FindingKind::PublishedInternally,

@@ -91,7 +91,7 @@ impl<'a> Scene<'a> {
         endpoint: &Endpoint,
         FailingTarget { target, failures, is_ejected, .. }: &FailingTarget,
     ) -> Complaint {
-        let service = endpoint.service.as_ref().and_then(|it| self.intent.service_named(&it.service));
+        let service = self.intent.service_of(endpoint);
         let port = target.port;
         let is_published = target.way == Way::Published;
         let server = service.map_or("a container".to_owned(), |it| format!("a backend of {}", it.name));

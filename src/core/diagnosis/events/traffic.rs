@@ -55,8 +55,7 @@ impl Roster<'_> {
                 message.extend(denial.iter().map(|end| format!(": {}", end.message)));
                 if reason == BANNED {
                     // A backend's reply is dropped, too.
-                    let served = sender
-                        .and_then(|it| self.intent.service_named(&it.endpoint.service.as_ref()?.service));
+                    let served = sender.and_then(|it| self.intent.service_of(it.endpoint));
                     let ban = self
                         .ban(arrived.source.ip(), service)
                         .or_else(|| self.ban(arrived.destination.ip(), served));

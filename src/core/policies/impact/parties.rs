@@ -118,7 +118,7 @@ impl<'a> Party<'a> {
         for endpoint in &container.endpoints {
             let new = || (self.identity.clone().through(endpoint, intent), Vec::new());
             self.networks.entry(endpoint.network).or_insert_with(new).1.extend(endpoint.addresses());
-            let service = endpoint.service.as_ref().and_then(|it| intent.service_named(&it.service));
+            let service = intent.service_of(endpoint);
             let ports = service.iter().flat_map(|it| &it.publish);
             self.published
                 .extend(ports.map(|port| Ports::new(port.protocol().number(), Some(port.targets()))));

@@ -129,7 +129,7 @@ impl Intent {
     /// Why an endpoint of the node is ignored, if it is: altogether because of its network, or as a backend of its service.
     pub fn why_ignored(&self, node: NodeId, endpoint: &Endpoint) -> Option<UnmetConstraint> {
         let of_service = || {
-            let service = self.service_named(&endpoint.service.as_ref()?.service)?;
+            let service = self.service_of(endpoint)?;
             self.check_in_service(node, service).err()
         };
         self.check_in_network(node, self.networks.get(&endpoint.network)?).err().or_else(of_service)

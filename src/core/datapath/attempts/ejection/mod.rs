@@ -203,7 +203,7 @@ impl Detector {
         let mut suspects = Vec::new();
         self.endpoints.retain(|id, Watched { ports, listeners }| {
             let Some(Attachment { endpoint, .. }) = input.attachments.get(id) else { return false };
-            let service = endpoint.service.as_ref().and_then(|it| input.intent.service_named(&it.service));
+            let service = input.intent.service_of(endpoint);
             let Some(service) = service else { return false };
             let backend = endpoint.backend_id();
             ports.retain(|number, port| {

@@ -130,7 +130,7 @@ fn has_lost_data_path(view: &View, node: NodeId) -> bool {
 /// Whether the drain of its node has taken all clients from a server. A worker goes on, and so does a database, whose name leads
 /// to its container.
 fn is_drained(intent: &Intent, node: NodeId, endpoint: &Endpoint) -> bool {
-    let front = endpoint.service.as_ref().and_then(|it| intent.service_named(&it.service));
+    let front = intent.service_of(endpoint);
     intent.nodes[&node].availability == Availability::Drain
         && front.is_some_and(|it| it.takes_aliases && matches!(it.awaited, Some(Awaited::Ports(_))))
 }

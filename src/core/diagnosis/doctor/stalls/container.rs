@@ -43,7 +43,7 @@ impl Container {
     /// The containers that should be serving. One that is held, drained, paused or stopping may leave its clients waiting.
     pub fn all(scene: &Scene<'_>) -> Vec<Self> {
         let is_serving = |endpoint: &Endpoint| {
-            let service = endpoint.service.as_ref().and_then(|it| scene.intent.service_named(&it.service));
+            let service = scene.intent.service_of(endpoint);
             !endpoint.is_held()
                 && endpoint.container_info.as_ref().is_none_or(|it| it.state == ContainerState::Running)
                 && service.is_none_or(|service| scene.intent.is_active(service, endpoint.id, scene.me))
