@@ -65,6 +65,11 @@ pub fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter: char| letter == ',' || letter.is_whitespace()).filter(|item| !item.is_empty())
 }
 
+/// Joins the texts of all items, with `separator` between them.
+pub fn join(items: impl IntoIterator<Item = impl ToString>, separator: &str) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(separator)
+}
+
 /// Joins names as "a, b and c", or as "a, b and 7 more" if there are more than `limit`.
 pub fn list(names: &[impl ToString], limit: usize) -> String {
     let mut shown: Vec<String> = names.iter().take(limit).map(ToString::to_string).collect();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use ipnet::IpNet;
+use overlay_api::text::join;
 use overlay_core::bans::BanTable;
 use overlay_core::containers::docker_ports::PortGuard;
 
@@ -140,7 +141,7 @@ fn chains(PortGuards { guards, device, is_closed, .. }: &PortGuards, sets: &Sets
             let mut subnets = IpNet::aggregate(&guard.allowed.subnets().collect());
             subnets.retain(|subnet| subnet.addr().is_ipv4() == (version == 4) && !is_closed);
             let strangers = subnets.first().map_or(format!("meta nfproto ipv{version}"), |first| {
-                format!("{} saddr != {{ {} }}", family(first.addr()), join(&subnets))
+                format!("{} saddr != {{ {} }}", family(first.addr()), join(&subnets, ", "))
             });
             let _ = writeln!(rules, "{strangers} {deny}");
         }
@@ -151,7 +152,7 @@ fn chains(PortGuards { guards, device, is_closed, .. }: &PortGuards, sets: &Sets
             // Until Docker tells the port that it has chosen, new connections to all that it may choose are guarded.
             let ports = match ports.is_empty() {
                 true => format!(">= {} ct state new", first_ephemeral_port().unwrap_or(1024)),
-                false => format!("{{ {} }}", join(ports)),
+                false => format!("{{ {} }}", join(ports, ", ")),
             };
             let _ = writeln!(jumps, "meta l4proto {protocol} th dport {ports} {to} jump container{number}");
         }
@@ -168,8 +169,4 @@ fn chains(PortGuards { guards, device, is_closed, .. }: &PortGuards, sets: &Sets
             }}
         }}"
     )
-}
-
-fn join(items: &[impl ToString]) -> String {
-    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::text::Hinted;
+use overlay_api::text::{Hinted, join};
 use overlay_core::config::Config;
 
 use super::step::Step;
@@ -22,7 +22,7 @@ pub(super) fn ports(settings: &Config, is_encrypted: bool) -> [Ports; 2] {
 }
 
 pub(super) fn describe([(_, tcp), (_, udp)]: &[Ports; 2]) -> String {
-    format!("TCP {} and UDP {}", joined(tcp), joined(udp))
+    format!("TCP {} and UDP {}", join(tcp, ","), join(udp, ","))
 }
 
 /// The steps that open a server's ports for those `peers` that have no rules yet. `own` is the address on its card.
@@ -62,7 +62,7 @@ pub(super) fn openings(
 
 /// As `ufw show added` prints them.
 fn ufw_rules(source: IpAddr, (protocol, numbers): &Ports) -> Vec<String> {
-    vec![format!("allow from {source} to any port {} proto {protocol}", joined(numbers))]
+    vec![format!("allow from {source} to any port {} proto {protocol}", join(numbers, ","))]
 }
 
 /// As `firewall-cmd --list-rich-rules` prints them.
@@ -74,8 +74,4 @@ fn firewalld_rules(source: IpAddr, (protocol, numbers): &Ports) -> Vec<String> {
         )
     };
     numbers.iter().map(rule).collect()
-}
-
-fn joined(numbers: &BTreeSet<u16>) -> String {
-    Vec::from_iter(numbers.iter().map(u16::to_string)).join(",")
 }

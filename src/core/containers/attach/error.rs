@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use overlay_api::model::{Availability, MacAddr, Name};
+use overlay_api::text::join;
 use overlay_api::{ApiError, ErrorCode};
 
 use crate::cluster::intent::IntentError;
@@ -19,7 +20,7 @@ pub enum AttachError {
     #[error("the node {hostname} takes no new endpoints: its availability is {availability}")]
     NodeUnavailable { hostname: String, availability: Availability },
     /// The service is not in the network.
-    #[error("the service {service} is not in the network {network}, but in {}", list(networks))]
+    #[error("the service {service} is not in the network {network}, but in {}", join(networks, ", "))]
     NotInService { service: Name, network: Name, networks: Vec<Name> },
     /// The request has a weight but no service.
     #[error("the request has a weight but no service")]
@@ -174,8 +175,4 @@ impl From<AttachError> for ApiError {
     fn from(error: AttachError) -> Self {
         Self { code: error.code(), error: error.to_string(), hint: error.hint() }
     }
-}
-
-fn list(names: &[Name]) -> String {
-    names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")
 }

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use overlay_api::model::{Level, MacAddr, Name, NodeId, Subnet};
+use overlay_api::text::join;
 use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
@@ -91,7 +92,7 @@ pub enum IntentError {
     #[error("{what}")]
     InvalidSubnet { what: String },
     /// The gateway is in none of the network's subnets.
-    #[error("the gateway {gateway} is in none of the network's subnets ({})", join(subnets))]
+    #[error("the gateway {gateway} is in none of the network's subnets ({})", join(subnets, ", "))]
     GatewayOutside { gateway: IpAddr, subnets: Vec<IpNet> },
     /// Two gateways are in the same subnet.
     #[error("two gateways, {first} and {second}, are in the subnet {subnet}: a subnet has one gateway")]
@@ -320,10 +321,6 @@ impl From<IntentError> for ApiError {
     fn from(error: IntentError) -> Self {
         Self { code: error.code(), error: error.to_string(), hint: error.hint() }
     }
-}
-
-fn join(subnets: &[IpNet]) -> String {
-    subnets.iter().map(IpNet::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn why_unsuitable(address: IpAddr, subnet: &Subnet) -> String {
