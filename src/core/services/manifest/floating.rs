@@ -6,6 +6,7 @@ use overlay_api::ApiError;
 use overlay_api::model::{Announcement, FloatingAddress};
 
 use super::entry::{Entry, labels_of};
+use super::settings::list;
 use crate::services::yaml::{Map, Value};
 
 pub(super) fn read(entry: &Entry<'_>) -> Result<FloatingAddress, ApiError> {
@@ -40,13 +41,9 @@ pub(super) fn settings(address: &FloatingAddress) -> BTreeSet<(String, String)> 
 pub(super) fn write(address: &FloatingAddress) -> Map {
     let FloatingAddress { ips, announce, constraints, labels, .. } = address;
     let all = [
-        ("ips", Some(Value::List(ips.iter().map(|ip| ip.to_string().into()).collect()))),
+        ("ips", Some(list(ips))),
         ("announce", (*announce != Announcement::default()).then(|| announce.as_str().into())),
-        (
-            "constraints",
-            (!constraints.is_empty())
-                .then(|| Value::List(constraints.iter().map(|it| it.to_string().into()).collect())),
-        ),
+        ("constraints", (!constraints.is_empty()).then(|| list(constraints))),
         (
             "labels",
             (!labels.is_empty()).then(|| {

@@ -108,7 +108,7 @@ impl Settings {
             let value = match value {
                 Json::Null => Value::Null,
                 Json::String(text) => Value::Text(text),
-                Json::Array(items) => list(&Vec::from_iter(items.iter().filter_map(Json::as_str))),
+                Json::Array(items) => list(items.iter().filter_map(Json::as_str)),
                 other => Value::Literal(other.to_string()),
             };
             all.insert(key, value);
@@ -174,8 +174,9 @@ fn texts(settings: &Map) -> IndexMap<String, String> {
     texts
 }
 
-fn list(items: &[impl ToString]) -> Value {
-    Value::List(items.iter().map(|item| item.to_string().into()).collect())
+/// The items as a list of their texts.
+pub(super) fn list(items: impl IntoIterator<Item = impl ToString>) -> Value {
+    Value::List(items.into_iter().map(|item| item.to_string().into()).collect())
 }
 
 /// Published ports as `--publish` takes them.
