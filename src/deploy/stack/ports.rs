@@ -37,9 +37,6 @@ pub(super) fn convert(
     conversion: &mut Conversion<'_>,
 ) -> Result<Ports, StackError> {
     let mut ports = Ports::default();
-    let with_ipv4 =
-        entries.items().iter().map(Port::of).filter(|it| ["", "0.0.0.0"].contains(&it.address.as_str()));
-    let with_ipv4: IndexSet<String> = with_ipv4.map(|port| port.short()).collect();
     for entry in entries.items() {
         let mut port = Port::of(entry);
         let mode = conversion.resolve(path, entry.get("mode"))?;
@@ -53,11 +50,8 @@ pub(super) fn convert(
         if !["", "host", "ingress"].contains(&mode.as_str()) {
             return Err(StackError::invalid(path, format!("the mode {mode:?} is neither host nor ingress")));
         }
-        // The network may have no IPv6, and then only Docker can serve a port that is for IPv6 alone.
-        let is_bound = |port: &Port, address: &str| match Families::of_address(address) {
-            Families::Both => !port.address.is_empty(),
-            Families::Ipv4 => false,
-            Families::Ipv6 => !with_ipv4.contains(&port.short()),
+        let is_bound = |port: &Port, address: &str| {
+            Families::of_address(address) == Families::Both && !port.address.is_empty()
         };
         // Only the long form has the mode, without which `overlayctl compose` would open the port on all hosts.
         if mode == "host" && port.is_published() {

@@ -71,6 +71,8 @@ pub struct ClusterSurvey {
     pub hosts: Vec<SurveyedHost>,
     /// Whether the cluster is known to encrypt.
     pub is_encrypted: bool,
+    /// Whether its level is known to be too low for IPv6 clients of networks without IPv6.
+    pub lacks_nat64: bool,
     /// All networks.
     pub networks: Vec<Network>,
     /// All services, with the ports that are open.

@@ -30,6 +30,15 @@ impl Planner<'_> {
                 format!("write it as in {address}:8080:80, or as in 0.0.0.0:8080:80 to make it public");
             return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
         }
+        if service.ports.needs_nat64 && self.cluster.lacks_nat64 {
+            let cause = "a port for IPv6 alone needs level 8, or a network with `enable_ipv6`";
+            return Err(ComposeError::of_service(
+                &service.name,
+                "ports",
+                cause,
+                "run `overlayctl cluster update --level 8`",
+            ));
+        }
         let is_older = |host: &&SurveyedHost| Level::of_version(&host.node.version) < Level::EIGHTH;
         if let Some(host) = self.cluster.hosts.iter().find(is_older)
             && service.setting("labels").get(WEIGHT_LABEL).is_some()

@@ -194,6 +194,11 @@ impl Project {
         self.networks.values().any(|it| matches!(it, ProjectNetwork::Own { is_encrypted: true, .. }))
     }
 
+    /// Whether a service has a port for IPv6 alone, and no network with IPv6.
+    pub fn needs_nat64(&self) -> bool {
+        self.services.values().any(|service| service.ports.needs_nat64)
+    }
+
     /// Gives a service another number of containers.
     ///
     /// # Errors

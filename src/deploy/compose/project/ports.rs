@@ -24,6 +24,8 @@ pub(crate) struct Ports {
     pub(crate) families: BTreeMap<Publish, Families>,
     /// Whether an entry has no address.
     pub(crate) lacks_address: bool,
+    /// Whether a port is only for IPv6, which the service's own networks lack.
+    pub(crate) needs_nat64: bool,
     /// The entries that stay Docker's.
     pub(crate) own_host: Vec<Value>,
     /// The TCP ports on which the file says that the container listens.
@@ -44,13 +46,6 @@ impl Ports {
         let has_ipv6 = own.clone().flat_map(|it| &it.subnets).any(|subnet| subnet.addr().is_ipv6());
         let can_publish =
             own.count() > 0 || networks.iter().any(|it| matches!(it, ProjectNetwork::External(_)));
-        // Without IPv6 in the network, only Docker can serve a port that is for IPv6 alone.
-        let needs_docker = |entry: &Value| {
-            let number = |it: &Value| (fixed_port(it), it["protocol"] == "udp");
-            let all = items(&settings["ports"]).iter();
-            let mut same = all.filter(|it| number(it) == number(entry) && address(it).is_none());
-            !has_ipv6 && same.all(|it| Families::of_address(text(&it["host_ip"])) == Families::Ipv6)
-        };
         let mut ports = Self::default();
         let mut single = BTreeMap::new();
         for entry in items(&settings["ports"]) {
@@ -60,10 +55,7 @@ impl Ports {
             ports.listed.extend((protocol == Some(Protocol::Tcp)).then_some(target));
             ports.lacks_address |= text(&entry["host_ip"]).is_empty();
             let open = Families::of_address(text(&entry["host_ip"]));
-            let is_for_all = can_publish
-                && entry["mode"] != "host"
-                && address(entry).is_none()
-                && !(open == Families::Ipv6 && needs_docker(entry));
+            let is_for_all = can_publish && entry["mode"] != "host" && address(entry).is_none();
             match protocol.zip(fixed_port(entry)).filter(|_| is_for_all) {
                 Some((protocol, published)) => add(&mut single, (protocol, published, target), open),
                 None => ports.own_host.push(entry.clone()),
@@ -103,6 +95,7 @@ impl Ports {
             let (publish, open) = families::parse(word).map_err(invalid)?;
             ports.publish(publish, open);
         }
+        ports.needs_nat64 = !has_ipv6 && ports.families.values().any(|open| *open == Families::Ipv6);
         if ports.everywhere.len() > MAX_PUBLISHED {
             let cause = format!("a service publishes at most {MAX_PUBLISHED} ports or ranges on all hosts");
             return Err(refuse("ports", cause, "use ranges, or give some ports `mode: host`"));

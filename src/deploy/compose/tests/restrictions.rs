@@ -50,9 +50,10 @@ fn a_port_is_open_only_for_the_family_of_its_address() {
     let (everywhere, own) = ports(&with_network(web.clone(), "enable_ipv6", json!(true)));
     assert_eq!((everywhere.as_str(), own.len()), ("80:80/tcp,0.0.0.0:8089:80/tcp,[::]:8189:80/tcp", 0));
 
-    let without_ipv6 = Stage::new(json!({"web": web}));
-    assert_eq!(ports(&without_ipv6).0, "80:80/tcp,0.0.0.0:8089:80/tcp");
-    assert_eq!(without_ipv6.rendered("web")["services"]["web"]["ports"], json!([at("::", 8189)]));
+    let mut without_ipv6 = Stage::new(json!({"web": web}));
+    assert_eq!(ports(&without_ipv6), (everywhere, own));
+    without_ipv6.cluster.lacks_nat64 = true;
+    assert!(without_ipv6.refusal().contains("needs level 8"));
 }
 
 #[test]

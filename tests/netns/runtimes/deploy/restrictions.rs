@@ -87,7 +87,7 @@ fn ports_are_as_shut_as_with_plain_compose() {
         stage.write("compose.yaml", FILE)?;
         stage.expect("compose up", &["127.0.0.1:5432:80/tcp stays on n1", "shop is deployed"])?;
         SERVED.into_iter().try_for_each(|(port, served)| expect(stage, 1, port, served))?;
-        for (port, served) in [SERVED[0], SERVED[1], SERVED[2], SERVED[3], SERVED[5]] {
+        for (port, served) in SERVED {
             expect(stage, 2, port, served)?;
         }
         n1.run("curl -sSf http://127.0.0.1:5432/hostname")?;

@@ -106,6 +106,8 @@ impl<'a> Deployer<'a> {
         cluster.seed = crate::commands::secret()?;
         cluster.is_encrypted = project.needs_encryption()
             && manager.call(routes::ENCRYPTION_PROGRESS.request())?.state == overlay_api::EncryptionState::On;
+        cluster.lacks_nat64 =
+            project.needs_nat64() && manager.call(routes::STATUS.request())?.level < Some(Level::EIGHTH);
         cluster.networks =
             manager.call(routes::LIST_NETWORKS.request())?.into_iter().map(Into::into).collect();
         cluster.services = manager
