@@ -10,7 +10,7 @@ use overlay_harness::{Topology, release};
 use serde::{Deserialize, Serialize};
 
 use crate::dice::Dice;
-use crate::model::{Config, Host, LEVEL, Member, Model};
+use crate::model::{Answer, Config, Host, LEVEL, Member, Model};
 use crate::site::Site;
 use crate::steps::join;
 
@@ -23,7 +23,7 @@ pub(crate) struct Shape {
     /// The first hosts are the managers.
     managers: usize,
     ephemeral: BTreeSet<Host>,
-    /// Whether the nodes advertise IPv6 addresses. Containers and clients always use both families.
+    /// Whether the nodes advertise IPv6 addresses. Clients always use both families.
     over_ipv6: bool,
     is_encrypted: bool,
     /// Whether the last release has created the cluster, which keeps that release's level until a step raises it.
@@ -112,6 +112,7 @@ impl Shape {
         model.has_firewalls = self.has_firewalls;
         model.is_over_ipv6 = self.over_ipv6;
         model.is_raised = is_raised.into();
+        model.translates = Answer::promised_if(is_raised);
         Ok(model)
     }
 }

@@ -138,6 +138,20 @@ impl NetworkName {
         self == Self::Vault
     }
 
+    pub(crate) fn has(self, family: Family) -> bool {
+        family == Family::V4 || self != Self::Blue
+    }
+
+    /// Those of the texts, one of each family, that the network has a family for.
+    pub(crate) fn select(self, texts: [String; 2]) -> Vec<String> {
+        texts
+            .into_iter()
+            .zip(Family::ALL)
+            .filter(|(_, family)| self.has(*family))
+            .map(|(text, _)| text)
+            .collect()
+    }
+
     /// The addresses with this host number.
     pub(crate) fn addresses(self, number: u8) -> Addresses {
         Addresses::new([10, 71 + self as u8, 0], [0xfd71 + self as u16, 0, 0], number)

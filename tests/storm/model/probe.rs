@@ -88,7 +88,19 @@ impl Model {
             }
         }
         probes.retain(|probe| (probe.client, probe.protocol) != (Client::Forger, Protocol::Tcp));
+        probes.retain(|probe| self.has_family(*probe));
         probes
+    }
+
+    /// Whether the client and the target have addresses of the probe's family.
+    fn has_family(&self, Probe { client, target, family, .. }: Probe) -> bool {
+        let has_it = |id| self.containers[&id].network.has(family);
+        !matches!(client, Client::Container(id) if !has_it(id))
+            && match target {
+                Target::Container(id) => has_it(id),
+                Target::Vip(_, network) => network.has(family),
+                _ => true,
+            }
     }
 
     /// The address and port to which the probe's client connects.

@@ -180,19 +180,25 @@ impl Model {
                 Answer::common(entrances.map(|host| self.selects_backend(host, service, server)))
                     & (server.network == network)
             }
-            Target::Port(service, ingress) => self.publishes(ingress, service, probe.client, server),
+            Target::Port(service, ingress) => self.publishes(ingress, service, probe, server),
             Target::FloatingPort(service, address) => {
                 let holders = Host::ALL
                     .into_iter()
                     .filter(|host| self.at(*host, |it| it.may_hold(*host, address)) != Answer::No);
-                Answer::common(holders.map(|host| self.publishes(host, service, probe.client, server)))
+                Answer::common(holders.map(|host| self.publishes(host, service, probe, server)))
                     & self.is_announced(address)
             }
         }
     }
 
     /// Whether the ingress node gives a client of a published port to this backend.
-    fn publishes(&self, ingress: Host, name: ServiceName, client: Client, backend: &Container) -> Answer {
+    fn publishes(
+        &self,
+        ingress: Host,
+        name: ServiceName,
+        Probe { client, family, .. }: Probe,
+        backend: &Container,
+    ) -> Answer {
         let is_open = |config: &Config| {
             config.services.get(&name).is_some_and(|service| {
                 service.publish.is_some_and(|mode| mode == PortMode::Ingress || ingress == backend.host)
@@ -201,6 +207,7 @@ impl Model {
         };
         self.at(ingress, is_open)
             & self.selects_backend(ingress, name, backend)
+            & (self.translates | Answer::from(backend.network.has(family)))
             & !self.knows_of_lockout(ingress)
             & !self.bans(ingress, client, name)
             & !(self.has_firewalls

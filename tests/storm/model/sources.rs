@@ -10,6 +10,11 @@ use super::state::Model;
 impl Model {
     /// Whether the manual allows that the server sees this source address.
     pub(crate) fn may_come_from(&self, probe: Probe, server: Server, source: IpAddr) -> bool {
+        let is_translated =
+            matches!(server, Server::Container(id) if !self.containers[&id].network.has(probe.family));
+        if is_translated {
+            return matches!(source, IpAddr::V4(alias) if alias.octets()[0] & 0xfc == 248);
+        }
         let is = |addresses: Addresses| addresses.get(probe.family) == source;
         match (probe.client, probe.target) {
             (Client::Container(id), Target::Partner) => {

@@ -37,6 +37,8 @@ pub(crate) struct Model {
     pub(crate) first_users: BTreeMap<IpAddr, ContainerId>,
     /// Whether the cluster has this release's level.
     pub(crate) is_raised: Answer,
+    /// Whether networks without IPv6 serve IPv6 clients. The model does not know when each node has heard of a rise.
+    pub(crate) translates: Answer,
     /// Whether an operator has chosen clear text between any addresses.
     pub(crate) allows_clear_text: Answer,
     /// The configuration at the time of the backup, while a backup can be restored.
@@ -92,6 +94,7 @@ impl Model {
             holders: BTreeMap::new(),
             first_users: BTreeMap::new(),
             is_raised: Answer::Yes,
+            translates: Answer::Yes,
             allows_clear_text: Answer::No,
             backup: None,
             has_new_token: false,

@@ -11,8 +11,8 @@ use super::cluster::optional;
 use super::{Action, Cluster};
 use crate::dice::Dice;
 use crate::model::{
-    Addresses, Answer, Availability, Config, Container, ContainerId, Host, Model, NetworkName, ServiceName,
-    Tier,
+    Addresses, Answer, Availability, Config, Container, ContainerId, Family, Host, Model, NetworkName,
+    ServiceName, Tier,
 };
 
 /// The probes grow with the square of this number.
@@ -101,7 +101,8 @@ impl Action for ContainerStep {
                     return Ok(());
                 };
                 let address = |key| anyhow::Ok(endpoint[key].as_str().context("no address")?.parse()?);
-                let addresses = Addresses([address("ip4")?, address("ip6")?]);
+                let last = if network.has(Family::V6) { "ip6" } else { "ip4" };
+                let addresses = Addresses([address("ip4")?, address(last)?]);
                 cluster
                     .model
                     .containers

@@ -48,7 +48,7 @@ fn manifest(config: &Config) -> Value {
     let mut manifest =
         json!({"name": "storm", "networks": {}, "services": {}, "policies": {}, "addresses": {}});
     for (name, constraint) in &config.networks {
-        manifest["networks"][name.to_string()] = json!({"subnets": name.subnets(), "internal": name.is_internal(), "constraints": list(constraint)});
+        manifest["networks"][name.to_string()] = json!({"subnets": name.select(name.subnets()), "internal": name.is_internal(), "constraints": list(constraint)});
     }
     for (name, service) in &config.services {
         let ports = services::ports(*name, service.publish);

@@ -85,19 +85,18 @@ impl Action for NetworkStep {
                 if exists {
                     return manifest::apply(cluster);
                 }
-                let [v4, v6] = network.subnets();
+                let subnets = network.select(network.subnets()).join(" --subnet ");
                 let internal = if network.is_internal() { "--internal" } else { "" };
                 let constraint = optional("--constraint", constraint);
                 cluster
-                    .command(&format!(
-                        "network create {network} --subnet {v4} --subnet {v6} {internal} {constraint}"
-                    ))
+                    .command(&format!("network create {network} --subnet {subnets} {internal} {constraint}"))
                     .map(drop)
             }
             Self::Remove(network) => cluster
                 .change(&format!("network rm {network}"), |config| _ = config.networks.remove(&network)),
             Self::Expose { host, network, admits_partner } => {
-                let partner = admits_partner.then(|| Visitor::Partner.addresses().texts().join(","));
+                let partner =
+                    admits_partner.then(|| network.select(Visitor::Partner.addresses().texts()).join(","));
                 let line =
                     format!("network expose {network} {} --format json", optional("--allow-from", partner));
                 let is_new = !cluster.model.config().exposed.contains_key(&(host, network));
@@ -132,7 +131,9 @@ impl Action for NetworkStep {
 /// Checks that the host sends nothing for the network by its default route, in clear.
 fn expect_no_route(cluster: &Cluster<'_>, host: Host, network: NetworkName) -> Result<()> {
     let has_no_route = || {
-        for (any, address) in ["0.0.0.0:0", "[::]:0"].into_iter().zip(network.addresses(200).0) {
+        for (any, address) in
+            network.select(["0.0.0.0:0", "[::]:0"].map(String::from)).iter().zip(network.addresses(200).0)
+        {
             let result = UdpSocket::bind(any)?.connect((address, PORT)).map_err(|error| error.kind());
             ensure!(result == Err(ErrorKind::HostUnreachable), "a socket for {address} gets {result:?}");
         }

@@ -87,7 +87,7 @@ pub(crate) fn labelled_options(
         ("bandwidth_in", "overlay.bandwidth.in", limit("200mbit")),
         ("bandwidth_out", "overlay.bandwidth.out", limit("100mbit")),
         ("egress", "overlay.egress", service.egress.map(|address| address.to_string())),
-        ("vip", "overlay.vip", Some(name.vip(service.network).texts().join(","))),
+        ("vip", "overlay.vip", Some(service.network.select(name.vip(service.network).texts()).join(","))),
     ]
 }
 
