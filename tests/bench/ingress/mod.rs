@@ -46,10 +46,15 @@ const UDP: Traffic =
     Traffic { service: Service::OPEN, packet: Packet::Udp, is_ipv6: false, has_firewall: false };
 const SYNS: Traffic = Traffic { packet: Packet::Syn, ..UDP };
 
-const ROWS: [Row; 7] = [
+const ROWS: [Row; 8] = [
     Row { name: "known flows, among 10,000", traffic: UDP, goal: Some(11.0) },
     Row { name: "established TCP", traffic: Traffic { packet: Packet::Ack, ..UDP }, goal: None },
     Row { name: "IPv6", traffic: Traffic { is_ipv6: true, ..UDP }, goal: None },
+    Row {
+        name: "IPv6, translated",
+        traffic: Traffic { service: Service::TRANSLATED, is_ipv6: true, ..UDP },
+        goal: None,
+    },
     Row { name: "SNAT", traffic: Traffic { service: Service::SNAT, ..UDP }, goal: None },
     Row {
         name: "a policy and --allow-from",

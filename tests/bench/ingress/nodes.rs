@@ -82,15 +82,17 @@ fn publish(lab: &Lab, services: &[Service]) -> Result<()> {
     lab.form_cluster_of(&[manager, Forwarder::Tc.node(lab), Forwarder::Xdp.node(lab)])?;
     let ctl = |command: &str| manager.ctl(&Vec::from_iter(command.split_whitespace()));
     ctl("network create bench --subnet 10.89.0.0/24 --subnet fd89::/64")?;
+    ctl("network create ipv4 --subnet 10.89.1.0/24")?;
     for service in Service::ALL.into_iter().filter(|service| services.contains(service)) {
         let Service { name, port, allow_from } = service;
         let source = if service == Service::SNAT { "snat" } else { "preserve" };
+        let network = if service == Service::TRANSLATED { "ipv4" } else { "bench" };
         let clients = allow_from.map(|subnet| format!("--allow-from {subnet}")).unwrap_or_default();
         ctl(&format!(
-            "service create {name} --network bench --health none --source-ip {source} {clients}
+            "service create {name} --network {network} --health none --source-ip {source} {clients}
              --publish {port}:80/tcp --publish {port}:80/udp"
         ))?;
-        lab.attach(manager, "bench", name, &["--service", name])?;
+        lab.attach(manager, network, name, &["--service", name])?;
         if service == Service::GUARDED {
             let selector = format!("service={name}");
             manager.ctl(&[
@@ -165,12 +167,12 @@ impl<'a> IngressNode<'a> {
         })
     }
 
-    /// Swarm's mesh has no IPv6, and the floor of dropping is the baseline.
+    /// Swarm's mesh has no IPv6, the last release does not translate, and the floor of dropping is the baseline.
     pub(super) fn handles(&self, traffic: Traffic) -> bool {
         match self.forwarder {
             Forwarder::Ipvs => !traffic.is_ipv6,
             Forwarder::Floor => !traffic.is_excluded(),
-            _ => true,
+            _ => !(self.label.is_beside && traffic.service == Service::TRANSLATED),
         }
     }
 

@@ -32,7 +32,9 @@ impl Service {
     pub(super) const GUARDED: Self = Self { name: "guarded", port: 8082, allow_from: Some("198.18.0.0/16") };
     /// It excludes the clients.
     pub(super) const CLOSED: Self = Self { name: "closed", port: 8083, allow_from: Some("203.0.113.0/24") };
-    pub(super) const ALL: [Self; 4] = [Self::OPEN, Self::SNAT, Self::GUARDED, Self::CLOSED];
+    /// Its network has no IPv6.
+    pub(super) const TRANSLATED: Self = Self { name: "translated", port: 8084, allow_from: None };
+    pub(super) const ALL: [Self; 5] = [Self::OPEN, Self::SNAT, Self::GUARDED, Self::CLOSED, Self::TRANSLATED];
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

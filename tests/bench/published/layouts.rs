@@ -80,22 +80,25 @@ impl LayoutLab {
                 paths::load_firewall(ingress)?;
             }
             let services = (PUBLISHED_PORT..).zip(["preserve", "snat"]).zip(hook.paths);
-            let layouts = services.map(|((port, source), name)| {
+            let mut layouts = Vec::new();
+            for ((port, source), name) in services {
                 let [tcp, udp] = ["tcp", "udp"].map(|protocol| format!("{port}:{BACKEND_PORT}/{protocol}"));
                 let service = ["service", "create", source, "--network", "bench", "--source-ip", source];
                 // The backend listens only while it is measured.
                 let options = ["--publish", &tcp, "--publish", &udp, "--health", "none"];
                 ingress.ctl(&[&service[..], &options].concat())?;
                 let backend = lab.attach(backend_node, "bench", source, &["--service", source])?;
-                let ends = ClientServer::new(
-                    client.clone(),
-                    backend.netns.clone(),
-                    (backend.ip4(), BACKEND_PORT).into(),
-                )
-                .through((ingress.addr(), port));
-                Ok(Layout { name, ends })
-            });
-            layouts.collect()
+                let server = SocketAddr::from((backend.ip4(), BACKEND_PORT));
+                let through = |address: IpAddr| {
+                    ClientServer::new(client.clone(), backend.netns.clone(), server).through((address, port))
+                };
+                layouts.push(Layout { name, ends: through(ingress.addr()) });
+                if name == XDP.paths[0] {
+                    layouts
+                        .push(Layout { name: "XDP, IPv6 translated", ends: through(ingress.address(true)) });
+                }
+            }
+            Ok(layouts)
         })
     }
 
