@@ -12,6 +12,8 @@ pub const XDP_END: &str = "xdp_stage_end";
 pub enum Stage {
     /// A backend's replies to clients outside.
     Reply,
+    /// Replies in IPv4 for IPv6 clients.
+    Nat64,
     /// Virtual addresses.
     Vip,
     /// The gateway, the host and the outside.
@@ -34,8 +36,9 @@ pub enum Stage {
 
 impl Stage {
     /// All stages, each with the name of its program.
-    pub const ALL: [(Self, &str); 10] = [
+    pub const ALL: [(Self, &str); 11] = [
         (Self::Reply, "stage_reply"),
+        (Self::Nat64, "stage_nat64"),
         (Self::Vip, "stage_vip"),
         (Self::Egress, "stage_egress"),
         (Self::Ingress, "stage_ingress"),

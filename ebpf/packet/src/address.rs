@@ -136,21 +136,26 @@ impl Address {
     }
 
     /// Whether no router may forward a packet to it, because it is unspecified, loopback, or IPv6 link-local (RFC 1122,
-    /// section 3.2.1.3; RFC 4291, section 2.5).
+    /// section 3.2.1.3; RFC 4291, section 2.5). An [alias](crate::nat64::alias) means nothing outside of its node either.
     #[inline(always)]
     pub fn is_never_forwarded(&self) -> bool {
         if self.is_v4() {
-            return matches!(self.0[12], 0 | 127);
+            return matches!(self.0[12], 0 | 127 | 248..=251);
         }
         let [a, b, c, d] = *self.as_words();
         self.is_link_local6() || (a == 0 && b == 0 && c == 0 && u32::from_be(d) <= 1)
     }
 
     /// Whether it is a multicast address, or in IPv4's reserved range 240.0.0.0/4, which ends with the broadcast
-    /// address. 241.0.0.0/8 does not count: nodes behind NAT have such addresses, and their own processes ask them.
+    /// address. 241.0.0.0/8 does not count: nodes behind NAT have such addresses, and their own processes ask them. Nor do
+    /// the [aliases](crate::nat64::alias) of IPv6 clients.
     #[inline(always)]
     pub fn is_multicast_or_broadcast(&self) -> bool {
-        if self.is_v4() { self.0[12] >= 224 && self.0[12] != 241 } else { self.0[0] == 0xff }
+        if self.is_v4() {
+            self.0[12] >= 224 && !matches!(self.0[12], 241 | 248..=251)
+        } else {
+            self.0[0] == 0xff
+        }
     }
 }
 

@@ -154,6 +154,12 @@ impl Header {
         if self.is_v4() { self.0[v4::TTL_AT] } else { self.0[v6::HOP_LIMIT_AT] }
     }
 
+    /// IPv6's traffic class, which IPv4 calls TOS.
+    #[inline(always)]
+    pub const fn traffic_class(&self) -> u8 {
+        if self.is_v4() { self.0[v4::TOS_AT] } else { self.0[0] << 4 | self.0[1] >> 4 }
+    }
+
     /// The ECN field, see [`ecn`].
     #[inline(always)]
     pub const fn ecn(&self) -> u8 {
@@ -196,6 +202,12 @@ impl Header {
     #[inline(always)]
     pub fn fragment_offset(&self) -> usize {
         if self.is_v4() { usize::from(be16(&self.0, v4::FRAGMENT_AT) & FRAGMENT_OFFSET) * 8 } else { 0 }
+    }
+
+    /// IPv4's fragment offset and its flag "more fragments", as IPv6's fragment header has them.
+    #[inline(always)]
+    pub fn fragment_field(&self) -> u16 {
+        self.fragment_offset() as u16 | u16::from(be16(&self.0, v4::FRAGMENT_AT) & MORE_FRAGMENTS != 0)
     }
 
     /// The identification, which all fragments of a packet share. Always 0 for IPv6, which has it in the extension

@@ -6,6 +6,7 @@
 //! | `icmp`, `arp`, `ndp` | ICMP messages, ARP and Neighbour Discovery |
 //! | `vxlan` | the VXLAN header, and all outer headers of a packet to a peer |
 //! | `translation` | TCP as IPv6, which takes the place of VXLAN in the tunnel |
+//! | `nat64` | IPv6 clients as IPv4, for backends that have nothing else |
 //! | `echo` | the messages with which nodes test whether VXLAN reaches their peers |
 //! | `reply` | ICMP errors and TCP resets for packets that cannot be delivered |
 //! | `checksum` | the Internet checksum |
@@ -24,6 +25,7 @@ pub mod echo;
 pub mod ethernet;
 pub mod icmp;
 pub mod ip;
+pub mod nat64;
 pub mod ndp;
 pub mod reply;
 pub mod route_probe;

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! from an endpoint   tc_endpoint --> reply --> vip --> egress --+
+//!                                  +-> nat64 --> reply          |
 //! from a peer        tc_underlay --> backend, return -----------+--> delivery --> end
 //! from a client      tc_underlay --> ingress --> floating ------+
 //! for a group        either -------> multicast -----------------+
@@ -126,6 +127,7 @@ programs! {
 // The stages.
 programs! {
     fn stage_reply(ctx) { proceed_for_endpoint(&ctx, stage::reply::run(&ctx)) }
+    fn stage_nat64(ctx) { proceed_for_endpoint(&ctx, stage::nat64::run(&ctx)) }
     fn stage_vip(ctx) { proceed_for_endpoint(&ctx, stage::vip::run(&ctx)) }
     fn stage_egress(ctx) { proceed_for_endpoint(&ctx, stage::egress::run(&ctx)) }
     fn stage_ingress(ctx) { proceed(&ctx, stage::ingress::run(&ctx)) }

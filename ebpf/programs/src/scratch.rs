@@ -21,8 +21,9 @@ pub const EVENT: Part<3328, 3648> = Part;
 pub const TASKS: Part<3648, 3904> = Part;
 pub const REPLY: Part<3904, 4608> = Part;
 pub const ROUTE_PROBE: Part<4608, 4864> = Part;
-pub const ROUTE: Part<4864, SIZE> = Part;
-const SIZE: usize = 4928;
+pub const ROUTE: Part<4864, 4928> = Part;
+pub const FAMILY: Part<4928, SIZE> = Part;
+const SIZE: usize = 5120;
 
 #[map]
 static SCRATCH: PerCpuArray<[u64; SIZE / 8]> = PerCpuArray::with_max_entries(1, 0);

@@ -1,6 +1,7 @@
 //! `overlayctl flow …`
 
 use std::io::{self, Write};
+use std::net::SocketAddr;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -28,7 +29,8 @@ pub(crate) enum FlowCommand {
     /// to, "ingress" is for packets to a published port, and "snat-reply" for replies if SNAT is used. On the backend's
     /// node, "reply" is for replies to such a client. On an endpoint's node, "vip" and "vip-reply" are for packets to
     /// and from a virtual address. IDLE is the time since the last packet. What endpoints exchange with the outside is in
-    /// the host's own table: see `conntrack -L`.
+    /// the host's own table: see `conntrack -L`. A backend without IPv6 knows an IPv6 client by an address in 248.0.0.0/6:
+    /// TO shows both.
     #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
     Ls(FlowLsArgs),
     /// Delete flows on this node, and print their number
@@ -83,7 +85,9 @@ impl Filtered for FlowRow {
             texts([scope(flow.scope)])
         }),
         Key("protocol", Word(&["tcp", "udp"]), |flow| texts([protocol(flow.protocol)])),
-        Key("address", Address, |flow| texts([flow.from.ip(), flow.to.ip()])),
+        Key("address", Address, |flow| {
+            texts([flow.from, flow.to].into_iter().chain(ipv6_client(flow)).map(|it| it.ip()))
+        }),
         Key("port", Whole, |flow| texts([flow.from.port(), flow.to.port()])),
         Key("network", Whole, |flow| texts(&flow.network_name)),
         Key("service", Whole, |flow| texts(&flow.service)),
@@ -152,12 +156,18 @@ fn cells(flow: &FlowRow) -> [String; 8] {
         scope(flow.scope).to_owned(),
         protocol(flow.protocol).to_owned(),
         flow.from.to_string(),
-        flow.to.to_string(),
+        ipv6_client(flow)
+            .map_or_else(|| flow.to.to_string(), |client| format!("{} for {}", flow.to, client.ip())),
         name(&flow.service),
         if flow.backend_gone { "(gone)".to_owned() } else { name(&flow.backend) },
         state(flow.state).to_owned(),
         Seconds(flow.idle_seconds).to_string(),
     ]
+}
+
+/// The IPv6 client that a backend knows by the flow's IPv4 destination.
+fn ipv6_client(flow: &FlowRow) -> Option<SocketAddr> {
+    flow.translated.filter(|client| client.is_ipv6() && flow.to.is_ipv4())
 }
 
 /// The same words as in the JSON output.

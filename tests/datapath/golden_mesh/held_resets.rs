@@ -42,6 +42,15 @@ fn held_resets(services: &mut TestServices, to_vip: bool, v6: bool) -> usize {
     let (from, to) = if to_vip { ((address(0, v6), 40_000), mac(0)) } else { (client(v6), gateway_mac(VNI)) };
     let reset = frame(mac(1), to, &tcp_reset(&syn(from, (address(1, v6), TARGET_PORT))));
     let reset = Case::new("reset", "ep1", reset, Expect::Pass);
+    if to_vip && v6 {
+        connect(services, to_vip, v6);
+        let accepted = IpPacket::segment((address(1, v6), TARGET_PORT), from, b"", |header| {
+            (header.syn, header.ack) = (true, true);
+        });
+        let accepted =
+            Case::new("the port has accepted IPv6", "ep1", frame(mac(1), to, &accepted), Expect::Pass);
+        services.node.run(Program::TcEndpoint, &accepted, &accepted.packet);
+    }
     let is_held = |_: &u8| {
         connect(services, to_vip, v6);
         services

@@ -10,6 +10,7 @@ use overlay_api::model::Vni;
 use overlay_api::{FlowProtocol, FlowScope, FlowState};
 use overlay_core::datapath::flows::FlowEntry;
 use overlay_core::services::lb::Generation;
+use overlay_packet::nat64;
 
 use super::{Encode, decode_slot};
 
@@ -20,7 +21,7 @@ pub(in crate::bpf) fn decode_flow(key: &FlowKey, flow: &Flow, now: Duration) -> 
         scope: decode_scope(key.scope)?,
         protocol: decode_protocol(key.protocol)?,
         vni: optional(key.vni, |vni| Vni::decode(&vni))?,
-        from: socket(key.source, key.source_port)?,
+        from: socket(nat64::without_stand_in(key.source), key.source_port)?,
         to: socket(key.destination, key.destination_port)?,
         translated: if flow.address.is_none() { None } else { Some(socket(flow.address, flow.port)?) },
         via: (!flow.via.is_none()).then(|| flow.via.into()),

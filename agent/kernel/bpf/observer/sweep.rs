@@ -12,6 +12,7 @@ use overlay_abi::services::{Backend, Flow, FlowKey, scope, state};
 use overlay_abi::{Address, LocalEndpoint};
 use overlay_api::model::{Ports, Vni};
 use overlay_core::datapath::flows::sweep::{Client, Holder, LISTINGS, Liveness, MIN_IDLE, Sockets, Sweep};
+use overlay_packet::nat64;
 
 use super::{Maps, Observer};
 use crate::bpf::flow_table::{self, Entry};
@@ -120,11 +121,18 @@ impl Devices {
             scope::VIP_REPLY => (flow.endpoint, as_asked(key, flow)),
             _ => return Liveness::Unknown,
         };
-        let holder = self.0.get(&device).copied().or_else(|| Some((Vni::new(key.vni).ok()?, own.ip())));
+        let address = nat64::without_stand_in(own.ip().into()).into();
+        let holder = self.0.get(&device).copied().or_else(|| Some((Vni::new(key.vni).ok()?, address)));
+        let Some(holder) = holder else { return Liveness::Unknown };
         let is_server = key.scope == scope::REPLY
             || key.scope == scope::GUARDED && flow.judged & judged::DIRECTION == direction::IN;
         let client = if is_server { Client::Remote(other) } else { Client::Local(own.port()) };
-        holder.map_or(Liveness::Unknown, |holder| sweep.judge(holder, client))
+        match sweep.judge(holder, client) {
+            Liveness::Gone if is_server && other.is_ipv6() => {
+                sweep.judge(holder, Client::Remote(socket(nat64::alias(&other.ip().into()), other.port())))
+            }
+            liveness => liveness,
+        }
     }
 }
 
@@ -166,9 +174,8 @@ impl Partners {
         };
         let mark = match backends.get(&flow.backend) {
             _ if key.scope == scope::SAME_PORT => Mark::ChangedPort(flow.port),
-            Some(backend) => {
-                Mark::Backend(backend.vni, if from.is_ipv4() { backend.ip4 } else { backend.ip6 }.into())
-            }
+            Some(backend) if from.is_ipv4() => Mark::Backend(backend.vni, backend.ip4.into()),
+            Some(backend) => Mark::Backend(backend.vni, nat64::backend(&backend.ip4, &backend.ip6).into()),
             None => return Liveness::Unknown,
         };
         match self.hasher.hash_one((connection, mark)) {

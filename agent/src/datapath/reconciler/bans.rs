@@ -124,7 +124,9 @@ impl BanMaps {
         (!backends.is_empty()).then(|| {
             reset_connections(kernel, input, backends, move |flow, service| {
                 (flow.scope, flow.state) == (FlowScope::Reply, FlowState::Established)
-                    && flow.translated.is_none_or(|asked| asked.ip() != flow.to.ip())
+                    && flow.translated.is_none_or(|asked| {
+                        asked.ip() != flow.to.ip() && asked.is_ipv4() == flow.to.is_ipv4()
+                    })
                     && bans.find(flow.to.ip(), *service).is_some()
             })
         })

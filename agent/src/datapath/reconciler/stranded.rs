@@ -1,6 +1,7 @@
 //! The reconciler's step that resets the containers' connections to backends that are gone. A client that only listens would wait for good.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -12,6 +13,7 @@ use overlay_core::datapath::flows::FlowEntry;
 use overlay_core::datapath::flows::removed_backends::RemovedBackends;
 use overlay_core::datapath::reconcile::tables::{ServiceAction, ServiceTables};
 use overlay_core::diagnosis::doctor::Phase;
+use overlay_packet::nat64;
 use overlayd_kernel::keepalive::Connections;
 use overlayd_kernel::process::tasks;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -102,7 +104,8 @@ pub(super) fn reset_connections<T: Send + 'static>(
             if let Some(index) = indexes.get(&(flow.vni, flow.from.ip()))
                 && is_selected(&flow, &endpoints[*index].2)
             {
-                found.entry(*index).or_default().insert((flow.from, flow.to));
+                let translated = as_translated(&endpoints[*index].0, &flow);
+                found.entry(*index).or_default().extend([(flow.from, flow.to)].into_iter().chain(translated));
             }
         });
         if let Err(error) = searched {
@@ -119,6 +122,13 @@ pub(super) fn reset_connections<T: Send + 'static>(
             ))));
         }
     })
+}
+
+/// The ends of a reply to an IPv6 client, as a backend has them that listens only on IPv4.
+fn as_translated(backend: &Attachment, flow: &FlowEntry) -> Option<(SocketAddr, SocketAddr)> {
+    let own = backend.endpoint.addresses().find(|own| own.is_ipv4() && flow.to.is_ipv6())?;
+    let alias = nat64::alias(&flow.to.ip().into());
+    Some((SocketAddr::new(own, flow.from.port()), SocketAddr::new(alias.into(), flow.to.port())))
 }
 
 /// A socket that has the other end's FIN already knows, and keeps its orderly end.

@@ -41,6 +41,8 @@ pub struct PacketContext {
     pub via: Address,
     /// Whether the client has another connection to the same backend from the same port.
     pub shares_port: bool,
+    /// Whether the packet is from an IPv6 client of a published port, or has been translated for one. The end of its way clears it.
+    pub has_ipv6_client: bool,
     /// Index of the host device of the endpoint that asks a virtual address, or 0.
     pub endpoint: u32,
     /// Whether the backend sees this node's address in the client's place (SNAT).

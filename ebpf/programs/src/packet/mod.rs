@@ -11,6 +11,7 @@
 //! | `icmp_error` | reads and changes the packet that an ICMP error quotes |
 //! | `rewrite` | changes an address and a port (NAT) |
 //! | `address` | changes an address, whatever the packet carries |
+//! | `family` | turns IPv6 into IPv4, and back |
 //! | `global` | passes the results of functions that the kernel verifies only once |
 //! | `checksum` | updates checksums through the kernel |
 //! | `mss` | clamps TCP's maximum segment size |
@@ -21,6 +22,7 @@ pub mod address;
 pub mod checksum;
 pub mod context;
 pub mod extension;
+pub mod family;
 pub mod global;
 pub mod headers;
 pub mod icmp_error;

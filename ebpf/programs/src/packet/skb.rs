@@ -26,6 +26,7 @@ pub enum Verdict {
     ToIngress,
     ToBackend,
     ToReply,
+    ToNat64,
     ToReturn,
     ToVip,
     ToEgress,

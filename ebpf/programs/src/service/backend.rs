@@ -3,6 +3,7 @@
 use aya_ebpf::programs::TcContext;
 use overlay_abi::services::{Backend, Flow, FlowKey, Port, scope, state};
 use overlay_abi::{Address, DropReason, LocalEndpoint, gateway_mac};
+use overlay_packet::nat64;
 use overlay_packet::transport::tcp;
 
 use super::{bans, floating, port, select, snat, way_back};
@@ -135,7 +136,8 @@ extern "C" fn prepare_change(packet: *mut PacketContext, backend: *const Backend
 
 #[inline(always)]
 fn find_flow(packet: &mut PacketContext, backend: &Backend, port: u16) -> Result<(), DropReason> {
-    let own = if packet.ip().is_v4() { backend.ip4 } else { backend.ip6 };
+    packet.has_ipv6_client = !packet.ip().is_v4();
+    let own = if packet.has_ipv6_client { nat64::backend(&backend.ip4, &backend.ip6) } else { backend.ip4 };
     if own.is_none() {
         return Err(DropReason::NoBackend);
     }
@@ -347,6 +349,9 @@ pub fn send_reply(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalE
     if !reverse(ctx, packet, endpoint)? {
         return Ok(Verdict::Pass);
     }
+    if packet.ip().is_v4() && !packet.change.address.is_v4() {
+        return Ok(Verdict::ToNat64);
+    }
     if bans::exist() && is_for_banned_client(packet) {
         return Err(DropReason::Banned);
     }
@@ -430,7 +435,8 @@ fn change_source(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Resul
 #[inline(always)]
 fn send_through_ingress(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint) -> Outcome {
     let mtu = mtu_to_ingress(packet).ok_or(DropReason::UnknownVtep)?;
-    let Some(passage) = encap::passage(ctx, packet.ip(), mtu) else {
+    let despite_size = || if packet.has_ipv6_client { encap::in_fragments() } else { None };
+    let Some(passage) = encap::passage(ctx, packet.ip(), mtu).or_else(despite_size) else {
         return gateway::reply_too_big(ctx, endpoint, packet.ip(), mtu);
     };
     change_source(ctx, packet, endpoint.vni)?;

@@ -19,6 +19,7 @@
 //! | `snat` | puts the node's address in the client's place, and back | ingress node |
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
 //! | `backend` | delivers a client's packet to a backend, and sends the reply | backend's node |
+//! | `nat64` | serves IPv6 clients with a backend that listens only on IPv4 | backend's node |
 //! | `way_back` | learns whether direct replies reach clients behind a router | backend's node |
 //! | `outbound` | lets a backend send from its published UDP port, and get the answer | backend's node, holder |
 //! | `floating` | answers for the addresses that belong to the cluster | ingress node |
@@ -37,6 +38,7 @@ pub mod floating;
 pub mod held;
 pub mod ingress;
 mod loopback;
+pub mod nat64;
 pub mod outbound;
 pub mod port;
 mod relay;

@@ -10,13 +10,14 @@ use overlay_abi::attempts::Way;
 use overlay_abi::services::{AffinityKey, Backend, FlowKey, Vip, scope};
 use overlay_abi::{DropReason, LocalEndpoint};
 use overlay_packet::ip;
+use overlay_packet::transport::tcp;
 
 use super::{backend, collision, ingress, select};
 use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{global, icmp_error, mss, rewrite};
 use crate::reply::gateway;
-use crate::state::{affinity, attempts, choice, detour, flow, flow_table, fragment};
+use crate::state::{affinity, attempts, choice, detour, flow, flow_table, fragment, listeners};
 use crate::tunnel::encap::{self, Passage};
 use crate::{cache, maps, policy};
 
@@ -215,7 +216,10 @@ fn prepare_reverse(packet: &mut PacketContext, vni: u32) -> Result<bool, DropRea
         flow.delete();
         return Ok(false);
     }
-    if flow::hold_reset(flow, &packet.transport) {
+    let flags = packet.transport.flags;
+    let is_final =
+        flags & (tcp::SYN | tcp::RST) != 0 && listeners::note_answer(&packet.key, &flow.flow, flags);
+    if !is_final && flow::hold_reset(flow, &packet.transport) {
         attempts::reset_is_held(&packet.key, &flow.flow);
         return Err(DropReason::ResetHeld);
     }

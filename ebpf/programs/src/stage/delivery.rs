@@ -4,6 +4,7 @@ use aya_ebpf::programs::TcContext;
 
 use crate::packet::context;
 use crate::packet::skb::{self, Outcome, Verdict};
+use crate::service::nat64;
 use crate::state::{attempts, holds};
 use crate::{cache, policy};
 
@@ -20,6 +21,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     let packet = unsafe { super::packet() }?;
     let receiver = packet.receiver;
     policy::enters(ctx, receiver, receiver == skb::metadata(ctx).ifindex)?;
+    if packet.has_ipv6_client {
+        nat64::enter(ctx, packet)?;
+    }
     cache::keep_for_endpoint(ctx, packet, receiver);
     if packet.headers.may_open_or_reset(ctx) {
         holds::check(ctx, &packet.headers, receiver)?;

@@ -18,6 +18,7 @@ pub fn finish(ctx: &TcContext, outcome: Outcome) -> i32 {
     // SAFETY: the stage has returned.
     let Some(packet) = (unsafe { context::get() }) else { return decided };
     (packet.verdict, packet.receiver, packet.draft.is_open) = (decided, 0, false);
+    packet.has_ipv6_client = false;
     if !tasks::are_left() && events::wanted() == 0 {
         return decided;
     }

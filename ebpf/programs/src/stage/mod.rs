@@ -4,6 +4,7 @@
 //! | stage | gets | and |
 //! |---|---|---|
 //! | [`reply`] | what a backend sends to its gateway | sends a reply to its client outside |
+//! | [`nat64`] | such a reply in IPv4 for an IPv6 client | translates it, and gives it back |
 //! | [`vip`] | what else an endpoint sends there | sends a packet for a virtual address to a backend |
 //! | [`egress`] | the rest of that | hands it to the gateway, the host, or the holder of an egress IP |
 //! | [`ingress`] | what comes from outside the overlay | sends a packet for a published port to a backend |
@@ -11,7 +12,7 @@
 //! | [`backend`] | a client's packet from its ingress node | addresses it to the backend |
 //! | [`returned`] | a backend's reply from its node | sends it to the client |
 //! | [`multicast`] | a packet for a group | copies it to the members |
-//! | [`delivery`] | each packet for an endpoint | applies the receiver's policies, and fills the cache |
+//! | [`delivery`] | each packet for an endpoint | applies the receiver's policies, translates IPv6 if it must, and fills the cache |
 //! | [`end`] | each packet | gives the kernel's verdict, does the tasks of its flows, and [reports](report) it |
 
 pub mod backend;
@@ -22,6 +23,7 @@ pub mod floating;
 pub mod ingress;
 mod jump;
 pub mod multicast;
+pub mod nat64;
 pub mod reply;
 pub mod report;
 pub mod returned;
@@ -43,6 +45,7 @@ pub fn proceed(ctx: &TcContext, outcome: Outcome) -> i32 {
     let missing = match outcome {
         Ok(Verdict::Redirect) if delivery::is_due() => jump::<{ Stage::Delivery as u32 }>(ctx),
         Ok(Verdict::ToReply) => jump::<{ Stage::Reply as u32 }>(ctx),
+        Ok(Verdict::ToNat64) => jump::<{ Stage::Nat64 as u32 }>(ctx),
         Ok(Verdict::ToVip) => jump::<{ Stage::Vip as u32 }>(ctx),
         Ok(Verdict::ToEgress) => jump::<{ Stage::Egress as u32 }>(ctx),
         Ok(Verdict::ToIngress) => jump::<{ Stage::Ingress as u32 }>(ctx),

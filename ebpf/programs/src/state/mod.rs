@@ -21,6 +21,7 @@
 //! | `groups` | the members of multicast groups, and shared addresses |
 //! | `pace` | how much work each sender has caused |
 //! | `holds` | the endpoints whose SYNs go unanswered for a while |
+//! | `listeners` | the ports of virtual addresses that accept IPv6 |
 //! | `attempts` | what becomes of attempts to open a connection |
 //! | `cache_state` | whether the entries of the cache still hold |
 //! | `notes` | the counters and small tables of these modules, in one map |
@@ -41,6 +42,7 @@ pub mod fragment;
 pub mod groups;
 pub mod handshake;
 pub mod holds;
+pub mod listeners;
 pub mod nat;
 pub mod next_hop;
 pub mod notes;

@@ -39,7 +39,8 @@ pub const PAID_UNTIL: Area<8> = REPEATED_SYNS.next(8192);
 pub const DISCOVERIES: Area<8> = PAID_UNTIL.next(2048);
 pub const STREAMS: Area<32> = DISCOVERIES.next(8192);
 pub const ARRIVALS: Area<32> = STREAMS.next(8192);
-pub const CACHE_BUCKETS: Area<16> = ARRIVALS.next(cache::BUCKETS);
+pub const LISTENERS: Area<8> = ARRIVALS.next(4096);
+pub const CACHE_BUCKETS: Area<16> = LISTENERS.next(cache::BUCKETS);
 
 // An array that can be mapped begins at a page, and so its rows at cache lines.
 #[map]

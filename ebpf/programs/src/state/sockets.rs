@@ -7,6 +7,7 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use overlay_abi::Address;
 use overlay_abi::map::ENDPOINTS_SIZE;
+use overlay_packet::ip;
 
 /// In place of a socket's state.
 pub const NONE: u32 = 0;
@@ -28,12 +29,28 @@ pub fn state<const TCP: bool>(
     from: (&Address, u16),
     to: (&Address, u16),
 ) -> u32 {
-    let namespace = NAMESPACES.get(Key::new(u32::BITS, endpoint)).map_or(HOST_NAMESPACE, |id| u64::from(*id));
     // SAFETY: the lookup has taken a reference to the socket.
-    find(skb.cast(), !TCP, namespace, from, to, |socket| unsafe {
+    find(skb.cast(), !TCP, namespace(endpoint), from, to, |socket| unsafe {
         (&raw const (*socket).state).read_volatile()
     })
     .unwrap_or(NONE)
+}
+
+/// Whether a socket of an endpoint would get such a packet.
+#[inline(always)]
+pub fn exists(
+    skb: *mut __sk_buff,
+    endpoint: u32,
+    protocol: u8,
+    from: (&Address, u16),
+    to: (&Address, u16),
+) -> bool {
+    find(skb.cast(), protocol == ip::protocol::UDP, namespace(endpoint), from, to, |_| ()).is_some()
+}
+
+#[inline(always)]
+fn namespace(endpoint: u32) -> u64 {
+    NAMESPACES.get(Key::new(u32::BITS, endpoint)).map_or(HOST_NAMESPACE, |id| u64::from(*id))
 }
 
 /// Whether a socket of the host would get a packet from one address and port to another. `ctx` is the context of tc or of XDP.

@@ -58,15 +58,15 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The address and port at which a receiver would get the packet.
-    pub(super) fn arrival_at(&self, receiver: &ResolvedEndpoint<'_>) -> Option<SocketAddr> {
+    /// The addresses and ports at which a receiver may get the packet. An IPv6 client of a published port is translated if need be.
+    pub(super) fn arrivals_at(&self, receiver: &ResolvedEndpoint<'_>) -> impl Iterator<Item = SocketAddr> {
         let to = self.probe.to;
-        let port = match self.goal {
-            Goal::Node(_, Some((_, publish))) => publish.target_of(to.port())?,
-            _ => to.port(),
+        let (port, is_published) = match self.goal {
+            Goal::Node(_, Some((_, publish))) => (publish.target_of(to.port()), true),
+            _ => (Some(to.port()), false),
         };
-        let address = receiver.endpoint.addresses().find(|address| address.is_ipv4() == to.is_ipv4())?;
-        Some(SocketAddr::new(address, port))
+        let fits = move |own: &IpAddr| own.is_ipv4() == to.is_ipv4() || is_published && own.is_ipv4();
+        receiver.endpoint.addresses().filter(fits).filter_map(move |own| Some(SocketAddr::new(own, port?)))
     }
 }
 

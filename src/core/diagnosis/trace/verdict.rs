@@ -470,7 +470,7 @@ impl Report<'_> {
             "is drained, or its node is".to_owned()
         } else if let Some(fault) = listener_fault(plan, backend, inspections) {
             return fault;
-        } else if plan.arrival_at(backend).is_none() {
+        } else if plan.arrivals_at(backend).next().is_none() {
             "has no address of this family".to_owned()
         } else if let Some(health) =
             health.filter(|it| it.state != HealthState::Healthy || it.describe().is_some())
@@ -526,7 +526,10 @@ fn listener_fault(
     inspections: &Inspections,
 ) -> Option<Fault> {
     let inspection = inspections.get(&receiver.endpoint.id)?.as_ref().ok()?;
-    listener(receiver.endpoint, inspection, plan.probe.protocol, plan.arrival_at(receiver)?).err()
+    let faults = plan
+        .arrivals_at(receiver)
+        .map(|to| listener(receiver.endpoint, inspection, plan.probe.protocol, to).err());
+    faults.collect::<Option<Vec<_>>>()?.pop()
 }
 
 fn no_backends(Service { name, .. }: &Service) -> Fault {

@@ -17,6 +17,7 @@ mod host_clients;
 mod host_mode;
 mod host_programs;
 mod mtu;
+mod nat64;
 mod new_backends;
 mod port_ranges;
 mod published_addresses;

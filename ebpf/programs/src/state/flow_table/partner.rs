@@ -65,6 +65,8 @@ unsafe fn find_partner<'a>(replies: &Found, is_same_port: bool) -> Option<&'a mu
     // A flow with another port or another backend is of a later connection.
     let has_same_backend = is_same_port
         || own.scope == scope::SNAT_REPLY
-        || maps::backend(partner.backend).is_some_and(|it| it.ip4 == own.source || it.ip6 == own.source);
+        // An IPv4 address and its stand-in end with the same word.
+        || maps::backend(partner.backend)
+            .is_some_and(|it| it.ip4.as_words()[3] == own.source.as_words()[3] || it.ip6 == own.source);
     (partner.port == port && has_same_backend).then_some(partner)
 }

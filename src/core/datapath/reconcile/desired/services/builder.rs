@@ -29,6 +29,8 @@ pub(super) struct ServiceBuilder<'a, 'room> {
     pub(super) backends: &'a BTreeMap<BackendSlot, Candidate<'a>>,
     pub(super) standing: &'a Standing,
     pub(super) me: NodeId,
+    /// Whether all nodes can give IPv6 clients to backends that have only IPv4.
+    pub(super) has_nat64: bool,
     pub(super) round_trips: &'a RoundTrips,
     pub(super) slots: &'a mut SlotAllocator<'room, ServiceSlot, ServiceId>,
     pub(super) regions: &'a mut TableAllocator<'room>,
@@ -158,11 +160,16 @@ impl ServiceBuilder<'_, '_> {
             let is_open = !self.is_closed(port, v4);
             self.fittest(|backend| {
                 let is_there = is_open
-                    && has_family(&backend.entry, v4)
+                    && self.serves_outside(&backend.entry, v4)
                     && (port.mode() == PublishMode::Ingress || is_local(&backend.entry));
                 if is_there { backend.fitness_for(self.service, self.standing, port) } else { Fitness::Unfit }
             })
         })
+    }
+
+    /// Whether a backend can serve the clients of published ports in a family.
+    pub(super) const fn serves_outside(&self, backend: &BackendEntry, v4: bool) -> bool {
+        has_family(backend, v4) || self.has_nat64 && backend.ip4.is_some()
     }
 
     /// Whether a port is closed for a family. One backend that asks for that is enough. While only the tables know the backends, a

@@ -86,7 +86,8 @@ impl ServiceBuilder<'_, '_> {
             out.iter().filter_map(|slot| Some(backends.get(slot)?.entry.endpoint)).collect();
         let [v4, v6] = [true, false].map(|v4| {
             let others = self.fittest(|backend| {
-                let serves = has_family(&backend.entry, v4)
+                let serves = (has_family(&backend.entry, v4)
+                    || asked.is_published && self.serves_outside(&backend.entry, v4))
                     && backend.is_reliable()
                     && !out.contains(&backend.entry.endpoint)
                     && fitness(backend) == Some(Fitness::Healthy);

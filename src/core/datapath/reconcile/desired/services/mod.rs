@@ -16,7 +16,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Endpoint, EndpointId, MacAddr, NetworkId, NodeId, Publish, PublishMode, ServiceId, Vni,
+    Endpoint, EndpointId, Level, MacAddr, NetworkId, NodeId, Publish, PublishMode, ServiceId, Vni,
 };
 
 use self::builder::ServiceBuilder;
@@ -211,6 +211,7 @@ fn of_part(
             backends: &by_slot,
             standing: &standing,
             me: host.me,
+            has_nat64: intent.level() >= Level::EIGHTH,
             round_trips: found.round_trips,
             slots: &mut service_slots,
             regions: &mut regions,
