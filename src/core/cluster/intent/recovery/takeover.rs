@@ -6,7 +6,7 @@ use overlay_api::model::NodeId;
 use overlay_api::{ApiError, ErrorCode, RecoveryReport};
 
 use super::{Recovered, recover, report_projects_of};
-use crate::cluster::intent::{Command, Intent, IntentError, Revision, Secrets, State, apply};
+use crate::cluster::intent::{Command, Intent, IntentError, Revision, Secrets, State, Transition, apply};
 
 /// What another member has answered to a worker that is about to take over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,7 @@ pub fn take_over(
     let issuer = ca.cert.clone();
     intent.nodes.values_mut().for_each(|node| node.manager = false);
     let mut state = State { intent, secrets, ..State::default() };
-    apply(&mut state, &Command::SetRole { node: me, manager: true })?;
+    apply(&mut state, &Transition::Promote(me).into())?;
     apply(&mut state, &Command::SetCertificateIssuer { node: me, issuer })?;
     apply(&mut state, &Command::ForceNewCluster { node: me, epoch })?;
     replica.managers().for_each(|lost| report_projects_of(replica, lost, &mut report));
@@ -116,8 +116,11 @@ pub fn check_successor(replica: &Intent, me: NodeId, successor: &Intent) -> Resu
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::model::Level;
+
     use super::*;
     use crate::cluster::intent::CaKeys;
+    use crate::cluster::model::Node;
     use crate::fixtures::{cluster, create, encrypted, network, node_id, set_zone};
 
     const NOW: u64 = 1_800_000_000;
@@ -144,6 +147,16 @@ mod tests {
             assert_eq!(state.intent, expected);
         }
         assert!(taken_over(&cluster(3), 4, "new").is_err());
+    }
+
+    #[test]
+    fn a_worker_that_takes_over_is_no_longer_ephemeral() {
+        let mut replica = cluster(3);
+        replica.cluster.as_mut().unwrap().level = Level::SEVENTH;
+        let labels = &mut replica.nodes.get_mut(&node_id(2)).unwrap().labels;
+        labels.insert(Node::EPHEMERAL_LABEL.to_owned(), "5m".to_owned());
+        let me = &taken_over(&replica, 2, "new").unwrap().intent.nodes[&node_id(2)].clone();
+        assert!(me.manager && me.ephemeral.is_none() && me.labels.is_empty(), "{me:?}");
     }
 
     #[test]
