@@ -14,7 +14,7 @@ use crate::config::{Config, MeshHook};
 /// `ebpf/README.md` has the reasons against others.
 const FIT_DRIVERS: &[&str] =
     &["bnxt_en", "ena", "i40e", "ice", "igb", "igc", "ixgbe", "mlx4_en", "mlx5_core", "sfc"];
-/// The largest MTU whose packets fit into one page. Larger ones need multi-buffer XDP.
+/// The largest MTU whose packets fit into one page. Larger ones need multi-buffer XDP. Some drivers [allow less](max_mtu).
 const MAX_MTU: u16 = 3498;
 /// The kernel's errors for most of these do not name XDP. That is why `auto` needs `xdp_on_bonds`.
 const BOND_REFUSALS: &str = "Linux may refuse jumbo frames, a new member, or another mode or hash policy";
@@ -96,11 +96,11 @@ impl Mesh {
     pub fn decide(config: &Config, published: bool, underlay: Option<&Underlay>, xdp: XdpState<'_>) -> Self {
         let Some(underlay) = underlay.filter(|_| published) else { return Self::Idle };
         let mut mesh = Self::choose(config, underlay, xdp);
-        if underlay.bond.is_some()
-            && (mesh.is_xdp() || mesh.keeps_xdp(config, xdp))
+        if (mesh.is_xdp() || mesh.keeps_xdp(config, xdp))
+            && let Some(refusals) = refusals(underlay)
             && let Self::Xdp { why } | Self::Tc { why } = &mut mesh
         {
-            *why = format!("{why}; {BOND_REFUSALS} for the bond until mesh_hook = \"tc\" removes XDP");
+            *why = format!("{why}; {refusals} until mesh_hook = \"tc\" removes XDP");
         }
         mesh
     }
@@ -166,6 +166,26 @@ impl Mesh {
     }
 }
 
+/// Returns the changes of the device that Linux may refuse while it has XDP. The agent cannot see a refused request, and `ip` prints
+/// only `Invalid argument` or `Operation not supported`.
+fn refusals(underlay: &Underlay) -> Option<String> {
+    if underlay.bond.is_some() {
+        return Some(format!("{BOND_REFUSALS} for the bond"));
+    }
+    let (nic, _) = underlay.xdp_device();
+    (!underlay.has_multi_buffer_xdp).then(|| format!("{nic} may refuse jumbo frames"))
+}
+
+/// Returns the largest MTU with which the driver takes XDP, unless it has multi-buffer XDP. `igb` and `ixgbe` need the frame with two
+/// VLAN tags in a buffer of 3 KiB (`igb_xdp_setup`, `ixgbe_xdp_setup`), and `igc` takes no jumbo frames at all (`igc_xdp_set_prog`).
+fn max_mtu(driver: Option<&str>) -> u16 {
+    match driver {
+        Some("igc") => 1500,
+        Some("igb" | "ixgbe") => 3046,
+        _ => MAX_MTU,
+    }
+}
+
 /// Why `auto` gives this underlay no XDP, even after a boot.
 fn obstacle_to_auto(config: &Config, underlay: &Underlay) -> Option<String> {
     let device = &underlay.device;
@@ -189,9 +209,10 @@ fn obstacle_to_auto(config: &Config, underlay: &Underlay) -> Option<String> {
     if let Some(other) = underlay.others.first() {
         return Some(format!("{} leads to other nodes as well", other.device));
     }
-    if underlay.mtu > MAX_MTU && !underlay.has_multi_buffer_xdp {
+    let max_mtu = max_mtu(underlay.driver.as_deref());
+    if underlay.mtu > max_mtu && !underlay.has_multi_buffer_xdp {
         return Some(format!(
-            "{device} has jumbo frames and is not known to have multi-buffer XDP, so XDP needs an MTU of at most {MAX_MTU}{}",
+            "{device} has jumbo frames and is not known to have multi-buffer XDP, so XDP needs an MTU of at most {max_mtu}{}",
             hint_for_driver(underlay)
         ));
     }
@@ -361,6 +382,31 @@ mod tests {
     fn jumbo_frames_get_xdp_where_the_kernel_reports_multi_buffer() {
         let ice = Underlay { mtu: 9000, has_multi_buffer_xdp: true, ..underlay(None, "ice") };
         assert!(describe(false, &ice, READY).starts_with("xdp"));
+    }
+
+    #[test]
+    fn each_driver_gets_xdp_up_to_its_own_mtu() {
+        for (driver, mtu) in [("igc", 1500), ("igb", 3046), ("ixgbe", 3046), ("mlx4_en", 3498)] {
+            let [fits, too_large] =
+                [mtu, mtu + 1].map(|mtu| describe(false, &Underlay { mtu, ..underlay(None, driver) }, READY));
+            assert!(fits.starts_with("xdp"), "{fits}");
+            assert!(too_large.ends_with(&format!("an MTU of at most {mtu}")), "{too_large}");
+        }
+    }
+
+    #[test]
+    fn jumbo_frames_are_named_as_long_as_a_nic_without_multi_buffer_has_the_program() {
+        let (igc, attached) = (underlay(None, "igc"), XdpState { attached: true, busy: ACTIVE, ..READY });
+        for (nic, xdp, is_named) in [
+            (igc.clone(), READY, true),
+            (Underlay { has_vlans: true, ..igc.clone() }, attached, true),
+            (igc, XdpState { busy: ACTIVE, ..READY }, false),
+            (Underlay { has_multi_buffer_xdp: true, ..underlay(None, "ice") }, attached, false),
+        ] {
+            let text = describe(false, &nic, xdp);
+            let refusal = "eth0 may refuse jumbo frames until mesh_hook = \"tc\" removes XDP";
+            assert_eq!(text.ends_with(refusal), is_named, "{text}");
+        }
     }
 
     #[test]
