@@ -48,6 +48,9 @@ pub struct CniInstaller {
     /// Only check that the plugin is installed.
     #[arg(long, conflicts_with_all = ["namespaces", "remove"])]
     check: bool,
+    /// Let the check pass beside Multus, where the pods' annotations have no effect.
+    #[arg(long, requires = "check", conflicts_with_all = ["namespaces", "remove"])]
+    allow_multus: bool,
     /// Only remove what a killed installer has left.
     #[arg(long, conflicts_with = "namespaces")]
     remove: bool,
@@ -66,7 +69,7 @@ enum Progress {
     Chained,
     /// The chain cannot be made yet, as on a new node.
     Waiting(Hinted),
-    /// Multus comes first, and does not use the chain.
+    /// Multus comes first, and passes no annotations on.
     BesideMultus,
 }
 
@@ -123,7 +126,9 @@ impl CniInstaller {
             written.has_program = true;
         }
         let (names, current) = (node::names(&self.conf_dir)?, node::read(&chain_file)?);
-        if cni_chain::has_multus(&names) && current.is_empty() {
+        let has_multus = cni_chain::has_multus(&names);
+        // A chain that exists is kept current, because Multus may have adopted it.
+        if has_multus && current.is_empty() {
             return Ok(Progress::BesideMultus);
         }
         let Some(name) = cni_chain::pod_network_file(&names) else {
@@ -147,7 +152,7 @@ impl CniInstaller {
             info!(after = name, namespaces = self.namespaces.join(","), "installed the CNI plugin");
             written.source = Some(source);
         }
-        Ok(Progress::Chained)
+        Ok(if has_multus { Progress::BesideMultus } else { Progress::Chained })
     }
 
     /// Refuses a directory in which containerd would not find the plugin, because no pod could start then.
@@ -172,11 +177,10 @@ impl CniInstaller {
     }
 
     fn check_installed(&self) -> Result<()> {
-        let is_usable = cni_chain::has_plugin(&node::read(&self.conf_dir.join(FILE))?)
-            || cni_chain::has_multus(&node::names(&self.conf_dir)?);
-        if !is_usable || !self.bin_dir.join(PLUGIN).exists() {
-            let hint = "`kubectl -n kube-system logs -l app=overlay-cni` says why";
-            bail!(Hinted::new("the plugin is not installed", hint));
+        let (names, chain) = (node::names(&self.conf_dir)?, node::read(&self.conf_dir.join(FILE))?);
+        cni_chain::check_in_use(&names, &chain, self.allow_multus)?;
+        if !self.bin_dir.join(PLUGIN).exists() {
+            bail!(cni_chain::not_installed());
         }
         Ok(())
     }
@@ -211,9 +215,7 @@ fn describe(progress: Result<Progress>) -> Option<String> {
     match progress {
         Ok(Progress::Chained) => None,
         Ok(Progress::Waiting(cause)) => Some(format!("waiting: {cause:#}")),
-        Ok(Progress::BesideMultus) => Some(format!(
-            "Multus comes first, so the pods' annotations have no effect; hint: name {PLUGIN} in a NetworkAttachmentDefinition"
-        )),
+        Ok(Progress::BesideMultus) => Some(format!("{:#}", cni_chain::hidden_by_multus())),
         Err(error) => Some(format!("cannot follow the pod network's configuration: {error:#}")),
     }
 }

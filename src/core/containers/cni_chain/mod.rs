@@ -51,6 +51,35 @@ pub fn has_multus(names: &BTreeSet<String>) -> bool {
     names.iter().any(|name| is_config(name) && name.starts_with(MULTUS))
 }
 
+/// Checks that the runtime runs the plugin for new pods. `names` are those in its directory, and `chain` is the chain's content.
+///
+/// # Errors
+/// New pods would start without their second interface. With `allows_multus`, Multus's definitions are trusted to name the plugin.
+pub fn check_in_use(names: &BTreeSet<String>, chain: &[u8], allows_multus: bool) -> Result<(), Hinted> {
+    match names.iter().find(|name| is_config(name)) {
+        Some(first) if first.starts_with(MULTUS) && allows_multus => Ok(()),
+        Some(first) if first.starts_with(MULTUS) => Err(hidden_by_multus()),
+        Some(first) if first == FILE && has_plugin(chain) => Ok(()),
+        _ => Err(not_installed()),
+    }
+}
+
+/// Returns why annotations have no effect beside Multus. That also holds if Multus runs the chain, because it passes only a fixed
+/// list of capabilities on (`CreateCNIRuntimeConf`, `pkg/types/conf.go`).
+pub fn hidden_by_multus() -> Hinted {
+    Hinted::new(
+        "Multus comes first, so the pods' annotations have no effect",
+        format!(
+            "name {PLUGIN} in a NetworkAttachmentDefinition, and add --allow-multus to the readinessProbe of the DaemonSet overlay-cni"
+        ),
+    )
+}
+
+/// Returns the error of a check whose cause is in the installer's log.
+pub fn not_installed() -> Hinted {
+    Hinted::new("the plugin is not installed", "`kubectl -n kube-system logs -l app=overlay-cni` says why")
+}
+
 fn is_config(name: &str) -> bool {
     matches!(name.rsplit_once('.'), Some((_, "conf" | "conflist" | "json")))
 }

@@ -72,6 +72,26 @@ fn the_pod_network_has_the_first_other_configuration() {
 }
 
 #[test]
+fn the_plugin_is_in_use_only_if_the_chain_comes_first() {
+    let check = |names: &[&str], types: &[&str], allows_multus| {
+        let names = names.iter().map(|name| (*name).to_owned()).collect();
+        check_in_use(&names, list_of(types).to_string().as_bytes(), allows_multus)
+            .map_err(|error| error.cause)
+    };
+    let chained = ["ptp", PLUGIN];
+    for allows_multus in [false, true] {
+        check(&["00-multus.conf.new", FILE, "10-a.conf"], &chained, allows_multus).unwrap();
+        check(&[FILE, "10-a.conf"], &["ptp"], allows_multus).unwrap_err();
+        check(&["00-a.conf", FILE], &chained, allows_multus).unwrap_err();
+        check(&[], &[], allows_multus).unwrap_err();
+    }
+    for names in [["00-multus.conf", FILE], ["00-multus.conflist", "10-a.conf"]] {
+        assert_eq!(check(&names, &chained, false), Err(hidden_by_multus().cause));
+        check(&names, &chained, true).unwrap();
+    }
+}
+
+#[test]
 fn a_file_that_is_being_written_is_not_invalid() {
     assert!(is_incomplete(b"") && is_incomplete(br#"{"name": "po"#));
     assert!(!is_incomplete(b"{}") && !is_incomplete(b"name: pods"));

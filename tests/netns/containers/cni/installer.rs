@@ -120,6 +120,13 @@ impl NodeFiles {
         Ok(self.installer("--check")?.output()?.status.success())
     }
 
+    /// Waits until the installer has noticed Multus, and expects that only the check with `--allow-multus` passes.
+    fn expect_multus(&self) -> Result<()> {
+        self.wait_for_log("NetworkAttachmentDefinition")?;
+        ensure!(!self.is_ready()?, "it is ready although annotations have no effect");
+        command::output(self.installer("--check")?.arg("--allow-multus")).map(drop)
+    }
+
     /// Removes the plugin, and returns whether its program stays.
     fn remove(&self) -> Result<bool> {
         command::output(&mut self.installer("--remove")?)?;
@@ -216,6 +223,7 @@ fn pods_outlive_the_removal_after_multus_has_adopted_the_chain() -> Result<()> {
             multus["delegates"] = json!([node.read(&node.first_file()?)?]);
         }
         node.write("00-multus.conf", &multus)?;
+        node.expect_multus()?;
         node.add_pod_network("bandwidth")?;
         node.expect_plugins(&["ptp", if is_thick { "bandwidth" } else { "portmap" }, PLUGIN])?;
         drop(installer);
@@ -237,9 +245,9 @@ fn the_hint_for_multus_works() -> Result<()> {
         &json!({ "type": "multus", "delegates": [node.read("10-pods.conflist")?] }),
     )?;
     let installer = node.start()?;
-    node.wait_for_log("NetworkAttachmentDefinition")?;
+    node.expect_multus()?;
     node.call_plugin("VERSION", &json!({}))?;
-    ensure!(node.is_ready()? && !node.conf_dir.join(FILE).exists(), "Multus would adopt a chain");
+    ensure!(!node.conf_dir.join(FILE).exists(), "Multus would adopt a chain");
     drop(installer);
     ensure!(node.remove()?, "a definition may still name the program");
     Ok(())
