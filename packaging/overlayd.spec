@@ -26,6 +26,10 @@ cp -a %{payload}/. %{buildroot}
 find %{buildroot}/usr ! -type d -printf '/usr/%%P\n' >%{_topdir}/list
 
 %post
+if selinuxenabled 2>/dev/null; then
+    semodule -i /usr/share/overlay/selinux/overlayd.cil && restorecon -Ri /run/overlay /run/overlay-docker ||
+        echo "overlayd: SELinux may keep proxies and fail2ban from the agent's sockets" >&2
+fi
 [ "$1" != 1 ] || systemctl --quiet enable %{started} overlayd-shutdown.service
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
@@ -46,6 +50,7 @@ if [ "$1" = 0 ]; then
     systemd-run --quiet --wait --collect /usr/bin/overlayd cleanup --keep-state ||
         echo "overlayd: parts of the data path are left; a reboot removes them" >&2
     systemctl clean --what=fdstore overlayd.service 2>/dev/null || :
+    if selinuxenabled 2>/dev/null; then semodule -r overlayd && restorecon -Ri /run/overlay /run/overlay-docker || :; fi
 fi
 
 %postun
