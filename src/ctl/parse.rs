@@ -35,6 +35,17 @@ pub(crate) fn login(text: &str) -> Result<Destination, String> {
     format!("ssh://{}", text.strip_prefix("ssh://").unwrap_or(text)).parse()
 }
 
+/// Parses the address of a directory on a web server. An empty text is none, so that an empty variable has no effect.
+pub(crate) fn mirror(text: &str) -> Result<String, String> {
+    if text.is_empty() || text.starts_with("https://") || text.starts_with("http://") {
+        return Ok(text.to_owned());
+    }
+    Err(with_hint(
+        "expected an address such as https://mirror.example/overlay",
+        "name a directory of this machine with --package",
+    ))
+}
+
 /// Parses a subnet in CIDR notation.
 pub(crate) fn subnet(text: &str) -> Result<IpNet, String> {
     text.parse().map_err(|_| "expected a subnet such as 10.1.0.0/16 or fd00:1::/64".to_owned())

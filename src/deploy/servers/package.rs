@@ -95,14 +95,22 @@ impl PackageKind {
         Ok(Self { format, architecture })
     }
 
-    /// The file with the highest version in its name, and of equal ones the first. A name need not say the architecture.
+    /// The name of the package on a release's page.
+    pub fn released_name(self) -> String {
+        format!("overlayd_{}{}", self.architecture[0], self.format.suffix())
+    }
+
+    /// The file with the highest version in its name, and of equal ones the first. A name need not say the architecture, and
+    /// one without a version comes last.
     pub fn choose(self, files: &[PathBuf]) -> Option<&PathBuf> {
         let name = |file: &Path| file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let is_foreign = |name: &str| {
             ARCHITECTURES.iter().filter(|it| **it != self.architecture).flatten().any(|it| name.contains(it))
         };
         let fits = |name: &str| name.ends_with(self.format.suffix()) && !is_foreign(name);
-        files.iter().rev().filter(|file| fits(&name(file))).max_by_key(|file| numbers(&name(file)))
+        let [debian, kernel] = self.architecture;
+        let version = |file: &Path| numbers(&name(file).replace(debian, "").replace(kernel, ""));
+        files.iter().rev().filter(|file| fits(&name(file))).max_by_key(|file| version(file))
     }
 
     /// The package in `file`, of which a server has printed `description`: its name, architecture and version.
@@ -150,6 +158,17 @@ pub struct Package {
 }
 
 impl Package {
+    /// Returns the package if it is a build of `release`, such as `0.7.0`.
+    ///
+    /// # Errors
+    /// It has another version. The error is the cause.
+    pub fn require_release(self, release: &str) -> Result<Self, String> {
+        if self.version.split('+').next() == Some(release) {
+            return Ok(self);
+        }
+        Err(format!("the fetched package has version {}, and overlayctl has {release}", self.version))
+    }
+
     /// The version of an archive has a hash after the release, so its builds have no order.
     pub(super) fn is_older_than(&self, installed: &str) -> bool {
         let order = |version: &str| match self.format {

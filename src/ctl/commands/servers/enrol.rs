@@ -71,7 +71,7 @@ pub(in crate::commands) fn create(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let candidates = Candidates::find(&args.servers.plan.packages)?;
+    let candidates = Candidates::find(&args.servers.plan)?;
     let contexts = Contexts::load()?;
     let fleet = Fleet::of_servers(&args.servers.servers, progress)?;
     let cluster = Prospect::of_founder(
@@ -135,7 +135,7 @@ pub(in crate::commands) fn add(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let candidates = Candidates::find(&args.plan.packages)?;
+    let candidates = Candidates::find(&args.plan)?;
     let mut details = entry.watchful().call(routes::LIST_NODE_DETAILS.request())?;
     details.sort_by(|one, other| one.row.hostname.cmp(&other.row.hostname));
     let rows = Vec::from_iter(details.iter().map(|node| node.row.clone()));

@@ -5,7 +5,8 @@
 //! |---|---|
 //! | `login` | runs scripts on one server as root |
 //! | `fleet` | logs in on many servers, and surveys them |
-//! | `packages` | finds the packages on this machine |
+//! | `release_page` | fetches the packages of a released `overlayctl` |
+//! | `packages` | chooses the packages, on this machine or from there |
 //! | `plan` | shows a plan or the refusals, and asks |
 //! | `watch` | waits until `doctor` is content |
 //! | `enrol` | `cluster create` and `node add` |
@@ -16,6 +17,7 @@ mod fleet;
 mod login;
 mod packages;
 mod plan;
+mod release_page;
 mod upgrade;
 mod watch;
 

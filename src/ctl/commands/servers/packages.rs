@@ -1,30 +1,39 @@
-//! Finds the packages on this machine. A server reads each one that is needed, since this machine may lack the tools for that.
+//! Finds the packages on this machine, or fetches those of a release. A server reads each one that is needed, since this machine may
+//! lack the tools for that.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use overlay_api::text::{Hinted, list};
-use overlay_deploy::servers::{PackageKind, Packages, Server};
+use overlay_deploy::servers::{Package, PackageKind, Packages, Server};
 
 use super::login::Login;
+use super::plan::PlanArgs;
+use super::release_page::{self, ReleasePage};
 use crate::error::Error;
 use crate::files;
 
-/// Where `make package` and `make release` put the packages. The folder of this program follows.
-const FOLDERS: [&str; 5] =
-    [".", "target/package", "target/package-amd64", "target/package-arm64", "target/release-page"];
+/// Where `make package` puts the packages. The folder of this program follows.
+const FOLDERS: [&str; 4] = [".", "target/package", "target/package-amd64", "target/package-arm64"];
 
-/// The files that may be packages.
-pub(super) struct Candidates {
-    /// Where they were looked for, as the user reads it.
-    places: String,
-    files: Vec<PathBuf>,
+/// Where the packages come from.
+pub(super) enum Candidates {
+    /// The files that may be packages, and the places of the search as the user reads them.
+    Local { places: String, files: Vec<PathBuf> },
+    /// The packages of this program's version. A file that happens to be in the current directory does not replace them.
+    Released(ReleasePage),
 }
 
 impl Candidates {
-    /// Looks at the files and folders of `--package`, or else into the usual folders.
-    pub(super) fn find(named: &[PathBuf]) -> Result<Self, Error> {
+    /// Takes the files and folders of `--package`, or else the release's page, or else the usual folders.
+    pub(super) fn find(args: &PlanArgs) -> Result<Self, Error> {
+        let named = &args.packages;
+        if named.is_empty()
+            && let Some(page) = ReleasePage::new(args.mirror.as_deref())?
+        {
+            return Ok(Self::Released(page));
+        }
         let beside = env::current_exe().ok().and_then(|program| Some(program.parent()?.to_owned()));
         let usual = Vec::from_iter(FOLDERS.iter().map(PathBuf::from).chain(beside));
         let places = if named.is_empty() { &usual } else { named };
@@ -36,7 +45,8 @@ impl Candidates {
                 Err(error) => return Err(files::read_error(place, error)),
             }
         }
-        Ok(Self { places: list(&Vec::from_iter(places.iter().map(|place| place.display())), 10), files })
+        let places = list(&Vec::from_iter(places.iter().map(|place| place.display())), 10);
+        Ok(Self::Local { places, files })
     }
 
     /// The package of each kind that these servers need.
@@ -52,20 +62,34 @@ impl Candidates {
             else {
                 continue;
             };
-            writeln!(progress, "looking for {kind} in {}", self.places)?;
-            let package = match kind.choose(&self.files) {
-                None => Err(Hinted::new(format!("{kind} is not in {}", self.places), kind.hint())),
-                Some(file) => match login.step(&["inspect".into(), kind.format.word().into()], Some(file))? {
-                    Ok(description) => kind.identify(file, &description),
-                    Err(cause) => {
-                        Err(Hinted::new(format!("cannot read {}: {cause}", file.display()), kind.hint()))
+            let package = match self {
+                Self::Local { places, files } => {
+                    writeln!(progress, "looking for {kind} in {places}")?;
+                    match kind.choose(files) {
+                        Some(file) => inspect(login, kind, file)?,
+                        None => Err(Hinted::new(format!("{kind} is not in {places}"), kind.hint())),
                     }
+                }
+                Self::Released(page) => match page.fetch(kind, progress) {
+                    Ok(file) => inspect(login, kind, &file)?
+                        .map_err(|error| error.cause)
+                        .and_then(|package| package.require_release(release_page::VERSION))
+                        .map_err(|cause| Hinted::new(cause, release_page::hint(kind))),
+                    Err(error) => Err(error),
                 },
             };
             packages.0.insert(kind, package);
         }
         Ok(packages)
     }
+}
+
+/// Lets a server read a file. The outer error is one of SSH, and the inner one says why the file is no such package.
+fn inspect(login: &Login, kind: PackageKind, file: &Path) -> Result<Result<Package, Hinted>, Error> {
+    Ok(match login.step(&["inspect".into(), kind.format.word().into()], Some(file))? {
+        Ok(description) => kind.identify(file, &description),
+        Err(cause) => Err(Hinted::new(format!("cannot read {}: {cause}", file.display()), kind.hint())),
+    })
 }
 
 /// The file itself, or the files of a folder whose names are those of Overlay's packages.

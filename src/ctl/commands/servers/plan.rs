@@ -13,10 +13,13 @@ use crate::output::{list, printable};
 /// The flags of all commands that change servers.
 #[derive(Debug, Args)]
 pub(super) struct PlanArgs {
-    /// Package of Overlay, or a directory with packages; may be repeated [default: the current directory, its target/package,
-    /// target/package-ARCH and target/release-page, and the directory of overlayctl]
+    /// Package of Overlay, or a directory with packages; may be repeated [default: a released overlayctl fetches its own version;
+    /// one from a clone looks in the current directory, its target/package and target/package-ARCH, and its own directory]
     #[arg(long = "package", value_name = "PATH")]
     pub(super) packages: Vec<PathBuf>,
+    /// Address of a copy of this version's release files, from which to fetch the packages unless --package names them
+    #[arg(long, value_name = "URL", env = "OVERLAY_MIRROR", hide_env_values = true, value_parser = crate::parse::mirror)]
+    pub(super) mirror: Option<String>,
     /// Do not ask
     #[arg(short, long)]
     pub(super) yes: bool,

@@ -48,7 +48,7 @@ pub(crate) struct UpgradeArgs {
 pub(in crate::commands) const UPGRADE_EXAMPLES: &str = "\
 Examples:
   overlayctl node upgrade --all
-  overlayctl node upgrade --yes --package overlayd_0.7.0_amd64.deb n1 n2
+  overlayctl node upgrade --yes --package overlayd_amd64.deb n1 n2
   overlayctl node upgrade --allow-downgrade --package former/ n1";
 
 pub(in crate::commands) fn upgrade(
@@ -57,7 +57,7 @@ pub(in crate::commands) fn upgrade(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let candidates = Candidates::find(&args.plan.packages)?;
+    let candidates = Candidates::find(&args.plan)?;
     if let Err(silence) = entry.watchful().call(routes::STATUS.request()) {
         let fleet = host_without_agent(entry, args)?.ok_or(silence)?;
         let has_more = args.all || args.nodes.len() > 1;

@@ -172,6 +172,9 @@ fn the_newest_file_for_the_processor_is_chosen_and_its_content_counts() {
     let files = names.map(Into::into);
     assert_eq!(kind.choose(&files), Some(&files[2]));
     assert_eq!(kind.choose(&files[1..2]), None);
+    let with_released = [kind.released_name().into(), files[0].clone()];
+    assert_eq!(kind.choose(&with_released), Some(&files[0]));
+    assert_eq!(kind.choose(&with_released[..1]), Some(&"overlayd_amd64.deb".into()));
     assert!(kind.identify(&files[2], "overlayd arm64 0.10.0").is_err());
     assert!(kind.identify(&files[2], "nginx amd64 1.26").is_err());
 }
