@@ -1,4 +1,4 @@
-# packaging/repack builds this from the files of the Debian package.
+# packaging/rpm builds this from the files of the Debian package.
 
 # The programs are complete, and may be of another architecture.
 %global __os_install_post %{nil}

@@ -82,12 +82,12 @@ fn serve_dockers_site(lab: &Lab, provider: &Provider<'_>) -> Result<Daemon> {
 /// Replaces the laptop's RPM with one of its Debian package. Only a server has the tools for that.
 fn repack_as_rpm(laptop: &Laptop, builder: &Server<'_>) -> Result<()> {
     builder.run("install -d -o admin /srv/build")?;
-    for file in ["install", "overlayd.spec", "repack"] {
+    for file in ["overlayd.spec", "rpm"] {
         builder.copy(&binaries::workspace().join("packaging").join(file), &format!("/srv/build/{file}"))?;
     }
     let login = builder.login();
     let build = format!(
-        "cd {PACKAGES}; scp *.deb {login}:/srv/build; ssh {login} '/srv/build/repack /srv/build/*.deb'
+        "cd {PACKAGES}; scp *.deb {login}:/srv/build; ssh {login} '/srv/build/rpm /srv/build/*.deb'
         scp '{login}:/srv/build/*.rpm' ."
     );
     laptop.run(&build).map(drop)
