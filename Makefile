@@ -60,11 +60,11 @@ build: ## Builds overlayd and overlayctl
 	@scripts/setup $(filter demo,$(MAKECMDGOALS)) build
 	cargo build --bin overlayd --bin overlayctl --examples
 
-package: ## Builds the Debian package, the RPM, the archive and the container image in target/package (ARCH=amd64 or arm64: for that architecture)
+package: ## Builds the Debian package, the RPM, the archive, the container image and overlayctl in target/package (ARCH=amd64 or arm64: for that architecture)
 	@scripts/setup package
 	@packaging/build
 
-release: ## Builds the packages and overlayctl for both architectures, with checksums, in target/release-page
+release: ## Builds all files of a release's page in target/release-page (OVERLAY_RELEASE_URL and OVERLAY_RELEASE_IMAGE: where they will be)
 	@packaging/release
 
 demo: $(if $(INSTALLED),,build) ## Shows three nodes on this machine, one network, and traffic between them (OVERLAY_BIN_DIR=FOLDER: with the programs there)
