@@ -1,4 +1,4 @@
-# Runs the agent of one host: `docker compose up --detach`. After `docker load` of a new image, replace the service
+# Runs the agent of one host: `docker compose up --detach`. For a new image, replace the service
 # overlayd first, and then the other one. Traffic and DNS go on meanwhile.
 name: overlay
 
