@@ -9,15 +9,10 @@ use overlay_harness::command::output;
 
 #[test]
 fn the_demo_runs_and_shows_its_results() -> Result<()> {
-    // As a user who has the programs, and no compiler.
-    let without_rust = tempfile::tempdir()?;
-    for program in ["cargo", "rustc", "rustup"] {
-        std::os::unix::fs::symlink("/bin/false", without_rust.path().join(program))?;
-    }
     let mut make = Command::new("make");
     make.current_dir(binaries::workspace()).env_remove("MAKEFLAGS").env("OVERLAY_LAB", unique("demo"));
-    make.env("PATH", format!("{}:{}", without_rust.path().display(), std::env::var("PATH")?));
-    let output_text = output(make.arg("demo").arg(format!("OVERLAY_BIN_DIR={}", programs()?.display())))?;
+    let output_text =
+        without_rust(make.arg("demo").arg(format!("OVERLAY_BIN_DIR={}", programs()?.display())))?;
     ensure!(
         output_text.matches("takes about").count() == 1,
         "the demo must tell its time once:\n{output_text}"
@@ -36,6 +31,19 @@ fn the_demo_runs_and_shows_its_results() -> Result<()> {
         ensure!(output_text.contains(text), "the demo does not show {text:?}:\n{output_text}");
     }
     expect_lab_removed(&unique("demo"))
+}
+
+#[test]
+fn the_demo_of_the_archive_needs_neither_rust_nor_the_sources() -> Result<()> {
+    // /tmp may forbid programs.
+    let folder = tempfile::tempdir_in(binaries::target()?)?;
+    let mut pack = Command::new(binaries::workspace().join("packaging/archive"));
+    output(pack.arg(binaries::package()?).arg(folder.path().join("archive.tar.gz")))?;
+    let mut demo = Command::new("bash");
+    demo.args(["-ec", "tar -xf archive.tar.gz; overlayd_*/demo"]).current_dir(folder.path());
+    let said = without_rust(demo.env_remove("OVERLAY_BIN_DIR").env("OVERLAY_LAB", unique("archive")))?;
+    ensure!(said.contains("sold bread to 198.51.100.100") && said.contains("That was it"), "{said}");
+    expect_lab_removed(&unique("archive"))
 }
 
 #[test]
@@ -99,6 +107,15 @@ fn an_interactive_lab_starts_and_stops() -> Result<()> {
     ensure!(["n1", "n2", "n3"].iter().all(|node| nodes.contains(node)), "{nodes}");
     down?;
     expect_lab_removed(&name)
+}
+
+/// Runs a command as a user who has no compiler.
+fn without_rust(command: &mut Command) -> Result<String> {
+    let failing = tempfile::tempdir()?;
+    for program in ["cargo", "rustc", "rustup"] {
+        std::os::unix::fs::symlink("/bin/false", failing.path().join(program))?;
+    }
+    output(command.env("PATH", format!("{}:{}", failing.path().display(), std::env::var("PATH")?)))
 }
 
 fn script(name: &str) -> Result<Command> {

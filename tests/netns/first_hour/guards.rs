@@ -67,10 +67,10 @@ fn the_commands_for_servers_do_no_harm() {
 /// A server whose boot script installs the agent as the tutorial says. Its `multi-user.target` waits for that script.
 fn installed_by_boot_script() -> Result<Order> {
     let tutorial = QuickStart::read("docs/tutorials/three-hosts.md", "## Install the agent")?;
-    let deb = package("deb")?;
-    let name = deb.file_name().context("no name")?.display().to_string();
     let script = format!("{INSTALL_DOCKER}\n{}", tutorial.blocks("sh").concat());
-    Ok(Order::of(Image::Google, User::Root).with_script(&script).with_file(deb, &name))
+    Ok(Order::of(Image::Google, User::Root)
+        .with_script(&script)
+        .with_file(package("deb")?, "overlayd_amd64.deb"))
 }
 
 fn create(servers: &[Server<'_>]) -> String {

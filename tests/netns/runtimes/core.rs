@@ -1,12 +1,14 @@
 //! What people do first: the quick start in README, and containers of all runtimes in one network.
 
 use std::path::Path;
+use std::time::Instant;
 
 use anyhow::ensure;
-use overlay_harness::{ExternalNetwork, Lab, Machine, System, Topology, binaries, eventually};
+use overlay_harness::{ExternalNetwork, Lab, Machine, System, Topology, eventually};
 
 use super::quick_start::{AGREE, QuickStart, expect_page, wait_for_network, write};
 use super::readme;
+use super::release::page;
 use crate::steps::TIMEOUT;
 
 #[test]
@@ -14,17 +16,20 @@ fn the_quick_start_works_as_written() {
     Lab::run(Topology::of(4).without_capture(), |lab| {
         let external = ExternalNetwork::of(lab)?;
         let [servers @ .., laptop] = &Machine::boot_all::<4>(lab, System::Sid)?;
-        laptop.become_laptop_for(servers)?;
-        laptop.copy(&binaries::package()?, "/root/overlayd.deb")?;
+        laptop.let_log_in_on(servers)?;
+        let url = page::publish(&servers[0])?;
         for server in servers {
             // The machines share a kernel that may have no WireGuard.
             server.copy(Path::new("/usr/bin/wireguard-go"), "/usr/bin/wireguard-go")?;
         }
         let logins = servers.each_ref().map(|server| ("root", server.address().to_owned()));
         let enter = |command: &str| laptop.converse(&format!("cd; {command}"), &[AGREE]);
-        let shown = enter(&readme::create_command(&logins)?)?;
+        let start = Instant::now();
+        enter(&format!("curl -fsSLO {url}/install.sh; {}", readme::install_command()?))?;
+        let shown = enter(&format!("OVERLAY_MIRROR={url} {}", readme::create_command(&logins)?))?;
         ensure!(shown.contains("No faults found (3 nodes examined)."), "{shown}");
         readme::connect_containers(laptop, servers.each_ref())?;
+        println!("from the release's page to containers that talk: {:.0?}", start.elapsed());
         readme::deploy_shop(laptop, enter)?;
         servers.iter().try_for_each(|server| {
             expect_page(&external, server)?;

@@ -45,6 +45,7 @@ mod quick_starts;
 pub(crate) mod readme;
 #[cfg(feature = "runtimes")]
 mod refusals;
+pub(crate) mod release;
 #[cfg(feature = "runtimes")]
 mod removal;
 #[cfg(feature = "runtimes")]

@@ -14,7 +14,7 @@ use crate::steps::TIMEOUT;
 
 /// Where the tests put the packages on a machine.
 const PACKAGE: &str = "/root/overlayd.deb";
-const IMAGE: &str = concat!("/root/overlayd_", env!("CARGO_PKG_VERSION"), "_image.tar");
+const IMAGE: &str = "/root/overlayd_image.tar";
 
 #[test]
 fn an_upgrade_of_the_debian_package_loses_no_packet() {
@@ -36,6 +36,19 @@ fn an_upgrade_of_the_debian_package_loses_no_packet() {
             machine.wait_ready()?;
         }
         traffic.expect_no_loss()
+    });
+}
+
+#[test]
+fn the_overlayctl_of_the_same_build_finds_the_packages_from_any_directory() {
+    Lab::run(Topology::of(2).without_capture(), |lab| {
+        let [server, laptop] = Machine::boot_all(lab, System::Sid)?;
+        laptop.let_log_in_on(std::slice::from_ref(&server))?;
+        laptop.copy(&package("deb")?, PACKAGE)?;
+        laptop.copy(&binaries::target()?.join("package/overlayctl"), "/root/overlayctl")?;
+        let plan = laptop.run("cd /; /root/overlayctl cluster create --dry-run root@n1")?;
+        ensure!(plan.contains(&format!("from {PACKAGE}")), "{plan}");
+        Ok(())
     });
 }
 
@@ -96,7 +109,7 @@ fn a_new_container_of_the_agent_replaces_the_old_one_without_losing_a_packet() {
         let traffic = Traffic::start(&client, &web, address(n1, "web")?)?;
         for machine in &machines {
             let before = machine.run("docker inspect --format '{{.Id}}' overlayd")?;
-            machine.run(&format!("{NEXT_IMAGE}; docker save --output {IMAGE} overlayd"))?;
+            machine.run(NEXT_IMAGE)?;
             upgrade.run(std::slice::from_ref(machine))?;
             eventually("Docker's driver is the new program", TIMEOUT, || {
                 machine.run(

@@ -10,7 +10,7 @@ fn three_hosts_by_hand() {
     Lab::run(Topology::of(3), |lab| {
         let external = ExternalNetwork::of(lab)?;
         let machines = Machine::boot_all::<3>(lab, System::Sid)?;
-        let package = concat!("/root/overlayd_", env!("CARGO_PKG_VERSION"), "_amd64.deb");
+        let package = "/root/overlayd_amd64.deb";
         machines.iter().try_for_each(|machine| machine.copy(&binaries::package()?, package))?;
         // The page of the machines' nginx is a single line without tags.
         let tutorial = QuickStart::read("docs/tutorials/three-hosts.md", "")?.without(" | grep title");

@@ -1,6 +1,6 @@
 //! README's commands, for the labs that follow it from a laptop.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use overlay_harness::{ExternalNetwork, Machine, eventually};
 
 use super::quick_start::{PAGE, QuickStart, expect_page_on, wait_for_network};
@@ -14,6 +14,11 @@ fn setup() -> Result<(QuickStart, QuickStart)> {
 /// The part that deploys the project `shop`, and the part that adds and upgrades servers.
 pub(crate) fn deployment() -> Result<(QuickStart, QuickStart)> {
     QuickStart::read("README.md", "## Deploy a Compose file")?.split("Later, add")
+}
+
+/// The command that installs `overlayctl`, once the user has downloaded `install.sh`.
+pub(crate) fn install_command() -> Result<String> {
+    Ok(setup()?.0.blocks("sh").first().context("README has no such command")?.trim().to_owned())
 }
 
 /// The command that makes a cluster of the servers with these users and addresses.
