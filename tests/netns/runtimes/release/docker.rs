@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::ensure;
 use overlay_harness::command::output;
 use overlay_harness::{Lab, Machine, System, Topology, binaries, eventually};
 
@@ -15,8 +15,10 @@ const START_REGISTRY: &str = r#"
     systemd-run --quiet docker-registry serve /root/registry.yml"#;
 
 /// Makes the image `base`, which has a real `rsync` and no compiler, and sources for it. Their "build" compares the times of
-/// files, as Cargo does, and counts how often it has compiled.
-const STAND_INS: &str = r#"cd /root/base; mkdir -p bin tmp; cp /usr/bin/busybox bin; chroot . /bin/busybox --install -s /bin
+/// files, as Cargo does, and counts how often it has compiled. It then sets both times back, because its shell compares whole
+/// seconds.
+const STAND_INS: &str = r#"cd /root/base; ln -s usr/lib* .; mkdir bin; cp /usr/bin/busybox bin
+    chroot . /bin/busybox --install -s /bin
     for program in apt-get cargo; do printf '#!/bin/sh\n' >bin/$program; done
     printf '#!/bin/sh\nexec sh build\n' >bin/make; chmod +x bin/{apt-get,cargo,make}
     tar -c . | docker import - base
@@ -25,6 +27,7 @@ const STAND_INS: &str = r#"cd /root/base; mkdir -p bin tmp; cp /usr/bin/busybox 
     printf '#!/bin/sh\ncat /proc/sys/kernel/random/uuid >/tools.id\n' >scripts/setup; chmod +x scripts/setup
     echo 'mkdir -p target/package
         [ target/program -nt source ] || { cp source target/program; echo >>target/compiled; }
+        touch -d 2021-01-01 source; touch -d 2022-01-01 target/program
         echo $(cat /tools.id target/program) $(wc -l <target/compiled) >target/package/result' >build
     echo 0.7.0 >Cargo.toml; echo first >source"#;
 
