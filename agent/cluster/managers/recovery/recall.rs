@@ -164,7 +164,10 @@ impl RecallTask {
             let intent = Arc::clone(&self.log.watch().borrow());
             for (called, lost) in outcomes {
                 match lost {
-                    Some(lost) => recall.lost.add(&called.node.hostname, &lost, &intent, unix_seconds()),
+                    Some(lost) => {
+                        let lost = lost.newer_than(recall.recovered.as_ref());
+                        recall.lost.add(&called.node.hostname, &lost, &intent, unix_seconds());
+                    }
                     None => drop(recall.nodes.insert(called.node.id, called)),
                 }
             }

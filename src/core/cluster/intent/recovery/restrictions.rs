@@ -52,6 +52,13 @@ impl Restrictions {
         self.0.get(name) == other.0.get(name)
     }
 
+    /// Returns those that the recovery has not ended with. If the managers lack another one, a user has changed it since.
+    #[must_use]
+    pub fn newer_than(mut self, recovered: Option<&Self>) -> Self {
+        self.0.retain(|name, hash| recovered.is_none_or(|recovered| recovered.0.get(name) != Some(hash)));
+        self
+    }
+
     /// Keeps those that `intent` lacks, or has in another version.
     pub(super) fn keep_missing_in(&mut self, intent: &Intent) {
         if !self.is_empty() {

@@ -488,6 +488,18 @@ fn a_restriction_that_only_a_late_node_had_is_named_until_a_user_changes_it() {
     assert!(lost.describe(&restored, NOW + 25 * 3600).is_empty());
 }
 
+#[test]
+fn a_restriction_that_a_user_has_lifted_since_the_recovery_is_no_loss() {
+    let (restored, present) = (open_to("10.0.0.0/8", &[]), open_to("any", &[]));
+    for (late, losses) in [(&restored, 0), (&open_to("10.1.0.0/16", &[]), 1)] {
+        let newer =
+            leftovers(late, &present, &[]).restrictions.newer_than(Some(&Restrictions::of(&restored)));
+        let mut lost = LostRestrictions::default();
+        lost.add("host-2", &newer, &present, NOW);
+        assert_eq!(lost.describe(&present, NOW).len(), losses);
+    }
+}
+
 /// The intent after a node with the intent `late` has returned. It was `restored` at first, and is `present` by then.
 fn after_return(late: &Intent, restored: &Intent, present: &Intent) -> Intent {
     let mut intent = present.clone();
