@@ -63,14 +63,18 @@ fn describe(table: &Table, closed: &[(Protocol, u16)], config: &Config) -> Hinte
 pub fn shut_ports(ports: &[Publish], outside: &[Option<String>; 2]) -> Result<Vec<ShutPort>> {
     // The agent's own rules are in forward chains, which do not matter here.
     let tables = if ports.is_empty() { Vec::new() } else { ruleset::read("", &mut Vec::new())? };
-    let mut ways =
-        Vec::from_iter([Family::V4, Family::V6].into_iter().zip(outside.iter().map(Option::as_deref)));
-    ways.retain(|(family, device)| device.is_some() || *family == Family::V4 && outside[1].is_none());
+    let [v4, v6] = outside.each_ref().map(Option::as_deref);
+    // Without a default route, a family still has its clients in the LAN.
+    let ways = match (v4, v6) {
+        (None, Some(_)) => [(Family::V6, v6), (Family::V4, v4)],
+        _ => [(Family::V4, v4), (Family::V6, v6)],
+    };
     let strictest = |port: &Publish| {
         let ways =
             ways.iter().filter(|(family, _)| port.address().is_none_or(|it| Family::of(it) == *family));
         let of_way = |(index, (family, device)): (usize, &(Family, Option<&str>))| {
-            let (device, protocol) = (device.unwrap_or_default(), port.protocol());
+            let is_lan_only = index > 0 && device.is_none();
+            let (device, protocol) = (device.or(v4).or(v6).unwrap_or_default(), port.protocol());
             let arrival = Arrival { device, family: *family, protocol, port: port.published().first() };
             let tables = tables.iter().filter(|table| table.family.is_none_or(|it| it == *family));
             let mut shut =
@@ -79,7 +83,7 @@ pub fn shut_ports(ports: &[Publish], outside: &[Option<String>; 2]) -> Result<Ve
             if index > 0 && shut.closure == Closure::ToAll {
                 shut.closure = Closure::ToStrangers;
             }
-            Some(shut)
+            Some(shut).filter(|it| !is_lan_only || it.closure == Closure::Unasked)
         };
         ways.enumerate().filter_map(of_way).max_by_key(|it| it.closure)
     };

@@ -267,6 +267,22 @@ fn rules_for_a_floating_address_apply_to_it_alone() {
 }
 
 #[test]
+fn docker_user_also_counts_for_ipv6_without_a_default_route() {
+    Lab::run(Topology::of(1), |lab| {
+        let [node] = lab.nodes();
+        cluster_with_client(lab)?;
+        node.netns().ip("-6 route del default")?;
+        for rule in
+            ["-N DOCKER-USER", "-A FORWARD -j DOCKER-USER", "-A DOCKER-USER -p tcp --dport 9090 -j DROP"]
+        {
+            node.netns().output(Command::new("ip6tables-nft").args(rule.split(' ')))?;
+        }
+        let create = ["service", "create", "web", "--network=blue", "--publish=9090:80"];
+        expect_error(node, &create, &["DOCKER-USER restricts 9090/tcp"])
+    });
+}
+
+#[test]
 fn a_port_that_docker_user_restricts_is_refused_until_that_chain_judges_it() {
     Lab::run(Topology::of(1), |lab| {
         let ([node], external) = (lab.nodes(), cluster_with_client(lab)?);
