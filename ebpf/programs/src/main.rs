@@ -4,8 +4,10 @@
 //! which the hooks share. Each is a program of its own, whose verdict names the next one.
 //!
 //! ```text
+//!                                    nat64
+//!                                     | ^
+//!                                     v |
 //! from an endpoint   tc_endpoint --> reply --> vip --> egress --+
-//!                                  +-> nat64 --> reply          |
 //! from a peer        tc_underlay --> backend, return -----------+--> delivery --> end
 //! from a client      tc_underlay --> ingress --> floating ------+
 //! for a group        either -------> multicast -----------------+

@@ -79,7 +79,8 @@ fn replace_header(ctx: &TcContext, packet: &PacketContext, scratch: &mut Scratch
     if missing != 0 {
         skb::adjust_room(ctx, missing, BPF_F_ADJ_ROOM_FIXED_GSO, DropReason::RewriteFailed)?;
     }
-    store_header(ctx, &scratch.header, new_length)?;
+    let new_length = core::hint::black_box(new_length).clamp(ip::V4_LEN, scratch.header.len());
+    store(ctx, ethernet::LEN, &scratch.header[..new_length])?;
     let (checksum_at, flags) = match transport.protocol {
         _ if transport.part == Part::LaterFragment => return Ok(()),
         ip::protocol::TCP => (tcp::CHECKSUM_AT, BPF_F_PSEUDO_HDR),
@@ -102,18 +103,11 @@ fn difference(old: &ip::Header, ends: &[Address; 2]) -> u32 {
 
 /// Also updates the sum over the whole packet, which some network cards deliver with it.
 #[inline(always)]
-fn store_header(ctx: &TcContext, header: &[u8], length: usize) -> Result<(), DropReason> {
-    let (at, length) = (ethernet::LEN as u32, core::hint::black_box(length).clamp(ip::V4_LEN, header.len()));
-    // SAFETY: the context is valid, and the header has this length.
-    let result = unsafe {
-        bpf_skb_store_bytes(
-            ctx.skb.skb,
-            at,
-            header.as_ptr().cast(),
-            length as u32,
-            BPF_F_RECOMPUTE_CSUM.into(),
-        )
-    };
+fn store(ctx: &TcContext, at: usize, bytes: &[u8]) -> Result<(), DropReason> {
+    let (start, length) = (bytes.as_ptr().cast(), bytes.len() as u32);
+    // SAFETY: the context is valid, and the slice has this length.
+    let result =
+        unsafe { bpf_skb_store_bytes(ctx.skb.skb, at as u32, start, length, BPF_F_RECOMPUTE_CSUM.into()) };
     if result == 0 { Ok(()) } else { Err(DropReason::RewriteFailed) }
 }
 
@@ -164,7 +158,10 @@ fn store_error<const HEADERS: usize, const QUOTE: usize>(
     quote: &[u8; QUOTE],
 ) -> Result<(), DropReason> {
     set_family(ctx, v4)?;
-    skb::resize(ctx, HEADERS + QUOTE)?;
-    skb::store(ctx, 0, headers)?;
-    skb::store(ctx, HEADERS, quote)
+    // The kernel resizes no packet that has been encapsulated. An error in IPv4 is the shorter one, and its receiver cuts the rest off.
+    if !v4 {
+        skb::resize(ctx, HEADERS + QUOTE)?;
+    }
+    store(ctx, 0, headers)?;
+    store(ctx, HEADERS, quote)
 }

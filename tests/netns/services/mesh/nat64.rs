@@ -111,12 +111,19 @@ fn a_network_without_ipv6_serves_ipv6_clients(topology: Topology) {
         for mtu in [1500, 1300] {
             external.narrow_path(mtu)?;
             for node in [n1, n2] {
+                backend.netns.ip("route flush cache")?;
                 let target = SocketAddr::new(node.address(true), PORT);
                 tcp_transfer_via(client, target, (&backend.netns, TARGET_PORT), 8 << 20)?;
+                let route = backend.netns.ip(&format!("route get {alias}"))?;
+                ensure!(mtu == 1500 || route.contains("mtu 1272"), "{route}");
             }
         }
-        let route = backend.netns.ip(&format!("route get {alias}"))?;
-        ensure!(route.contains("mtu 1272"), "{route}");
+        external.narrow_path(1320)?;
+        let _server = listen_on_ipv4(&backend)?;
+        for target in targets.iter().filter(|(protocol, _)| *protocol == Protocol::Udp) {
+            backend.netns.ip("route flush cache")?;
+            wait_for_answer(client, *target, LARGE[1])?;
+        }
         Ok(())
     });
 }
