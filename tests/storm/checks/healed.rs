@@ -118,7 +118,19 @@ fn check_holders(site: &Site<'_>, model: &Model) -> Result<()> {
                     "the hook has led to {next_hop:?}, but the cluster names {holders:?}"
                 );
             }
-            Floating::Hook | Floating::Arp => {}
+            // After a partition, the router may know the other side's holder until the next announcement.
+            Floating::Arp => {
+                let known = site
+                    .external
+                    .router()
+                    .ip(&format!("neigh show {}", address.addresses().get(Family::V4)))?;
+                let mac = known.split_whitespace().skip_while(|word| *word != "lladdr").nth(1);
+                if let Some((mac, holder)) = mac.zip(holders.first()) {
+                    let link = site.node(*holder).netns().ip("link show eth0")?;
+                    ensure!(link.contains(mac), "the router sends {address} to {mac}, and not to {holder}");
+                }
+            }
+            Floating::Hook => {}
         }
     }
     Ok(())
