@@ -6,6 +6,8 @@ use crate::{Address, be16, checksum};
 pub const V4_LEN: usize = 20;
 /// The length of an IPv6 header without extension headers.
 pub const V6_LEN: usize = 40;
+/// The length of IPv6's fragment header (RFC 8200, section 4.5).
+pub const FRAGMENT_LEN: usize = 8;
 /// The smallest MTU that a link with IPv6 may have.
 pub const V6_MIN_MTU: u32 = 1280;
 /// The hop limit (time to live) of packets that the data path creates.

@@ -3,11 +3,10 @@
 //! The backend knows a client by an [`alias`]. The rest of the data path knows the backend by an IPv6 address: its own, or a
 //! [stand-in](backend).
 
+use crate::ip::FRAGMENT_LEN;
 use crate::reply::IcmpError;
 use crate::{Address, checksum, icmp, ip};
 
-/// The length of IPv6's fragment header.
-pub const FRAGMENT_LEN: usize = 8;
 /// By how many bytes a packet grows at most when it becomes one of IPv6.
 pub const GROWTH: u16 = (ip::V6_LEN + FRAGMENT_LEN - ip::V4_LEN) as u16;
 

@@ -3,6 +3,7 @@
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::DropReason;
+pub use overlay_packet::ip::FRAGMENT_LEN;
 use overlay_packet::{ethernet, ip};
 
 use super::skb;
@@ -11,9 +12,7 @@ use super::skb;
 /// order that makes sense.
 const MAX_HEADERS: usize = 6;
 
-/// The length of the fragment header (section 4.5).
-pub const FRAGMENT_LEN: usize = 8;
-/// The bits of its second 16-bit word that count the bytes of payload in the earlier fragments.
+/// The bits of the fragment header's second 16-bit word that count the bytes of payload in the earlier fragments.
 pub const FRAGMENT_OFFSET: u16 = 0xfff8;
 
 /// The header behind the extension headers.

@@ -1,22 +1,24 @@
 //! Changes the address family of a packet, see [`overlay_packet::nat64`].
 
-use aya_ebpf::bindings::{__sk_buff, BPF_F_MARK_MANGLED_0, BPF_F_PSEUDO_HDR, BPF_F_RECOMPUTE_CSUM};
+use aya_ebpf::bindings::{
+    __sk_buff, BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_MARK_MANGLED_0, BPF_F_PSEUDO_HDR, BPF_F_RECOMPUTE_CSUM,
+};
 use aya_ebpf::helpers::bpf_skb_store_bytes;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason};
-use overlay_packet::nat64::{self, FRAGMENT_LEN, Payload};
+use overlay_packet::nat64::{self, Payload};
 use overlay_packet::reply::{ERROR4_HEADERS_LEN, ERROR6_HEADERS_LEN, Quote, ReplyAddresses};
 use overlay_packet::transport::{tcp, udp};
 use overlay_packet::{ethernet, icmp, ip};
 
 use super::context::{self, PacketContext};
+use super::extension::FRAGMENT_LEN;
 use super::transport::Part;
 use super::{checksum, global, skb};
 use crate::scratch;
 
 /// The bytes of the transport header that an ICMP error quotes: its receiver finds the socket by them.
 const QUOTED: usize = 8;
-const BPF_F_ADJ_ROOM_FIXED_GSO: u64 = 1;
 
 struct Scratch {
     ends: [Address; 2],
@@ -77,7 +79,7 @@ fn replace_header(ctx: &TcContext, packet: &PacketContext, scratch: &mut Scratch
     let new_length = write_header(scratch, old, &payload);
     let missing = new_length as i32 - old_length as i32 - set_family(ctx, to_v4)?;
     if missing != 0 {
-        skb::adjust_room(ctx, missing, BPF_F_ADJ_ROOM_FIXED_GSO, DropReason::RewriteFailed)?;
+        skb::adjust_room(ctx, missing, BPF_F_ADJ_ROOM_FIXED_GSO.into(), DropReason::RewriteFailed)?;
     }
     let new_length = core::hint::black_box(new_length).clamp(ip::V4_LEN, scratch.header.len());
     store(ctx, ethernet::LEN, &scratch.header[..new_length])?;
