@@ -64,28 +64,28 @@ pub fn shut_ports(ports: &[Publish], outside: &[Option<String>; 2]) -> Result<Ve
     // The agent's own rules are in forward chains, which do not matter here.
     let tables = if ports.is_empty() { Vec::new() } else { ruleset::read("", &mut Vec::new())? };
     let [v4, v6] = outside.each_ref().map(Option::as_deref);
-    // Without a default route, a family still has its clients in the LAN.
-    let ways = match (v4, v6) {
-        (None, Some(_)) => [(Family::V6, v6), (Family::V4, v4)],
-        _ => [(Family::V4, v4), (Family::V6, v6)],
+    let in_family = |port: &Publish, family: Family| {
+        let own = if family == Family::V4 { v4 } else { v6 };
+        let (device, protocol) = (own.or(v4).or(v6).unwrap_or_default(), port.protocol());
+        let arrival = Arrival { device, family, protocol, port: port.published().first() };
+        let tables = tables.iter().filter(|table| table.family.is_none_or(|it| it == family));
+        tables.filter_map(|table| shut_port(table, port, arrival)).max_by_key(|shut| shut.closure)
     };
     let strictest = |port: &Publish| {
-        let ways =
-            ways.iter().filter(|(family, _)| port.address().is_none_or(|it| Family::of(it) == *family));
-        let of_way = |(index, (family, device)): (usize, &(Family, Option<&str>))| {
-            let is_lan_only = index > 0 && device.is_none();
-            let (device, protocol) = (device.or(v4).or(v6).unwrap_or_default(), port.protocol());
-            let arrival = Arrival { device, family: *family, protocol, port: port.published().first() };
-            let tables = tables.iter().filter(|table| table.family.is_none_or(|it| it == *family));
-            let mut shut =
-                tables.filter_map(|table| shut_port(table, port, arrival)).max_by_key(|it| it.closure)?;
-            // The clients of the first family still get in.
-            if index > 0 && shut.closure == Closure::ToAll {
-                shut.closure = Closure::ToStrangers;
+        let (public, in_lan) = match (port.address(), v4, v6) {
+            (Some(address), ..) => return in_family(port, Family::of(address)),
+            (_, Some(_), Some(_)) => {
+                return ShutPort::of_both_families(
+                    [Family::V4, Family::V6].map(|family| in_family(port, family)),
+                );
             }
-            Some(shut).filter(|it| !is_lan_only || it.closure == Closure::Unasked)
+            (_, None, Some(_)) => (Family::V6, Family::V4),
+            (.., None) => (Family::V4, Family::V6),
         };
-        ways.enumerate().filter_map(of_way).max_by_key(|it| it.closure)
+        // A family without a default route may have clients in the LAN, and these must not get past `DOCKER-USER`.
+        in_family(port, in_lan)
+            .filter(|shut| shut.closure == Closure::Unasked)
+            .or_else(|| in_family(port, public))
     };
     Ok(ports.iter().filter_map(strictest).collect())
 }

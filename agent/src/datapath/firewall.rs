@@ -81,7 +81,7 @@ pub(crate) async fn review(member: &MemberHandle, ports: Vec<Publish>) -> Result
         return Ok(Vec::new());
     }
     let mut warnings = Vec::new();
-    for (nodes, shut) in ask(member, Some(ports), Closure::ToAll).await.shut {
+    for (nodes, shut) in ask(member, Some(ports), Closure::ToIpv4).await.shut {
         let cause = format!("on {nodes}, {}", shut.cause());
         if shut.closure == Closure::Unasked {
             return Err(ApiError::new(ErrorCode::Conflict, cause).hint(shut.hint()));

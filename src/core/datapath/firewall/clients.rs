@@ -34,8 +34,10 @@ impl Destinations {
 pub enum Closure {
     /// It is open to the public, but a rule may drop single clients.
     Perhaps,
-    /// It is open only to some senders, or only in one address family.
+    /// It is open only to some senders, or only to IPv4.
     ToStrangers,
+    /// It is open only to IPv6, which most clients lack.
+    ToIpv4,
     /// Nobody gets in.
     ToAll,
     /// `DOCKER-USER` restricts it, but is not asked.
@@ -56,6 +58,17 @@ pub struct ShutPort {
 }
 
 impl ShutPort {
+    /// Sums up what a firewall does to a port in IPv4 and in IPv6.
+    pub fn of_both_families([mut v4, mut v6]: [Option<Self>; 2]) -> Option<Self> {
+        let drops_all = |shut: &&mut Self| shut.closure == Closure::ToAll;
+        match (v4.as_mut().filter(drops_all), v6.as_mut().filter(drops_all)) {
+            (Some(v4), None) => v4.closure = Closure::ToIpv4,
+            (None, Some(v6)) => v6.closure = Closure::ToStrangers,
+            _ => {}
+        }
+        v6.into_iter().chain(v4).max_by_key(|shut| shut.closure)
+    }
+
     /// What the firewall does, as in "ufw drops all clients of 8080/tcp".
     pub fn cause(&self) -> String {
         let (firewall, port) =
@@ -63,6 +76,7 @@ impl ShutPort {
         match self.closure {
             Closure::Perhaps => format!("{firewall} judges the clients of {port}"),
             Closure::ToStrangers => format!("{firewall} admits only some clients to {port}"),
+            Closure::ToIpv4 => format!("{firewall} drops all IPv4 clients of {port}"),
             Closure::ToAll => format!("{firewall} drops all clients of {port}"),
             Closure::Unasked => format!("{DOCKER_USER} restricts {port}, but does not see Overlay's clients"),
         }

@@ -289,11 +289,12 @@ impl HostObservation {
         self.shut_ports.iter().filter_map(|(service, shut)| {
             let (kind, text, affected) = match shut.closure {
                 Closure::Unasked => (FindingKind::DockerUserBypassed, shut.cause(), "all clients get in"),
-                Closure::ToAll | Closure::ToStrangers if self.bypasses_firewall => {
+                Closure::ToAll | Closure::ToIpv4 | Closure::ToStrangers if self.bypasses_firewall => {
                     let text = format!("from level 8 on, {}", shut.cause());
                     (FindingKind::PortWillClose, text, "until the cluster's level rises, all clients get in")
                 }
                 Closure::ToAll => (FindingKind::PortShut, shut.cause(), "no client gets in there"),
+                Closure::ToIpv4 => (FindingKind::PortShut, shut.cause(), "only IPv6 clients get in there"),
                 Closure::ToStrangers | Closure::Perhaps => return None,
             };
             let service = service.as_ref().map(Name::to_string);

@@ -19,6 +19,7 @@ use crate::containers::attach::ResolvedEndpoint;
 use crate::containers::docker_ports::PortGuard;
 use crate::datapath::firewall::Closure;
 use crate::diagnosis::denial::DENIED;
+use crate::services::families;
 use crate::services::status::Pool;
 
 /// The names of the drop reasons that get an explanation of their own.
@@ -124,7 +125,7 @@ impl Report<'_> {
         }
     }
 
-    /// The node whose firewall may have dropped the packet, and the published port.
+    /// The node whose firewall may have dropped the packet, and the published port on the address that the packet is for.
     pub fn firewall_to_ask(&self, path: &Path<'_>) -> Option<(NodeId, Publish)> {
         let (Goal::Node(node, Some((service, port))), End::Passed) = (path.plan.goal, &path.request.end)
         else {
@@ -132,9 +133,10 @@ impl Report<'_> {
         };
         let is_judged =
             service.options.firewall == Firewall::Obey && self.roster.intent.level() >= Level::EIGHTH;
-        let is_open = port.address().is_none_or(|address| address == path.plan.probe.to.ip())
+        let asked = path.plan.probe.to.ip();
+        let is_open = port.address().is_none_or(|address| address == asked)
             && (port.mode() == PublishMode::Ingress || path.plan.receivers.iter().any(|it| it.owner == node));
-        (is_judged && is_open).then_some((node, *port))
+        (is_judged && is_open).then_some((node, port.on_address(asked).ok()?))
     }
 
     fn firewalled(&self, node: NodeId) -> Option<Fault> {
@@ -464,6 +466,16 @@ impl Report<'_> {
         let health = endpoint.service.as_ref().and_then(|it| it.health.as_ref());
         let members: Vec<_> = roster.view.backends().filter(|(_, it)| service.is_backend(it)).collect();
         let pool = Pool::new(roster.intent, roster.view, &members);
+        let is_v4 = plan.probe.to.is_ipv4();
+        if let Goal::Node(_, Some((_, port))) = plan.goal
+            && families::is_closed(endpoint, port, is_v4)
+        {
+            let (open, address) = if is_v4 { ("IPv6", "[::]") } else { ("IPv4", "0.0.0.0") };
+            return Fault::new(
+                format!("{} publishes {} only for {open}", endpoint.name, port.published()),
+                format!("to serve both families, publish the port without the address {address}"),
+            );
+        }
         let state = if let Some(unmet) = roster.intent.why_ignored(*owner, endpoint) {
             format!("is ignored, because {unmet}")
         } else if !roster.intent.is_active(service, endpoint.id, *owner) {

@@ -283,6 +283,40 @@ fn docker_user_also_counts_for_ipv6_without_a_default_route() {
 }
 
 #[test]
+fn commands_tell_which_family_a_firewall_drops() {
+    Lab::run(Topology::of(1), |lab| {
+        let ([node], external) = (lab.nodes(), cluster_with_client(lab)?);
+        let drop_family = |family: &str| {
+            let chain =
+                format!("type filter hook input priority 0; meta nfproto {family} tcp dport {PORT} drop;");
+            load_nftables(
+                lab,
+                node,
+                &format!(
+                    "table inet own\ndelete table inet own\ntable inet own {{ chain input {{ {chain} }}; }}"
+                ),
+            )
+        };
+        drop_family("ipv4")?;
+        let warnings = publish(node)?;
+        ensure!(warnings.contains("drops all IPv4 clients of 9090/tcp"), "{warnings}");
+        let _backend = attach_backend(lab, node, "web", "a", "1")?;
+        let over_ipv6 = [(Protocol::Tcp, SocketAddr::new(node.address(true), PORT))];
+        wait_for_backends(&external, &over_ipv6, &["a"])?;
+        let diagnosis = said(node, &["doctor"])?;
+        ensure!(diagnosis.contains("drops all IPv4 clients of 9090/tcp"), "{diagnosis}");
+
+        drop_family("ipv6")?;
+        wait_until_closed(&external, &over_ipv6)?;
+        node.netns().ip("-6 route del default")?;
+        let traced =
+            said(node, &["trace", &external.address(true).to_string(), &over_ipv6[0].1.to_string()])?;
+        ensure!(traced.contains("the firewall of n1 does not admit it"), "{traced}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_port_that_docker_user_restricts_is_refused_until_that_chain_judges_it() {
     Lab::run(Topology::of(1), |lab| {
         let ([node], external) = (lab.nodes(), cluster_with_client(lab)?);

@@ -1,6 +1,6 @@
 use overlay_api::model::Protocol;
 
-use super::super::{Arrival, Closure, Family, Table, iptables};
+use super::super::{Arrival, Closure, Family, ShutPort, Table, iptables};
 
 fn table(policy: &str, rules: &str) -> Table {
     let chains = "-P FORWARD DROP\n-P PREROUTING ACCEPT\n-N DOCKER-USER\n-N f2b\n-A FORWARD -j DOCKER-USER";
@@ -55,5 +55,25 @@ fn a_port_is_shut_to_all_to_strangers_or_by_a_chain_that_is_not_asked() {
         ),
     ] {
         assert_eq!(table(policy, rules).closure(arrival, 80).map(|it| it.0), closure, "{rules}");
+    }
+}
+
+#[test]
+fn only_a_port_that_is_shut_in_both_families_drops_all_clients() {
+    use Closure::{Perhaps, ToAll, ToIpv4, ToStrangers, Unasked};
+    let shut = |closure| {
+        let (firewall, command) = ("ufw".to_owned(), String::new());
+        ShutPort { port: "8080:80".parse().unwrap(), closure, firewall, command }
+    };
+    for (families, both) in [
+        ([None, None], None),
+        ([Some(ToAll), Some(ToAll)], Some(ToAll)),
+        ([Some(ToAll), None], Some(ToIpv4)),
+        ([Some(ToAll), Some(ToStrangers)], Some(ToIpv4)),
+        ([Some(Perhaps), Some(ToAll)], Some(ToStrangers)),
+        ([Some(ToAll), Some(Unasked)], Some(Unasked)),
+    ] {
+        let summed = ShutPort::of_both_families(families.map(|family| family.map(shut)));
+        assert_eq!(summed.map(|shut| shut.closure), both, "{families:?}");
     }
 }
