@@ -1,6 +1,7 @@
 //! Decides what a user's request changes: the managers' bans, this node's own, or both.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use overlay_api::model::{Ban, BanTarget, Name, NodeId, Prefix};
@@ -15,6 +16,8 @@ use crate::cluster::intent::{BanCommand, Intent, ban_key};
 
 /// How many prefixes or services a message names.
 const MAX_NAMED: usize = 5;
+/// The addresses by which backends without IPv6 know their IPv6 clients.
+const NAT64_ALIASES: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(248, 0, 0, 0)), 6);
 
 /// The node that takes a request.
 pub struct Asker<'a> {
@@ -273,6 +276,17 @@ impl Asker<'_> {
         let author = self.author(request.author.as_ref().map_or(self.user, Name::as_str));
         for prefix in clients {
             let mut ban = Ban::new(BanTarget::Prefix(prefix), &author, self.now);
+            if NAT64_ALIASES.contains(&prefix) && !request.force {
+                let cause = format!(
+                    "{} is an alias for IPv6 clients, and bans judge their own addresses",
+                    ban.target
+                );
+                return Err(ApiError::new(ErrorCode::Conflict, cause).hint(format!(
+                    "`overlayctl flow ls --filter address={}` on the backend's node shows the client; \
+                     in a network with IPv6, a backend that listens on :: sees the client itself",
+                    prefix.addr()
+                )));
+            }
             if let Some(what) = protected.covered_by(prefix).filter(|_| !request.force) {
                 let cause =
                     format!("{} covers {what}, so its ban would shut out more than one client", ban.target);

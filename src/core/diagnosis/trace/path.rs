@@ -256,6 +256,13 @@ impl<'a, 'e> Walk<'a, 'e> {
                 } else {
                     left.destination.to_string()
                 };
+                if self.plan.probe.to.is_ipv6() && left.source.is_ipv4() {
+                    let alias = left.source.ip();
+                    add(
+                        TraceStage::Node,
+                        format!("{hostname} translates {it} to IPv4, from the alias {alias}"),
+                    );
+                }
                 add(
                     TraceStage::Delivery,
                     format!("{hostname} delivers {it} to {} at {at}", receiver.endpoint.name),

@@ -14,12 +14,14 @@ use overlay_harness::{EchoServer, ExternalNetwork, Lab, LabEndpoint, Netns, Node
 
 use super::{Hook, TARGET_PORT, attach_backend, cluster_with_client, create_service, targets};
 use crate::services::commands::inspect_service;
-use crate::steps::{SUBNETS, TIMEOUT};
+use crate::steps::{SUBNETS, TIMEOUT, expect_error};
 
 const PORT: u16 = 8080;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The payloads of a datagram whose answer is about as large as the network's MTU, and of one that needs many fragments.
 const LARGE: [usize; 2] = [1380, 20_000];
+/// Linux 7.3 cuts UDP into no fragments below 1,280 bytes, whatever an ICMP error says. They grow by 28 bytes as IPv6.
+const NARROWEST_FOR_UDP: u16 = 1308;
 
 fn cluster_without_ipv6(lab: &Lab) -> Result<ExternalNetwork> {
     // Nodes that advertise IPv6 addresses have no others.
@@ -101,7 +103,9 @@ fn a_network_without_ipv6_serves_ipv6_clients(topology: Topology) {
         let flows = n1.ctl(&["flow", "ls", "--filter", &format!("address={alias}")])?;
         let visitor = external.address(true).to_string();
         ensure!(flows.contains(&format!(" for {visitor}")) && !flows.contains("(gone)"), "{flows}");
-        n2.ctl(&["trace", &visitor, &targets[1].1.to_string()])?;
+        let traced = n2.ctl(&["trace", &visitor, &targets[1].1.to_string()])?;
+        ensure!(traced.contains(&format!("to IPv4, from the alias {alias}")), "{traced}");
+        expect_error(n1, &["ban", "add", &alias.to_string()], &["is an alias", "flow ls"])?;
 
         drop(server);
         targets.iter().try_for_each(|target| wait_until_refused(client, *target))?;
@@ -118,11 +122,13 @@ fn a_network_without_ipv6_serves_ipv6_clients(topology: Topology) {
                 ensure!(mtu == 1500 || route.contains("mtu 1272"), "{route}");
             }
         }
-        external.narrow_path(1320)?;
         let _server = listen_on_ipv4(&backend)?;
+        external.narrow_path(NARROWEST_FOR_UDP)?;
         for target in targets.iter().filter(|(protocol, _)| *protocol == Protocol::Udp) {
-            backend.netns.ip("route flush cache")?;
-            wait_for_answer(client, *target, LARGE[1])?;
+            for length in LARGE {
+                backend.netns.ip("route flush cache")?;
+                wait_for_answer(client, *target, length)?;
+            }
         }
         Ok(())
     });
