@@ -73,6 +73,32 @@ pub(crate) fn status_json(ready: bool, waiting_for: &str) -> String {
 }
 
 #[test]
+fn cluster_recover_succeeds_only_if_no_node_is_untold() {
+    let id = "2b".repeat(16);
+    let nodes = format!(
+        r#"[{{"id":"{id}","hostname":"web-1","this":false,"status":"down","availability":"active","manager":null,
+        "addr":"10.0.0.1","version":"0.7.0","labels":{{}},"gossip_port":7946,"api_port":2377,"data_port":4789,"underlay":[]}}]"#
+    );
+    let recover = |waiting_for: &str| {
+        let recovered =
+            format!(r#"{{"trust":{{"ca":"5d","manager":"10.0.0.2:2377"}},"waiting_for":[{waiting_for}]}}"#);
+        run("cluster recover --no-ssh", vec![http(200, &recovered), http(200, &nodes)])
+    };
+    let Outcome { result, stdout, .. } = recover(&format!("{id:?}"));
+    assert!(stdout.starts_with("These nodes do not follow this manager yet:\n  web-1\n"), "{stdout}");
+    assert!(stdout.contains("\n    overlayctl cluster trust --ca 5d 10.0.0.2:2377\n"), "{stdout}");
+    let report = result.unwrap_err().report();
+    assert!(
+        report.starts_with("error: the recovery is not complete") && report.contains("\nhint: "),
+        "{report}"
+    );
+
+    let outcome = recover("");
+    assert!(outcome.result.is_ok());
+    assert_eq!(outcome.stdout, "All nodes trust this manager's CA.\n");
+}
+
+#[test]
 fn network_create_sends_all_arguments() {
     let outcome = run(
         "network create mynet --subnet 10.1.0.0/16 --gateway 10.1.0.9 --opt mtu=1400 --label a=b --internal",

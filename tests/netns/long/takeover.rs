@@ -44,7 +44,7 @@ fn a_worker_takes_over_and_the_others_follow_only_when_they_are_told() {
         wait_for_finding(heir, "node_down", "`overlayctl cluster recover`")?;
         let advice = String::from_utf8(heir.ctl_output(&["doctor"])?.stdout)?;
         ensure!(advice.contains("cluster recover") && !advice.contains("on a manager"), "{advice}");
-        let output = heir.ctl(&RECOVER)?;
+        let output = recover(heir)?;
         ensure!(output.contains("project shop had on the former node n1"), "{output}");
         ensure!(!output.contains("ban list") && configuration(heir)? == before, "{output}");
 
@@ -66,7 +66,7 @@ fn a_worker_takes_over_and_the_others_follow_only_when_they_are_told() {
         n3.start()?;
         trust(n3, &output)?;
         wait_for_name(&lab.attach(n3, "blue", "later", &[])?, "n4", &endpoints[2])?;
-        trust(n4, &heir.ctl(&RECOVER)?)?;
+        trust(n4, &recover(heir)?)?;
 
         expect_error(heir, &["node", "rm", "n3"], &["shop/db"])?;
         heir.ctl(&["node", "rm", "--force", "n1"])?;
@@ -115,7 +115,7 @@ fn a_worker_that_was_down_and_the_former_manager_return_to_an_encrypted_cluster_
 
         away.stop()?;
         former.kill()?;
-        let output = heir.ctl(&RECOVER)?;
+        let output = recover(heir)?;
         trust(n3, &output)?;
         create_network(heir, "after", &["--allow-overlap"], &[heir, n3])?;
         heir.ctl(&["cluster", "key", "rotate"])?;
@@ -167,7 +167,7 @@ fn a_worker_that_lags_or_is_only_cut_off_does_not_take_over() {
         wait_for_finding(manager, "manager_stopped", "raft.redb is missing")?;
         expect_error(n3, &RECOVER, &["a manager is left", "stop its agent"])?;
         manager.stop()?;
-        let output = n3.ctl(&RECOVER)?;
+        let output = recover(n3)?;
         manager.start()?;
         for node in [lagging, manager] {
             trust(node, &output)?;
@@ -188,11 +188,23 @@ fn a_worker_takes_over_after_all_certificates_have_expired() {
         [heir, n3].iter().try_for_each(|node| node.stop())?;
         clock.set(100 * 24 * 60 * 60)?;
         [heir, n3].iter().try_for_each(|node| node.start())?;
-        trust(n3, &heir.ctl(&RECOVER)?)?;
+        trust(n3, &recover(heir)?)?;
         heir.ctl(&["node", "rm", "--force", "n1"])?;
         create_network(heir, "blue", &[], &[heir, n3])?;
         attach_each(lab, "blue", [heir, n3]).map(drop)
     });
+}
+
+/// Runs `cluster recover` while some nodes are untold, and returns its output.
+fn recover(node: &Node) -> Result<String> {
+    let output = node.ctl_output(&RECOVER)?;
+    let error = String::from_utf8(output.stderr)?;
+    ensure!(
+        output.status.code() == Some(1) && error.contains("the recovery is not complete"),
+        "{}: {error}",
+        output.status
+    );
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Runs the command that `cluster recover` has printed.

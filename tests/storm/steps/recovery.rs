@@ -224,7 +224,17 @@ fn take_over(cluster: &mut Cluster<'_>, host: Host, keeps_logs: bool) -> Result<
     } else {
         lose_logs(cluster, &managers)?;
     }
-    let recover = |host| cluster.site.ctl(host, "cluster recover --no-ssh");
+    // The former managers are untold, so the command fails even if the host has taken over.
+    let recover = |host: Host| -> Result<String> {
+        let output = cluster.site.node(host).ctl_output(&["cluster", "recover", "--no-ssh"])?;
+        let error = String::from_utf8(output.stderr)?;
+        ensure!(
+            output.status.code() == Some(1) && error.contains("the recovery is not complete"),
+            "on {host}: {}: {error}",
+            output.status
+        );
+        Ok(String::from_utf8(output.stdout)?)
+    };
     // A rotation may have made one more step, and the refusal then names the worker that has it.
     let (host, output) = match recover(host) {
         Ok(output) => (host, output),

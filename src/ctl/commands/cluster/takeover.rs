@@ -54,13 +54,16 @@ pub(super) fn recover(client: &Client, args: RecoverArgs, out: &mut dyn Write) -
     if untold.is_empty() {
         return Ok(writeln!(out, "All nodes trust this manager's CA.")?);
     }
-    Ok(writeln!(
+    writeln!(
         out,
         "{}\nTheir containers keep running. Run this command on each of them:\n\n    {}\n\n\
          Afterwards, remove those that are lost for good with \"overlayctl node rm --force NODE\".",
         list("These nodes do not follow this manager yet", &untold),
         trust.command()
-    )?)
+    )?;
+    let hint = "run the printed `cluster trust` command on each of them, or remove those that are lost for good with \
+                `overlayctl node rm --force NODE` on this manager; `overlayctl cluster recover` then succeeds there";
+    Err(failure("the recovery is not complete, because some nodes do not trust this manager's CA", hint))
 }
 
 /// What no replica has.
