@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::net::SocketAddr;
 
 /// What stands between a cause and its hint in one line, and in two.
 const SEPARATORS: [&str; 2] = ["; hint: ", "\nhint: "];
@@ -82,6 +83,11 @@ pub fn list(names: &[impl ToString], limit: usize) -> String {
     }
 }
 
+/// Writes an address as a word of a command. An IPv6 address gets quotes, because zsh would expand its brackets as a pattern.
+pub fn for_shell(address: SocketAddr) -> String {
+    if address.is_ipv6() { format!("'{address}'") } else { address.to_string() }
+}
+
 /// Replaces the middle of a text by "…" if the text has more than `limit` characters.
 pub fn shorten(text: &str, limit: usize) -> String {
     let length = text.chars().count();
@@ -128,5 +134,11 @@ mod tests {
     fn a_long_list_counts_the_rest() {
         let lists = [0, 1, 2, 3, 4].map(|length| list(&["a", "b", "c", "d"][..length], 2));
         assert_eq!(lists, ["", "a", "a and b", "a, b and 1 more", "a, b and 2 more"]);
+    }
+
+    #[test]
+    fn only_an_ipv6_address_gets_quotes_for_the_shell() {
+        assert_eq!(for_shell("10.0.0.1:2377".parse().unwrap()), "10.0.0.1:2377");
+        assert_eq!(for_shell("[fd00::1]:2377".parse().unwrap()), "'[fd00::1]:2377'");
     }
 }

@@ -11,6 +11,7 @@ use crate::model::{
     Seconds,
 };
 use crate::schema::SocketAddrText;
+use crate::text::for_shell;
 
 routes! {
     /// Creates a cluster with this node as its first manager, or recovers one that has lost its majority.
@@ -313,9 +314,7 @@ pub struct ClusterTrust {
 impl ClusterTrust {
     /// Returns the command of `overlayctl` that sends this request.
     pub fn command(&self) -> String {
-        // An IPv6 address has brackets, which zsh would expand as a pattern.
-        let quote = if self.manager.is_ipv6() { "'" } else { "" };
-        format!("overlayctl cluster trust --ca {} {quote}{}{quote}", self.ca, self.manager)
+        format!("overlayctl cluster trust --ca {} {}", self.ca, for_shell(self.manager))
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use clap::Args;
 use overlay_api::http::Extended;
 use overlay_api::model::{ClearText, HostAddress, ManagerHost, Role, Seconds};
+use overlay_api::text::for_shell;
 use overlay_api::{
     AddressQuery, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterLeave, ClusterLeft,
     ClusterSetAddress, JoinToken, JoinTokenQuery, ManagerQuery, RecoveryReport, routes,
@@ -156,9 +157,7 @@ pub(in crate::commands) fn join_instructions(token: &JoinToken) -> String {
 }
 
 fn join_command(token: &str, manager: SocketAddr) -> String {
-    // An IPv6 address has brackets, which zsh would expand as a pattern.
-    let quote = if manager.is_ipv6() { "'" } else { "" };
-    format!("overlayctl cluster join --token {token} {quote}{manager}{quote}")
+    format!("overlayctl cluster join --token {token} {}", for_shell(manager))
 }
 
 #[derive(Debug, Args)]
