@@ -22,7 +22,7 @@ use crate::commands::{
     manifest, monitor, network, node, policy, proxy, service, status, support, trace, version,
 };
 use crate::error::{Error, failure};
-use crate::output::warn;
+use crate::output::{Console, warn};
 
 /// Manage overlay networks, which connect containers on different Linux hosts
 ///
@@ -207,12 +207,12 @@ pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> R
             target.connect(&[])?
         }
     };
-    let result = dispatch(&client, cli, out, progress);
+    let result = dispatch(&client, cli, &mut Console { out, progress });
     let warned = warn(&client.warnings(), progress);
     result.and(warned)
 }
 
-fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
+fn dispatch(client: &Client, cli: &Cli, console: &mut Console<'_>) -> Result<(), Error> {
     match &cli.command {
         Command::Cluster(cluster::ClusterCommand::Create(_)) if cli.target.context_flag.is_some() => {
             Err(failure(
@@ -220,32 +220,32 @@ fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn 
                 "leave the flag out; --name names the context",
             ))
         }
-        Command::Cluster(args) => cluster::run(client, args, cli.target.rival(), out, progress),
-        Command::Node(args) => node::run(client, args, out, progress),
-        Command::Network(args) => network::run(client, args, out, progress),
-        Command::Endpoint(args) => endpoint::run(client, args, out, progress),
-        Command::Service(args) => service::run(client, args, out, progress),
-        Command::Compose(args) => compose::run(client, args, out, progress),
-        Command::Address(args) => address::run(client, args, out, progress),
-        Command::Policy(args) => policy::run(client, args, out, progress),
-        Command::Ban(args) => ban::run(client, args, out, progress),
-        Command::Connections(args) => policy::connections::run(client, args, out, progress),
-        Command::Proxy(args) => proxy::run(client, args, out, progress),
-        Command::Flow(args) => flow::run(client, args, out, progress),
-        Command::Status(args) => status::run(client, args, out, progress),
-        Command::Trace(args) => trace::run(client, args, out),
-        Command::Monitor(args) => monitor::run(client, args, out, progress),
-        Command::Capture(args) => capture::run(client, args, out, progress),
-        Command::Support(args) => support::run(client, args, out, progress),
-        Command::Doctor(args) => doctor::run(client, args, out),
-        Command::Dashboard(args) => dashboard::run(client, args, out, progress),
-        Command::Apply(args) => manifest::apply(client, args, out, progress),
-        Command::Export(args) => manifest::export(client, args, out),
-        Command::ConvertStack(args) => convert_stack::run(args, out, progress),
-        Command::Context(args) => context::run(args, cli.target.rival(), out, progress),
-        Command::Version(args) => version::run(cli.target.connect(&[]), args, out),
-        Command::Completion(args) => completion::script(Cli::command(), args, out),
-        Command::Complete(args) => completion::complete(Cli::command(), args, out),
-        Command::DialStdio => dial_stdio(client.socket(), out),
+        Command::Cluster(args) => cluster::run(client, args, cli.target.rival(), console),
+        Command::Node(args) => node::run(client, args, console),
+        Command::Network(args) => network::run(client, args, console),
+        Command::Endpoint(args) => endpoint::run(client, args, console),
+        Command::Service(args) => service::run(client, args, console),
+        Command::Compose(args) => compose::run(client, args, console.out, console.progress),
+        Command::Address(args) => address::run(client, args, console),
+        Command::Policy(args) => policy::run(client, args, console),
+        Command::Ban(args) => ban::run(client, args, console.out, console.progress),
+        Command::Connections(args) => policy::connections::run(client, args, console),
+        Command::Proxy(args) => proxy::run(client, args, console),
+        Command::Flow(args) => flow::run(client, args, console),
+        Command::Status(args) => status::run(client, args, console),
+        Command::Trace(args) => trace::run(client, args, console.out),
+        Command::Monitor(args) => monitor::run(client, args, console),
+        Command::Capture(args) => capture::run(client, args, console),
+        Command::Support(args) => support::run(client, args, console),
+        Command::Doctor(args) => doctor::run(client, args, console.out),
+        Command::Dashboard(args) => dashboard::run(client, args, console),
+        Command::Apply(args) => manifest::apply(client, args, console),
+        Command::Export(args) => manifest::export(client, args, console.out),
+        Command::ConvertStack(args) => convert_stack::run(args, console.out, console.progress),
+        Command::Context(args) => context::run(args, cli.target.rival(), console),
+        Command::Version(args) => version::run(cli.target.connect(&[]), args, console.out),
+        Command::Completion(args) => completion::script(Cli::command(), args, console.out),
+        Command::Complete(args) => completion::complete(Cli::command(), args, console.out),
+        Command::DialStdio => dial_stdio(client.socket(), console.out),
     }
 }

@@ -1,7 +1,6 @@
 //! `overlayctl address …`
 
 use std::cell::Cell;
-use std::io::Write;
 use std::net::IpAddr;
 
 use clap::builder::NonEmptyStringValueParser;
@@ -14,7 +13,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Whole, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
-use crate::output::{ListArgs, StatusFormat, ago, json, listing, printable, warn};
+use crate::output::{Console, ListArgs, StatusFormat, ago, json, listing, printable};
 use crate::parse::{self, words};
 
 #[derive(Debug, Subcommand)]
@@ -46,26 +45,21 @@ pub(crate) enum AddressCommand {
     Rm(RmArgs),
 }
 
-pub(crate) fn run(
-    client: &Client,
-    command: &AddressCommand,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, command: &AddressCommand, console: &mut Console<'_>) -> Result<(), Error> {
     match command {
-        AddressCommand::Create(args) => create(client, args, out, progress),
-        AddressCommand::Ls(args) => ls(client, args, out, progress),
-        AddressCommand::Update(args) => update(client, args, out, progress),
+        AddressCommand::Create(args) => create(client, args, console),
+        AddressCommand::Ls(args) => ls(client, args, console),
+        AddressCommand::Update(args) => update(client, args, console),
         AddressCommand::Move(args) => {
             let row =
                 client.call(routes::MOVE_FLOATING.request(&args.address, &FloatingMove::to(&args.node)))?;
-            report(&row, args.format, out, progress)
+            report(&row, args.format, console)
         }
-        AddressCommand::Inspect(args) => args.shown.show(client, &args.addresses, out, progress),
+        AddressCommand::Inspect(args) => args.shown.show(client, &args.addresses, console),
         AddressCommand::Rm(args) => {
             let remove = |address: &str| {
                 client.call(routes::REMOVE_FLOATING.request(address))?;
-                Ok(writeln!(out, "{address}")?)
+                Ok(writeln!(console.out, "{address}")?)
             };
             for_each(&args.addresses, remove).1
         }
@@ -104,30 +98,20 @@ Examples:
   overlayctl address create front 192.0.2.50 2001:db8::50 --constraint node.labels.edge==1
   overlayctl address create front 203.0.113.7 --announce hook";
 
-fn create(
-    client: &Client,
-    args: &CreateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn create(client: &Client, args: &CreateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let mut address = FloatingAddress::new(args.name.clone(), args.ips.iter().copied(), args.announce);
     address.constraints = args.constraints.iter().cloned().collect();
     address.labels = args.labels.iter().cloned().collect();
     let row = client.call(routes::CREATE_FLOATING.request(&address))?;
-    report(&row, args.format, out, progress)
+    report(&row, args.format, console)
 }
 
 /// Prints an address that a command has changed.
-fn report(
-    row: &FloatingRow,
-    format: StatusFormat,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    warn(&warnings(row), progress)?;
+fn report(row: &FloatingRow, format: StatusFormat, console: &mut Console<'_>) -> Result<(), Error> {
+    console.warn(&warnings(row))?;
     match format {
-        StatusFormat::Text => Ok(writeln!(out, "{}", row.address.name)?),
-        StatusFormat::Json => Ok(out.write_all(json(row)?.as_bytes())?),
+        StatusFormat::Text => Ok(writeln!(console.out, "{}", row.address.name)?),
+        StatusFormat::Json => console.print(&json(row)?),
     }
 }
 
@@ -179,12 +163,7 @@ Examples:
   overlayctl address update front --ip-add 2001:db8::50
   overlayctl address update front --ip-rm 192.0.2.50 --ip-add 203.0.113.7 --announce hook";
 
-fn update(
-    client: &Client,
-    args: &UpdateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn update(client: &Client, args: &UpdateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let change = &args.change;
     let mut request = FloatingUpdate::default();
     request.ips_add.extend(&change.ips_add);
@@ -195,7 +174,7 @@ fn update(
     request.labels_add.extend(change.labels_add.iter().cloned());
     request.labels_rm.clone_from(&change.labels_rm);
     let row = client.call(routes::UPDATE_FLOATING.request(&args.address, &request))?;
-    report(&row, args.format, out, progress)
+    report(&row, args.format, console)
 }
 
 #[derive(Debug, Args)]
@@ -220,14 +199,9 @@ Examples:
   overlayctl address ls
   overlayctl address ls --filter node=n1 --watch";
 
-fn ls(
-    client: &Client,
-    args: &LsArgs<FloatingRow>,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn ls(client: &Client, args: &LsArgs<FloatingRow>, console: &mut Console<'_>) -> Result<(), Error> {
     let all_warnings = Cell::new(Vec::new());
-    args.show(client, out, progress, || {
+    args.show(client, console, || {
         let rows = args.filters.select(all(client)?);
         all_warnings.set(rows.iter().flat_map(warnings).collect());
         let titles = ["NAME", "ADDRESSES", "ANNOUNCE", "NODES", "LAST MOVE"];
@@ -235,7 +209,7 @@ fn ls(
         let list = ListArgs { no_trunc: args.list.no_trunc || args.list.quiet, ..args.list };
         Ok(listing(&rows, list, titles, |row| row.address.name.to_string(), |row, _| cells(row))?)
     })?;
-    warn(&all_warnings.take(), progress)
+    console.warn(&all_warnings.take())
 }
 
 impl Filtered for FloatingRow {

@@ -185,7 +185,7 @@ fn ls(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    args.show(client, out, progress, || {
+    args.show(client, &mut crate::output::Console { out, progress }, || {
         let mut bans = args.filters.select(client.call(routes::LIST_BANS.request())?);
         if args.list.quiet {
             // `ban rm` ends the bans of all authors at once.

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::client::Client;
 use crate::context::{Contexts, KnownNode};
 use crate::error::{Error, failure};
-use crate::output::{ListArgs, listing, printable, warn};
+use crate::output::{Console, ListArgs, listing, printable, warn};
 use crate::ssh::{Destination, Session};
 use crate::{membership, parse};
 
@@ -62,23 +62,22 @@ struct ContextRow {
 pub(crate) fn run(
     command: &ContextCommand,
     rival: Option<&str>,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
+    console: &mut Console<'_>,
 ) -> Result<(), Error> {
     let mut contexts = Contexts::load()?;
     let name = match command {
         ContextCommand::Ls(args) => {
-            out.write_all(table(&contexts, *args)?.as_bytes())?;
-            return contexts.current().map_or(Ok(()), |_| note_rival(rival, progress));
+            console.print(&table(&contexts, *args)?)?;
+            return contexts.current().map_or(Ok(()), |_| note_rival(rival, console.progress));
         }
         ContextCommand::Create { name, servers } => {
-            create(name.as_str(), servers, progress)?;
-            return Ok(writeln!(out, "{name}")?);
+            create(name.as_str(), servers, console.progress)?;
+            return Ok(writeln!(console.out, "{name}")?);
         }
         ContextCommand::Use { name } => {
             contexts.nodes(name)?;
             contexts.choose(name);
-            note_rival(rival, progress)?;
+            note_rival(rival, console.progress)?;
             name
         }
         ContextCommand::Rm { name } => {
@@ -88,7 +87,7 @@ pub(crate) fn run(
         }
     };
     contexts.save()?;
-    Ok(writeln!(out, "{}", printable(name))?)
+    Ok(writeln!(console.out, "{}", printable(name))?)
 }
 
 /// A job may run this before each deployment, so it can be repeated, and needs only one of the servers.

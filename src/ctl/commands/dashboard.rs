@@ -13,6 +13,7 @@ use overlay_deploy::compose::sha256;
 use super::listen::{RETRY_INTERVAL, bind, listen_address};
 use crate::client::Client;
 use crate::error::Error;
+use crate::output::Console;
 
 const DEFAULT_PORT: u16 = 7948;
 
@@ -42,23 +43,18 @@ Examples:
   overlayctl dashboard
   overlayctl -H ssh://root@node1 dashboard    # for a browser on your own machine";
 
-pub(crate) fn run(
-    client: &Client,
-    args: &DashboardArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, args: &DashboardArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let Dashboard { url } = client.with_timeout(TIMEOUT).call(routes::DASHBOARD.request())?;
     // The address on another host may be of no use to a browser here.
     if let (Some(url), None, None) = (url, args.listen, client.session()) {
-        return Ok(writeln!(out, "{url}")?);
+        return Ok(writeln!(console.out, "{url}")?);
     }
     let listener = bind(args.listen, DEFAULT_PORT)?;
     let token = super::secret()?;
-    writeln!(out, "http://{}/{token}/", listener.local_addr()?)?;
-    out.flush()?;
+    writeln!(console.out, "http://{}/{token}/", listener.local_addr()?)?;
+    console.out.flush()?;
     writeln!(
-        progress,
+        console.progress,
         "The page and its metrics are open until you press Ctrl-C. The setting dashboard_listen keeps them open."
     )?;
     loop {
@@ -67,7 +63,7 @@ pub(crate) fn run(
             .accept()
             .and_then(|(browser, _)| thread::Builder::new().spawn(move || relay(&client, &browser, &token)));
         if let Err(error) = served {
-            writeln!(progress, "warning: cannot accept a connection: {error}")?;
+            writeln!(console.progress, "warning: cannot accept a connection: {error}")?;
             thread::sleep(RETRY_INTERVAL);
         }
     }

@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Whole, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
-use crate::output::{Columns, ListArgs, ListFormat, NewArgs, NewFormat, json, listing};
+use crate::output::{Columns, Console, ListArgs, ListFormat, NewArgs, NewFormat, json, listing};
 use crate::parse;
 
 /// The time between two requests while waiting for a backend.
@@ -47,17 +47,12 @@ pub(crate) enum EndpointCommand {
     Inspect(EndpointInspectArgs),
 }
 
-pub(crate) fn run(
-    client: &Client,
-    command: &EndpointCommand,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    match command {
-        EndpointCommand::Attach(args) => attach(client, args, out, progress),
-        EndpointCommand::Detach(args) => detach(client, args, out, progress),
-        EndpointCommand::Ls(args) => args.shown.show(client, out, progress, || ls(client, args)),
-        EndpointCommand::Inspect(args) => args.shown.show(client, &args.endpoints, out, progress),
+pub(crate) fn run(client: &Client, args: &EndpointCommand, console: &mut Console<'_>) -> Result<(), Error> {
+    match args {
+        EndpointCommand::Attach(args) => attach(client, args, console),
+        EndpointCommand::Detach(args) => detach(client, args, console),
+        EndpointCommand::Ls(args) => args.shown.show(client, console, || ls(client, args)),
+        EndpointCommand::Inspect(args) => args.shown.show(client, &args.endpoints, console),
     }
 }
 
@@ -125,12 +120,7 @@ Examples:
   For a Docker container that stays on its own networks:
   overlayctl endpoint attach --container web --network mynet";
 
-fn attach(
-    client: &Client,
-    args: &AttachArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn attach(client: &Client, args: &AttachArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let name = args.name.as_ref().or(args.container.as_ref()).expect("one of them is required");
     let wildcards =
         Vec::from_iter(args.aliases.iter().map(String::as_str).filter(|it| it.starts_with('*'))).join(",");
@@ -154,10 +144,10 @@ fn attach(
         NewFormat::Id => format!("{}\n", row.endpoint.id),
         NewFormat::Json => json(&row)?,
     };
-    out.write_all(text.as_bytes())?;
+    console.print(&text)?;
     match &args.service {
         Some(service) if args.wait_healthy => {
-            wait_until_healthy(client, service, &row, args.timeout, progress)
+            wait_until_healthy(client, service, &row, args.timeout, console.progress)
         }
         _ => Ok(()),
     }
@@ -237,18 +227,13 @@ Examples:
   overlayctl endpoint detach web1 --drain
   overlayctl endpoint detach mynet/web mynet/db";
 
-fn detach(
-    client: &Client,
-    args: &DetachArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn detach(client: &Client, args: &DetachArgs, console: &mut Console<'_>) -> Result<(), Error> {
     if args.drain {
-        drain(client, &args.endpoints, progress)?;
+        drain(client, &args.endpoints, console.progress)?;
     }
     let (_, result) = for_each(&args.endpoints, |endpoint| {
         client.call(routes::DETACH_ENDPOINT.request(endpoint))?;
-        Ok(writeln!(out, "{endpoint}")?)
+        Ok(writeln!(console.out, "{endpoint}")?)
     });
     result
 }

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Whole, Word};
 use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
-use crate::output::{Columns, ListFormat, TableArgs, json};
+use crate::output::{Columns, Console, ListFormat, TableArgs, json};
 use crate::parse::words;
 
 /// The text of an empty cell.
@@ -41,19 +41,14 @@ pub(crate) enum FlowCommand {
     Flush(FlowFlushArgs),
 }
 
-pub(crate) fn run(
-    client: &Client,
-    command: &FlowCommand,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, command: &FlowCommand, console: &mut Console<'_>) -> Result<(), Error> {
     match command {
         FlowCommand::Ls(args) => {
-            args.watch.show(client, args.shown.format, Repeat::OnChange, out, progress, |out, progress| {
-                ls(client, args, out, progress)
+            args.watch.show(client, args.shown.format, Repeat::OnChange, console, |console| {
+                ls(client, args, console)
             })
         }
-        FlowCommand::Flush(args) => flush(client, args, out),
+        FlowCommand::Flush(args) => flush(client, args, console.out),
     }
 }
 
@@ -105,12 +100,7 @@ Examples:
   overlayctl flow ls --filter address=203.0.113.0/24 --watch
   overlayctl flow ls -o json | jq 'map(select(.backend_gone))'";
 
-fn ls(
-    client: &Client,
-    args: &FlowLsArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn ls(client: &Client, args: &FlowLsArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let request = FlowQuery {
         service: args.service.clone(),
         backend: args.backend.clone(),
@@ -120,19 +110,22 @@ fn ls(
     let FlowList { flows, total } = client.call(routes::LIST_FLOWS.request(&request))?;
     // The request has still checked the other filters.
     if args.protocol == Some(ProtocolFilter::Icmp) {
-        writeln!(progress, "warning: the flow table holds no ICMP flows; see `conntrack -L -p icmp`")?;
-        return Ok(out.write_all(flow_list(&[], args.shown)?.as_bytes())?);
+        writeln!(
+            console.progress,
+            "warning: the flow table holds no ICMP flows; see `conntrack -L -p icmp`"
+        )?;
+        return console.print(&flow_list(&[], args.shown)?);
     }
     let unseen = total.saturating_sub(flows.len());
     let mut flows = args.filters.select(flows);
     // The flows that the agent has not listed may pass, too.
     let total = flows.len() + unseen;
     flows.truncate(args.limit);
-    out.write_all(flow_list(&flows, args.shown)?.as_bytes())?;
+    console.print(&flow_list(&flows, args.shown)?)?;
     if flows.len() < total {
         let shown = flows.len();
         writeln!(
-            progress,
+            console.progress,
             "{shown} of {total} flows shown, the most recent first; filter them with --service or --protocol, or set a higher --limit"
         )?;
     }

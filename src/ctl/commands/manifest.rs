@@ -15,7 +15,7 @@ use super::{address, network, policy, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
 use crate::files;
-use crate::output::{StatusFormat, json, warn};
+use crate::output::{Console, StatusFormat, json};
 
 #[derive(Debug, Args)]
 #[command(after_help = APPLY_EXAMPLES)]
@@ -60,12 +60,7 @@ Examples:
   overlayctl apply -f cluster.yaml --prune
   overlayctl apply -f cluster.yaml -o json | jq .changed";
 
-pub(crate) fn apply(
-    client: &Client,
-    args: &ApplyArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn apply(client: &Client, args: &ApplyArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let file = files::name(&args.file);
     let content = manifest::decode(&file, &files::read(&args.file, MAX_FILE_BYTES)?)?;
     // Mistakes in the file show without an agent too.
@@ -73,24 +68,24 @@ pub(crate) fn apply(
     let request = Apply { file, content, name: args.name.clone(), prune: args.prune, dry_run: args.dry_run };
     let mut all = client.call(routes::APPLY.request(&request))?;
     let applied = &all.applied;
-    warn(&applied.warnings, progress)?;
+    console.warn(&applied.warnings)?;
     if let Some(impact) = &mut all.impact {
-        policy::impact::show(client, impact, args.dry_run, progress)?;
+        policy::impact::show(client, impact, args.dry_run, console.progress)?;
     }
     if !args.dry_run && applied.objects.iter().any(|object| object.result == ApplyResult::Changed) {
-        warn_of_ignored(client, progress)?;
+        warn_of_ignored(client, console.progress)?;
     }
     for object in &applied.objects {
         if (object.kind, object.result) == (ObjectKind::Network, ApplyResult::Created) {
-            network::warn_if_reserved(&object.name, progress)?;
+            network::warn_if_reserved(&object.name, console.progress)?;
         }
     }
-    wait_for_latest(client, args.wait, progress)?;
+    wait_for_latest(client, args.wait, console.progress)?;
     let text = match args.format {
         StatusFormat::Text => report(&all),
         StatusFormat::Json => json(&all)?,
     };
-    Ok(out.write_all(text.as_bytes())?)
+    console.print(&text)
 }
 
 /// One line for each object, and below it the settings that change. Those of a new object are shown only in a dry run.

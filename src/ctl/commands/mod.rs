@@ -1,7 +1,7 @@
 //! The commands: a file for each noun, such as `network`, or verb, such as `status`. It has the arguments, sends the requests,
 //! and makes the text of the output. The doc comments of commands and arguments are the help texts that users read.
 //!
-//! Each has a function `run`, which writes the result to `out`, and warnings and progress messages to `progress`.
+//! Each has a function `run`, which writes the result, warnings and progress messages to a [`Console`](crate::output::Console).
 
 pub(crate) mod address;
 pub(crate) mod ban;

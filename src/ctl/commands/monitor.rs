@@ -1,7 +1,7 @@
 //! `overlayctl monitor`. Other nodes and containers have written parts of its text, so no control character gets through.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io;
 use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat, Utc};
@@ -11,7 +11,7 @@ use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery, routes};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{self, printable};
+use crate::output::{self, Console, printable};
 use crate::parse::{self, words};
 
 #[derive(Debug, Args)]
@@ -62,12 +62,7 @@ Examples:
   overlayctl monitor --since 1h --service db
   overlayctl monitor --kind flow,dns -o json | jq .message";
 
-pub(crate) fn run(
-    client: &Client,
-    args: &MonitorArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, args: &MonitorArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let query = EventQuery {
         kinds: args.kind.clone(),
         endpoint: args.endpoint.clone(),
@@ -87,20 +82,20 @@ pub(crate) fn run(
     let mut explained = BTreeSet::new();
     client.lines(&routes::EVENTS.request(&query), |event: Event| {
         if event.kind == EventKind::Notice {
-            return Ok(progress.write_all(line(&event).as_bytes())?);
+            return Ok(console.progress.write_all(line(&event).as_bytes())?);
         }
         match args.format {
             MonitorFormat::Json => {
-                writeln!(out, "{}", serde_json::to_string(&event).map_err(io::Error::from)?)?;
+                writeln!(console.out, "{}", serde_json::to_string(&event).map_err(io::Error::from)?)?;
             }
-            MonitorFormat::Text => out.write_all(line(&event).as_bytes())?,
+            MonitorFormat::Text => console.print(&line(&event))?,
         }
         if args.format == MonitorFormat::Text
             && let Some(meaning) = event.meaning.filter(|_| explained.insert(event.reason))
         {
-            progress.write_all(output::hint(&meaning).as_bytes())?;
+            console.progress.write_all(output::hint(&meaning).as_bytes())?;
         }
-        Ok(out.flush()?)
+        Ok(console.out.flush()?)
     })?;
     if query.follow {
         return Err(client.locate(Error::EventsEnded));

@@ -1,6 +1,6 @@
 //! `overlayctl proxy`. It passes the connections to a local port on to a container, through the agent.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::mpsc;
 use std::thread;
@@ -12,6 +12,7 @@ use overlay_api::{PROXY_PROTOCOL, ProxyTarget, routes};
 use super::listen::{RETRY_INTERVAL, bind, listen_address};
 use crate::client::Client;
 use crate::error::Error;
+use crate::output::Console;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -30,18 +31,17 @@ Examples:
   overlayctl -H ssh://root@node1 proxy db:5432    # then: psql -h 127.0.0.1
   overlayctl proxy web.shop:80 --listen 8080";
 
-pub(crate) fn run(
-    client: &Client,
-    args: &ProxyArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, args: &ProxyArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let ProxyTarget { network, addresses, .. } = client.call(routes::PREPARE_PROXY.request(&args.target))?;
     let listener = bind(args.listen, addresses.first().map_or(0, SocketAddr::port))?;
     let local = listener.local_addr()?;
-    writeln!(out, "{local}")?;
-    out.flush()?;
-    writeln!(progress, "{local} leads to {} in the network {network} until you press Ctrl-C.", args.target)?;
+    writeln!(console.out, "{local}")?;
+    console.out.flush()?;
+    writeln!(
+        console.progress,
+        "{local} leads to {} in the network {network} until you press Ctrl-C.",
+        args.target
+    )?;
 
     let (report, failures) = mpsc::channel();
     let (shared, target) = (client.same_agent(), args.target.clone());
@@ -61,7 +61,7 @@ pub(crate) fn run(
         if let Some(lost) = client.session().and_then(|session| session.loss()) {
             return Err(lost);
         }
-        write!(progress, "{}", error.report())?;
+        write!(console.progress, "{}", error.report())?;
     }
     Ok(())
 }

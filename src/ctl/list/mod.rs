@@ -3,8 +3,6 @@
 mod filter;
 mod watch;
 
-use std::io::Write;
-
 use clap::{Args, ValueEnum};
 use overlay_api::ErrorCode;
 use serde::Serialize;
@@ -14,7 +12,7 @@ pub(crate) use self::watch::{Repeat, WatchArgs};
 use crate::client::Client;
 use crate::commands::for_each;
 use crate::error::Error;
-use crate::output::{ListArgs, ListFormat, json};
+use crate::output::{Console, ListArgs, ListFormat, json};
 
 /// The options of a list of objects.
 #[derive(Debug, Args)]
@@ -32,13 +30,11 @@ impl<T: Filtered> LsArgs<T> {
     pub(crate) fn show(
         &self,
         client: &Client,
-        out: &mut dyn Write,
-        progress: &mut dyn Write,
+        console: &mut Console<'_>,
         list: impl Fn() -> Result<String, Error>,
     ) -> Result<(), Error> {
-        self.watch.show(client, self.list.format, Repeat::OnChange, out, progress, |out, _| {
-            Ok(out.write_all(list()?.as_bytes())?)
-        })
+        self.watch
+            .show(client, self.list.format, Repeat::OnChange, console, |console| console.print(&list()?))
     }
 }
 
@@ -78,10 +74,9 @@ impl<T: Inspected> InspectArgs<T> {
         &self,
         client: &Client,
         references: &[String],
-        out: &mut dyn Write,
-        progress: &mut dyn Write,
+        console: &mut Console<'_>,
     ) -> Result<(), Error> {
-        self.watch.show(client, ListFormat::Json, Repeat::OnChange, out, progress, |out, _| {
+        self.watch.show(client, ListFormat::Json, Repeat::OnChange, console, |console| {
             let passing = (!self.filters.is_empty()).then(|| T::ids(client, &self.filters)).transpose()?;
             let (found, result) = match &passing {
                 Some(ids) if references.is_empty() => for_each(ids, |id| unless_gone(T::inspect(client, id))),
@@ -89,7 +84,7 @@ impl<T: Inspected> InspectArgs<T> {
             };
             let shown =
                 found.iter().flatten().filter(|(id, _)| passing.as_ref().is_none_or(|it| it.contains(id)));
-            out.write_all(json(&Vec::from_iter(shown.map(|(_, detail)| detail)))?.as_bytes())?;
+            console.print(&json(&Vec::from_iter(shown.map(|(_, detail)| detail)))?)?;
             result
         })
     }

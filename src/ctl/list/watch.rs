@@ -12,7 +12,7 @@ use clap::Args;
 use crate::client::Client;
 use crate::error::Error;
 use crate::output::terminal::{self, Size};
-use crate::output::{ListFormat, warn};
+use crate::output::{Console, ListFormat, warn};
 use crate::parse;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -51,24 +51,23 @@ impl WatchArgs {
         thread::sleep(self.interval.max(MIN_INTERVAL));
     }
 
-    /// Calls `run` with the two outputs, or with `--watch` again and again. After its first success, an error that may pass,
+    /// Calls `run` once, or with `--watch` again and again. After its first success, an error that may pass,
     /// such as a restart of the agent, is only a warning.
     pub(crate) fn show(
         self,
         client: &Client,
         format: ListFormat,
         repeat: Repeat,
-        out: &mut dyn Write,
-        progress: &mut dyn Write,
-        mut run: impl FnMut(&mut dyn Write, &mut dyn Write) -> Result<(), Error>,
+        console: &mut Console<'_>,
+        mut run: impl FnMut(&mut Console<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         if !self.watch {
-            return run(out, progress);
+            return run(console);
         }
         let mut shown = None;
         loop {
             let (mut output, mut messages) = (Vec::new(), Vec::new());
-            let output = match run(&mut output, &mut messages) {
+            let output = match run(&mut Console { out: &mut output, progress: &mut messages }) {
                 Ok(()) => Some(String::from_utf8_lossy(&output).into_owned()),
                 Err(error) if shown.is_some() && repeat == Repeat::OnChange && error.is_transient() => {
                     warn(&error.causes(), &mut messages).map(|()| None)?
@@ -79,9 +78,9 @@ impl WatchArgs {
             let frame = Frame { output, messages: String::from_utf8_lossy(&messages).into_owned() };
             let before: Frame = shown.unwrap_or_default();
             match terminal::size() {
-                Some(size) if frame != before => frame.draw(size, out, progress)?,
+                Some(size) if frame != before => frame.draw(size, console.out, console.progress)?,
                 Some(_) => {}
-                None => frame.append(&before, format, repeat, out, progress)?,
+                None => frame.append(&before, format, repeat, console.out, console.progress)?,
             }
             shown = Some(frame);
             self.pause();

@@ -13,6 +13,24 @@ use serde::Serialize;
 pub(crate) use self::table::Columns;
 use crate::error::Error;
 
+/// Where a command writes.
+pub(crate) struct Console<'a> {
+    /// Gets the result, which scripts read.
+    pub(crate) out: &'a mut dyn Write,
+    /// Gets warnings and progress messages.
+    pub(crate) progress: &'a mut dyn Write,
+}
+
+impl Console<'_> {
+    pub(crate) fn print(&mut self, result: &str) -> Result<(), Error> {
+        Ok(self.out.write_all(result.as_bytes())?)
+    }
+
+    pub(crate) fn warn(&mut self, warnings: &[String]) -> Result<(), Error> {
+        warn(warnings, self.progress)
+    }
+}
+
 /// The output options of commands that list objects.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct ListArgs {

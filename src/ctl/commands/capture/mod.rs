@@ -26,6 +26,7 @@ use self::receive::End;
 use crate::client::Client;
 use crate::error::Error;
 use crate::files;
+use crate::output::Console;
 
 /// For this time after a signal, the packets that are on their way still get into the file.
 const DRAIN_TIME: Duration = Duration::from_millis(250);
@@ -56,23 +57,18 @@ Examples:
   overlayctl capture web1 -w - | tcpdump -nr - port 5432
   overlayctl -H ssh://root@node2 capture mynet/web1 -w - | wireshark -k -i -";
 
-pub(crate) fn run(
-    client: &Client,
-    args: &CaptureArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, args: &CaptureArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let is_stdout = files::is_stdout(&args.write);
     files::refuse_terminal(&args.write, files::BINARY)?;
     let request = Capture { snapshot_length: args.snapshot_length };
     let stream = client.stream(&routes::CAPTURE.request(&args.endpoint, &request))?;
     // Only now: a command that the agent refuses leaves the file as it is.
     let out: Box<dyn Write> =
-        if is_stdout { Box::new(out) } else { Box::new(files::overwrite(&args.write)?) };
+        if is_stdout { Box::new(&mut *console.out) } else { Box::new(files::overwrite(&args.write)?) };
 
     let queue = Arc::new(Queue::default());
     let interrupted = end_at_signal(stream.get_ref().try_clone()?, Arc::clone(&queue))?;
-    writeln!(progress, "Capturing the packets of {}. Ctrl-C ends it.", args.endpoint)?;
+    writeln!(console.progress, "Capturing the packets of {}. Ctrl-C ends it.", args.endpoint)?;
     let (limit, filled) = (args.count, Arc::clone(&queue));
     let receiver = thread::Builder::new().spawn(move || {
         let end = receive::receive(stream, &filled, limit);
@@ -80,13 +76,13 @@ pub(crate) fn run(
         end
     })?;
     let written = queue.write_to(out);
-    writeln!(progress, "{}", queue.summary())?;
+    writeln!(console.progress, "{}", queue.summary())?;
     written.map_err(|source| {
         let is_output = is_stdout || source.kind() == io::ErrorKind::BrokenPipe;
         if is_output { Error::Output(source) } else { files::write_error(&args.write, source) }
     })?;
     match receiver.join().unwrap_or(Ok(End::Disconnected))? {
-        End::EndpointGone => Ok(writeln!(progress, "The interface of {} is gone.", args.endpoint)?),
+        End::EndpointGone => Ok(writeln!(console.progress, "The interface of {} is gone.", args.endpoint)?),
         End::Disconnected if !interrupted.load(Ordering::SeqCst) => Err(client.locate(Error::CaptureEnded)),
         End::Disconnected | End::Count => Ok(()),
     }

@@ -18,6 +18,7 @@ use overlay_core::cluster::underlay::is_private;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::output::Console;
 
 /// The time between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,16 +52,11 @@ Examples:
   overlayctl cluster encryption on
   overlayctl cluster encryption off --detach";
 
-pub(super) fn change(
-    client: &Client,
-    args: &EncryptionArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn change(client: &Client, args: &EncryptionArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let Some(on) = args.state.map(|state| state == Switch::On) else {
-        return show(client, out);
+        return show(client, console.out);
     };
-    turn(client, on, args.detach, out, progress)
+    turn(client, on, args.detach, console.out, console.progress)
 }
 
 /// Says whether the cluster encrypts.

@@ -21,6 +21,7 @@ use crate::client::Client;
 use crate::commands::existing::{Outcome, create_or_find};
 use crate::error::Error;
 use crate::files;
+use crate::output::Console;
 
 /// How long the command waits for the node to be ready. By then, the node knows which other nodes do not reply.
 const READY_TIMEOUT: Duration = Duration::from_secs(7);
@@ -62,12 +63,7 @@ Examples:
   overlayctl cluster join --token TOKEN --ephemeral 10.0.0.1
   overlayctl cluster join --token-file /etc/overlay/join-token --if-not-exists 10.0.0.1";
 
-pub(super) fn join(
-    client: &Client,
-    args: &JoinArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn join(client: &Client, args: &JoinArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let token = token(args)?;
     let manager = manager_address(client, &args.manager)?;
     let (advertise_addr, listen_addr) =
@@ -80,16 +76,16 @@ pub(super) fn join(
     };
     match create_or_find(args.if_not_exists, || client.call(call), find)? {
         Outcome::Created(cluster) => {
-            out.write_all(cluster_joined(&cluster).as_bytes())?;
+            console.print(&cluster_joined(&cluster))?;
             // The node has joined, whatever becomes of these requests.
-            settled_status(client).map_or(Ok(()), |status| remark(&status, &request, progress))
+            settled_status(client).map_or(Ok(()), |status| remark(&status, &request, console.progress))
         }
         Outcome::Found(cluster) => {
             if args.ephemeral {
                 check_is_ephemeral(client, args.ephemeral_timeout)?;
             }
             let found = format!("this node is in the cluster already, as a {}", cluster.role);
-            Outcome::Found(()).report(&found, progress)
+            Outcome::Found(()).report(&found, console.progress)
         }
     }
 }

@@ -18,7 +18,7 @@ use super::options::{self, OptionFlags};
 use crate::client::Client;
 use crate::commands::existing::{Outcome, create_or_find};
 use crate::error::Error;
-use crate::output::list;
+use crate::output::{Console, list};
 use crate::parse::words;
 
 #[derive(Debug, Args)]
@@ -64,12 +64,7 @@ Examples:
   If the majority of the managers is permanently lost, on a remaining manager:
   overlayctl cluster init --force-new-cluster";
 
-pub(super) fn init(
-    client: &Client,
-    args: &InitArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn init(client: &Client, args: &InitArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let (advertise_addr, listen_addr) = addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
     let base = ClusterInit {
         advertise_addr,
@@ -86,10 +81,10 @@ pub(super) fn init(
     let outcome =
         create_or_find(args.if_not_exists, || client.call(routes::INIT_CLUSTER.request(&request)), find)?;
     let is_new = matches!(outcome, Outcome::Created(_));
-    let cluster = outcome.report("this node is a manager of a cluster already", progress)?;
+    let cluster = outcome.report("this node is a manager of a cluster already", console.progress)?;
     if is_new && is_public(cluster.manager.ip()) {
         // The cluster is there, whatever becomes of this request.
-        encryption::show(client, progress).ok();
+        encryption::show(client, console.progress).ok();
     }
     let text = match (args.quiet, is_new) {
         (true, _) => format!("{}\n", cluster.join_token),
@@ -100,7 +95,7 @@ pub(super) fn init(
             manager: cluster.manager,
         }),
     };
-    Ok(out.write_all(text.as_bytes())?)
+    console.print(&text)
 }
 
 pub(in crate::commands) fn cluster_initialized(cluster: &ClusterInitialized) -> String {

@@ -7,7 +7,6 @@ pub(super) mod membership;
 pub(super) mod options;
 mod takeover;
 
-use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -19,7 +18,7 @@ use overlay_core::cluster::awaited;
 use super::servers;
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::printable;
+use crate::output::{Console, printable};
 
 /// The time between two requests for the progress of a rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -111,36 +110,28 @@ pub(crate) fn run(
     client: &Client,
     command: &ClusterCommand,
     rival: Option<&str>,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
+    console: &mut Console<'_>,
 ) -> Result<(), Error> {
     match command {
-        ClusterCommand::Create(args) => servers::create(args, rival, out, progress),
-        ClusterCommand::Init(args) => membership::init(client, args, out, progress),
-        ClusterCommand::Join(args) => join::join(client, args, out, progress),
-        ClusterCommand::JoinToken(args) => membership::join_token(client, args, out),
-        ClusterCommand::Leave(args) => membership::leave(client, args, out),
-        ClusterCommand::SetAddress(args) => membership::set_address(client, args, out),
-        ClusterCommand::Encryption(args) => encryption::change(client, args, out, progress),
-        ClusterCommand::Update(args) => options::update(client, args, out),
+        ClusterCommand::Create(args) => servers::create(args, rival, console.out, console.progress),
+        ClusterCommand::Init(args) => membership::init(client, args, console),
+        ClusterCommand::Join(args) => join::join(client, args, console),
+        ClusterCommand::JoinToken(args) => membership::join_token(client, args, console.out),
+        ClusterCommand::Leave(args) => membership::leave(client, args, console.out),
+        ClusterCommand::SetAddress(args) => membership::set_address(client, args, console.out),
+        ClusterCommand::Encryption(args) => encryption::change(client, args, console),
+        ClusterCommand::Update(args) => options::update(client, args, console.out),
         ClusterCommand::Ca(CaCommand::Rotate(args)) => {
-            rotate(client, [routes::ROTATE_CA, routes::CA_ROTATION], awaited::WAY_ON, *args, out, progress)
+            rotate(client, [routes::ROTATE_CA, routes::CA_ROTATION], awaited::WAY_ON, *args, console)
         }
         ClusterCommand::Key(KeyCommand::Rotate(args)) => {
             let hint = "each step continues without them after ten seconds";
-            rotate(
-                client,
-                [routes::ROTATE_GOSSIP_KEY, routes::GOSSIP_KEY_ROTATION],
-                hint,
-                *args,
-                out,
-                progress,
-            )
+            rotate(client, [routes::ROTATE_GOSSIP_KEY, routes::GOSSIP_KEY_ROTATION], hint, *args, console)
         }
-        ClusterCommand::Backup(args) => backup::backup(client, args, out),
-        ClusterCommand::Restore(args) => backup::restore(client, args, out),
-        ClusterCommand::Recover(args) => takeover::recover(client, *args, out),
-        ClusterCommand::Trust(args) => takeover::trust(client, args, out),
+        ClusterCommand::Backup(args) => backup::backup(client, args, console.out),
+        ClusterCommand::Restore(args) => backup::restore(client, args, console.out),
+        ClusterCommand::Recover(args) => takeover::recover(client, *args, console.out),
+        ClusterCommand::Trust(args) => takeover::trust(client, args, console.out),
     }
 }
 
@@ -186,15 +177,14 @@ fn rotate(
     [start, poll]: [Route<false, Empty, Json<Rotation>>; 2],
     hint: &str,
     args: RotateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
+    console: &mut Console<'_>,
 ) -> Result<(), Error> {
     let mut rotation = match client.call(start.request()) {
         Err(error) if error.is_conflict() && !args.detach => {
             let earlier =
                 client.call(poll.request()).ok().filter(|earlier| earlier.under_way).ok_or(error)?;
             writeln!(
-                progress,
+                console.progress,
                 "warning: an earlier rotation has not ended; waiting for it, and starting no other"
             )?;
             earlier
@@ -209,14 +199,21 @@ fn rotate(
     while rotation.under_way {
         if !rotation.waiting_for.is_empty() {
             if rotation.waiting_for != reported {
-                writeln!(progress, "waiting for {}", printable(&awaited::names(&rotation.waiting_for)))?;
+                writeln!(
+                    console.progress,
+                    "waiting for {}",
+                    printable(&awaited::names(&rotation.waiting_for))
+                )?;
                 reported.clone_from(&rotation.waiting_for);
                 reported_at = Instant::now();
             }
             if reported_at.elapsed() >= patience
                 && let Some(hint) = hint.take()
             {
-                writeln!(progress, "hint: {hint}; `overlayctl doctor` says why a running node is missing")?;
+                writeln!(
+                    console.progress,
+                    "hint: {hint}; `overlayctl doctor` says why a running node is missing"
+                )?;
             }
         }
         if args.detach {
@@ -225,5 +222,5 @@ fn rotate(
         thread::sleep(POLL_INTERVAL);
         rotation = client.call(poll.request())?;
     }
-    Ok(writeln!(out, "{}", rotation.newest)?)
+    Ok(writeln!(console.out, "{}", rotation.newest)?)
 }

@@ -51,7 +51,7 @@ pub(super) fn run(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    args.ls.show(client, out, progress, || {
+    args.ls.show(client, &mut crate::output::Console { out, progress }, || {
         let members = Members::ask(client)?;
         let row = |(name, record): (String, ProjectRecord)| {
             let hosts = members.hosts(&name);

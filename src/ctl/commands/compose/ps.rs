@@ -71,7 +71,7 @@ pub(super) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let logins = std::cell::RefCell::new(Logins::new(client)?);
-    args.ls.show(client, out, progress, || {
+    args.ls.show(client, &mut crate::output::Console { out, progress }, || {
         let mut logins = logins.borrow_mut();
         logins.refresh()?;
         let hosts = logins.find(project)?;

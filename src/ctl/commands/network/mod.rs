@@ -27,7 +27,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
-use crate::output::{Columns, ListArgs, NewFormat, json, listing};
+use crate::output::{Columns, Console, ListArgs, NewFormat, json, listing};
 use crate::parse::{self, NetworkOption};
 
 #[derive(Debug, Subcommand)]
@@ -62,22 +62,17 @@ pub(crate) enum NetworkCommand {
     Unexpose(exposure::UnexposeArgs),
 }
 
-pub(crate) fn run(
-    client: &Client,
-    command: &NetworkCommand,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, command: &NetworkCommand, console: &mut Console<'_>) -> Result<(), Error> {
     match command {
-        NetworkCommand::Create(args) => create(client, args, out, progress),
+        NetworkCommand::Create(args) => create(client, args, console),
         NetworkCommand::Ls(args) => {
-            args.show(client, out, progress, || Ok(networks(&select(client, &args.filters)?, args.list)?))
+            args.show(client, console, || Ok(networks(&select(client, &args.filters)?, args.list)?))
         }
-        NetworkCommand::Inspect(args) => args.shown.show(client, &args.networks, out, progress),
-        NetworkCommand::Update(args) => update::run(client, args, out, progress),
-        NetworkCommand::Rm(args) => rm(client, args, out),
-        NetworkCommand::Expose(args) => exposure::expose(client, args, out),
-        NetworkCommand::Unexpose(args) => exposure::unexpose(client, args, out),
+        NetworkCommand::Inspect(args) => args.shown.show(client, &args.networks, console),
+        NetworkCommand::Update(args) => update::run(client, args, console),
+        NetworkCommand::Rm(args) => rm(client, args, console.out),
+        NetworkCommand::Expose(args) => exposure::expose(client, args, console.out),
+        NetworkCommand::Unexpose(args) => exposure::unexpose(client, args, console.out),
     }
 }
 
@@ -198,12 +193,7 @@ Examples:
   overlayctl network create mynet --multicast
   overlayctl network create mynet --constraint node.labels.zone==a";
 
-fn create(
-    client: &Client,
-    args: &CreateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn create(client: &Client, args: &CreateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     if args.ipv6 && !args.subnets.iter().any(|net| net.addr().is_ipv6()) {
         let error = ApiError::new(ErrorCode::Invalid, "--ipv6 needs an IPv6 subnet");
         return Err(error.hint("add one, such as --subnet fd00:1::/64").into());
@@ -242,16 +232,16 @@ fn create(
     };
     let network =
         create_or_find(args.if_not_exists, || client.call(routes::CREATE_NETWORK.request(&request)), find)?
-            .report(&format!("the network {} exists already", args.name), progress)?;
-    warn_if_reserved(&args.name, progress)?;
+            .report(&format!("the network {} exists already", args.name), console.progress)?;
+    warn_if_reserved(&args.name, console.progress)?;
     if let Some(warning) = warning_of_docker_pool(&args.subnets) {
-        writeln!(progress, "warning: {warning:#}")?;
+        writeln!(console.progress, "warning: {warning:#}")?;
     }
     let text = match args.format() {
         NewFormat::Id => format!("{}\n", network.id),
         NewFormat::Json => json(&NetworkBody::from(network))?,
     };
-    Ok(out.write_all(text.as_bytes())?)
+    console.print(&text)
 }
 
 pub(super) fn warn_if_reserved(name: &Name, progress: &mut dyn Write) -> Result<(), Error> {

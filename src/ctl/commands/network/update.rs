@@ -1,6 +1,5 @@
 //! `overlayctl network update`
 
-use std::io::Write;
 use std::net::IpAddr;
 
 use clap::builder::NonEmptyStringValueParser;
@@ -11,6 +10,7 @@ use overlay_api::{NetworkUpdate, routes};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::output::Console;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true)))]
@@ -34,12 +34,7 @@ Examples:
   overlayctl network update mynet --multicast
   overlayctl network update mynet --shared-address-add 10.7.0.250=lb";
 
-pub(super) fn run(
-    client: &Client,
-    args: &UpdateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(client: &Client, args: &UpdateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let mut update = NetworkUpdate::default();
     update.multicast = args.multicast;
     update.shared_addresses_add.extend(
@@ -55,11 +50,11 @@ pub(super) fn run(
         for SharedAddress(address, name) in args.shared_address_add.iter().filter(|it| !is_known(&it.1)) {
             let cause = format!("{} has no service {name} so far, so nobody can use {address}", network.name);
             writeln!(
-                progress,
+                console.progress,
                 "warning: {:#}",
                 Hinted::new(cause, "`overlayctl service ls` lists the services")
             )?;
         }
     }
-    Ok(writeln!(out, "{}", network.name)?)
+    Ok(writeln!(console.out, "{}", network.name)?)
 }

@@ -22,7 +22,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts, unless_gone};
-use crate::output::{Columns, ListArgs, listing, warn};
+use crate::output::{Columns, Console, ListArgs, listing, warn};
 use crate::parse::{self, words};
 use crate::projects::Members;
 
@@ -90,26 +90,21 @@ pub(crate) enum NodeCommand {
     Prune(prune::PruneArgs),
 }
 
-pub(crate) fn run(
-    client: &Client,
-    command: &NodeCommand,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, command: &NodeCommand, console: &mut Console<'_>) -> Result<(), Error> {
     match command {
         NodeCommand::Ls(args) => {
-            args.show(client, out, progress, || Ok(nodes(&select(client, &args.filters)?, args.list)?))
+            args.show(client, console, || Ok(nodes(&select(client, &args.filters)?, args.list)?))
         }
-        NodeCommand::Inspect(args) => args.shown.show(client, &args.nodes, out, progress),
-        NodeCommand::Add(args) => servers::add(client, args, out, progress),
-        NodeCommand::Upgrade(args) => servers::upgrade(client, args, out, progress),
-        NodeCommand::Update(args) => update(client, args, out, progress),
-        NodeCommand::PrepareShutdown => prepare_shutdown(client, out, progress),
-        NodeCommand::RotateKey => rotate_key(client, out),
-        NodeCommand::Promote(args) => set_role(client, args, Role::Manager, out),
-        NodeCommand::Demote(args) => set_role(client, args, Role::Worker, out),
-        NodeCommand::Rm(args) => rm(client, args, out, progress),
-        NodeCommand::Prune(args) => prune::run(client, args, out, progress),
+        NodeCommand::Inspect(args) => args.shown.show(client, &args.nodes, console),
+        NodeCommand::Add(args) => servers::add(client, args, console.out, console.progress),
+        NodeCommand::Upgrade(args) => servers::upgrade(client, args, console.out, console.progress),
+        NodeCommand::Update(args) => update(client, args, console),
+        NodeCommand::PrepareShutdown => prepare_shutdown(client, console),
+        NodeCommand::RotateKey => rotate_key(client, console.out),
+        NodeCommand::Promote(args) => set_role(client, args, Role::Manager, console.out),
+        NodeCommand::Demote(args) => set_role(client, args, Role::Worker, console.out),
+        NodeCommand::Rm(args) => rm(client, args, console),
+        NodeCommand::Prune(args) => prune::run(client, args, console),
     }
 }
 
@@ -282,12 +277,7 @@ Examples:
   overlayctl node update web-2 --label-add rack=b4
   overlayctl node update web-2 --label-add zone=dmz --confirm";
 
-fn update(
-    client: &Client,
-    args: &NodeUpdateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn update(client: &Client, args: &NodeUpdateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let confirmation = args.change.confirm.then(|| Node::UNKNOWN_LABEL.to_owned());
     let request = NodeUpdate {
         availability: args.change.availability,
@@ -296,14 +286,14 @@ fn update(
     };
     let changed = client.call(routes::UPDATE_NODE.request(&args.node, &request))?;
     if !request.labels_add.is_empty() || !request.labels_rm.is_empty() {
-        warn_of_ignored(client, progress)?;
+        warn_of_ignored(client, console.progress)?;
     }
-    wait_for_nodes(client, changed, args.wait, progress)?;
+    wait_for_nodes(client, changed, args.wait, console.progress)?;
     if request.availability == Some(Availability::Drain) {
-        warn_of_data(client, &args.node, progress)?;
-        wait_for_handover(client, &args.node, args.wait, progress)?;
+        warn_of_data(client, &args.node, console.progress)?;
+        wait_for_handover(client, &args.node, args.wait, console.progress)?;
     }
-    Ok(writeln!(out, "{}", args.node)?)
+    Ok(writeln!(console.out, "{}", args.node)?)
 }
 
 /// A drain is often the first step of a removal.
@@ -323,13 +313,13 @@ const PREPARE_SHUTDOWN_EXAMPLES: &str = "\
 Examples:
   overlayctl node prepare-shutdown && poweroff";
 
-fn prepare_shutdown(client: &Client, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
+fn prepare_shutdown(client: &Client, console: &mut Console<'_>) -> Result<(), Error> {
     let ShutdownPrepared { wait } = client.call(routes::PREPARE_SHUTDOWN.request())?;
     if wait.0 > 0 {
-        writeln!(progress, "waiting {} s for open connections and load balancers", wait.0)?;
+        writeln!(console.progress, "waiting {} s for open connections and load balancers", wait.0)?;
     }
     thread::sleep(wait.duration());
-    Ok(writeln!(out, "This host can shut down now.")?)
+    Ok(writeln!(console.out, "This host can shut down now.")?)
 }
 
 const ROTATE_KEY_EXAMPLES: &str = "\
@@ -379,21 +369,16 @@ Examples:
   overlayctl node rm web-3
   overlayctl node rm --force web-3";
 
-fn rm(
-    client: &Client,
-    args: &NodeRmArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn rm(client: &Client, args: &NodeRmArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let request = NodeRemove { force: args.force };
     let (_, result) = for_each(&args.nodes.nodes, |node| {
         if client.call(routes::REMOVE_NODE.request(node, &request))?.manager.is_some() {
             let cause =
                 "the node was a manager, so both join tokens are new; its disk still has the CA's key";
             let hint = "give the new token to the hosts that join by themselves; wipe that disk, or run `overlayctl cluster ca rotate`";
-            writeln!(progress, "note: {:#}", Hinted::new(cause, hint))?;
+            writeln!(console.progress, "note: {:#}", Hinted::new(cause, hint))?;
         }
-        Ok(writeln!(out, "{node}")?)
+        Ok(writeln!(console.out, "{node}")?)
     });
     result
 }

@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::commands::{consent, for_each};
 use crate::error::{Error, failure};
 use crate::list::{Filters, unless_gone};
-use crate::output::{list, printable};
+use crate::output::{Console, list, printable};
 use crate::projects::Members;
 
 #[derive(Debug, Args)]
@@ -31,12 +31,7 @@ Examples:
   overlayctl node prune
   overlayctl node prune --filter name=batch- --yes";
 
-pub(super) fn run(
-    client: &Client,
-    args: &PruneArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(client: &Client, args: &PruneArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let members = Members::ask(client)?;
     let is_manager = members.details.iter().any(|node| node.row.this && node.row.manager.is_some());
     let down = members.details.iter().filter(|node| node.row.status == NodeStatus::Down).cloned();
@@ -53,11 +48,11 @@ pub(super) fn run(
     }
     for (title, lines) in [("Down, and to be removed", removed), ("Down, but kept", kept)] {
         if !lines.is_empty() {
-            out.write_all(list(title, &lines).as_bytes())?;
+            console.print(&list(title, &lines))?;
         }
     }
     if ids.is_empty() {
-        return Ok(writeln!(out, "There is no node to remove.")?);
+        return Ok(writeln!(console.out, "There is no node to remove.")?);
     }
     if args.dry_run {
         return Ok(());
@@ -66,9 +61,9 @@ pub(super) fn run(
         return Err(failure("this node is a worker, so no node was removed", "run the command on a manager"));
     }
     if !args.yes {
-        consent::ask("no node was removed", out, progress)?;
+        consent::ask("no node was removed", console.out, console.progress)?;
     }
-    for_each(&ids, |id| remove(client, id, &members, out)).1
+    for_each(&ids, |id| remove(client, id, &members, console.out)).1
 }
 
 /// Removes a node unless it has come back, or has gone, since the plan.

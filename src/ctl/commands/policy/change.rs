@@ -1,6 +1,5 @@
 //! `overlayctl policy create`, `update`, `rm` and `restore`
 
-use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -15,6 +14,7 @@ use crate::client::Client;
 use crate::commands::for_each;
 use crate::error::Error;
 use crate::files;
+use crate::output::Console;
 use crate::parse::{self, words};
 
 type RuleOrNone = Option<Rule>;
@@ -71,12 +71,7 @@ Examples:
   overlayctl policy create build --for tag.role=build --out 'dns:*.debian.org port 80,443'
   overlayctl policy create front --for network=front --out network=front --mode audit";
 
-pub(super) fn create(
-    client: &Client,
-    args: &CreateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn create(client: &Client, args: &CreateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let mut policy = Policy::new(args.name.clone(), args.selector.clone(), args.mode);
     policy.labels = args.labels.iter().cloned().collect();
     for (direction, given) in [(Direction::In, &args.incoming), (Direction::Out, &args.outgoing)] {
@@ -90,7 +85,7 @@ pub(super) fn create(
     }
     let mut edits = PolicyEdits::default();
     edits.create = Some(policy);
-    args.edit.run(client, edits, out, progress)
+    args.edit.run(client, edits, console)
 }
 
 #[derive(Debug, Args)]
@@ -137,12 +132,7 @@ Examples:
   overlayctl policy update front --mode enforce --wait
   overlayctl policy update --mode audit $(overlayctl policy ls --filter for=project=shop --quiet)";
 
-pub(super) fn update(
-    client: &Client,
-    args: &UpdateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn update(client: &Client, args: &UpdateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let directed = |incoming: &[Rule], outgoing: &[Rule]| {
         let all = incoming
             .iter()
@@ -158,7 +148,7 @@ pub(super) fn update(
     edits.change.rules_rm = directed(&args.in_rm, &args.out_rm);
     edits.open.extend(args.in_open.then_some(Direction::In));
     edits.open.extend(args.out_open.then_some(Direction::Out));
-    args.edit.run(client, edits, out, progress)
+    args.edit.run(client, edits, console)
 }
 
 #[derive(Debug, Args)]
@@ -176,12 +166,7 @@ Examples:
   overlayctl policy rm db
   overlayctl policy rm $(overlayctl policy ls --filter for=project=shop --quiet)";
 
-pub(super) fn rm(
-    client: &Client,
-    args: &RmArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn rm(client: &Client, args: &RmArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let mut edits = PolicyEdits::default();
     edits.remove = args.policies.iter().filter_map(|name| name.parse().ok()).collect();
     let mut edited = args.edit.send(client, edits)?;
@@ -189,9 +174,9 @@ pub(super) fn rm(
     let missing = Vec::from_iter(args.policies.iter().filter(is_missing).cloned());
     // The agent has the error for each of them.
     let (_, result) = for_each(&missing, |name| client.call(routes::INSPECT_POLICY.request(name)));
-    args.edit.explain(client, &mut edited, progress)?;
-    args.edit.print(&edited, out)?;
-    result.and_then(|()| args.edit.wait(client, progress))
+    args.edit.explain(client, &mut edited, console.progress)?;
+    args.edit.print(&edited, console.out)?;
+    result.and_then(|()| args.edit.wait(client, console.progress))
 }
 
 #[derive(Debug, Args)]
@@ -222,12 +207,7 @@ fn policy_of_json(text: &str) -> Result<Policy, String> {
 pub(super) const RESTORE_EXAMPLES: &str = r#"Examples:
   overlayctl policy restore --rm shop-db '{"name":"shop","for":"project=shop","mode":"learn"}'"#;
 
-pub(super) fn restore(
-    client: &Client,
-    args: &RestoreArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn restore(client: &Client, args: &RestoreArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let mut edits = PolicyEdits::default();
     if let Some(file) = &args.file {
         let unread = |source| files::read_error(file, source);
@@ -238,5 +218,5 @@ pub(super) fn restore(
     }
     edits.put.extend(args.policies.iter().cloned());
     edits.remove.extend(args.rm.iter().cloned());
-    args.edit.run(client, edits, out, progress)
+    args.edit.run(client, edits, console)
 }

@@ -1,7 +1,5 @@
 //! `overlayctl connections`
 
-use std::io::Write;
-
 use clap::Args;
 use overlay_api::model::Selector;
 use overlay_api::{Connection, ConnectionQuery, Connections, routes};
@@ -10,7 +8,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Peer, Whole, Word};
 use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
-use crate::output::{Columns, ListFormat, TableArgs, ago, json, warn};
+use crate::output::{Columns, Console, ListFormat, TableArgs, ago, json};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -43,20 +41,15 @@ impl Filtered for Connection {
     ];
 }
 
-pub(crate) fn run(
-    client: &Client,
-    args: &ConnectionsArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, args: &ConnectionsArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let mut query = ConnectionQuery::default();
     query.selector = args.selector.clone().unwrap_or_default();
-    args.watch.show(client, args.shown.format, Repeat::OnChange, out, progress, |out, progress| {
+    args.watch.show(client, args.shown.format, Repeat::OnChange, console, |console| {
         let Connections { connections, warnings, .. } = client.call(routes::LIST_CONNECTIONS.request(&query))?;
-        warn(&warnings, progress)?;
+        console.warn(&warnings)?;
         if connections.is_empty() && warnings.is_empty() && args.shown.format == ListFormat::Table {
             let selector = args.selector.as_ref().map_or_else(|| "project=NAME".to_owned(), |it| format!("'{it}'"));
-            writeln!(progress, "Only containers that a policy selects are watched. To watch others: overlayctl policy learn {selector}")?;
+            writeln!(console.progress, "Only containers that a policy selects are watched. To watch others: overlayctl policy learn {selector}")?;
         }
         let connections = args.filters.select(connections);
         let text = match args.shown.format {
@@ -66,7 +59,7 @@ pub(crate) fn run(
                 args.shown.table(Columns { titles, optional: &["TOTAL", "LAST"] }, connections.iter().map(cells))
             }
         };
-        Ok(out.write_all(text.as_bytes())?)
+        console.print(&text)
     })
 }
 

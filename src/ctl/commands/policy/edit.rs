@@ -11,7 +11,7 @@ use super::impact;
 use crate::client::Client;
 use crate::commands::wait::{WaitArgs, wait_for_latest};
 use crate::error::Error;
-use crate::output::{StatusFormat, json, warn};
+use crate::output::{Console, StatusFormat, json, warn};
 
 /// How many warnings of a change are printed.
 const MAX_WARNINGS: usize = 20;
@@ -53,12 +53,11 @@ impl EditArgs {
         &self,
         client: &Client,
         mut edited: EditedPolicies,
-        out: &mut dyn Write,
-        progress: &mut dyn Write,
+        console: &mut Console<'_>,
     ) -> Result<(), Error> {
-        self.explain(client, &mut edited, progress)?;
-        self.wait(client, progress)?;
-        self.print(&edited, out)
+        self.explain(client, &mut edited, console.progress)?;
+        self.wait(client, console.progress)?;
+        self.print(&edited, console.out)
     }
 
     /// Prints the warnings and the impact.
@@ -110,9 +109,8 @@ impl EditArgs {
         &self,
         client: &Client,
         edits: PolicyEdits,
-        out: &mut dyn Write,
-        progress: &mut dyn Write,
+        console: &mut Console<'_>,
     ) -> Result<(), Error> {
-        self.show(client, self.send(client, edits)?, out, progress)
+        self.show(client, self.send(client, edits)?, console)
     }
 }

@@ -1,7 +1,5 @@
 //! `overlayctl policy learn` and `suggest`
 
-use std::io::Write;
-
 use clap::Args;
 use overlay_api::model::{Policy, PolicyMode, Selector};
 use overlay_api::{EditedPolicies, PolicyEdits, SuggestionQuery, routes};
@@ -11,7 +9,7 @@ use overlay_core::policies::name_for;
 use super::edit::EditArgs;
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{StatusFormat, json, warn};
+use crate::output::{Console, StatusFormat, json};
 use crate::parse::words;
 
 #[derive(Debug, Args)]
@@ -31,16 +29,11 @@ Examples:
   overlayctl policy suggest project=shop > shop-policy.yaml
   overlayctl apply -f shop-policy.yaml";
 
-pub(super) fn learn(
-    client: &Client,
-    args: &LearnArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn learn(client: &Client, args: &LearnArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let rows = super::all(client)?;
     let selector = &args.selector;
     let edited = if let Some(row) = rows.iter().find(|row| row.policy.selector == *selector) {
-        writeln!(progress, "unchanged: the policy {} watches {selector} already", row.policy.name)?;
+        writeln!(console.progress, "unchanged: the policy {} watches {selector} already", row.policy.name)?;
         let mut unchanged = EditedPolicies::default();
         unchanged.policies.push(row.clone());
         unchanged
@@ -51,11 +44,14 @@ pub(super) fn learn(
         edits.create = Some(Policy::new(name, selector.clone(), PolicyMode::Learn));
         args.edit.send(client, edits)?
     };
-    args.edit.show(client, edited, out, progress)?;
+    args.edit.show(client, edited, console)?;
     if args.edit.dry_run {
         return Ok(());
     }
-    Ok(writeln!(progress, "Use the application, and then run: overlayctl policy suggest '{selector}'")?)
+    Ok(writeln!(
+        console.progress,
+        "Use the application, and then run: overlayctl policy suggest '{selector}'"
+    )?)
 }
 
 #[derive(Debug, Args)]
@@ -80,20 +76,15 @@ Examples:
   overlayctl policy suggest project=shop > shop-policy.yaml
   overlayctl policy suggest project=shop --mode audit | overlayctl apply -f -";
 
-pub(super) fn suggest(
-    client: &Client,
-    args: &SuggestArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn suggest(client: &Client, args: &SuggestArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let mut query = SuggestionQuery::default();
     query.selector = args.selector.clone();
     query.mode = args.mode;
     let suggestion = client.call(routes::SUGGEST_POLICIES.request(&query))?;
-    warn(&suggestion.warnings, progress)?;
+    console.warn(&suggestion.warnings)?;
     let text = match args.format {
         StatusFormat::Text => suggestion.manifest,
         StatusFormat::Json => json(&suggestion)?,
     };
-    Ok(out.write_all(text.as_bytes())?)
+    console.print(&text)
 }

@@ -21,7 +21,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Label, Part, Selector, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
-use crate::output::{self, ListArgs, StatusFormat, json, listing, printable, warn};
+use crate::output::{self, Console, ListArgs, StatusFormat, json, listing, printable};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
@@ -71,22 +71,17 @@ pub(crate) enum PolicyCommand {
     Restore(change::RestoreArgs),
 }
 
-pub(crate) fn run(
-    client: &Client,
-    command: &PolicyCommand,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, command: &PolicyCommand, console: &mut Console<'_>) -> Result<(), Error> {
     match command {
-        PolicyCommand::Learn(args) => learning::learn(client, args, out, progress),
-        PolicyCommand::Suggest(args) => learning::suggest(client, args, out, progress),
-        PolicyCommand::Check(args) => check(client, args, out),
-        PolicyCommand::Create(args) => change::create(client, args, out, progress),
-        PolicyCommand::Update(args) => change::update(client, args, out, progress),
-        PolicyCommand::Ls(args) => ls(client, args, out, progress),
-        PolicyCommand::Inspect(args) => args.shown.show(client, &args.policies, out, progress),
-        PolicyCommand::Rm(args) => change::rm(client, args, out, progress),
-        PolicyCommand::Restore(args) => change::restore(client, args, out, progress),
+        PolicyCommand::Learn(args) => learning::learn(client, args, console),
+        PolicyCommand::Suggest(args) => learning::suggest(client, args, console),
+        PolicyCommand::Check(args) => check(client, args, console.out),
+        PolicyCommand::Create(args) => change::create(client, args, console),
+        PolicyCommand::Update(args) => change::update(client, args, console),
+        PolicyCommand::Ls(args) => ls(client, args, console),
+        PolicyCommand::Inspect(args) => args.shown.show(client, &args.policies, console),
+        PolicyCommand::Rm(args) => change::rm(client, args, console),
+        PolicyCommand::Restore(args) => change::restore(client, args, console),
     }
 }
 
@@ -110,14 +105,9 @@ impl Filtered for PolicyRow {
     ];
 }
 
-fn ls(
-    client: &Client,
-    args: &LsArgs<PolicyRow>,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn ls(client: &Client, args: &LsArgs<PolicyRow>, console: &mut Console<'_>) -> Result<(), Error> {
     let warnings = RefCell::new(Vec::new());
-    args.show(client, out, progress, || {
+    args.show(client, console, || {
         let rows = args.filters.select(all(client)?);
         warnings
             .replace(rows.iter().filter(|_| !args.list.quiet).flat_map(|row| row.warnings.clone()).collect());
@@ -129,7 +119,7 @@ fn ls(
     // A node that is pending stands in the row of each of its policies.
     let mut seen = BTreeSet::new();
     warnings.borrow_mut().retain(|warning: &String| seen.insert(warning.clone()));
-    warn(&warnings.take(), progress)
+    console.warn(&warnings.take())
 }
 
 fn cells(PolicyRow { policy, containers, .. }: &PolicyRow) -> [String; 6] {

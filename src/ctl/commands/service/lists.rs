@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Whole, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
-use crate::output::{Columns, ListArgs, listing};
+use crate::output::{Columns, Console, ListArgs, listing};
 
 pub(super) const LS_EXAMPLES: &str = "\
 Examples:
@@ -63,7 +63,9 @@ pub(super) fn ls(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    args.show(client, out, progress, || Ok(services(&select(client, &args.filters)?, args.list)?))
+    args.show(client, &mut Console { out, progress }, || {
+        Ok(services(&select(client, &args.filters)?, args.list)?)
+    })
 }
 
 /// `service ls`. The column of the egress addresses is there only if a service has one.
@@ -146,13 +148,8 @@ const STATES: &[&str] = &[
     "ignored",
 ];
 
-pub(super) fn ps(
-    client: &Client,
-    args: &PsArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    args.shown.show(client, out, progress, || {
+pub(super) fn ps(client: &Client, args: &PsArgs, console: &mut Console<'_>) -> Result<(), Error> {
+    args.shown.show(client, console, || {
         let service = client.call(routes::INSPECT_SERVICE.request(&args.service))?;
         Ok(backends(&args.shown.filters.select(service.backends), args.shown.list)?)
     })
@@ -237,10 +234,9 @@ Examples:
 pub(super) fn inspect(
     client: &Client,
     args: &ServiceInspectArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
+    console: &mut Console<'_>,
 ) -> Result<(), Error> {
-    args.shown.show(client, &args.services, out, progress)
+    args.shown.show(client, &args.services, console)
 }
 
 impl Inspected for ServiceInNetworks {

@@ -26,7 +26,7 @@ use super::{for_each, warn_of_ignored};
 use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::list::LsArgs;
-use crate::output::{NewArgs, NewFormat, json, warn};
+use crate::output::{Console, NewArgs, NewFormat, json};
 use crate::parse;
 
 #[derive(Debug, Subcommand)]
@@ -76,21 +76,16 @@ pub(crate) enum ServiceCommand {
     Drain(DrainArgs),
 }
 
-pub(crate) fn run(
-    client: &Client,
-    command: &ServiceCommand,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, command: &ServiceCommand, console: &mut Console<'_>) -> Result<(), Error> {
     match command {
-        ServiceCommand::Create(args) => create(client, args, out, progress),
-        ServiceCommand::Ls(args) => lists::ls(client, args, out, progress),
-        ServiceCommand::Ps(args) => lists::ps(client, args, out, progress),
-        ServiceCommand::Stats(args) => stats::run(client, args, out, progress),
-        ServiceCommand::Inspect(args) => lists::inspect(client, args, out, progress),
-        ServiceCommand::Update(args) => update(client, args, out, progress),
-        ServiceCommand::Rm(args) => rm(client, args, out),
-        ServiceCommand::Drain(args) => drain(client, args, out, progress),
+        ServiceCommand::Create(args) => create(client, args, console),
+        ServiceCommand::Ls(args) => lists::ls(client, args, console.out, console.progress),
+        ServiceCommand::Ps(args) => lists::ps(client, args, console),
+        ServiceCommand::Stats(args) => stats::run(client, args, console),
+        ServiceCommand::Inspect(args) => lists::inspect(client, args, console),
+        ServiceCommand::Update(args) => update(client, args, console),
+        ServiceCommand::Rm(args) => rm(client, args, console.out),
+        ServiceCommand::Drain(args) => drain(client, args, console),
     }
 }
 
@@ -142,12 +137,7 @@ Examples:
   overlayctl service create web --network mynet --constraint node.labels.zone==a --prefer nearest
   overlayctl endpoint attach --netns blue --network mynet --name web1 --service web";
 
-fn create(
-    client: &Client,
-    args: &ServiceCreateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn create(client: &Client, args: &ServiceCreateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let request = ServiceCreate {
         name: args.name(),
         networks: args.networks.clone(),
@@ -168,13 +158,13 @@ fn create(
     };
     let ServiceChanged { service, warnings } =
         create_or_find(args.if_not_exists, || client.call(routes::CREATE_SERVICE.request(&sent)), find)?
-            .report(&format!("the service {} exists already", request.name), progress)?;
-    warn(&warnings, progress)?;
+            .report(&format!("the service {} exists already", request.name), console.progress)?;
+    console.warn(&warnings)?;
     let text = match args.shown.format {
         NewFormat::Id => format!("{}\n", service.id),
         NewFormat::Json => json(&ServiceBody::from(service))?,
     };
-    Ok(out.write_all(text.as_bytes())?)
+    console.print(&text)
 }
 
 #[derive(Debug, Args)]
@@ -226,12 +216,7 @@ Examples:
   overlayctl service update api --egress front
   overlayctl service update web --weights blue=0,green=1";
 
-fn update(
-    client: &Client,
-    args: &ServiceUpdateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn update(client: &Client, args: &ServiceUpdateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let mut request = ServiceUpdate {
         networks_add: args.network_add.clone(),
         networks_rm: args.network_rm.clone(),
@@ -248,11 +233,11 @@ fn update(
     }
     label_change(&mut request.options, &mut request.labels_rm, &mut request.labels_add);
     let changed = client.call(routes::UPDATE_SERVICE.request(&args.service, &request))?;
-    warn(&changed.warnings, progress)?;
+    console.warn(&changed.warnings)?;
     if !request.constraints_add.is_empty() {
-        warn_of_ignored(client, progress)?;
+        warn_of_ignored(client, console.progress)?;
     }
-    Ok(writeln!(out, "{}", args.service)?)
+    Ok(writeln!(console.out, "{}", args.service)?)
 }
 
 /// Refuses a name that no backend has. A switch to such a name could leave no backend with a weight.
@@ -298,14 +283,9 @@ Examples:
   overlayctl service drain web.web1 --wait && sleep 10 && overlayctl endpoint detach web1
   overlayctl service drain web.web1 --undo";
 
-fn drain(
-    client: &Client,
-    args: &DrainArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+fn drain(client: &Client, args: &DrainArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let request = BackendUpdate { drained: !args.undo };
     let changed = client.call(routes::UPDATE_BACKEND.request(&args.backend, &request))?;
-    wait_for_nodes(client, changed, args.wait, progress)?;
-    Ok(writeln!(out, "{}", args.backend)?)
+    wait_for_nodes(client, changed, args.wait, console.progress)?;
+    Ok(writeln!(console.out, "{}", args.backend)?)
 }

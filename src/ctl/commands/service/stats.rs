@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Part, Start, Whole};
 use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
-use crate::output::{ListFormat, TableArgs, json};
+use crate::output::{Console, ListFormat, TableArgs, json};
 
 #[derive(Debug, Args)]
 #[command(mut_arg("watch", |watch| watch.help(WATCH_HELP)))]
@@ -56,12 +56,7 @@ Examples:
   overlayctl service stats web --watch
   overlayctl service stats -o json | jq '.[] | {name, drops}'";
 
-pub(crate) fn run(
-    client: &Client,
-    args: &StatsArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, args: &StatsArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let is_whole = args.service.is_none() && args.filters.is_empty();
     let read = |progress: &mut dyn Write| {
         let stats = request(client, args, progress)?;
@@ -74,8 +69,8 @@ pub(crate) fn run(
         before = Some(read(&mut io::sink())?);
         args.watch.pause();
     }
-    args.watch.show(client, args.shown.format, Repeat::Always, out, progress, |out, progress| {
-        let (stats, connections, now) = read(progress)?;
+    args.watch.show(client, args.shown.format, Repeat::Always, console, |console| {
+        let (stats, connections, now) = read(console.progress)?;
         let attempts = |before| connections.tables(&stats.services, is_whole, before, args.shown);
         let text = match (&before, args.shown.format) {
             (_, ListFormat::Json) => {
@@ -90,7 +85,7 @@ pub(crate) fn run(
         if let Some(before) = &mut before {
             *before = (stats, connections, now);
         }
-        Ok(out.write_all(text.as_bytes())?)
+        console.print(&text)
     })
 }
 

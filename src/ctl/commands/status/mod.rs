@@ -12,7 +12,7 @@ use overlay_api::{StatusReport, routes};
 use super::cluster::options;
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{StatusFormat, json};
+use crate::output::{Console, StatusFormat, json};
 use crate::parse;
 
 /// The time between two requests of `--wait`.
@@ -44,14 +44,9 @@ Examples:
   overlayctl status --wait --timeout 30 && echo ready
   overlayctl status -o json | jq .drops";
 
-pub(crate) fn run(
-    client: &Client,
-    args: &StatusArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, args: &StatusArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let report = if args.wait {
-        wait(client, args.timeout, progress)?
+        wait(client, args.timeout, console.progress)?
     } else {
         client.watchful().call(routes::STATUS.request().in_full())?
     };
@@ -59,7 +54,7 @@ pub(crate) fn run(
         StatusFormat::Text => text::status(&report, &options::changed(client, &report.status)?),
         StatusFormat::Json => json(&report)?,
     };
-    Ok(out.write_all(text.as_bytes())?)
+    console.print(&text)
 }
 
 /// Waits until the node is ready, and prints what the node waits for whenever that changes. If the agent does not

@@ -14,6 +14,7 @@ use flate2::write::GzEncoder;
 use self::sources::Part;
 use crate::client::Client;
 use crate::error::Error;
+use crate::output::Console;
 use crate::shell::process;
 use crate::ssh::{Failure, Session};
 use crate::{files, parse};
@@ -47,12 +48,7 @@ Examples:
   overlayctl -H ssh://root@node2 support node2.tar.gz
   docker logs overlayd 2>&1 | overlayctl support --log -";
 
-pub(crate) fn run(
-    client: &Client,
-    args: &SupportArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(crate) fn run(client: &Client, args: &SupportArgs, console: &mut Console<'_>) -> Result<(), Error> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let host = client.hostname().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
     let name = format!("overlay-support-{host}-{now}");
@@ -62,20 +58,20 @@ pub(crate) fn run(
     files::check_new(&file)?;
     if let Some(session) = client.session() {
         let archive = collect_on(&session, client, args)?;
-        return files::write_new(&file, out, |target| target.write_all(&archive));
+        return files::write_new(&file, console.out, |target| target.write_all(&archive));
     }
-    writeln!(progress, "Collecting, for at most {} s.", process::TIMEOUT.as_secs())?;
+    writeln!(console.progress, "Collecting, for at most {} s.", process::TIMEOUT.as_secs())?;
     let parts = sources::collect(client.socket(), &args.config, args.log.as_deref());
     let incomplete: Vec<_> =
         parts.iter().filter(|part| part.problem.is_some()).map(|part| part.name).collect();
     if !incomplete.is_empty() {
         writeln!(
-            progress,
+            console.progress,
             "warning: README.txt in the archive says why these are missing or incomplete: {}",
             incomplete.join(", ")
         )?;
     }
-    files::write_new(&file, out, |target| write_archive(target, &name, now, &parts))
+    files::write_new(&file, console.out, |target| write_archive(target, &name, now, &parts))
 }
 
 /// Lets the `overlayctl` of another host make the archive. Its messages go to the standard error.
