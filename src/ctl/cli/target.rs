@@ -171,7 +171,8 @@ fn subcommand(mut matches: &ArgMatches) -> (Vec<&str>, &ArgMatches) {
 
 fn is_for_one_node(matches: &ArgMatches) -> bool {
     let (names, matches) = subcommand(matches);
-    let mut nodes = ["node", "nodes"].into_iter().filter_map(|id| matches.try_get_raw(id).ok()?).flatten();
+    let mut nodes =
+        ["node", "nodes", "NODE"].into_iter().filter_map(|id| matches.try_get_raw(id).ok()?).flatten();
     FOR_ONE_NODE.contains(&names.join(" ").as_str()) || nodes.any(|node| node == "self")
 }
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use overlay_api::http::{Empty, Json, Route};
 use overlay_api::model::{Announcement, Constraint, FloatingAddress, Name};
 use overlay_api::{FloatingMove, FloatingRow, FloatingUpdate, routes};
 
@@ -28,7 +29,7 @@ pub(crate) enum AddressCommand {
     Ls(LsArgs<FloatingRow>),
     /// Show the details of floating IPs, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
-    Inspect(AddressInspectArgs),
+    Inspect(InspectArgs<FloatingRow>),
     /// Change a floating IP
     ///
     /// It stays on its node, as long as that node can have it.
@@ -55,7 +56,7 @@ pub(crate) fn run(client: &Client, command: &AddressCommand, console: &mut Conso
                 client.call(routes::MOVE_FLOATING.request(&args.address, &FloatingMove::to(&args.node)))?;
             report(&row, args.format, console)
         }
-        AddressCommand::Inspect(args) => args.shown.show(client, &args.addresses, console),
+        AddressCommand::Inspect(args) => args.show(client, console),
         AddressCommand::Rm(args) => {
             let remove = |address: &str| {
                 client.call(routes::REMOVE_FLOATING.request(address))?;
@@ -232,15 +233,6 @@ fn cells(FloatingRow { address, nodes, reason, moved_at, .. }: &FloatingRow) -> 
     ]
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct AddressInspectArgs {
-    /// Floating IP: its name, or one of its IP addresses
-    #[arg(required_unless_present = "filter", value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
-    addresses: Vec<String>,
-    #[command(flatten)]
-    shown: InspectArgs<FloatingRow>,
-}
-
 const INSPECT_EXAMPLES: &str = "\
 Examples:
   overlayctl address inspect front
@@ -249,14 +241,16 @@ Examples:
 impl Inspected for FloatingRow {
     type Detail = Self;
 
+    const VALUE_NAME: &str = "FLOATING";
+    const HELP: &str = "Floating IP: its name, or one of its IP addresses";
+    const ROUTE: Route<true, Empty, Json<Self>> = routes::INSPECT_FLOATING;
+
     fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
         Ok(texts(filters.select(all(client)?).iter().map(|row| &row.address.name)))
     }
 
-    fn inspect(client: &Client, reference: &str) -> Result<(String, Self), Error> {
-        client
-            .call(routes::INSPECT_FLOATING.request(reference))
-            .map(|row| (row.address.name.to_string(), row))
+    fn id(row: &Self) -> String {
+        row.address.name.to_string()
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
+use overlay_api::http::{Empty, Json, Route};
 use overlay_api::model::{MacAddr, Name, Publish, WILDCARDS_LABEL, Weight};
 use overlay_api::{BackendRow, BackendState, BackendUpdate, EndpointAttach, EndpointRow, ErrorCode, routes};
 
@@ -44,7 +45,7 @@ pub(crate) enum EndpointCommand {
     Ls(EndpointLsArgs),
     /// Show the details of endpoints, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
-    Inspect(EndpointInspectArgs),
+    Inspect(InspectArgs<EndpointRow>),
 }
 
 pub(crate) fn run(client: &Client, args: &EndpointCommand, console: &mut Console<'_>) -> Result<(), Error> {
@@ -52,7 +53,7 @@ pub(crate) fn run(client: &Client, args: &EndpointCommand, console: &mut Console
         EndpointCommand::Attach(args) => attach(client, args, console),
         EndpointCommand::Detach(args) => detach(client, args, console),
         EndpointCommand::Ls(args) => args.shown.show(client, console, || ls(client, args)),
-        EndpointCommand::Inspect(args) => args.shown.show(client, &args.endpoints, console),
+        EndpointCommand::Inspect(args) => args.show(client, console),
     }
 }
 
@@ -362,15 +363,6 @@ fn status(row: &EndpointRow) -> &'static str {
     }
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct EndpointInspectArgs {
-    /// Endpoint: a name, NETWORK/NAME, an id, or an id prefix
-    #[arg(required_unless_present = "filter", value_name = "ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
-    endpoints: Vec<String>,
-    #[command(flatten)]
-    shown: InspectArgs<EndpointRow>,
-}
-
 const INSPECT_EXAMPLES: &str = "\
 Examples:
   overlayctl endpoint inspect web
@@ -379,16 +371,18 @@ Examples:
 impl Inspected for EndpointRow {
     type Detail = Self;
 
+    const VALUE_NAME: &str = "ENDPOINT";
+    const HELP: &str = "Endpoint: a name, NETWORK/NAME, an id, or an id prefix";
+    const ROUTE: Route<true, Empty, Json<Self>> = routes::INSPECT_ENDPOINT;
+
     fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
         Ok(texts(
             filters.select(client.call(routes::LIST_ENDPOINTS.request())?).iter().map(|row| row.endpoint.id),
         ))
     }
 
-    fn inspect(client: &Client, reference: &str) -> Result<(String, Self), Error> {
-        client
-            .call(routes::INSPECT_ENDPOINT.request(reference))
-            .map(|detail| (detail.endpoint.id.to_string(), detail))
+    fn id(row: &Self) -> String {
+        row.endpoint.id.to_string()
     }
 }
 

@@ -3,9 +3,12 @@
 mod filter;
 mod watch;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use overlay_api::ErrorCode;
+use overlay_api::http::{Empty, Json, Route};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 pub(crate) use self::filter::{Comparison, Filtered, Filters, Key, labels, texts};
 pub(crate) use self::watch::{Repeat, WatchArgs};
@@ -40,7 +43,10 @@ impl<T: Filtered> LsArgs<T> {
 
 /// The options of `inspect`.
 #[derive(Debug, Args)]
-pub(crate) struct InspectArgs<T: Filtered> {
+pub(crate) struct InspectArgs<T: Inspected> {
+    #[arg(id = T::VALUE_NAME, value_name = T::VALUE_NAME, help = T::HELP)]
+    #[arg(required_unless_present = "filter", value_parser = NonEmptyStringValueParser::new())]
+    references: Vec<String>,
     #[command(flatten)]
     filters: Filters<T>,
     /// Output format
@@ -59,32 +65,32 @@ enum InspectFormat {
 
 /// How `inspect` gets the objects of one kind.
 pub(crate) trait Inspected: Filtered {
-    type Detail: Serialize;
+    type Detail: Serialize + DeserializeOwned;
+
+    /// What the help calls a reference to an object, and how it describes one.
+    const VALUE_NAME: &str;
+    const HELP: &str;
+    const ROUTE: Route<true, Empty, Json<Self::Detail>>;
 
     /// The ids of the objects that pass the filters.
     fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error>;
 
-    /// The id and the details of the object that a user has named.
-    fn inspect(client: &Client, reference: &str) -> Result<(String, Self::Detail), Error>;
+    fn id(detail: &Self::Detail) -> String;
 }
 
 impl<T: Inspected> InspectArgs<T> {
     /// Prints those of the named objects that pass the filters. Without names, it prints all that pass.
-    pub(crate) fn show(
-        &self,
-        client: &Client,
-        references: &[String],
-        console: &mut Console<'_>,
-    ) -> Result<(), Error> {
+    pub(crate) fn show(&self, client: &Client, console: &mut Console<'_>) -> Result<(), Error> {
+        let inspect = |reference: &str| client.call(T::ROUTE.request(reference));
         self.watch.show(client, ListFormat::Json, Repeat::OnChange, console, |console| {
             let passing = (!self.filters.is_empty()).then(|| T::ids(client, &self.filters)).transpose()?;
             let (found, result) = match &passing {
-                Some(ids) if references.is_empty() => for_each(ids, |id| unless_gone(T::inspect(client, id))),
-                _ => for_each(references, |reference| T::inspect(client, reference).map(Some)),
+                Some(ids) if self.references.is_empty() => for_each(ids, |id| unless_gone(inspect(id))),
+                _ => for_each(&self.references, |reference| inspect(reference).map(Some)),
             };
-            let shown =
-                found.iter().flatten().filter(|(id, _)| passing.as_ref().is_none_or(|it| it.contains(id)));
-            console.print(&json(&Vec::from_iter(shown.map(|(_, detail)| detail)))?)?;
+            let passes =
+                |detail: &&T::Detail| passing.as_ref().is_none_or(|ids| ids.contains(&T::id(detail)));
+            console.print(&json(&Vec::from_iter(found.iter().flatten().filter(passes)))?)?;
             result
         })
     }

@@ -11,6 +11,7 @@ use clap::builder::{EnumValueParser, NonEmptyStringValueParser, PossibleValue, T
 use clap::{Arg, Args, Command, Subcommand, ValueEnum};
 use ipnet::IpNet;
 use overlay_api::former::NetworkBody;
+use overlay_api::http::{Empty, Json, Route};
 use overlay_api::model::{
     Constraint, IFNAME_PREFIX_OPTION, Labels, Multicast, Name, Network, NetworkOptions, SharedAddress,
 };
@@ -43,7 +44,7 @@ pub(crate) enum NetworkCommand {
     Ls(LsArgs<Network>),
     /// Show the details of networks, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
-    Inspect(NetworkInspectArgs),
+    Inspect(InspectArgs<Network>),
     /// Change a network, which keeps its containers
     #[command(after_help = update::EXAMPLES)]
     Update(update::UpdateArgs),
@@ -68,7 +69,7 @@ pub(crate) fn run(client: &Client, command: &NetworkCommand, console: &mut Conso
         NetworkCommand::Ls(args) => {
             args.show(client, console, || Ok(networks(&select(client, &args.filters)?, args.list)?))
         }
-        NetworkCommand::Inspect(args) => args.shown.show(client, &args.networks, console),
+        NetworkCommand::Inspect(args) => args.show(client, console),
         NetworkCommand::Update(args) => update::run(client, args, console),
         NetworkCommand::Rm(args) => rm(client, args, console.out),
         NetworkCommand::Expose(args) => exposure::expose(client, args, console.out),
@@ -305,15 +306,6 @@ fn options(network: &Network) -> String {
     Vec::from_iter(names.into_iter().flatten()).join(", ")
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct NetworkInspectArgs {
-    /// Network: a name, an id, or an id prefix
-    #[arg(required_unless_present = "filter", value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
-    networks: Vec<String>,
-    #[command(flatten)]
-    shown: InspectArgs<Network>,
-}
-
 const INSPECT_EXAMPLES: &str = "\
 Examples:
   overlayctl network inspect mynet
@@ -322,14 +314,16 @@ Examples:
 impl Inspected for Network {
     type Detail = NetworkDetail;
 
+    const VALUE_NAME: &str = "NETWORK";
+    const HELP: &str = "Network: a name, an id, or an id prefix";
+    const ROUTE: Route<true, Empty, Json<NetworkDetail>> = routes::INSPECT_NETWORK;
+
     fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
         Ok(texts(select(client, filters)?.iter().map(|network| network.id)))
     }
 
-    fn inspect(client: &Client, reference: &str) -> Result<(String, NetworkDetail), Error> {
-        client
-            .call(routes::INSPECT_NETWORK.request(reference))
-            .map(|detail| (detail.network.id.to_string(), detail))
+    fn id(detail: &NetworkDetail) -> String {
+        detail.network.id.to_string()
     }
 }
 

@@ -7,6 +7,7 @@ use std::thread;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use overlay_api::http::{Empty, Json, Route};
 use overlay_api::model::{Availability, Labels, Role};
 use overlay_api::text::Hinted;
 use overlay_api::{
@@ -36,7 +37,7 @@ pub(crate) enum NodeCommand {
     Ls(LsArgs<LabelledNode>),
     /// Show the details of nodes, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
-    Inspect(NodeInspectArgs),
+    Inspect(InspectArgs<LabelledNode>),
     /// Install Docker and Overlay on further servers, and let them join
     ///
     /// It works as "cluster create" does, and also opens the firewalls of the other nodes for the new ones. It promotes
@@ -95,7 +96,7 @@ pub(crate) fn run(client: &Client, command: &NodeCommand, console: &mut Console<
         NodeCommand::Ls(args) => {
             args.show(client, console, || Ok(nodes(&select(client, &args.filters)?, args.list)?))
         }
-        NodeCommand::Inspect(args) => args.shown.show(client, &args.nodes, console),
+        NodeCommand::Inspect(args) => args.show(client, console),
         NodeCommand::Add(args) => servers::add(client, args, console.out, console.progress),
         NodeCommand::Upgrade(args) => servers::upgrade(client, args, console.out, console.progress),
         NodeCommand::Update(args) => update(client, args, console),
@@ -217,15 +218,6 @@ pub(crate) struct NodesArgs {
     nodes: Vec<String>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct NodeInspectArgs {
-    /// Node: a host name, an id, an id prefix, or "self"
-    #[arg(required_unless_present = "filter", value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
-    nodes: Vec<String>,
-    #[command(flatten)]
-    shown: InspectArgs<LabelledNode>,
-}
-
 const INSPECT_EXAMPLES: &str = "\
 Examples:
   overlayctl node inspect web-2 | jq -r '.[].labels'";
@@ -233,12 +225,16 @@ Examples:
 impl Inspected for LabelledNode {
     type Detail = NodeDetail;
 
+    const VALUE_NAME: &str = "NODE";
+    const HELP: &str = r#"Node: a host name, an id, an id prefix, or "self""#;
+    const ROUTE: Route<true, Empty, Json<NodeDetail>> = routes::INSPECT_NODE;
+
     fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
         Ok(texts(select(client, filters)?.iter().map(|row| row.id)))
     }
 
-    fn inspect(client: &Client, reference: &str) -> Result<(String, NodeDetail), Error> {
-        client.call(routes::INSPECT_NODE.request(reference)).map(|detail| (detail.row.id.to_string(), detail))
+    fn id(detail: &NodeDetail) -> String {
+        detail.row.id.to_string()
     }
 }
 

@@ -13,6 +13,7 @@ use std::io::Write;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use overlay_api::http::{Empty, Json, Route};
 use overlay_api::model::Direction;
 use overlay_api::{PolicyCheck, PolicyRow, TraceQuery, Verdict, routes};
 use overlay_core::diagnosis::denial::fix_command;
@@ -57,7 +58,7 @@ pub(crate) enum PolicyCommand {
     Ls(LsArgs<PolicyRow>),
     /// Show the rules of policies, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
-    Inspect(PolicyInspectArgs),
+    Inspect(InspectArgs<PolicyRow>),
     /// Remove policies
     ///
     /// Prints each policy that was removed. If one cannot be removed, the command continues with the others.
@@ -79,7 +80,7 @@ pub(crate) fn run(client: &Client, command: &PolicyCommand, console: &mut Consol
         PolicyCommand::Create(args) => change::create(client, args, console),
         PolicyCommand::Update(args) => change::update(client, args, console),
         PolicyCommand::Ls(args) => ls(client, args, console),
-        PolicyCommand::Inspect(args) => args.shown.show(client, &args.policies, console),
+        PolicyCommand::Inspect(args) => args.show(client, console),
         PolicyCommand::Rm(args) => change::rm(client, args, console),
         PolicyCommand::Restore(args) => change::restore(client, args, console),
     }
@@ -135,15 +136,6 @@ fn cells(PolicyRow { policy, containers, .. }: &PolicyRow) -> [String; 6] {
     ]
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct PolicyInspectArgs {
-    /// Name of a policy
-    #[arg(required_unless_present = "filter", value_name = "POLICY", value_parser = NonEmptyStringValueParser::new())]
-    policies: Vec<String>,
-    #[command(flatten)]
-    shown: InspectArgs<PolicyRow>,
-}
-
 const INSPECT_EXAMPLES: &str = "\
 Examples:
   overlayctl policy inspect db
@@ -152,12 +144,16 @@ Examples:
 impl Inspected for PolicyRow {
     type Detail = Self;
 
+    const VALUE_NAME: &str = "POLICY";
+    const HELP: &str = "Name of a policy";
+    const ROUTE: Route<true, Empty, Json<Self>> = routes::INSPECT_POLICY;
+
     fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
         Ok(texts(filters.select(all(client)?).iter().map(|row| &row.policy.name)))
     }
 
-    fn inspect(client: &Client, reference: &str) -> Result<(String, Self), Error> {
-        client.call(routes::INSPECT_POLICY.request(reference)).map(|row| (row.policy.name.to_string(), row))
+    fn id(row: &Self) -> String {
+        row.policy.name.to_string()
     }
 }
 

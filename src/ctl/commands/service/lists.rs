@@ -6,13 +6,14 @@ use std::net::IpAddr;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use overlay_api::http::{Empty, Json, Route};
 use overlay_api::model::{EndpointMode, Name, Publish, PublishMode, Seconds};
 use overlay_api::{BackendRow, BackendState, EgressAddress, ListedService, ServiceDetail, routes};
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Whole, Word};
-use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
+use crate::list::{Filtered, Filters, Inspected, Key, LsArgs, labels, texts};
 use crate::output::{Columns, Console, ListArgs, listing};
 
 pub(super) const LS_EXAMPLES: &str = "\
@@ -216,39 +217,24 @@ fn state_and_age(row: &BackendRow) -> String {
     }
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct ServiceInspectArgs {
-    /// Service: a name, an id, or an id prefix
-    #[arg(required_unless_present = "filter", value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
-    services: Vec<String>,
-    #[command(flatten)]
-    shown: InspectArgs<ServiceInNetworks>,
-}
-
 pub(super) const INSPECT_EXAMPLES: &str = "\
 Examples:
   overlayctl service inspect web
   overlayctl service inspect web | jq '.[].vips'
   overlayctl service inspect --filter label=team=web";
 
-pub(super) fn inspect(
-    client: &Client,
-    args: &ServiceInspectArgs,
-    console: &mut Console<'_>,
-) -> Result<(), Error> {
-    args.shown.show(client, &args.services, console)
-}
-
 impl Inspected for ServiceInNetworks {
     type Detail = ServiceDetail;
+
+    const VALUE_NAME: &str = "SERVICE";
+    const HELP: &str = "Service: a name, an id, or an id prefix";
+    const ROUTE: Route<true, Empty, Json<ServiceDetail>> = routes::INSPECT_SERVICE;
 
     fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
         Ok(texts(select(client, filters)?.iter().map(|it| it.row.service.id)))
     }
 
-    fn inspect(client: &Client, reference: &str) -> Result<(String, ServiceDetail), Error> {
-        client
-            .call(routes::INSPECT_SERVICE.request(reference))
-            .map(|detail| (detail.service.id.to_string(), detail))
+    fn id(detail: &ServiceDetail) -> String {
+        detail.service.id.to_string()
     }
 }

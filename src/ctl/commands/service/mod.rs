@@ -25,7 +25,7 @@ use super::wait::{WaitArgs, wait_for_nodes};
 use super::{for_each, warn_of_ignored};
 use crate::client::Client;
 use crate::error::{Error, failure};
-use crate::list::LsArgs;
+use crate::list::{InspectArgs, LsArgs};
 use crate::output::{Console, NewArgs, NewFormat, json};
 use crate::parse;
 
@@ -56,7 +56,7 @@ pub(crate) enum ServiceCommand {
     Stats(stats::StatsArgs),
     /// Show the details of services, as a JSON array
     #[command(after_help = lists::INSPECT_EXAMPLES)]
-    Inspect(lists::ServiceInspectArgs),
+    Inspect(InspectArgs<lists::ServiceInNetworks>),
     /// Change a service, which keeps its id and its virtual addresses
     ///
     /// Settings that you do not give stay unchanged. Existing flows continue, unless --allow-from now excludes their client.
@@ -82,7 +82,7 @@ pub(crate) fn run(client: &Client, command: &ServiceCommand, console: &mut Conso
         ServiceCommand::Ls(args) => lists::ls(client, args, console.out, console.progress),
         ServiceCommand::Ps(args) => lists::ps(client, args, console),
         ServiceCommand::Stats(args) => stats::run(client, args, console),
-        ServiceCommand::Inspect(args) => lists::inspect(client, args, console),
+        ServiceCommand::Inspect(args) => args.show(client, console),
         ServiceCommand::Update(args) => update(client, args, console),
         ServiceCommand::Rm(args) => rm(client, args, console.out),
         ServiceCommand::Drain(args) => drain(client, args, console),
