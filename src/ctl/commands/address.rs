@@ -9,7 +9,7 @@ use overlay_api::http::{Empty, Json, Route};
 use overlay_api::model::{Announcement, Constraint, FloatingAddress, Name};
 use overlay_api::{FloatingMove, FloatingRow, FloatingUpdate, routes};
 
-use super::for_each;
+use super::remove_each;
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Whole, Word};
@@ -43,7 +43,11 @@ pub(crate) enum AddressCommand {
     Move(MoveArgs),
     /// Remove floating IPs
     #[command(visible_alias = "remove", after_help = RM_EXAMPLES)]
-    Rm(RmArgs),
+    Rm {
+        /// Floating IP: its name, or one of its IP addresses
+        #[arg(required = true, value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
+        addresses: Vec<String>,
+    },
 }
 
 pub(crate) fn run(client: &Client, command: &AddressCommand, console: &mut Console<'_>) -> Result<(), Error> {
@@ -57,12 +61,8 @@ pub(crate) fn run(client: &Client, command: &AddressCommand, console: &mut Conso
             report(&row, args.format, console)
         }
         AddressCommand::Inspect(args) => args.show(client, console),
-        AddressCommand::Rm(args) => {
-            let remove = |address: &str| {
-                client.call(routes::REMOVE_FLOATING.request(address))?;
-                Ok(writeln!(console.out, "{address}")?)
-            };
-            for_each(&args.addresses, remove).1
+        AddressCommand::Rm { addresses } => {
+            remove_each(client, routes::REMOVE_FLOATING, addresses, console.out)
         }
     }
 }
@@ -252,13 +252,6 @@ impl Inspected for FloatingRow {
     fn id(row: &Self) -> String {
         row.address.name.to_string()
     }
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct RmArgs {
-    /// Floating IP: its name, or one of its IP addresses
-    #[arg(required = true, value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
-    addresses: Vec<String>,
 }
 
 const RM_EXAMPLES: &str = "\

@@ -12,7 +12,7 @@ use overlay_api::http::{Empty, Json, Route};
 use overlay_api::model::{MacAddr, Name, Publish, WILDCARDS_LABEL, Weight};
 use overlay_api::{BackendRow, BackendState, BackendUpdate, EndpointAttach, EndpointRow, ErrorCode, routes};
 
-use super::for_each;
+use super::remove_each;
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Whole, Word};
@@ -232,11 +232,7 @@ fn detach(client: &Client, args: &DetachArgs, console: &mut Console<'_>) -> Resu
     if args.drain {
         drain(client, &args.endpoints, console.progress)?;
     }
-    let (_, result) = for_each(&args.endpoints, |endpoint| {
-        client.call(routes::DETACH_ENDPOINT.request(endpoint))?;
-        Ok(writeln!(console.out, "{endpoint}")?)
-    });
-    result
+    remove_each(client, routes::DETACH_ENDPOINT, &args.endpoints, console.out)
 }
 
 /// Drains those of the endpoints that are backends, and waits for the end of their grace periods.

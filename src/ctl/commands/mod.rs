@@ -35,8 +35,10 @@ mod wait;
 
 use std::io::{Read as _, Write};
 
+use overlay_api::http::{Empty, Json, Route};
 use overlay_api::routes;
 use overlay_core::diagnosis::doctor::FindingKind;
+use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -64,6 +66,20 @@ pub(crate) fn for_each<T>(
         }
     }
     (results, if failed.is_empty() { Ok(()) } else { Err(Error::Several(failed)) })
+}
+
+/// Removes [each](for_each) of the objects, and prints the references of those that are gone.
+fn remove_each<T: DeserializeOwned, InAgent>(
+    client: &Client,
+    route: Route<true, Empty, Json<T, InAgent>>,
+    references: &[String],
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    let remove = |reference: &str| {
+        client.call(route.request(reference))?;
+        Ok(writeln!(out, "{reference}")?)
+    };
+    for_each(references, remove).1
 }
 
 /// After a change of constraints or of nodes' labels: warns of the endpoints that the nodes ignore now.

@@ -23,7 +23,7 @@ use overlay_deploy::stack::RESERVED_NETWORKS;
 
 use super::cluster::encryption;
 use super::existing::create_or_find;
-use super::for_each;
+use super::remove_each;
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Word};
@@ -53,7 +53,11 @@ pub(crate) enum NetworkCommand {
     /// Detach the endpoints of a network before you remove it, and remove its Docker containers, also those that do not
     /// run. Prints each network that was removed. If one network cannot be removed, the command continues with the others.
     #[command(visible_alias = "remove", after_help = RM_EXAMPLES)]
-    Rm(RmArgs),
+    Rm {
+        /// Network: a name, an id, or an id prefix
+        #[arg(required = true, value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
+        networks: Vec<String>,
+    },
     /// Let this host reach a network's containers, and find their names
     ///
     /// The host gets an address in the network, also after a reboot. Containers cannot open connections to it, and their policies see
@@ -71,7 +75,7 @@ pub(crate) fn run(client: &Client, command: &NetworkCommand, console: &mut Conso
         }
         NetworkCommand::Inspect(args) => args.show(client, console),
         NetworkCommand::Update(args) => update::run(client, args, console),
-        NetworkCommand::Rm(args) => rm(client, args, console.out),
+        NetworkCommand::Rm { networks } => remove_each(client, routes::REMOVE_NETWORK, networks, console.out),
         NetworkCommand::Expose(args) => exposure::expose(client, args, console.out),
         NetworkCommand::Unexpose(args) => exposure::unexpose(client, args, console.out),
     }
@@ -327,22 +331,7 @@ impl Inspected for Network {
     }
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct RmArgs {
-    /// Network: a name, an id, or an id prefix
-    #[arg(required = true, value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
-    networks: Vec<String>,
-}
-
 const RM_EXAMPLES: &str = "\
 Examples:
   overlayctl network rm mynet
   overlayctl network rm mynet othernet";
-
-fn rm(client: &Client, args: &RmArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let (_, result) = for_each(&args.networks, |network| {
-        client.call(routes::REMOVE_NETWORK.request(network))?;
-        Ok(writeln!(out, "{network}")?)
-    });
-    result
-}

@@ -6,7 +6,6 @@ mod options;
 pub(super) mod stats;
 
 use std::collections::BTreeSet;
-use std::io::Write;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -22,7 +21,7 @@ use overlay_core::services::weights;
 use self::options::OptionArgs;
 use super::existing::{create_or_find, objects};
 use super::wait::{WaitArgs, wait_for_nodes};
-use super::{for_each, warn_of_ignored};
+use super::{remove_each, warn_of_ignored};
 use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::list::{InspectArgs, LsArgs};
@@ -67,7 +66,11 @@ pub(crate) enum ServiceCommand {
     /// The endpoints stay attached. They become backends again if you create a service with the same name. Prints each
     /// service that was removed. If one service cannot be removed, the command continues with the others.
     #[command(visible_alias = "remove", after_help = RM_EXAMPLES)]
-    Rm(ServicesArgs),
+    Rm {
+        /// Service: a name, an id, or an id prefix
+        #[arg(required = true, value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
+        services: Vec<String>,
+    },
     /// Send no new flows to a backend, and end the existing ones after a grace period
     ///
     /// The service's option "--stop-grace-period" sets the grace period. After it, remaining TCP connections are reset,
@@ -84,7 +87,7 @@ pub(crate) fn run(client: &Client, command: &ServiceCommand, console: &mut Conso
         ServiceCommand::Stats(args) => stats::run(client, args, console),
         ServiceCommand::Inspect(args) => args.show(client, console),
         ServiceCommand::Update(args) => update(client, args, console),
-        ServiceCommand::Rm(args) => rm(client, args, console.out),
+        ServiceCommand::Rm { services } => remove_each(client, routes::REMOVE_SERVICE, services, console.out),
         ServiceCommand::Drain(args) => drain(client, args, console),
     }
 }
@@ -165,13 +168,6 @@ fn create(client: &Client, args: &ServiceCreateArgs, console: &mut Console<'_>) 
         NewFormat::Json => json(&ServiceBody::from(service))?,
     };
     console.print(&text)
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ServicesArgs {
-    /// Service: a name, an id, or an id prefix
-    #[arg(required = true, value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
-    services: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -257,14 +253,6 @@ fn check_weights(client: &Client, service: &str, weights: &Weights) -> Result<()
 const RM_EXAMPLES: &str = "\
 Examples:
   overlayctl service rm web";
-
-fn rm(client: &Client, args: &ServicesArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let (_, result) = for_each(&args.services, |service| {
-        client.call(routes::REMOVE_SERVICE.request(service))?;
-        Ok(writeln!(out, "{service}")?)
-    });
-    result
-}
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
