@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Whole, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
-use crate::output::{Console, ListArgs, StatusFormat, ago, json, listing, printable};
+use crate::output::{Console, ListArgs, StatusFormat, ago, listing, printable};
 use crate::parse::{self, words};
 
 #[derive(Debug, Subcommand)]
@@ -110,10 +110,7 @@ fn create(client: &Client, args: &CreateArgs, console: &mut Console<'_>) -> Resu
 /// Prints an address that a command has changed.
 fn report(row: &FloatingRow, format: StatusFormat, console: &mut Console<'_>) -> Result<(), Error> {
     console.warn(&warnings(row))?;
-    match format {
-        StatusFormat::Text => Ok(writeln!(console.out, "{}", row.address.name)?),
-        StatusFormat::Json => console.print(&json(row)?),
-    }
+    console.print(&format.render(row, || format!("{}\n", row.address.name))?)
 }
 
 fn warnings(row: &FloatingRow) -> Vec<String> {

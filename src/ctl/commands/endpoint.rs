@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Whole, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
-use crate::output::{Columns, Console, ListArgs, ListFormat, NewArgs, NewFormat, json, listing};
+use crate::output::{Columns, Console, ListArgs, ListFormat, NewFormat, json, listing};
 use crate::parse;
 
 /// The time between two requests while waiting for a backend.
@@ -108,8 +108,9 @@ pub(crate) struct AttachArgs {
     /// Maximum time to wait; after that, the command exits with 1, and the endpoint stays attached
     #[arg(long, value_name = "TIME", default_value = "60", value_parser = parse::seconds, requires = "wait_healthy")]
     timeout: Duration,
-    #[command(flatten)]
-    shown: NewArgs,
+    /// Output format
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: NewFormat,
 }
 
 const ATTACH_EXAMPLES: &str = "\
@@ -141,7 +142,7 @@ fn attach(client: &Client, args: &AttachArgs, console: &mut Console<'_>) -> Resu
         ..EndpointAttach::new(args.netns.clone().unwrap_or_default(), &*args.network, name.clone())
     };
     let row = client.call(routes::ATTACH_ENDPOINT.request(&request))?;
-    let text = match args.shown.format {
+    let text = match args.format {
         NewFormat::Id => format!("{}\n", row.endpoint.id),
         NewFormat::Json => json(&row)?,
     };

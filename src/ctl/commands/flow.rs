@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Whole, Word};
 use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
-use crate::output::{Columns, Console, ListFormat, TableArgs, json};
+use crate::output::{Columns, Console, TableArgs};
 use crate::parse::words;
 
 /// The text of an empty cell.
@@ -134,13 +134,8 @@ fn ls(client: &Client, args: &FlowLsArgs, console: &mut Console<'_>) -> Result<(
 
 /// `flow ls`.
 pub(super) fn flow_list(flows: &[FlowRow], shown: TableArgs) -> io::Result<String> {
-    match shown.format {
-        ListFormat::Json => json(&flows),
-        ListFormat::Table => {
-            let titles = ["SCOPE", "PROTO", "FROM", "TO", "SERVICE", "BACKEND", "STATE", "IDLE"];
-            Ok(shown.table(Columns { titles, optional: &["IDLE", "SERVICE"] }, flows.iter().map(cells)))
-        }
-    }
+    let titles = ["SCOPE", "PROTO", "FROM", "TO", "SERVICE", "BACKEND", "STATE", "IDLE"];
+    shown.render(flows, Columns { titles, optional: &["IDLE", "SERVICE"] }, cells)
 }
 
 fn cells(flow: &FlowRow) -> [String; 8] {

@@ -15,7 +15,7 @@ use super::{address, network, policy, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
 use crate::files;
-use crate::output::{Console, StatusFormat, json};
+use crate::output::{Console, StatusFormat};
 
 #[derive(Debug, Args)]
 #[command(after_help = APPLY_EXAMPLES)]
@@ -81,11 +81,7 @@ pub(crate) fn apply(client: &Client, args: &ApplyArgs, console: &mut Console<'_>
         }
     }
     wait_for_latest(client, args.wait, console.progress)?;
-    let text = match args.format {
-        StatusFormat::Text => report(&all),
-        StatusFormat::Json => json(&all)?,
-    };
-    console.print(&text)
+    console.print(&args.format.render(&all, || report(&all))?)
 }
 
 /// One line for each object, and below it the settings that change. Those of a new object are shown only in a dry run.

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::VERSION;
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{StatusFormat, json, printable};
+use crate::output::{StatusFormat, printable};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -59,11 +59,7 @@ pub(crate) fn run(
         cluster_level: status.level,
     });
     let versions = Versions { client: ClientVersion { version: &VERSION, api: API_VERSION }, agent };
-    let text = match args.format {
-        StatusFormat::Text => text(&versions),
-        StatusFormat::Json => json(&versions)?,
-    };
-    out.write_all(text.as_bytes())?;
+    out.write_all(args.format.render(&versions, || text(&versions))?.as_bytes())?;
     status.map(drop)
 }
 

@@ -63,6 +63,19 @@ pub(crate) struct TableArgs {
 }
 
 impl TableArgs {
+    /// Formats rows as JSON, or as a table of their `cells`.
+    pub(crate) fn render<'a, T: Serialize, const N: usize>(
+        self,
+        rows: &[T],
+        columns: impl Into<Columns<'a, N>>,
+        cells: impl Fn(&T) -> [String; N],
+    ) -> io::Result<String> {
+        match self.format {
+            ListFormat::Json => json(&rows),
+            ListFormat::Table => Ok(self.table(columns, rows.iter().map(cells))),
+        }
+    }
+
     /// Formats a table, which fits the terminal unless the user has asked for all of it.
     pub(crate) fn table<'a, const N: usize>(
         self,
@@ -83,14 +96,7 @@ pub(crate) enum ListFormat {
     Json,
 }
 
-/// The output option of commands that create an object.
-#[derive(Debug, Clone, Copy, Default, Args)]
-pub(crate) struct NewArgs {
-    /// Output format
-    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
-    pub(crate) format: NewFormat,
-}
-
+/// The output of commands that create an object.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum NewFormat {
     /// Only the id
@@ -107,6 +113,16 @@ pub(crate) enum StatusFormat {
     Text,
     /// JSON object for programs
     Json,
+}
+
+impl StatusFormat {
+    /// Formats a result as JSON, or as the `text` that describes it.
+    pub(crate) fn render(self, result: &impl Serialize, text: impl FnOnce() -> String) -> io::Result<String> {
+        match self {
+            Self::Text => Ok(text()),
+            Self::Json => json(result),
+        }
+    }
 }
 
 /// The length of a shortened id, the same as in [`overlay_api::model::NetworkId::short`].
@@ -144,12 +160,7 @@ pub(crate) fn listing<'a, T: Serialize, const N: usize>(
     if list.quiet {
         return Ok(rows.iter().map(|row| shown_id(row) + "\n").collect());
     }
-    match list.format {
-        ListFormat::Json => json(&rows),
-        ListFormat::Table => {
-            Ok(list.table_args().table(columns, rows.iter().map(|row| cells(row, shown_id(row)))))
-        }
-    }
+    list.table_args().render(rows, columns, |row| cells(row, shown_id(row)))
 }
 
 /// Formats a table that fits the terminal.

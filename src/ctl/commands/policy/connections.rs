@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Peer, Whole, Word};
 use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
-use crate::output::{Columns, Console, ListFormat, TableArgs, ago, json};
+use crate::output::{Columns, Console, ListFormat, TableArgs, ago};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -51,15 +51,9 @@ pub(crate) fn run(client: &Client, args: &ConnectionsArgs, console: &mut Console
             let selector = args.selector.as_ref().map_or_else(|| "project=NAME".to_owned(), |it| format!("'{it}'"));
             writeln!(console.progress, "Only containers that a policy selects are watched. To watch others: overlayctl policy learn {selector}")?;
         }
-        let connections = args.filters.select(connections);
-        let text = match args.shown.format {
-            ListFormat::Json => json(&connections)?,
-            ListFormat::Table => {
-                let titles = ["FROM", "TO", "PORT", "VERDICT", "PER MINUTE", "TOTAL", "LAST"];
-                args.shown.table(Columns { titles, optional: &["TOTAL", "LAST"] }, connections.iter().map(cells))
-            }
-        };
-        console.print(&text)
+        let titles = ["FROM", "TO", "PORT", "VERDICT", "PER MINUTE", "TOTAL", "LAST"];
+let columns = Columns { titles, optional: &["TOTAL", "LAST"] };
+console.print(&args.shown.render(&args.filters.select(connections), columns, cells)?)
     })
 }
 

@@ -11,7 +11,7 @@ use super::impact;
 use crate::client::Client;
 use crate::commands::wait::{WaitArgs, wait_for_latest};
 use crate::error::Error;
-use crate::output::{Console, StatusFormat, json, warn};
+use crate::output::{Console, StatusFormat, warn};
 
 /// How many warnings of a change are printed.
 const MAX_WARNINGS: usize = 20;
@@ -90,18 +90,14 @@ impl EditArgs {
 
     /// Prints the result for scripts.
     pub(super) fn print(&self, edited: &EditedPolicies, out: &mut dyn Write) -> Result<(), Error> {
-        let text = match self.format {
-            StatusFormat::Text => {
-                edited.policies.iter().map(|row| format!("{}\n", row.policy.name)).collect()
-            }
-            StatusFormat::Json => json(&Outcome {
-                first: edited.policies.first(),
-                others: edited.policies.get(1..).unwrap_or_default(),
-                impact: edited.impact.as_ref(),
-                dry_run: self.dry_run,
-            })?,
+        let outcome = Outcome {
+            first: edited.policies.first(),
+            others: edited.policies.get(1..).unwrap_or_default(),
+            impact: edited.impact.as_ref(),
+            dry_run: self.dry_run,
         };
-        Ok(out.write_all(text.as_bytes())?)
+        let names = || edited.policies.iter().map(|row| format!("{}\n", row.policy.name)).collect();
+        Ok(out.write_all(self.format.render(&outcome, names)?.as_bytes())?)
     }
 
     /// Makes the change, and shows its outcome.

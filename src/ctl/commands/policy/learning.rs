@@ -9,7 +9,7 @@ use overlay_core::policies::name_for;
 use super::edit::EditArgs;
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{Console, StatusFormat, json};
+use crate::output::{Console, StatusFormat};
 use crate::parse::words;
 
 #[derive(Debug, Args)]
@@ -82,9 +82,5 @@ pub(super) fn suggest(client: &Client, args: &SuggestArgs, console: &mut Console
     query.mode = args.mode;
     let suggestion = client.call(routes::SUGGEST_POLICIES.request(&query))?;
     console.warn(&suggestion.warnings)?;
-    let text = match args.format {
-        StatusFormat::Text => suggestion.manifest,
-        StatusFormat::Json => json(&suggestion)?,
-    };
-    console.print(&text)
+    console.print(&args.format.render(&suggestion, || suggestion.manifest.clone())?)
 }

@@ -22,7 +22,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Label, Part, Selector, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
-use crate::output::{self, Console, ListArgs, StatusFormat, json, listing, printable};
+use crate::output::{self, Console, ListArgs, StatusFormat, listing, printable};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
@@ -184,11 +184,7 @@ Examples:
 fn check(client: &Client, args: &CheckArgs, out: &mut dyn Write) -> Result<(), Error> {
     let check = client
         .call(routes::CHECK_POLICIES.request(&TraceQuery { from: args.from.clone(), to: args.to.clone() }))?;
-    let text = match args.format {
-        StatusFormat::Text => report(args, &check),
-        StatusFormat::Json => json(&check)?,
-    };
-    out.write_all(text.as_bytes())?;
+    out.write_all(args.format.render(&check, || report(args, &check))?.as_bytes())?;
     // The output has the reason.
     if check.verdict == Verdict::Denied { Err(Error::Several(Vec::new())) } else { Ok(()) }
 }

@@ -25,7 +25,7 @@ use super::{remove_each, warn_of_ignored};
 use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::list::{InspectArgs, LsArgs};
-use crate::output::{Console, NewArgs, NewFormat, json};
+use crate::output::{Console, NewFormat, json};
 use crate::parse;
 
 #[derive(Debug, Subcommand)]
@@ -120,8 +120,9 @@ pub(crate) struct ServiceCreateArgs {
     /// Succeed if the service exists already, with these settings
     #[arg(long)]
     if_not_exists: bool,
-    #[command(flatten)]
-    shown: NewArgs,
+    /// Output format
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: NewFormat,
 }
 
 impl ServiceCreateArgs {
@@ -163,7 +164,7 @@ fn create(client: &Client, args: &ServiceCreateArgs, console: &mut Console<'_>) 
         create_or_find(args.if_not_exists, || client.call(routes::CREATE_SERVICE.request(&sent)), find)?
             .report(&format!("the service {} exists already", request.name), console.progress)?;
     console.warn(&warnings)?;
-    let text = match args.shown.format {
+    let text = match args.format {
         NewFormat::Id => format!("{}\n", service.id),
         NewFormat::Json => json(&ServiceBody::from(service))?,
     };
