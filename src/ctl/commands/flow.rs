@@ -7,15 +7,13 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::former::ProtocolFilter;
 use overlay_api::model::Seconds;
-use overlay_api::{
-    FlowFlush, FlowList, FlowProtocol, FlowQuery, FlowRow, FlowScope, FlowState, FlowsFlushed, routes,
-};
+use overlay_api::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowState, FlowsFlushed, routes};
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Whole, Word};
 use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
-use crate::output::{Columns, Console, TableArgs};
+use crate::output::{Columns, Console, TableArgs, word};
 use crate::parse::words;
 
 /// The text of an empty cell.
@@ -77,9 +75,9 @@ pub(crate) struct FlowLsArgs {
 impl Filtered for FlowRow {
     const KEYS: &[Key<Self>] = &[
         Key("scope", Word(&["ingress", "reply", "vip", "vip-reply", "snat-reply", "same-port"]), |flow| {
-            texts([scope(flow.scope)])
+            vec![word(flow.scope)]
         }),
-        Key("protocol", Word(&["tcp", "udp"]), |flow| texts([protocol(flow.protocol)])),
+        Key("protocol", Word(&["tcp", "udp"]), |flow| vec![word(flow.protocol)]),
         Key("address", Address, |flow| {
             texts([flow.from, flow.to].into_iter().chain(ipv6_client(flow)).map(|it| it.ip()))
         }),
@@ -141,8 +139,8 @@ pub(super) fn flow_list(flows: &[FlowRow], shown: TableArgs) -> io::Result<Strin
 fn cells(flow: &FlowRow) -> [String; 8] {
     let name = |name: &Option<String>| name.clone().unwrap_or_else(|| NONE.to_owned());
     [
-        scope(flow.scope).to_owned(),
-        protocol(flow.protocol).to_owned(),
+        word(flow.scope),
+        word(flow.protocol),
         flow.from.to_string(),
         ipv6_client(flow)
             .map_or_else(|| flow.to.to_string(), |client| format!("{} for {}", flow.to, client.ip())),
@@ -156,25 +154,6 @@ fn cells(flow: &FlowRow) -> [String; 8] {
 /// The IPv6 client that a backend knows by the flow's IPv4 destination.
 fn ipv6_client(flow: &FlowRow) -> Option<SocketAddr> {
     flow.translated.filter(|client| client.is_ipv6() && flow.to.is_ipv4())
-}
-
-/// The same words as in the JSON output.
-const fn scope(scope: FlowScope) -> &'static str {
-    match scope {
-        FlowScope::Ingress => "ingress",
-        FlowScope::Reply => "reply",
-        FlowScope::Vip => "vip",
-        FlowScope::VipReply => "vip-reply",
-        FlowScope::SnatReply => "snat-reply",
-        FlowScope::SamePort => "same-port",
-    }
-}
-
-const fn protocol(protocol: FlowProtocol) -> &'static str {
-    match protocol {
-        FlowProtocol::Tcp => "tcp",
-        FlowProtocol::Udp => "udp",
-    }
 }
 
 /// The states of TCP have uppercase names, as in RFC 9293.

@@ -135,6 +135,11 @@ pub(crate) fn json(value: &impl Serialize) -> io::Result<String> {
     Ok(text)
 }
 
+/// The word that JSON has for a variant of an enum.
+pub(crate) fn word(variant: impl Serialize) -> String {
+    serde_json::json!(variant).as_str().unwrap_or_default().to_owned()
+}
+
 /// How long ago a time in seconds since the Unix epoch was. Seconds matter only at first.
 pub(crate) fn ago(time: u64) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();

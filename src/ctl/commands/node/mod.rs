@@ -23,7 +23,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts, unless_gone};
-use crate::output::{Columns, Console, ListArgs, listing, warn};
+use crate::output::{Columns, Console, ListArgs, listing, warn, word};
 use crate::parse::{self, words};
 use crate::projects::Members;
 
@@ -130,11 +130,7 @@ impl Filtered for LabelledNode {
         Key("role", Word(&["manager", "worker"]), |node| {
             texts([if node.row.manager.is_some() { Role::Manager } else { Role::Worker }])
         }),
-        Key("status", Word(&["ready", "restarting", "down"]), |node| match node.row.status {
-            NodeStatus::Ready => texts(["ready"]),
-            NodeStatus::Restarting => texts(["restarting"]),
-            NodeStatus::Down => texts(["down"]),
-        }),
+        Key("status", Word(&["ready", "restarting", "down"]), |node| vec![word(node.row.status)]),
         Key("availability", Word(Availability::VALUES), |node| {
             texts([if node.row.shuts_down { Availability::Drain } else { node.row.availability }])
         }),
