@@ -60,9 +60,6 @@ pub(crate) enum Error {
     /// The node was not ready before the timeout of `status --wait`.
     #[error("the node is not ready after {} s, and is still waiting for {}", .waited.as_secs(), .missing.join("; "))]
     NotReady { waited: Duration, missing: Vec<String> },
-    /// The backend does not get clients, although `--wait-healthy` was given.
-    #[error("{endpoint} is not healthy: {cause}")]
-    NotHealthy { endpoint: String, cause: String },
     /// Not every node has applied a change before the timeout of `--wait`.
     #[error(
         "the change is saved, but some nodes did not apply it within {} s: {}",
@@ -82,7 +79,7 @@ pub(crate) enum Error {
     /// A stack file cannot be converted.
     #[error("cannot convert {file}: {cause}")]
     InvalidStack { file: String, cause: StackError },
-    /// A step of a command that works on several hosts has failed.
+    /// A command has failed for a reason that only the user needs to know.
     #[error("{}", .0.cause)]
     Step(Hinted),
     /// The command of `compose exec` or `compose run` has ended with this code.
@@ -91,9 +88,6 @@ pub(crate) enum Error {
     /// The agent has closed the connection of a capture, or has sent nothing for too long.
     #[error("the capture has ended, because overlayd has stopped or hangs")]
     CaptureEnded,
-    /// The agent has closed the connection of `monitor`.
-    #[error("overlayd has stopped")]
-    EventsEnded,
     /// The output would go to a terminal, for which it is not fit.
     #[error("{0}")]
     Terminal(&'static str),
@@ -194,34 +188,27 @@ impl Error {
             Self::NotReady { .. } => {
                 "`overlayctl doctor` looks for the cause, and `journalctl -u overlayd` shows the agent's log"
             }
-            Self::NotHealthy { .. } => {
-                "the service's option --health says what is checked; `overlayctl service ps` shows the state of its backends"
-            }
             Self::Unconfirmed { .. } => {
                 "check with `overlayctl status` that overlayd runs on these nodes, and that the port of the manager API (TCP 2377) is open between all nodes; `overlayctl node prune` removes the workers that are gone for good"
             }
-            Self::File { source, .. } if source.kind() == io::ErrorKind::AlreadyExists => {
-                "this command never overwrites a file: choose another name, or move the existing file away"
-            }
-            Self::File { source, .. } if source.kind() == io::ErrorKind::NotFound => "check the path",
-            Self::File { source, .. }
-                if matches!(source.kind(), io::ErrorKind::FileTooLarge | io::ErrorKind::IsADirectory) =>
-            {
-                "check that this is the right file"
-            }
-            Self::File { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
-                "make room, or choose a file on another disk"
-            }
-            Self::File { source, .. } if source.kind() == io::ErrorKind::BrokenPipe => {
-                "the next program in the pipe has exited before it had read everything; look at its error"
-            }
-            Self::EventsEnded => "run the command again when it is back",
+            Self::File { source, .. } => match source.kind() {
+                io::ErrorKind::AlreadyExists => {
+                    "this command never overwrites a file: choose another name, or move the existing file away"
+                }
+                io::ErrorKind::NotFound => "check the path",
+                io::ErrorKind::FileTooLarge | io::ErrorKind::IsADirectory => {
+                    "check that this is the right file"
+                }
+                io::ErrorKind::StorageFull => "make room, or choose a file on another disk",
+                io::ErrorKind::BrokenPipe => {
+                    "the next program in the pipe has exited before it had read everything; look at its error"
+                }
+                _ => return None,
+            },
             Self::Terminal(_) => "name a file, or send the output through a pipe",
             Self::InvalidBackup { .. } => "use a file that `overlayctl cluster backup` wrote",
             Self::InvalidStack { cause, .. } => cause.hint(),
-            Self::Several(_) | Self::Unhealthy(_) | Self::Exit(_) | Self::Output(_) | Self::File { .. } => {
-                return None;
-            }
+            Self::Several(_) | Self::Unhealthy(_) | Self::Exit(_) | Self::Output(_) => return None,
         };
         Some(hint.to_owned())
     }

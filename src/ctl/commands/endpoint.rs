@@ -14,7 +14,7 @@ use overlay_api::{BackendRow, BackendState, BackendUpdate, EndpointAttach, Endpo
 
 use super::remove_each;
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::list::Comparison::{Address, Label, Part, Start, Whole, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
 use crate::output::{Columns, Console, ListArgs, ListFormat, NewFormat, json, listing};
@@ -164,12 +164,12 @@ fn wait_until_healthy(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let (start, mut reported) = (Instant::now(), String::new());
+    let endpoint = &row.endpoint.name;
+    let hint = "the service's option --health says what is checked; `overlayctl service ps` shows the state of its backends";
+    let not_healthy = |cause: &str| Err(failure(format!("{endpoint} is not healthy: {cause}"), hint));
     loop {
-        let endpoint = row.endpoint.name.to_string();
         let Some(backend) = find_backend(client, service, row)? else {
-            let cause =
-                "it is not a backend any more, because its container or its service is gone".to_owned();
-            return Err(Error::NotHealthy { endpoint, cause });
+            return not_healthy("it is not a backend any more, because its container or its service is gone");
         };
         // An active backend has an error while one of its ports is closed.
         let error = backend.health.and_then(|health| health.error);
@@ -179,8 +179,7 @@ fn wait_until_healthy(
         }
         let cause = why_no_clients(backend.state, error);
         if start.elapsed() >= timeout {
-            let cause = format!("{cause} (after {} s)", timeout.as_secs());
-            return Err(Error::NotHealthy { endpoint, cause });
+            return not_healthy(&format!("{cause} (after {} s)", timeout.as_secs()));
         }
         if cause != reported {
             writeln!(progress, "waiting for {endpoint}: {cause}")?;

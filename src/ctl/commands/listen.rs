@@ -3,9 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
-use overlay_api::{ApiError, ErrorCode};
-
-use crate::error::Error;
+use crate::error::{Error, failure};
 
 /// The pause after a connection could not be accepted, mostly for lack of file descriptors.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -21,7 +19,7 @@ pub(super) fn bind(wanted: Option<SocketAddr>, usual_port: u16) -> Result<TcpLis
     let defaults = [usual_port, 0].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     let candidates = wanted.as_ref().map_or(&defaults[..], std::slice::from_ref);
     TcpListener::bind(candidates).map_err(|error| {
-        let error = ApiError::new(ErrorCode::Invalid, format!("cannot listen on {}: {error}", candidates[0]));
-        error.hint("give --listen an address of this host and a free port").into()
+        let hint = "give --listen an address of this host and a free port";
+        failure(format!("cannot listen on {}: {error}", candidates[0]), hint)
     })
 }

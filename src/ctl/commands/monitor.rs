@@ -7,10 +7,10 @@ use std::time::Duration;
 use chrono::{DateTime, SecondsFormat, Utc};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery, routes};
+use overlay_api::{Event, EventKind, EventQuery, routes};
 
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::output::{self, Console, printable};
 use crate::parse::{self, words};
 
@@ -73,11 +73,8 @@ pub(crate) fn run(client: &Client, args: &MonitorArgs, console: &mut Console<'_>
         follow: args.follow || args.since.is_none(),
     };
     if !query.follow && !args.kind.is_empty() && !args.kind.contains(&EventKind::Change) {
-        let error =
-            ApiError::new(ErrorCode::Invalid, "the agent keeps only changes, and no past packets or queries");
-        return Err(error
-            .hint("leave out --since to see them as they happen; `overlayctl status` counts past drops")
-            .into());
+        let hint = "leave out --since to see them as they happen; `overlayctl status` counts past drops";
+        return Err(failure("the agent keeps only changes, and no past packets or queries", hint));
     }
     let mut explained = BTreeSet::new();
     client.lines(&routes::EVENTS.request(&query), |event: Event| {
@@ -98,7 +95,7 @@ pub(crate) fn run(client: &Client, args: &MonitorArgs, console: &mut Console<'_>
         Ok(console.out.flush()?)
     })?;
     if query.follow {
-        return Err(client.locate(Error::EventsEnded));
+        return Err(client.locate(failure("overlayd has stopped", "run the command again when it is back")));
     }
     Ok(())
 }

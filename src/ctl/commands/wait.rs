@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use overlay_api::model::Seconds;
-use overlay_api::{ApiError, ConfirmRequest, ErrorCode, IntentVersion, routes};
+use overlay_api::{ConfirmRequest, IntentVersion, routes};
 use overlay_core::cluster::awaited;
 
 use super::address;
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::parse;
 
@@ -71,10 +71,8 @@ pub(super) fn wait_for_handover(
             return warn(&Vec::from_iter(held.iter().map(|row| still_has(&row.address.name))), progress);
         };
         if start.elapsed() >= args.timeout {
-            let error = ApiError::new(ErrorCode::Unavailable, still_has(&leaving.address.name));
-            return Err(error
-                .hint("keep the host running; `overlayctl address ls` says what the other nodes lack")
-                .into());
+            let hint = "keep the host running; `overlayctl address ls` says what the other nodes lack";
+            return Err(failure(still_has(&leaving.address.name), hint));
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use overlay_api::model::{Labels, MacAddr, Network};
 use overlay_api::text::Hinted;
 use overlay_api::text::for_terminal;
-use overlay_api::{ApiError, EndpointAttach, EndpointRow, ErrorCode, routes};
+use overlay_api::{EndpointAttach, EndpointRow, routes};
 use overlay_core::config::{Config, SizeLimit};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -24,7 +24,7 @@ use super::names::Names;
 use super::ports::PortMapping;
 use super::{ContainerInterface, attach, detach, endpoints_of, hint, labels, one_of_each_family};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 
 /// The version of netavark's interface that this plugin follows.
 const API_VERSION: &str = "1.0.0";
@@ -107,7 +107,7 @@ fn execute(arguments: &[&str]) -> Result<Option<Value>, Error> {
         ["info"] | [] => {
             Ok(Some(json!({ "version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION })))
         }
-        _ => Err(invalid(format!("netavark gave the unknown arguments {arguments:?}"), "update overlayctl")),
+        _ => Err(failure(format!("netavark gave the unknown arguments {arguments:?}"), "update overlayctl")),
     }
 }
 
@@ -118,11 +118,7 @@ fn read<T: DeserializeOwned>() -> Result<T, Error> {
 }
 
 fn invalid_request(error: &serde_json::Error) -> Error {
-    invalid(for_terminal(&format!("netavark's request is invalid: {error}")), "update overlayctl")
-}
-
-fn invalid(cause: String, hint: &str) -> Error {
-    ApiError::new(ErrorCode::Invalid, cause).hint(hint).into()
+    failure(for_terminal(&format!("netavark's request is invalid: {error}")), "update overlayctl")
 }
 
 impl PodmanNetwork {
@@ -149,7 +145,7 @@ impl PodmanNetwork {
     fn labels(&self, own: Option<&BTreeMap<String, String>>) -> Result<Labels, Error> {
         let options = self.options.iter().chain(own).flatten();
         labels::pick(options.map(|(key, value)| (key.as_str(), value.as_str())))
-            .map_err(|error| invalid(error.cause, &error.hint))
+            .map_err(|error| failure(error.cause, error.hint))
     }
 
     /// Refuses `--internal` for a network that is not: only a whole network can be isolated.
@@ -159,7 +155,7 @@ impl PodmanNetwork {
         }
         let cause =
             format!("Podman's network is internal, but Overlay's network {} is not", self.overlay_network());
-        Err(invalid(
+        Err(failure(
             cause,
             "give --internal to `overlayctl network create`, or create Podman's network without it",
         ))
@@ -178,22 +174,22 @@ fn create(mut stored: Value) -> Result<Value, Error> {
     if network.subnets.as_ref().is_some_and(|subnets| !subnets.is_empty()) {
         let cause = "a network of Overlay has the same subnets on all hosts, so Podman cannot choose them";
         let hint = "give --subnet to `overlayctl network create`, and leave it out here";
-        return Err(invalid(cause.to_owned(), hint));
+        return Err(failure(cause, hint));
     }
     if network.routes.as_ref().is_some_and(|routes| !routes.is_empty()) {
         let cause = "Overlay gives containers no routes but those of their networks";
-        return Err(invalid(cause.to_owned(), "leave --route out"));
+        return Err(failure(cause, "leave --route out"));
     }
     let is_known = |name: &str| OPTIONS.contains(&name) || labels::is_meant(name);
     if let Some(option) = network.options.iter().flatten().find(|(name, _)| !is_known(name)) {
         let cause = format!("Overlay has no option {:?} for Podman's networks", option.0);
-        return Err(invalid(cause, &format!("the options are {}, {}", OPTIONS.join(", "), labels::KEYS)));
+        return Err(failure(cause, format!("the options are {}, {}", OPTIONS.join(", "), labels::KEYS)));
     }
     network.labels(None)?;
     let has_ipv6 = network.in_overlay()?.subnets.iter().any(|subnet| subnet.gateway.is_ipv6());
     if network.ipv6_enabled && !has_ipv6 {
         let cause = format!("Overlay's network {} has no IPv6", network.overlay_network());
-        return Err(invalid(
+        return Err(failure(
             cause,
             "give an IPv6 --subnet to `overlayctl network create`, or leave --ipv6 out",
         ));
@@ -210,9 +206,9 @@ fn setup(netns: &str, connection: &NetavarkRequest<ConnectionOptions>) -> Result
         connection;
     let aliases = options.aliases.iter().flatten().map(String::as_str);
     let names = Names::new(container_id, Some(container_name), aliases)
-        .map_err(|cause| invalid(cause, "choose another name or alias"))?;
+        .map_err(|cause| failure(cause, "choose another name or alias"))?;
     let (ip, ip6) = one_of_each_family(options.static_ips.as_deref().unwrap_or_default())
-        .map_err(|cause| invalid(cause, "leave it out"))?;
+        .map_err(|cause| failure(cause, "leave it out"))?;
     let publish = port_mappings.iter().flatten().flat_map(PortMapping::to_publish).collect::<Result<_, _>>();
     let mut labels = network.labels(options.options.as_ref())?;
     labels.extend(network.interface(container_id, &options.interface_name).labels());
@@ -224,7 +220,7 @@ fn setup(netns: &str, connection: &NetavarkRequest<ConnectionOptions>) -> Result
         ifname: Some(options.interface_name.clone()),
         labels,
         service: network.option("service").cloned(),
-        publish: publish.map_err(|cause| invalid(cause, "publish other ports with -p"))?,
+        publish: publish.map_err(|cause| failure(cause, "publish other ports with -p"))?,
         ..names.into_request(netns, network.overlay_network())
     };
     let row = patiently(|| {

@@ -9,15 +9,14 @@ use clap::{Args, ValueEnum};
 use overlay_api::model::TunnelStage;
 use overlay_api::text::{Hinted, split_hint};
 use overlay_api::{
-    ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, EncryptionState, ErrorCode, Status,
-    TunnelStatus, routes,
+    AwaitedNode, EncryptionChange, EncryptionProgress, EncryptionState, Status, TunnelStatus, routes,
 };
 use overlay_core::cluster::awaited::by_cause;
 use overlay_core::cluster::intent::EncryptionError;
 use overlay_core::cluster::underlay::is_private;
 
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::output::Console;
 
 /// The time between two requests for the progress.
@@ -102,8 +101,8 @@ pub(in crate::commands) fn turn(
         now = client.call(routes::ENCRYPTION_PROGRESS.request())?;
     }
     if now.state != goal && now.state != changing {
-        let error = ApiError::new(ErrorCode::Conflict, "another command has called the change off");
-        return Err(error.hint("`overlayctl cluster encryption` shows the state").into());
+        let hint = "`overlayctl cluster encryption` shows the state";
+        return Err(failure("another command has called the change off", hint));
     }
     Ok(out.write_all(encryption(&now).as_bytes())?)
 }
@@ -182,7 +181,7 @@ pub(in crate::commands) fn check_is_on(client: &Client) -> Result<(), Error> {
         return Ok(());
     }
     let cause = "the cluster does not encrypt; Overlay encrypts all networks or none";
-    Err(ApiError::new(ErrorCode::Conflict, cause).hint(EncryptionError::NotEncrypted.hint()).into())
+    Err(failure(cause, EncryptionError::NotEncrypted.hint()))
 }
 
 /// Warns of a node that has joined across the internet from a private address: only the tunnel could reach it there.

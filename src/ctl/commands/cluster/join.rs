@@ -9,9 +9,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{HostAddress, ManagerHost, Nat, Seconds};
 use overlay_api::text::Hinted;
-use overlay_api::{
-    ApiError, ClusterJoin, ClusterJoined, EncryptionState, EphemeralJoin, ErrorCode, Status, routes,
-};
+use overlay_api::{ClusterJoin, ClusterJoined, EncryptionState, EphemeralJoin, Status, routes};
 use overlay_core::cluster::model::Node;
 use overlay_core::config::{Config, SizeLimit};
 
@@ -19,7 +17,7 @@ use super::encryption;
 use super::membership::{addresses, is_member, manager_address};
 use crate::client::Client;
 use crate::commands::existing::{Outcome, create_or_find};
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::files;
 use crate::output::Console;
 
@@ -98,16 +96,11 @@ fn check_is_ephemeral(client: &Client, wanted: Option<Seconds>) -> Result<(), Er
         Some(timeout) => format!("with the timeout {timeout}"),
         None => "and is not ephemeral".to_owned(),
     };
-    let label = format!(
-        "{}={}",
-        Node::EPHEMERAL_LABEL,
-        wanted.unwrap_or(Seconds(Config::default().ephemeral_timeout))
-    );
+    let timeout = wanted.unwrap_or(Seconds(Config::default().ephemeral_timeout));
+    let label = format!("{}={timeout}", Node::EPHEMERAL_LABEL);
     let hint =
         format!("run `overlayctl node update {} --label-add {label}` on a manager", own.row.id.short());
-    Err(ApiError::new(ErrorCode::Conflict, format!("this node is in the cluster already, {difference}"))
-        .hint(hint)
-        .into())
+    Err(failure(format!("this node is in the cluster already, {difference}"), hint))
 }
 
 /// Waits until containers' packets are known to reach the other nodes, or for a few seconds.
@@ -157,12 +150,10 @@ fn token(args: &JoinArgs) -> Result<String, Error> {
     };
     match files::read_text(file, SizeLimit::TOKEN)?.split_whitespace().collect::<Vec<_>>()[..] {
         [token] => Ok(token.to_owned()),
-        _ => Err(ApiError::new(
-            ErrorCode::Invalid,
+        _ => Err(failure(
             format!("{}: expected a join token and nothing else", files::name(file)),
-        )
-        .hint("`overlayctl cluster join-token -q worker` prints one, on a manager")
-        .into()),
+            "`overlayctl cluster join-token -q worker` prints one, on a manager",
+        )),
     }
 }
 

@@ -16,7 +16,7 @@ use overlay_api::model::{
     Constraint, IFNAME_PREFIX_OPTION, Labels, Multicast, Name, Network, NetworkOptions, SharedAddress,
 };
 use overlay_api::text::Hinted;
-use overlay_api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail, routes};
+use overlay_api::{NetworkCreate, NetworkDetail, routes};
 use overlay_core::cluster::intent::warning_of_docker_pool;
 use overlay_core::services::manifest;
 use overlay_deploy::stack::RESERVED_NETWORKS;
@@ -25,7 +25,7 @@ use super::cluster::encryption;
 use super::existing::create_or_find;
 use super::remove_each;
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::list::Comparison::{Address, Label, Part, Start, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
 use crate::output::{Columns, Console, ListArgs, NewFormat, json, listing};
@@ -200,8 +200,7 @@ Examples:
 
 fn create(client: &Client, args: &CreateArgs, console: &mut Console<'_>) -> Result<(), Error> {
     if args.ipv6 && !args.subnets.iter().any(|net| net.addr().is_ipv6()) {
-        let error = ApiError::new(ErrorCode::Invalid, "--ipv6 needs an IPv6 subnet");
-        return Err(error.hint("add one, such as --subnet fd00:1::/64").into());
+        return Err(failure("--ipv6 needs an IPv6 subnet", "add one, such as --subnet fd00:1::/64"));
     }
     let mut options = NetworkOptions {
         internal: args.internal,

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{Direction, Name, Policy, PolicyMode, Rule, Selector};
-use overlay_api::{ApiError, DirectedRule, ErrorCode, PolicyEdits, routes};
+use overlay_api::{DirectedRule, PolicyEdits, routes};
 use overlay_core::config::SizeLimit;
 use overlay_core::policies::check_spelling;
 
 use super::edit::EditArgs;
 use crate::client::Client;
 use crate::commands::for_each;
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::files;
 use crate::output::Console;
 use crate::parse::{self, words};
@@ -77,9 +77,8 @@ pub(super) fn create(client: &Client, args: &CreateArgs, console: &mut Console<'
     for (direction, given) in [(Direction::In, &args.incoming), (Direction::Out, &args.outgoing)] {
         let rules = given.iter().flatten().cloned().collect::<Vec<_>>();
         if !rules.is_empty() && rules.len() < given.len() {
-            let error =
-                ApiError::new(ErrorCode::Invalid, format!("--{direction} has both rules and \"none\""));
-            return Err(error.hint("leave out \"none\": all that no rule allows is denied").into());
+            let hint = "leave out \"none\": all that no rule allows is denied";
+            return Err(failure(format!("--{direction} has both rules and \"none\""), hint));
         }
         *policy.rules_mut(direction) = (!given.is_empty()).then_some(rules);
     }
