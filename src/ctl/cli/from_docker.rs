@@ -3,9 +3,10 @@
 
 use std::ffi::OsString;
 
+use clap::Command;
 use clap::error::{ContextKind, ErrorKind};
-use clap::{ArgMatches, Command};
 
+use super::target::subcommand;
 use crate::output::printable;
 use crate::parse::with_hint;
 
@@ -91,7 +92,7 @@ pub(super) fn explain(program: Command, words: &[OsString], error: clap::Error) 
         _ => return error,
     };
     let Ok(matches) = program.ignore_errors(true).try_get_matches_from(words) else { return error };
-    let path = path(&matches);
+    let path = subcommand(&matches).0.join(" ");
     match ADVICE.iter().find(|(command, words, _)| *command == path && words.contains(&word.as_str())) {
         Some((.., hint)) => {
             let typed = printable(format!("{path} {word}").trim_start());
@@ -99,12 +100,6 @@ pub(super) fn explain(program: Command, words: &[OsString], error: clap::Error) 
         }
         None => error,
     }
-}
-
-/// The commands that clap has recognized, such as `node update`.
-fn path(matches: &ArgMatches) -> String {
-    let commands = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand());
-    Vec::from_iter(commands.map(|(name, _)| name)).join(" ")
 }
 
 fn refusal(kind: ErrorKind, cause: &str, hint: &str) -> clap::Error {

@@ -8,7 +8,6 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use overlay_api::model::NodeId;
-use overlay_api::text::Hinted;
 use overlay_core::config::{AgentUrl, Config};
 
 use crate::client::Client;
@@ -16,6 +15,7 @@ use crate::context::Contexts;
 use crate::error::{Error, failure};
 use crate::membership;
 use crate::output::printable;
+use crate::parse::with_hint;
 use crate::ssh::Session;
 
 #[derive(Debug, Args)]
@@ -160,7 +160,7 @@ impl Target {
 }
 
 /// The words of the command, and the arguments after the last one.
-fn subcommand(mut matches: &ArgMatches) -> (Vec<&str>, &ArgMatches) {
+pub(super) fn subcommand(mut matches: &ArgMatches) -> (Vec<&str>, &ArgMatches) {
     let mut names = Vec::new();
     while let Some((name, inner)) = matches.subcommand() {
         names.push(name);
@@ -181,6 +181,9 @@ fn is_for_one_node(matches: &ArgMatches) -> bool {
 impl FromArgMatches for Target {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let Options { host, socket, context } = Options::from_arg_matches(matches)?;
+        let conflict = |cause: &str, hint: &str| {
+            Err(clap::Error::raw(ErrorKind::ArgumentConflict, with_hint(cause, hint)))
+        };
         let is_named = host.is_some() || matches.value_source("socket") != Some(ValueSource::DefaultValue);
         let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
         let host = host.filter(|url| *url != AgentUrl::default());
@@ -188,21 +191,17 @@ impl FromArgMatches for Target {
         // An empty flag is a script's unset variable, which must not stand for the current context.
         let context = context.filter(|name| is_flag("context") || !(name.is_empty() || has_agent_flag));
         if context.is_some() && (has_agent_flag || host.is_some() && !is_flag("context")) {
-            let error = match has_agent_flag {
-                true => {
-                    Hinted::new("--context cannot be used with --host or --socket", "leave out one of them")
-                }
-                false => Hinted::new("both OVERLAY_CONTEXT and OVERLAY_HOST are set", "unset one of them"),
+            return match has_agent_flag {
+                true => conflict("--context cannot be used with --host or --socket", "leave out one of them"),
+                false => conflict("both OVERLAY_CONTEXT and OVERLAY_HOST are set", "unset one of them"),
             };
-            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, format!("{error:#}")));
         }
         let url = match (host, is_flag("agent_host"), is_flag("socket")) {
             (None, ..) | (_, false, true) => AgentUrl { host: None, socket: Some(socket) },
             (Some(url), _, false) => url,
             (Some(AgentUrl { host, socket: None }), true, true) => AgentUrl { host, socket: Some(socket) },
             (Some(_), true, true) => {
-                let error = Hinted::new("both --host and --socket name a socket", "leave out --socket");
-                return Err(clap::Error::raw(ErrorKind::ArgumentConflict, format!("{error:#}")));
+                return conflict("both --host and --socket name a socket", "leave out --socket");
             }
         };
         let context_flag = context.clone().filter(|_| is_flag("context"));

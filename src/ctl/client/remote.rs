@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::{Client, TIMEOUT};
 use crate::error::Error;
+use crate::shell::{Signs, pass_on};
 use crate::ssh::{Failure, Messages, Session, read_marked_line};
 use crate::{http, system};
 
@@ -90,21 +91,12 @@ pub(crate) fn dial_stdio(socket: &Path, out: &mut dyn Write) -> Result<(), Error
     let Ok(mut agent) = agent else { return Ok(()) };
     let mut requests = agent.try_clone()?;
     thread::Builder::new().spawn(move || {
-        pass_on(&mut io::stdin(), &mut requests).and(requests.shutdown(Shutdown::Write)).ok();
+        pass_on(&mut io::stdin(), &mut requests, &Signs::default())
+            .and(requests.shutdown(Shutdown::Write))
+            .ok();
         // A frozen agent never closes the connection, and this process must not stay for ever.
         thread::sleep(TIMEOUT);
         requests.shutdown(Shutdown::Both).ok();
     })?;
-    Ok(pass_on(&mut agent, out)?)
-}
-
-/// Unlike `io::copy`, this leaves no bytes in a buffer while it waits for more.
-fn pass_on(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<()> {
-    let mut buffer = vec![0; 64 << 10];
-    loop {
-        match from.read(&mut buffer)? {
-            0 => return Ok(()),
-            length => to.write_all(&buffer[..length]).and_then(|()| to.flush())?,
-        }
-    }
+    Ok(pass_on(&mut agent, out, &Signs::default())?)
 }

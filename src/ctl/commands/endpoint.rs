@@ -10,13 +10,13 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use overlay_api::http::{Empty, Json, Route};
 use overlay_api::model::{MacAddr, Name, Publish, WILDCARDS_LABEL, Weight};
-use overlay_api::{BackendRow, BackendState, BackendUpdate, EndpointAttach, EndpointRow, ErrorCode, routes};
+use overlay_api::{BackendRow, BackendState, BackendUpdate, EndpointAttach, EndpointRow, routes};
 
 use super::remove_each;
 use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::list::Comparison::{Address, Label, Part, Start, Whole, Word};
-use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
+use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts, unless_gone};
 use crate::output::{Columns, Console, ListArgs, ListFormat, NewFormat, json, listing};
 use crate::parse;
 
@@ -202,14 +202,9 @@ fn why_no_clients(state: BackendState, error: Option<String>) -> String {
 
 /// Returns the endpoint as a backend. There is none if the endpoint or its service is gone.
 fn find_backend(client: &Client, service: &str, row: &EndpointRow) -> Result<Option<BackendRow>, Error> {
-    match client.call(routes::INSPECT_SERVICE.request(service)) {
-        Ok(service) => Ok(service
-            .backends
-            .into_iter()
-            .find(|backend| backend.endpoint_ids().any(|id| id == row.endpoint.id))),
-        Err(Error::Api(error)) if error.code == ErrorCode::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    let service = unless_gone(client.call(routes::INSPECT_SERVICE.request(service)))?;
+    let mut backends = service.into_iter().flat_map(|service| service.backends);
+    Ok(backends.find(|backend| backend.endpoint_ids().any(|id| id == row.endpoint.id)))
 }
 
 #[derive(Debug, Args)]

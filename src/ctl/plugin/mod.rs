@@ -15,10 +15,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use overlay_api::model::{Labels, by_family};
-use overlay_api::{EndpointAttach, EndpointRow, ErrorCode, routes};
+use overlay_api::{EndpointAttach, EndpointRow, routes};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::list::unless_gone;
 
 /// Returns the plugin that has the name by which this program was started.
 pub(crate) fn for_program(path: Option<&OsStr>) -> Option<fn() -> ExitCode> {
@@ -98,10 +99,7 @@ fn attach(client: &Client, mut request: EndpointAttach) -> Result<EndpointRow, E
 
 /// Detaches an endpoint. It is no error if the endpoint is gone already.
 fn detach(client: &Client, row: &EndpointRow) -> Result<(), Error> {
-    match client.call(routes::DETACH_ENDPOINT.request(&row.endpoint.id.to_string())) {
-        Err(Error::Api(error)) if error.code == ErrorCode::NotFound => Ok(()),
-        result => result.map(drop),
-    }
+    unless_gone(client.call(routes::DETACH_ENDPOINT.request(&row.endpoint.id.to_string()))).map(drop)
 }
 
 /// What the user can do about the error. `set_socket` says how a plugin gets the path of the agent's socket.

@@ -271,7 +271,7 @@ pub(crate) fn pass_on(from: &mut dyn Read, to: &mut dyn Write, signs: &Signs) ->
     loop {
         match from.read(&mut buffer) {
             Ok(0) => return Ok(()),
-            Ok(length) => to.write_all(&buffer[..length])?,
+            Ok(length) => to.write_all(&buffer[..length]).and_then(|()| to.flush())?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(error),
         }
