@@ -16,6 +16,9 @@ use crate::output::table;
 /// How many pairs of nodes without replies are shown.
 const MAX_PAIRS: usize = 10;
 
+/// Continues a value on the next line, below its start.
+const NEXT_LINE: &str = "\n           ";
+
 /// `status`.
 pub(crate) fn status(
     report @ StatusReport { status, .. }: &StatusReport,
@@ -121,33 +124,29 @@ fn slow_card(
     let cure = match (tcp_segmentation, tunnel_segmentation) {
         (Offload::On, Offload::Off) => {
             format!(
-                "; `ethtool -K {device} tx-udp_tnl-segmentation on` changes that\n{:11}Some hypervisors then lose these streams: \
+                "; `ethtool -K {device} tx-udp_tnl-segmentation on` changes that{NEXT_LINE}Some hypervisors then lose these streams: \
                  send a large file from a container here to one on another node, and if it stalls, run `ethtool -K {device} \
-                 tx-udp_tnl-segmentation off`",
-                ""
+                 tx-udp_tnl-segmentation off`"
             )
         }
         (Offload::On, Offload::Unavailable) => String::new(),
         _ => return None,
     };
     let setting = format!(
-        "\n{:11}Between nodes of one LAN, the setting `direct_routing = true` sends them without VXLAN",
-        ""
+        "{NEXT_LINE}Between nodes of one LAN, the setting `direct_routing = true` sends them without VXLAN"
     );
     let cure = if has_direct_routing { cure } else { cure + &setting };
     Some(format!(
-        "\n{:11}{device} segments TCP but not VXLAN, so containers' streams to other nodes cost more CPU than the \
-         host's{cure}",
-        ""
+        "{NEXT_LINE}{device} segments TCP but not VXLAN, so containers' streams to other nodes cost more CPU than the \
+         host's{cure}"
     ))
 }
 
 /// The note on a VPN whose program takes VXLAN one datagram at a time, but the hosts' own TCP in large frames.
 fn slow_vpn(device: &str) -> String {
     format!(
-        "\n{:11}{device} is a VPN in user space, in which containers' streams are several times slower than the host's; \
-         `overlayctl cluster encryption on` between the hosts' own addresses is faster, and also passes NAT",
-        ""
+        "{NEXT_LINE}{device} is a VPN in user space, in which containers' streams are several times slower than the host's; \
+         `overlayctl cluster encryption on` between the hosts' own addresses is faster, and also passes NAT"
     )
 }
 
@@ -160,11 +159,7 @@ fn routing(ways: &[PeerWay]) -> String {
     let lines = groups.into_iter().map(|((is_vxlan, why), nodes)| {
         format!("{} to {}: {why}", if is_vxlan { "VXLAN" } else { "direct" }, list(&nodes, MAX_PAIRS))
     });
-    if ways.is_empty() {
-        "no other nodes".to_owned()
-    } else {
-        Vec::from_iter(lines).join(&format!("\n{:11}", ""))
-    }
+    if ways.is_empty() { "no other nodes".to_owned() } else { Vec::from_iter(lines).join(NEXT_LINE) }
 }
 
 fn majority(manager: &ManagerStatus) -> String {
@@ -196,7 +191,7 @@ fn unreached(pairs: &[UnreachablePair]) -> String {
     });
     let more =
         (pairs.len() > MAX_PAIRS).then(|| format!("and {} more pairs of nodes", pairs.len() - MAX_PAIRS));
-    lines.chain(more).map(|line| format!("\n{:11}{line}", "")).collect()
+    lines.chain(more).map(|line| format!("{NEXT_LINE}{line}")).collect()
 }
 
 /// The way of replies from backends on other nodes to this node's clients, if it is not the direct one.
@@ -207,9 +202,8 @@ fn replies(status: &Status) -> String {
         // The tunnel carries no packets with foreign source addresses.
         _ if status.encryption != EncryptionState::Off => String::new(),
         returned => format!(
-            "\n{:11}replies from {returned} of {reached} other nodes return through this node, because the underlay \
-             drops packets with foreign source addresses",
-            ""
+            "{NEXT_LINE}replies from {returned} of {reached} other nodes return through this node, because the underlay \
+             drops packets with foreign source addresses"
         ),
     }
 }
@@ -229,7 +223,7 @@ fn state(status: &Status) -> String {
     if status.ready {
         return "ready".to_owned();
     }
-    let reasons = status.waiting_for.iter().map(|what| format!("\n{:11}- {what}", ""));
+    let reasons = status.waiting_for.iter().map(|what| format!("{NEXT_LINE}- {what}"));
     let waiting = if status.waiting_for.is_empty() { "" } else { ", waiting for:" };
     format!("not ready{waiting}{}", reasons.collect::<String>())
 }
