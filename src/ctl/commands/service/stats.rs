@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{Name, ServiceId};
-use overlay_api::{BackendStats, Counts, ServiceStats, Stats, routes};
+use overlay_api::{BackendStats, Counts, DropCount, ServiceStats, Stats, routes};
 use overlay_core::cluster::awaited;
 
-use super::connections::Connections;
+use super::connections::{self, further_table};
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Part, Start, Whole};
@@ -61,8 +61,8 @@ pub(crate) fn run(client: &Client, args: &StatsArgs, console: &mut Console<'_>) 
     let read = |progress: &mut dyn Write| {
         let stats = request(client, args, progress)?;
         let has_any = !stats.services.is_empty() || is_whole && args.shown.format == ListFormat::Table;
-        let connections = if has_any { Connections::request(client)? } else { Connections::default() };
-        Ok::<_, Error>((stats, connections, Instant::now()))
+        let attempts = has_any.then(|| client.call(routes::CONNECTION_STATS.request())).transpose()?;
+        Ok::<_, Error>((stats, attempts.unwrap_or_default(), Instant::now()))
     };
     let mut before = None;
     if args.watch.watch && args.shown.format == ListFormat::Table {
@@ -71,10 +71,11 @@ pub(crate) fn run(client: &Client, args: &StatsArgs, console: &mut Console<'_>) 
     }
     args.watch.show(client, args.shown.format, Repeat::Always, console, |console| {
         let (stats, connections, now) = read(console.progress)?;
-        let attempts = |before| connections.tables(&stats.services, is_whole, before, args.shown);
+        let attempts =
+            |before| connections::tables(&connections, &stats.services, is_whole, before, args.shown);
         let text = match (&before, args.shown.format) {
             (_, ListFormat::Json) => {
-                json(&Vec::from_iter(stats.services.iter().map(|it| connections.json(it))))?
+                json(&Vec::from_iter(stats.services.iter().map(|it| connections::json(&connections, it))))?
             }
             (None, _) => counters(&stats, args.shown) + &attempts(None),
             (Some((earlier, its_connections, then)), _) => {
@@ -157,28 +158,16 @@ fn per_second(before: Option<&ServiceStats>, service: &mut ServiceStats, time: D
 
 /// A table of the backends, and a table of the drops if there are any.
 fn tables(backends: [&str; 6], drops: [&str; 4], stats: &Stats, shown: TableArgs) -> String {
-    let rows = stats.services.iter().flat_map(|service| {
-        service.backends.iter().map(|BackendStats { name, hostname, counts, .. }| {
-            let Counts { flows, packets, bytes } = counts;
-            let counts = [flows, packets, bytes].map(ToString::to_string);
-            let [flows, packets, bytes] = counts;
-            [service.name.to_string(), name.to_string(), hostname.clone(), flows, packets, bytes]
-        })
-    });
-    let mut text = shown.table(backends, rows);
-    let mut dropped = stats
-        .services
-        .iter()
-        .flat_map(|service| {
-            service.drops.iter().map(|(reason, drop)| {
-                let (name, packets) = (service.name.to_string(), drop.packets.to_string());
-                [name, packets, reason.clone(), drop.meaning.clone()]
-            })
-        })
-        .peekable();
-    if dropped.peek().is_some() {
-        text.push('\n');
-        text.push_str(&shown.table(drops, dropped));
+    let (mut rows, mut dropped) = (Vec::new(), Vec::new());
+    for service in &stats.services {
+        for BackendStats { name, hostname, counts, .. } in &service.backends {
+            let [flows, packets, bytes] =
+                [counts.flows, counts.packets, counts.bytes].map(|it| it.to_string());
+            rows.push([service.name.to_string(), name.to_string(), hostname.clone(), flows, packets, bytes]);
+        }
+        for (reason, DropCount { packets, meaning }) in &service.drops {
+            dropped.push([service.name.to_string(), packets.to_string(), reason.clone(), meaning.clone()]);
+        }
     }
-    text
+    shown.table(backends, rows) + &further_table(drops, dropped, shown)
 }
