@@ -167,7 +167,7 @@ fn start(cli: Cli) -> anyhow::Result<()> {
     let config = cli.settings.config()?;
     let wanted = LogFilter::parse(&config.log)?;
     let filter = EnvFilter::try_new(without_raft_library(&wanted.with_paths()))
-        .map_err(|_| ConfigError::Log { filter: config.log.clone() })?;
+        .map_err(|_| ConfigError::log(&config.log))?;
     for part in wanted.unknown {
         // The filter may leave warnings out.
         eprintln!("warning: {part:?} in the setting log is neither a level nor a module of the agent");

@@ -74,7 +74,7 @@ impl LogFilter {
             directives.push("info".to_owned());
         }
         if unknown.len() == directives.len() {
-            return Err(ConfigError::Log { filter: text.to_owned() });
+            return Err(ConfigError::log(text));
         }
         Ok(Self { directives: directives.join(","), unknown })
     }

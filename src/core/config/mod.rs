@@ -17,11 +17,12 @@ mod validate;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use overlay_api::text::{Hinted, shorten, shorten_lines};
+use overlay_api::text::{Hinted, shorten};
 
 pub use agent_url::AgentUrl;
 pub use destination::Destination;
 pub use error::ConfigError;
+use error::MAX_QUOTE;
 pub use join_file::JoinFile;
 pub use log::LogFilter;
 pub use log_targets::LOG_TARGETS;
@@ -32,9 +33,6 @@ pub use table::{Config, FlowTimeouts, Overrides};
 
 /// The key that is accepted for the files of 3b8f79e, and never suggested.
 const WITHOUT_EFFECT: &str = "egress_ports";
-
-/// The most characters of a line that an error quotes. Another kind of file may be one long line.
-const MAX_QUOTE: usize = 200;
 
 impl Config {
     /// The values that `max_flows` may have.
@@ -59,15 +57,15 @@ impl Config {
     /// # Errors
     /// Fails at the first error in the text. The message for a syntax or type error shows the line.
     pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
-        let malformed = |error: toml::de::Error| ConfigError::Malformed {
-            what: shorten_lines(&error.to_string(), MAX_QUOTE),
-        };
+        let malformed = |error| ConfigError::malformed(&error);
         // Unknown keys are checked first, because serde's error for them does not suggest the key that was probably
         // meant.
         let table: toml::Table = toml::from_str(text).map_err(malformed)?;
         if let Some(key) = keys(&table).into_iter().find(|key| !is_known(key)) {
             let key = shorten(&key, MAX_QUOTE);
-            return Err(ConfigError::UnknownKey { nearest: nearest(&key), key });
+            let guess = nearest(&key).map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
+            let hint = format!("the keys are {}", Self::keys().join(", "));
+            return Err(ConfigError::new(format!("unknown key `{key}`{guess}"), hint));
         }
         let config: Self = toml::from_str(text).map_err(malformed)?;
         config.validate()?;

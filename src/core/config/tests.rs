@@ -241,7 +241,10 @@ fn flags_override_the_file_and_are_validated() {
     let merged = overrides.apply(config.clone()).unwrap();
     assert_eq!(merged, Config { data_port: 4791, ..config.clone() });
     let clash = Overrides { data_port: Some(7946), ..Overrides::default() };
-    assert!(matches!(clash.apply(config), Err(ConfigError::SamePort { .. })));
+    assert_eq!(
+        clash.apply(config).unwrap_err().to_string(),
+        "data_port and gossip_port are both UDP port 7946"
+    );
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The checks that a configuration must pass in addition to its types.
 
+use std::fmt::Display;
+
 use overlay_api::model::{HostAddress, Name, Seconds, check_ifname};
 
 use super::{Config, ConfigError, FlowTimeouts};
@@ -23,22 +25,26 @@ impl Config {
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_ports()?;
         self.check_devices()?;
-        self.check_unpublished()?;
         self.check_veth_prefix()?;
         self.check_paths()?;
         self.check_zone()?;
         self.check_dashboard_hosts()?;
         self.idle.validate()?;
         if let Some(flows) = self.max_flows.filter(|flows| !Self::MAX_FLOWS_RANGE.contains(flows)) {
-            return Err(ConfigError::MaxFlows { flows });
+            let (least, most) = Self::MAX_FLOWS_RANGE.into_inner();
+            let hint = "a flow takes about 165 bytes; without max_flows, the host's memory decides";
+            return refuse(format!("max_flows is {flows}: it must be from {least} to {most}"), hint);
         }
-        if self.ephemeral_timeout < Self::MIN_EPHEMERAL_TIMEOUT.0 {
-            return Err(ConfigError::EphemeralTimeout { seconds: self.ephemeral_timeout });
+        let (seconds, least) = (self.ephemeral_timeout, Self::MIN_EPHEMERAL_TIMEOUT);
+        if seconds < least.0 {
+            let hint = "give a time that is longer than a reboot, such as \"5m\"";
+            return refuse(format!("ephemeral_timeout is {seconds}s: it must be at least {least}"), hint);
         }
         match self.advertise_addr.as_ref().and_then(HostAddress::as_ip) {
-            Some(addr) if addr.is_unspecified() || addr.is_multicast() => {
-                Err(ConfigError::AdvertiseAddr { addr })
-            }
+            Some(addr) if addr.is_unspecified() || addr.is_multicast() => refuse(
+                format!("advertise_addr is {addr}, which other nodes can't reach"),
+                "use the address of an interface of this machine that the other nodes can reach",
+            ),
             _ => Ok(()),
         }
     }
@@ -54,18 +60,16 @@ impl Config {
         if let Some((key, _)) =
             [data, ("tunnel_port", self.tunnel_port)].iter().chain(&tcp).find(|(_, port)| *port == 0)
         {
-            return Err(ConfigError::PortZero { key });
+            let hint = format!("give {key} a port, or leave the setting out");
+            return refuse(format!("{key} is 0: a port is from 1 to 65535"), hint);
         }
         let tcp_pairs = (0..tcp.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
         let tcp_pairs = tcp_pairs.map(|(first, second)| (tcp[first], tcp[second], "TCP"));
-        for (first, second, protocol) in [(data, gossip, "UDP")].into_iter().chain(tcp_pairs) {
-            if first.1 == second.1 {
-                return Err(ConfigError::SamePort {
-                    first: first.0,
-                    second: second.0,
-                    port: first.1,
-                    protocol,
-                });
+        for ((first, port), (second, other), protocol) in [(data, gossip, "UDP")].into_iter().chain(tcp_pairs)
+        {
+            if port == other {
+                let hint = format!("give {second} another port");
+                return refuse(format!("{first} and {second} are both {protocol} port {port}"), hint);
             }
         }
         Ok(())
@@ -77,33 +81,28 @@ impl Config {
             ("gateway_device", &self.gateway_device),
             ("tunnel_device", &self.tunnel_device),
         ] {
-            check_ifname(name)
-                .map_err(|invalid| ConfigError::InterfaceName { key, what: invalid.to_string() })?;
+            check_ifname(name).map_err(|invalid| wrong_device(key, invalid))?;
         }
         if self.vxlan_device == self.gateway_device {
             let what = format!("{:?} is already the vxlan_device", self.gateway_device);
-            return Err(ConfigError::InterfaceName { key: "gateway_device", what });
+            return Err(wrong_device("gateway_device", what));
         }
         if [&self.vxlan_device, &self.gateway_device].contains(&&self.tunnel_device) {
             let what = format!("{:?} is already the vxlan_device or the gateway_device", self.tunnel_device);
-            return Err(ConfigError::InterfaceName { key: "tunnel_device", what });
+            return Err(wrong_device("tunnel_device", what));
         }
-        Ok(())
-    }
-
-    fn check_unpublished(&self) -> Result<(), ConfigError> {
-        let key = "unpublished_devices";
         for name in &self.unpublished_devices {
             // The "*" stands for any rest of the name, also for one that makes it valid.
-            check_ifname(name.strip_suffix('*').filter(|start| !start.is_empty()).unwrap_or(name))
-                .map_err(|invalid| ConfigError::InterfaceName { key, what: invalid.to_string() })?;
+            let start = name.strip_suffix('*').filter(|start| !start.is_empty()).unwrap_or(name);
+            check_ifname(start).map_err(|invalid| wrong_device("unpublished_devices", invalid))?;
         }
         Ok(())
     }
 
     fn check_veth_prefix(&self) -> Result<(), ConfigError> {
         let prefix = &self.veth_prefix;
-        let refuse = |why| Err(ConfigError::VethPrefix { prefix: prefix.clone(), why });
+        let hint = "choose 1 to 4 letters that no other software uses, like \"ovl\"";
+        let refuse = |why| refuse(format!("veth_prefix is {prefix:?}: {why}"), hint);
         if prefix.is_empty() || prefix.len() > 4 {
             return refuse(
                 "it must have 1 to 4 bytes, because 11 of the 15 bytes of a device name are for the endpoint's id",
@@ -126,48 +125,46 @@ impl Config {
                 && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         };
         if self.dns_zone.len() > ZONE_MAX || !self.dns_zone.split('.').all(is_valid) {
-            return Err(ConfigError::Zone { zone: self.dns_zone.clone() });
+            let hint = "use letters, digits and '-', in parts that dots separate, and at most 119 characters";
+            let zone = &self.dns_zone;
+            return refuse(format!("dns_zone is {zone:?}, which is not a domain name, or is too long"), hint);
         }
         Ok(())
     }
 
     fn check_dashboard_hosts(&self) -> Result<(), ConfigError> {
-        match self
-            .dashboard_hosts
-            .iter()
-            .find(|host| !host.trim_end_matches('.').split('.').all(|label| label.parse::<Name>().is_ok()))
-        {
-            Some(host) => Err(ConfigError::DashboardHost { host: host.clone() }),
-            None => Ok(()),
-        }
+        let is_name =
+            |host: &str| host.trim_end_matches('.').split('.').all(|label| label.parse::<Name>().is_ok());
+        let Some(host) = self.dashboard_hosts.iter().find(|host| !is_name(host)) else { return Ok(()) };
+        let hint = "write it like \"n1.example.org\", without a port; IP addresses need no entry";
+        refuse(format!("dashboard_hosts has {host:?}, which is not a host name"), hint)
     }
 
     fn check_paths(&self) -> Result<(), ConfigError> {
-        for (key, path) in [
-            ("state_dir", &self.state_dir),
-            ("socket", &self.socket),
-            ("bpf_dir", &self.bpf_dir),
-            ("join_token_file", &self.join_token_file),
-            ("resolv_conf", &self.resolv_conf),
-            ("docker_api_socket", &self.docker_api_path()),
-        ] {
-            if path.as_os_str().is_empty() {
-                return Err(ConfigError::Empty { key });
-            }
-        }
-        for (key, name) in [
-            ("hostname", &self.hostname),
-            ("socket_group", &self.socket_group),
-            ("docker_api_group", &self.docker_api_group),
-        ] {
-            if name.as_deref() == Some("") {
-                return Err(ConfigError::Empty { key });
-            }
+        let are_empty = [
+            ("state_dir", self.state_dir.as_os_str().is_empty()),
+            ("socket", self.socket.as_os_str().is_empty()),
+            ("bpf_dir", self.bpf_dir.as_os_str().is_empty()),
+            ("join_token_file", self.join_token_file.as_os_str().is_empty()),
+            ("resolv_conf", self.resolv_conf.as_os_str().is_empty()),
+            ("docker_api_socket", self.docker_api_path().as_os_str().is_empty()),
+            ("hostname", self.hostname.as_deref() == Some("")),
+            ("socket_group", self.socket_group.as_deref() == Some("")),
+            ("docker_api_group", self.docker_api_group.as_deref() == Some("")),
+        ];
+        if let Some((key, _)) = are_empty.into_iter().find(|(_, is_empty)| *is_empty) {
+            return refuse(
+                format!("{key} is empty"),
+                format!("give {key} a value, or leave the setting out"),
+            );
         }
         for path in std::iter::once(&self.socket).chain(&self.docker_api_socket) {
-            let length = path.as_os_str().len();
+            let (length, path) = (path.as_os_str().len(), path.display());
             if length > SOCKET_PATH_MAX {
-                return Err(ConfigError::SocketPath { path: path.clone(), length });
+                let cause = format!(
+                    "the socket's path {path} has {length} bytes, but the kernel accepts at most 107"
+                );
+                return refuse(cause, "choose a shorter path");
             }
         }
         Ok(())
@@ -185,9 +182,16 @@ impl FlowTimeouts {
             ("idle.udp", self.udp),
             ("idle.udp_stream", self.udp_stream),
         ];
-        match times.into_iter().find(|(_, seconds)| *seconds == 0) {
-            Some((key, _)) => Err(ConfigError::ZeroFlowTimeout { key }),
-            None => Ok(()),
-        }
+        let Some((key, _)) = times.into_iter().find(|(_, seconds)| *seconds == 0) else { return Ok(()) };
+        let hint = "give it at least 1 second, or leave the setting out";
+        refuse(format!("{key} is 0: a flow would end before its first reply"), hint)
     }
+}
+
+fn refuse(cause: String, hint: impl Into<String>) -> Result<(), ConfigError> {
+    Err(ConfigError::new(cause, hint))
+}
+
+fn wrong_device(key: &str, why: impl Display) -> ConfigError {
+    ConfigError::new(format!("{key}: {why}"), format!("correct the name, or leave {key} out"))
 }
