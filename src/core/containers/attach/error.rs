@@ -85,32 +85,6 @@ pub enum AttachError {
 }
 
 impl AttachError {
-    /// Returns the kind of error, for programs.
-    pub const fn code(&self) -> ErrorCode {
-        match self {
-            Self::Intent(error) => error.code(),
-            Self::NodeUnavailable { .. }
-            | Self::AlreadyAttached { .. }
-            | Self::NetworksOverlap { .. }
-            | Self::NameTaken { .. }
-            | Self::MacTaken { .. }
-            | Self::AddressTaken { .. }
-            | Self::PortPublished { .. }
-            | Self::PortTaken { .. }
-            | Self::InterfaceTaken { .. } => ErrorCode::Conflict,
-            Self::NotInService { .. }
-            | Self::WeightWithoutService
-            | Self::PortsOfBackend { .. }
-            | Self::PortsOfInternal { .. }
-            | Self::NameTwice { .. }
-            | Self::NoSuchFamily { .. }
-            | Self::InterfaceName { .. }
-            | Self::AmbiguousEndpoint { .. } => ErrorCode::Invalid,
-            Self::NoSuchEndpoint { .. } | Self::NoSuchBackend { .. } => ErrorCode::NotFound,
-            Self::AddressReleased { .. } => ErrorCode::Unavailable,
-        }
-    }
-
     /// Whether the same request may succeed soon on the node `own_hostname`. An endpoint that was just removed from
     /// another node may still be known here, and its addresses may still be on their way back to the managers.
     pub fn is_transient(&self, own_hostname: &str) -> bool {
@@ -123,56 +97,55 @@ impl AttachError {
             _ => false,
         }
     }
-
-    /// Returns what the user can do about the error, unless the message already says it.
-    pub fn hint(&self) -> Option<String> {
-        let hint = match self {
-            Self::Intent(error) => return error.hint(),
-            Self::NodeUnavailable { hostname, .. } => {
-                return Some(format!(
-                    "attach it on another node, or run `overlayctl node update {hostname} --availability active`"
-                ));
-            }
-            Self::NotInService { service, network, .. } => {
-                return Some(format!(
-                    "attach it to one of those networks, or run `overlayctl service update {service} --network-add {network}`"
-                ));
-            }
-            Self::WeightWithoutService => "name the service, or leave the weight out",
-            Self::PortsOfBackend { service } => {
-                return Some(format!("run `overlayctl service update {service} --publish-add PORT:TARGET`"));
-            }
-            Self::PortsOfInternal { .. } => "use another network, or publish no port",
-            Self::PortPublished { .. } => {
-                "choose another port, or make the endpoint a backend of the service"
-            }
-            Self::PortTaken { .. } => "choose another port",
-            Self::NoSuchBackend { .. } => {
-                "a backend is named SERVICE.ENDPOINT; `overlayctl service ps SERVICE` lists them"
-            }
-            Self::AlreadyAttached { endpoint, network } => {
-                return Some(format!(
-                    "detach it first with `overlayctl endpoint detach {network}/{endpoint}`"
-                ));
-            }
-            Self::NetworksOverlap { endpoint, other, .. } => {
-                return Some(format!("detach it first with `overlayctl endpoint detach {other}/{endpoint}`"));
-            }
-            Self::NameTaken { .. } => "choose another name; `overlayctl endpoint ls` lists the endpoints",
-            Self::MacTaken { .. } => "leave the MAC address out to get a free one",
-            Self::AddressTaken { .. } => "choose another address, or leave it out to get a free one",
-            Self::AddressReleased { .. } => "try again in a moment",
-            Self::InterfaceTaken { .. } => "choose another name, or leave it out to get a free one",
-            Self::NoSuchEndpoint { .. } => "`overlayctl endpoint ls` lists the endpoints",
-            Self::AmbiguousEndpoint { .. } => "give NETWORK/NAME, or more digits of the id",
-            Self::NameTwice { .. } | Self::NoSuchFamily { .. } | Self::InterfaceName { .. } => return None,
-        };
-        Some(hint.to_owned())
-    }
 }
 
 impl From<AttachError> for ApiError {
     fn from(error: AttachError) -> Self {
-        Self { code: error.code(), error: error.to_string(), hint: error.hint() }
+        use AttachError::*;
+        use ErrorCode::{Conflict, Invalid, NotFound, Unavailable};
+        let (code, hint): (_, &str) = match &error {
+            Intent(error) => return error.clone().into(),
+            // These messages say what to do.
+            NameTwice { .. } | NoSuchFamily { .. } | InterfaceName { .. } => {
+                return Self::new(Invalid, error.to_string());
+            }
+            NodeUnavailable { hostname, .. } => (
+                Conflict,
+                &format!(
+                    "attach it on another node, or run `overlayctl node update {hostname} --availability active`"
+                ),
+            ),
+            NotInService { service, network, .. } => (
+                Invalid,
+                &format!(
+                    "attach it to one of those networks, or run `overlayctl service update {service} --network-add {network}`"
+                ),
+            ),
+            WeightWithoutService => (Invalid, "name the service, or leave the weight out"),
+            PortsOfBackend { service } => {
+                (Invalid, &format!("run `overlayctl service update {service} --publish-add PORT:TARGET`"))
+            }
+            PortsOfInternal { .. } => (Invalid, "use another network, or publish no port"),
+            PortPublished { .. } => {
+                (Conflict, "choose another port, or make the endpoint a backend of the service")
+            }
+            PortTaken { .. } => (Conflict, "choose another port"),
+            NoSuchBackend { .. } => {
+                (NotFound, "a backend is named SERVICE.ENDPOINT; `overlayctl service ps SERVICE` lists them")
+            }
+            AlreadyAttached { endpoint, network } | NetworksOverlap { endpoint, other: network, .. } => {
+                (Conflict, &format!("detach it first with `overlayctl endpoint detach {network}/{endpoint}`"))
+            }
+            NameTaken { .. } => {
+                (Conflict, "choose another name; `overlayctl endpoint ls` lists the endpoints")
+            }
+            MacTaken { .. } => (Conflict, "leave the MAC address out to get a free one"),
+            AddressTaken { .. } => (Conflict, "choose another address, or leave it out to get a free one"),
+            AddressReleased { .. } => (Unavailable, "try again in a moment"),
+            InterfaceTaken { .. } => (Conflict, "choose another name, or leave it out to get a free one"),
+            NoSuchEndpoint { .. } => (NotFound, "`overlayctl endpoint ls` lists the endpoints"),
+            AmbiguousEndpoint { .. } => (Invalid, "give NETWORK/NAME, or more digits of the id"),
+        };
+        Self::new(code, error.to_string()).hint(hint)
     }
 }

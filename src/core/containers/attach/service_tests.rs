@@ -67,7 +67,7 @@ fn only_an_active_node_takes_endpoints() {
             error.to_string(),
             format!("the node host-1 takes no new endpoints: its availability is {availability}")
         );
-        assert!(error.hint().unwrap().contains("--availability active"));
+        assert!(overlay_api::ApiError::from(error).hint.unwrap().contains("--availability active"));
     }
     set(&mut world, Availability::Active);
     attach(&mut world, &attach_request("mynet", "c1"), 1).unwrap();

@@ -453,7 +453,7 @@ fn the_hint_for_an_address_in_another_nodes_block_lists_free_addresses() {
     };
     let error = plan(&request, netns(2), &world.attach_context(), random(2)).unwrap_err();
     assert!(!error.is_transient("host-2"));
-    insta::assert_snapshot!(error.hint().unwrap(), @"choose one of 10.1.0.2 to 10.1.0.127 or 10.1.0.132 to 10.1.0.254, or leave it out to get a free one");
+    insta::assert_snapshot!(overlay_api::ApiError::from(error).hint.unwrap(), @"choose one of 10.1.0.2 to 10.1.0.127 or 10.1.0.132 to 10.1.0.254, or leave it out to get a free one");
 }
 
 #[test]
