@@ -100,15 +100,14 @@ pub fn plan(
         context.intent.check_in_network(context.me, network).map_err(IntentError::from)?;
     }
     let service = context.membership(network, request)?;
-    let siblings = context.attachments.iter().filter(|(_, it)| it.netns.id == netns.id);
-    let siblings: SharedMap<_, _> = siblings.map(|(id, it)| (*id, it.clone())).collect();
-    let inside = AttachContext { attachments: &siblings, ..*context };
-    if let Some(attachment) = inside.find_existing(network, &netns, request, service.as_ref()) {
+    let siblings = Vec::from_iter(context.attachments.values().filter(|it| it.netns.id == netns.id));
+    let is_requested = |it: &&Attachment| is_as_requested(it, network, request, service.as_ref());
+    if let Some(attachment) = siblings.iter().copied().find(is_requested) {
         return Ok(AttachDecision::Ready(attachment.clone()));
     }
     let is_exposure = |it: &&Attachment| it.netns == netns && it.endpoint.network == network.id;
     if netns.is_host()
-        && let Some(mut attachment) = inside.attachments.values().find(is_exposure).cloned()
+        && let Some(mut attachment) = siblings.iter().copied().find(is_exposure).cloned()
     {
         attachment.endpoint.labels.clone_from(&request.labels);
         return Ok(AttachDecision::Ready(attachment));
@@ -116,10 +115,10 @@ pub fn plan(
     if !context.comes_back && !keeps_address && !request.labels.contains_key(HOST_LABEL) {
         context.check_node()?;
     }
-    inside.check_netns(network, &netns)?;
+    context.check_netns(network, &siblings)?;
     let Names { name, aliases, container_info } = context.names(network, request)?;
     context.check_ports(network, request, &netns)?;
-    let ifname = inside.ifname(request, &netns)?;
+    let ifname = context.ifname(request, &netns, &siblings)?;
 
     let mut addresses = Vec::new();
     let wanted = [request.ip.map(IpAddr::V4), request.ip6.map(IpAddr::V6)];
@@ -166,6 +165,36 @@ pub fn plan(
         default_route: request.default_route.clone(),
         lease: None,
     }))
+}
+
+/// Whether an identical request has already created an endpoint of the namespace. A script that runs at each boot repeats its
+/// request, although the endpoint has already come back with its namespace.
+fn is_as_requested(
+    attachment: &Attachment,
+    network: &Network,
+    request: &overlay_api::EndpointAttach,
+    service: Option<&ServiceMembership>,
+) -> bool {
+    let endpoint = &attachment.endpoint;
+    endpoint.network == network.id
+        && endpoint.name == request.name
+        && request.ip.is_none_or(|address| endpoint.ip4 == Some(address))
+        && request.ip6.is_none_or(|address| endpoint.ip6 == Some(address))
+        && request.mac.is_none_or(|mac| endpoint.mac == mac)
+        && request.ifname.as_ref().is_none_or(|ifname| attachment.ifname == *ifname)
+        && endpoint.aliases == request.aliases
+        && endpoint.labels == request.labels
+        && endpoint.forward == request.forward
+        && attachment.ports == host_ports(request)
+        && endpoint.service.as_ref().map(|it| (&it.service, it.weight))
+            == service.map(|it| (&it.service, it.weight))
+}
+
+/// The first interface name with this prefix and a number that is not taken.
+pub(super) fn first_free(prefix: &str, taken: &BTreeSet<&String>) -> String {
+    // There are more candidates than names in use, so one of them is free.
+    let mut names = (0..=taken.len()).map(|number| format!("{prefix}{number}"));
+    names.find(|name| !taken.contains(name)).unwrap_or_default()
 }
 
 /// The ports of this host that the request asks for.
@@ -235,33 +264,6 @@ impl<'a> AttachContext<'a> {
         all.filter(move |(_, endpoint)| endpoint.network == id)
     }
 
-    /// Returns the endpoint that an identical request has already created. A script that runs at each boot repeats its
-    /// request, although the endpoint has already come back with its namespace.
-    fn find_existing(
-        &self,
-        network: &Network,
-        netns: &NetnsRef,
-        request: &overlay_api::EndpointAttach,
-        service: Option<&ServiceMembership>,
-    ) -> Option<&'a Attachment> {
-        self.attachments.values().find(|attachment| {
-            let endpoint = &attachment.endpoint;
-            attachment.netns.id == netns.id
-                && endpoint.network == network.id
-                && endpoint.name == request.name
-                && request.ip.is_none_or(|address| endpoint.ip4 == Some(address))
-                && request.ip6.is_none_or(|address| endpoint.ip6 == Some(address))
-                && request.mac.is_none_or(|mac| endpoint.mac == mac)
-                && request.ifname.as_ref().is_none_or(|ifname| attachment.ifname == *ifname)
-                && endpoint.aliases == request.aliases
-                && endpoint.labels == request.labels
-                && endpoint.forward == request.forward
-                && attachment.ports == host_ports(request)
-                && endpoint.service.as_ref().map(|it| (&it.service, it.weight))
-                    == service.map(|it| (&it.service, it.weight))
-        })
-    }
-
     /// Checks that this node takes new endpoints.
     pub(super) fn check_node(&self) -> Result<(), AttachError> {
         match self.intent.nodes.get(&self.me) {
@@ -298,9 +300,8 @@ impl<'a> AttachContext<'a> {
 
     /// Checks that the namespace has no endpoint yet in this network or in one with overlapping subnets. With two such
     /// interfaces, its routing would be ambiguous.
-    fn check_netns(&self, network: &Network, netns: &NetnsRef) -> Result<(), AttachError> {
-        let inside = self.attachments.values().filter(|attachment| attachment.netns.id == netns.id);
-        for attachment in inside {
+    fn check_netns(&self, network: &Network, siblings: &[&Attachment]) -> Result<(), AttachError> {
+        for attachment in siblings {
             let endpoint = attachment.endpoint.name.clone();
             if attachment.endpoint.network == network.id {
                 return Err(AttachError::AlreadyAttached { endpoint, network: network.name.clone() });
@@ -320,23 +321,22 @@ impl<'a> AttachContext<'a> {
     /// Returns the requested interface name, or the first free one of `eth0`, `eth1`, … Names of interfaces that the
     /// reconciler has not created yet are not free. In Docker's containers they are `ovl0` and so on: Docker takes `eth0` for an
     /// interface of its own, without a look at others.
-    fn ifname(&self, request: &overlay_api::EndpointAttach, netns: &NetnsRef) -> Result<String, AttachError> {
-        let in_same_netns = self.attachments.values().filter(|attachment| attachment.netns.id == netns.id);
-        let taken: BTreeSet<&str> = in_same_netns
-            .map(|attachment| attachment.ifname.as_str())
-            .chain(self.ifnames_taken.iter().map(String::as_str))
-            .collect();
+    fn ifname(
+        &self,
+        request: &overlay_api::EndpointAttach,
+        netns: &NetnsRef,
+        siblings: &[&Attachment],
+    ) -> Result<String, AttachError> {
+        let taken = BTreeSet::from_iter(siblings.iter().map(|it| &it.ifname).chain(self.ifnames_taken));
         if let Some(name) = &request.ifname {
             check_ifname(name).map_err(|invalid| AttachError::InterfaceName { what: invalid.to_string() })?;
-            if taken.contains(name.as_str()) {
+            if taken.contains(name) {
                 return Err(AttachError::InterfaceTaken { name: name.clone(), netns: netns.path.clone() });
             }
             return Ok(name.clone());
         }
-        // There are more candidates than names in use, so one of them is free.
         let prefix = if request.labels.contains_key(CONTAINER_LABEL) { "ovl" } else { "eth" };
-        let mut names = (0..=taken.len()).map(|number| format!("{prefix}{number}"));
-        Ok(names.find(|name| !taken.contains(name.as_str())).unwrap_or_default())
+        Ok(first_free(prefix, &taken))
     }
 
     /// Checks that nobody else has the ports of this host that the endpoint wants: those in the request, or those that its

@@ -9,6 +9,7 @@ use overlay_api::model::IFNAME_PREFIX_LABEL;
 
 use super::Machine;
 use crate::cluster::model::{Attachment, NetnsRef, Network};
+use crate::containers::attach::first_free;
 
 /// The prefix in a network without [`overlay_api::model::IFNAME_PREFIX_OPTION`].
 pub const DEFAULT_IFNAME_PREFIX: &str = "ovl";
@@ -57,10 +58,4 @@ impl Machine<'_> {
 /// Whether Docker knows the interface by another name.
 fn is_renamed(Attachment { endpoint, ifname, .. }: &Attachment) -> bool {
     endpoint.labels.get(IFNAME_PREFIX_LABEL).is_some_and(|prefix| !ifname.starts_with(prefix))
-}
-
-fn first_free(prefix: &str, taken: &BTreeSet<&String>) -> String {
-    // There are more candidates than names in use, so one of them is free.
-    let mut names = (0..=taken.len()).map(|number| format!("{prefix}{number}"));
-    names.find(|name| !taken.contains(name)).unwrap_or_default()
 }
