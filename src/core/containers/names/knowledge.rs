@@ -130,44 +130,32 @@ impl Knowledge {
 impl Update {
     /// The knowledge of somebody who had `before`.
     pub fn apply(self, before: Option<Knowledge>) -> Knowledge {
-        let Self {
-            me,
-            host,
-            intent,
-            attachments,
-            docker,
-            round_trips,
-            nodes,
-            doubts,
-            lossy,
-            is_partial,
-            outdated,
-        } = self;
-        let had = before
-            .map(|it| (it.intent, it.view, it.attachments, it.docker, it.round_trips))
-            .unwrap_or_default();
-        let mut view = Arc::unwrap_or_clone(had.1);
-        view.lossy = lossy;
-        for NodeNames { node, endpoints, ejected, outdated } in nodes {
+        let before = before.map(|it| (it.intent, it.view, it.attachments, it.docker, it.round_trips));
+        let (intent, view, attachments, docker, round_trips) = before.unwrap_or_default();
+        let Self { me, host, is_partial, .. } = self;
+        let mut view = Arc::unwrap_or_clone(view);
+        view.lossy = self.lossy;
+        for NodeNames { node, endpoints, ejected, outdated } in self.nodes {
             let fact = NodeFact { ejected, ..NodeFact::new(host, 0, "") };
             let known = view.node_view(node).filter(|_| is_partial).map(|it| &it.endpoints);
             let endpoints = patched(known, &outdated, endpoints.into_iter().map(|it| (it.id, it)));
             *view.node_view_mut(node) = NodeView { fact: Some(fact), endpoints, ..NodeView::default() };
         }
         let present = Vec::from_iter(view.node_views().map(|(node, _)| (node, Presence::Present)));
-        present.into_iter().chain(doubts).for_each(|(node, presence)| view.set_presence(node, presence));
-        let attachments = attachments.map(|new| {
-            patched(is_partial.then_some(&*had.2), &outdated, new.into_iter().map(|it| (it.endpoint.id, it)))
+        present.into_iter().chain(self.doubts).for_each(|(node, presence)| view.set_presence(node, presence));
+        let changed = self.attachments.map(|new| {
+            let new = new.into_iter().map(|it| (it.endpoint.id, it));
+            patched(is_partial.then_some(&*attachments), &self.outdated, new)
         });
         Knowledge {
             me,
             host,
-            intent: intent.map_or(had.0, Arc::new),
+            intent: self.intent.map_or(intent, Arc::new),
             view: Arc::new(view),
             lacks_facts: false,
-            attachments: attachments.map_or(had.2, Arc::new),
-            docker: docker.map_or(had.3, Arc::new),
-            round_trips: round_trips.map_or(had.4, Arc::new),
+            attachments: changed.map_or(attachments, Arc::new),
+            docker: self.docker.map_or(docker, Arc::new),
+            round_trips: self.round_trips.map_or(round_trips, Arc::new),
         }
     }
 }
