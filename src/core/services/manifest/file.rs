@@ -19,17 +19,12 @@ pub struct Manifest {
     pub policies: Vec<Policy>,
     /// Its floating addresses.
     pub floating: Vec<FloatingAddress>,
-    pub(super) source: ManifestSource,
-}
-
-/// Where a manifest comes from.
-#[derive(Debug)]
-pub(super) struct ManifestSource {
+    /// The file that it comes from, and where its values stand there.
     pub(super) file: String,
     pub(super) lines: Lines,
 }
 
-impl ManifestSource {
+impl Manifest {
     /// Puts the file, the line and the key in front of an error. `item` is a position in the list that the key has.
     pub(super) fn locate(&self, keys: &[&str], item: Option<usize>, error: ApiError) -> ApiError {
         let item = item.map(|item| item.to_string());

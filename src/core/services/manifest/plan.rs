@@ -63,8 +63,7 @@ pub fn plan(
     mut random: impl FnMut() -> [u8; 16],
 ) -> Result<Plan, ApiError> {
     if prune && manifest.name.is_none() {
-        let cause =
-            format!("{}: --prune needs a name, to tell what this file has created", manifest.source.file);
+        let cause = format!("{}: --prune needs a name, to tell what this file has created", manifest.file);
         return Err(invalid(cause, "add a line such as `name: shop` to the file, or give --name"));
     }
     let networks = intent.networks.values().map(|network| (network.name.as_str(), network.id)).collect();
@@ -261,7 +260,7 @@ impl<'a> Planner<'a> {
         };
         let mut wanted =
             ServiceCreate { labels: keep_owner(&request.labels, &present.labels), ..request.clone() };
-        let written = self.manifest.source.lines.below("services").below(request.name.as_str());
+        let written = self.manifest.lines.below("services").below(request.name.as_str());
         let stays = present.follows_labels() && !request.labels.contains_key(Service::FOLLOWS_LABELS.0);
         let options =
             declared::named_options(&request.options, |key| written.has(key) || !(stays || follows));
@@ -407,7 +406,7 @@ impl<'a> Planner<'a> {
         differs(&format!("it belongs to the manifest {owner:?}"), differences).map_err(|error| {
             let hint =
                 format!("change it in that manifest, or take it over with the label `{OWNER}: {name}`");
-            self.manifest.source.locate(&keys, None, error.hint(hint))
+            self.manifest.locate(&keys, None, error.hint(hint))
         })
     }
 

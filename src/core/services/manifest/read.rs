@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 
 use super::entry::{EXAMPLE, Entry, labels_of, usual_spelling};
-use super::file::{Manifest, ManifestSource, invalid, not_yaml};
+use super::file::{Manifest, invalid, not_yaml};
 use super::policy_reader::{PolicyReader, Strictness};
 use super::settings::fields;
 use super::{floating, kubernetes, misplaced};
@@ -25,19 +25,17 @@ use crate::services::yaml::{self, Value};
 pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
     let documents = yaml::read_documents(content.as_bytes()).map_err(|error| not_yaml(file, &error))?;
     kubernetes::check(file, &documents)?;
-    let (value, lines) = yaml::only_document(documents).map_err(|error| not_yaml(file, &error))?;
+    let (value, mut lines) = yaml::only_document(documents).map_err(|error| not_yaml(file, &error))?;
     // A template that has failed must not prune everything.
     if value == Value::Null {
         return Err(invalid(format!("{file}: the file is empty"), EXAMPLE));
     }
-    let mut source = ManifestSource { file: file.to_owned(), lines };
     let mut name = None;
     let mut networks = Vec::new();
     let mut services = Vec::new();
     let mut policies = Vec::new();
     let mut floating = Vec::new();
-    let mut reader = PolicyReader::new(Strictness::Strict);
-    let top = Entry::top(file, &value, &source.lines);
+    let top = Entry::top(file, &value, &lines);
     misplaced::check_manifest(&top)?;
     for (key, entry) in top.settings(&["name", "networks", "services", "policies", "addresses"])? {
         match key {
@@ -46,13 +44,13 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
             "addresses" => {
                 floating = entry.entries()?.iter().map(floating::read).collect::<Result<_, _>>()?;
             }
-            "policies" => policies = reader.read_all(&entry)?,
+            "policies" => policies = PolicyReader::new(Strictness::Strict).read_all(&entry)?,
             _ => services = entry.entries()?.iter().map(service).collect::<Result<_, _>>()?,
         }
     }
     // Later errors know only the usual spelling of a setting.
-    source.lines.respell(2, &usual_spelling);
-    Ok(Manifest { name, networks, services, policies, floating, source })
+    lines.respell(2, &usual_spelling);
+    Ok(Manifest { name, networks, services, policies, floating, file: file.to_owned(), lines })
 }
 
 fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {

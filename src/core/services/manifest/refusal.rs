@@ -14,7 +14,7 @@ const MAX_CHANGES: usize = 2000;
 impl Manifest {
     /// Adds the line of a floating address to an error about it.
     pub fn locate_floating(&self, name: &Name, error: ApiError) -> ApiError {
-        self.source.locate(&["addresses", name.as_str()], None, error)
+        self.locate(&["addresses", name.as_str()], None, error)
     }
 
     /// Checks that the managers will accept a batch.
@@ -24,7 +24,7 @@ impl Manifest {
         }
         let changes = batch.create_networks.len() + batch.update_networks.len() + batch.put_services.len();
         if changes > MAX_CHANGES || codec::encode(batch).is_ok_and(|bytes| bytes.len() > Batch::MAX_BYTES) {
-            let file = &self.source.file;
+            let file = &self.file;
             let megabytes = Batch::MAX_BYTES / 1_000_000;
             let cause = format!(
                 "{file}: one run changes at most {MAX_CHANGES} networks and services, and {megabytes} MB"
@@ -47,9 +47,7 @@ impl Manifest {
             BatchPart::NewNetwork(name) => self.network_refused(&name, *error),
             BatchPart::Service(name) => self.service_refused(&name, *error),
             BatchPart::Floating(name) => self.locate_floating(&name, (*error).into()),
-            BatchPart::Policy(name) => {
-                self.source.locate(&["policies", name.as_str()], None, (*error).into())
-            }
+            BatchPart::Policy(name) => self.locate(&["policies", name.as_str()], None, (*error).into()),
         })?;
         Ok(intent.check_level(batch.level())?)
     }
@@ -57,7 +55,7 @@ impl Manifest {
     /// Explains why this manifest removes a network that is in use.
     pub fn cannot_remove(&self, network: &Network, error: ApiError) -> ApiError {
         let Some(wanted) = self.networks.iter().find(|wanted| wanted.name == network.name) else {
-            return ApiError { error: format!("{}: cannot prune: {error}", self.source.file), ..error };
+            return ApiError { error: format!("{}: cannot prune: {error}", self.file), ..error };
         };
         let key = if wanted.options.internal != network.options.internal {
             "internal"
@@ -81,17 +79,13 @@ impl Manifest {
             error: format!("it is {present}, and a change replaces the network, but {error}"),
             ..error
         };
-        self.source.locate(&["networks", network.name.as_str(), key], None, error)
+        self.locate(&["networks", network.name.as_str(), key], None, error)
     }
 
     /// Points at a port of a service.
     pub fn locate_port(&self, service: &Name, port: &Publish, error: ApiError) -> ApiError {
-        self.locate_service(
-            service,
-            "publish",
-            self.ports_of(service).iter().position(|it| it == port),
-            error,
-        )
+        let item = self.ports_of(service).iter().position(|it| it == port);
+        self.locate_service(service, "publish", item, error)
     }
 
     pub(super) fn locate_service(
@@ -101,7 +95,7 @@ impl Manifest {
         item: Option<usize>,
         error: ApiError,
     ) -> ApiError {
-        self.source.locate(&["services", service.as_str(), key], item, error)
+        self.locate(&["services", service.as_str(), key], item, error)
     }
 
     fn ports_of(&self, service: &Name) -> &[Publish] {
@@ -124,7 +118,7 @@ impl Manifest {
         };
         let hint = hint.map(str::to_owned).or_else(|| error.hint());
         let hint = hint.unwrap_or_else(|| "correct it, or leave it out to get the default".to_owned());
-        self.source.locate(&["networks", name.as_str(), key], None, ApiError::from(error).hint(hint))
+        self.locate(&["networks", name.as_str(), key], None, ApiError::from(error).hint(hint))
     }
 
     fn service_refused(&self, name: &Name, error: IntentError) -> ApiError {
@@ -150,7 +144,7 @@ impl Manifest {
                 )
             }
             ServiceError::NoVipLeft { .. } => self.locate_service(name, "networks", None, error.into()),
-            _ => self.source.locate(&["services", name.as_str()], None, error.into()),
+            _ => self.locate(&["services", name.as_str()], None, error.into()),
         }
     }
 }
