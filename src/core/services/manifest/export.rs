@@ -17,48 +17,36 @@ pub fn export(intent: &Intent, name: Option<&Name>) -> String {
     // A manifest's name says the same as the label.
     let is_chosen =
         |labels: &mut Labels| name.is_none_or(|name| labels.remove(OWNER).as_deref() == Some(name.as_str()));
-    let (mut networks, mut services) = (Map::new(), Map::new());
-    for mut network in intent.networks.values().map(network_request) {
-        if is_chosen(&mut network.labels) {
-            networks.insert(
-                network.name.to_string(),
-                Value::Map(Settings::of_network(&network).without_defaults()),
-            );
-        }
-    }
-    for present in intent.services.values() {
+    let mut file: Map = name.map(|name| ("name".to_owned(), name.as_str().into())).into_iter().collect();
+    let networks = intent.networks.values().map(network_request).filter_map(|mut network| {
+        is_chosen(&mut network.labels)
+            .then(|| (Settings::of_network(&network).without_defaults(), network.name))
+    });
+    file.insert("networks".to_owned(), section(networks));
+    let services = intent.services.values().filter_map(|present| {
         let mut service = service_request(intent, present);
         service.publish.retain(|port| !present.leaves_to_labels(port));
         (service.options, service.labels) = declared::without_chosen(present);
-        if !comes_with_containers(&service) && is_chosen(&mut service.labels) {
-            services.insert(
-                service.name.to_string(),
-                Value::Map(Settings::of_service(&service).without_defaults()),
-            );
-        }
-    }
-    let mut file: Map = name.map(|name| ("name".to_owned(), name.as_str().into())).into_iter().collect();
-    for (key, mut section) in [("networks", networks), ("services", services)] {
-        section.sort_keys();
-        file.insert(key.to_owned(), Value::Map(section));
-    }
-    let mut section = Map::new();
-    for mut policy in intent.policies.values().cloned() {
-        section.extend(
-            is_chosen(&mut policy.labels)
-                .then(|| (policy.name.to_string(), Value::Map(policies::write(&policy)))),
-        );
-    }
-    file.extend((!section.is_empty()).then(|| ("policies".to_owned(), Value::Map(section))));
-    let mut section = Map::new();
-    for mut address in intent.floating.values().cloned() {
-        section.extend(
-            is_chosen(&mut address.labels)
-                .then(|| (address.name.to_string(), Value::Map(floating::write(&address)))),
-        );
-    }
-    file.extend((!section.is_empty()).then(|| ("addresses".to_owned(), Value::Map(section))));
+        let is_written = !comes_with_containers(&service) && is_chosen(&mut service.labels);
+        is_written.then(|| (Settings::of_service(&service).without_defaults(), service.name))
+    });
+    file.insert("services".to_owned(), section(services));
+    let policies = intent.policies.values().cloned().filter_map(|mut policy| {
+        is_chosen(&mut policy.labels).then(|| (policies::write(&policy), policy.name))
+    });
+    let addresses = intent.floating.values().cloned().filter_map(|mut address| {
+        is_chosen(&mut address.labels).then(|| (floating::write(&address), address.name))
+    });
+    let optional = [("policies".to_owned(), section(policies)), ("addresses".to_owned(), section(addresses))];
+    file.extend(optional.into_iter().filter(|(_, section)| section.entries().next().is_some()));
     yaml::write(&file)
+}
+
+/// The settings of objects, sorted by their names.
+fn section(objects: impl Iterator<Item = (Map, Name)>) -> Value {
+    let mut section: Map = objects.map(|(settings, name)| (name.to_string(), Value::Map(settings))).collect();
+    section.sort_keys();
+    Value::Map(section)
 }
 
 /// Whether the labels of containers say all that there is to say about a service.

@@ -6,8 +6,8 @@ use overlay_api::ApiError;
 use overlay_api::model::{Announcement, FloatingAddress};
 
 use super::entry::{Entry, labels_of};
-use super::settings::list;
-use crate::services::yaml::{Map, Value};
+use super::settings::{list, mapping};
+use crate::services::yaml::Map;
 
 pub(super) fn read(entry: &Entry<'_>) -> Result<FloatingAddress, ApiError> {
     let mut address = FloatingAddress::new(entry.name()?, [], Announcement::default());
@@ -44,12 +44,7 @@ pub(super) fn write(address: &FloatingAddress) -> Map {
         ("ips", Some(list(ips))),
         ("announce", (*announce != Announcement::default()).then(|| announce.as_str().into())),
         ("constraints", (!constraints.is_empty()).then(|| list(constraints))),
-        (
-            "labels",
-            (!labels.is_empty()).then(|| {
-                Value::Map(labels.iter().map(|(key, it)| (key.clone(), it.as_str().into())).collect())
-            }),
-        ),
+        ("labels", (!labels.is_empty()).then(|| mapping(labels))),
     ];
     all.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
 }

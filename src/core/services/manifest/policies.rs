@@ -6,7 +6,7 @@ use overlay_api::Difference;
 use overlay_api::model::{Direction, Policy, PolicyMode, Rule};
 
 use super::policy_reader::AS_WRITTEN;
-use super::settings::item_differences;
+use super::settings::{item_differences, mapping};
 use crate::services::yaml::{Map, Value};
 
 const DIRECTIONS: [Direction; 2] = [Direction::In, Direction::Out];
@@ -38,21 +38,20 @@ pub(super) fn write(policy: &Policy) -> Map {
         all.insert(AS_WRITTEN.to_owned(), true.into());
     }
     for direction in DIRECTIONS {
-        let rule = |rule: &Rule| {
-            let ports = rule
-                .ports
-                .as_ref()
-                .map(|all| Value::List(all.iter().map(|it| Value::Literal(it.to_string())).collect()));
-            let peer = (direction.peer_key().to_owned(), rule.peer.to_string().into());
-            Value::Map([peer].into_iter().chain(ports.map(|ports| ("ports".to_owned(), ports))).collect())
+        let item = |rule: &Rule| {
+            let mut item = Map::from_iter([(direction.peer_key().to_owned(), rule.peer.to_string().into())]);
+            if let Some(ports) = &rule.ports {
+                let ports = ports.iter().map(|it| Value::Literal(it.to_string()));
+                item.insert("ports".to_owned(), Value::List(ports.collect()));
+            }
+            Value::Map(item)
         };
-        all.extend(
-            policy
-                .rules(direction)
-                .map(|rules| (direction.to_string(), Value::List(rules.iter().map(rule).collect()))),
-        );
+        if let Some(rules) = policy.rules(direction) {
+            all.insert(direction.to_string(), Value::List(rules.iter().map(item).collect()));
+        }
     }
-    let labels = policy.labels.iter().map(|(key, value)| (key.clone(), value.as_str().into()));
-    all.extend((!policy.labels.is_empty()).then(|| ("labels".to_owned(), Value::Map(labels.collect()))));
+    if !policy.labels.is_empty() {
+        all.insert("labels".to_owned(), mapping(&policy.labels));
+    }
     all
 }

@@ -114,8 +114,7 @@ impl Settings {
             all.insert(key, value);
         }
         defaults.extend(labels.is_empty().then(|| "labels".to_owned()));
-        let labels = labels.iter().map(|(key, value)| (key.clone(), value.as_str().into()));
-        all.insert("labels".to_owned(), Value::Map(labels.collect()));
+        all.insert("labels".to_owned(), mapping(labels));
         Self { all, defaults }
     }
 
@@ -177,6 +176,11 @@ fn texts(settings: &Map) -> IndexMap<String, String> {
 /// The items as a list of their texts.
 pub(super) fn list(items: impl IntoIterator<Item = impl ToString>) -> Value {
     Value::List(items.into_iter().map(|item| item.to_string().into()).collect())
+}
+
+/// Labels as a mapping.
+pub(super) fn mapping(labels: &Labels) -> Value {
+    Value::Map(labels.iter().map(|(key, value)| (key.clone(), value.as_str().into())).collect())
 }
 
 /// Published ports as `--publish` takes them.
