@@ -81,7 +81,7 @@ pub struct Generation(NonZeroU32);
 impl Generation {
     /// Returns the generation of a backend.
     pub fn of(service: ServiceId, endpoint: EndpointId) -> Self {
-        let (digest, _) = hash(HashDomain::Backend, [service.as_bytes().as_slice(), endpoint.as_bytes()]);
+        let (digest, _) = hash(HashDomain::BACKEND, [service.as_bytes().as_slice(), endpoint.as_bytes()]);
         Self(NonZeroU32::new(digest as u32).unwrap_or(NonZeroU32::MIN))
     }
 
@@ -99,7 +99,7 @@ impl Generation {
 /// The id under which a published port has a service's slot, if it needs tables of its own.
 pub fn id_of_port(service: ServiceId, port: &Publish) -> ServiceId {
     let port = format!("{:?} {} {}", port.address(), port.protocol(), port.published());
-    let (high, low) = hash(HashDomain::Port, [service.as_bytes().as_slice(), port.as_bytes()]);
+    let (high, low) = hash(HashDomain::PORT, [service.as_bytes().as_slice(), port.as_bytes()]);
     ServiceId::from_bytes((u128::from(high) << 64 | u128::from(low)).to_be_bytes())
 }
 

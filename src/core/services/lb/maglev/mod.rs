@@ -85,7 +85,7 @@ struct Permutation {
 impl Permutation {
     fn new(service: ServiceId, endpoint: EndpointId, backend: MaglevBackend, size: u32) -> Self {
         let (first, step) =
-            hash(HashDomain::Permutation, [service.as_bytes().as_slice(), endpoint.as_bytes()]);
+            hash(HashDomain::PERMUTATION, [service.as_bytes().as_slice(), endpoint.as_bytes()]);
         let size = u64::from(size);
         Self {
             slot: backend.slot,
@@ -117,7 +117,7 @@ pub fn digest(service: ServiceId, backends: &MaglevBackends, size: u32) -> u64 {
     });
     let bytes: Vec<u8> =
         service.as_bytes().iter().copied().chain(size.to_be_bytes()).chain(backends).collect();
-    hash(HashDomain::Table, [bytes.as_slice()]).0
+    hash(HashDomain::TABLE, [bytes.as_slice()]).0
 }
 
 #[cfg(test)]

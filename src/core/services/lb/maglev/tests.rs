@@ -47,7 +47,7 @@ fn tables_are_the_same_on_all_nodes_and_in_all_releases() {
         [3, 3, 3, 1, 1, 2, 3, 2, 2, 3, 3, 3, 2, 3, 3, 3, 1, 3, 2, 3, 2, 2, 1, 3, 2, 2, 3, 3, 2, 3, 3, 2]
     );
     let whole: Vec<u8> = numbers(&[1, 1000, 7, 500], 65_521).into_iter().flat_map(u32::to_be_bytes).collect();
-    assert_eq!(hash(HashDomain::Table, [whole.as_slice()]).0, 12_572_156_640_613_224_577);
+    assert_eq!(hash(HashDomain::TABLE, [whole.as_slice()]).0, 12_572_156_640_613_224_577);
 }
 
 #[test]
