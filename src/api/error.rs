@@ -1,12 +1,11 @@
 //! The error that a user sees: of which kind it is, its cause, and a hint.
 
-use std::fmt;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The response to a request that was rejected or failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
+#[error("{error}")]
 pub struct ApiError {
     /// The kind of error, for programs.
     pub code: ErrorCode,
@@ -62,11 +61,3 @@ impl ApiError {
         self
     }
 }
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.error)
-    }
-}
-
-impl std::error::Error for ApiError {}

@@ -143,28 +143,16 @@ impl TryFrom<ServiceUpdateBody> for ServiceUpdate {
 
     fn try_from(mut body: ServiceUpdateBody) -> Result<Self, ApiError> {
         move_to_options!(body: endpoint_mode, source_ip, affinity, stop_grace_period, unavailable);
-        let ServiceUpdateBody {
-            networks_add,
-            networks_rm,
-            publish_add,
-            publish_rm,
-            options,
-            constraints_add,
-            constraints_rm,
-            labels_add,
-            labels_rm,
-            ..
-        } = body;
         Ok(Self {
-            networks_add,
-            networks_rm,
-            publish_add,
-            publish_rm,
-            options,
-            constraints_add,
-            constraints_rm,
-            labels_add,
-            labels_rm,
+            networks_add: body.networks_add,
+            networks_rm: body.networks_rm,
+            publish_add: body.publish_add,
+            publish_rm: body.publish_rm,
+            options: body.options,
+            constraints_add: body.constraints_add,
+            constraints_rm: body.constraints_rm,
+            labels_add: body.labels_add,
+            labels_rm: body.labels_rm,
         })
     }
 }

@@ -242,9 +242,6 @@ impl Standing {
 }
 
 fn troubles_of(backend: EndpointId, troubles: &Troubles) -> BTreeMap<u16, Trouble> {
-    let mut by_port = BTreeMap::new();
-    for ((_, port), trouble) in troubles.range((backend, 0)..=(backend, u16::MAX)) {
-        by_port.insert(*port, *trouble);
-    }
-    by_port
+    let own = troubles.range((backend, 0)..=(backend, u16::MAX));
+    own.map(|((_, port), trouble)| (*port, *trouble)).collect()
 }

@@ -94,16 +94,9 @@ impl FromStr for MacAddr {
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let malformed = || Invalid::new(format!("{text:?} is not a MAC address like 02:00:00:00:00:01"));
-        let mut bytes = [0; 6];
-        let mut parts = text.split(':');
-        for byte in &mut bytes {
-            let part = parts.next().filter(|part| part.len() == 2).ok_or_else(malformed)?;
-            *byte = u8::from_str_radix(part, 16).map_err(|_| malformed())?;
-        }
-        if parts.next().is_some() {
-            return Err(malformed());
-        }
-        Self::new(bytes)
+        let byte = |part: &str| u8::from_str_radix(part, 16).ok().filter(|_| part.len() == 2);
+        let bytes: Option<Vec<u8>> = text.split(':').map(byte).collect();
+        Self::new(bytes.and_then(|bytes| bytes.try_into().ok()).ok_or_else(malformed)?)
     }
 }
 

@@ -62,15 +62,7 @@ impl Subnet {
         {
             return Err(Invalid::new(format!("{net} overlaps {special}, which no network can use")));
         }
-        let gateway = match gateway {
-            Some(gateway) => gateway,
-            None => net
-                .hosts()
-                .next()
-                .filter(|host| *host != first)
-                .or_else(|| net.hosts().nth(1))
-                .unwrap_or(first),
-        };
+        let gateway = gateway.or_else(|| net.hosts().find(|host| *host != first)).unwrap_or(first);
         let subnet = Self { net, gateway };
         if !subnet.is_host(gateway) {
             return Err(Invalid::new(format!("the gateway {gateway} is not a host address of {net}")));

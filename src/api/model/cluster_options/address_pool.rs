@@ -7,7 +7,7 @@ use ipnet::{IpNet, Ipv4Net};
 use schemars::JsonSchema;
 
 use crate::model::{Prefix, serde_as_text};
-use crate::text::{Hinted, items};
+use crate::text::{Hinted, items, join};
 
 /// IPv4 ranges, in the order in which they are used. Users write a list with commas, or `auto` for none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema)]
@@ -21,8 +21,7 @@ impl AddressPool {
 
 impl fmt::Display for AddressPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ranges: Vec<_> = self.0.iter().map(ToString::to_string).collect();
-        if ranges.is_empty() { f.write_str("auto") } else { f.write_str(&ranges.join(",")) }
+        if self.0.is_empty() { f.write_str("auto") } else { f.write_str(&join(&self.0, ",")) }
     }
 }
 

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use schemars::JsonSchema;
 
 use crate::model::{Invalid, Prefix, serde_as_text};
-use crate::text::{items, shorten};
+use crate::text::{items, join, shorten};
 
 /// The clients that may use the published ports of a service. Users write `any`, or addresses and subnets such as
 /// `10.0.0.0/8,2001:db8::1`.
@@ -50,11 +50,7 @@ impl AllowFrom {
 
 impl fmt::Display for AllowFrom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_any() {
-            return f.write_str("any");
-        }
-        let subnets: Vec<String> = self.0.iter().map(ToString::to_string).collect();
-        f.write_str(&subnets.join(","))
+        if self.is_any() { f.write_str("any") } else { f.write_str(&join(&self.0, ",")) }
     }
 }
 

@@ -313,23 +313,16 @@ impl<'a> Planner<'a> {
         let is_own = |labels: &Labels| {
             labels.get(OWNER).map(String::as_str) == manifest.name.as_ref().map(Name::as_str)
         };
+        let removed = |name: &Name| AppliedChange::new(name.clone(), ApplyResult::Removed, Vec::new());
         let is_listed = |name: &Name| manifest.floating.iter().any(|it| it.name == *name);
         for address in intent.floating.values().filter(|it| is_own(&it.labels) && !is_listed(&it.name)) {
             self.plan.batch.remove_floating.push(address.name.clone());
-            self.plan.floating.push(AppliedChange::new(
-                address.name.clone(),
-                ApplyResult::Removed,
-                Vec::new(),
-            ));
+            self.plan.floating.push(removed(&address.name));
         }
         let listed: BTreeSet<&Name> = manifest.policies.iter().map(|policy| &policy.name).collect();
         for policy in intent.policies.values().filter(|it| is_own(&it.labels) && !listed.contains(&it.name)) {
             self.plan.batch.remove_policies.push(policy.name.clone());
-            self.plan.policies.push(AppliedChange::new(
-                policy.name.clone(),
-                ApplyResult::Removed,
-                Vec::new(),
-            ));
+            self.plan.policies.push(removed(&policy.name));
         }
 
         let listed: BTreeSet<&Name> = manifest.services.iter().map(|service| &service.name).collect();
