@@ -2,13 +2,14 @@
 
 mod prune;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::thread;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::http::{Empty, Json, Route};
-use overlay_api::model::{Availability, Labels, Role};
+use overlay_api::model::{Availability, Role};
 use overlay_api::text::Hinted;
 use overlay_api::{
     ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity,
@@ -22,7 +23,7 @@ use super::{for_each, servers, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Address, Label, Part, Start, Word};
-use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts, unless_gone};
+use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
 use crate::output::{Columns, Console, ListArgs, listing, warn, word};
 use crate::parse::{self, words};
 use crate::projects::Members;
@@ -34,10 +35,10 @@ pub(crate) enum NodeCommand {
     /// The local node is marked with "*". A node is "Down" if its agent does not respond to the other nodes. It keeps its
     /// endpoints while it still forwards packets.
     #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
-    Ls(LsArgs<LabelledNode>),
+    Ls(LsArgs<NodeDetail>),
     /// Show the details of nodes, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
-    Inspect(InspectArgs<LabelledNode>),
+    Inspect(InspectArgs<NodeDetail>),
     /// Install Docker and Overlay on further servers, and let them join
     ///
     /// It works as "cluster create" does, and also opens the firewalls of the other nodes for the new ones. It promotes
@@ -115,14 +116,7 @@ Examples:
   overlayctl node ls --filter role=manager --watch
   overlayctl node ls --format json";
 
-/// A node as filters see it.
-#[derive(Debug)]
-pub(crate) struct LabelledNode {
-    row: NodeRow,
-    labels: Labels,
-}
-
-impl Filtered for LabelledNode {
+impl Filtered for NodeDetail {
     const KEYS: &[Key<Self>] = &[
         Key("id", Start, |node| texts([node.row.id])),
         Key("name", Part, |node| texts([&node.row.hostname])),
@@ -140,18 +134,15 @@ impl Filtered for LabelledNode {
     ];
 }
 
-fn select(client: &Client, filters: &Filters<LabelledNode>) -> Result<Vec<NodeRow>, Error> {
-    let mut nodes = Vec::new();
-    for row in client.call(routes::LIST_NODES.request())? {
+fn select(client: &Client, filters: &Filters<NodeDetail>) -> Result<Vec<NodeRow>, Error> {
+    let mut rows = client.call(routes::LIST_NODES.request())?;
+    if !filters.is_empty() {
         // The list has no labels.
-        if filters.have("label") || filters.have("node.label") {
-            let detail = unless_gone(client.call(routes::INSPECT_NODE.request(&row.id.to_string())))?;
-            nodes.extend(detail.map(|detail| LabelledNode { row, labels: detail.labels }));
-        } else {
-            nodes.push(LabelledNode { row, labels: Labels::default() });
-        }
+        let passing = filters.select(client.call(routes::LIST_NODE_DETAILS.request())?);
+        let passing = BTreeSet::from_iter(passing.iter().map(|node| node.row.id));
+        rows.retain(|row| passing.contains(&row.id));
     }
-    Ok(filters.select(nodes).into_iter().map(|node| node.row).collect())
+    Ok(rows)
 }
 
 /// `node ls`.
@@ -218,18 +209,18 @@ const INSPECT_EXAMPLES: &str = "\
 Examples:
   overlayctl node inspect web-2 | jq -r '.[].labels'";
 
-impl Inspected for LabelledNode {
-    type Detail = NodeDetail;
+impl Inspected for NodeDetail {
+    type Detail = Self;
 
     const VALUE_NAME: &str = "NODE";
     const HELP: &str = r#"Node: a host name, an id, an id prefix, or "self""#;
-    const ROUTE: Route<true, Empty, Json<NodeDetail>> = routes::INSPECT_NODE;
+    const ROUTE: Route<true, Empty, Json<Self>> = routes::INSPECT_NODE;
 
     fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
         Ok(texts(select(client, filters)?.iter().map(|row| row.id)))
     }
 
-    fn id(detail: &NodeDetail) -> String {
+    fn id(detail: &Self) -> String {
         detail.row.id.to_string()
     }
 }

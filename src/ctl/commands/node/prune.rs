@@ -3,10 +3,9 @@
 use std::io::Write;
 
 use clap::Args;
-use overlay_api::{NodeRemove, NodeRow, NodeStatus, routes};
+use overlay_api::{NodeDetail, NodeRemove, NodeRow, NodeStatus, routes};
 use overlay_core::projects::data_on;
 
-use super::LabelledNode;
 use crate::client::Client;
 use crate::commands::{consent, for_each};
 use crate::error::{Error, failure};
@@ -17,7 +16,7 @@ use crate::projects::Members;
 #[derive(Debug, Args)]
 pub(crate) struct PruneArgs {
     #[command(flatten)]
-    filters: Filters<LabelledNode>,
+    filters: Filters<NodeDetail>,
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
@@ -35,10 +34,10 @@ pub(super) fn run(client: &Client, args: &PruneArgs, console: &mut Console<'_>) 
     let members = Members::ask(client)?;
     let is_manager = members.details.iter().any(|node| node.row.this && node.row.manager.is_some());
     let down = members.details.iter().filter(|node| node.row.status == NodeStatus::Down).cloned();
-    let mut down = args.filters.select(down.map(|node| LabelledNode { row: node.row, labels: node.labels }));
+    let mut down = args.filters.select(down);
     down.sort_by(|one, other| one.row.hostname.cmp(&other.row.hostname));
     let (mut ids, mut removed, mut kept) = (Vec::new(), Vec::new(), Vec::new());
-    for LabelledNode { row, .. } in &down {
+    for NodeDetail { row, .. } in &down {
         if let Some(reason) = reason_to_keep(row, &members) {
             kept.push(format!("{}: {}", name(row), printable(&reason)));
         } else {
