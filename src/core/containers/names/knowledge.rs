@@ -49,13 +49,10 @@ pub struct Update {
     /// The nodes that are not simply present.
     doubts: Vec<(NodeId, Presence)>,
     /// The nodes that lose packets.
-    #[serde(default)]
     lossy: BTreeSet<NodeId>,
     /// Whether the lists of attachments and endpoints have only those that are new or changed.
-    #[serde(default)]
     is_partial: bool,
     /// The attachments that are changed or gone, if the update is partial.
-    #[serde(default)]
     outdated: Vec<EndpointId>,
 }
 
@@ -65,7 +62,6 @@ struct NodeNames {
     endpoints: Vec<Endpoint>,
     ejected: BTreeSet<EndpointId>,
     /// The endpoints that are changed or gone, if the update is partial.
-    #[serde(default)]
     outdated: Vec<EndpointId>,
 }
 
