@@ -19,13 +19,6 @@ pub enum DefaultRoute {
     },
 }
 
-impl DefaultRoute {
-    /// Whether this is [`DefaultRoute::Fallback`].
-    pub fn is_fallback(&self) -> bool {
-        *self == Self::Fallback
-    }
-}
-
 /// The label of endpoints that are Docker's containers: the container's id.
 pub const CONTAINER_LABEL: &str = "docker.container";
 

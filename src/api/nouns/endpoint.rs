@@ -7,7 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::http::routes;
-use crate::model::{ContainerInfo, DefaultRoute, Endpoint, Labels, MacAddr, Name, NodeId, Publish, Weight};
+use crate::model::{
+    ContainerInfo, DefaultRoute, Endpoint, Labels, MacAddr, Name, NodeId, Publish, Weight, is_default,
+};
 use crate::schema::IpNetText;
 
 routes! {
@@ -84,7 +86,7 @@ pub struct EndpointAttach {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub handover: bool,
     /// Whether the interface is the namespace's way out.
-    #[serde(default, skip_serializing_if = "DefaultRoute::is_fallback")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub default_route: DefaultRoute,
 }
 

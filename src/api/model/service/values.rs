@@ -7,9 +7,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::model::{Invalid, Seconds, serde_as_text};
+use crate::model::{Bandwidth, Invalid, Seconds, serde_as_text};
 
 /// A value, or the word `none`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, JsonSchema)]
@@ -39,17 +38,9 @@ impl<T> Default for OrNone<T> {
     }
 }
 
-impl<T: fmt::Display> Serialize for OrNone<T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for OrNone<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
-    }
-}
+serde_as_text!(OrNone<Bandwidth>);
+serde_as_text!(OrNone<Egress>);
+serde_as_text!(OrNone<ResetAfter>);
 
 /// The name of a floating address, or one of its IP addresses, as the source of what containers send to the outside. If there is no
 /// such address, the containers reach nothing outside. So a mistake never lets them leave from their host's address.
