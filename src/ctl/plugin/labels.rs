@@ -1,6 +1,8 @@
 //! The tags, the limits on bandwidth, the egress IP and the weight that a runtime gives a container. They have the keys of Docker's labels.
 
-use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, TAG_LABEL, WEIGHT_LABEL, Weights};
+use overlay_api::model::{
+    Bandwidth, Direction, EGRESS_LABEL, Invalid, Labels, TAG_LABEL, WEIGHT_LABEL, Weights,
+};
 use overlay_api::text::Hinted;
 use overlay_core::services::declared::{check_identity, meant_restriction};
 
@@ -25,16 +27,14 @@ pub(super) fn pick<'a>(told: impl IntoIterator<Item = (&'a str, &'a str)>) -> Re
     // A restriction that these plugins cannot obey is refused like a misspelled one.
     let counts = |key: &str| is_meant(key) || key.contains("overl") && meant_restriction(key).is_some();
     for (key, value) in told.into_iter().filter(|(key, _)| counts(key)) {
+        let invalid = |error: Invalid| Hinted::new(format!("{key}: {error}"), "correct or remove it");
         let direction = [Direction::In, Direction::Out].into_iter().find(|it| Bandwidth::label(*it) == key);
         if let Some(direction) = direction {
-            let limit: Bandwidth = value
-                .parse()
-                .map_err(|error| Hinted::new(format!("{key}: {error}"), "correct or remove it"))?;
+            let limit: Bandwidth = value.parse().map_err(invalid)?;
             let earlier = Bandwidth::of_labels(&labels, direction).ok().flatten();
             labels.insert(key.to_owned(), earlier.unwrap_or(limit).min(limit).to_string());
         } else if key == WEIGHT_LABEL {
-            let weight = Weights::parse_one(value)
-                .map_err(|error| Hinted::new(format!("{key}: {error}"), "correct or remove it"))?;
+            let weight = Weights::parse_one(value).map_err(invalid)?;
             labels.insert(key.to_owned(), weight.to_string());
         } else if !key.starts_with(TAG_LABEL) && key != EGRESS_LABEL {
             return Err(Hinted::new(

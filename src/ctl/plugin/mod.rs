@@ -61,17 +61,13 @@ impl ContainerInterface {
         let (network, container, ifname) = (label("network")?, label("container")?, label("interface")?);
         Some(Self { plugin, network, container, ifname })
     }
-}
 
-/// Returns the endpoints on this node that the plugin attached for one of the runtime's networks.
-fn endpoints_of(
-    client: &Client,
-    plugin: &'static str,
-    network: &str,
-) -> Result<Vec<(ContainerInterface, EndpointRow)>, Error> {
-    let rows = client.call(routes::LIST_LOCAL_ENDPOINTS.request())?;
-    let attached = rows.into_iter().filter_map(|row| Some((ContainerInterface::of(plugin, &row)?, row)));
-    Ok(attached.filter(|(interface, _)| interface.network == network).collect())
+    /// Returns the endpoints on this node that were attached for the interface.
+    fn endpoints(&self, client: &Client) -> Result<Vec<EndpointRow>, Error> {
+        let mut rows = client.call(routes::LIST_LOCAL_ENDPOINTS.request())?;
+        rows.retain(|row| Self::of(self.plugin, row).as_ref() == Some(self));
+        Ok(rows)
+    }
 }
 
 /// Sorts the addresses that a user has chosen by their family.

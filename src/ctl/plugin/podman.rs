@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::names::Names;
 use super::ports::PortMapping;
-use super::{ContainerInterface, attach, detach, endpoints_of, hint, labels, one_of_each_family};
+use super::{ContainerInterface, attach, detach, hint, labels, one_of_each_family};
 use crate::client::Client;
 use crate::error::{Error, failure};
 
@@ -261,11 +261,6 @@ fn status(row: &EndpointRow) -> Value {
 fn teardown(connection: &NetavarkRequest<Interface>) -> Result<(), Error> {
     let NetavarkRequest { container_id, network, network_options, .. } = connection;
     let client = network.client();
-    let wanted = network.interface(container_id, &network_options.interface_name);
-    for (interface, row) in endpoints_of(&client, PLUGIN, &network.name)? {
-        if interface == wanted {
-            detach(&client, &row)?;
-        }
-    }
-    Ok(())
+    let interface = network.interface(container_id, &network_options.interface_name);
+    interface.endpoints(&client)?.iter().try_for_each(|row| detach(&client, row))
 }

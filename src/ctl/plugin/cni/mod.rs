@@ -21,7 +21,7 @@ use overlay_core::config::SizeLimit;
 use overlay_core::containers::cni_chain::VERSIONS;
 use serde_json::{Value, json};
 
-use super::{ContainerInterface, attach, detach, endpoints_of};
+use super::{ContainerInterface, attach, detach};
 use crate::client::Client;
 use crate::error::Error;
 use config::{Config, Header};
@@ -154,9 +154,7 @@ fn check(client: &Client, config: &Config, container: &Container) -> Result<(), 
 }
 
 fn find(client: &Client, header: &Header, container: &Container) -> Result<Option<EndpointRow>, Failure> {
-    let wanted = container.interface(header);
-    let rows = endpoints_of(client, PLUGIN, &header.name)?;
-    Ok(rows.into_iter().find_map(|(interface, row)| (interface == wanted).then_some(row)))
+    Ok(container.interface(header).endpoints(client)?.into_iter().next())
 }
 
 /// Checks that ADD can succeed.
@@ -179,10 +177,11 @@ fn status(client: &Client, config: &Config) -> Result<(), Failure> {
 
 /// Detaches the endpoints of all containers that the runtime does not know any more.
 fn collect_garbage(client: &Client, config: &Config) -> Result<(), Failure> {
-    for (ContainerInterface { container, ifname, .. }, row) in
-        endpoints_of(client, PLUGIN, &config.header.name)?
-    {
-        if !config.is_valid(&container, &ifname)? {
+    for row in client.call(routes::LIST_LOCAL_ENDPOINTS.request())? {
+        if let Some(interface) = ContainerInterface::of(PLUGIN, &row)
+            && interface.network == config.header.name
+            && !config.is_valid(&interface.container, &interface.ifname)?
+        {
             detach(client, &row)?;
         }
     }
