@@ -71,9 +71,8 @@ pub fn plan(
     for network in &manifest.networks {
         planner.network(network, &mut random)?;
     }
-    let services: BTreeMap<&Name, &Service> = intent.services.values().map(|it| (&it.name, it)).collect();
     for service in &manifest.services {
-        planner.service(service, services.get(&service.name).copied(), &mut random)?;
+        planner.service(service, &mut random)?;
     }
     manifest.policies.iter().try_for_each(|policy| planner.policy(policy))?;
     manifest.floating.iter().try_for_each(|address| planner.floating(address))?;
@@ -148,10 +147,10 @@ impl<'a> Planner<'a> {
     fn service(
         &mut self,
         request: &ServiceCreate,
-        present: Option<&Service>,
         random: impl FnOnce() -> [u8; 16],
     ) -> Result<(), ApiError> {
         let (kind, name) = (ObjectKind::Service, &request.name);
+        let present = self.intent.service_named(name);
         let wanted = self.wanted_service(request, present)?;
         let networks = self.network_ids(&wanted)?;
         let mut open = Vec::new();
