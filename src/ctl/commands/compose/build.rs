@@ -1,15 +1,14 @@
 //! `compose build`: builds images where `up` would. No container changes.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io;
 
 use clap::Args;
 use overlay_deploy::compose::{ClusterSurvey, ImageRequest, Renewal, UpOptions};
 
-use super::count;
-use super::source::{Source, SourceArgs};
+use super::source::Source;
 use super::up::{Deployer, images};
-use crate::client::Client;
+use super::{Invocation, count};
 use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::steps::Reporter;
@@ -59,13 +58,8 @@ impl BuildArgs {
     }
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
-    args: &BuildArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &BuildArgs) -> Result<(), Error> {
+    let Invocation { client, source, out, progress } = invocation;
     let source = Source::find(source)?;
     let project = &source.read_for(&args.services, progress)?;
     let services =

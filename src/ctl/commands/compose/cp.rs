@@ -7,9 +7,8 @@ use std::process::{Child, Command, Stdio};
 use clap::Args;
 use overlay_deploy::compose::{Access, SurveyedHost};
 
-use super::count;
 use super::hosts::{DOCKER, Logins, Placed, check_access, containers};
-use crate::client::Client;
+use super::{Invocation, count};
 use crate::error::{Error, failure};
 use crate::steps::{self, Reporter};
 
@@ -44,12 +43,9 @@ fn in_service(word: &str) -> Option<(&str, &str)> {
     word.split_once(':').filter(|(service, _)| !service.is_empty() && !word.starts_with(['/', '.']))
 }
 
-pub(super) fn run(
-    client: &Client,
-    project: &str,
-    args: &CpArgs,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &CpArgs) -> Result<(), Error> {
+    let Invocation { client, source, progress, .. } = invocation;
+    let project = &source.project_name()?;
     let (service, is_inward) = match (in_service(&args.from), in_service(&args.to)) {
         (Some((service, _)), None) => (service, false),
         (None, Some((service, _))) => (service, true),

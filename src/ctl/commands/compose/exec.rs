@@ -1,14 +1,13 @@
 //! `compose exec`.
 
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, IsTerminal as _};
 use std::num::NonZeroUsize;
 use std::process::{Command, ExitStatus};
 
 use clap::Args;
 
-use super::count;
 use super::hosts::{DOCKER, Host, Logins, containers};
-use crate::client::Client;
+use super::{Invocation, count};
 use crate::error::{Error, failure};
 
 #[derive(Debug, Args)]
@@ -42,12 +41,9 @@ pub(super) struct ExecArgs {
     words: Vec<String>,
 }
 
-pub(super) fn run(
-    client: &Client,
-    project: &str,
-    args: &ExecArgs,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &ExecArgs) -> Result<(), Error> {
+    let Invocation { client, source, progress, .. } = invocation;
+    let project = &source.project_name()?;
     let (service, words) = args.words.split_at(1);
     let logins = Logins::new(client)?;
     let mut placed = containers(&logins, &logins.find(project)?, service, progress)?;

@@ -12,8 +12,8 @@ use clap::Args;
 use overlay_api::model::Seconds;
 use parking_lot::Mutex;
 
+use super::Invocation;
 use super::hosts::{DOCKER, Logins, Placed, containers};
-use crate::client::Client;
 use crate::error::Error;
 
 /// How often `--follow` looks for containers that have started since.
@@ -78,13 +78,9 @@ struct Readers<'a> {
     lines: SyncSender<Vec<u8>>,
 }
 
-pub(super) fn run(
-    client: &Client,
-    project: &str,
-    args: &LogsArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &LogsArgs) -> Result<(), Error> {
+    let Invocation { client, source, out, progress } = invocation;
+    let project = &source.project_name()?;
     let logins = Logins::new(client)?;
     let hosts = logins.find(project)?;
     logins.warn_if_unknown(project, &hosts, progress)?;

@@ -1,7 +1,5 @@
 //! `compose ls`. It reads only the projects' records, so it logs in nowhere.
 
-use std::io::Write;
-
 use clap::Args;
 use overlay_api::model::NodeId;
 use overlay_api::text::list;
@@ -9,11 +7,11 @@ use overlay_core::projects::ProjectRecord;
 use overlay_deploy::compose::Attempt;
 use serde::Serialize;
 
-use crate::client::Client;
+use super::Invocation;
 use crate::error::Error;
 use crate::list::Comparison::{Part, Whole};
 use crate::list::{self, Filtered, Key, texts};
-use crate::output::{Columns, listing};
+use crate::output::{Columns, Console, listing};
 use crate::projects::Members;
 
 #[derive(Debug, Args)]
@@ -45,13 +43,9 @@ impl Filtered for ProjectRow {
     ];
 }
 
-pub(super) fn run(
-    client: &Client,
-    args: &ProjectLsArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    args.ls.show(client, &mut crate::output::Console { out, progress }, || {
+pub(super) fn run(invocation: Invocation<'_>, args: &ProjectLsArgs) -> Result<(), Error> {
+    let Invocation { client, out, progress, .. } = invocation;
+    args.ls.show(client, &mut Console { out, progress }, || {
         let members = Members::ask(client)?;
         let row = |(name, record): (String, ProjectRecord)| {
             let hosts = members.hosts(&name);

@@ -55,7 +55,7 @@ use clap::builder::Resettable;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use overlay_api::model::NodeId;
 
-use self::source::{Source, SourceArgs};
+use self::source::SourceArgs;
 use crate::client::Client;
 use crate::error::Error;
 
@@ -205,30 +205,38 @@ fn with_source_args(subcommand: Command) -> Command {
     }))
 }
 
+/// What each subcommand gets besides its own options.
+struct Invocation<'a> {
+    /// The agent that the user has named.
+    client: &'a Client,
+    source: &'a SourceArgs,
+    out: &'a mut dyn Write,
+    progress: &'a mut dyn Write,
+}
+
 pub(crate) fn run(
     client: &Client,
     ComposeArgs(Words { source, command }): &ComposeArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
+    let invocation = Invocation { client, source, out, progress };
     match command {
-        ComposeCommand::Up(args) => interrupt::guard(|| up::run(client, source, args, out, progress)),
-        ComposeCommand::Down(args) => down::run(client, source, args, out, progress),
-        ComposeCommand::Rollback(args) => {
-            interrupt::guard(|| rollback::run(client, source, args, out, progress))
-        }
-        ComposeCommand::Move(args) => interrupt::guard(|| moving::run(client, source, args, out, progress)),
-        ComposeCommand::Ls(args) => ls::run(client, args, out, progress),
-        ComposeCommand::Ps(args) => ps::run(client, &source.project_name()?, args, out, progress),
-        ComposeCommand::Logs(args) => logs::run(client, &source.project_name()?, args, out, progress),
-        ComposeCommand::Exec(args) => exec::run(client, &source.project_name()?, args, progress),
-        ComposeCommand::Run(args) => run::run(client, &Source::find(source)?, args, progress),
-        ComposeCommand::Cp(args) => cp::run(client, &source.project_name()?, args, progress),
-        ComposeCommand::Restart(args) => restart::run(client, source, args, out, progress),
-        ComposeCommand::Stop(args) => stop::run(client, source, args, out, progress),
-        ComposeCommand::Start(args) => start::run(client, source, args, out, progress),
-        ComposeCommand::Pull(args) => pull::run(client, source, args, out, progress),
-        ComposeCommand::Build(args) => build::run(client, source, args, out, progress),
+        ComposeCommand::Up(args) => interrupt::guard(|| up::run(invocation, args)),
+        ComposeCommand::Down(args) => down::run(invocation, args),
+        ComposeCommand::Rollback(args) => interrupt::guard(|| rollback::run(invocation, args)),
+        ComposeCommand::Move(args) => interrupt::guard(|| moving::run(invocation, args)),
+        ComposeCommand::Ls(args) => ls::run(invocation, args),
+        ComposeCommand::Ps(args) => ps::run(invocation, args),
+        ComposeCommand::Logs(args) => logs::run(invocation, args),
+        ComposeCommand::Exec(args) => exec::run(invocation, args),
+        ComposeCommand::Run(args) => run::run(invocation, args),
+        ComposeCommand::Cp(args) => cp::run(invocation, args),
+        ComposeCommand::Restart(args) => restart::run(invocation, args),
+        ComposeCommand::Stop(args) => stop::run(invocation, args),
+        ComposeCommand::Start(args) => start::run(invocation, args),
+        ComposeCommand::Pull(args) => pull::run(invocation, args),
+        ComposeCommand::Build(args) => build::run(invocation, args),
     }
 }
 

@@ -1,15 +1,15 @@
 //! `compose ps`.
 
-use std::io::{self, Write};
+use std::io;
 
 use clap::Args;
 use overlay_api::{BackendState, ServiceDetail, routes};
 use overlay_deploy::compose::{ComposeContainer, Failover, RequiredServices};
 use serde::Serialize;
 
+use super::Invocation;
 use super::hosts::{Host, Logins, containers};
 use super::outdated::is_outdated;
-use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Part, Start, Whole};
 use crate::list::{Filtered, Key, LsArgs, texts, unless_gone};
@@ -63,13 +63,9 @@ impl Filtered for ContainerRow {
     ];
 }
 
-pub(super) fn run(
-    client: &Client,
-    project: &str,
-    args: &PsArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &PsArgs) -> Result<(), Error> {
+    let Invocation { client, source, out, progress } = invocation;
+    let project = &source.project_name()?;
     let logins = std::cell::RefCell::new(Logins::new(client)?);
     args.ls.show(client, &mut crate::output::Console { out, progress }, || {
         let mut logins = logins.borrow_mut();

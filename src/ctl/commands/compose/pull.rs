@@ -1,15 +1,14 @@
 //! `compose pull`: lets the hosts of the services pull their images. No container changes.
 
-use std::io::{self, Write};
+use std::io;
 
 use clap::Args;
 use overlay_api::text::list;
 use overlay_deploy::compose::{Access, ClusterSurvey, PullPolicy, Renewal, UpOptions};
 
-use super::count;
-use super::source::{Source, SourceArgs};
+use super::source::Source;
 use super::up::{Deployer, images};
-use crate::client::Client;
+use super::{Invocation, count};
 use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::steps::Reporter;
@@ -36,13 +35,8 @@ pub(super) struct PullArgs {
     quiet: bool,
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
-    args: &PullArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &PullArgs) -> Result<(), Error> {
+    let Invocation { client, source, out, progress } = invocation;
     let source = Source::find(source)?;
     let project = &source.read_for(&args.services, progress)?;
     let services = project.select(&args.services, args.include_deps).map_err(|error| source.blame(&error))?;

@@ -1,6 +1,5 @@
 //! `compose restart`.
 
-use std::io::Write;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,10 +12,8 @@ use overlay_deploy::compose::{ComposeContainer, Progress, ReadinessCriteria, Ser
 use super::clients::Clients;
 use super::hold::Hold;
 use super::hosts::Host;
-use super::lifecycle;
-use super::source::SourceArgs;
 use super::switch::{self, Request, Switching};
-use crate::client::Client;
+use super::{Invocation, lifecycle};
 use crate::error::Error;
 use crate::parse;
 
@@ -49,17 +46,9 @@ struct Restarted<'a> {
     hold: Option<Hold>,
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
-    args: &RestartArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &RestartArgs) -> Result<(), Error> {
     let request = Request { verb: Verb::Restart, names: &args.services, with_related: !args.no_deps };
-    switch::run(client, source, &request, out, progress, |switching| {
-        Vec::from_iter(restart_all(switching, args).err())
-    })
+    switch::run(invocation, &request, |switching| Vec::from_iter(restart_all(switching, args).err()))
 }
 
 /// Restarts the containers one at a time. It stops at the first failure, so that the others go on serving.

@@ -1,7 +1,6 @@
 //! `compose rollback`: deploys a release that the hosts have kept. It reads nothing of the user's project but its name.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
@@ -15,10 +14,9 @@ use super::clients::Clients;
 use super::history::{Archive, Renames, attempt};
 use super::hosts::check_access;
 use super::lock::ProjectLock;
-use super::policies;
-use super::source::{Source, SourceArgs};
+use super::source::Source;
 use super::up::{Deployer, Deployment, edits, text};
-use crate::client::Client;
+use super::{Invocation, policies};
 use crate::error::{Error, failure};
 use crate::output::printable;
 use crate::parse;
@@ -52,50 +50,33 @@ struct Replay<'a> {
     notes: Vec<String>,
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
-    args: &RollbackArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    let name = &source.project_name().map_err(|error| {
+pub(super) fn run(invocation: Invocation<'_>, args: &RollbackArgs) -> Result<(), Error> {
+    let name = &invocation.source.project_name().map_err(|error| {
         failure(error.to_string(), "a rollback needs no file if you name the project with --project-name")
     })?;
-    let deployer = &Deployer::open(client, name, !args.dry_run, progress)?;
-    deploy(deployer, source, name, args, out, progress)
+    let deployer = &Deployer::open(invocation.client, name, !args.dry_run, invocation.progress)?;
+    deploy(deployer, invocation, name, args)
 }
 
 /// Takes back the `up` that has just failed, and whose lock the `deployer` has.
 pub(super) fn after_failure(
     mut deployer: Deployer<'_>,
-    source: &SourceArgs,
+    invocation: Invocation<'_>,
     name: &str,
     wait_timeout: Option<Duration>,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    writeln!(progress, "the deployment has failed, and is taken back").ok();
+    writeln!(invocation.progress, "the deployment has failed, and is taken back").ok();
     deployer.logins.refresh()?;
-    deploy(
-        &deployer,
-        source,
-        name,
-        &RollbackArgs { dry_run: false, last_good: true, wait_timeout },
-        out,
-        progress,
-    )?;
+    deploy(&deployer, invocation, name, &RollbackArgs { dry_run: false, last_good: true, wait_timeout })?;
     // The `up` has still failed. A pipeline's `|| rollback` must not go back any further.
     attempt::record(&deployer.manager, name)
 }
 
 fn deploy(
     deployer: &Deployer<'_>,
-    source: &SourceArgs,
+    Invocation { source, out, progress, .. }: Invocation<'_>,
     name: &str,
     args: &RollbackArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let mut hosts = Reporter::show(progress, |_| deployer.logins.survey(name, None))?;
     check_access(&hosts, None, &[])?;

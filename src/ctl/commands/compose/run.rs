@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{self, PathBuf};
 use std::process::{Child, ExitStatus};
@@ -23,10 +23,9 @@ use super::clients::Clients;
 use super::exec::exit_as;
 use super::hosts::{DOCKER, Host};
 use super::lock::ProjectLock;
-use super::policies;
 use super::source::Source;
 use super::up::{Deployer, Deployment};
-use crate::client::Client;
+use super::{Invocation, policies};
 use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::shell::kill_tree;
@@ -121,12 +120,9 @@ impl Drop for PrivateFile {
     }
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &Source<'_>,
-    args: &RunArgs,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &RunArgs) -> Result<(), Error> {
+    let Invocation { client, source, progress, .. } = invocation;
+    let source = &Source::find(source)?;
     let blame = |error: ComposeError| source.blame(&error);
     let (names, words) = args.words.split_at(1);
     let one_off = OneOff { service: &names[0], node: args.node.as_deref() };

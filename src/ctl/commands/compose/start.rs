@@ -1,17 +1,14 @@
 //! `compose start`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
 use overlay_deploy::compose::{Progress, ServiceSwitch, Verb};
 
 use super::clients::Clients;
-use super::lifecycle;
-use super::source::SourceArgs;
 use super::switch::{self, Request, Switching};
-use crate::client::Client;
+use super::{Invocation, lifecycle};
 use crate::error::Error;
 use crate::parse;
 use crate::steps;
@@ -29,15 +26,9 @@ pub(super) struct StartArgs {
     wait: bool,
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
-    args: &StartArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &StartArgs) -> Result<(), Error> {
     let request = Request { verb: Verb::Start, names: &args.services, with_related: true };
-    switch::run(client, source, &request, out, progress, |switching| {
+    switch::run(invocation, &request, |switching| {
         let mut start = Start {
             switching,
             timeout: args.wait_timeout,

@@ -1,15 +1,12 @@
 //! `compose stop`.
 
-use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
 use overlay_deploy::compose::{Located, ServiceSwitch, Verb};
 
-use super::lifecycle;
-use super::source::SourceArgs;
 use super::switch::{self, Request, Switching};
-use crate::client::Client;
+use super::{Invocation, lifecycle};
 use crate::error::Error;
 use crate::parse;
 use crate::steps;
@@ -24,15 +21,9 @@ pub(super) struct StopArgs {
     timeout: Option<Duration>,
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
-    args: &StopArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &StopArgs) -> Result<(), Error> {
     let request = Request { verb: Verb::Stop, names: &args.services, with_related: false };
-    switch::run(client, source, &request, out, progress, |switching| {
+    switch::run(invocation, &request, |switching| {
         let mut errors = Vec::new();
         for level in switching.levels {
             let due = Vec::from_iter(

@@ -2,7 +2,7 @@
 //! no container.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io;
 use std::time::Duration;
 
 use overlay_core::services::stand_in::Awaited;
@@ -15,9 +15,7 @@ use super::clients::Clients;
 use super::hosts::{Host, Logins, check_access, containers, foreign_note};
 use super::lock::ProjectLock;
 use super::outdated::is_outdated;
-use super::source::SourceArgs;
-use super::{count, spares};
-use crate::client::Client;
+use super::{Invocation, count, spares};
 use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::steps::Reporter;
@@ -40,11 +38,8 @@ pub(super) struct Switching<'a> {
 
 /// Plans a command, and lets `work` carry it out. That returns its errors.
 pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
+    Invocation { client, source, out, progress }: Invocation<'_>,
     &Request { verb, names, with_related }: &Request<'_>,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
     work: impl FnOnce(&Switching<'_>) -> Vec<Error> + Send,
 ) -> Result<(), Error> {
     let (project, file) = source.project_and_dependencies(names, progress)?;

@@ -9,7 +9,7 @@ mod cluster;
 mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
+use std::io;
 use std::time::Duration;
 
 use clap::Args;
@@ -24,10 +24,8 @@ use self::cluster::ClusterTeardown;
 use super::clients::Clients;
 use super::hosts::{Host, Logins, check_access, containers, inventory};
 use super::lock::ProjectLock;
-use super::source::SourceArgs;
 use super::up::{Folder, hooks};
-use super::{history, policies, spares};
-use crate::client::Client;
+use super::{Invocation, history, policies, spares};
 use crate::error::{Error, failure};
 use crate::parse;
 use crate::steps::{self, Reporter};
@@ -61,13 +59,8 @@ struct TeardownHost<'a> {
     keeps_copies: bool,
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
-    args: &DownArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Error> {
+    let Invocation { client, source, out, progress } = invocation;
     let (project, mut file) = source.project_and_file(progress)?;
     let mut logins = Logins::new(client)?;
     let manager = if args.dry_run { logins.query_host()? } else { logins.manager()? };

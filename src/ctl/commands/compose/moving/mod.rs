@@ -16,7 +16,6 @@ mod places;
 mod text;
 mod transfer;
 
-use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
@@ -28,11 +27,11 @@ use overlay_deploy::compose::{
 use self::helper::Helper;
 use self::places::Origin;
 use self::transfer::{Transfer, arrival};
+use super::Invocation;
 use super::clients::Clients;
 use super::history::Archive;
-use super::source::{Source, SourceArgs};
+use super::source::Source;
 use super::up::{Deployer, Deployment};
-use crate::client::Client;
 use crate::error::{Error, failure};
 use crate::parse;
 use crate::steps::{self, Reporter};
@@ -59,13 +58,8 @@ pub(super) struct MoveArgs {
     wait_timeout: Option<Duration>,
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
-    args: &MoveArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &MoveArgs) -> Result<(), Error> {
+    let Invocation { client, source, out, progress } = invocation;
     let source = &Source::find(source)?;
     let blame = |error: ComposeError| source.blame(&error);
     let project = &source.read_for(std::slice::from_ref(&args.service), progress)?;

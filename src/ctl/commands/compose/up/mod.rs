@@ -53,7 +53,7 @@ use self::rollout::Ending;
 use super::clients::Clients;
 use super::history::{self, Archive, attempt};
 use super::source::{Source, SourceArgs};
-use super::{policies, rollback};
+use super::{Invocation, policies, rollback};
 use crate::client::Client;
 use crate::error::Error;
 use crate::parse;
@@ -137,13 +137,8 @@ struct Input<'a> {
     cluster: ClusterSurvey,
 }
 
-pub(super) fn run(
-    client: &Client,
-    source: &SourceArgs,
-    args: &UpArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+pub(super) fn run(invocation: Invocation<'_>, args: &UpArgs) -> Result<(), Error> {
+    let Invocation { client, source, out, progress } = invocation;
     let node = if args.dry_run { None } else { attempt::narrow_note(client, source.project_name.as_deref()) };
     let input = read(source, args, progress).inspect_err(|_| {
         // A rollback may follow on another machine. The user needs the file's error, and not one of this.
@@ -161,7 +156,8 @@ pub(super) fn run(
     let Ending::NeedsRollback(mut errors) = deploy(&deployer, input, args, out, progress)? else {
         return Ok(());
     };
-    errors.extend(rollback::after_failure(deployer, source, &name, args.wait_timeout, out, progress).err());
+    let invocation = Invocation { client, source, out, progress };
+    errors.extend(rollback::after_failure(deployer, invocation, &name, args.wait_timeout).err());
     Err(Error::Several(errors))
 }
 
