@@ -23,7 +23,7 @@ use crate::steps::Reporter;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// How long all nodes may take to know a change.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long clients may still come after all nodes know a change: DNS answers last a second, and Traefik reads its list of
 /// containers at most every two. An agent that cannot be asked knows a change by then, too.

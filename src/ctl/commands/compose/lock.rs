@@ -7,10 +7,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use overlay_api::{LockAction, LockRequest, routes};
-use overlay_core::projects::{ProjectRecord, busy};
+use overlay_core::projects::busy;
 
 use super::hosts::Host;
-use super::record;
 use crate::error::{Error, failure};
 use crate::system;
 
@@ -71,13 +70,16 @@ impl ProjectLock {
         });
         let lock = Self { claim, renewal: Some((running, renewal)) };
         // If an `overlayctl` of 0.3.0 has outdated the record, this command's footprints would hide that.
-        record::update(manager, project, |_| {}).map(|()| lock)
+        lock.update_record(|_| {}).map(|()| lock)
     }
 
-    /// Changes the project's record, unless another command has had the lock meanwhile.
-    pub(super) fn record(&self, change: impl FnOnce(&mut ProjectRecord)) -> Result<(), Error> {
-        self.check()?;
-        record::update(&self.claim.manager, &self.claim.project, change)
+    /// The manager that has granted the lock.
+    pub(super) fn manager(&self) -> &Host {
+        &self.claim.manager
+    }
+
+    pub(super) fn project(&self) -> &str {
+        &self.claim.project
     }
 
     /// Checks that no other command has had the lock meanwhile, as it can while this machine sleeps.

@@ -6,12 +6,11 @@
 //! | `source` | finds the user's files, and has Compose read them |
 //! | `hosts` | reaches the hosts, and finds out what they have |
 //! | `lock` | keeps a second run away |
-//! | `record` | tells the nodes what should run |
+//! | `record` | tells the nodes what should run, which containers are current, and what their spares are for |
 //! | `clients` | waits until a container gets clients, or has none left |
 //! | `hold` | lets new connections wait while a service has no container |
 //! | `interrupt` | handles Ctrl-C while a service is stopped |
-//! | `outdated` | tells the cluster which containers are of the current release |
-//! | `spares` | tells the nodes what their spares are for |
+//! | `outdated` | tells whether a container is of an earlier release |
 //! | `history` | keeps the releases, for `rollback` |
 //! | `policies` | puts the project's policies into the cluster, and takes them out |
 //! | `lifecycle` | runs the hooks `post_start` and `pre_stop` |
@@ -42,7 +41,6 @@ mod restart;
 mod rollback;
 mod run;
 mod source;
-mod spares;
 mod start;
 mod stop;
 mod switch;

@@ -2,21 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::time::Duration;
 
 use overlay_api::model::{Name, Policy};
 use overlay_api::{PendingNode, PolicyEdits, PolicyRow, routes};
 use overlay_deploy::compose::{PROJECT_LABEL, PolicyPlan};
 
+use super::clients::CONFIRM_TIMEOUT;
 use super::hosts::Host;
 use crate::commands::policy::impact;
 use crate::commands::wait::confirm_latest;
 use crate::error::Error;
 use crate::output::warn;
 use crate::steps::Reporter;
-
-/// How long all nodes may take to enforce a change.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All policies of the cluster.
 pub(super) fn all(manager: &Host) -> Result<Vec<PolicyRow>, Error> {

@@ -69,7 +69,7 @@ pub(super) fn after_failure(
     deployer.logins.refresh()?;
     deploy(&deployer, invocation, name, &RollbackArgs { dry_run: false, last_good: true, wait_timeout })?;
     // The `up` has still failed. A pipeline's `|| rollback` must not go back any further.
-    attempt::record(&deployer.manager, name)
+    attempt::record(deployer.held_lock())
 }
 
 fn deploy(
@@ -136,14 +136,14 @@ fn deploy(
     let entry = archive.entry(history.around_rollback(target), &hosts, &Vec::from_iter(&plans));
     drop(plans);
     Reporter::show(progress, |reporter| {
-        entry.begin(&deployer.manager, lock, &mut hosts, reporter)?;
+        entry.begin(lock, &mut hosts, reporter)?;
         for (number, replay) in replays.iter_mut().enumerate() {
             if number > 0 {
                 replay.survey_again(reporter)?;
             }
             hosts = replay.deploy(&hosts, lock, args.wait_timeout, reporter)?;
         }
-        entry.finish(&deployer.manager, lock, &hosts, reporter)
+        entry.finish(lock, &hosts, reporter)
     })?;
     attempt::remove_notes(&deployer.manager, name);
     let state = if has_changes { "is rolled back to" } else { "already runs" };

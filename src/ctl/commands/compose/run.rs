@@ -22,7 +22,6 @@ use signal_hook::iterator::Signals;
 use super::clients::Clients;
 use super::exec::exit_as;
 use super::hosts::{DOCKER, Host};
-use super::lock::ProjectLock;
 use super::source::Source;
 use super::up::{Deployer, Deployment};
 use super::{Invocation, policies};
@@ -182,7 +181,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &RunArgs) -> Result<(), Erro
         .args(["--progress=quiet", "run", "--no-deps"])
         .args(args.for_compose(&mounts));
     command.args(names).args(words.strip_prefix(&["--".to_owned()]).unwrap_or(words));
-    lock_of(&deployer).check()?;
+    deployer.held_lock().check()?;
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let mut compose =
         command.spawn().map_err(|error| host.error("run Compose on this machine", &error.to_string()))?;
@@ -221,10 +220,6 @@ impl RunArgs {
     }
 }
 
-fn lock_of<'a>(deployer: &'a Deployer<'_>) -> &'a ProjectLock {
-    deployer.lock.as_ref().expect("the command has taken the lock")
-}
-
 /// Deploys the services that have no running container, as `up` does.
 fn start_missing(
     deployer: &Deployer<'_>,
@@ -244,7 +239,7 @@ fn start_missing(
     // The user waits for the command, and no release is at stake.
     plan.services.iter_mut().for_each(|service| service.monitor = Some(Duration::ZERO));
     let clients = Clients::new(&deployer.manager, reporter);
-    Deployment::new(source, project, cluster, &deployer.logins, clients, lock_of(deployer), None)
+    Deployment::new(source, project, cluster, &deployer.logins, clients, deployer.held_lock(), None)
         .run(&plan, &BTreeSet::new())
 }
 
@@ -298,13 +293,13 @@ fn prepare(
         surveyed.survey().ok_or_else(|| host.error("run the container", "the host has not been asked"))?;
     let mounts = args.volume.iter().map(|it| mount(&host, input, index, it)).collect::<Result<_, _>>()?;
     let cluster = &deployer.distribute(project, cluster, options, &plan, reporter)?;
-    lock_of(deployer).check()?;
+    deployer.held_lock().check()?;
     for store in plan.services.iter().flat_map(|it| it.hosts.values()).flat_map(|it| &it.new_data) {
         reporter.say(&host.name, format!("the data of {} begins here", project.describe(store)));
     }
     let footprint = input.footprint(&plan, index);
     if footprint != surveyed.footprint {
-        deployer.logins.record(manager, &project.name, surveyed, &footprint, reporter)?;
+        deployer.held_lock().record_footprint(&deployer.logins, surveyed, &footprint, reporter)?;
     }
     for network in &plan.networks {
         reporter.say("cluster", format!("creating the network {}", network.name));
@@ -313,7 +308,7 @@ fn prepare(
     policies::apply(manager, &plan.policies.before, reporter)?;
     let clients = Clients::new(&deployer.manager, reporter);
     let deployment =
-        Deployment::new(source, project, cluster, &deployer.logins, clients, lock_of(deployer), None);
+        Deployment::new(source, project, cluster, &deployer.logins, clients, deployer.held_lock(), None);
     deployment.prepare(index, &plan)?;
     let file = input.file(&deployment.file(&plan.services[0], index)?, survey, id);
     Ok(PreparedHost { host, file, mounts })

@@ -15,7 +15,7 @@ use super::clients::Clients;
 use super::hosts::{Host, Logins, check_access, containers, foreign_note};
 use super::lock::ProjectLock;
 use super::outdated::is_outdated;
-use super::{Invocation, count, spares};
+use super::{Invocation, count};
 use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::steps::Reporter;
@@ -86,7 +86,7 @@ pub(super) fn run(
                 }
             }
         })?;
-        spares::reassign(&manager, &project, &hosts, |service, former| {
+        lock.reassign_spares(&hosts, |service, former| {
             Some(if is_concerned(service) { Assignment { stopped, ..former } } else { former })
         })
     };

@@ -25,7 +25,7 @@ use super::clients::Clients;
 use super::hosts::{Host, Logins, check_access, containers, inventory};
 use super::lock::ProjectLock;
 use super::up::{Folder, hooks};
-use super::{Invocation, history, policies, spares};
+use super::{Invocation, history, policies};
 use crate::error::{Error, failure};
 use crate::parse;
 use crate::steps::{self, Reporter};
@@ -114,9 +114,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
         teardown.footprints_after(&hosts, &BTreeMap::from_iter(sites.iter().map(|it| (it.index, &it.plan))));
     Reporter::show(progress, |reporter| {
         let clients = Clients { manager: &manager, reporter, stop_timeout: args.timeout };
-        spares::reassign(&manager, &project, &hosts, |service, kept| {
-            (!teardown.includes(service)).then_some(kept)
-        })?;
+        lock.reassign_spares(&hosts, |service, kept| (!teardown.includes(service)).then_some(kept))?;
         // Only the containers lead to the anonymous volumes that no earlier command has recorded.
         steps::try_map(&sites, |site| {
             let mut footprint = site.surveyed.footprint.clone();
@@ -126,7 +124,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
                 return Ok(());
             }
             lock.check()?;
-            logins.record(&manager, &project, site.surveyed, &footprint, reporter)
+            lock.record_footprint(&logins, site.surveyed, &footprint, reporter)
         })?;
         // Databases stop after their clients.
         for has_data in [false, true] {
@@ -153,7 +151,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
             {
                 return Ok(());
             }
-            logins.record(&manager, &project, site.surveyed, footprint, reporter)
+            lock.record_footprint(&logins, site.surveyed, footprint, reporter)
         })?;
         lock.record(|record| {
             record.take_down(|service| teardown.includes(service));
@@ -161,7 +159,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
             record.data.retain(|_| !args.volumes);
         })?;
         let marks = marks_of_removal(&project, &hosts, |service| teardown.includes(service));
-        super::outdated::apply(&manager, &project, &hosts, marks)?;
+        lock.announce(&hosts, marks)?;
         // The containers of a host that does not answer still need their policies and networks.
         if let Some(absence) = absences.into_iter().next() {
             return Err(absence);

@@ -15,6 +15,7 @@ use overlay_deploy::compose::{Attempt, Fingerprint, SurveyedHost};
 
 use crate::client::Client;
 use crate::commands::compose::hosts::Host;
+use crate::commands::compose::lock::ProjectLock;
 use crate::error::Error;
 use crate::ssh;
 
@@ -45,13 +46,13 @@ pub(in crate::commands::compose) fn has_failed(manager: &Host, project: &str) ->
 }
 
 /// Tells the cluster that an `up` has begun. That must be repeated when the history gets a new number.
-pub(in crate::commands::compose) fn record(manager: &Host, project: &str) -> Result<(), Error> {
-    set(manager, project, true)
+pub(in crate::commands::compose) fn record(lock: &ProjectLock) -> Result<(), Error> {
+    set(lock, true)
 }
 
 /// Tells the cluster that the project runs its current release.
-pub(in crate::commands::compose) fn clear(manager: &Host, project: &str) -> Result<(), Error> {
-    set(manager, project, false)
+pub(in crate::commands::compose) fn clear(lock: &ProjectLock) -> Result<(), Error> {
+    set(lock, false)
 }
 
 /// Removes this machine's notes, once the cluster knows as much.
@@ -60,12 +61,10 @@ pub(in crate::commands::compose) fn remove_notes(manager: &Host, project: &str) 
         .for_each(|path| drop(fs::remove_file(path)));
 }
 
-fn set(manager: &Host, project: &str, is_open: bool) -> Result<(), Error> {
-    let hosts = nodes(manager, project)?;
-    let changes = Attempt { project }.changes(&hosts, is_open);
-    changes
-        .into_iter()
-        .try_for_each(|(host, change)| manager.change_project(project, &hosts[host], vec![change]).map(drop))
+fn set(lock: &ProjectLock, is_open: bool) -> Result<(), Error> {
+    let hosts = nodes(lock.manager(), lock.project())?;
+    let changes = Attempt { project: lock.project() }.changes(&hosts, is_open);
+    changes.into_iter().try_for_each(|(host, change)| lock.change_host(&hosts[host], vec![change]).map(drop))
 }
 
 /// Returns the nodes with only what the managers know of them. After a restore, the hosts have other numbers.

@@ -160,7 +160,6 @@ impl Entry<'_> {
     /// Tells the hosts that a change begins, and puts its number into their footprints, also into those of `hosts`.
     pub(super) fn begin(
         &self,
-        manager: &Host,
         lock: &ProjectLock,
         hosts: &mut [SurveyedHost],
         reporter: &Reporter,
@@ -186,15 +185,14 @@ impl Entry<'_> {
         // The rollout writes the label of a host that has none yet.
         let labelled =
             Vec::from_iter(written.iter().map(|it| &hosts[*it]).filter(|it| !it.footprint.is_empty()));
-        let Archive { logins, project, .. } = self.archive;
-        steps::try_map(&labelled, |host| logins.record(manager, project, host, &host.footprint, reporter))
+        let logins = self.archive.logins;
+        steps::try_map(&labelled, |host| lock.record_footprint(logins, host, &host.footprint, reporter))
             .map(drop)
     }
 
     /// Tells the hosts that the change has succeeded. They keep what its releases need, and drop the rest.
     pub(super) fn finish(
         &self,
-        manager: &Host,
         lock: &ProjectLock,
         hosts: &[SurveyedHost],
         reporter: &Reporter,
@@ -206,7 +204,7 @@ impl Entry<'_> {
             release_store.write(host, &self.recipients[&index][1])?;
             release_store.retain_releases(host, project, &self.done, &Vec::from_iter(named))
         })?;
-        if let Err(error) = attempt::clear(manager, project) {
+        if let Err(error) = attempt::clear(lock) {
             reporter.warn(format!("{error}; the next rollback may stay at this release"));
         }
         Ok(())

@@ -28,4 +28,5 @@ pub(super) use self::host::Host;
 pub(super) use self::images::ImageStore;
 pub(super) use self::logins::Logins;
 pub(super) use self::places::{all_containers, look_into_images};
+pub(super) use self::record::next_serial;
 pub(super) use self::survey::{Placed, check_access, containers, foreign_note, inventory};

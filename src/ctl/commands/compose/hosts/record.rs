@@ -6,15 +6,14 @@ use std::time::SystemTime;
 use overlay_api::{IntentVersion, NodeUpdate, routes};
 use overlay_core::cluster::intent::NodeChange;
 use overlay_core::cluster::upgrade;
-use overlay_core::projects::{HostChange, ProjectChange};
-use overlay_deploy::compose::{Footprint, HostRecord, SurveyedHost, obsolete_marks};
+use overlay_core::projects::ProjectChange;
+use overlay_deploy::compose::{HostRecord, SurveyedHost};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{Host, Logins};
 use crate::error::{Error, failure};
 use crate::projects::Members;
-use crate::steps::Reporter;
 
 const SCRIPT: &str = include_str!("record.sh");
 
@@ -35,16 +34,6 @@ fn path(project: &str) -> String {
 }
 
 impl Host {
-    /// Lets this manager change what the cluster knows of a project on a host, which need not answer.
-    pub(crate) fn change_project(
-        &self,
-        project: &str,
-        host: &SurveyedHost,
-        changes: Vec<HostChange>,
-    ) -> Result<IntentVersion, Error> {
-        self.change_table(project, ProjectChange::Host(host.node.id, changes))
-    }
-
     /// Lets this manager change a project. One of 0.6.0 takes the change only as labels.
     pub(crate) fn change_table(&self, project: &str, change: ProjectChange) -> Result<IntentVersion, Error> {
         if upgrade::projects::has_routes(&self.version) {
@@ -70,32 +59,8 @@ impl Host {
 }
 
 impl Logins<'_> {
-    /// Stores a footprint. The managers' copy is enough to go on, since a full disk must not stop the move that mends it.
-    pub(crate) fn record(
-        &self,
-        manager: &Host,
-        project: &str,
-        host: &SurveyedHost,
-        footprint: &Footprint,
-        reporter: &Reporter,
-    ) -> Result<(), Error> {
-        if let Some(damage) = &host.record.damage {
-            return Err(Error::Step(damage.clone()));
-        }
-        let record = HostRecord { serial: next_serial(host.record.serial), footprint: footprint.clone() };
-        let mut changes = obsolete_marks(project, host, footprint);
-        changes.push(HostChange::Footprint(footprint.clone().into(), record.serial));
-        manager.change_project(project, host, changes)?;
-        if let Err(error) = self.store(project, host, &record) {
-            reporter.warn(format!(
-                "{error}; until the next `overlayctl compose up`, only the managers know what {project} has on {}",
-                host.name()
-            ));
-        }
-        Ok(())
-    }
-
-    fn store(&self, project: &str, host: &SurveyedHost, record: &HostRecord) -> Result<(), Error> {
+    /// Writes the host's own copy of a footprint.
+    pub(crate) fn store(&self, project: &str, host: &SurveyedHost, record: &HostRecord) -> Result<(), Error> {
         if host.survey().is_none() && record.footprint.folder.is_none() {
             return Ok(());
         }
@@ -121,7 +86,7 @@ impl Logins<'_> {
 
 /// A number above `known` and above all that this command has used. It follows the clock, so that a project which was removed and
 /// deployed again is still newer than a backup of its first life.
-fn next_serial(known: u64) -> u64 {
+pub(crate) fn next_serial(known: u64) -> u64 {
     static LAST: Mutex<u64> = Mutex::new(0);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
     let mut last = LAST.lock();

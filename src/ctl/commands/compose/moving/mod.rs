@@ -77,10 +77,10 @@ pub(super) fn run(invocation: Invocation<'_>, args: &MoveArgs) -> Result<(), Err
     let node = cluster.hosts[target].name();
     if args.use_old_copy {
         let footprint = revive_old_copy(project, &cluster, service, target).map_err(blame)?;
-        if !args.dry_run {
+        if let Some(lock) = &deployer.lock {
             let host = &cluster.hosts[target];
             Reporter::show(progress, |reporter| {
-                deployer.logins.record(&deployer.manager, &project.name, host, &footprint, reporter)
+                lock.record_footprint(&deployer.logins, host, &footprint, reporter)
             })?;
         }
         return Ok(out.write_all(text::revival(service, node, args.dry_run).as_bytes())?);

@@ -219,7 +219,7 @@ impl<'a> Transfer<'a> {
             moving.record_stop(time, footprint);
         }
         self.lock.check()?;
-        self.logins.record(self.clients.manager, &moving.project.name, host, footprint, self.clients.reporter)
+        self.lock.record_footprint(self.logins, host, footprint, self.clients.reporter)
     }
 
     fn create(&mut self, moving: &mut MovePlan) -> Result<(), Error> {

@@ -48,6 +48,11 @@ impl<'a> Deployer<'a> {
         Ok(Self { lock, manager, image_builder: ImageBuilder::new(logins.host(0)?), logins })
     }
 
+    /// The lock of a command that is no dry run.
+    pub(crate) fn held_lock(&self) -> &ProjectLock {
+        self.lock.as_ref().expect("the command has taken the lock")
+    }
+
     /// Corrects a project by what its hosts have, if the file alone does not tell where its data is, or whose its addresses are.
     pub(crate) fn settle(
         &self,

@@ -190,7 +190,7 @@ fn begin<'a>(
     progress: &mut dyn Write,
 ) -> Result<Deployer<'a>, Error> {
     Deployer::open(client, project, true, progress)
-        .and_then(|deployer| attempt::record(&deployer.manager, project).map(|()| deployer))
+        .and_then(|deployer| attempt::record(deployer.held_lock()).map(|()| deployer))
         .inspect(|deployer| attempt::remove_notes(&deployer.manager, project))
         .inspect_err(|_| attempt::note(Some(project), node))
 }
@@ -238,8 +238,8 @@ fn deploy(
         let part = history::part(project, &cluster, &planned);
         let histories = archive.history.around_up(&cluster.hosts, &planned, &options.removed, part);
         let entry = archive.entry(histories, &cluster.hosts, &[&planned]);
-        entry.begin(&deployer.manager, lock, &mut cluster.hosts, reporter)?;
-        attempt::record(&deployer.manager, &project.name)?;
+        entry.begin(lock, &mut cluster.hosts, reporter)?;
+        attempt::record(lock)?;
 
         let plan = plan(project, &cluster, &options).map_err(blame)?;
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
@@ -250,7 +250,7 @@ fn deploy(
         let ending = deployment.run_release(&plan, &options.removed, archive.history.has_release())?;
         let mut summary = String::new();
         if matches!(ending, Ending::Deployed) {
-            entry.finish(&deployer.manager, lock, &cluster.hosts, reporter)?;
+            entry.finish(lock, &cluster.hosts, reporter)?;
             summary = text::summary(project, &cluster, &plan);
         }
         Ok::<_, Error>((ending, summary))

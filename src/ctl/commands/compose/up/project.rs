@@ -17,7 +17,7 @@ use super::copies::Folder;
 use super::deployment::Deployment;
 use super::{cluster_service, hooks};
 use crate::commands::compose::clients::Clients;
-use crate::commands::compose::{outdated, policies};
+use crate::commands::compose::policies;
 use crate::error::Error;
 
 /// How long a port may stay open after its last container has gone.
@@ -46,14 +46,8 @@ impl Deployment<'_> {
     ) -> Result<(), Error> {
         match action {
             HostAction::Record(footprint) => {
-                let Clients { manager, reporter, .. } = self.clients;
-                self.logins.record(
-                    manager,
-                    &self.project.name,
-                    &self.cluster.hosts[index],
-                    footprint,
-                    reporter,
-                )
+                let host = &self.cluster.hosts[index];
+                self.lock.record_footprint(self.logins, host, footprint, self.clients.reporter)
             }
             HostAction::Prepare => self.prepare(index, plan),
             HostAction::RemoveOrphans(orphans) => {
@@ -110,7 +104,7 @@ impl Deployment<'_> {
     }
 
     pub(super) fn mark(&self, changes: Vec<(usize, HostChange)>) -> Result<(), Error> {
-        outdated::apply(self.clients.manager, &self.project.name, &self.cluster.hosts, changes)
+        self.lock.announce(&self.cluster.hosts, changes)
     }
 
     /// Gives the services the restrictions of the containers that are left. While two releases run, those of both hold.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use overlay_api::model::CONTAINER_LABEL;
 use overlay_api::routes;
+use overlay_core::projects::HostChange;
 use overlay_deploy::compose::{
     ComposeContainer, InjectedFile, ProjectPlan, ServicePlan, SparePlan, as_spare, spare_name,
 };
@@ -13,7 +14,6 @@ use overlay_deploy::compose::{
 use super::containers::compose_up;
 use super::deployment::Deployment;
 use crate::commands::compose::hosts::Host;
-use crate::commands::compose::spares;
 use crate::error::{Error, failure};
 
 /// How long an agent may take to find a spare, and to get addresses for it.
@@ -29,14 +29,8 @@ impl Deployment<'_> {
         spare: &SparePlan,
     ) -> Result<(), Error> {
         if spare.is_reassigned {
-            let host = &self.cluster.hosts[index];
-            spares::assign(
-                self.clients.manager,
-                &self.project.name,
-                host,
-                service,
-                spare.assignment.clone(),
-            )?;
+            let change = HostChange::Spare(service.to_owned(), spare.assignment.clone());
+            self.lock.announce(&self.cluster.hosts, vec![(index, change)])?;
         }
         if spare.old.is_empty() && spare.assignment.is_none() {
             return Ok(());
