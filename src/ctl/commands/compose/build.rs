@@ -7,7 +7,7 @@ use clap::Args;
 use overlay_deploy::compose::{ClusterSurvey, ImageRequest, Renewal, UpOptions};
 
 use super::source::Source;
-use super::up::{Deployer, images};
+use super::up::Deployer;
 use super::{Invocation, count};
 use crate::error::{Error, failure};
 use crate::output::warn;
@@ -75,7 +75,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &BuildArgs) -> Result<(), Er
     let mut cluster = ClusterSurvey::default();
     Reporter::show(progress, |_| {
         deployer.ask(project, &all, &mut cluster)?;
-        images::keep_all(&deployer.logins, &project.name, &cluster, &built)
+        deployer.keep_images(&cluster, &built)
     })?;
     let request = ImageRequest { build: true, ..ImageRequest::default() };
     let mut builds = Renewal::new(project, &cluster, &all).builds(&cluster, request);

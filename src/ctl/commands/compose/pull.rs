@@ -7,7 +7,7 @@ use overlay_api::text::list;
 use overlay_deploy::compose::{Access, ClusterSurvey, PullPolicy, Renewal, UpOptions};
 
 use super::source::Source;
-use super::up::{Deployer, images};
+use super::up::Deployer;
 use super::{Invocation, count};
 use crate::error::{Error, failure};
 use crate::output::warn;
@@ -59,7 +59,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &PullArgs) -> Result<(), Err
 
     let mut sink = io::sink();
     let outcomes = Reporter::show(if args.quiet { &mut sink } else { &mut *progress }, |reporter| {
-        images::pull_all(&deployer.logins, &project.name, &cluster, &pulls, reporter)
+        deployer.pull_all(&cluster, &pulls, reporter)
     });
     let mut errors = Vec::new();
     let mut unbuilt = Vec::new();

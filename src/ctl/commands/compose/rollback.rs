@@ -10,10 +10,8 @@ use overlay_deploy::compose::{
     SurveyedHost, UpOptions, check_data, check_origin, follow_data, plan,
 };
 
-use super::clients::Clients;
 use super::history::{Archive, Renames, attempt};
 use super::hosts::check_access;
-use super::lock::ProjectLock;
 use super::source::Source;
 use super::up::{Deployer, Deployment, edits, text};
 use super::{Invocation, policies};
@@ -55,29 +53,25 @@ pub(super) fn run(invocation: Invocation<'_>, args: &RollbackArgs) -> Result<(),
         failure(error.to_string(), "a rollback needs no file if you name the project with --project-name")
     })?;
     let deployer = &Deployer::open(invocation.client, name, !args.dry_run, invocation.progress)?;
-    deploy(deployer, invocation, name, args)
+    deploy(deployer, invocation, args)
 }
 
 /// Takes back the `up` that has just failed, and whose lock the `deployer` has.
 pub(super) fn after_failure(
     mut deployer: Deployer<'_>,
     invocation: Invocation<'_>,
-    name: &str,
     wait_timeout: Option<Duration>,
 ) -> Result<(), Error> {
     writeln!(invocation.progress, "the deployment has failed, and is taken back").ok();
     deployer.logins.refresh()?;
-    deploy(&deployer, invocation, name, &RollbackArgs { dry_run: false, last_good: true, wait_timeout })?;
+    deploy(&deployer, invocation, &RollbackArgs { dry_run: false, last_good: true, wait_timeout })?;
     // The `up` has still failed. A pipeline's `|| rollback` must not go back any further.
     attempt::record(deployer.held_lock())
 }
 
-fn deploy(
-    deployer: &Deployer<'_>,
-    Invocation { source, out, progress, .. }: Invocation<'_>,
-    name: &str,
-    args: &RollbackArgs,
-) -> Result<(), Error> {
+fn deploy(deployer: &Deployer<'_>, invocation: Invocation<'_>, args: &RollbackArgs) -> Result<(), Error> {
+    let Invocation { source, out, progress, .. } = invocation;
+    let name = &deployer.name;
     let mut hosts = Reporter::show(progress, |_| deployer.logins.survey(name, None))?;
     check_access(&hosts, None, &[])?;
     deployer.logins.warn_if_unknown(name, &hosts, progress)?;
@@ -141,7 +135,7 @@ fn deploy(
             if number > 0 {
                 replay.survey_again(reporter)?;
             }
-            hosts = replay.deploy(&hosts, lock, args.wait_timeout, reporter)?;
+            hosts = replay.deploy(&hosts, args.wait_timeout, reporter)?;
         }
         entry.finish(lock, &hosts, reporter)
     })?;
@@ -196,7 +190,6 @@ impl Replay<'_> {
     fn deploy(
         &self,
         announced: &[SurveyedHost],
-        lock: &ProjectLock,
         timeout: Option<Duration>,
         reporter: &Reporter,
     ) -> Result<Vec<SurveyedHost>, Error> {
@@ -211,8 +204,7 @@ impl Replay<'_> {
         check_data(project, &cluster, &plan).map_err(|error| refusal(&error))?;
         self.archive.restore_files(&cluster, &plan, reporter)?;
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
-        let clients = Clients::new(&deployer.manager, reporter);
-        Deployment::new(&self.source, project, &cluster, &deployer.logins, clients, lock, timeout)
+        Deployment::new(deployer, &self.source, project, &cluster, reporter, timeout)
             .run(&plan, &options.removed)?;
         Ok(cluster.hosts.clone())
     }

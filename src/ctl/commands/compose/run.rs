@@ -11,20 +11,19 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use overlay_api::routes;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
-    ClusterSurvey, ComposeError, ImageRequest, OneOff, OneOffInput, Project, RUN_LABEL, UpOptions,
+    ClusterAction, ClusterSurvey, ComposeError, ImageRequest, OneOff, OneOffInput, Project, RUN_LABEL,
+    UpOptions,
 };
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::clients::Clients;
+use super::Invocation;
 use super::exec::exit_as;
 use super::hosts::{DOCKER, Host};
 use super::source::Source;
 use super::up::{Deployer, Deployment};
-use super::{Invocation, policies};
 use crate::error::{Error, failure};
 use crate::output::warn;
 use crate::shell::kill_tree;
@@ -238,9 +237,7 @@ fn start_missing(
     plan.spare_what_runs(cluster);
     // The user waits for the command, and no release is at stake.
     plan.services.iter_mut().for_each(|service| service.monitor = Some(Duration::ZERO));
-    let clients = Clients::new(&deployer.manager, reporter);
-    Deployment::new(source, project, cluster, &deployer.logins, clients, deployer.held_lock(), None)
-        .run(&plan, &BTreeSet::new())
+    Deployment::new(deployer, source, project, cluster, reporter, None).run(&plan, &BTreeSet::new())
 }
 
 /// Waits until the dependencies that were already running meet their conditions.
@@ -285,7 +282,6 @@ fn prepare(
     reporter: &Reporter,
 ) -> Result<PreparedHost, Error> {
     let OneOffInput { project, cluster, options, .. } = input;
-    let manager = &*deployer.manager;
     let (index, plan) = input.plan().map_err(|error| source.blame(&error))?;
     let host = deployer.logins.host(index)?;
     let surveyed = &cluster.hosts[index];
@@ -301,14 +297,9 @@ fn prepare(
     if footprint != surveyed.footprint {
         deployer.held_lock().record_footprint(&deployer.logins, surveyed, &footprint, reporter)?;
     }
-    for network in &plan.networks {
-        reporter.say("cluster", format!("creating the network {}", network.name));
-        manager.call(routes::CREATE_NETWORK.request(network))?;
-    }
-    policies::apply(manager, &plan.policies.before, reporter)?;
-    let clients = Clients::new(&deployer.manager, reporter);
-    let deployment =
-        Deployment::new(source, project, cluster, &deployer.logins, clients, deployer.held_lock(), None);
+    let deployment = Deployment::new(deployer, source, project, cluster, reporter, None);
+    deployment.in_cluster(&plan, ClusterAction::CreateNetworks)?;
+    deployment.in_cluster(&plan, ClusterAction::BeginPolicies)?;
     deployment.prepare(index, &plan)?;
     let file = input.file(&deployment.file(&plan.services[0], index)?, survey, id);
     Ok(PreparedHost { host, file, mounts })

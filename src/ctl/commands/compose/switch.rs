@@ -15,6 +15,7 @@ use super::clients::Clients;
 use super::hosts::{Host, Logins, check_access, containers, foreign_note};
 use super::lock::ProjectLock;
 use super::outdated::is_outdated;
+use super::up::Deployer;
 use super::{Invocation, count};
 use crate::error::{Error, failure};
 use crate::output::warn;
@@ -43,10 +44,8 @@ pub(super) fn run(
     work: impl FnOnce(&Switching<'_>) -> Vec<Error> + Send,
 ) -> Result<(), Error> {
     let (project, file) = source.project_and_dependencies(names, progress)?;
-    let mut logins = Logins::new(client)?;
-    let manager = logins.manager()?;
-    let lock = ProjectLock::take(&manager, &project, progress)?;
-    logins.refresh()?;
+    let deployer = Deployer::open(client, &project, true, progress)?;
+    let (logins, lock) = (&deployer.logins, deployer.held_lock());
     let mut hosts = logins.find(&project)?;
     check_access(&hosts, None, names)?;
     if verb != Verb::Start {
@@ -55,7 +54,7 @@ pub(super) fn run(
     logins.warn_if_unknown(&project, &hosts, progress)?;
     warn(&Vec::from_iter(hosts.iter().filter_map(foreign_note)), progress)?;
     // This refuses a service that no host has.
-    let is_empty = containers(&logins, &hosts, names, &mut io::sink())?.is_empty();
+    let is_empty = containers(logins, &hosts, names, &mut io::sink())?.is_empty();
     let mut outdated = BTreeSet::new();
     for (index, host) in hosts.iter().enumerate().filter(|_| verb != Verb::Stop) {
         for container in host.containers() {
@@ -94,8 +93,8 @@ pub(super) fn run(
         set_stopped(true)?;
     }
     let mut errors = Reporter::show(progress, |reporter| {
-        let clients = Clients::new(&manager, reporter);
-        work(&Switching { logins: &logins, clients, lock: &lock, levels: &plan.levels })
+        let clients = Clients::new(&deployer.manager, reporter);
+        work(&Switching { logins, clients, lock, levels: &plan.levels })
     });
     if verb != Verb::Stop {
         errors.extend(set_stopped(false).err());

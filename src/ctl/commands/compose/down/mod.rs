@@ -23,8 +23,7 @@ use overlay_deploy::compose::{
 use self::cluster::ClusterTeardown;
 use super::clients::Clients;
 use super::hosts::{Host, Logins, check_access, containers, inventory};
-use super::lock::ProjectLock;
-use super::up::{Folder, hooks};
+use super::up::{Deployer, Folder, hooks};
 use super::{Invocation, history, policies};
 use crate::error::{Error, failure};
 use crate::parse;
@@ -62,13 +61,10 @@ struct TeardownHost<'a> {
 pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Error> {
     let Invocation { client, source, out, progress } = invocation;
     let (project, mut file) = source.project_and_file(progress)?;
-    let mut logins = Logins::new(client)?;
-    let manager = if args.dry_run { logins.query_host()? } else { logins.manager()? };
-    let lock = (!args.dry_run).then(|| ProjectLock::take(&manager, &project, progress)).transpose()?;
-    logins.refresh()?;
+    let Deployer { lock, manager, logins, .. } = &Deployer::open(client, &project, !args.dry_run, progress)?;
     let mut hosts = logins.survey(&project, None)?;
     check_access(&hosts, None, &args.services)?;
-    let mut runs = runs(&logins, &hosts, &project)?;
+    let mut runs = runs(logins, &hosts, &project)?;
     for (host, runs) in hosts.iter_mut().zip(&mut runs).filter(|_| args.remove_orphans) {
         if let Access::Answered(survey) = &mut host.access {
             survey.containers.append(runs);
@@ -76,7 +72,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
     }
     logins.warn_if_unknown(&project, &hosts, progress)?;
     // This refuses a service that no host has.
-    containers(&logins, &hosts, &args.services, &mut io::sink())?;
+    containers(logins, &hosts, &args.services, &mut io::sink())?;
     if args.services.is_empty() && file.is_unrelated(&hosts) {
         if source.is_file_a_guess() {
             file = KnownFile::Missing;
@@ -87,7 +83,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
     let teardown =
         Teardown { project: &project, file: &file, services: &args.services, volumes: args.volumes };
 
-    let inventories = inventories(&logins, &hosts, &teardown)?;
+    let inventories = inventories(logins, &hosts, &teardown)?;
     let mut sites = Vec::new();
     for (index, (surveyed, inventory)) in hosts.iter().zip(&inventories).enumerate() {
         let plan = surveyed.survey().map(|survey| teardown.on_host(&surveyed.footprint, survey, inventory));
@@ -98,7 +94,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
             keeps_copies: !runs[index].is_empty(),
         }));
     }
-    let in_cluster = ClusterTeardown::find(&manager, &teardown)?;
+    let in_cluster = ClusterTeardown::find(manager, &teardown)?;
     let absences = absences(&hosts, &teardown);
     let plans = Vec::from_iter(sites.iter().map(|site| (site.surveyed.name(), &site.plan)));
     out.write_all(text::plan(&project, &plans, &in_cluster, &absences).as_bytes())?;
@@ -106,14 +102,14 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
     // The policies go after the containers, so that concerns only those that stay.
     if absences.is_empty() && sites.iter().any(|site| site.keeps_copies || !site.plan.foreign.is_empty()) {
         let plan = PolicyPlan { removed: in_cluster.policies.clone(), ..PolicyPlan::default() };
-        policies::preview(&manager, [&plan], args.dry_run, progress)?;
+        policies::preview(manager, [&plan], args.dry_run, progress)?;
     }
-    let Some(lock) = &lock else { return Ok(()) };
+    let Some(lock) = lock else { return Ok(()) };
 
     let footprints =
         teardown.footprints_after(&hosts, &BTreeMap::from_iter(sites.iter().map(|it| (it.index, &it.plan))));
     Reporter::show(progress, |reporter| {
-        let clients = Clients { manager: &manager, reporter, stop_timeout: args.timeout };
+        let clients = Clients { manager, reporter, stop_timeout: args.timeout };
         lock.reassign_spares(&hosts, |service, kept| (!teardown.includes(service)).then_some(kept))?;
         // Only the containers lead to the anonymous volumes that no earlier command has recorded.
         steps::try_map(&sites, |site| {
@@ -124,7 +120,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
                 return Ok(());
             }
             lock.check()?;
-            lock.record_footprint(&logins, site.surveyed, &footprint, reporter)
+            lock.record_footprint(logins, site.surveyed, &footprint, reporter)
         })?;
         // Databases stop after their clients.
         for has_data in [false, true] {
@@ -151,7 +147,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
             {
                 return Ok(());
             }
-            lock.record_footprint(&logins, site.surveyed, footprint, reporter)
+            lock.record_footprint(logins, site.surveyed, footprint, reporter)
         })?;
         lock.record(|record| {
             record.take_down(|service| teardown.includes(service));
@@ -164,7 +160,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
         if let Some(absence) = absences.into_iter().next() {
             return Err(absence);
         }
-        in_cluster.carry_out(&manager, reporter)
+        in_cluster.carry_out(manager, reporter)
     })?;
     sites.iter().try_for_each(check_deleted)?;
     Ok(out.write_all(text::summary(&teardown, &plans).as_bytes())?)

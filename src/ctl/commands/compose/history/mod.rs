@@ -23,7 +23,7 @@ use overlay_deploy::compose::{
 use self::release_store::ReleaseStore;
 pub(super) use self::release_store::{KEPT_FILES, forget};
 pub(super) use self::restore::Renames;
-use super::hosts::{Host, Logins};
+use super::hosts::Logins;
 use super::lock::ProjectLock;
 use crate::error::{Error, failure};
 use crate::steps::{self, Reporter};
@@ -64,7 +64,7 @@ impl<'a> Archive<'a> {
         let release_stores = steps::map(&Vec::from_iter(hosts.iter().enumerate()), |(index, host)| {
             let survey = host.survey().ok_or("it does not answer")?;
             let release_store =
-                logins.host(*index).and_then(|login| ReleaseStore::read(&login, &survey.folder));
+                logins.host(*index).and_then(|login| ReleaseStore::read(login, &survey.folder));
             release_store.map_err(|error| error.to_string())
         });
         let found = Vec::from_iter(
@@ -144,9 +144,7 @@ impl<'a> Archive<'a> {
         let entry = self.entry([self.history.clone(), self.history.clone()], hosts, &[plan]);
         entry.record_digests(lock)?;
         entry
-            .on_recipients(lock, reporter, |index, host, release_store| {
-                release_store.write(host, &entry.recipients[&index][1])
-            })
+            .on_recipients(lock, reporter, |index, store| store.write(&entry.recipients[&index][1]))
             .map(drop)
     }
 
@@ -178,9 +176,8 @@ impl Entry<'_> {
                 record.histories.insert(self.begun.serial, self.begun.digest());
             })?;
         }
-        let written = self.on_recipients(lock, reporter, |index, host, release_store| {
-            release_store.write(host, &self.recipients[&index][0])
-        })?;
+        let written =
+            self.on_recipients(lock, reporter, |index, store| store.write(&self.recipients[&index][0]))?;
         written.iter().for_each(|index| hosts[*index].footprint.history = self.begun.serial);
         // The rollout writes the label of a host that has none yet.
         let labelled =
@@ -199,10 +196,10 @@ impl Entry<'_> {
     ) -> Result<(), Error> {
         let project = self.archive.project;
         self.record_digests(lock)?;
-        self.on_recipients(lock, reporter, |index, host, release_store| {
+        self.on_recipients(lock, reporter, |index, store| {
             let named = hosts[index].survey().into_iter().flat_map(|survey| survey.images.values());
-            release_store.write(host, &self.recipients[&index][1])?;
-            release_store.retain_releases(host, project, &self.done, &Vec::from_iter(named))
+            store.write(&self.recipients[&index][1])?;
+            store.retain_releases(project, &self.done, &Vec::from_iter(named))
         })?;
         if let Err(error) = attempt::clear(lock) {
             reporter.warn(format!("{error}; the next rollback may stay at this release"));
@@ -225,14 +222,13 @@ impl Entry<'_> {
         &self,
         lock: &ProjectLock,
         reporter: &Reporter,
-        work: impl Fn(usize, &Host, &ReleaseStore) -> Result<(), Error> + Sync,
+        work: impl Fn(usize, &ReleaseStore) -> Result<(), Error> + Sync,
     ) -> Result<Vec<usize>, Error> {
         if !self.recipients.is_empty() {
             lock.check()?;
         }
         let succeeded = steps::map(&Vec::from_iter(self.recipients.keys().copied()), |index| {
-            let host = self.archive.logins.host(*index);
-            let result = host.and_then(|host| work(*index, &host, self.archive.release_store(*index)?));
+            let result = self.archive.release_store(*index).and_then(|store| work(*index, store));
             result
                 .map_err(|error| reporter.warn(format!("{error}; a rollback may not find this release")))
                 .ok()?;

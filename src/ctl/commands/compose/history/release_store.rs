@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use overlay_deploy::compose::{History, Image, ImageTags, RenderInput, StoredHistory};
 
 use super::verify::verified;
-use crate::commands::compose::hosts::{Host, ImageStore};
+use crate::commands::compose::hosts::{Files, Host, ImageStore};
 use crate::error::{Error, failure};
 
 const SCRIPT: &str = concat!(include_str!("../up/sums.sh"), include_str!("release_store.sh"));
@@ -17,6 +18,7 @@ const SCRIPT: &str = concat!(include_str!("../up/sums.sh"), include_str!("releas
 pub(in crate::commands::compose) const KEPT_FILES: &str = "releases/files";
 
 pub(super) struct ReleaseStore {
+    pub(super) host: Arc<Host>,
     folder: String,
     /// The host's history: empty if it has none, and `None` if it is damaged. The next `up` replaces that.
     pub(super) history: Option<StoredHistory>,
@@ -25,7 +27,7 @@ pub(super) struct ReleaseStore {
 }
 
 impl ReleaseStore {
-    pub(super) fn read(host: &Host, folder: &Path) -> Result<Self, Error> {
+    pub(super) fn read(host: Arc<Host>, folder: &Path) -> Result<Self, Error> {
         let folder = folder.to_string_lossy().into_owned();
         let output = host.files(&folder).script("read the releases", SCRIPT, &["show", &folder])?;
         let copies =
@@ -34,23 +36,21 @@ impl ReleaseStore {
             Some((_, json)) => serde_json::from_str(json).ok(),
             None => Some(StoredHistory::default()),
         };
-        Ok(Self { folder, history, copies })
+        Ok(Self { host, folder, history, copies })
     }
 
-    pub(super) fn write(&self, host: &Host, history: &StoredHistory) -> Result<(), Error> {
+    pub(super) fn write(&self, history: &StoredHistory) -> Result<(), Error> {
         let doing = "record the release";
-        let json = serde_json::to_string(history).map_err(|error| host.error(doing, &error.to_string()))?;
+        let json =
+            serde_json::to_string(history).map_err(|error| self.host.error(doing, &error.to_string()))?;
         let words = ["record", &self.folder, &json.len().to_string()];
-        host.files(&self.folder)
-            .create(doing, SCRIPT, &words, &mut |input| input.write_all(json.as_bytes()))
-            .map(drop)
+        self.files().create(doing, SCRIPT, &words, &mut |input| input.write_all(json.as_bytes())).map(drop)
     }
 
     /// Keeps the copies and images that the host has of a history's releases, and drops those of earlier ones. `named` has the
     /// images that the project's names stand for there.
     pub(super) fn retain_releases(
         &self,
-        host: &Host,
         project: &str,
         history: &History,
         named: &[&Image],
@@ -58,7 +58,8 @@ impl ReleaseStore {
         let parts = || history.releases().flat_map(|release| &release.parts);
         let mut needed =
             BTreeSet::from_iter(parts().flat_map(|part| part.images()).map(|it| it.fingerprint.clone()));
-        let store = ImageStore { host, project };
+        let host = &self.host;
+        let store = ImageStore { host: Arc::clone(host), project };
         // A tag would make an earlier image look newer than the current one.
         let current =
             history.releases().take(1).flat_map(|release| &release.parts).flat_map(|part| part.images());
@@ -74,7 +75,7 @@ impl ReleaseStore {
         let edited = history.releases().flat_map(|release| release.edited.contents());
         let names: String = copies.chain(edited).chain(["end"]).flat_map(|name| [name, "\n"]).collect();
         let words = ["stock", &self.folder, RenderInput::COPIES];
-        host.files(&self.folder)
+        self.files()
             .create("keep the release's files", SCRIPT, &words, &mut |input| {
                 input.write_all(names.as_bytes())
             })
@@ -82,49 +83,41 @@ impl ReleaseStore {
     }
 
     /// Puts a copy where containers mount it. Returns whether the host has it.
-    pub(super) fn unpack(&self, host: &Host, copy: &str) -> Result<bool, Error> {
+    pub(super) fn unpack(&self, copy: &str) -> Result<bool, Error> {
         let words = ["unpack", &self.folder, RenderInput::COPIES, copy];
-        Ok(!host
-            .files(&self.folder)
-            .create("restore the release's files", SCRIPT, &words, &mut |_| Ok(()))?
-            .is_empty())
+        Ok(!self.files().create("restore the release's files", SCRIPT, &words, &mut |_| Ok(()))?.is_empty())
     }
 
     /// Gets a copy from the release store of another host. Unless that `is_trusted`, the copy must match its name.
-    pub(super) fn fetch(
-        &self,
-        host: &Host,
-        copy: &str,
-        from: &Self,
-        holder: &Host,
-        is_trusted: bool,
-    ) -> Result<(), Error> {
-        let doing = format!("get the release's files from {}", holder.name);
+    pub(super) fn fetch(&self, copy: &str, from: &Self, is_trusted: bool) -> Result<(), Error> {
+        let doing = format!("get the release's files from {}", from.host.name);
         let altered = || {
             failure(
-                format!("the release's files on {} have been altered", holder.name),
+                format!("the release's files on {} have been altered", from.host.name),
                 "run `overlayctl compose up` with the sources of that release",
             )
         };
         let mut fed = Ok(String::new());
         let send = ["send", &from.folder, copy];
-        let sent =
-            holder.files(&from.folder).stream("read the release's files", SCRIPT, &send, &mut |archive| {
-                let words = ["receive", &self.folder];
-                let receive = |archive: &mut dyn io::Read| {
-                    host.files(&self.folder)
-                        .create(&doing, SCRIPT, &words, &mut |input| io::copy(archive, input).map(drop))
-                };
-                fed = match is_trusted {
-                    true => receive(archive),
-                    false => verified(archive, copy)?
-                        .ok_or_else(altered)
-                        .and_then(|archive| receive(&mut &archive[..])),
-                };
-                Ok(())
-            });
+        let sent = from.files().stream("read the release's files", SCRIPT, &send, &mut |archive| {
+            let words = ["receive", &self.folder];
+            let receive = |archive: &mut dyn io::Read| {
+                self.files().create(&doing, SCRIPT, &words, &mut |input| io::copy(archive, input).map(drop))
+            };
+            fed = match is_trusted {
+                true => receive(archive),
+                false => verified(archive, copy)?
+                    .ok_or_else(altered)
+                    .and_then(|archive| receive(&mut &archive[..])),
+            };
+            Ok(())
+        });
         fed.and(sent)?;
-        host.files(&self.folder).script(&doing, SCRIPT, &["accept", &self.folder, copy]).map(drop)
+        self.files().script(&doing, SCRIPT, &["accept", &self.folder, copy]).map(drop)
+    }
+
+    fn files(&self) -> Files<'_> {
+        self.host.files(&self.folder)
     }
 }
 

@@ -8,7 +8,6 @@ use overlay_deploy::compose::{
 };
 
 use super::Archive;
-use crate::commands::compose::hosts::ImageStore;
 use crate::error::{Error, failure};
 use crate::steps::{self, Reporter};
 
@@ -66,8 +65,7 @@ impl Archive<'_> {
     fn pull(&self, host: usize, kept: &KeptImage, reporter: &Reporter) -> Result<Image, Error> {
         let lost = format!("no host that answers has the image that {} was then", kept.name);
         let digest = kept.digest.as_ref().ok_or_else(|| failure(&lost, HINT))?;
-        let host = self.logins.host(host)?;
-        let store = ImageStore { host: &host, project: self.project };
+        let store = self.logins.image_store(host, self.project)?;
         let pulled = store.pull(digest, &kept.name, kept.platform.as_deref(), reporter);
         let image = pulled.map_err(|error| failure(format!("{lost}, and {error}"), HINT))?;
         if image.fingerprint() != kept.fingerprint {
@@ -90,8 +88,7 @@ impl Archive<'_> {
     /// Gives the images their names back.
     pub(crate) fn restore_names(&self, renames: &Renames) -> Result<(), Error> {
         for (host, name, image) in renames {
-            let host = self.logins.host(*host)?;
-            let store = ImageStore { host: &host, project: self.project };
+            let store = self.logins.image_store(*host, self.project)?;
             store.keep_named(name)?;
             store.tag(&image.id, name)?;
         }
@@ -113,11 +110,10 @@ impl Archive<'_> {
             }
         }
         for (index, copy) in copies {
-            let host = self.logins.host(index)?;
             let release_store = self.release_store(index)?;
-            if !release_store.unpack(&host, copy)? {
+            if !release_store.unpack(copy)? {
                 self.fetch(index, copy, reporter)?;
-                release_store.unpack(&host, copy)?;
+                release_store.unpack(copy)?;
             }
         }
         // The service may have moved since the edit.
@@ -131,16 +127,9 @@ impl Archive<'_> {
 
     fn fetch(&self, index: usize, copy: &str, reporter: &Reporter) -> Result<(), Error> {
         let from = self.holder(copy).ok_or_else(|| failure("no host has the release's files", HINT))?;
-        let host = self.logins.host(index)?;
-        let holder = self.logins.host(from)?;
-        reporter.say(&host.name, format!("copying the release's files from {}", holder.name));
-        self.release_store(index)?.fetch(
-            &host,
-            copy,
-            self.release_store(from)?,
-            &holder,
-            self.trusted.contains(&from),
-        )
+        let (store, holder) = (self.release_store(index)?, self.release_store(from)?);
+        reporter.say(&store.host.name, format!("copying the release's files from {}", holder.host.name));
+        store.fetch(copy, holder, self.trusted.contains(&from))
     }
 
     fn holder(&self, copy: &str) -> Option<usize> {

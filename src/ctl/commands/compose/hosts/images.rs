@@ -2,9 +2,11 @@
 //! drop an image without a name, also while a container runs it.
 
 use std::process::Command;
+use std::sync::Arc;
 
 use overlay_deploy::compose::{Image, ImageTags};
 
+use super::Logins;
 use super::docker::DOCKER;
 use super::host::Host;
 use crate::error::{Error, failure};
@@ -13,8 +15,14 @@ use crate::steps::Reporter;
 
 /// The images that a project has on one host.
 pub(in crate::commands::compose) struct ImageStore<'a> {
-    pub(crate) host: &'a Host,
+    pub(crate) host: Arc<Host>,
     pub(crate) project: &'a str,
+}
+
+impl Logins<'_> {
+    pub(crate) fn image_store<'a>(&self, index: usize, project: &'a str) -> Result<ImageStore<'a>, Error> {
+        Ok(ImageStore { host: self.host(index)?, project })
+    }
 }
 
 impl ImageStore<'_> {
@@ -52,7 +60,7 @@ impl ImageStore<'_> {
         platform: Option<&str>,
         reporter: &Reporter,
     ) -> Result<Image, Error> {
-        let host = self.host;
+        let host = &self.host;
         reporter.say(&host.name, format!("pulling {name}"));
         let mut command = Command::new(DOCKER);
         host.lend_docker(&mut command)?.env_remove("DOCKER_DEFAULT_PLATFORM").args(["pull", "--quiet"]);

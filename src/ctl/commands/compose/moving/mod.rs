@@ -103,25 +103,23 @@ pub(super) fn run(invocation: Invocation<'_>, args: &MoveArgs) -> Result<(), Err
     })?;
     moving.check_images().map_err(blame)?;
     Reporter::show(progress, |reporter| {
-        let logins = &deployer.logins;
-        let clients = Clients::new(&deployer.manager, reporter);
         let Some(first) = moving.first else {
             let deployment = Deployment::new(
+                deployer,
                 source,
                 &moving.project,
                 &moving.after,
-                logins,
-                clients,
-                lock,
+                reporter,
                 args.wait_timeout,
             );
             return deployment.run(&arrival(source, &moving, &options)?, &options.removed);
         };
+        let clients = Clients::new(&deployer.manager, reporter);
         clear_spares(deployer, clients, &mut moving)?;
-        let mut transfer = Transfer::new(source, logins, clients, lock, &cluster, origin, first);
+        let mut transfer = Transfer::new(deployer, source, clients, &cluster, origin, first);
         transfer.prepare(&mut moving)?;
         let deployment =
-            Deployment::new(source, &moving.project, &moving.after, logins, clients, lock, args.wait_timeout);
+            Deployment::new(deployer, source, &moving.project, &moving.after, reporter, args.wait_timeout);
         transfer.switch(&moving, &deployment)
     })?;
     Reporter::show(progress, |reporter| {

@@ -19,7 +19,7 @@ use crate::commands::compose::hosts::{Host, Logins};
 use crate::commands::compose::interrupt::{self, OnSignal, Pause};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
-use crate::commands::compose::up::Deployment;
+use crate::commands::compose::up::{Deployer, Deployment};
 use crate::error::{Error, failure};
 
 /// How long a source that is cut off is awaited, and the time between two attempts to reach it.
@@ -46,19 +46,18 @@ pub(super) struct Transfer<'a> {
 
 impl<'a> Transfer<'a> {
     pub(super) fn new(
+        deployer: &'a Deployer<'a>,
         source: &'a Source<'a>,
-        logins: &'a Logins<'a>,
         clients: Clients<'a>,
-        lock: &'a ProjectLock,
         before: &'a ClusterSurvey,
         origin: Option<Origin>,
         first: MoveStep,
     ) -> Self {
         Self {
             source,
-            logins,
+            logins: &deployer.logins,
             clients,
-            lock,
+            lock: deployer.held_lock(),
             before,
             footprints: BTreeMap::new(),
             old: OldContainers::default(),

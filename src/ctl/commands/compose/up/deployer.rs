@@ -12,8 +12,8 @@ use overlay_deploy::compose::{
     PullPolicy, Renewal, UpOptions, deliveries, passed_over, plan, record_of,
 };
 
+use super::copies;
 use super::image_builder::ImageBuilder;
-use super::{copies, images};
 use crate::client::Client;
 use crate::commands::compose::hosts::{Host, Logins, check_access, foreign_note, look_into_images};
 use crate::commands::compose::lock::ProjectLock;
@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::output::printable;
 use crate::steps::Reporter;
 
-/// The logins, the lock and the image builder of a command that deploys.
+/// The logins, the lock and the image builder of a command that changes a project.
 pub(in crate::commands::compose) struct Deployer<'a> {
     /// The project's lock. It is the first field, so that it is released while the logins last.
     pub(crate) lock: Option<ProjectLock>,
@@ -31,6 +31,8 @@ pub(in crate::commands::compose) struct Deployer<'a> {
     pub(crate) manager: Arc<Host>,
     pub(crate) image_builder: ImageBuilder,
     pub(crate) logins: Logins<'a>,
+    /// The project's name.
+    pub(crate) name: String,
 }
 
 impl<'a> Deployer<'a> {
@@ -45,7 +47,13 @@ impl<'a> Deployer<'a> {
         let lock = takes_lock.then(|| ProjectLock::take(&manager, project, progress)).transpose()?;
         // The command that had the lock may have changed the footprints.
         logins.refresh()?;
-        Ok(Self { lock, manager, image_builder: ImageBuilder::new(logins.host(0)?), logins })
+        Ok(Self {
+            lock,
+            manager,
+            image_builder: ImageBuilder::new(logins.host(0)?),
+            logins,
+            name: project.to_owned(),
+        })
     }
 
     /// The lock of a command that is no dry run.
@@ -171,7 +179,7 @@ impl<'a> Deployer<'a> {
         }
         let mut renewed = Vec::new();
         Reporter::show(progress, |reporter| {
-            let outcomes = images::pull_all(&self.logins, &project.name, cluster, &pulls, reporter);
+            let outcomes = self.pull_all(cluster, &pulls, reporter);
             for (pull, (pulled, error)) in pulls.iter().zip(outcomes) {
                 let name = pull.image.name;
                 renewed.extend(pulled.into_iter().map(|(host, image)| (Holder::Host(host), name, image)));
@@ -195,7 +203,7 @@ impl<'a> Deployer<'a> {
             writeln!(progress, "this machine's {} {why}", printable(name))?;
         }
         if !built.is_empty() {
-            images::keep_all(&self.logins, &project.name, cluster, &built)?;
+            self.keep_images(cluster, &built)?;
             self.image_builder.build(source, project, &builds, &[], progress)?;
         }
         for name in built.iter().map(|service| service.image.as_str()) {
@@ -240,8 +248,7 @@ impl<'a> Deployer<'a> {
         reporter: &Reporter,
     ) -> Result<ClusterSurvey, Error> {
         let deliver = |cluster: &ClusterSurvey, needs: &[Delivery<'_>]| {
-            let mut cluster =
-                images::deliver(&self.logins, &self.image_builder, &project.name, cluster, needs, reporter)?;
+            let mut cluster = self.deliver(cluster, needs, reporter)?;
             for index in needs.iter().map(|need| need.host).collect::<BTreeSet<_>>() {
                 look_into_images(&*self.logins.host(index)?, project, &mut cluster.hosts[index])?;
             }

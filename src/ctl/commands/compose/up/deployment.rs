@@ -11,12 +11,14 @@ use overlay_deploy::compose::{
 use parking_lot::Mutex;
 
 use super::copies::Folder;
+use super::deployer::Deployer;
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Logins;
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
 use crate::error::{Error, failure};
+use crate::steps::Reporter;
 
 /// All that the operations of a rollout share.
 pub(in crate::commands::compose) struct Deployment<'a> {
@@ -43,21 +45,20 @@ pub(in crate::commands::compose) struct Deployment<'a> {
 
 impl<'a> Deployment<'a> {
     pub(crate) fn new(
+        deployer: &'a Deployer<'a>,
         source: &'a Source<'a>,
         project: &'a Project,
         cluster: &'a ClusterSurvey,
-        logins: &'a Logins<'a>,
-        clients: Clients<'a>,
-        lock: &'a ProjectLock,
+        reporter: &'a Reporter,
         timeout: Option<Duration>,
     ) -> Self {
         Self {
             source,
             project,
             cluster,
-            logins,
-            clients,
-            lock,
+            logins: &deployer.logins,
+            clients: Clients::new(&deployer.manager, reporter),
+            lock: deployer.held_lock(),
             timeout,
             former: None,
             holds: Mutex::default(),

@@ -27,7 +27,7 @@ mod deployment;
 pub(super) mod edits;
 pub(super) mod hooks;
 mod image_builder;
-pub(super) mod images;
+mod images;
 mod listing;
 mod project;
 mod rollout;
@@ -50,7 +50,6 @@ pub(super) use self::copies::Folder;
 pub(super) use self::deployer::Deployer;
 pub(super) use self::deployment::Deployment;
 use self::rollout::Ending;
-use super::clients::Clients;
 use super::history::{self, Archive, attempt};
 use super::source::{Source, SourceArgs};
 use super::{Invocation, policies, rollback};
@@ -152,12 +151,11 @@ pub(super) fn run(invocation: Invocation<'_>, args: &UpArgs) -> Result<(), Error
         true => Deployer::open(client, &input.project.name, false, progress)?,
         false => begin(client, node, &input.project.name, progress)?,
     };
-    let name = input.project.name.clone();
     let Ending::NeedsRollback(mut errors) = deploy(&deployer, input, args, out, progress)? else {
         return Ok(());
     };
     let invocation = Invocation { client, source, out, progress };
-    errors.extend(rollback::after_failure(deployer, invocation, &name, args.wait_timeout).err());
+    errors.extend(rollback::after_failure(deployer, invocation, args.wait_timeout).err());
     Err(Error::Several(errors))
 }
 
@@ -243,9 +241,9 @@ fn deploy(
 
         let plan = plan(project, &cluster, &options).map_err(blame)?;
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
-        let clients = Clients { manager: &deployer.manager, reporter, stop_timeout: args.timeout };
         let mut deployment =
-            Deployment::new(source, project, &cluster, logins, clients, lock, args.wait_timeout);
+            Deployment::new(deployer, source, project, &cluster, reporter, args.wait_timeout);
+        deployment.clients.stop_timeout = args.timeout;
         deployment.former = archive.history.releases().next();
         let ending = deployment.run_release(&plan, &options.removed, archive.history.has_release())?;
         let mut summary = String::new();

@@ -24,7 +24,7 @@ use crate::error::Error;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Deployment<'_> {
-    pub(super) fn in_cluster(&self, plan: &ProjectPlan<'_>, action: ClusterAction) -> Result<(), Error> {
+    pub(crate) fn in_cluster(&self, plan: &ProjectPlan<'_>, action: ClusterAction) -> Result<(), Error> {
         let Clients { manager, reporter, .. } = self.clients;
         match action {
             ClusterAction::CreateNetworks => plan.networks.iter().try_for_each(|network| {
