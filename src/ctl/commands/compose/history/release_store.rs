@@ -44,7 +44,7 @@ impl ReleaseStore {
         let json =
             serde_json::to_string(history).map_err(|error| self.host.error(doing, &error.to_string()))?;
         let words = ["record", &self.folder, &json.len().to_string()];
-        self.files().create(doing, SCRIPT, &words, &mut |input| input.write_all(json.as_bytes())).map(drop)
+        self.files().write(doing, SCRIPT, &words, &json).map(drop)
     }
 
     /// Keeps the copies and images that the host has of a history's releases, and drops those of earlier ones. `named` has the
@@ -75,17 +75,13 @@ impl ReleaseStore {
         let edited = history.releases().flat_map(|release| release.edited.contents());
         let names: String = copies.chain(edited).chain(["end"]).flat_map(|name| [name, "\n"]).collect();
         let words = ["stock", &self.folder, RenderInput::COPIES];
-        self.files()
-            .create("keep the release's files", SCRIPT, &words, &mut |input| {
-                input.write_all(names.as_bytes())
-            })
-            .map(drop)
+        self.files().write("keep the release's files", SCRIPT, &words, &names).map(drop)
     }
 
     /// Puts a copy where containers mount it. Returns whether the host has it.
     pub(super) fn unpack(&self, copy: &str) -> Result<bool, Error> {
         let words = ["unpack", &self.folder, RenderInput::COPIES, copy];
-        Ok(!self.files().create("restore the release's files", SCRIPT, &words, &mut |_| Ok(()))?.is_empty())
+        Ok(!self.files().write("restore the release's files", SCRIPT, &words, "")?.is_empty())
     }
 
     /// Gets a copy from the release store of another host. Unless that `is_trusted`, the copy must match its name.

@@ -70,6 +70,17 @@ impl Files<'_> {
         self.host.feed_script(doing, SCRIPT, &self.call("create", script, arguments), feed)
     }
 
+    /// As [`Files::create`], with a text as the standard input.
+    pub(crate) fn write(
+        &self,
+        doing: &str,
+        script: &str,
+        words: &[&str],
+        text: &str,
+    ) -> Result<String, Error> {
+        self.create(doing, script, words, &mut |input| input.write_all(text.as_bytes()))
+    }
+
     pub(crate) fn stream(
         &self,
         doing: &str,

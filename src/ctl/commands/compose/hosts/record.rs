@@ -70,17 +70,11 @@ impl Logins<'_> {
         let login = self.host(index.ok_or_else(gone)?)?;
         let files = login.files(&file);
         if record.footprint.is_empty() {
-            return files
-                .create(&format!("remove {file}"), SCRIPT, &["remove", &file], &mut |_| Ok(()))
-                .map(drop);
+            return files.write(&format!("remove {file}"), SCRIPT, &["remove", &file], "").map(drop);
         }
         let text = json!(record).to_string();
         let arguments = ["store", &file, &text.len().to_string()];
-        files
-            .create(&format!("write {file}"), SCRIPT, &arguments, &mut |input| {
-                input.write_all(text.as_bytes())
-            })
-            .map(drop)
+        files.write(&format!("write {file}"), SCRIPT, &arguments, &text).map(drop)
     }
 }
 

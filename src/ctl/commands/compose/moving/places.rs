@@ -151,21 +151,14 @@ impl Origin {
 
     /// Passes on which of the user's files the project's directories have got, so that `up` can go on bringing edits.
     fn copy_records(&self, plan: &MovePlan, to: &Host) -> Result<(), Error> {
+        let source = self.helper.host.files(folder(plan, plan.source));
+        let target = to.files(folder(plan, plan.target));
         for copy in plan.copies.iter().filter(|copy| copy.name.starts_with('.')) {
             let [old, new] =
                 [plan.source, plan.target].map(|host| Copied::record_path(folder(plan, host), &copy.name));
             let doing = format!("copy the record of {}", copy.name);
-            let record = self.helper.host.files(folder(plan, plan.source)).script(
-                &doing,
-                SCRIPT,
-                &["read_record", &old.to_string_lossy()],
-            )?;
-            to.files(folder(plan, plan.target)).create(
-                &doing,
-                SCRIPT,
-                &["write_record", &new.to_string_lossy()],
-                &mut |input| input.write_all(record.as_bytes()),
-            )?;
+            let record = source.script(&doing, SCRIPT, &["read_record", &old.to_string_lossy()])?;
+            target.write(&doing, SCRIPT, &["write_record", &new.to_string_lossy()], &record)?;
         }
         Ok(())
     }
@@ -219,7 +212,7 @@ fn make_path(host: &Host, folder: &Path, path: &Path, kind: CopyKind) -> Result<
     let doing = format!("create {}", path.display());
     let kind = if kind == CopyKind::File { "file" } else { "folder" };
     let arguments = ["make_on_host", &path.to_string_lossy(), kind, &folder.to_string_lossy()];
-    let made = host.files(folder).create(&doing, SCRIPT, &arguments, &mut |_| Ok(()));
+    let made = host.files(folder).write(&doing, SCRIPT, &arguments, "");
     made.or_else(|_| host.ask_as_root(&doing, SCRIPT, &arguments)).map(drop)
 }
 

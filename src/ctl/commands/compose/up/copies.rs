@@ -12,6 +12,7 @@ use super::edits;
 use super::listing::walk;
 use crate::commands::compose::hosts::Host;
 use crate::error::Error;
+use crate::shell::process::Feed;
 
 const SCRIPT: &str = concat!(include_str!("sums.sh"), include_str!("copies.sh"));
 
@@ -27,23 +28,21 @@ pub(super) fn fingerprints(
             let is_needed = key != "volumes";
             let sum =
                 if is_needed { path.metadata().and_then(|_| fingerprint(path)) } else { fingerprint(path) };
-            sums.insert(
-                path.to_owned(),
-                sum.map_err(|error| {
-                    let hint = match error.kind() {
-                        io::ErrorKind::FileTooLarge => {
-                            "put it into the image, or onto the hosts and mount it by an absolute path"
-                        }
-                        _ => "check the path, and that you can read it",
-                    };
-                    ComposeError::of_service(
-                        &service.name,
-                        key,
-                        format!("cannot copy {}: {error}", path.display()),
-                        hint,
-                    )
-                })?,
-            );
+            let refuse = |error: io::Error| {
+                let hint = match error.kind() {
+                    io::ErrorKind::FileTooLarge => {
+                        "put it into the image, or onto the hosts and mount it by an absolute path"
+                    }
+                    _ => "check the path, and that you can read it",
+                };
+                ComposeError::of_service(
+                    &service.name,
+                    key,
+                    format!("cannot copy {}: {error}", path.display()),
+                    hint,
+                )
+            };
+            sums.insert(path.to_owned(), sum.map_err(refuse)?);
         }
     }
     Ok(sums)
@@ -77,11 +76,7 @@ impl Folder<'_> {
     /// Gives the host a copy, unless it has this one. In that case, the origin need not exist.
     pub(super) fn copy(&self, origin: &Path, fingerprint: &str) -> Result<(), Error> {
         let target = self.path.join(RenderInput::COPIES).join(fingerprint);
-        let is_present = !self
-            .host
-            .files(self.path)
-            .script("look for a file", SCRIPT, &["exists", &target.to_string_lossy()])?
-            .is_empty();
+        let is_present = !self.script("look for a file", &["exists", &target.to_string_lossy()])?.is_empty();
         if is_present { Ok(()) } else { self.fill(origin, &target, "") }
     }
 
@@ -117,31 +112,22 @@ impl Folder<'_> {
     /// The file of a revision, or an empty text if the host does not have it.
     pub(super) fn revision(&self, revision: &str) -> Result<String, Error> {
         let path = self.path.join(RenderInput::REVISIONS).join(revision);
-        self.host.files(self.path).script(
-            "read the former settings",
-            SCRIPT,
-            &["show", &path.to_string_lossy()],
-        )
+        self.script("read the former settings", &["show", &path.to_string_lossy()])
     }
 
     /// Removes the copies and revisions that are not among these names.
     pub(super) fn tidy(&self, used: &BTreeSet<&str>) -> Result<(), Error> {
         let used = Vec::from_iter(used.iter().copied()).join(" ");
-        self.host
-            .files(self.path)
-            .script(
-                &format!("remove old files from {}", self.path.display()),
-                SCRIPT,
-                &["tidy", &self.path.to_string_lossy(), RenderInput::COPIES, RenderInput::REVISIONS, &used],
-            )
-            .map(drop)
+        let arguments =
+            ["tidy", &self.path.to_string_lossy(), RenderInput::COPIES, RenderInput::REVISIONS, &used];
+        self.script(&format!("remove old files from {}", self.path.display()), &arguments).map(drop)
     }
 
     /// Removes all copies and revisions. Returns whether the directory stays, because it has data.
     pub(crate) fn remove_copies(&self) -> Result<bool, Error> {
         let arguments =
             ["remove_copies", &self.path.to_string_lossy(), RenderInput::COPIES, RenderInput::REVISIONS];
-        Ok(!self.host.files(self.path).script("remove the project's files", SCRIPT, &arguments)?.is_empty())
+        Ok(!self.script("remove the project's files", &arguments)?.is_empty())
     }
 
     /// Copies `origin` to a new `target` on the host. `record` is the file that lists what the host has got, or empty.
@@ -154,14 +140,12 @@ impl Folder<'_> {
         self.at(target, "unpack", record, &mut |input| pack(origin, &entries, input))
     }
 
+    fn script(&self, doing: &str, arguments: &[&str]) -> Result<String, Error> {
+        self.host.files(self.path).script(doing, SCRIPT, arguments)
+    }
+
     /// Runs a function of the script that makes `target`, unless that exists.
-    fn at(
-        &self,
-        target: &Path,
-        function: &str,
-        argument: &str,
-        feed: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
-    ) -> Result<(), Error> {
+    fn at(&self, target: &Path, function: &str, argument: &str, feed: Feed<'_>) -> Result<(), Error> {
         let target = target.to_string_lossy();
         let arguments = [function, &self.path.to_string_lossy(), &target, argument];
         self.host.files(self.path).create(&format!("write {target}"), SCRIPT, &arguments, feed).map(drop)
