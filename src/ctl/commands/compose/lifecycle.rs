@@ -14,59 +14,76 @@ use crate::error::{Error, failure};
 use crate::shell::process::capture;
 use crate::steps;
 
-/// Runs `pre_stop` in those of the containers that run. A failure is only reported: the hook is part of the container, so no
-/// change of the file could ever get rid of it.
-pub(super) fn pre_stop(clients: Clients<'_>, host: &Host, containers: &[&ComposeContainer]) {
-    let running = Vec::from_iter(containers.iter().filter(|container| container.status() == "running"));
-    for result in steps::map(&running, |container| run(clients, host, container, "pre_stop")) {
-        if let Err(error) = result {
-            clients.reporter.warn(format!("{error}; the container stops all the same"));
+impl Clients<'_> {
+    /// Runs `pre_stop` in those of the containers that run. A failure is only reported: the hook is part of the container, so no
+    /// change of the file could ever get rid of it.
+    pub(super) fn pre_stop(self, host: &Host, containers: &[&ComposeContainer]) {
+        let running = Vec::from_iter(containers.iter().filter(|container| container.status() == "running"));
+        for result in steps::map(&running, |container| self.run_hooks(host, container, "pre_stop")) {
+            if let Err(error) = result {
+                self.reporter.warn(format!("{error}; the container stops all the same"));
+            }
         }
     }
-}
 
-/// Runs `post_start` in a container that has just started.
-pub(super) fn post_start(
-    clients: Clients<'_>,
-    host: &Host,
-    container: &ComposeContainer,
-) -> Result<(), Error> {
-    run(clients, host, container, "post_start")
-}
+    /// Runs `post_start` in a container that has just started.
+    pub(super) fn post_start(self, host: &Host, container: &ComposeContainer) -> Result<(), Error> {
+        self.run_hooks(host, container, "post_start")
+    }
 
-fn run(clients: Clients<'_>, host: &Host, container: &ComposeContainer, key: &str) -> Result<(), Error> {
-    if Hook::is_in(container) == Some(false) {
-        return Ok(());
+    fn run_hooks(self, host: &Host, container: &ComposeContainer, key: &str) -> Result<(), Error> {
+        if Hook::is_in(container) == Some(false) {
+            return Ok(());
+        }
+        for hook in &self.read_hooks(host, container, key)? {
+            self.reporter.say(&host.name, format!("running {key} in {}", container.name()));
+            exec(host, container, hook, key)?;
+        }
+        Ok(())
     }
-    for hook in &read(clients, host, container, key)? {
-        clients.reporter.say(&host.name, format!("running {key} in {}", container.name()));
-        exec(host, container, hook, key)?;
-    }
-    Ok(())
-}
 
-fn read(
-    clients: Clients<'_>,
-    host: &Host,
-    container: &ComposeContainer,
-    key: &str,
-) -> Result<Vec<Hook>, Error> {
-    let doing = format!("read the {key} of {}", container.name());
-    let node = clients.manager.call(routes::INSPECT_NODE.request(host.name.as_str()))?;
-    let table = clients.manager.members()?.table;
-    let folder = SurveyedHost::new(container.label(PROJECT_LABEL), node, &table).footprint.folder;
-    // Version 0.2.0 has kept the file only for a service that stops before its successor starts.
-    let missing =
-        |cause: &str| Hook::is_in(container).map_or(Ok(Vec::new()), |_| Err(host.error(&doing, cause)));
-    let Some(folder) = folder else { return missing("the project's directory is not recorded") };
-    let path = Path::new(&folder).join(RenderInput::REVISIONS).join(container.revision());
-    let file =
-        host.files(&folder).script(&doing, r#"[ ! -f "$1" ] || cat -- "$1""#, &[&path.to_string_lossy()])?;
-    if file.is_empty() {
-        return missing(&format!("{} is missing", path.display()));
+    fn read_hooks(self, host: &Host, container: &ComposeContainer, key: &str) -> Result<Vec<Hook>, Error> {
+        let doing = format!("read the {key} of {}", container.name());
+        let node = self.manager.call(routes::INSPECT_NODE.request(host.name.as_str()))?;
+        let table = self.manager.members()?.table;
+        let folder = SurveyedHost::new(container.label(PROJECT_LABEL), node, &table).footprint.folder;
+        // Version 0.2.0 has kept the file only for a service that stops before its successor starts.
+        let missing =
+            |cause: &str| Hook::is_in(container).map_or(Ok(Vec::new()), |_| Err(host.error(&doing, cause)));
+        let Some(folder) = folder else { return missing("the project's directory is not recorded") };
+        let path = Path::new(&folder).join(RenderInput::REVISIONS).join(container.revision());
+        let file = host.files(&folder).script(
+            &doing,
+            r#"[ ! -f "$1" ] || cat -- "$1""#,
+            &[&path.to_string_lossy()],
+        )?;
+        if file.is_empty() {
+            return missing(&format!("{} is missing", path.display()));
+        }
+        Hook::of_rendered(&file, container.service(), key)
+            .ok_or_else(|| host.error(&doing, &format!("{} is damaged", path.display())))
     }
-    Hook::of_rendered(&file, container.service(), key)
-        .ok_or_else(|| host.error(&doing, &format!("{} is damaged", path.display())))
+
+    /// Stops containers and removes them. Their volumes stay.
+    pub(super) fn remove(self, host: &Host, containers: &[&ComposeContainer]) -> Result<(), Error> {
+        if containers.is_empty() {
+            return Ok(());
+        }
+        let names = list(&Vec::from_iter(containers.iter().map(|it| it.name())), 5);
+        let ids = Vec::from_iter(containers.iter().map(|container| container.id.as_str()));
+        self.reporter.say(&host.name, format!("removing {names}"));
+        let mut waiting = self.reporter.waiting(&host.name);
+        waiting.remind(&format!("{names} to exit"));
+        self.pre_stop(host, containers);
+        // Whether the containers are gone is for the second command to say.
+        let timeout = Self::stop_option(self.stop_timeout);
+        let words = Vec::from_iter(timeout.as_deref().into_iter().chain(ids.iter().copied()));
+        let said = host.script("stop containers", r#"docker stop "$@" 2>&1 >/dev/null || true"#, &words)?;
+        for line in said.lines().filter(|line| !line.contains("No such container")) {
+            self.reporter.warn(format!("{}: {line}", host.name));
+        }
+        host.run(&format!("remove {names}"), &[&["docker", "rm", "--force"][..], &ids].concat()).map(drop)
+    }
 }
 
 /// Runs a hook in a container. The values of variables stay off the command line, which all users can see.
@@ -91,27 +108,4 @@ fn exec(host: &Host, container: &ComposeContainer, hook: &Hook, key: &str) -> Re
             failure(cause, "correct the hook, and run `overlayctl compose up`")
         })
     })
-}
-
-impl Clients<'_> {
-    /// Stops containers and removes them. Their volumes stay.
-    pub(super) fn remove(self, host: &Host, containers: &[&ComposeContainer]) -> Result<(), Error> {
-        if containers.is_empty() {
-            return Ok(());
-        }
-        let names = list(&Vec::from_iter(containers.iter().map(|it| it.name())), 5);
-        let ids = Vec::from_iter(containers.iter().map(|container| container.id.as_str()));
-        self.reporter.say(&host.name, format!("removing {names}"));
-        let mut waiting = self.reporter.waiting(&host.name);
-        waiting.remind(&format!("{names} to exit"));
-        pre_stop(self, host, containers);
-        // Whether the containers are gone is for the second command to say.
-        let timeout = Self::stop_option(self.stop_timeout);
-        let words = Vec::from_iter(timeout.as_deref().into_iter().chain(ids.iter().copied()));
-        let said = host.script("stop containers", r#"docker stop "$@" 2>&1 >/dev/null || true"#, &words)?;
-        for line in said.lines().filter(|line| !line.contains("No such container")) {
-            self.reporter.warn(format!("{}: {line}", host.name));
-        }
-        host.run(&format!("remove {names}"), &[&["docker", "rm", "--force"][..], &ids].concat()).map(drop)
-    }
 }

@@ -56,9 +56,17 @@ pub(super) fn preview<'a>(
     }
 }
 
-/// Creates or changes policies, all at once, and waits until all nodes enforce them.
-pub(super) fn apply(manager: &Host, policies: &[Policy], reporter: &Reporter) -> Result<(), Error> {
-    change_and_wait(manager, policies, &[], reporter)
+/// Changes and removes policies as [`change`] does, and waits until all nodes enforce that.
+pub(super) fn apply(
+    manager: &Host,
+    put: &[Policy],
+    remove: &[Name],
+    reporter: &Reporter,
+) -> Result<(), Error> {
+    if change(manager, put, remove, reporter)? {
+        confirm_latest(manager.agent(), CONFIRM_TIMEOUT, &mut std::io::sink())?;
+    }
+    Ok(())
 }
 
 /// Takes away what only the old containers have needed, and warns of the selectors that match none of the new ones.
@@ -68,7 +76,7 @@ pub(super) fn finish(
     plan: &PolicyPlan,
     reporter: &Reporter,
 ) -> Result<(), Error> {
-    change_and_wait(manager, &plan.after, &plan.removed, reporter)?;
+    apply(manager, &plan.after, &plan.removed, reporter)?;
     let warnings = BTreeSet::from_iter(own(manager, project)?.into_iter().flat_map(|row| row.warnings));
     warnings.iter().for_each(|warning| reporter.warn(warning));
     Ok(())
@@ -96,18 +104,6 @@ pub(super) fn change(
     remove.iter().for_each(|name| reporter.say("cluster", format!("removed the policy {name}")));
     PendingNode::warnings(&pending).into_iter().for_each(|warning| reporter.warn(warning));
     Ok(true)
-}
-
-fn change_and_wait(
-    manager: &Host,
-    put: &[Policy],
-    remove: &[Name],
-    reporter: &Reporter,
-) -> Result<(), Error> {
-    if change(manager, put, remove, reporter)? {
-        confirm_latest(manager.agent(), CONFIRM_TIMEOUT, &mut std::io::sink())?;
-    }
-    Ok(())
 }
 
 /// Sends a change of policies, and returns the nodes that may lack it. Other warnings are left out: selectors match nothing before

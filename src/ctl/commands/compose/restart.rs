@@ -9,11 +9,11 @@ use overlay_api::HOLD_TIME;
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{ComposeContainer, Progress, ReadinessCriteria, ServiceSwitch, Verb};
 
+use super::Invocation;
 use super::clients::Clients;
 use super::hold::Hold;
 use super::hosts::Host;
 use super::switch::{self, Request, Switching};
-use super::{Invocation, lifecycle};
 use crate::error::Error;
 use crate::parse;
 
@@ -119,9 +119,9 @@ fn restart<'a>(
         hold = Hold::begin(clients, &host, &[container])?;
     }
     clients.reporter.say(&host.name, format!("restarting {}", container.name()));
-    lifecycle::pre_stop(clients, &host, &[container]);
+    clients.pre_stop(&host, &[container]);
     switch::docker(&host, "restart", args.timeout, container)?;
-    lifecycle::post_start(clients, &host, container)?;
+    clients.post_start(&host, container)?;
     Ok(Restarted { host, container, criteria, hold })
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use overlay_deploy::compose::{Progress, ServiceSwitch, Verb};
 
+use super::Invocation;
 use super::clients::Clients;
 use super::switch::{self, Request, Switching};
-use super::{Invocation, lifecycle};
 use crate::error::Error;
 use crate::parse;
 use crate::steps;
@@ -118,7 +118,7 @@ fn start_service(
         lock.check()?;
         clients.reporter.say(&host.name, format!("starting {}", container.name()));
         switch::docker(&host, "start", None, container)?;
-        lifecycle::post_start(clients, &host, container)?;
+        clients.post_start(&host, container)?;
         clients.await_known(&host, container, false)
     });
     started.map(drop)

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use overlay_deploy::compose::{Located, ServiceSwitch, Verb};
 
+use super::Invocation;
 use super::switch::{self, Request, Switching};
-use super::{Invocation, lifecycle};
 use crate::error::Error;
 use crate::parse;
 use crate::steps;
@@ -54,6 +54,6 @@ fn stop(
         clients.drain(&host, &[container])?;
     }
     clients.reporter.say(&host.name, format!("stopping {}", container.name()));
-    lifecycle::pre_stop(clients, &host, &[container]);
+    clients.pre_stop(&host, &[container]);
     switch::docker(&host, "stop", grace, container)
 }

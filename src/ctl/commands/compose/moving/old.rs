@@ -11,7 +11,6 @@ use overlay_deploy::compose::{ComposeContainer, MovePlan, Progress, ReadinessCri
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::{DOCKER, Host, all_containers};
-use crate::commands::compose::lifecycle;
 use crate::error::{Error, failure};
 use crate::steps;
 
@@ -58,7 +57,7 @@ impl OldContainers {
             return self.note_time(host);
         }
         clients.reporter.say(&host.name, format!("stopping {}", names(&all)));
-        lifecycle::pre_stop(clients, host, &all);
+        clients.pre_stop(host, &all);
         let by_service = all.chunk_by(|one, other| one.service() == other.service());
         let ids =
             Vec::from_iter(by_service.map(|it| Vec::from_iter(it.iter().map(|it| it.id.as_str())).join(" ")));
@@ -122,7 +121,7 @@ impl OldContainers {
         });
         Vec::from_iter(results).into_iter().try_for_each(|result| result.map(drop))?;
         for container in started {
-            lifecycle::post_start(clients, host, container)?;
+            clients.post_start(host, container)?;
             let listened = self.listened.get(container.service()).cloned().unwrap_or_default();
             let criteria = ReadinessCriteria {
                 awaited: Awaited::after(&listened, &BTreeSet::new(), &container.exposed()),

@@ -13,12 +13,12 @@ use overlay_deploy::compose::{
 
 use super::copies::Folder;
 use super::deployment::Deployment;
-use super::{cluster_service, hooks};
+use super::hooks;
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Host;
 use crate::commands::compose::interrupt::{OnSignal, Pause};
-use crate::commands::compose::{count, lifecycle, source};
+use crate::commands::compose::{count, source};
 use crate::error::Error;
 use crate::shell::process::capture_both;
 
@@ -71,7 +71,8 @@ impl<'a> ServiceOnHost<'a> {
                 return self.containers().map(Answer::Containers);
             }
             ContainerAction::StartHook { number, created } => {
-                let (hook, _) = host.inspect(&hooks::start(deployment, host, plan, *number, created)?)?;
+                let (hook, _) =
+                    host.inspect(&hooks::start(deployment, self.index, plan, *number, created)?)?;
                 return Ok(Answer::Containers(vec![hook]));
             }
             ContainerAction::Await(container, criteria) => return self.await_start(container, criteria),
@@ -82,7 +83,9 @@ impl<'a> ServiceOnHost<'a> {
             ContainerAction::AskWrites { former, new } => {
                 return self.has_written(former, new).map(Answer::Written);
             }
-            ContainerAction::ClearHooks => hooks::clear(host, &deployment.project.name, self.name)?,
+            ContainerAction::ClearHooks => {
+                hooks::remove_finished(host, &deployment.project.name, &[self.name.to_owned()])?;
+            }
             ContainerAction::Introduce(container) => clients.await_known(host, container, false)?,
             ContainerAction::Admit(container) => self.admit(container)?,
             ContainerAction::Drain(containers) => clients.drain(host, &Vec::from_iter(containers))?,
@@ -145,7 +148,7 @@ impl<'a> ServiceOnHost<'a> {
                 let mut waiting = self.clients.reporter.waiting(&self.host.name);
                 waiting.remind(&format!("Docker to stop and replace {name}"));
                 let old = Vec::from_iter(self.deployment.cluster.hosts[self.index].containers_of(name));
-                lifecycle::pre_stop(self.clients, &self.host, &old);
+                self.clients.pre_stop(&self.host, &old);
                 let renew = format!("--renew-anon-volumes={}", self.plan.renews_volumes);
                 self.compose(file, &[start, "--force-recreate", &renew], number)
             }
@@ -181,27 +184,34 @@ impl<'a> ServiceOnHost<'a> {
         })?;
         let _pause = Pause::begin(self.name, OnSignal::Warn);
         self.say(format!("going back to the former {}", self.name));
-        cluster_service::ensure(
-            self.clients.manager,
-            &self.deployment.project.name,
-            self.plan,
-            Some(awaited),
-        )?;
+        self.deployment.ensure_cluster_service(self.plan, Some(awaited))?;
         let mut command = self.deployment.source.for_rendered(&self.deployment.project.name)?;
         command.envs(self.deployment.former.and_then(|it| it.variables_of(self.name)).into_iter().flatten());
-        run_up(
-            command,
-            self.deployment,
-            &self.host,
-            self.name,
-            &file,
-            &["--detach", "--force-recreate"],
-            count,
-        )
+        self.run_up(command, &file, &["--detach", "--force-recreate"], count)
     }
 
-    fn compose(&self, file: &str, options: &[&str], scale: usize) -> Result<(), Error> {
-        compose_up(self.deployment, &self.host, self.name, file, options, scale)
+    /// Runs `compose up` for `scale` containers.
+    pub(super) fn compose(&self, file: &str, options: &[&str], scale: usize) -> Result<(), Error> {
+        self.run_up(self.deployment.source.for_rendered(&self.deployment.project.name)?, file, options, scale)
+    }
+
+    fn run_up(&self, mut command: Command, file: &str, options: &[&str], scale: usize) -> Result<(), Error> {
+        let Self { clients, host, name, .. } = self;
+        host.lend_docker(&mut command)?.args(["--progress=quiet", "up", "--no-build", "--pull=never"]);
+        command.args(Clients::stop_option(clients.stop_timeout)).args(options);
+        command.arg(format!("--scale={name}={scale}"));
+        let output = capture_both(&mut command, &mut |input| input.write_all(file.as_bytes()));
+        let output = output.map_err(|cause| host.error(&format!("start {name}"), &cause))?;
+        for line in output.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty()) {
+            // Compose looks for the host's copy of a secret on this machine.
+            if line.contains("secret file ") && line.contains(" does not exist") {
+                continue;
+            }
+            // Compose gets no answer to this question, and so keeps the volume.
+            let line = line.replace("Recreate (data will be lost)?", "It stays as it is.");
+            clients.reporter.warn(format!("{}: {}", host.name, source::message(&line)));
+        }
+        Ok(())
     }
 
     fn await_start(
@@ -213,7 +223,7 @@ impl<'a> ServiceOnHost<'a> {
         let mut wait = Wait::new(criteria.clone());
         let start = Instant::now();
         let correct = |awaited: &Awaited| match plan.has_changes() {
-            true => cluster_service::ensure(clients.manager, &deployment.project.name, plan, Some(awaited)),
+            true => deployment.ensure_cluster_service(plan, Some(awaited)),
             false => Ok(()),
         };
         let progress = clients.follow(&self.host, &container.id, &mut wait, start, correct)?;
@@ -229,7 +239,7 @@ impl<'a> ServiceOnHost<'a> {
     fn admit(&self, container: &ComposeContainer) -> Result<(), Error> {
         self.clients.await_known(&self.host, container, true)?;
         let _turn = self.deployment.retargeting.lock();
-        cluster_service::retarget(self.clients.manager, container)?;
+        self.deployment.retarget(container)?;
         self.say(format!("{} serves", container.name()));
         Ok(())
     }
@@ -258,52 +268,4 @@ impl<'a> ServiceOnHost<'a> {
     fn say(&self, text: String) {
         self.clients.reporter.say(&self.host.name, text);
     }
-}
-
-/// Runs `compose up` on a host, for `scale` containers of the service `name`.
-pub(super) fn compose_up(
-    deployment: &Deployment<'_>,
-    host: &Host,
-    name: &str,
-    file: &str,
-    options: &[&str],
-    scale: usize,
-) -> Result<(), Error> {
-    run_up(
-        deployment.source.for_rendered(&deployment.project.name)?,
-        deployment,
-        host,
-        name,
-        file,
-        options,
-        scale,
-    )
-}
-
-fn run_up(
-    mut command: Command,
-    deployment: &Deployment<'_>,
-    host: &Host,
-    name: &str,
-    file: &str,
-    options: &[&str],
-    scale: usize,
-) -> Result<(), Error> {
-    host.lend_docker(&mut command)?.args(["--progress=quiet", "up", "--no-build", "--pull=never"]);
-    command
-        .args(Clients::stop_option(deployment.clients.stop_timeout))
-        .args(options)
-        .arg(format!("--scale={name}={scale}"));
-    let output = capture_both(&mut command, &mut |input| input.write_all(file.as_bytes()));
-    let output = output.map_err(|cause| host.error(&format!("start {name}"), &cause))?;
-    for line in output.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty()) {
-        // Compose looks for the host's copy of a secret on this machine.
-        if line.contains("secret file ") && line.contains(" does not exist") {
-            continue;
-        }
-        // Compose gets no answer to this question, and so keeps the volume.
-        let line = line.replace("Recreate (data will be lost)?", "It stays as it is.");
-        deployment.clients.reporter.warn(format!("{}: {}", host.name, source::message(&line)));
-    }
-    Ok(())
 }

@@ -1,10 +1,10 @@
 //! Compares the user's files with their copies that containers can write to, and writes the edits that the plan has.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use overlay_deploy::compose::{
@@ -28,15 +28,9 @@ const TEXT_BYTES: u64 = 8 << 10;
 
 const SCRIPT: &str = concat!(include_str!("sums.sh"), include_str!("edits.sh"));
 
-/// Finds out what the user has at the paths that containers write to, and what the hosts have there.
-pub(super) fn compare(
-    logins: &Logins<'_>,
-    project: &Project,
-    cluster: &mut ClusterSurvey,
-) -> Result<(), Error> {
-    cluster.seeds =
-        project.data_folders().into_keys().map(|origin| (origin.to_owned(), seed(origin))).collect();
-    ask_hosts(logins, project, cluster)
+/// Returns what the user has at the paths that containers write to.
+pub(super) fn seeds(project: &Project) -> BTreeMap<PathBuf, Seed> {
+    project.data_folders().into_keys().map(|origin| (origin.to_owned(), seed(origin))).collect()
 }
 
 /// Finds out what the hosts have in their copies of the cluster's seeds.

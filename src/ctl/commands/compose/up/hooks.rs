@@ -15,13 +15,14 @@ use crate::steps;
 /// the hook's container. That may be one of an earlier run that still runs or has succeeded, or one that Docker cannot start.
 pub(super) fn start(
     deployment: &Deployment<'_>,
-    host: &Host,
+    index: usize,
     plan: &ServicePlan<'_>,
     number: usize,
     created: &str,
 ) -> Result<String, Error> {
     let project = &deployment.project.name;
     let service = &plan.service.name;
+    let host = &*deployment.logins.host(index)?;
     let doing = format!("run pre_start of {service}");
     let (created, _) = host.inspect(created)?;
     let hook = PreStart { hook: &plan.service.pre_start[number], number, created: &created };
@@ -31,9 +32,7 @@ pub(super) fn start(
     await_others(deployment, plan)?;
     remove(host, list(host, project, service)?.iter().filter(|it| hook.supersedes(it)))?;
 
-    let index = plan.hosts.keys().find(|index| deployment.cluster.hosts[**index].name() == host.name);
-    let rendered = index.map(|index| deployment.file(plan, *index)).transpose()?;
-    let file = rendered.and_then(|rendered| hook.file(&rendered));
+    let file = hook.file(&deployment.file(plan, index)?);
     let file = file.ok_or_else(|| host.error(&doing, "the service is not planned for this host"))?;
     let name = format!("{project}-{service}-pre_start-{}", number + 1);
     deployment.clients.reporter.say(&host.name, format!("starting {name}"));
@@ -87,11 +86,6 @@ pub(super) fn await_others(deployment: &Deployment<'_>, plan: &ServicePlan<'_>) 
         Ok(())
     });
     waits.map(drop)
-}
-
-/// Removes the containers of a service's hooks that have ended.
-pub(super) fn clear(host: &Host, project: &str, service: &str) -> Result<(), Error> {
-    remove_finished(host, project, &[service.to_owned()]).map(drop)
 }
 
 /// Removes the containers of ended hooks, of these services or of all. Returns the names of the hooks that still run.

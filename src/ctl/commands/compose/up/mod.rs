@@ -211,7 +211,10 @@ fn deploy(
     deployer.look(project, &options, &mut cluster, progress)?;
     let request = ImageRequest { build: args.build, pull: args.pull == "always", is_dry_run: args.dry_run };
     deployer.renew(source, project, &mut options, &mut cluster, request, progress)?;
-    Reporter::show(progress, |_| edits::compare(logins, project, &mut cluster))?;
+    Reporter::show(progress, |_| {
+        cluster.seeds = edits::seeds(project);
+        edits::ask_hosts(logins, project, &mut cluster)
+    })?;
 
     if !project.variables.is_empty() {
         let archive = Reporter::show(progress, |_| Archive::read(logins, &project.name, &cluster.hosts))?;

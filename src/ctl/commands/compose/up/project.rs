@@ -15,7 +15,7 @@ use overlay_deploy::compose::{
 
 use super::copies::Folder;
 use super::deployment::Deployment;
-use super::{cluster_service, hooks};
+use super::hooks;
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::policies;
 use crate::error::Error;
@@ -31,7 +31,7 @@ impl Deployment<'_> {
                 reporter.say("cluster", format!("creating the network {}", network.name));
                 manager.call(routes::CREATE_NETWORK.request(network)).map(drop)
             }),
-            ClusterAction::BeginPolicies => policies::apply(manager, &plan.policies.before, reporter),
+            ClusterAction::BeginPolicies => policies::apply(manager, &plan.policies.before, &[], reporter),
             ClusterAction::FinishPolicies => {
                 policies::finish(manager, &self.project.name, &plan.policies, reporter)
             }
@@ -71,7 +71,7 @@ impl Deployment<'_> {
         plan: &ServicePlan<'_>,
         action: &ServiceAction,
     ) -> Result<Answer, Error> {
-        let Clients { manager, reporter, .. } = self.clients;
+        let reporter = self.clients.reporter;
         match action {
             ServiceAction::AskPorts(models) => {
                 let hosts =
@@ -88,7 +88,7 @@ impl Deployment<'_> {
                     hooks::await_others(self, plan)?;
                 }
                 self.mark(compose::marks_before(&self.project.name, self.cluster, plan))?;
-                cluster_service::ensure(manager, &self.project.name, plan, awaited.as_ref())?;
+                self.ensure_cluster_service(plan, awaited.as_ref())?;
             }
             ServiceAction::Delay => {
                 let mut waiting = reporter.waiting(&plan.service.name);
@@ -172,6 +172,6 @@ impl Deployment<'_> {
         let listened = Clients::listened(containers.iter().map(|container| (&*host, container)))?;
         let exposed = containers.iter().flat_map(ComposeContainer::exposed).collect();
         let awaited = Awaited::after(&listened, &[].into(), &exposed);
-        cluster_service::ensure(self.clients.manager, &self.project.name, plan, Some(&awaited))
+        self.ensure_cluster_service(plan, Some(&awaited))
     }
 }

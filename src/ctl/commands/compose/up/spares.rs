@@ -11,7 +11,7 @@ use overlay_deploy::compose::{
     ComposeContainer, InjectedFile, ProjectPlan, ServicePlan, SparePlan, as_spare, spare_name,
 };
 
-use super::containers::compose_up;
+use super::containers::ServiceOnHost;
 use super::deployment::Deployment;
 use crate::commands::compose::hosts::Host;
 use crate::error::{Error, failure};
@@ -66,7 +66,7 @@ impl Deployment<'_> {
         self.provide(index, &[plan])?;
         let file = as_spare(&self.file(plan, index)?, service, &name, self.survey(index)?);
         let file = file.ok_or_else(|| host.error(&doing, "its settings are invalid"))?;
-        compose_up(self, host, service, &file, &["--no-start", "--no-recreate"], 1)?;
+        ServiceOnHost::new(self, plan, index)?.compose(&file, &["--no-start", "--no-recreate"], 1)?;
         let created =
             host.containers(&self.project.name, Some(service))?.into_iter().find(ComposeContainer::is_spare);
         let created =
