@@ -140,9 +140,8 @@ impl Hold {
     }
 
     /// Lets the clients in. The hold ends by itself if the agent cannot be told, so that is no failure.
-    #[expect(clippy::unnecessary_wraps, reason = "callers treat it like the other steps of a hold")]
-    pub(super) fn release(mut self, clients: Clients<'_>) -> Result<(), Error> {
-        let Some(lease) = self.lease.take() else { return Ok(()) };
+    pub(super) fn release(mut self, clients: Clients<'_>) {
+        let Some(lease) = self.lease.take() else { return };
         let host = Arc::clone(&lease.host);
         // A hold that has ended never comes back, so one that still exists has had no gap.
         let state = change(&client_with_timeout(&host), &lease.name, HoldAction::Renew);
@@ -158,7 +157,6 @@ impl Hold {
                 self.warn_of_gap(clients, &format!("it is not known whether they have waited: {error}"));
             }
         }
-        Ok(())
     }
 
     /// Begins or adopts the hold at a host, for the rest of its time. `None` if the host finds none of the endpoints.

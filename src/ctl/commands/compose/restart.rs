@@ -84,10 +84,7 @@ fn take_step<'a>(
         |it: &Restarted<'_>| rest.iter().any(|step| step.2.joined().any(|id| id == it.container.id));
     if container.joined().next().is_none() {
         // This container may need one of those in order to serve.
-        unproven
-            .iter_mut()
-            .filter_map(|it| it.hold.take())
-            .try_for_each(|it| it.release(switching.clients))?;
+        unproven.iter_mut().filter_map(|it| it.hold.take()).for_each(|it| it.release(switching.clients));
     }
     let restarted = restart(switching, turn, switching.logins.host(index)?, container, args)?;
     let mut needs = rest.iter().flat_map(|step| &step.0.needs);
@@ -131,10 +128,12 @@ fn prove(switching: &Switching<'_>, restarted: Restarted<'_>) -> Result<(), Erro
     // Docker's first health check may come much later than the ports open. Only a backend gets no clients before that.
     if let Some(hold) = hold.take_if(|_| !container.is_backend() && container.health().is_some()) {
         await_ports(&host, container, &criteria)?;
-        hold.release(switching.clients)?;
+        hold.release(switching.clients);
     }
     let end = switching.await_start(&host, container, &criteria)?;
-    hold.map_or(Ok(()), |hold| hold.release(switching.clients))?;
+    if let Some(hold) = hold {
+        hold.release(switching.clients);
+    }
     if end == Progress::Serves { switching.clients.await_known(&host, container, true) } else { Ok(()) }
 }
 

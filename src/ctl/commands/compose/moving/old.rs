@@ -135,7 +135,9 @@ impl OldContainers {
             {
                 return Err(Clients::failed(host, container, &why, "`overlayctl compose up` tries again"));
             }
-            holds.remove(container.service()).map_or(Ok(()), |hold| hold.release(clients))?;
+            if let Some(hold) = holds.remove(container.service()) {
+                hold.release(clients);
+            }
             clients.await_known(host, container, true)?;
             clients.reporter.say(&host.name, format!("{} serves again", container.name()));
         }

@@ -100,7 +100,7 @@ impl<'a> ServiceOnHost<'a> {
                 }
                 self.keep_hold(hold, *target);
             }
-            ContainerAction::Release => self.release()?,
+            ContainerAction::Release => self.release(),
             ContainerAction::Remove(containers) => clients.remove(host, &Vec::from_iter(containers))?,
         }
         Ok(Answer::Done)
@@ -244,12 +244,12 @@ impl<'a> ServiceOnHost<'a> {
         Ok(())
     }
 
-    fn release(&self) -> Result<(), Error> {
-        let Some(hold) = self.take_hold() else { return Ok(()) };
+    fn release(&self) {
+        let Some(hold) = self.take_hold() else { return };
         let mut retried = self.deployment.retried.lock();
         *retried = (*retried).max(Some(Instant::now() + retry_time(hold.age())));
         drop(retried);
-        hold.release(self.clients)
+        hold.release(self.clients);
     }
 
     fn keep_hold(&self, hold: Option<Hold>, host: usize) {
