@@ -121,12 +121,7 @@ impl<'a> OneOff<'a> {
         let Some(node) = self.node else { return Ok(input) };
         let Some(index) = cluster.hosts.iter().position(|host| host.name() == node) else {
             let cause = format!("the cluster has no node {node}");
-            return Err(ComposeError::of_service(
-                self.service,
-                "",
-                cause,
-                "`overlayctl node ls` shows the nodes",
-            ));
+            return Err(service.error("", cause, "`overlayctl node ls` shows the nodes"));
         };
         // A constraint could choose an old copy of the data, so only a service that has nothing on its hosts gets one.
         let is_free = service.data.is_empty() && service.joins.is_empty();

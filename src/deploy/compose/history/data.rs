@@ -56,7 +56,7 @@ pub fn check_data(
                 let cause =
                     format!("{} does not have {}", cluster.hosts[*host].name(), project.describe(store));
                 let hint = "a rollback starts nothing on empty data; restore it, or run `up` with that release's file";
-                return Err(ComposeError::of_service(&service.service.name, "volumes", cause, hint));
+                return Err(service.service.error("volumes", cause, hint));
             }
         }
     }

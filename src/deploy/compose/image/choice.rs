@@ -106,9 +106,7 @@ impl ImageUse<'_> {
             let built = ImageSource::Copy { from: Holder::User, digest: may_pull.then(|| name.to_owned()) };
             return Ok((None, if self.is_built { built } else { ImageSource::Registry }));
         };
-        let refuse = |cause: String, hint: String| {
-            Err(ComposeError::of_service(&self.service.name, "image", cause, hint))
-        };
+        let refuse = |cause: String, hint: String| Err(self.service.error("image", cause, hint));
         match (self.counting(cluster, host), cluster.images.get(name)) {
             (Some((_, image)), _)
                 if survey.images.get(name).is_some_and(|it| {

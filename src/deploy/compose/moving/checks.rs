@@ -23,22 +23,17 @@ pub(super) fn check_target(
     }
     let has = |host: &SurveyedHost, path| host.survey().is_some_and(|it| it.paths.contains(path));
     for service in group {
-        let refuse =
-            |key, cause: String, hint: String| Err(ComposeError::of_service(&service.name, key, cause, hint));
         if let Some(constraint) = service.deploy.constraints.iter().find(|it| !it.is_met_by(target)) {
             let hint = format!(
                 "change the file so that it allows {name}, as with node.hostname=={name}, and run this again"
             );
-            return refuse(
-                "deploy.placement.constraints",
-                format!("{name} does not meet {constraint}"),
-                hint,
-            );
+            let cause = format!("{name} does not meet {constraint}");
+            return Err(service.error("deploy.placement.constraints", cause, hint));
         }
         if let Some(address) = service.ports.addresses().find(|it| *it == source.node.addr) {
-            let hint =
-                "publish the port without that address, and run `overlayctl compose up` first".to_owned();
-            return refuse("ports", format!("only {} has the address {address}", source.name()), hint);
+            let hint = "publish the port without that address, and run `overlayctl compose up` first";
+            let cause = format!("only {} has the address {address}", source.name());
+            return Err(service.error("ports", cause, hint));
         }
         for store in service.stores.keys().filter(|store| !service.data.contains(store)) {
             if let Store::HostPath(path) = store
@@ -47,7 +42,7 @@ pub(super) fn check_target(
             {
                 let cause =
                     format!("{name} lacks {}, which is the host's own and is not copied", path.display());
-                return refuse("volumes", cause, format!("provide it on {name}"));
+                return Err(service.error("volumes", cause, format!("provide it on {name}")));
             }
         }
     }
@@ -146,7 +141,8 @@ impl MovePlan {
             containers.iter().find(|it| target.footprint.mark_of_service(it.service()).is_none())
         {
             let cause = format!("{name} has the container {} already", container.name());
-            return Err(self.refusal("", cause, "run `overlayctl compose up` first, which removes it"));
+            let hint = "run `overlayctl compose up` first, which removes it";
+            return Err(ComposeError::of_service(&self.service, "", cause, hint));
         }
         let old = Vec::from_iter(
             self.copies.iter().filter(|it| it.leftover == Some(CopyState::Old)).map(|it| &it.title),
@@ -156,7 +152,6 @@ impl MovePlan {
         }
         let cause = format!("{name} still has the old copy of {} from an earlier move", list(&old, 5));
         Err(self.refusal(
-            "volumes",
             cause,
             "add --replace-old-copy, which deletes that copy first, unless it has newer files",
         ))

@@ -168,11 +168,7 @@ impl MovePlan {
         for (((copy, ours), theirs), free) in self.copies.iter().zip(on_source).zip(on_target).zip(free) {
             if ours.kind == CopyKind::Other {
                 let cause = format!("{} on {source} is neither a directory nor a file", copy.title);
-                return Err(self.refusal(
-                    "volumes",
-                    cause,
-                    format!("mount it with `:ro`, and provide it on {target}"),
-                ));
+                return Err(self.refusal(cause, format!("mount it with `:ro`, and provide it on {target}")));
             }
             if theirs.is_some_and(|it| it.kind != ours.kind || !it.is_empty && copy.leftover.is_none()) {
                 return Err(self.occupied(copy));
@@ -181,17 +177,16 @@ impl MovePlan {
             *needed += ours.bytes;
             *available += theirs.map_or(0, |it| it.bytes);
         }
-        devices.values().find(|(needed, available)| needed > available).map_or(
-            Ok(()),
-            |(needed, available)| {
-                let cause = format!(
-                    "its data needs {} MB on a disk of {target} that has room for {} MB",
-                    needed.div_ceil(1_000_000),
-                    available / 1_000_000
-                );
-                Err(self.refusal("volumes", cause, format!("make room on {target}, or choose another node")))
-            },
-        )
+        let Some((needed, available)) = devices.values().find(|(needed, available)| needed > available)
+        else {
+            return Ok(());
+        };
+        let cause = format!(
+            "its data needs {} MB on a disk of {target} that has room for {} MB",
+            needed.div_ceil(1_000_000),
+            available / 1_000_000
+        );
+        Err(self.refusal(cause, format!("make room on {target}, or choose another node")))
     }
 
     /// Checks that deleting a leftover with content loses nothing. `newer` names its files that were written after
@@ -218,7 +213,7 @@ impl MovePlan {
             ),
         };
         let cause = format!("the old copy of {} on {target} {fault}", copy.title);
-        Err(self.refusal("volumes", cause, format!("{hint}; then run this again")))
+        Err(self.refusal(cause, format!("{hint}; then run this again")))
     }
 
     /// The error for a place of the target that has content which no move has put there.
@@ -229,11 +224,7 @@ impl MovePlan {
             true => format!("look at it, and if nobody needs it, run `docker volume rm {place}` on {target}"),
             false => format!("rename {place} on {target}, or choose another node"),
         };
-        self.refusal(
-            "volumes",
-            format!("{target} has {} already, and a move never overwrites data", copy.title),
-            hint,
-        )
+        self.refusal(format!("{target} has {} already, and a move never overwrites data", copy.title), hint)
     }
 
     /// Checks that no other container would stay on the source's copy, or uses its place on the target. `containers` are all
@@ -282,7 +273,7 @@ impl MovePlan {
                     user.removal_command(host),
                     self.names()[1]
                 );
-                return Err(self.refusal("volumes", cause, hint));
+                return Err(self.refusal(cause, hint));
             }
         }
         Ok(())

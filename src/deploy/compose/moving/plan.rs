@@ -56,7 +56,7 @@ pub struct MovePlan {
     /// What the user should know.
     pub notes: Vec<String>,
     /// The service that the user has named.
-    service: String,
+    pub(super) service: String,
     /// The footprints of the source and of the target before this run.
     pub(super) before: [Footprint; 2],
     /// The target's entries of [`Footprint::data`].
@@ -323,8 +323,9 @@ impl MovePlan {
         }
     }
 
-    pub(super) fn refusal(&self, key: &str, cause: impl Display, hint: impl Display) -> ComposeError {
-        ComposeError::of_service(&self.service, key, cause, hint)
+    /// Creates an error about the data of the service that the user has named.
+    pub(super) fn refusal(&self, cause: impl Display, hint: impl Display) -> ComposeError {
+        ComposeError::of_service(&self.service, "volumes", cause, hint)
     }
 
     /// Makes `after` into the cluster as it is after the switch. The old containers are left out, because the move removes them.

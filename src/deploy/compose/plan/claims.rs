@@ -29,7 +29,7 @@ impl<'a> Planner<'a> {
                     && !earlier.iter().any(|it| it.service.name == other && it.has_changes())
                 {
                     let cause = format!("the container {} on {} has {what}", container.name(), host.name());
-                    return Err(ComposeError::of_service(&service.name, key, cause, self.way_past(other)));
+                    return Err(service.error(key, cause, self.way_past(other)));
                 }
                 if plan.takes_ports_of.insert(other) {
                     plan.notes.push(format!("it takes {what} over from {other}, whose containers go first"));

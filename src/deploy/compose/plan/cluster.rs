@@ -42,7 +42,7 @@ impl<'a> Planner<'a> {
             .filter(|(key, _)| self.selected().any(|it| it.networks.contains(key)));
         for (key, network) in used {
             let name = network.name();
-            let refuse = |setting, cause: String, hint: String| {
+            let refuse = |setting, cause: String, hint: &str| {
                 Err(ComposeError::new("networks", key, setting, cause, hint))
             };
             let mut with_own =
@@ -59,7 +59,7 @@ impl<'a> Planner<'a> {
                 }
                 (ProjectNetwork::External(_), None, None) => {
                     let hint = format!("create it with `overlayctl network create {name}`");
-                    return refuse("external", format!("the cluster has no network {name}"), hint);
+                    return refuse("external", format!("the cluster has no network {name}"), &hint);
                 }
                 (_, _, Some(host)) => {
                     let project = &self.project.name;
@@ -72,7 +72,7 @@ impl<'a> Planner<'a> {
                             "run `docker compose -p {project} down` on {host}, which keeps the volumes, or `docker network rm {name}`"
                         )
                     };
-                    return refuse("", format!("Docker on {host} has a network {name} of its own"), hint);
+                    return refuse("", format!("Docker on {host} has a network {name} of its own"), &hint);
                 }
                 (ProjectNetwork::Own { network: wanted, .. }, Some(found), None) => {
                     let has = |subnet| found.subnets.iter().any(|it| it.net == subnet);
@@ -89,7 +89,7 @@ impl<'a> Planner<'a> {
                         return refuse(
                             setting,
                             format!("the network {name} exists with other settings"),
-                            hint.to_owned(),
+                            hint,
                         );
                     }
                     if let Some(setting) = unapplied(wanted, found) {
@@ -117,7 +117,7 @@ impl<'a> Planner<'a> {
                         return refuse(
                             "ipam",
                             format!("its subnet overlaps that of the network {other}"),
-                            hint,
+                            &hint,
                         );
                     }
                     missing.extend(missing.iter().all(|it| it.name != wanted.name).then(|| wanted.clone()));
@@ -137,8 +137,7 @@ impl<'a> Planner<'a> {
         let service = plan.service;
         let own = self.cluster.services.iter().find(|it| it.name == service.cluster_service);
         if let Some(own) = own.filter(|_| plan.cluster_service.is_some() && !self.options.is_one_off) {
-            check_obeyed(own, &service.options())
-                .map_err(|it| ComposeError::of_service(&service.name, "labels", it.cause, it.hint))?;
+            check_obeyed(own, &service.options()).map_err(|it| service.error("labels", it.cause, it.hint))?;
             let public = own.publish.iter().filter(|it| it.address().is_none() && !self.options.is_rollback);
             if let Some(it) =
                 public.filter(|it| !own.leaves_to_labels(it)).find(|it| service.ports.confines(it))
@@ -146,7 +145,7 @@ impl<'a> Planner<'a> {
                 let (name, port) = (&own.name, format!("{}/{}", it.published(), it.protocol()));
                 let cause = format!("{port} has an address, but an operator has made it public");
                 let hint = format!("run `overlayctl service update {name} --publish-rm {port}`");
-                return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
+                return Err(service.error("ports", cause, hint));
             }
         }
         for port in own.iter().flat_map(|own| own.publish.iter().filter(|port| own.leaves_to_labels(port))) {
@@ -193,7 +192,7 @@ impl<'a> Planner<'a> {
                 None => "choose another port, or take it from that service first".to_owned(),
             };
             let cause = format!("the service {} publishes port {port}", holder.name);
-            return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
+            return Err(service.error("ports", cause, hint));
         }
         Ok(())
     }
@@ -216,17 +215,15 @@ impl<'a> Planner<'a> {
         });
         let moved = leaves_docker.or_else(|| public.find_map(|it| ports.first_on_host(it)));
         let runs = !running.is_empty();
-        match moved.filter(|_| runs && plan.hosts.values().filter(|it| it.count > 0).count() > 1) {
-            Some(port) => Err(ComposeError::of_service(
-                name,
-                "ports",
-                format!(
-                    "port {port} cannot be open on all hosts and on single ones at once, as it would be during the update"
-                ),
-                format!("run `overlayctl compose down {name}` first, or choose another port"),
-            )),
-            None => Ok(()),
-        }
+        let Some(port) = moved.filter(|_| runs && plan.hosts.values().filter(|it| it.count > 0).count() > 1)
+        else {
+            return Ok(());
+        };
+        let cause = format!(
+            "port {port} cannot be open on all hosts and on single ones at once, as it would be during the update"
+        );
+        let hint = format!("run `overlayctl compose down {name}` first, or choose another port");
+        Err(plan.service.error("ports", cause, hint))
     }
 
     /// Notes that a service leaves all of its networks, as when its only one gets another name.

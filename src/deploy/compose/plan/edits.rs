@@ -349,7 +349,7 @@ impl<'a> Planner<'a> {
                                     "make the edit in {path} on {name}, copy the result over yours, and run \
                                      `overlayctl compose up --force-recreate`"
                                 );
-                                return Err(ComposeError::of_service(&plan.service.name, "volumes", cause, hint));
+                                return Err(plan.service.error("volumes", cause, hint));
                             }
                         });
                     }

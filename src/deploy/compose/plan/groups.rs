@@ -42,12 +42,7 @@ impl<'a> Planner<'a> {
                 "deploy.placement.max_replicas_per_node"
             };
             let cause = format!("it runs on several hosts, but shares {what} with {}", rest.name);
-            return Err(ComposeError::of_service(
-                &spread.name,
-                key,
-                cause,
-                "remove this setting, or make both global",
-            ));
+            return Err(spread.error(key, cause, "remove this setting, or make both global"));
         }
         Ok(true)
     }

@@ -25,7 +25,7 @@ impl<'a> Planner<'a> {
             return Ok(None);
         };
         let name = &first.name;
-        let refuse = |key, cause: String, hint: String| Err(ComposeError::of_service(name, key, cause, hint));
+        let refuse = |key, cause: String, hint: String| Err(first.error(key, cause, hint));
         let may_start_empty = group.iter().any(|it| self.options.start_empty.contains(&it.name));
         let or_start_empty = |error: ComposeError| {
             error.or_start_empty(group.iter().filter(has_data).map(|it| it.name.clone()).collect())
@@ -154,9 +154,9 @@ impl<'a> Planner<'a> {
                 "restore it on {peer}; or `overlayctl compose move {name} {host} --use-old-copy` gives up what was written \
                  since the move"
             );
-            return Some(ComposeError::of_service(name, "volumes", cause, hint));
+            return Some(service.error("volumes", cause, hint));
         }
-        Some(ComposeError::of_service(name, "volumes", mark.cause(host), mark.hint(name, host)))
+        Some(service.error("volumes", mark.cause(host), mark.hint(name, host)))
     }
 
     /// Whether a host has data of the service, or files at a path that the service writes to.

@@ -311,9 +311,7 @@ impl<'a> Planner<'a> {
         if names.is_empty() || service.copies().count() + service.written_paths().count() == 0 {
             return Ok(());
         }
-        Err(ComposeError::of_service(
-            &service.name,
-            "",
+        Err(service.error("",
             format!("Docker is a snap on {}, and cannot mount the project's files", names.join(", ")),
             "put the files into the image, or place the service on hosts with the distribution's or Docker's own packages",
         ))
@@ -337,14 +335,7 @@ impl<'a> Planner<'a> {
         while let Some(first) = open.first() {
             let is_free =
                 |it: &&ComposeService| open.iter().all(|other| !it.dependencies.contains_key(&other.name));
-            let circle = || {
-                ComposeError::of_service(
-                    &first.name,
-                    "depends_on",
-                    "it leads in a circle",
-                    "remove a dependency",
-                )
-            };
+            let circle = || first.error("depends_on", "it leads in a circle", "remove a dependency");
             let takes_over = |it: &&ComposeService| {
                 let is_in_the_way = |other| {
                     self.wants_port_of(it, other)

@@ -54,8 +54,7 @@ impl<'a> Planner<'a> {
             let mut require = |key, what: String, hint: String, is_met: &dyn Fn(&SurveyedHost) -> bool| {
                 let others = if allowed.len() < hosts.len() { " that suits the rest" } else { "" };
                 allowed.retain(|host| is_met(&hosts[*host]));
-                let error =
-                    || ComposeError::of_service(&service.name, key, format!("no host{others} {what}"), hint);
+                let error = || service.error(key, format!("no host{others} {what}"), hint);
                 if allowed.is_empty() { Err(error()) } else { Ok(()) }
             };
             let networks =
@@ -196,12 +195,7 @@ impl<'a> Planner<'a> {
                     let cause = format!(
                         "its containers must share {tie} on one host, where only one can have port {port}"
                     );
-                    return Err(ComposeError::of_service(
-                        &service.name,
-                        "ports",
-                        cause,
-                        "publish the port on all hosts",
-                    ));
+                    return Err(service.error("ports", cause, "publish the port on all hosts"));
                 }
                 notes.push(format!("all its containers run on {}, because of {tie}", hosts[host].name()));
             }
@@ -355,7 +349,7 @@ impl<'a> Planner<'a> {
                 ),
             ),
         };
-        ComposeError::of_service(&service.name, "", format!("it needs {name}, which {cause}"), hint)
+        service.error("", format!("it needs {name}, which {cause}"), hint)
     }
 }
 

@@ -28,16 +28,11 @@ impl Planner<'_> {
             let cause = format!("{binder} binds ports to {address}, and one has no address");
             let hint =
                 format!("write it as in {address}:8080:80, or as in 0.0.0.0:8080:80 to make it public");
-            return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
+            return Err(service.error("ports", cause, hint));
         }
         if service.ports.needs_nat64 && self.cluster.lacks_nat64 {
             let cause = "a port for IPv6 alone needs level 8, or a network with `enable_ipv6`";
-            return Err(ComposeError::of_service(
-                &service.name,
-                "ports",
-                cause,
-                "run `overlayctl cluster update --level 8`",
-            ));
+            return Err(service.error("ports", cause, "run `overlayctl cluster update --level 8`"));
         }
         let is_older = |host: &&SurveyedHost| Level::of_version(&host.node.version) < Level::EIGHTH;
         if let Some(host) = self.cluster.hosts.iter().find(is_older)
@@ -45,12 +40,7 @@ impl Planner<'_> {
             && !self.options.is_rollback
         {
             let cause = format!("{} has an earlier release, which ignores {WEIGHT_LABEL}", host.name());
-            return Err(ComposeError::of_service(
-                &service.name,
-                "labels",
-                cause,
-                "run `overlayctl node upgrade --all` first",
-            ));
+            return Err(service.error("labels", cause, "run `overlayctl node upgrade --all` first"));
         }
         // Outside of the cluster's networks, no restriction holds from the container's start on. A tag alone restricts nothing.
         let restricts = |(key, value): &(&String, &_)| {
@@ -63,7 +53,7 @@ impl Planner<'_> {
         };
         let cause = format!("{key} would not hold, because the service is in no network of the cluster");
         let hint = "put it into one; with `network_mode: service:NAME`, give the label to that service";
-        Err(ComposeError::of_service(&service.name, "labels", cause, hint))
+        Err(service.error("labels", cause, hint))
     }
 
     /// Returns what binds a service's ports to an address although the file does not show it, and that address: an external network,

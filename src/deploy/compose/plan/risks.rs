@@ -63,17 +63,9 @@ impl<'a> Planner<'a> {
             if self.options.start_empty.contains(&service.name) {
                 plan.notes.push(format!("as --start-empty allows, it starts {cause}"));
             } else {
-                let error = ComposeError::of_service(
-                    &service.name,
-                    "volumes",
-                    format!("it would start {cause}"),
-                    fix,
-                );
-                blockers.push(if may_be_lost {
-                    error.or_start_empty(vec![service.name.clone()])
-                } else {
-                    error
-                });
+                let error = service.error("volumes", format!("it would start {cause}"), fix);
+                let waivable = if may_be_lost { vec![service.name.clone()] } else { Vec::new() };
+                blockers.push(error.or_start_empty(waivable));
             }
         }
         unasked

@@ -93,12 +93,7 @@ impl<'a> Planner<'a> {
                         format!("the file no longer has {other}, so add --remove-orphans to `up`; or {down}")
                     }
                 };
-                return Err(ComposeError::of_service(
-                    &service.name,
-                    "volumes",
-                    self.sharing(host, container, written),
-                    hint,
-                ));
+                return Err(service.error("volumes", self.sharing(host, container, written), hint));
             }
         }
         Ok(())
@@ -146,12 +141,7 @@ impl<'a> Planner<'a> {
                     SHARED.0,
                     SHARED.1
                 );
-                return Err(ComposeError::of_service(
-                    &service.name,
-                    "volumes",
-                    self.sharing(host, container, written),
-                    hint,
-                ));
+                return Err(service.error("volumes", self.sharing(host, container, written), hint));
             }
             if writes(host, container, &written.place) {
                 plan.notes.push(self.sharing(host, container, written));

@@ -90,6 +90,6 @@ fn stem(key: &str) -> String {
     key.to_ascii_lowercase().replace(['.', '-', '_', ' '], "").trim_end_matches('s').to_owned()
 }
 
-fn refusal(service: &str, cause: String, hint: &str) -> ComposeError {
+pub(super) fn refusal(service: &str, cause: String, hint: &str) -> ComposeError {
     ComposeError::of_service(service, "labels", cause, hint)
 }

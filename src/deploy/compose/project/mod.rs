@@ -103,30 +103,19 @@ impl Project {
         idle: &BTreeSet<Store>,
     ) -> Result<Self, ComposeError> {
         let outputs = [config, unresolved].map(str::to_owned);
+        let refuse = |cause: &str, hint: &str| ComposeError::new("services", "", "", cause, hint);
         // Compose prints a file that it could read again.
         let parse = |text: &str| {
             serde_json::from_str::<Value>(&text.replace("$$", "$")).map_err(|error| {
                 let cause = format!("Compose has printed no JSON: {error}");
-                ComposeError::new(
-                    "services",
-                    "",
-                    "",
-                    cause,
-                    "check what `docker compose config --format json` prints",
-                )
+                refuse(&cause, "check what `docker compose config --format json` prints")
             })
         };
         let mut document = parse(config)?;
         let unresolved = if unresolved.is_empty() { Value::Null } else { parse(unresolved)? };
         let name = text(&document["name"]).to_owned();
         if name.is_empty() || entries(&document["services"]).next().is_none() {
-            return Err(ComposeError::new(
-                "services",
-                "",
-                "",
-                "there are none",
-                "add one, or choose a --profile",
-            ));
+            return Err(refuse("there are none", "add one, or choose a --profile"));
         }
         service::mend_output(&mut document["services"]);
         let remarks = Remarks::read(&document, strictness)?;

@@ -84,14 +84,9 @@ impl Ports {
             );
         }
         let label = text(&settings["labels"]["overlay.publish"]);
-        for word in label.split(|it: char| it == ',' || it.is_whitespace()).filter(|word| !word.is_empty()) {
-            let invalid = |_| {
-                refuse(
-                    "labels",
-                    format!("overlay.publish has {word:?}"),
-                    "write ports as in 8080:80,53:53/udp",
-                )
-            };
+        for word in overlay_api::text::items(label) {
+            let hint = "write ports as in 8080:80,53:53/udp";
+            let invalid = |_| refuse("labels", format!("overlay.publish has {word:?}"), hint);
             let (publish, open) = families::parse(word).map_err(invalid)?;
             ports.publish(publish, open);
         }
@@ -242,7 +237,7 @@ pub(super) fn check_unique(services: &BTreeMap<String, ComposeService>) -> Resul
                 let cause = format!("{} publishes port {number}/{} too", other.name, port.protocol());
                 let hint =
                     "choose another port, or give both `mode: host` and constraints that keep them apart";
-                return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
+                return Err(service.error("ports", cause, hint));
             }
             taken.push((service, *port));
         }

@@ -1,6 +1,7 @@
 //! A service of a Compose file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use overlay_api::model::{Name, Protocol, Publish, ServiceOptions};
@@ -108,12 +109,7 @@ impl ComposeService {
         let cluster_service = match text(&settings["labels"]["overlay.service"]).trim() {
             "" => Name::fit(&format!("{}_{name}", project.name)),
             label => label.parse().map_err(|error| {
-                ComposeError::of_service(
-                    name,
-                    "labels",
-                    format!("overlay.service: {error}"),
-                    "choose another name",
-                )
+                labels::refusal(name, format!("overlay.service: {error}"), "choose another name")
             })?,
         };
         let dependencies = || {
@@ -230,44 +226,43 @@ impl ComposeService {
             let mut keys = items(self.setting(kind)).iter().map(|it| text(&it["source"]));
             if let Some(key) = keys.find(|key| project.document[kind][key]["external"] == true) {
                 let cause = format!("{key} is external, and only Swarm stores those");
-                return Err(ComposeError::of_service(
-                    &self.name,
-                    kind,
-                    cause,
-                    "define it with `file` or `environment`",
-                ));
+                return Err(self.error(kind, cause, "define it with `file` or `environment`"));
             }
         }
         Ok(())
     }
 
     pub(super) fn set_scale(&mut self, scale: Scale) -> Result<(), ComposeError> {
-        let refuse = |key, cause: String, hint| Err(ComposeError::of_service(&self.name, key, cause, hint));
         match (scale, self.fixed_address()) {
-            (Scale::Replicas(count), _) if count > MAX_REPLICAS => refuse(
-                "deploy.replicas",
-                format!("a service has at most {MAX_REPLICAS} containers"),
-                "ask for fewer",
-            ),
+            (Scale::Replicas(count), _) if count > MAX_REPLICAS => {
+                let cause = format!("a service has at most {MAX_REPLICAS} containers");
+                return Err(self.error("deploy.replicas", cause, "ask for fewer"));
+            }
             (Scale::Replicas(2..), _) if self.settings.contains_key("container_name") => {
-                refuse("container_name", "several containers cannot have one name".to_owned(), "remove it")
+                return Err(self.error(
+                    "container_name",
+                    "several containers cannot have one name",
+                    "remove it",
+                ));
             }
-            (Scale::Replicas(2..) | Scale::Global, Some(address)) => refuse(
-                "networks",
-                format!("several containers cannot have the address {address}"),
-                "remove the address",
-            ),
-            _ => {
-                self.deploy.scale = scale;
-                Ok(())
+            (Scale::Replicas(2..) | Scale::Global, Some(address)) => {
+                let cause = format!("several containers cannot have the address {address}");
+                return Err(self.error("networks", cause, "remove the address"));
             }
+            _ => self.deploy.scale = scale,
         }
+        Ok(())
     }
 
     /// The options that its labels ask of the cluster's service.
     pub fn options(&self) -> ServiceOptions {
         let labels = entries(self.setting("labels"));
         options_in(&labels.map(|(key, value)| (key.clone(), text(value).trim().to_owned())).collect())
+    }
+
+    /// Creates an error about one of its settings.
+    pub fn error(&self, key: &str, cause: impl Display, hint: impl Display) -> ComposeError {
+        ComposeError::of_service(&self.name, key, cause, hint)
     }
 
     pub(crate) fn setting(&self, key: &str) -> &Value {

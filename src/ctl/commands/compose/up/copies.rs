@@ -35,12 +35,7 @@ pub(super) fn fingerprints(
                     }
                     _ => "check the path, and that you can read it",
                 };
-                ComposeError::of_service(
-                    &service.name,
-                    key,
-                    format!("cannot copy {}: {error}", path.display()),
-                    hint,
-                )
+                service.error(key, format!("cannot copy {}: {error}", path.display()), hint)
             };
             sums.insert(path.to_owned(), sum.map_err(refuse)?);
         }

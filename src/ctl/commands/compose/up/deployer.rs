@@ -8,8 +8,8 @@ use std::time::SystemTime;
 use overlay_api::model::{Firewall, Level};
 use overlay_api::routes;
 use overlay_deploy::compose::{
-    Access, ClusterSurvey, ComposeError, Delivery, Holder, ImageRequest, ImageSource, Project, ProjectPlan,
-    PullPolicy, Renewal, UpOptions, deliveries, passed_over, plan, record_of,
+    Access, ClusterSurvey, Delivery, Holder, ImageRequest, ImageSource, Project, ProjectPlan, PullPolicy,
+    Renewal, UpOptions, deliveries, passed_over, plan, record_of,
 };
 
 use super::copies;
@@ -281,12 +281,7 @@ fn check_ports(
             Err(Error::Api(error)) => {
                 let hint =
                     "publish another port, or keep this one on its host with an address or `mode: host`";
-                return Err(source.blame(&ComposeError::of_service(
-                    &service.service.name,
-                    "ports",
-                    error,
-                    hint,
-                )));
+                return Err(source.blame(&service.service.error("ports", error, hint)));
             }
             Err(error) => return Err(error),
         }
