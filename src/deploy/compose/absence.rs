@@ -86,9 +86,7 @@ impl SurveyedHost {
         if is_whole && !footprint.is_empty() || own.any(is_meant) {
             return Some(Hinted::new(cause, hint));
         }
-        let fits = |service: &ComposeService| {
-            service.deploy.constraints.iter().chain(&service.deploy.pin).all(|it| it.is_met_by(self))
-        };
+        let fits = |service: &ComposeService| service.deploy.allows(self);
         let mut meant = deployed?.services.values().filter(|it| is_meant(&it.name));
         // A constraint does not rule out that the host has data.
         let hint = match meant.clone().all(|it| it.data.is_empty()) {

@@ -127,9 +127,7 @@ impl<'a> OneOff<'a> {
         let is_free = service.data.is_empty() && service.joins.is_empty();
         let can_leave =
             plan(&input.project, &input.cluster, &input.options)?.services.iter().all(|service_plan| {
-                is_free
-                    && service_plan.local_networks.is_empty()
-                    && service_plan.hosts.get(&index).is_none_or(|it| it.count == 0)
+                is_free && service_plan.local_networks.is_empty() && !service_plan.runs_on(index)
             });
         if can_leave {
             let constraint = format!("node.id=={}", cluster.hosts[index].node.id).parse();
@@ -293,6 +291,6 @@ impl Condition {
 fn may_run(host: &SurveyedHost, service: &str) -> bool {
     match host.access {
         Access::Absent { serves, .. } => serves && host.footprint.services.contains(service),
-        _ => host.containers_of(service).any(|it| it.runs() || it.status() == "restarting"),
+        _ => host.containers_of(service).any(|it| it.is_up()),
     }
 }

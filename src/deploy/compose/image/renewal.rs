@@ -60,7 +60,7 @@ impl<'a> Renewal<'a> {
             let planned =
                 plan.iter().flat_map(|plan| &plan.services).find(|it| it.service.name == service.name);
             let hosts = Vec::from_iter(answered().filter(|host| match planned {
-                Some(planned) => planned.hosts.get(host).is_some_and(|on_host| on_host.count > 0),
+                Some(planned) => planned.runs_on(*host),
                 None => cluster.hosts[*host].containers_of(&service.name).next().is_some(),
             }));
             if hosts.is_empty() { answered().take(1).collect() } else { hosts }

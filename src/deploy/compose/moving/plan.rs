@@ -130,7 +130,7 @@ pub fn plan_move(
         return Err(not_deployed(service));
     }
 
-    let runs = |it: &&ComposeContainer| it.runs() || it.status() == "restarting";
+    let runs = |it: &&ComposeContainer| it.is_up();
     let mut started = BTreeSet::from_iter(old.iter().filter(runs).map(|it| it.service().to_owned()));
     started.extend(running.into_iter().flatten().filter(|it| options.services.contains(*it)).cloned());
     while let Some(joined) = group

@@ -142,14 +142,7 @@ impl<'a> Planner<'a> {
                 continue;
             }
             // A constraint chooses among several copies.
-            if is_found
-                && !service
-                    .deploy
-                    .constraints
-                    .iter()
-                    .chain(&service.deploy.pin)
-                    .all(|constraint| constraint.is_met_by(it))
-            {
+            if is_found && !service.deploy.allows(it) {
                 continue;
             }
             if !is_recorded || self.is_recorded(it, store) {
@@ -261,13 +254,7 @@ impl<'a> Planner<'a> {
     /// A path with data of the service that the file no longer has, while it has this new one. A path outside of the project may
     /// differ only because somebody else deploys, as with `${HOME}`.
     fn abandoned_path(self, service: &ComposeService, store: &Store) -> Option<DataRisk> {
-        let current: Vec<_> = self
-            .project
-            .services
-            .values()
-            .flat_map(|it| &it.data)
-            .map(|it| self.project.describe(it))
-            .collect();
+        let current: Vec<_> = self.project.data().map(|it| self.project.describe(it)).collect();
         let is_abandoned = |path: &&String| {
             let may_differ = match store {
                 Store::HostPath(_) => path.starts_with(['/', '.']),

@@ -120,6 +120,11 @@ impl Deploy {
         self.preferences.iter().map(value).collect()
     }
 
+    /// Whether a host meets the constraints, and is the one to which `move` brings the service.
+    pub(crate) fn allows(&self, host: &SurveyedHost) -> bool {
+        self.constraints.iter().chain(&self.pin).all(|it| it.is_met_by(host))
+    }
+
     /// Whether the file asks for containers on several hosts, so that each of them has data of its own.
     pub(crate) fn is_spread(&self) -> bool {
         match self.scale {

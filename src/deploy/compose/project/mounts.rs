@@ -82,18 +82,21 @@ impl Project {
         Ok(found)
     }
 
+    /// The stores that services write to, once for each service that has them.
+    pub(crate) fn data(&self) -> impl Iterator<Item = &Store> {
+        self.services.values().flat_map(|service| &service.data)
+    }
+
     /// The names of the volumes that services write to.
     pub fn data_volumes(&self) -> BTreeSet<&str> {
-        let stores = self.services.values().flat_map(|service| &service.data);
-        stores
+        self.data()
             .filter_map(|it| if let Store::Volume(name) = it { Some(name.as_str()) } else { None })
             .collect()
     }
 
     /// The paths of the user's machine that services write to, each with its name in the file.
     pub fn data_folders(&self) -> BTreeMap<&Path, String> {
-        let stores = self.services.values().flat_map(|service| &service.data);
-        let folders = stores.filter_map(|store| match store {
+        let folders = self.data().filter_map(|store| match store {
             Store::Folder(path) => Some((path.as_path(), self.describe(store))),
             _ => None,
         });
