@@ -163,6 +163,11 @@ pub(super) fn projects_of(hosts: &[SurveyedHost]) -> Projects<'_> {
     Projects::new(table, hosts.iter().map(|host| &host.node))
 }
 
+/// The project's containers on all hosts, each with the place of its host.
+pub(super) fn located(hosts: &[SurveyedHost]) -> impl Iterator<Item = (usize, &ComposeContainer)> {
+    hosts.iter().enumerate().flat_map(|(index, host)| host.containers().iter().map(move |it| (index, it)))
+}
+
 /// A node, as far as constraints and records ask for it.
 pub fn node_of(NodeDetail { row, labels, underlay, tunnel, .. }: NodeDetail) -> Node {
     let node = Node {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use overlay_api::text::{Hinted, list};
 
+use super::survey::located;
 use super::{Access, ComposeContainer, Condition, Dependencies, SurveyedHost};
 
 /// What happens to the containers.
@@ -74,7 +75,7 @@ impl<'a> Switch<'a> {
         let mut plan = SwitchPlan::default();
         let recorded =
             self.hosts.iter().filter(|host| host.is_absent()).flat_map(|it| &it.footprint.services);
-        let mut all = BTreeSet::from_iter(self.containers().map(|(_, container)| container.service()));
+        let mut all = BTreeSet::from_iter(located(self.hosts).map(|(_, container)| container.service()));
         all.extend(recorded.map(String::as_str));
         let dependencies = self.dependencies(&mut plan.warnings);
         let selected = self.select(&all, &dependencies, &mut plan.warnings);
@@ -105,17 +106,12 @@ impl<'a> Switch<'a> {
         plan
     }
 
-    fn containers(&self) -> impl Iterator<Item = Located<'a>> + use<'a> {
-        let hosts = self.hosts.iter().enumerate();
-        hosts.flat_map(|(index, host)| host.containers().iter().map(move |container| (index, container)))
-    }
-
     /// Returns the dependencies. A change of `depends_on` replaces no container, so the file knows better than the labels.
     fn dependencies(&self, warnings: &mut Vec<String>) -> Dependencies {
         let file = self.file.cloned().unwrap_or_default();
         let labels = Dependencies::of_containers(self.hosts);
         let mut known = if self.is_file_a_guess { labels.or(file) } else { file.or(labels) };
-        let services = BTreeSet::from_iter(self.containers().map(|(_, container)| container.service()));
+        let services = BTreeSet::from_iter(located(self.hosts).map(|(_, container)| container.service()));
         let unknown =
             Vec::from_iter(services.iter().filter(|it| known.services().all(|known| known != **it)));
         if services.len() > 1 && !unknown.is_empty() && self.file.is_none() {
@@ -173,7 +169,7 @@ impl<'a> Switch<'a> {
         let is_wanted = self.names.contains(&service) || self.verb == Verb::Restart && !self.names.is_empty();
         let mut containers = Vec::new();
         let mut blockers = Vec::new();
-        for (host, container) in self.containers().filter(|(_, it)| it.service() == service) {
+        for (host, container) in located(self.hosts).filter(|(_, it)| it.service() == service) {
             let is_finished = is_job && container.status() == "exited" && container.exit_code() == 0;
             match self.verb {
                 Verb::Stop => containers.extend(container.is_up().then_some((host, container))),
@@ -205,7 +201,7 @@ impl<'a> Switch<'a> {
                 && host.footprint.services.contains(&service)
         };
         let has_substitute =
-            self.containers().any(|(_, other)| stands_in(other)) || self.hosts.iter().any(serves_unseen);
+            located(self.hosts).any(|(_, other)| stands_in(other)) || self.hosts.iter().any(serves_unseen);
         let needs = dependencies.edges().filter(|(it, ..)| *it == service);
         let needs = needs.map(|(_, other, need)| (other.to_owned(), need.condition)).collect();
         ServiceSwitch { service, containers, needs, is_job, is_refused, has_substitute }

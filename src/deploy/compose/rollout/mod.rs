@@ -218,7 +218,7 @@ impl<'a> Rollout<'a> {
                 {
                     self.created.insert((host, service), all.clone());
                 }
-                self.services[service].hear_from(host, action, answer);
+                self.services[service].site(host).hear(action, answer);
             }
         }
         self.advance()
@@ -239,24 +239,19 @@ impl<'a> Rollout<'a> {
 
     /// What is left on a host, if the change of a service has failed there.
     pub fn failure_state(&self, service: usize, host: usize) -> Option<FailureState> {
-        self.services.get(service)?.failure_state(host)
+        self.services.get(service)?.sites.get(&host)?.failure_state
     }
 
     /// Returns the hosts of each service that run the plan's release, and those that run the one before it. Both are empty unless the
     /// rollout has stopped between the two.
     pub fn releases(&self) -> [Vec<(usize, Vec<usize>)>; 2] {
         let hosts_where = |runs: fn(&HostRollout<'a>) -> bool| {
-            let replacing = self
-                .services
-                .iter()
-                .enumerate()
-                .filter(|(_, it)| it.sites.values().any(|it| it.plan.has_outdated));
-            let hosts = |it: &ServiceRollout<'a>| {
-                Vec::from_iter(it.sites.iter().filter(|it| runs(it.1)).map(|it| *it.0))
+            let hosts_of = |(index, service): (usize, &ServiceRollout<'a>)| {
+                let replaces = service.sites.values().any(|site| site.plan.has_outdated);
+                let hosts = service.hosts_where(runs);
+                (replaces && !hosts.is_empty()).then_some((index, hosts))
             };
-            Vec::from_iter(
-                replacing.map(|(index, it)| (index, hosts(it))).filter(|(_, hosts)| !hosts.is_empty()),
-            )
+            Vec::from_iter(self.services.iter().enumerate().filter_map(hosts_of))
         };
         let both = [hosts_where(HostRollout::runs_new), hosts_where(HostRollout::runs_former)];
         if both.iter().any(Vec::is_empty) { Default::default() } else { both }
@@ -299,13 +294,8 @@ impl<'a> Rollout<'a> {
             let (earlier, rest) = self.services.split_at_mut(index);
             let needed = || {
                 let names = self.plan.needed_by(self.plan.services[index].service);
-                let needed = self
-                    .plan
-                    .services
-                    .iter()
-                    .zip(&*earlier)
-                    .filter(|(it, _)| names.contains(it.service.name.as_str()));
-                needed.flat_map(|(_, it)| it.watched(Duration::ZERO)).collect()
+                let needed = earlier.iter().filter(|it| names.contains(it.plan.service.name.as_str()));
+                needed.flat_map(|it| it.watched(Duration::ZERO)).collect()
             };
             operations.extend(rest[0].advance(&mut self.turns, &closed, &needed));
         }
@@ -316,20 +306,17 @@ impl<'a> Rollout<'a> {
     /// Lets a service follow the one whose network namespace it shares, host by host. Returns the hosts on which it must still wait.
     fn follow_joined(&mut self, index: usize) -> BTreeSet<usize> {
         let service = self.plan.services[index].service;
-        let Some(place) = self.plan.services.iter().position(|it| service.is_in_network_of(&it.service.name))
+        let Some(joined) = self.services.iter().find(|it| service.is_in_network_of(&it.plan.service.name))
         else {
             return BTreeSet::new();
         };
-        let joined = &self.services[place];
         if !joined.stage.is_final() {
             let is_closed = |site: &HostRollout<'_>| !site.is_joinable || site.failure_state.is_some();
-            return joined.sites.iter().filter(|(_, site)| is_closed(site)).map(|(host, _)| *host).collect();
+            return joined.hosts_where(is_closed).into_iter().collect();
         }
-        let restored = joined
-            .sites
-            .iter()
-            .filter(|(_, it)| it.is_joinable && it.failure_state == Some(FailureState::Restored));
-        let restored = Vec::from_iter(restored.map(|(host, _)| *host));
+        let is_restored =
+            |site: &HostRollout<'_>| site.is_joinable && site.failure_state == Some(FailureState::Restored);
+        let restored = joined.hosts_where(is_restored);
         if !restored.is_empty() && self.services[index].can_rejoin() && self.rejoined.insert(index) {
             self.services[index].rejoin(restored);
         }
@@ -339,10 +326,7 @@ impl<'a> Rollout<'a> {
     /// The first service that is not far enough for this one to change, with its stage.
     fn blocker(&self, index: usize) -> Option<(&'a str, Stage)> {
         let plan = &self.plan.services[index];
-        let rollout_of = |name: &str| {
-            let place = self.plan.services[..index].iter().position(|it| it.service.name == name)?;
-            Some(&self.services[place])
-        };
+        let rollout_of = |name: &str| self.services[..index].iter().find(|it| it.plan.service.name == name);
         let stage_of = |name: &str| rollout_of(name).map(|it| it.stage);
         // The services in its network namespace are down until they follow, so it also waits for what they need.
         let all = [plan].into_iter().chain(self.expectation(plan).joiners());
@@ -397,11 +381,8 @@ impl<'a> Rollout<'a> {
                 Vec::new()
             }
             Phase::Watch => {
-                let succeeded =
-                    self.plan.services.iter().zip(&self.services).filter(|(_, it)| it.stage.has_succeeded());
-                let watched = Vec::from_iter(
-                    succeeded.flat_map(|(plan, it)| it.watched(plan.monitor.unwrap_or(MONITOR))),
-                );
+                let watched = self.succeeded().flat_map(|it| it.watched(it.plan.monitor.unwrap_or(MONITOR)));
+                let watched = Vec::from_iter(watched);
                 if watched.is_empty() { Vec::new() } else { vec![Operation::Watch(None, watched)] }
             }
             Phase::Spares => {
@@ -425,12 +406,14 @@ impl<'a> Rollout<'a> {
         Expectation { project: self.project, cluster: self.cluster, whole: self.plan, plan }
     }
 
+    fn succeeded(&self) -> impl Iterator<Item = &ServiceRollout<'a>> {
+        self.services.iter().filter(|it| it.stage.has_succeeded())
+    }
+
     /// Returns a host's spare plans. They include kept spares, whose addresses an interrupted run may not have awaited.
     fn spare_changes(&self, host: usize) -> Vec<(String, SparePlan)> {
-        let succeeded =
-            self.plan.services.iter().zip(&self.services).filter(|(_, it)| it.stage.has_succeeded());
-        let planned =
-            succeeded.filter_map(|(it, _)| Some((it.service.name.clone(), it.spares.get(&host)?.clone())));
+        let plans = self.succeeded().map(|it| it.plan);
+        let planned = plans.filter_map(|it| Some((it.service.name.clone(), it.spares.get(&host)?.clone())));
         let removal = |name: &String| {
             Some((name.clone(), SparePlan::removal(&self.project.name, name, &self.cluster.hosts[host])?))
         };
@@ -497,8 +480,8 @@ impl<'a> Rollout<'a> {
         ));
         self.removed.iter().for_each(|service| footprint.remove_containers(service));
         footprint.spares.retain(|service| self.has_failed || !self.orphans.contains(service));
-        for (index, (plan, rollout)) in self.plan.services.iter().zip(&self.services).enumerate() {
-            let name = &plan.service.name;
+        for (index, rollout) in self.services.iter().enumerate() {
+            let name = &rollout.plan.service.name;
             match rollout.stage {
                 Stage::Completed => _ = footprint.completed.insert(name.clone()),
                 Stage::Serves => _ = footprint.completed.remove(name),
@@ -509,7 +492,7 @@ impl<'a> Rollout<'a> {
                     footprint
                         .leave_anonymous(name, |volume| containers.iter().any(|it| it.mounts_volume(volume)));
                 }
-                plan.record_end(host, &mut footprint);
+                rollout.plan.record_end(host, &mut footprint);
             }
             let is_over = |site: &HostRollout<'_>| {
                 site.has_served() || site.failure_state == Some(FailureState::Restored)

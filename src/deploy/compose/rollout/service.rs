@@ -6,10 +6,9 @@ use std::time::Duration;
 use overlay_core::services::stand_in::Awaited;
 
 use super::expectation::Expectation;
+use super::operation::Creation;
 use super::site::{HostRollout, RolloutSettings, old_containers};
-use super::{
-    Answer, ComposeSlots, ContainerAction, FailureState, MAX_HOSTS, Operation, ServiceAction, Stage, Watched,
-};
+use super::{Answer, ComposeSlots, FailureState, MAX_HOSTS, Operation, ServiceAction, Stage, Watched};
 use crate::compose::{Change, ComposeContainer, Goal, Progress, ServicePlan};
 
 /// How long a new container must serve, unless the file has `update_config.monitor`. Only the first old container of a service
@@ -23,7 +22,7 @@ type Placed = Vec<(usize, Vec<ComposeContainer>)>;
 pub(super) struct ServiceRollout<'a> {
     /// Its place in the plan.
     index: usize,
-    plan: &'a ServicePlan<'a>,
+    pub(super) plan: &'a ServicePlan<'a>,
     phases: VecDeque<Phase>,
     pub(super) sites: BTreeMap<usize, HostRollout<'a>>,
     is_busy: bool,
@@ -106,8 +105,8 @@ impl<'a> ServiceRollout<'a> {
         self.has_failed = true;
     }
 
-    pub(super) fn failure_state(&self, host: usize) -> Option<FailureState> {
-        self.sites.get(&host)?.failure_state
+    pub(super) fn hosts_where(&self, holds: impl Fn(&HostRollout<'a>) -> bool) -> Vec<usize> {
+        self.sites.iter().filter(|(_, site)| holds(site)).map(|(host, _)| *host).collect()
     }
 
     /// Whether it has succeeded, or has failed and could not go back, as when the container that it joins has gone meanwhile.
@@ -168,7 +167,7 @@ impl<'a> ServiceRollout<'a> {
     ) -> Vec<Operation> {
         let mut operations = Vec::new();
         while !self.is_busy && !self.stage.is_final() {
-            let mut busy = self.sites.values().filter(|site| site.is_busy()).count();
+            let mut busy = self.sites.values().filter(|site| site.is_busy).count();
             for (host, site) in &mut self.sites {
                 if busy < MAX_HOSTS
                     && let Some(action) =
@@ -202,12 +201,6 @@ impl<'a> ServiceRollout<'a> {
         }
     }
 
-    pub(super) fn hear_from(&mut self, host: usize, action: ContainerAction, answer: Answer) {
-        if let Some(site) = self.sites.get_mut(&host) {
-            site.hear(action, answer);
-        }
-    }
-
     /// Marks the rollout as failed. Whichever containers run now must get clients again when Docker restarts them. But one that is
     /// left to go on starting listens on nothing yet, and must not pass for a model.
     fn fail(&mut self) {
@@ -235,7 +228,9 @@ impl<'a> ServiceRollout<'a> {
                 return Some(Operation::Service(self.index, action));
             }
             Phase::MakeRoom => self.make_room(),
-            Phase::Add(counts) => counts.into_iter().for_each(|(host, count)| self.site(host).add(count)),
+            Phase::Add(counts) => {
+                counts.into_iter().for_each(|(host, count)| self.site(host).create(Creation::Add(count)));
+            }
             Phase::Introduce => self.sites.values_mut().for_each(HostRollout::introduce),
             Phase::Started => self.stage = Stage::Started,
             Phase::Await => self.sites.values_mut().for_each(HostRollout::await_all),
@@ -302,7 +297,7 @@ impl<'a> ServiceRollout<'a> {
         }
     }
 
-    fn site(&mut self, host: usize) -> &mut HostRollout<'a> {
+    pub(super) fn site(&mut self, host: usize) -> &mut HostRollout<'a> {
         self.sites.get_mut(&host).expect("each host of the plan has a site")
     }
 }

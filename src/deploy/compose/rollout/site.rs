@@ -32,7 +32,7 @@ pub(super) struct HostRollout<'a> {
     hooks: usize,
     hooks_done: usize,
     steps: VecDeque<Step>,
-    is_busy: bool,
+    pub(super) is_busy: bool,
     /// The ids of the containers that were there before the present change.
     known: BTreeSet<String>,
     /// The containers that the present change has made.
@@ -95,17 +95,8 @@ impl<'a> HostRollout<'a> {
         }
     }
 
-    pub(super) const fn is_busy(&self) -> bool {
-        self.is_busy
-    }
-
     pub(super) fn is_idle(&self) -> bool {
         !self.is_busy && self.steps.is_empty()
-    }
-
-    /// Starts the kept containers that are stopped, and `count` new ones.
-    pub(super) fn add(&mut self, count: usize) {
-        self.create(Creation::Add(count));
     }
 
     /// Lets all nodes learn the names of the containers that were added.
@@ -326,7 +317,8 @@ impl<'a> HostRollout<'a> {
         }
     }
 
-    fn create(&mut self, creation: Creation) {
+    /// Starts new containers, and the kept ones that are stopped.
+    pub(super) fn create(&mut self, creation: Creation) {
         self.then(Action::Create { creation, starts: self.hooks_done == self.hooks });
     }
 
