@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use overlay_api::text::{Hinted, list};
+use overlay_core::spares::all_needs;
 use serde_json::{Value, json};
 
 use super::json::{entries, items, section, text};
@@ -45,14 +46,12 @@ pub struct OneOffInput<'a> {
 impl<'a> OneOff<'a> {
     /// The services that it needs, also by way of others, and that run nowhere. One whose host serves but cannot be asked may run.
     pub fn missing(&self, project: &Project, cluster: &ClusterSurvey) -> BTreeSet<String> {
-        let mut needed = BTreeSet::new();
-        let mut open = vec![self.service];
-        while let Some(name) = open.pop() {
-            let dependencies = project.services.get(name).into_iter().flat_map(|it| it.dependencies.keys());
-            open.extend(dependencies.filter(|other| needed.insert((*other).clone())).map(String::as_str));
-        }
-        needed.retain(|name| name != self.service && !cluster.hosts.iter().any(|host| may_run(host, name)));
+        let needs_of = |name| project.services.get(name).into_iter().flat_map(|it| it.dependencies.keys());
+        let needed = all_needs(self.service, |name| needs_of(name).map(String::as_str)).into_iter();
         needed
+            .filter(|name| !cluster.hosts.iter().any(|host| may_run(host, name)))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// The running services that have their own copies of what it is about to write for the first time. They must mount the data.

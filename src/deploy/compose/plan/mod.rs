@@ -51,6 +51,7 @@ use overlay_api::model::{Endpoint, Name, Policy, Publish};
 use overlay_core::cluster::awaited::by_cause;
 use overlay_core::cluster::model::{Network, Service};
 use overlay_core::projects::ImageDigests;
+use overlay_core::spares::all_needs;
 
 pub use self::changes::{Change, DataFolder, HostPlan};
 pub use self::edits::{Copied, FileSums, FolderEdit, PLACEHOLDERS, Seed, path_in};
@@ -463,16 +464,11 @@ impl ProjectPlan<'_> {
 
     /// The services that one cannot do without, directly or through others.
     pub(super) fn needed_by<'s>(&'s self, service: &'s ComposeService) -> BTreeSet<&'s str> {
-        let required = |it: &'s ComposeService| {
-            it.dependencies.iter().filter(|(_, on)| on.is_required).map(|(name, _)| name.as_str())
-        };
-        let mut needed = BTreeSet::from_iter(required(service));
-        for plan in self.services.iter().rev() {
-            if needed.contains(plan.service.name.as_str()) {
-                needed.extend(required(plan.service));
-            }
-        }
-        needed
+        all_needs(&service.name, |name| {
+            let planned = self.services.iter().filter(move |it| it.service.name == name);
+            let dependencies = planned.flat_map(|it| &it.service.dependencies);
+            dependencies.filter(|(_, on)| on.is_required).map(|(other, _)| other.as_str())
+        })
     }
 
     /// Adds what the project is about to have on a host. A volume that the file no longer owns is no longer recorded as its own.
