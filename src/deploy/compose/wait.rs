@@ -20,7 +20,7 @@ const RECOVERY_TIME: Duration = Duration::from_secs(10);
 const EXITED: &str = "it has served, but then it has exited and restarted";
 
 /// What the looks at a container have shown so far.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Wait {
     criteria: ReadinessCriteria,
     /// Docker's count of restarts at the first look, and at the latest one that has been tolerated.
@@ -36,16 +36,8 @@ pub struct Wait {
 
 impl Wait {
     /// Begins to follow a container.
-    pub const fn new(criteria: ReadinessCriteria) -> Self {
-        Self {
-            criteria,
-            first_count: None,
-            count: 0,
-            reached: None,
-            excused: None,
-            served: None,
-            trouble: None,
-        }
+    pub fn new(criteria: ReadinessCriteria) -> Self {
+        Self { criteria, ..Self::default() }
     }
 
     /// Gives up the ports that a container has had an excuse for long enough not to open. Returns what it listens on instead,

@@ -10,7 +10,7 @@ use crate::compose::survey::{Presence, is_anonymous};
 use crate::compose::{AnonymousVolume, ComposeContainer, ComposeError, ComposeService, Store, SurveyedHost};
 
 /// One service on one host.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct HostPlan<'a> {
     /// How many containers it has in the end.
     pub count: usize,
@@ -156,17 +156,7 @@ impl<'a> Planner<'a> {
             changes.extend(outdated.into_iter().map(Change::Replace));
         }
         changes.extend(surplus.into_iter().chain(idle).map(Change::Remove));
-        let mut on_host = HostPlan {
-            count,
-            kept,
-            changes,
-            reason,
-            has_outdated,
-            image: ImageSource::Present,
-            new_data: Vec::new(),
-            folders: Vec::new(),
-            anonymous: Vec::new(),
-        };
+        let mut on_host = HostPlan { count, kept, changes, reason, has_outdated, ..HostPlan::default() };
         if on_host.starts() {
             if !host.takes_containers() {
                 return Err(self.unavailable(service, index));

@@ -4,9 +4,10 @@ use super::Planner;
 use crate::compose::{ComposeError, ComposeService, Image};
 
 /// How a host gets an image.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ImageSource {
     /// It has the image.
+    #[default]
     Present,
     /// No machine has the image, so the host pulls it by its name.
     Registry,
