@@ -16,11 +16,12 @@ type MarkChange = (usize, HostChange);
 /// current. Its outdated ones stay outdated, because the run may fail.
 pub fn marks_before(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'_>) -> Vec<MarkChange> {
     let service = &plan.service.name;
-    let widened = |(index, _): (&usize, &HostPlan<'_>)| {
+    let widened = |(index, on_host): (&usize, &HostPlan<'_>)| {
         let host = &cluster.hosts[*index];
-        let images = images(host.survey()?, plan, &plan.hosts[index]);
+        let architecture = architecture(host.survey()?, plan);
+        let images = images(host.survey()?, plan, on_host);
         let mut mark = Mark::of(&host.projects, project, service)?;
-        for release in images.iter().filter_map(|image| image.release(plan)) {
+        for release in images.iter().filter_map(|image| Release::new(&plan.revision, architecture, image)) {
             if mark.outdates(Some(release)) {
                 mark.releases.insert(release);
             }
@@ -40,16 +41,18 @@ pub fn marks_after(project: &str, cluster: &ClusterSurvey, plan: &ServicePlan<'_
     for (index, on_host) in &plan.hosts {
         let host = &cluster.hosts[*index];
         let Some(survey) = host.survey() else { continue };
-        deployed.extend(images(survey, plan, on_host));
-        let running = host.containers_of(service).filter(|container| container.runs());
         let architecture = architecture(survey, plan);
+        deployed.extend(images(survey, plan, on_host).into_iter().map(|image| (architecture, image)));
+        let running = host.containers_of(service).filter(|container| container.runs());
         replaced.extend(running.map(|container| Release {
             revision: revision_id(container.revision()),
             architecture,
             image: container.image_fingerprint(),
         }));
     }
-    let mut current = BTreeSet::from_iter(deployed.iter().filter_map(|image| image.release(plan)));
+    let releases =
+        deployed.iter().map(|(architecture, image)| Release::new(&plan.revision, architecture, image));
+    let mut current = BTreeSet::from_iter(releases.flatten());
     if current.is_empty() {
         current.extend(Release::new(&plan.revision, "", ""));
     }
@@ -121,29 +124,12 @@ pub fn is_deployed_elsewhere(hosts: &[SurveyedHost], project: &str, container: &
     })
 }
 
-/// An image of the containers that a host has in the end.
-struct DeployedImage<'a> {
-    architecture: &'a str,
-    fingerprint: String,
-}
-
-impl DeployedImage<'_> {
-    fn release<'a>(&'a self, plan: &'a ServicePlan<'_>) -> Option<Release<'a>> {
-        Release::new(&plan.revision, self.architecture, &self.fingerprint)
-    }
-}
-
-/// Returns a host's images after the plan. Where no container starts, the name may stand for another image than they run.
-fn images<'a>(
-    survey: &'a HostSurvey,
-    plan: &ServicePlan<'_>,
-    on_host: &HostPlan<'_>,
-) -> Vec<DeployedImage<'a>> {
+/// Returns the fingerprints of a host's images after the plan. Where no container starts, the name may stand for another image than
+/// they run.
+fn images(survey: &HostSurvey, plan: &ServicePlan<'_>, on_host: &HostPlan<'_>) -> Vec<String> {
     let named = survey.images.get(&plan.service.image).filter(|_| on_host.starts());
     let kept = on_host.kept.iter().map(|container| container.image_fingerprint().to_owned());
-    let architecture = architecture(survey, plan);
-    let fingerprints = kept.chain(named.map(|image| image.fingerprint()));
-    fingerprints.map(|fingerprint| DeployedImage { architecture, fingerprint }).collect()
+    kept.chain(named.map(|image| image.fingerprint())).collect()
 }
 
 fn architecture<'a>(survey: &'a HostSurvey, plan: &ServicePlan<'_>) -> &'a str {

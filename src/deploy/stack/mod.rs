@@ -73,18 +73,11 @@ pub struct Converted {
     compose: Map,
 }
 
-/// Converts the content of a stack file.
-///
-/// # Errors
-/// The file is not YAML, exceeds a limit, has no services, or has a name or port that is not valid.
-pub fn convert(file: &[u8], deployment: &Deployment) -> Result<Converted, StackError> {
-    convert_files(Files { contents: &[file], stem: "", read: &|_| None }, deployment)
-}
-
 /// Merges stack files as `docker stack deploy` does, and converts the result.
 ///
 /// # Errors
-/// As for [`convert`], or there are more than [`MAX_FILES`] files.
+/// A file is not YAML, exceeds a limit, has no services, or has a name or port that is not valid. Or there are more than
+/// [`MAX_FILES`] files.
 pub fn convert_files(files: Files<'_>, deployment: &Deployment) -> Result<Converted, StackError> {
     let mut conversion = Conversion::new(&deployment.environment);
     let mut stack = read(files, &mut conversion)?;

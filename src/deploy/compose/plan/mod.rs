@@ -48,6 +48,7 @@ use std::time::Duration;
 
 use overlay_api::NetworkCreate;
 use overlay_api::model::{Endpoint, Name, Policy, Publish};
+use overlay_api::text::list;
 use overlay_core::cluster::awaited::by_cause;
 use overlay_core::cluster::model::{Network, Service};
 use overlay_core::projects::ImageDigests;
@@ -324,10 +325,7 @@ impl<'a> Planner<'a> {
 
     /// Joins the names of hosts.
     fn names(self, hosts: impl IntoIterator<Item = usize>) -> String {
-        overlay_api::text::list(
-            &Vec::from_iter(hosts.into_iter().map(|host| self.cluster.hosts[host].name())),
-            5,
-        )
+        list(&Vec::from_iter(hosts.into_iter().map(|host| self.cluster.hosts[host].name())), 5)
     }
 
     fn in_order(self) -> Result<Vec<&'a ComposeService>, ComposeError> {

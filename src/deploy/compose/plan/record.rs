@@ -11,13 +11,9 @@ use crate::compose::project::Scale;
 use crate::compose::{ComposeService, Project, record_of};
 
 impl<'a> Planner<'a> {
-    fn record(self) -> ProjectRecord {
-        record_of(&self.project.name, &self.cluster.hosts)
-    }
-
     /// For how many containers of a service the cluster has had room on hosts that are now lost, drained or removed.
     pub(super) fn lost_room(self, service: &ComposeService) -> usize {
-        let mut record = self.record();
+        let mut record = record_of(&self.project.name, &self.cluster.hosts);
         let WantedService { mut homes, unplaced, .. } =
             record.services.remove(&service.name).unwrap_or_default();
         // Of a project that 0.3.0 has deployed, a removed node leaves only its data in the record.
@@ -30,7 +26,7 @@ impl<'a> Planner<'a> {
 
     /// The data of the project on nodes that are no longer members.
     pub(super) fn removed_data(self) -> Vec<DataPlace> {
-        let mut data = self.record().data;
+        let mut data = record_of(&self.project.name, &self.cluster.hosts).data;
         data.retain(|place| !self.cluster.has_node(place.node));
         data
     }

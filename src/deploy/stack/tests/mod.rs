@@ -10,6 +10,10 @@ mod variables;
 use super::*;
 
 /// Converts the stack `shop`, with these variables.
+fn convert(file: &[u8], deployment: &Deployment) -> Result<Converted, StackError> {
+    convert_files(Files { contents: &[file], stem: "", read: &|_| None }, deployment)
+}
+
 fn convert_with(text: &str, variables: &[(&str, &str)]) -> Result<Converted, StackError> {
     let environment =
         variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
