@@ -2,12 +2,12 @@
 
 use std::io::{self, Read as _, Write};
 use std::num::NonZeroUsize;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use clap::Args;
 use overlay_deploy::compose::{Access, SurveyedHost};
 
-use super::hosts::{DOCKER, Logins, Placed, check_access, containers};
+use super::hosts::{Logins, Placed, check_access, containers};
 use super::{Invocation, count};
 use crate::error::{Error, failure};
 use crate::steps::{self, Reporter};
@@ -152,8 +152,7 @@ fn start(
             .map(|word| in_service(word).map_or(word.clone(), |(_, path)| format!("{name}:{path}")))
     };
     reporter.say(&host.name, format!("copying {}", sides(container.name()).join(" to ")));
-    let mut command = Command::new(DOCKER);
-    host.lend_docker(&mut command)?.arg("cp");
+    let mut command = host.docker(&["cp"])?;
     command.args(args.archive.then_some("--archive")).args(args.follow_link.then_some("--follow-link"));
     command.arg("--").args(sides(&container.id)).stdin(input).stderr(Stdio::piped());
     command.spawn().map_err(|error| host.error("run docker on this machine", &error.to_string()))

@@ -2,11 +2,11 @@
 
 use std::io::{self, IsTerminal as _};
 use std::num::NonZeroUsize;
-use std::process::{Command, ExitStatus};
+use std::process::ExitStatus;
 
 use clap::Args;
 
-use super::hosts::{DOCKER, Host, Logins, containers};
+use super::hosts::{Host, Logins, containers};
 use super::{Invocation, count};
 use crate::error::{Error, failure};
 
@@ -55,8 +55,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &ExecArgs) -> Result<(), Err
         let cause = format!("{} has {}{place}", service[0], count(placed.len(), "running container"));
         failure(cause, "`overlayctl compose ps` lists them")
     })?;
-    let mut command = Command::new(DOCKER);
-    host.lend_docker(&mut command)?.args(["exec", "--interactive"]);
+    let mut command = host.docker(&["exec", "--interactive"])?;
     command
         .args((!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal()).then_some("--tty"));
     command.args(args.env.iter().map(|variable| format!("--env={variable}")));

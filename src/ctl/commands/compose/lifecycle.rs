@@ -2,14 +2,13 @@
 //! that the container was deployed with, so no file of the user is needed.
 
 use std::path::Path;
-use std::process::Command;
 
 use overlay_api::routes;
 use overlay_api::text::list;
 use overlay_deploy::compose::{ComposeContainer, Hook, PROJECT_LABEL, RenderInput, SurveyedHost};
 
 use super::clients::Clients;
-use super::hosts::{DOCKER, Host};
+use super::hosts::Host;
 use crate::error::{Error, failure};
 use crate::shell::process::capture;
 use crate::steps;
@@ -88,9 +87,8 @@ impl Clients<'_> {
 
 /// Runs a hook in a container. The values of variables stay off the command line, which all users can see.
 fn exec(host: &Host, container: &ComposeContainer, hook: &Hook, key: &str) -> Result<(), Error> {
-    let mut command = Command::new(DOCKER);
+    let mut command = host.docker(&["exec", "--env-file=/dev/stdin"])?;
     let mut lines = String::new();
-    host.lend_docker(&mut command)?.args(["exec", "--env-file=/dev/stdin"]);
     for (name, value) in &hook.environment {
         // Docker's file of variables has no way to write a line break.
         if value.contains(['\n', '\r']) {

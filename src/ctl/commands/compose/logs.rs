@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread;
@@ -13,7 +13,7 @@ use overlay_api::model::Seconds;
 use parking_lot::Mutex;
 
 use super::Invocation;
-use super::hosts::{DOCKER, Logins, Placed, containers};
+use super::hosts::{Logins, Placed, containers};
 use crate::error::Error;
 
 /// How often `--follow` looks for containers that have started since.
@@ -175,12 +175,9 @@ impl Readers<'_> {
         let (output, input) = io::pipe()?;
         let Self { args, width, .. } = self;
         let lines = self.lines.clone();
-        let mut command = Command::new(DOCKER);
-        host.lend_docker(&mut command)?.arg("logs").args(&options);
-        command
-            .args(args.follow.then_some("--follow"))
-            .args(args.timestamps.then_some("--timestamps"))
-            .arg(&container.id);
+        let mut command = host.docker(&["logs"])?;
+        command.args(&options).args(args.follow.then_some("--follow"));
+        command.args(args.timestamps.then_some("--timestamps")).arg(&container.id);
         let child = command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn();
         let child = child.map_err(|error| host.error("run docker on this machine", &error.to_string()))?;
         let reader = Reader { child, options, latest_lines: Arc::default() };

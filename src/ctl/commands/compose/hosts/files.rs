@@ -56,7 +56,7 @@ impl Files<'_> {
         arguments: &[&str],
         feed: Feed<'_>,
     ) -> Result<String, Error> {
-        self.host.feed_script(doing, SCRIPT, &self.call("use", script, arguments), feed)
+        self.host.feed(doing, &script_words(SCRIPT, &self.call("use", script, arguments)), feed)
     }
 
     /// As [`Files::feed_script`], for a script that may create or replace the path itself.
@@ -67,7 +67,7 @@ impl Files<'_> {
         arguments: &[&str],
         feed: Feed<'_>,
     ) -> Result<String, Error> {
-        self.host.feed_script(doing, SCRIPT, &self.call("create", script, arguments), feed)
+        self.host.feed(doing, &script_words(SCRIPT, &self.call("create", script, arguments)), feed)
     }
 
     /// As [`Files::create`], with a text as the standard input.

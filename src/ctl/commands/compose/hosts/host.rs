@@ -115,17 +115,6 @@ impl Host {
         self.run(doing, &script_words(script, arguments))
     }
 
-    /// As [`Host::script`], with a standard input.
-    pub(crate) fn feed_script(
-        &self,
-        doing: &str,
-        script: &str,
-        arguments: &[&str],
-        feed: Feed<'_>,
-    ) -> Result<String, Error> {
-        self.feed(doing, &script_words(script, arguments), feed)
-    }
-
     /// As [`Host::script`], for a question that Docker answers at once. It has a time limit, because a Docker may hang on only
     /// one container.
     pub(crate) fn ask(&self, doing: &str, script: &str, arguments: &[&str]) -> Result<String, Error> {
@@ -303,6 +292,13 @@ self.name),
             command.env_remove(variable);
         }
         Ok(command.env("DOCKER_HOST", format!("unix://{}", self.docker_socket()?.display())))
+    }
+
+    /// A command of this machine's Docker that works on the host.
+    pub(crate) fn docker(&self, words: &[&str]) -> Result<Command, Error> {
+        let mut command = Command::new(DOCKER);
+        self.lend_docker(command.args(words))?;
+        Ok(command)
     }
 
     /// Asks for a path of Docker's API. Returns `None` only if Docker says that there is no such thing.

@@ -1,13 +1,11 @@
 //! Pulls, names and keeps the images of one host. Before a name moves, its image gets a tag of ours: the containerd store may
 //! drop an image without a name, also while a container runs it.
 
-use std::process::Command;
 use std::sync::Arc;
 
 use overlay_deploy::compose::{Image, ImageTags};
 
 use super::Logins;
-use super::docker::DOCKER;
 use super::host::Host;
 use crate::error::{Error, failure};
 use crate::shell::process::capture;
@@ -62,8 +60,8 @@ impl ImageStore<'_> {
     ) -> Result<Image, Error> {
         let host = &self.host;
         reporter.say(&host.name, format!("pulling {name}"));
-        let mut command = Command::new(DOCKER);
-        host.lend_docker(&mut command)?.env_remove("DOCKER_DEFAULT_PLATFORM").args(["pull", "--quiet"]);
+        let mut command = host.docker(&["pull", "--quiet"])?;
+        command.env_remove("DOCKER_DEFAULT_PLATFORM");
         command.args(platform.map(|platform| format!("--platform={platform}"))).args(["--", reference]);
         capture(&mut command, &mut |_| Ok(())).map_err(|cause| {
             let hint = "check the name; run `docker login` on this machine; or pull, build or load the image here, and it is copied";

@@ -40,17 +40,17 @@ impl Helper {
         let (running, stop) = mpsc::channel();
         let its_host = Arc::clone(host);
         let waiter = thread::spawn(move || {
-            its_host
-                .feed_script(DOING, SCRIPT, &Vec::from_iter(words.iter().map(String::as_str)), &mut |input| {
-                    // A write fails once the container has ended by itself.
-                    while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
-                        && interrupt::signal() == earlier_signal
-                    {
-                        input.write_all(b"\n")?;
-                    }
-                    Ok(())
-                })
-                .err()
+            let mut keep_open = |input: &mut dyn Write| {
+                // A write fails once the container has ended by itself.
+                while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
+                    && interrupt::signal() == earlier_signal
+                {
+                    input.write_all(b"\n")?;
+                }
+                Ok(())
+            };
+            let words = Vec::from_iter(words.iter().map(String::as_str));
+            its_host.feed(DOING, &script_words(SCRIPT, &words), &mut keep_open).err()
         });
         while host.run(DOING, &["docker", "exec", &name, "true"]).is_err() {
             if waiter.is_finished() {

@@ -151,7 +151,7 @@ impl ImageBuilder {
         Ok(Some(image))
     }
 
-    pub(super) fn lend(&self, command: &mut Command) -> Result<(), Error> {
+    fn lend(&self, command: &mut Command) -> Result<(), Error> {
         if self.is_local() { Ok(()) } else { self.first_host.lend_docker(command).map(drop) }
     }
 
@@ -205,7 +205,7 @@ impl ImageBuilder {
             .map_err(|error| self.error(doing, &error.to_string()))
     }
 
-    fn docker(&self, words: &[&str]) -> Result<Command, Error> {
+    pub(super) fn docker(&self, words: &[&str]) -> Result<Command, Error> {
         let mut command = Command::new(DOCKER);
         self.lend(command.args(words)).map(|()| command)
     }

@@ -1,7 +1,6 @@
 //! Pulls images, and brings them to the hosts that lack them.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::sync::{Arc, Weak};
 
 use overlay_deploy::compose::{
@@ -11,7 +10,6 @@ use parking_lot::Mutex;
 
 use super::deployer::Deployer;
 use super::saved::SavedImage;
-use crate::commands::compose::hosts::DOCKER;
 use crate::error::Error;
 use crate::steps::{self, Reporter};
 
@@ -92,11 +90,10 @@ impl Deployer<'_> {
             if let Some(saved) = shared.upgrade() {
                 return Ok(saved);
             }
-            let mut docker = Command::new(DOCKER);
-            match from {
-                Holder::User => self.image_builder.lend(&mut docker)?,
-                Holder::Host(from) => _ = self.logins.host(from)?.lend_docker(&mut docker)?,
-            }
+            let docker = match from {
+                Holder::User => self.image_builder.docker(&[])?,
+                Holder::Host(from) => self.logins.host(from)?.docker(&[])?,
+            };
             SavedImage::new(docker, reference).map(Arc::new).inspect(|saved| *shared = Arc::downgrade(saved))
         };
         let bring = |delivery: &Delivery<'_>| {
