@@ -32,8 +32,7 @@ impl ClusterTeardown {
             return Ok(Self::default());
         }
         let policies = policies::own(manager, teardown.project)?.into_iter().map(|row| row.policy.name);
-        let services =
-            manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| Service::from(row.service));
+        let services = manager.services()?.into_iter();
         let mut networks = Vec::new();
         for network in manager.call(routes::LIST_NETWORKS.request())? {
             if teardown.owns(&network.labels) {

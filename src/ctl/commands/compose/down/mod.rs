@@ -64,7 +64,8 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
     let Deployer { lock, manager, logins, .. } = &Deployer::open(client, &project, !args.dry_run, progress)?;
     let mut hosts = logins.survey(&project, None)?;
     check_access(&hosts, None, &args.services)?;
-    let mut runs = runs(logins, &hosts, &project)?;
+    let mut runs = ask_each(logins, &hosts, |host| host.one_offs(&project))?;
+    runs.iter_mut().for_each(|containers| containers.retain(ComposeContainer::is_of_run));
     for (host, runs) in hosts.iter_mut().zip(&mut runs).filter(|_| args.remove_orphans) {
         if let Access::Answered(survey) = &mut host.access {
             survey.containers.append(runs);
@@ -83,7 +84,10 @@ pub(super) fn run(invocation: Invocation<'_>, args: &DownArgs) -> Result<(), Err
     let teardown =
         Teardown { project: &project, file: &file, services: &args.services, volumes: args.volumes };
 
-    let inventories = inventories(logins, &hosts, &teardown)?;
+    let inventories = match teardown.is_whole() {
+        true => ask_each(logins, &hosts, |host| inventory(host, &project))?,
+        false => vec![Inventory::default(); hosts.len()],
+    };
     let mut sites = Vec::new();
     for (index, (surveyed, inventory)) in hosts.iter().zip(&inventories).enumerate() {
         let plan = surveyed.survey().map(|survey| teardown.on_host(&surveyed.footprint, survey, inventory));
@@ -179,29 +183,15 @@ fn check_nothing_runs(project: &str, hosts: &[SurveyedHost]) -> Result<(), Error
     ))
 }
 
-/// Asks each host that has answered for the containers of `overlayctl compose run`.
-fn runs(
+/// Asks each host that has answered. The others get an empty answer.
+fn ask_each<T: Default + Send>(
     logins: &Logins<'_>,
     hosts: &[SurveyedHost],
-    project: &str,
-) -> Result<Vec<Vec<ComposeContainer>>, Error> {
+    ask: impl Fn(&Host) -> Result<T, Error> + Sync,
+) -> Result<Vec<T>, Error> {
     steps::try_map(&Vec::from_iter(0..hosts.len()), |index| match hosts[*index].survey() {
-        Some(_) => {
-            Ok(logins.host(*index)?.one_offs(project)?.into_iter().filter(|it| it.is_of_run()).collect())
-        }
-        None => Ok(Vec::new()),
-    })
-}
-
-/// Asks each host that has answered for its volumes and networks, unless only containers go.
-fn inventories(
-    logins: &Logins<'_>,
-    hosts: &[SurveyedHost],
-    teardown: &Teardown<'_>,
-) -> Result<Vec<Inventory>, Error> {
-    steps::try_map(&Vec::from_iter(0..hosts.len()), |index| match hosts[*index].survey() {
-        Some(_) if teardown.is_whole() => inventory(&*logins.host(*index)?, teardown.project),
-        _ => Ok(Inventory::default()),
+        Some(_) => ask(&*logins.host(*index)?),
+        None => Ok(T::default()),
     })
 }
 

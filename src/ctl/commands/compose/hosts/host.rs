@@ -13,7 +13,8 @@ use overlay_api::http::{Call, Json};
 use overlay_api::model::{CONTAINER_LABEL, Endpoint};
 use overlay_api::text::Hinted;
 use overlay_api::{EndpointSockets, routes};
-use overlay_deploy::compose::{ComposeContainer, Image, PROJECT_LABEL};
+use overlay_core::cluster::model::Service;
+use overlay_deploy::compose::{ComposeContainer, HOOK_LABEL, Image, PROJECT_LABEL};
 use parking_lot::{Condvar, Mutex};
 use serde::de::DeserializeOwned;
 
@@ -235,6 +236,13 @@ self.name),
         self.list(project, "True")
     }
 
+    /// The containers of the `pre_start` hooks of these services, or of all.
+    pub(crate) fn hooks(&self, project: &str, services: &[String]) -> Result<Vec<ComposeContainer>, Error> {
+        let is_meant = |it: &str| services.is_empty() || services.iter().any(|service| service == it);
+        let containers = self.one_offs(project)?.into_iter();
+        Ok(containers.filter(|it| !it.label(HOOK_LABEL).is_empty() && is_meant(it.service())).collect())
+    }
+
     fn list(&self, project: &str, one_off: &str) -> Result<Vec<ComposeContainer>, Error> {
         let json = self.ask(
             "list the containers",
@@ -270,6 +278,11 @@ self.name),
             self.call(routes::LIST_LOCAL_ENDPOINTS.request())?.into_iter().filter(|row| !row.is_missing());
         let is_its = |it: &Endpoint| it.labels.get(CONTAINER_LABEL).is_some_and(|id| id == container);
         Ok(rows.map(|row| row.endpoint).filter(is_its).collect())
+    }
+
+    /// All services of the cluster.
+    pub(crate) fn services(&self) -> Result<Vec<Service>, Error> {
+        Ok(self.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service.into()).collect())
     }
 
     /// The sockets of the container with these endpoints. A container that has just ended has none.

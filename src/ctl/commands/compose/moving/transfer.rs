@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use overlay_api::text::list;
 use overlay_deploy::compose::{
-    ClusterSurvey, ComposeContainer, Footprint, HOOK_LABEL, MoveEvent, MoveOutcome, MovePlan, MoveState,
-    MoveStep, PolicyPlan, ProjectPlan, UpOptions, placeholder, plan,
+    ClusterSurvey, ComposeContainer, Footprint, MoveEvent, MoveOutcome, MovePlan, MoveState, MoveStep,
+    PolicyPlan, ProjectPlan, UpOptions, placeholder, plan,
 };
 
 use super::data;
@@ -273,7 +273,7 @@ impl<'a> Transfer<'a> {
         let to = self.logins.host(moving.target)?;
         to.reconnect()?;
         let mut new = to.containers(project, None)?;
-        new.extend(to.one_offs(project)?.into_iter().filter(|it| !it.label(HOOK_LABEL).is_empty()));
+        new.extend(to.hooks(project, &[])?);
         new.retain(|it| moving.services.iter().any(|service| service == it.service()));
         if let Some(cause) = moving.forbids_return(&new) {
             return Err(no_return(&cause));

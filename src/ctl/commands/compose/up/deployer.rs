@@ -123,11 +123,7 @@ impl<'a> Deployer<'a> {
             project.needs_nat64() && manager.call(routes::STATUS.request())?.level < Some(Level::EIGHTH);
         cluster.networks =
             manager.call(routes::LIST_NETWORKS.request())?.into_iter().map(Into::into).collect();
-        cluster.services = manager
-            .call(routes::LIST_SERVICES.request())?
-            .into_iter()
-            .map(|row| row.service.into())
-            .collect();
+        cluster.services = manager.services()?;
         cluster.endpoints =
             manager.call(routes::LIST_ENDPOINTS.request())?.into_iter().map(|row| row.endpoint).collect();
         cluster.policies = policies::all(manager)?.into_iter().map(|row| row.policy).collect();

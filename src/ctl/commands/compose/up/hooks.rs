@@ -1,9 +1,9 @@
 //! Runs the hooks of `pre_start`. A hook may be a migration, so it runs detached and is never stopped. Its container stays until
 //! the service's has started, and so tells a later run what is done.
 
-use overlay_deploy::compose::{
-    ComposeContainer, HOOK_LABEL, PreStart, Progress, ReadinessCriteria, ServicePlan,
-};
+use std::slice;
+
+use overlay_deploy::compose::{ComposeContainer, PreStart, Progress, ReadinessCriteria, ServicePlan};
 
 use super::deployment::Deployment;
 use crate::commands::compose::hosts::Host;
@@ -24,16 +24,17 @@ pub(super) fn start(
     let service = &plan.service.name;
     let host = &*deployment.logins.host(index)?;
     let doing = format!("run pre_start of {service}");
+    let hooks = || host.hooks(project, slice::from_ref(service));
     let (created, _) = host.inspect(created)?;
     let hook = PreStart { hook: &plan.service.pre_start[number], number, created: &created };
-    if let Some(earlier) = list(host, project, service)?.into_iter().find(|it| hook.is_done_by(it)) {
+    if let Some(earlier) = hooks()?.into_iter().find(|it| hook.is_done_by(it)) {
         return Ok(earlier.id);
     }
     await_others(deployment, plan)?;
-    remove(host, list(host, project, service)?.iter().filter(|it| hook.supersedes(it)))?;
+    remove(host, hooks()?.iter().filter(|it| hook.supersedes(it)))?;
 
     let file = hook.file(&deployment.file(plan, index)?);
-    let file = file.ok_or_else(|| host.error(&doing, "the service is not planned for this host"))?;
+    let file = file.ok_or_else(|| host.error(&doing, "its settings are invalid"))?;
     let name = format!("{project}-{service}-pre_start-{}", number + 1);
     deployment.clients.reporter.say(&host.name, format!("starting {name}"));
     let mut command = deployment.source.for_rendered(project)?;
@@ -47,7 +48,7 @@ pub(super) fn start(
     command.args(["--no-deps", &format!("--name={name}"), "--", service]);
     deployment.lock.check()?;
     let result = capture(&mut command, &mut |input| input.write_all(file.as_bytes()));
-    let made = list(host, project, service)?.into_iter().find(|it| it.name() == name);
+    let made = hooks()?.into_iter().find(|it| it.name() == name);
     made.map(|it| it.id).ok_or_else(|| {
         host.error(
             &doing,
@@ -71,7 +72,8 @@ pub(super) fn await_others(deployment: &Deployment<'_>, plan: &ServicePlan<'_>) 
     };
     let waits = steps::try_map(&Vec::from_iter((0..hosts.len()).filter(is_used)), |index| {
         let host = deployment.logins.host(*index)?;
-        for hook in list(&host, &deployment.project.name, service)?.iter().filter(|hook| hook.runs()) {
+        let hooks = host.hooks(&deployment.project.name, slice::from_ref(service))?;
+        for hook in hooks.iter().filter(|hook| hook.runs()) {
             if let Progress::TimedOut(_) = deployment.clients.await_start(&host, &hook.id, &criteria)? {
                 let name = hook.name();
                 let host = &host.name;
@@ -94,20 +96,9 @@ pub(in crate::commands::compose) fn remove_finished(
     project: &str,
     services: &[String],
 ) -> Result<Vec<String>, Error> {
-    let mut hooks = all(host, project)?;
-    hooks.retain(|hook| services.is_empty() || services.iter().any(|service| service == hook.service()));
+    let hooks = host.hooks(project, services)?;
     remove(host, hooks.iter().filter(|hook| !hook.runs()))?;
     Ok(hooks.iter().filter(|hook| hook.runs()).map(|hook| hook.name().to_owned()).collect())
-}
-
-fn all(host: &Host, project: &str) -> Result<Vec<ComposeContainer>, Error> {
-    let mut containers = host.one_offs(project)?;
-    containers.retain(|container| !container.label(HOOK_LABEL).is_empty());
-    Ok(containers)
-}
-
-fn list(host: &Host, project: &str, service: &str) -> Result<Vec<ComposeContainer>, Error> {
-    Ok(all(host, project)?.into_iter().filter(|hook| hook.service() == service).collect())
 }
 
 /// Removes hook containers, without `--volumes`: that could also delete the service's anonymous volumes.

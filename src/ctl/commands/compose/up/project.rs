@@ -110,12 +110,7 @@ impl Deployment<'_> {
     /// Gives the services the restrictions of the containers that are left. While two releases run, those of both hold.
     pub(super) fn settle_restrictions(&self, plan: &ProjectPlan<'_>) -> Result<(), Error> {
         let manager = self.clients.manager;
-        let mut services = Vec::from_iter(
-            manager
-                .call(routes::LIST_SERVICES.request())?
-                .into_iter()
-                .map(|row| overlay_core::cluster::model::Service::from(row.service)),
-        );
+        let mut services = manager.services()?;
         services.retain(|service| {
             plan.services.iter().any(|it| it.service.cluster_service == service.name)
                 && compose::restriction_update(service, &[]).is_some()
@@ -157,10 +152,8 @@ impl Deployment<'_> {
     /// Waits until no other service has the plan's ports. After a timeout, the start of the service says who has them.
     fn await_free_ports(&self, plan: &ServicePlan<'_>) -> Result<(), Error> {
         let deadline = Instant::now() + CLOSE_TIMEOUT;
-        let services = || self.clients.manager.call(routes::LIST_SERVICES.request());
-        while Instant::now() < deadline
-            && services()?.into_iter().any(|row| plan.wants_port_of(&row.service.into()))
-        {
+        let is_taken = |services: Vec<_>| services.iter().any(|other| plan.wants_port_of(other));
+        while Instant::now() < deadline && is_taken(self.clients.manager.services()?) {
             thread::sleep(Duration::from_millis(200));
         }
         Ok(())
