@@ -88,6 +88,7 @@ pub use self::plan::{
 };
 pub use self::project::{
     ComposeService, Condition, Dependencies, HOOK_LABEL, Hook, PreStart, Project, Store, is_classified,
+    resolve,
 };
 pub(crate) use self::project::{differing_key, refused_key};
 pub use self::render::{RenderInput, render, with_image};

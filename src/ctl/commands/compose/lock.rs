@@ -32,14 +32,8 @@ impl ProjectLock {
     /// Takes the lock. It waits for as long as the lock of a killed command can last.
     pub(super) fn take(manager: &Arc<Host>, project: &str, progress: &mut dyn Write) -> Result<Self, Error> {
         let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let time = chrono::DateTime::from_timestamp_millis(since.as_millis().try_into().unwrap_or_default())
-            .unwrap_or_default();
-        let holder = format!(
-            "the process {} on {}, since {}",
-            std::process::id(),
-            system::hostname(),
-            time.format("%T%.3f UTC")
-        );
+        let time = (chrono::DateTime::UNIX_EPOCH + since).format("%T%.3f UTC");
+        let holder = format!("the process {} on {}, since {time}", std::process::id(), system::hostname());
         let claim = Arc::new(Claim { manager: Arc::clone(manager), project: project.to_owned(), holder });
         let deadline = Instant::now() + LockRequest::LIFETIME.duration() + RENEW_INTERVAL;
         let mut has_told = false;

@@ -1,10 +1,10 @@
 //! `compose run`. The project's lock is held until the container exists. From then on, `up` sees which files it mounts.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{self, PathBuf};
+use std::path;
 use std::process::{Child, ExitStatus};
 use std::sync::Arc;
 use std::thread;
@@ -18,6 +18,7 @@ use overlay_deploy::compose::{
 };
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
+use tempfile::TempPath;
 
 use super::Invocation;
 use super::exec::exit_as;
@@ -109,15 +110,6 @@ struct PreparedHost {
     mounts: Vec<String>,
 }
 
-/// The file for Compose, whose standard input is the user's. It may have secrets, and goes when this is dropped.
-struct PrivateFile(PathBuf);
-
-impl Drop for PrivateFile {
-    fn drop(&mut self) {
-        fs::remove_file(&self.0).ok();
-    }
-}
-
 pub(super) fn run(invocation: Invocation<'_>, args: &RunArgs) -> Result<(), Error> {
     let Invocation { client, source, progress, .. } = invocation;
     let source = &Source::find(source)?;
@@ -160,10 +152,10 @@ pub(super) fn run(invocation: Invocation<'_>, args: &RunArgs) -> Result<(), Erro
         Reporter::show(progress, |_| deployer.ask(project, &options, &mut cluster))?;
     }
 
-    let file = PrivateFile(
-        ssh::private_socket().map_err(|error| failure(error.to_string(), "check that directory"))?,
-    );
-    let id = file.0.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let path = ssh::private_socket().map_err(|error| failure(error.to_string(), "check that directory"))?;
+    // Compose's standard input is the user's, so it reads this file. That may have secrets, and goes when it is dropped.
+    let file = TempPath::try_from_path(path)?;
+    let id = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let input = one_off.input(project, &cluster).map_err(blame)?;
     let PreparedHost { host, file: text, mounts } = Reporter::show(progress, |reporter| {
         if !args.no_deps {
@@ -171,11 +163,11 @@ pub(super) fn run(invocation: Invocation<'_>, args: &RunArgs) -> Result<(), Erro
         }
         prepare(&deployer, source, &input, args, &id, reporter)
     })?;
-    let written = File::options().write(true).create_new(true).mode(0o600).open(&file.0);
+    let written = File::options().write(true).create_new(true).mode(0o600).open(&file);
     (written.and_then(|mut it| it.write_all(text.as_bytes())))
-        .map_err(|source| Error::File { file: file.0.display().to_string(), source })?;
+        .map_err(|source| Error::File { file: file.display().to_string(), source })?;
 
-    let mut command = source.for_rendered_at(&project.name, &file.0)?;
+    let mut command = source.for_rendered_at(&project.name, &file)?;
     host.lend_docker(&mut command)?
         .args(["--progress=quiet", "run", "--no-deps"])
         .args(args.for_compose(&mounts));

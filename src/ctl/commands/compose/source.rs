@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Write};
-use std::path::{self, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
 use clap::Args;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
-use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, Project};
+use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, Project, resolve};
 use overlay_deploy::policy_files::{self, Surroundings};
 use overlay_deploy::quoted;
 use serde::de::IgnoredAny;
@@ -160,14 +160,7 @@ impl<'a> Source<'a> {
         };
         let parent = paths.first().filter(|path| !files::is_stdin(path)).and_then(|path| path.parent());
         let folder = args.project_directory.as_deref().or(parent).unwrap_or(Path::new("."));
-        let mut source = Self {
-            args,
-            files: Vec::new(),
-            input: Vec::new(),
-            folder: absolute(folder),
-            variables: None,
-            up_flags: String::new(),
-        };
+        let mut source = Self::new(args, absolute(folder), None);
         for path in &paths {
             let name = files::name(path);
             let content = files::read(path, MAX_FILE_BYTES)?;
@@ -185,14 +178,11 @@ impl<'a> Source<'a> {
 
     /// Stands for the files of an earlier release, and reads none.
     pub(super) fn of_release(args: &'a SourceArgs, variables: BTreeMap<String, String>) -> Self {
-        Self {
-            args,
-            files: Vec::new(),
-            input: Vec::new(),
-            folder: PathBuf::from("/"),
-            variables: Some(variables),
-            up_flags: String::new(),
-        }
+        Self::new(args, PathBuf::from("/"), Some(variables))
+    }
+
+    const fn new(args: &'a SourceArgs, folder: PathBuf, variables: Option<BTreeMap<String, String>>) -> Self {
+        Self { args, files: Vec::new(), input: Vec::new(), folder, variables, up_flags: String::new() }
     }
 
     /// Reads the services of the active profiles, and the `named` ones with their dependencies. Passes on what Compose warns of,
@@ -418,14 +408,7 @@ fn absolute(path: &Path) -> PathBuf {
     let current = env::current_dir().unwrap_or_default();
     let of_shell =
         env::var_os("PWD").map(PathBuf::from).filter(|it| it.canonicalize().is_ok_and(|it| it == current));
-    let mut clean = PathBuf::new();
-    for part in of_shell.unwrap_or(current).join(path).components() {
-        match part {
-            path::Component::ParentDir => _ = clean.pop(),
-            part => clean.push(part),
-        }
-    }
-    clean
+    resolve(Path::new(""), &of_shell.unwrap_or(current).join(path))
 }
 
 /// Lets Compose put the variables of configs and secrets into a file, since only it knows all places where they may be set. Returns

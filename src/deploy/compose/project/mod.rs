@@ -43,8 +43,8 @@ pub use self::keys::is_classified;
 #[cfg(test)]
 pub(crate) use self::keys::obeyed_keys;
 pub(crate) use self::keys::{difference as differing_key, refusal as refused_key};
-pub use self::mounts::Store;
 pub(super) use self::mounts::{Source, data_path};
+pub use self::mounts::{Store, resolve};
 pub(super) use self::networks::ProjectNetwork;
 pub(super) use self::policies::is_confined;
 pub(super) use self::service::NAMESPACE_KEYS;

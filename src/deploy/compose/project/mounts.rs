@@ -261,7 +261,7 @@ pub(super) fn find_data(
 }
 
 /// Follows a path from a directory as Compose does, without a look at links.
-pub(super) fn resolve(folder: &Path, path: &Path) -> PathBuf {
+pub fn resolve(folder: &Path, path: &Path) -> PathBuf {
     let mut found = folder.to_owned();
     for part in path.components() {
         match part {

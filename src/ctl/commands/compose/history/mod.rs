@@ -240,9 +240,7 @@ impl Entry<'_> {
 
 /// Returns the part of a release that `up` deploys with a plan.
 pub(super) fn part(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> ReleasePart {
-    let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let time =
-        chrono::DateTime::from_timestamp(seconds.try_into().unwrap_or_default(), 0).unwrap_or_default();
+    let time = chrono::DateTime::UNIX_EPOCH + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let mut part = ReleasePart::new(project, cluster, plan);
     part.time = time.format("%F %T UTC").to_string();
     part
