@@ -59,12 +59,10 @@ impl<'a> OneOff<'a> {
         let writers = |store| project.services.values().filter(move |it| it.stores.get(store) == Some(&true));
         let shares = |reader: &ComposeService, store| {
             let name = project.describe(store);
+            let mut recorded = cluster.hosts.iter().filter_map(|host| host.footprint.data.get(&reader.name));
             !store.contains(&Store::Folder(project.folder.clone()))
                 && writers(store).map(|it| it.name.as_str()).eq([self.service])
-                && !cluster
-                    .hosts
-                    .iter()
-                    .any(|host| host.footprint.data.get(&reader.name).is_some_and(|it| it.contains(&name)))
+                && !recorded.any(|stores| stores.contains(&name))
         };
         let running =
             project.services.values().filter(|it| cluster.hosts.iter().any(|host| may_run(host, &it.name)));

@@ -1,6 +1,7 @@
 //! What makes a container a [spare](overlay_core::spares), and what it needs before a node can start it without Compose.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use overlay_api::model::{Availability, parse_duration};
@@ -203,11 +204,7 @@ impl Project {
                 let octal = || u32::from_str_radix(text(&usage["mode"]).trim_start_matches("0o"), 8).ok();
                 let owner = ["uid", "gid"].map(|key| text(&usage[key]).parse().ok());
                 files.push(InjectedFile {
-                    path: if target.starts_with('/') {
-                        target.to_owned()
-                    } else {
-                        format!("{folder}{target}")
-                    },
+                    path: Path::new(folder).join(target).display().to_string(),
                     content: content.to_owned(),
                     mode: usage["mode"]
                         .as_u64()

@@ -167,7 +167,7 @@ impl Teardown<'_> {
             let recorded =
                 footprint.anonymous.iter().filter(|it| it.name == *name).map(|it| it.service.as_str());
             let services = Vec::from_iter(users.iter().map(|it| it.service()).chain(recorded));
-            let (dispositions, disposition) = if !services.is_empty() && is_anonymous(name) {
+            let (dispositions, mut disposition) = if !services.is_empty() && is_anonymous(name) {
                 (&mut plan.anonymous_volumes, self.of_anonymous_volume(name, &services, &users))
             } else if is_used || project == self.project {
                 (&mut plan.volumes, self.of_volume(name, project, is_used, footprint))
@@ -175,14 +175,10 @@ impl Teardown<'_> {
                 continue;
             };
             let others = inventory.other_users(name, &survey.containers);
-            dispositions.insert(
-                name,
-                if disposition == Disposition::Goes && !others.is_empty() {
-                    Disposition::InUse(others)
-                } else {
-                    disposition
-                },
-            );
+            if disposition == Disposition::Goes && !others.is_empty() {
+                disposition = Disposition::InUse(others);
+            }
+            dispositions.insert(name, disposition);
         }
         plan
     }

@@ -62,24 +62,19 @@ impl ReleasePart {
             let own = &document["services"][name];
             let mut settings = Settings { revision: service.revision.clone(), ..Settings::default() };
             settings.sections.entry("services".to_owned()).or_default().insert(name.clone(), own.clone());
-            for (kind, source) in MOUNTED
-                .iter()
-                .flat_map(|kind| items(&own[kind]).iter().map(move |it| (*kind, text(&it["source"]))))
-            {
-                let definition = &document[kind][source];
-                if !definition.is_null() {
-                    settings
-                        .sections
-                        .entry(kind.to_owned())
-                        .or_default()
-                        .insert(source.to_owned(), definition.clone());
+            for kind in MOUNTED {
+                for source in items(&own[kind]).iter().map(|mount| text(&mount["source"])) {
+                    let definition = &document[kind][source];
+                    if !definition.is_null() {
+                        let section = settings.sections.entry(kind.to_owned()).or_default();
+                        section.insert(source.to_owned(), definition.clone());
+                    }
+                    let variable = text(&definition["environment"]).to_owned();
+                    settings.variables.extend(self.variables.get(&variable).map(|it| (variable, it.clone())));
+                    let path =
+                        PathBuf::from(definition["file"].as_str().unwrap_or(source).replace("$$", "$"));
+                    settings.copies.extend(self.copies.get(&path).map(|sum| (path, sum.clone())));
                 }
-                let variable = text(&definition["environment"]);
-                settings
-                    .variables
-                    .extend(self.variables.get(variable).map(|value| (variable.to_owned(), value.clone())));
-                let path = PathBuf::from(definition["file"].as_str().unwrap_or(source).replace("$$", "$"));
-                settings.copies.extend(self.copies.get(&path).map(|sum| (path, sum.clone())));
             }
             settings.salt = sha256(format!("{}{seed}", json!(settings)));
             let text = json!(settings).to_string();
@@ -107,10 +102,9 @@ impl ReleasePart {
             if !settings.sections.get("services").is_some_and(|services| services.contains_key(name)) {
                 continue;
             }
-            settings
-                .sections
-                .into_iter()
-                .for_each(|(kind, entries)| section(&mut document, &kind).extend(entries));
+            for (kind, entries) in settings.sections {
+                section(&mut document, &kind).extend(entries);
+            }
             if !settings.revision.is_empty() {
                 service.revision = settings.revision;
             }

@@ -42,13 +42,8 @@ impl ImagePrecedence {
             () if users.is_chosen => Self::Newer,
             () if hosts.is_chosen => Self::Older,
             // A registry may well give a name back to an older image.
-            () if users.origin() == Origin::Pulled => {
-                if named.is_lt() {
-                    Self::Older
-                } else {
-                    Self::Newer
-                }
-            }
+            () if users.origin() == Origin::Pulled && named.is_lt() => Self::Older,
+            () if users.origin() == Origin::Pulled => Self::Newer,
             () if users.made().is_none() || users.fingerprint() == hosts.fingerprint() => Self::Newer,
             () if named.is_lt() && (made.is_le() || hosts.origin() == Origin::Pulled) => Self::Older,
             () if named.is_ge() && made.is_ge() => Self::Newer,

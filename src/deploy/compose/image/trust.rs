@@ -93,10 +93,8 @@ pub(in crate::compose) fn record_images(
     let mut needed = project.images();
     needed.extend(cluster.hosts.iter().flat_map(SurveyedHost::containers).map(ComposeContainer::image_name));
     digests.retain(|name, _| needed.contains(name.as_str()));
-    for ((name, architecture), mut fingerprints) in deployed.into_iter().filter(|(_, all)| all.len() == 1) {
-        digests
-            .entry(name.to_owned())
-            .or_default()
-            .extend(fingerprints.pop_first().map(|only| (architecture.to_owned(), only)));
+    for ((name, architecture), fingerprints) in deployed.into_iter().filter(|(_, all)| all.len() == 1) {
+        let only = fingerprints.into_iter().map(|only| (architecture.to_owned(), only));
+        digests.entry(name.to_owned()).or_default().extend(only);
     }
 }

@@ -75,32 +75,23 @@ pub(super) fn notes(
     group: &[&ComposeService],
     [source, target]: [&SurveyedHost; 2],
 ) -> Vec<String> {
+    let (old, new) = (source.name(), target.name());
     let stores = BTreeSet::from_iter(group.iter().flat_map(|it| it.stores.keys()));
     let remote = stores.into_iter().filter(|store| project.is_remote(store));
     let mut notes = Vec::from_iter(
         remote.map(|it| format!("{} is on a file server, and needs no copy", project.describe(it))),
     );
     for service in group {
-        let ports = service.ports.own_host_texts();
-        notes.extend((!ports.is_empty()).then(|| {
-            format!(
-                "{} has {} on {} afterwards, and no longer on {}",
-                service.name,
-                list(&ports, 10),
-                target.name(),
-                source.name()
-            )
-        }));
+        let (name, ports) = (&service.name, list(&service.ports.own_host_texts(), 10));
+        if !ports.is_empty() {
+            notes.push(format!("{name} has {ports} on {new} afterwards, and no longer on {old}"));
+        }
     }
     if let [Some(from), Some(to)] =
         [source, target].map(|it| it.survey().map(|it| it.engine.image_architecture()))
         && from != to
     {
-        notes.push(format!(
-            "{} is {from} and {} is {to}, and the data is not converted",
-            source.name(),
-            target.name()
-        ));
+        notes.push(format!("{old} is {from} and {new} is {to}, and the data is not converted"));
     }
     notes
 }

@@ -140,12 +140,8 @@ impl<'a> Planner<'a> {
         let mut risks = Vec::new();
         for (other, host) in self.hosts() {
             let has_content = |it: &&AnonymousVolume| self.has_content(host, &Store::Volume(it.name.clone()));
-            for volume in host
-                .anonymous_volumes()
-                .iter()
-                .filter(|it| it.path == path && !it.is_left)
-                .filter(has_content)
-            {
+            let volumes = host.anonymous_volumes();
+            for volume in volumes.iter().filter(|it| it.path == path && !it.is_left).filter(has_content) {
                 let is_own = volume.service == service.name;
                 match host.footprint.mark_of_store(&volume.name) {
                     Some(mark) if is_own && !plan.has_data_per_host => risks.push(DataRisk::Elsewhere {

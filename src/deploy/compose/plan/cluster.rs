@@ -35,22 +35,15 @@ impl<'a> Planner<'a> {
         notes: &mut Vec<String>,
     ) -> Result<Vec<NetworkCreate>, ComposeError> {
         let mut missing: Vec<NetworkCreate> = Vec::new();
-        let used = self
-            .project
-            .networks
-            .iter()
-            .filter(|(key, _)| self.selected().any(|it| it.networks.contains(key)));
-        for (key, network) in used {
+        let is_used = |key| self.selected().any(|it| it.networks.contains(key));
+        for (key, network) in self.project.networks.iter().filter(|(key, _)| is_used(*key)) {
             let name = network.name();
             let refuse = |setting, cause: String, hint: &str| {
                 Err(ComposeError::new("networks", key, setting, cause, hint))
             };
-            let mut with_own =
-                self.hosts().filter(|(_, host)| host.survey().is_some_and(|it| it.networks.contains(name)));
-            let with_own = with_own.next().map(|(_, host)| host);
-            let is_foreign = with_own.is_some_and(|host| !host.foreign().is_empty());
-            let with_own = with_own.map(|host| host.name());
-            match (network, self.network(name), with_own) {
+            let mut hosts = self.cluster.hosts.iter();
+            let with_own = hosts.find(|host| host.survey().is_some_and(|it| it.networks.contains(name)));
+            match (network, self.network(name), with_own.map(|host| host.name())) {
                 (ProjectNetwork::Local(_), ..) | (ProjectNetwork::External(_), Some(_), None) => {}
                 (ProjectNetwork::External(_), None, Some(host)) => {
                     notes.push(format!(
@@ -63,7 +56,7 @@ impl<'a> Planner<'a> {
                 }
                 (_, _, Some(host)) => {
                     let project = &self.project.name;
-                    let hint = if is_foreign {
+                    let hint = if with_own.is_some_and(|host| !host.foreign().is_empty()) {
                         format!(
                             "another application on {host} is called {project}; give this project another name with --project-name"
                         )
@@ -104,10 +97,7 @@ impl<'a> Planner<'a> {
                 }
                 (ProjectNetwork::Own { network: wanted, .. }, None, None) => {
                     let overlaps = |other: &&Network| {
-                        other
-                            .subnets
-                            .iter()
-                            .any(|theirs| wanted.subnets.iter().any(|own| theirs.overlaps(own)))
+                        other.subnets.iter().any(|it| wanted.subnets.iter().any(|own| it.overlaps(own)))
                     };
                     if let Some(Network { name: other, .. }) = self.cluster.networks.iter().find(overlaps) {
                         let hint = format!(
@@ -148,13 +138,9 @@ impl<'a> Planner<'a> {
                 return Err(service.error("ports", cause, hint));
             }
         }
+        let in_file = || self.project.services.values().map(|it| &it.ports.everywhere);
         for port in own.iter().flat_map(|own| own.publish.iter().filter(|port| own.leaves_to_labels(port))) {
-            if !self
-                .project
-                .services
-                .values()
-                .any(|it| Publish::first_shared(&[*port], &it.ports.everywhere).is_some())
-            {
+            if in_file().all(|ports| Publish::first_shared(&[*port], ports).is_none()) {
                 plan.notes.push(format!("{}/{} is no longer public", port.published(), port.protocol()));
             }
         }

@@ -264,12 +264,8 @@ impl<'a> Planner<'a> {
 
     /// Says which files these edits change.
     pub(super) fn describe_edits(self, folders: &[DataFolder]) -> String {
-        let files = folders.iter().flat_map(|folder| {
-            folder
-                .edit
-                .iter()
-                .flat_map(|it| it.files.paths())
-                .map(move |it| self.describe_file(&folder.origin, it))
+        let files = folders.iter().flat_map(|DataFolder { origin, edit, .. }| {
+            edit.iter().flat_map(|it| it.files.paths()).map(move |path| self.describe_file(origin, path))
         });
         let files = list(&Vec::from_iter(files), 3);
         match folders.iter().flat_map(|folder| &folder.edit).any(|edit| edit.is_of_release) {

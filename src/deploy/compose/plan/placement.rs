@@ -1,7 +1,7 @@
 //! Decides how many containers of a service each host has. A container stays where it is, as long as it may.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_core::cluster::intent::confirmation_hint;
 
@@ -115,13 +115,11 @@ impl<'a> Planner<'a> {
 
     /// The stores that Compose does not create.
     fn external(self, service: &ComposeService) -> Vec<Store> {
+        let external_networks =
+            || self.project.networks.values().filter(|it| matches!(it, ProjectNetwork::External(_)));
         let is_external = |store: &Store| match store {
             Store::Volume(name) => self.project.volume(name)["external"] == true,
-            Store::Network(name) => self
-                .project
-                .networks
-                .values()
-                .any(|it| matches!(it, ProjectNetwork::External(other) if other == name)),
+            Store::Network(name) => external_networks().any(|it| it.name() == name),
             Store::Folder(_) | Store::HostPath(_) => false,
         };
         service.stores.keys().cloned().chain(self.ties(service)).filter(is_external).collect()
@@ -275,10 +273,7 @@ impl<'a> Planner<'a> {
             // A run that was interrupted has left containers of two revisions on one host.
             let revisions = |host: usize| {
                 let containers = hosts[host].containers_of(&service.name);
-                containers
-                    .map(|it| (it.revision(), it.image_fingerprint()))
-                    .collect::<std::collections::BTreeSet<_>>()
-                    .len()
+                BTreeSet::from_iter(containers.map(|it| (it.revision(), it.image_fingerprint()))).len()
             };
             let idle = |host: usize| hosts[host].containers_of(&service.name).filter(|it| !it.runs()).count();
             let used = counts.iter().filter(|(_, count)| **count > 0).map(|(host, _)| *host);
@@ -356,11 +351,8 @@ impl<'a> Planner<'a> {
 /// The number of containers in each of a host's zones. `zones` has those of each host, and each lies within the one before it.
 fn load(zones: &[Vec<Option<&str>>], counts: &BTreeMap<usize, usize>, host: usize) -> Vec<usize> {
     let within = |depth: usize| {
-        counts
-            .iter()
-            .filter(|(other, _)| zones[**other][..=depth] == zones[host][..=depth])
-            .map(|it| it.1)
-            .sum()
+        let is_near = |other: usize| zones[other][..=depth] == zones[host][..=depth];
+        counts.iter().filter(|(other, _)| is_near(**other)).map(|it| it.1).sum()
     };
     (0..zones[host].len()).map(within).collect()
 }

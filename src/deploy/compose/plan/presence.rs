@@ -99,12 +99,8 @@ impl<'a> Planner<'a> {
         let survey = host.survey()?;
         let mut found = Vec::new();
         for container in &survey.containers {
-            let binds = || {
-                container
-                    .mounts
-                    .iter()
-                    .filter(|it| it.kind == "bind" && !it.source.starts_with(&survey.folder))
-            };
+            let is_outside = |it: &&MountPoint| it.kind == "bind" && !it.source.starts_with(&survey.folder);
+            let binds = || container.mounts.iter().filter(is_outside);
             for mount in binds().filter(|it| it.is_writable || container.revision().is_empty()) {
                 let rank = if mount.is_writable { 0 } else { 1 };
                 found.extend(self.root_behind(container, mount, root).map(|path| (rank, path)));

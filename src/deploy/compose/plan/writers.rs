@@ -112,24 +112,19 @@ impl<'a> Planner<'a> {
         let Some(survey) = host.survey().filter(|_| service.setting("labels")[SHARED.0] != SHARED.1) else {
             return Ok(());
         };
+        let image = self.cluster.images.get(&service.image).or(survey.images.get(&service.image));
+        let has_volume = |it: &Image| it.volumes().any(|path| path.trim_end_matches('/') == written.target);
+        let is_new_volume = image.is_some_and(has_volume) && !self.is_recorded(host, &written.store);
         for container in survey.others.iter().filter(|it| it.may_run() && !self.is_own_tool(it)) {
+            let is_same_program = program(container.image_name(), container.label(PROJECT_LABEL))
+                == program(&service.image, &self.project.name);
             let is_twin = |mount: &MountPoint| {
-                let has_volume =
-                    |image: &Image| image.volumes().any(|path| path.trim_end_matches('/') == written.target);
-                let is_same_kind = mount.destination == written.target
-                    && container.declares_volume(&mount.destination)
-                    && self
-                        .cluster
-                        .images
-                        .get(&service.image)
-                        .or(survey.images.get(&service.image))
-                        .is_some_and(has_volume)
-                    && !self.is_recorded(host, &written.store);
-                (is_same_kind
-                    || program(container.image_name(), container.label(PROJECT_LABEL))
-                        == program(&service.image, &self.project.name))
-                    && (survey.place_of(mount) == written.place
-                        || self.may_have_moved(survey, mount, written))
+                let is_same_kind = is_new_volume
+                    && mount.destination == written.target
+                    && container.declares_volume(&mount.destination);
+                let is_there =
+                    survey.place_of(mount) == written.place || self.may_have_moved(survey, mount, written);
+                (is_same_kind || is_same_program) && is_there
             };
             if container.written_mounts().any(is_twin)
                 && !self.shares_already(service, host, container, written)

@@ -158,11 +158,8 @@ impl ComposeService {
         service.check_files(project)?;
         service.set_scale(service.deploy.scale)?;
         service.read_images(project);
-        if service
-            .stores
-            .keys()
-            .any(|store| matches!(store, Store::HostPath(path) if path.ends_with("docker.sock")))
-        {
+        let is_socket = |it: &Store| matches!(it, Store::HostPath(path) if path.ends_with("docker.sock"));
+        if service.stores.keys().any(is_socket) {
             service.notes.push("Docker's socket shows only the containers of one host".to_owned());
         }
         Ok(service)

@@ -34,12 +34,9 @@ pub(super) fn home_mounts(document: &Value, unresolved: &Value) -> Vec<HomeMount
     };
     let mut mounts = Vec::new();
     for (service, settings) in entries(&document["services"]) {
-        mounts.extend(
-            items(&settings["volumes"])
-                .iter()
-                .enumerate()
-                .filter_map(|(index, mount)| read(service, index, mount)),
-        );
+        for (index, mount) in items(&settings["volumes"]).iter().enumerate() {
+            mounts.extend(read(service, index, mount));
+        }
     }
     mounts
 }

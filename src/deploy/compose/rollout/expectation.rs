@@ -158,11 +158,8 @@ impl<'a> Expectation<'a> {
         }
         let in_image = self.images(service).flat_map(Image::exposed).collect();
         let is_retargeted = self.containers().flat_map(ComposeContainer::published).any(|old| {
-            service
-                .ports
-                .everywhere
-                .iter()
-                .any(|new| new.published() == old.published() && new.targets() != old.targets())
+            let mut new = service.ports.everywhere.iter();
+            new.any(|new| new.published() == old.published() && new.targets() != old.targets())
         });
         let excuse = if self.whole.is_rollback {
             // That release has served before, whatever its successor listens on.
@@ -179,15 +176,11 @@ impl<'a> Expectation<'a> {
 
     /// Whether a container leaves the service's network namespace. Nobody knows which of the open ports go with it.
     fn loses_joiner(self) -> bool {
+        let name = &self.plan.service.name;
+        let stays = |joiner| self.project.services.get(joiner).is_some_and(|it| it.joins.contains(name));
+        let is_own = |id| self.containers().any(|own| own.id == id);
         let mut others = self.cluster.hosts.iter().flat_map(SurveyedHost::containers);
-        others.any(|other| {
-            other.joined().any(|id| self.containers().any(|own| own.id == id))
-                && !self
-                    .project
-                    .services
-                    .get(other.service())
-                    .is_some_and(|it| it.joins.contains(&self.plan.service.name))
-        })
+        others.any(|other| other.joined().any(is_own) && !stays(other.service()))
     }
 
     fn containers(self) -> impl Iterator<Item = &'a ComposeContainer> {
