@@ -79,19 +79,14 @@ pub(super) fn run(invocation: Invocation<'_>, args: &PsArgs) -> Result<(), Error
             .chunk_by(|(_, one), (_, other)| one.label("overlay.service") == other.label("overlay.service"))
         {
             let name = Some(same[0].1.label("overlay.service")).filter(|name| !name.is_empty());
-            let service = name
-                .map(|name| unless_gone(client.call(routes::INSPECT_SERVICE.request(name))))
-                .transpose()?;
+            let service = match name {
+                Some(name) => unless_gone(client.call(routes::INSPECT_SERVICE.request(name)))?,
+                None => None,
+            };
             for (host, container) in same {
                 let outdated = is_outdated(host, &hosts, project, container)?;
                 let failover = Failover::of(project, &hosts, &needs, container);
-                rows.push(row(
-                    host,
-                    container,
-                    service.as_ref().and_then(Option::as_ref),
-                    outdated,
-                    failover,
-                )?);
+                rows.push(row(host, container, service.as_ref(), outdated, failover)?);
             }
         }
         let titles = ["ID", "NAME", "SERVICE", "NODE", "IMAGE", "STATE", "SURVIVES HOST", "PORTS"];

@@ -29,10 +29,9 @@ pub(super) fn plan(
     }
     cluster.policies.iter().for_each(|name| add("cluster", "policy", name.as_str(), &Disposition::Goes));
     cluster.services.iter().for_each(|it| add("cluster", "service", it.name.as_str(), &Disposition::Goes));
-    cluster
-        .networks
-        .iter()
-        .for_each(|(it, disposition)| add("cluster", "network", it.name.as_str(), disposition));
+    for (network, disposition) in &cluster.networks {
+        add("cluster", "network", network.name.as_str(), disposition);
+    }
     // A volume that stays is deleted by its whole name.
     let whole = TableArgs { no_trunc: true, ..TableArgs::default() };
     let changes = match rows.is_empty() {

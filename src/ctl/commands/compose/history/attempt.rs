@@ -41,7 +41,8 @@ pub(in crate::commands::compose) fn has_failed(manager: &Host, project: &str) ->
         let written = path.metadata().and_then(|metadata| metadata.modified());
         written.is_ok_and(|time| time.elapsed().unwrap_or_default() < NOTE_LIFETIME)
     };
-    let hosts = nodes(manager, project)?;
+    // Only what the managers know counts. After a restore, the hosts have other numbers.
+    let hosts = manager.members()?.hosts(project);
     Ok(Attempt { project }.is_open(&hosts) || note_paths(project, &hosts).any(is_recent))
 }
 
@@ -57,19 +58,14 @@ pub(in crate::commands::compose) fn clear(lock: &ProjectLock) -> Result<(), Erro
 
 /// Removes this machine's notes, once the cluster knows as much.
 pub(in crate::commands::compose) fn remove_notes(manager: &Host, project: &str) {
-    note_paths(project, &nodes(manager, project).unwrap_or_default())
-        .for_each(|path| drop(fs::remove_file(path)));
+    let hosts = manager.members().map(|members| members.hosts(project)).unwrap_or_default();
+    note_paths(project, &hosts).for_each(|path| drop(fs::remove_file(path)));
 }
 
 fn set(lock: &ProjectLock, is_open: bool) -> Result<(), Error> {
-    let hosts = nodes(lock.manager(), lock.project())?;
+    let hosts = lock.manager().members()?.hosts(lock.project());
     let changes = Attempt { project: lock.project() }.changes(&hosts, is_open);
     changes.into_iter().try_for_each(|(host, change)| lock.change_host(&hosts[host], vec![change]).map(drop))
-}
-
-/// Returns the nodes with only what the managers know of them. After a restore, the hosts have other numbers.
-fn nodes(manager: &Host, project: &str) -> Result<Vec<SurveyedHost>, Error> {
-    Ok(manager.members()?.hosts(project))
 }
 
 fn note_paths(project: &str, hosts: &[SurveyedHost]) -> impl Iterator<Item = PathBuf> {

@@ -79,14 +79,9 @@ impl<'a> Archive<'a> {
     pub(super) fn check_complete(&self, hosts: &[SurveyedHost]) -> Result<(), Error> {
         let Some(index) = self.ahead else { return Ok(()) };
         let name = hosts[index].name();
-        let cause = self.release_stores[index]
-            .as_ref()
-            .err()
-            .map_or("its record is damaged or altered", String::as_str);
-        let fix = if self.release_stores[index].is_err() {
-            format!("bring {name} back, or ")
-        } else {
-            String::new()
+        let (cause, fix) = match &self.release_stores[index] {
+            Ok(_) => ("its record is damaged or altered", String::new()),
+            Err(cause) => (cause.as_str(), format!("bring {name} back, or ")),
         };
         Err(failure(
             format!("only {name} knows the last release of {}: {cause}", self.project),
@@ -163,16 +158,11 @@ impl Entry<'_> {
         reporter: &Reporter,
     ) -> Result<(), Error> {
         if !self.recipients.is_empty() {
+            let stores = self.archive.release_stores.iter().flatten();
+            let stored = Vec::from_iter(stores.flat_map(|it| &it.history).map(StoredHistory::digest));
             // The command may end before a host has the new history.
             lock.record(|record| {
-                record.histories.retain(|_, digest| {
-                    self.archive
-                        .release_stores
-                        .iter()
-                        .flatten()
-                        .flat_map(|release_store| &release_store.history)
-                        .any(|file| file.digest() == *digest)
-                });
+                record.histories.retain(|_, digest| stored.contains(digest));
                 record.histories.insert(self.begun.serial, self.begun.digest());
             })?;
         }

@@ -39,12 +39,10 @@ impl Archive<'_> {
             let tag = ImageTags::of(self.project).kept(&kept.fingerprint);
             let found = steps::try_map(&hosts, |host| match named(*host) {
                 Some(image) => Ok(Some((*host, image, false))),
-                None => Ok(self
-                    .logins
-                    .host(*host)?
-                    .image(&tag)?
-                    .filter(|image| image.fingerprint() == kept.fingerprint)
-                    .map(|image| (*host, image, true))),
+                None => {
+                    let image = self.logins.host(*host)?.image(&tag)?;
+                    Ok(image.filter(|it| it.fingerprint() == kept.fingerprint).map(|it| (*host, it, true)))
+                }
             })?;
             let mut found = Vec::from_iter(found.into_iter().flatten());
             if let Some(first) = hosts.first().filter(|_| found.is_empty()) {

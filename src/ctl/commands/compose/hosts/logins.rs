@@ -113,12 +113,8 @@ impl<'a> Logins<'a> {
             }
             _ => self.log_in_once(node)?,
         };
-        Ok(Arc::clone(
-            self.hosts
-                .lock()
-                .entry(row.id)
-                .or_insert_with(|| Arc::new(Host::new(name, &row.version, &agent))),
-        ))
+        let new = || Arc::new(Host::new(name, &row.version, &agent));
+        Ok(Arc::clone(self.hosts.lock().entry(row.id).or_insert_with(new)))
     }
 
     /// Why [`Logins::host`] has failed.

@@ -35,18 +35,15 @@ impl OldContainers {
         plan: &MovePlan,
     ) -> Result<(), Error> {
         let services = Vec::from_iter(&plan.started);
-        let running = |service: &str| Vec::from_iter(containers_of(plan, service).filter(|it| it.runs()));
+        let running =
+            |service: &str| Vec::from_iter(containers_of(plan, service).into_iter().filter(|it| it.runs()));
         let ports = steps::try_map(&services, |service| {
             Clients::listened(running(service).into_iter().map(|it| (&**host, it)))
         })?;
         self.listened = plan.started.iter().cloned().zip(ports).collect();
         let holds = steps::try_map(&services, |service| Hold::begin(clients, host, &running(service)))?;
-        self.holds = plan
-            .started
-            .iter()
-            .zip(holds)
-            .filter_map(|(service, hold)| Some((service.clone(), hold?)))
-            .collect();
+        let holds = plan.started.iter().cloned().zip(holds);
+        self.holds = holds.filter_map(|(service, hold)| Some((service, hold?))).collect();
         Ok(())
     }
 
@@ -145,12 +142,8 @@ impl OldContainers {
     }
 }
 
-fn containers_of<'a>(
-    plan: &'a MovePlan,
-    service: &str,
-) -> impl Iterator<Item = &'a ComposeContainer> + use<'a> {
-    let service = service.to_owned();
-    plan.old.iter().filter(move |container| container.service() == service)
+fn containers_of<'a>(plan: &'a MovePlan, service: &str) -> Vec<&'a ComposeContainer> {
+    plan.old.iter().filter(|container| container.service() == service).collect()
 }
 
 fn names(containers: &[&ComposeContainer]) -> String {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use overlay_api::text::list;
 use overlay_deploy::compose::{
@@ -133,38 +133,31 @@ impl Deployment<'_> {
     }
 
     fn attempt(&self, plan: &ProjectPlan<'_>, operation: Operation) -> (Event, Vec<Fault>) {
-        let (answer, faults) = match self.perform(plan, &operation) {
-            Ok(answer) => {
-                let faults = match (&operation, &answer) {
-                    (
-                        Operation::Containers { service, host, action: ContainerAction::Await(container, _) },
-                        Answer::Progress(progress),
-                    ) => Vec::from_iter(self.fault_of_container(*service, *host, container, progress)),
-                    (_, Answer::Relapsed(all)) => all
-                        .iter()
-                        .filter_map(|(it, progress)| {
-                            self.fault_of_container(it.service, it.host, &it.container, progress)
-                        })
-                        .collect(),
-                    _ => Vec::new(),
-                };
-                (answer, faults)
-            }
-            Err(error) => (Answer::Unknown, vec![Fault::Operation(error)]),
-        };
+        let mut faults = Vec::new();
+        let answer = self.perform(plan, &operation).unwrap_or_else(|error| {
+            faults.push(Fault::Operation(error));
+            Answer::Unknown
+        });
+        match (&operation, &answer) {
+            (
+                Operation::Containers { service, host, action: ContainerAction::Await(container, _) },
+                Answer::Progress(progress),
+            ) => faults.extend(self.fault_of_container(*service, *host, container, progress)),
+            (_, Answer::Relapsed(all)) => faults.extend(all.iter().filter_map(|(it, progress)| {
+                self.fault_of_container(it.service, it.host, &it.container, progress)
+            })),
+            _ => {}
+        }
         (Event { operation, answer }, faults)
     }
 
     fn perform(&self, plan: &ProjectPlan<'_>, operation: &Operation) -> Result<Answer, Error> {
         // The open requests of an application may still wait for the database that was replaced before it.
-        if matches!(
-            operation,
-            Operation::Containers { action: ContainerAction::Hold(_) | ContainerAction::Drain(_), .. }
-        ) {
-            let retried = *self.retried.lock();
-            thread::sleep(
-                retried.map_or(Duration::ZERO, |time| time.saturating_duration_since(Instant::now())),
-            );
+        if let Operation::Containers { action, .. } = operation
+            && matches!(action, ContainerAction::Hold(_) | ContainerAction::Drain(_))
+        {
+            let retried = self.retried.lock().unwrap_or_else(Instant::now);
+            thread::sleep(retried.saturating_duration_since(Instant::now()));
         }
         if operation.needs_lock() {
             self.lock.check()?;

@@ -94,13 +94,9 @@ impl SavedImage {
         omitted: &BTreeSet<&str>,
         reporter: &Reporter,
     ) -> Result<(), Error> {
-        let sent = || {
-            self.entries
-                .iter()
-                .filter(|entry| !omitted.contains(entry.name.as_str()))
-                .map(|entry| &entry.blocks)
-        };
-        let total = size(sent().map(|blocks| blocks.end - blocks.start).sum());
+        let sent = self.entries.iter().filter(|entry| !omitted.contains(entry.name.as_str()));
+        let sent = Vec::from_iter(sent.map(|entry| &entry.blocks));
+        let total = size(sent.iter().map(|blocks| blocks.end - blocks.start).sum());
         let what = if omitted.is_empty() { "" } else { " without the layers that it has" };
         reporter.say(&host.name, format!("copying {name}{what} ({total})"));
         let doing = format!("load {name}");
@@ -108,7 +104,7 @@ impl SavedImage {
             let mut buffer = vec![0; 1 << 20];
             let mut bytes = 0;
             let mut told = Instant::now();
-            for blocks in sent() {
+            for blocks in sent.iter().copied() {
                 for start in blocks.clone().step_by(buffer.len()) {
                     let length = buffer.len().min((blocks.end - start).try_into().unwrap_or(usize::MAX));
                     self.file.read_exact_at(&mut buffer[..length], start)?;

@@ -24,20 +24,14 @@ pub(crate) fn plan(
     orphans: &[String],
     removes: bool,
 ) -> String {
-    let rows = plan.services.iter().flat_map(|service| {
-        let row = |(host, on_host): (&usize, &HostPlan<'_>)| {
-            let host = &cluster.hosts[*host];
-            [service.service.name.clone(), host.name().to_owned(), changes(host, on_host)]
+    let mut rows = Vec::new();
+    for service in &plan.services {
+        let row = |host: &usize, change| {
+            [service.service.name.clone(), cluster.hosts[*host].name().to_owned(), change]
         };
-        let of_spare = |(host, spare): (&usize, &SparePlan)| {
-            Some([
-                service.service.name.clone(),
-                cluster.hosts[*host].name().to_owned(),
-                spare_change(spare)?.to_owned(),
-            ])
-        };
-        service.hosts.iter().map(row).chain(service.spares.iter().filter_map(of_spare))
-    });
+        rows.extend(service.hosts.iter().map(|(host, it)| row(host, changes(&cluster.hosts[*host], it))));
+        rows.extend(service.spares.iter().filter_map(|(host, it)| Some(row(host, spare_change(it)?.into()))));
+    }
     let mut lines =
         Vec::from_iter(plan.networks.iter().map(|it| format!("The network {} is created.", it.name)));
     lines.extend(plan.policies.lines.iter().cloned());
@@ -51,16 +45,12 @@ pub(crate) fn plan(
             notes.into_iter().chain(interruptions(cluster, service)).chain(service.spare_note.clone());
         lines.extend(notes.map(|note| format!("{}: {note}.", service.service.name)));
     }
-    match (list(orphans, MAX_NAMES), removes) {
-        _ if orphans.is_empty() => {}
-        (names, true) => {
-            lines
-                .push(format!("The containers of {names} are removed, because the file no longer has them."));
-        }
-        (names, false) => {
-            lines
-                .push(format!("The file no longer has {names}. With --remove-orphans, their containers go."));
-        }
+    if !orphans.is_empty() {
+        let names = list(orphans, MAX_NAMES);
+        lines.push(match removes {
+            true => format!("The containers of {names} are removed, because the file no longer has them."),
+            false => format!("The file no longer has {names}. With --remove-orphans, their containers go."),
+        });
     }
     lines.extend(plan.notes.iter().map(|note| format!("Note: {note}.")));
     let lines: String = lines.iter().map(|line| printable(line) + "\n").collect();
@@ -283,28 +273,19 @@ pub(super) fn summary(project: &Project, cluster: &ClusterSurvey, plan: &Project
     let has_waited = used().any(|(host, it)| it.kept.iter().any(|it| is_starting(&cluster.hosts[*host], it)));
     let state = if plan.has_changes() || has_waited { "is deployed" } else { "is up to date" };
     let part = if plan.services.len() < project.services.len() { "This part of " } else { "" };
-    let spares = match plan
-        .services
-        .iter()
-        .flat_map(|it| it.spares.values())
-        .filter(|it| it.assignment.is_some())
-        .count()
-    {
+    let spares = plan.services.iter().flat_map(|it| it.spares.values());
+    let spares = match spares.filter(|it| it.assignment.is_some()).count() {
         0 => String::new(),
         number => format!(", and {}", count(number, "spare")),
     };
     let mut text = format!("{part}{} {state}: {containers} on {hosts}{spares}.\n", project.name);
     for service in &plan.services {
+        let name = printable(&service.service.name);
         if service.unplaced() > 0 {
-            text += &format!(
-                "But {} lacks {}.\n",
-                printable(&service.service.name),
-                count(service.unplaced(), "container")
-            );
+            text += &format!("But {name} lacks {}.\n", count(service.unplaced(), "container"));
         }
         if let Some(note) = &service.unused_data {
-            text +=
-                &(printable(&format!("But {} has other data, too: {note}.", service.service.name)) + "\n");
+            text += &format!("But {name} has other data, too: {}.\n", printable(note));
         }
     }
     text

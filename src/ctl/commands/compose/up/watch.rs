@@ -22,16 +22,12 @@ impl Deployment<'_> {
         );
         loop {
             let looks = steps::try_map(&by_host, |(host, watched)| self.look(*host, watched))?;
-            let has_relapsed = |(_, progress): &&(&Watched, Progress)| {
-                matches!(progress, Progress::Failed(_) | Progress::TimedOut(_))
-            };
-            let relapsed = Vec::from_iter(
-                looks
-                    .iter()
-                    .flatten()
-                    .filter(has_relapsed)
-                    .map(|(it, progress)| ((*it).clone(), progress.clone())),
-            );
+            let mut relapsed = Vec::new();
+            for (watched, progress) in looks.iter().flatten() {
+                if matches!(progress, Progress::Failed(_) | Progress::TimedOut(_)) {
+                    relapsed.push(((*watched).clone(), progress.clone()));
+                }
+            }
             if !relapsed.is_empty() {
                 return Ok(Answer::Relapsed(relapsed));
             }
