@@ -197,15 +197,9 @@ fn examine(
 
 /// A server that replaces a lost one has joined well, although the projects lack containers until they are deployed again.
 fn without_projects(mut diagnosis: Diagnosis) -> Diagnosis {
-    let kinds = [
-        FindingKind::ServiceDown,
-        FindingKind::ReplicasMissing,
-        FindingKind::ReplicasSurplus,
-        FindingKind::ReleasesMixed,
-    ];
-    diagnosis
-        .findings
-        .retain(|finding| FindingKind::of(&finding.kind).is_none_or(|kind| !kinds.contains(&kind)));
+    use FindingKind::{ReleasesMixed, ReplicasMissing, ReplicasSurplus, ServiceDown};
+    let kinds = [ServiceDown, ReplicasMissing, ReplicasSurplus, ReleasesMixed];
+    diagnosis.findings.retain(|finding| !kinds.iter().any(|kind| kind.is(&finding.kind)));
     diagnosis
 }
 
@@ -302,12 +296,9 @@ impl Run {
             }
             for (id, plan) in ids.iter().zip(&self.plans).filter(|(_, plan)| plan.is_promoted) {
                 reporter.say(&plan.hostname, "become a manager");
-                let promote = || {
-                    manager.call(
-                        routes::SET_NODE_ROLE.request(&id.to_string(), &NodeRole { role: Role::Manager }),
-                    )
-                };
-                patiently(promote).map_err(|error| self.on_node(plan, &error))?;
+                let role = NodeRole { role: Role::Manager };
+                patiently(|| manager.call(routes::SET_NODE_ROLE.request(&id.to_string(), &role)))
+                    .map_err(|error| self.on_node(plan, &error))?;
             }
             let logins = self.fleet.logins[..self.named].iter().zip(ids);
             let nodes = logins

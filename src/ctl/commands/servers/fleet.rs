@@ -92,25 +92,20 @@ impl Fleet {
         }
         let mut errors = Vec::new();
         let mut dead = Vec::new();
-        for (node, result) in nodes.iter().zip(steps::map(nodes, reach)) {
+        for (NodeDetail { row, .. }, result) in nodes.iter().zip(steps::map(nodes, reach)) {
+            let name = &row.hostname;
             match result {
                 Ok((login, server)) => {
                     self.logins.push(login);
                     self.servers.push(server);
                 }
-                Err(_) if is_dead(&node.row) && node.row.manager.is_none() => dead.push(&node.row.hostname),
-                Err(_) if is_dead(&node.row) => {
-                    let name = &node.row.hostname;
-                    errors.push(failure(
-                        format!("{name}: it is down"),
-                        format!("bring {name} back, or replace this manager"),
-                    ));
+                Err(_) if is_dead(row) && row.manager.is_none() => dead.push(name),
+                Err(_) if is_dead(row) => {
+                    let hint = format!("bring {name} back, or replace this manager");
+                    errors.push(failure(format!("{name}: it is down"), hint));
                 }
                 Err(error) => {
-                    errors.push(failure(
-                        format!("{}: {error}", node.row.hostname),
-                        error.hint().unwrap_or_default(),
-                    ));
+                    errors.push(failure(format!("{name}: {error}"), error.hint().unwrap_or_default()));
                 }
             }
         }

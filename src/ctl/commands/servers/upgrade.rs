@@ -74,12 +74,8 @@ pub(in crate::commands) fn upgrade(
         unreached.extend(dead_workers.take());
     }
     if !unreached.is_empty() {
-        let with_hint = |error: &Error| {
-            Hinted::new(
-                error.to_string(),
-                format!("{}; or name the other nodes", error.hint().unwrap_or_default()),
-            )
-        };
+        let hint = |error: &Error| format!("{}; or name the other nodes", error.hint().unwrap_or_default());
+        let with_hint = |error: &Error| Hinted::new(error.to_string(), hint(error));
         return Err(refused(unreached.iter().map(with_hint).collect(), progress));
     }
     let upgrades = plan(&fleet, &candidates, args, progress)?;
@@ -270,15 +266,11 @@ fn revive(
 /// The nodes in the order of their upgrade.
 fn select(entry: &Client, args: &UpgradeArgs) -> Result<Vec<NodeDetail>, Error> {
     let mut nodes = Vec::<NodeDetail>::new();
-    let references = match args.all {
-        true => entry
-            .watchful()
-            .call(routes::LIST_NODES.request())?
-            .iter()
-            .map(|row| row.id.to_string())
-            .collect(),
-        false => args.nodes.clone(),
-    };
+    let mut references = args.nodes.clone();
+    if args.all {
+        let rows = entry.watchful().call(routes::LIST_NODES.request())?;
+        references.extend(rows.iter().map(|row| row.id.to_string()));
+    }
     for reference in &references {
         let node = entry.call(routes::INSPECT_NODE.request(reference))?;
         if nodes.iter().all(|other| other.row.id != node.row.id) {
