@@ -41,7 +41,7 @@ impl ServicePlan<'_> {
         let Some(ServiceDetail { service, network_names, .. }) = found else {
             labels.extend([pair((PROJECT_LABEL, project))]);
             return Some(ServiceRequest::Create(ServiceCreate {
-                name: wanted.name.clone(),
+                name: self.service.cluster_service.clone(),
                 networks: self.networks.iter().map(ToString::to_string).collect(),
                 publish: Vec::new(),
                 options: Default::default(),

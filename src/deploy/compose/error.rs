@@ -14,7 +14,7 @@ pub struct ComposeError {
     path: Vec<String>,
     cause: String,
     hint: String,
-    may_start_empty: Vec<String>,
+    pub(super) may_start_empty: Vec<String>,
 }
 
 impl From<ComposeError> for Vec<ComposeError> {
@@ -65,10 +65,6 @@ impl ComposeError {
     /// Notes that `--start-empty` for these services is a way out.
     pub(super) fn or_start_empty(self, services: Vec<String>) -> Self {
         Self { may_start_empty: services, ..self }
-    }
-
-    pub(super) fn may_start_empty(&self) -> &[String] {
-        &self.may_start_empty
     }
 
     /// The line of a Compose file on which the policy of this error starts.

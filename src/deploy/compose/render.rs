@@ -61,8 +61,8 @@ pub fn render(project: &Project, plan: &ServicePlan<'_>, render_input: &RenderIn
     if let Some(digest) = project.secrets_digest(plan) {
         label(SECRETS_LABEL, &digest);
     }
-    if let Some(cluster_service) = &plan.cluster_service {
-        label("overlay.service", cluster_service.name.as_str());
+    if plan.cluster_service.is_some() {
+        label("overlay.service", plan.service.cluster_service.as_str());
         // The nodes must not reset connections while the program may still end them.
         if let Some(grace) = parse_duration(text(plan.service.setting("stop_grace_period"))) {
             label("overlay.stop-grace-period", &(DRAIN_TIME + grace.max(DRAIN_TIME)).as_secs().to_string());

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::Labels;
-use overlay_api::model::Network;
 use serde::Deserialize;
 
 use super::outline::Declarations;
@@ -129,11 +128,6 @@ impl Teardown<'_> {
             || self.volumes && !footprint.is_empty()
     }
 
-    /// Decides about a network of the cluster that the project [owns](Self::owns).
-    pub fn of_network(&self, network: &Network) -> Disposition {
-        self.of_declared_network(network.name.as_str())
-    }
-
     /// Decides about all that a host has.
     pub fn on_host<'a>(
         &self,
@@ -153,10 +147,8 @@ impl Teardown<'_> {
         // Docker also removes a network that a stopped container needs.
         let is_alone = survey.foreign.is_empty() && !(footprint.is_empty() && survey.containers.is_empty());
         for name in &inventory.networks {
-            plan.networks.insert(
-                name,
-                if is_alone { self.of_declared_network(name) } else { Disposition::NotDeployed },
-            );
+            plan.networks
+                .insert(name, if is_alone { self.of_network(name) } else { Disposition::NotDeployed });
         }
         if !self.volumes {
             return plan;
@@ -219,8 +211,8 @@ impl Teardown<'_> {
         }
     }
 
-    /// Decides whether a network goes. It has no data, so without the file its label is enough.
-    fn of_declared_network(&self, name: &str) -> Disposition {
+    /// Decides whether a network with the project's label goes. It has no data, so without the file that label is enough.
+    pub fn of_network(&self, name: &str) -> Disposition {
         match self.file {
             KnownFile::Read(outline) => of_declared(&outline.networks, name),
             KnownFile::Missing | KnownFile::Unreadable => Disposition::Goes,

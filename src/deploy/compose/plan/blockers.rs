@@ -12,8 +12,7 @@ impl Planner<'_> {
     pub(super) fn refusal(self, mut blockers: Vec<ComposeError>) -> ComposeError {
         let mut options = UpOptions::clone(self.options);
         loop {
-            let waivable =
-                BTreeSet::from_iter(blockers.iter().flat_map(ComposeError::may_start_empty).cloned());
+            let waivable = BTreeSet::from_iter(blockers.iter().flat_map(|it| &it.may_start_empty).cloned());
             if waivable.is_subset(&options.start_empty) {
                 let last_resort = (!waivable.is_empty()).then(|| self.start_empty_hint(&options.start_empty));
                 return ComposeError::of_all(blockers, last_resort);

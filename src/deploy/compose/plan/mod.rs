@@ -187,11 +187,9 @@ pub struct ServicePlan<'a> {
     pub(super) has_data_per_host: bool,
 }
 
-/// The cluster's service for a service of the file.
+/// The cluster's service for a service of the file. Its name is [`ComposeService::cluster_service`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterService {
-    /// Its name.
-    pub name: Name,
     /// The ports that it opens on all hosts.
     pub publish: Vec<Publish>,
     /// Whether it [stands in](overlay_core::services::stand_in) for the containers.
@@ -382,14 +380,8 @@ impl<'a> Planner<'a> {
             spares: BTreeMap::new(),
             spare_note: None,
             stops_first: stops_first.or(is_job.then(|| "it is a job".to_owned())),
-            cluster_service: (is_backend && !networks.is_empty() && (!is_job || !publish.is_empty())).then(
-                || ClusterService {
-                    name: service.cluster_service.clone(),
-                    publish,
-                    has_aliases,
-                    changes_networks: false,
-                },
-            ),
+            cluster_service: (is_backend && !networks.is_empty() && (!is_job || !publish.is_empty()))
+                .then_some(ClusterService { publish, has_aliases, changes_networks: false }),
             new_ports: Vec::new(),
             takes_ports_of: BTreeSet::new(),
             takes_data_of: BTreeSet::new(),

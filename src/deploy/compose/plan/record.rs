@@ -119,7 +119,7 @@ impl ServicePlan<'_> {
             lifetime: self.lifetime(),
             is_global: service.deploy.scale == Scale::Global,
             network: self.networks.first().cloned(),
-            front: self.cluster_service.as_ref().map(|it| it.name.clone()),
+            front: self.cluster_service.is_some().then(|| service.cluster_service.clone()),
             ..WantedService::default()
         };
         // A host that is left out keeps its container, unless another one has started in its place.

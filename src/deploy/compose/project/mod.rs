@@ -232,17 +232,6 @@ impl Project {
         Ok(selected)
     }
 
-    /// The paths whose existence on a host matters. `folder` is the project's directory there.
-    pub fn paths_on_host(&self, folder: &Path) -> BTreeSet<PathBuf> {
-        let stores = self.services.values().flat_map(|service| service.stores.keys());
-        let paths = stores.flat_map(|store| match store {
-            Store::Folder(path) => vec![path.clone(), data_path(folder, &self.folder, path)],
-            Store::HostPath(path) => vec![path.clone()],
-            Store::Volume(_) | Store::Network(_) => Vec::new(),
-        });
-        paths.collect()
-    }
-
     /// How the file names a store.
     pub fn describe(&self, store: &Store) -> String {
         match store {

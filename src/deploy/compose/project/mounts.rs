@@ -108,9 +108,16 @@ impl Project {
         data_path(&survey.folder, &self.folder, origin)
     }
 
-    /// The paths that a host is asked about, once its directories are known.
+    /// The paths whose existence on a host matters. The host is asked about them once its directories are known.
     pub fn paths_to_check(&self, survey: &HostSurvey) -> BTreeSet<PathBuf> {
-        let mut paths = self.paths_on_host(&survey.folder);
+        let mut paths = BTreeSet::new();
+        for store in self.services.values().flat_map(|service| service.stores.keys()) {
+            match store {
+                Store::Folder(path) => paths.extend([path.clone(), self.data_folder_on(survey, path)]),
+                Store::HostPath(path) => _ = paths.insert(path.clone()),
+                Store::Volume(_) | Store::Network(_) => {}
+            }
+        }
         for origin in self.data_folders().into_keys() {
             paths.extend(survey.former_folders.iter().map(|folder| self.path_from(folder, origin)));
         }

@@ -325,11 +325,6 @@ impl ComposeService {
         })
     }
 
-    /// The TCP ports on which the file says that the container listens.
-    pub const fn listed_ports(&self) -> &BTreeSet<u16> {
-        &self.ports.listed
-    }
-
     /// The single UDP ports that it publishes, if it has no TCP port to be judged by. Those of a range open on demand.
     pub fn only_udp_ports(&self) -> BTreeSet<u16> {
         let targets = self.ports.everywhere.iter().map(Publish::targets);

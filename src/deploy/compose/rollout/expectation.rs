@@ -151,7 +151,7 @@ impl<'a> Expectation<'a> {
             return (Awaited::AnyPort, any);
         }
         // A published port that has never opened may be idle, unless it takes the place of one that has.
-        let mut in_file = service.listed_ports().clone();
+        let mut in_file = service.ports.listed.clone();
         if self.containers().flat_map(published_targets).all(|port| !before.contains(&port)) {
             let published = items(service.setting("ports")).iter().filter_map(|it| it["target"].as_u64());
             published.for_each(|port| in_file.retain(|it| u64::from(*it) != port || before.contains(it)));

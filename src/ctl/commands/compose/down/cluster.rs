@@ -36,7 +36,7 @@ impl ClusterTeardown {
         let mut networks = Vec::new();
         for network in manager.call(routes::LIST_NETWORKS.request())? {
             if teardown.owns(&network.labels) {
-                let disposition = teardown.of_network(&network);
+                let disposition = teardown.of_network(network.name.as_str());
                 networks.push((network, disposition));
             }
         }

@@ -17,8 +17,10 @@ impl Deployment<'_> {
         awaited: Option<&Awaited>,
     ) -> Result<(), Error> {
         let manager = self.clients.manager;
-        let Some(wanted) = &plan.cluster_service else { return Ok(()) };
-        let found = find(manager, wanted.name.as_str())?;
+        if plan.cluster_service.is_none() {
+            return Ok(());
+        }
+        let found = find(manager, plan.service.cluster_service.as_str())?;
         match (plan.service_request(&self.project.name, found.as_ref(), awaited), found) {
             (Some(ServiceRequest::Create(service)), _) => {
                 match manager.call(routes::CREATE_SERVICE.request(&service)) {
