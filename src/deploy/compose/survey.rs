@@ -249,6 +249,12 @@ impl SurveyedHost {
         self.containers().iter().filter(move |container| container.service() == service)
     }
 
+    /// The service of each container. If the host has not answered, the recorded services count.
+    pub fn services(&self) -> impl Iterator<Item = &str> {
+        let recorded = self.footprint.services.iter().filter(|_| self.survey().is_none());
+        self.containers().iter().map(ComposeContainer::service).chain(recorded.map(String::as_str))
+    }
+
     /// The project's spares.
     pub fn spares(&self) -> &[ComposeContainer] {
         self.survey().map_or(&[], |survey| &survey.spares)

@@ -207,10 +207,7 @@ impl Release {
 
 /// The services that have containers, also on hosts that do not answer.
 fn running(hosts: &[SurveyedHost]) -> BTreeSet<&str> {
-    let recorded =
-        hosts.iter().filter(|host| host.survey().is_none()).flat_map(|host| &host.footprint.services);
-    let seen = hosts.iter().flat_map(SurveyedHost::containers).map(ComposeContainer::service);
-    seen.chain(recorded.map(String::as_str)).collect()
+    hosts.iter().flat_map(SurveyedHost::services).collect()
 }
 
 impl ReleasePart {

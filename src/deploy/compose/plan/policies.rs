@@ -130,11 +130,7 @@ impl Planner<'_> {
 
     /// A service that this run does not know, whose containers stay, and which the policy may select.
     fn orphan_under(self, policy: &Policy) -> Option<String> {
-        let services = self.hosts().flat_map(|(_, host)| {
-            let recorded =
-                host.footprint.services.iter().map(String::as_str).filter(|_| host.survey().is_none());
-            host.containers().iter().map(|it| it.service()).chain(recorded)
-        });
+        let services = self.cluster.hosts.iter().flat_map(|host| host.services());
         let mut orphans = services
             .filter(|it| !self.project.services.contains_key(*it) && !self.options.removed.contains(*it));
         let named =

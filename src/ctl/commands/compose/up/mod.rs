@@ -262,13 +262,8 @@ fn deploy(
 
 /// The services with containers that the file does not have, in any profile.
 fn orphans(source: &Source<'_>, project: &Project, cluster: &ClusterSurvey) -> Result<Vec<String>, Error> {
-    let running = cluster
-        .hosts
-        .iter()
-        .flat_map(|host| host.containers().iter().chain(host.spares()))
-        .map(|container| container.service());
-    let unseen = cluster.hosts.iter().filter(|host| host.survey().is_none());
-    let running = running.chain(unseen.flat_map(|host| &host.footprint.services).map(String::as_str));
+    let spares = cluster.hosts.iter().flat_map(|host| host.spares()).map(|spare| spare.service());
+    let running = cluster.hosts.iter().flat_map(|host| host.services()).chain(spares);
     let mut orphans: BTreeSet<&str> =
         running.filter(|service| !project.services.contains_key(*service)).collect();
     if !orphans.is_empty() {
