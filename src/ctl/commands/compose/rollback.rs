@@ -127,17 +127,17 @@ fn deploy(deployer: &Deployer<'_>, invocation: Invocation<'_>, args: &RollbackAr
     policies::preview(&deployer.manager, plans.iter().map(|plan| &plan.policies), args.dry_run, progress)?;
     let Some(lock) = &deployer.lock else { return Ok(()) };
 
-    let entry = archive.entry(history.around_rollback(target), &hosts, &Vec::from_iter(&plans));
+    let entry = archive.entry(lock, history.around_rollback(target), &hosts, &Vec::from_iter(&plans));
     drop(plans);
     Reporter::show(progress, |reporter| {
-        entry.begin(lock, &mut hosts, reporter)?;
+        entry.begin(&mut hosts, reporter)?;
         for (number, replay) in replays.iter_mut().enumerate() {
             if number > 0 {
                 replay.survey_again(reporter)?;
             }
             hosts = replay.deploy(&hosts, args.wait_timeout, reporter)?;
         }
-        entry.finish(lock, &hosts, reporter)
+        entry.finish(&hosts, reporter)
     })?;
     attempt::remove_notes(&deployer.manager, name);
     let state = if has_changes { "is rolled back to" } else { "already runs" };

@@ -47,6 +47,7 @@ pub(super) struct Archive<'a> {
 /// One command's update of the history.
 pub(super) struct Entry<'a> {
     archive: &'a Archive<'a>,
+    lock: &'a ProjectLock,
     begun: History,
     done: History,
     /// The hosts that get it, each with its two files. There are none if all have it already.
@@ -92,6 +93,7 @@ impl<'a> Archive<'a> {
     /// Prepares the histories of a command with these plans. All hosts get them that the project has used, or will use.
     pub(super) fn entry(
         &'a self,
+        lock: &'a ProjectLock,
         histories: [History; 2],
         hosts: &[SurveyedHost],
         plans: &[&ProjectPlan<'_>],
@@ -122,7 +124,7 @@ impl<'a> Archive<'a> {
         if begun.says_the_same(&done) && recipients.iter().all(has_it) {
             recipients.clear();
         }
-        Entry { archive: self, begun, done, recipients }
+        Entry { archive: self, lock, begun, done, recipients }
     }
 
     /// Lets the settings of services follow their move. The history stays the same.
@@ -136,11 +138,9 @@ impl<'a> Archive<'a> {
         if !self.history.has_release() {
             return Ok(());
         }
-        let entry = self.entry([self.history.clone(), self.history.clone()], hosts, &[plan]);
-        entry.record_digests(lock)?;
-        entry
-            .on_recipients(lock, reporter, |index, store| store.write(&entry.recipients[&index][1]))
-            .map(drop)
+        let entry = self.entry(lock, [self.history.clone(), self.history.clone()], hosts, &[plan]);
+        entry.record_digests()?;
+        entry.on_recipients(reporter, |index, store| store.write(&entry.recipients[&index][1])).map(drop)
     }
 
     fn release_store(&self, host: usize) -> Result<&ReleaseStore, Error> {
@@ -151,57 +151,47 @@ impl<'a> Archive<'a> {
 
 impl Entry<'_> {
     /// Tells the hosts that a change begins, and puts its number into their footprints, also into those of `hosts`.
-    pub(super) fn begin(
-        &self,
-        lock: &ProjectLock,
-        hosts: &mut [SurveyedHost],
-        reporter: &Reporter,
-    ) -> Result<(), Error> {
+    pub(super) fn begin(&self, hosts: &mut [SurveyedHost], reporter: &Reporter) -> Result<(), Error> {
         if !self.recipients.is_empty() {
             let stores = self.archive.release_stores.iter().flatten();
             let stored = Vec::from_iter(stores.flat_map(|it| &it.history).map(StoredHistory::digest));
             // The command may end before a host has the new history.
-            lock.record(|record| {
+            self.lock.record(|record| {
                 record.histories.retain(|_, digest| stored.contains(digest));
                 record.histories.insert(self.begun.serial, self.begun.digest());
             })?;
         }
         let written =
-            self.on_recipients(lock, reporter, |index, store| store.write(&self.recipients[&index][0]))?;
+            self.on_recipients(reporter, |index, store| store.write(&self.recipients[&index][0]))?;
         written.iter().for_each(|index| hosts[*index].footprint.history = self.begun.serial);
         // The rollout writes the label of a host that has none yet.
         let labelled =
             Vec::from_iter(written.iter().map(|it| &hosts[*it]).filter(|it| !it.footprint.is_empty()));
         let logins = self.archive.logins;
-        steps::try_map(&labelled, |host| lock.record_footprint(logins, host, &host.footprint, reporter))
+        steps::try_map(&labelled, |host| self.lock.record_footprint(logins, host, &host.footprint, reporter))
             .map(drop)
     }
 
     /// Tells the hosts that the change has succeeded. They keep what its releases need, and drop the rest.
-    pub(super) fn finish(
-        &self,
-        lock: &ProjectLock,
-        hosts: &[SurveyedHost],
-        reporter: &Reporter,
-    ) -> Result<(), Error> {
+    pub(super) fn finish(&self, hosts: &[SurveyedHost], reporter: &Reporter) -> Result<(), Error> {
         let project = self.archive.project;
-        self.record_digests(lock)?;
-        self.on_recipients(lock, reporter, |index, store| {
+        self.record_digests()?;
+        self.on_recipients(reporter, |index, store| {
             let named = hosts[index].survey().into_iter().flat_map(|survey| survey.images.values());
             store.write(&self.recipients[&index][1])?;
             store.retain_releases(project, &self.done, &Vec::from_iter(named))
         })?;
-        if let Err(error) = attempt::clear(lock) {
+        if let Err(error) = attempt::clear(self.lock) {
             reporter.warn(format!("{error}; the next rollback may stay at this release"));
         }
         Ok(())
     }
 
-    fn record_digests(&self, lock: &ProjectLock) -> Result<(), Error> {
+    fn record_digests(&self) -> Result<(), Error> {
         if self.recipients.is_empty() {
             return Ok(());
         }
-        lock.record(|record| {
+        self.lock.record(|record| {
             record.histories = [&self.begun, &self.done].map(|it| (it.serial, it.digest())).into();
         })
     }
@@ -210,12 +200,11 @@ impl Entry<'_> {
     /// deployment that mends it.
     fn on_recipients(
         &self,
-        lock: &ProjectLock,
         reporter: &Reporter,
         work: impl Fn(usize, &ReleaseStore) -> Result<(), Error> + Sync,
     ) -> Result<Vec<usize>, Error> {
         if !self.recipients.is_empty() {
-            lock.check()?;
+            self.lock.check()?;
         }
         let succeeded = steps::map(&Vec::from_iter(self.recipients.keys().copied()), |index| {
             let result = self.archive.release_store(*index).and_then(|store| work(*index, store));

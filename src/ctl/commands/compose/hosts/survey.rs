@@ -162,7 +162,7 @@ fn survey(
     let folder = record::read(host, name, &mut surveyed)?;
     let mut survey = HostSurvey { folder, ..HostSurvey::new(containers, &surveyed.footprint, &deployed) };
     if let Some(project) = project {
-        survey = for_plan(host, project, &surveyed.footprint, survey)?;
+        for_plan(host, project, &surveyed.footprint, &mut survey)?;
     }
     surveyed.access = Access::Answered(survey.into());
     project.map_or(Ok(()), |project| places::look_into_images(host, project, &mut surveyed))?;
@@ -174,8 +174,8 @@ fn for_plan(
     host: &Host,
     project: &Project,
     footprint: &Footprint,
-    mut survey: HostSurvey,
-) -> Result<HostSurvey, Error> {
+    survey: &mut HostSurvey,
+) -> Result<(), Error> {
     let script = r#"
         docker info -f '{"Architecture": {{json .Architecture}}, "Labels": {{json .Labels}}, "ServerVersion": {{json .ServerVersion}},
             {{- ""}} "DockerRootDir": {{json .DockerRootDir}}, "SecurityOptions": {{json .SecurityOptions}}}'
@@ -196,11 +196,10 @@ fn for_plan(
         survey.images.extend(host.image(name)?.map(|image| (name.to_owned(), image)));
     }
     if project.has_port_without_address() {
-        find_port_addresses(host, &mut survey)?;
+        find_port_addresses(host, survey)?;
     }
     survey.is_local = host.is_local();
-    places::look(host, project, footprint, &mut survey)?;
-    Ok(survey)
+    places::look(host, project, footprint, survey)
 }
 
 /// Adds the addresses to which a host's Docker binds the ports that have none. Its API does not tell the default for new bridges.

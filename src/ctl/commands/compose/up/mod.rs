@@ -238,8 +238,8 @@ fn deploy(
         let planned = plan(project, &cluster, &options).map_err(blame)?;
         let part = history::part(project, &cluster, &planned);
         let histories = archive.history.around_up(&cluster.hosts, &planned, &options.removed, part);
-        let entry = archive.entry(histories, &cluster.hosts, &[&planned]);
-        entry.begin(lock, &mut cluster.hosts, reporter)?;
+        let entry = archive.entry(lock, histories, &cluster.hosts, &[&planned]);
+        entry.begin(&mut cluster.hosts, reporter)?;
         attempt::record(lock)?;
 
         let plan = plan(project, &cluster, &options).map_err(blame)?;
@@ -251,7 +251,7 @@ fn deploy(
         let ending = deployment.run_release(&plan, &options.removed, archive.history.has_release())?;
         let mut summary = String::new();
         if matches!(ending, Ending::Deployed) {
-            entry.finish(lock, &cluster.hosts, reporter)?;
+            entry.finish(&cluster.hosts, reporter)?;
             summary = text::summary(project, &cluster, &plan);
         }
         Ok::<_, Error>((ending, summary))
