@@ -71,14 +71,11 @@ impl ImageBuilder {
         options: &[String],
         progress: &mut dyn Write,
     ) -> Result<(), Error> {
+        let elsewhere = |why| format!(" on {}, because {why}", self.first_host.name);
         let place = match self.daemon() {
             Daemon::Answers => String::new(),
-            Daemon::Absent => {
-                format!(" on {}, because this machine has no Docker daemon", self.first_host.name)
-            }
-            Daemon::Unknown(_) => {
-                format!(" on {}, because this machine's Docker does not answer", self.first_host.name)
-            }
+            Daemon::Absent => elsewhere("this machine has no Docker daemon"),
+            Daemon::Unknown(_) => elsewhere("this machine's Docker does not answer"),
         };
         let files = builds.iter().map(|build| build.file(project).map_err(|error| source.blame(&error)));
         let files = files.collect::<Result<Vec<_>, Error>>()?;
