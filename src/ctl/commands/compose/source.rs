@@ -191,19 +191,14 @@ impl<'a> Source<'a> {
         warn(&self.check_policies(named)?, progress)?;
         let ([config, log], services) = self.config_for(named)?;
         warn(&Vec::from_iter(BTreeSet::from_iter(log.lines().map(message))), progress)?;
-        let [unresolved, _] = match self.unresolved_of_all_profiles() {
-            Ok(output) => output,
-            Err(error) => {
-                warn(
-                    &[format!(
-                        "what inactive profiles write to is unknown, and does not count as data: {error}"
-                    )],
-                    progress,
-                )?;
-                // Without it, only the paths in the project's directory count as the project's.
-                self.config(&[UNRESOLVED], &services).unwrap_or_default()
-            }
-        };
+        let unresolved = self.config_of_all_profiles(&["--format=json", UNRESOLVED]).or_else(|error| {
+            let warning =
+                format!("what inactive profiles write to is unknown, and does not count as data: {error}");
+            warn(&[warning], progress)?;
+            // Without it, only the paths in the project's directory count as the project's.
+            let [of_active, _] = self.config(&[UNRESOLVED], &services).unwrap_or_default();
+            Ok::<_, Error>(of_active)
+        })?;
         let mut project =
             Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))?;
         warn(&project.warnings, progress)?;
@@ -229,10 +224,10 @@ impl<'a> Source<'a> {
         Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    /// Returns Compose's output for all profiles, with unresolved paths. Policies may name services and networks that only an
-    /// inactive profile has, and those services may write data.
-    fn unresolved_of_all_profiles(&self) -> Result<[String; 2], Error> {
-        self.run(self.compose()?.args(["--profile=*", "config", "--format=json", UNRESOLVED]))
+    /// Returns Compose's output for all profiles. Policies may name services and networks that only an inactive profile has, and those
+    /// services may write data.
+    fn config_of_all_profiles(&self, options: &[&str]) -> Result<String, Error> {
+        self.run(self.compose()?.args(["--profile=*", "config"]).args(options)).map(|[output, _]| output)
     }
 
     fn outline(&self) -> Result<Outline, Error> {
@@ -241,7 +236,7 @@ impl<'a> Source<'a> {
 
     /// The names of the services of all profiles.
     pub(super) fn all_services(&self) -> Result<String, Error> {
-        self.run(self.compose()?.args(["--profile=*", "config", "--services"])).map(|[names, _]| names)
+        self.config_of_all_profiles(&["--services"])
     }
 
     /// Builds images with the Docker that `at` gives to a command. `file` is one of ours in place of the user's. Compose shows
