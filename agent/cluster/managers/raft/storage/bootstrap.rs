@@ -9,7 +9,7 @@ use openraft::{
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{State, Trail, apply};
 
-use super::journal::{Journal, JournalKey};
+use super::journal::{Journal, key};
 use super::snapshot::SnapshotContents;
 use super::state_machine::StateMachine;
 use crate::managers::raft::types::TypeConfig;
@@ -51,10 +51,10 @@ pub(in crate::managers::raft) fn create_log_in(
     let contents = SnapshotContents { last_log_id: Some(first), membership, state, trail: Trail::default() };
     let snapshot = contents.encode().map_err(|error| journal.damaged(error.to_string()))?;
     journal.reset(&[
-        (JournalKey::Vote, journal.encode("the vote", &Vote::new_committed(1, manager))?),
-        (JournalKey::Committed, journal.encode("the start", &Some(first))?),
-        (JournalKey::Purged, journal.encode("the start", &first)?),
-        (JournalKey::Snapshot, snapshot),
+        (key::VOTE, journal.encode("the vote", &Vote::new_committed(1, manager))?),
+        (key::COMMITTED, journal.encode("the start", &Some(first))?),
+        (key::PURGED, journal.encode("the start", &first)?),
+        (key::SNAPSHOT, snapshot),
     ])
 }
 

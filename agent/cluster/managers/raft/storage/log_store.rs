@@ -12,7 +12,7 @@ use openraft::{
     Vote,
 };
 
-use super::journal::{Journal, JournalKey};
+use super::journal::{Journal, key};
 use crate::managers::raft::types::{BlockingRuntime as _, IntentTypeConfig};
 use crate::store::StoreError;
 
@@ -87,7 +87,7 @@ impl<C: IntentTypeConfig> RaftLogStorage<C> for LogStore<C> {
 
     async fn get_log_state(&mut self) -> Result<LogState<C>, StorageError<C::NodeId>> {
         let state = self.access(|journal| {
-            let purged: Option<LogId<C::NodeId>> = journal.get(JournalKey::Purged)?;
+            let purged: Option<LogId<C::NodeId>> = journal.get(key::PURGED)?;
             let last: Option<C::Entry> = journal.last_entry()?;
             Ok((purged, last.map(|entry| entry.get_log_id().clone())))
         });
@@ -101,12 +101,12 @@ impl<C: IntentTypeConfig> RaftLogStorage<C> for LogStore<C> {
 
     async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> Result<(), StorageError<C::NodeId>> {
         let vote = vote.clone();
-        let saved = self.access(move |journal| journal.put(JournalKey::Vote, &vote)).await;
+        let saved = self.access(move |journal| journal.put(key::VOTE, &vote)).await;
         Ok(saved.map_err(StorageIOError::write_vote)?)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<C::NodeId>>, StorageError<C::NodeId>> {
-        let vote = self.access(|journal| journal.get(JournalKey::Vote)).await;
+        let vote = self.access(|journal| journal.get(key::VOTE)).await;
         let vote: Option<Vote<C::NodeId>> = vote.map_err(StorageIOError::read_vote)?;
         // The library lets a leader that restarts continue to lead. But such a leader may not know all entries that it
         // had committed, and would answer reads without them. So this vote makes it stand for election again, after
@@ -121,14 +121,12 @@ impl<C: IntentTypeConfig> RaftLogStorage<C> for LogStore<C> {
         &mut self,
         committed: Option<LogId<C::NodeId>>,
     ) -> Result<(), StorageError<C::NodeId>> {
-        let saved =
-            self.access(move |journal| journal.put_without_sync(JournalKey::Committed, &committed)).await;
+        let saved = self.access(move |journal| journal.put_without_sync(key::COMMITTED, &committed)).await;
         Ok(saved.map_err(StorageIOError::write_logs)?)
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<C::NodeId>>, StorageError<C::NodeId>> {
-        let read =
-            self.access(|journal| journal.get::<Option<LogId<C::NodeId>>>(JournalKey::Committed)).await;
+        let read = self.access(|journal| journal.get::<Option<LogId<C::NodeId>>>(key::COMMITTED)).await;
         Ok(read.map_err(StorageIOError::read_logs)?.flatten())
     }
 

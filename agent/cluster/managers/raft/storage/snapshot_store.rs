@@ -6,7 +6,7 @@ use openraft::{LogId, NodeId};
 use parking_lot::Mutex;
 use redb::Durability;
 
-use super::journal::{Journal, JournalKey};
+use super::journal::{Journal, key};
 use super::snapshot::SnapshotContents;
 use crate::store::StoreError;
 
@@ -15,7 +15,7 @@ type Stored<N> = (SnapshotContents<N>, Vec<u8>);
 
 /// Reads the last snapshot, if there is one. Blocks.
 pub(super) fn read_snapshot<N: NodeId>(journal: &Journal) -> Result<Option<Stored<N>>, StoreError> {
-    let Some(bytes) = journal.get_bytes(JournalKey::Snapshot)? else { return Ok(None) };
+    let Some(bytes) = journal.get_bytes(key::SNAPSHOT)? else { return Ok(None) };
     journal.check_format(bytes.first().copied().unwrap_or_default().into())?;
     let contents = SnapshotContents::decode(&bytes).map_err(|error| journal.damaged(error.to_string()))?;
     Ok(Some((contents, bytes)))
@@ -38,7 +38,7 @@ impl<N: NodeId> SnapshotWriter<N> {
     ) -> Result<(), StoreError> {
         let mut newest = self.newest.lock();
         if last >= *newest {
-            journal.put_bytes(JournalKey::Snapshot, bytes, Durability::Immediate)?;
+            journal.put_bytes(key::SNAPSHOT, bytes, Durability::Immediate)?;
             *newest = last;
         }
         Ok(())

@@ -4,8 +4,7 @@
 //! Every write is on disk when its call returns, unless the method says otherwise. All calls block. The journal does
 //! not interpret what it stores.
 
-mod batch;
-mod key;
+pub(super) mod key;
 
 use std::fmt;
 use std::io;
@@ -18,13 +17,13 @@ use std::time::{Duration, Instant};
 use overlay_api::model::Level;
 use overlay_core::cluster::codec;
 use redb::backends::FileBackend;
-use redb::{Database, Durability, ReadableDatabase as _, ReadableTable as _, StorageBackend};
+use redb::{
+    Database, Durability, ReadableDatabase as _, ReadableTable as _, StorageBackend, StorageError, Table,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::batch::JournalBatch;
-pub(super) use self::key::JournalKey;
-use crate::store::format::{LOG, VALUES};
+use crate::store::format::{FORMAT_KEY, LOG, VALUES, WRITER_KEY};
 use crate::store::{
     LOG_FILE, NewerFormat, StoreError, begin_write, checked_database, migrations, open_private, redb_error,
     redb_open_error, remove_if_exists,
@@ -38,6 +37,9 @@ const CACHE_SIZE: usize = 8 << 20;
 /// How long to wait until a Raft library that has just stopped closes the file, and how often to try.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+type Values<'a> = Table<'a, &'static str, &'static [u8]>;
+type Log<'a> = Table<'a, u64, &'static [u8]>;
 
 /// The open file. Clones share it, and the last one closes it.
 #[derive(Clone)]
@@ -126,15 +128,18 @@ impl Journal {
 
     fn new(database: Database, path: PathBuf) -> Result<Self, StoreError> {
         let journal = Self { database: Arc::new(database), path: path.into() };
-        journal.write(Durability::None, |batch| batch.create_tables())?;
-        let format = journal.get(JournalKey::Format)?.unwrap_or(u32::from(FORMAT));
+        // Any write creates the tables if they do not exist, so that readers can rely on them.
+        journal.write(Durability::None, |_, _| Ok(()))?;
+        let format = journal.get(FORMAT_KEY)?.unwrap_or(u32::from(FORMAT));
         journal.check_format(format)?;
         if format < FORMAT.into() {
             return Err(journal.damaged(format!("its contents of format {format} could not be read")));
         }
-        journal.write(Durability::Immediate, |batch| {
-            batch.put(JournalKey::Format, &journal.encode("the format", &format)?)?;
-            batch.put(JournalKey::Writer, &journal.encode("the version", &version::current())?)
+        let format = journal.encode("the format", &format)?;
+        let writer = journal.encode("the version", &version::current())?;
+        journal.write(Durability::Immediate, |values, _| {
+            values.insert(FORMAT_KEY, &*format)?;
+            values.insert(WRITER_KEY, &*writer).map(drop)
         })?;
         Ok(journal)
     }
@@ -144,7 +149,7 @@ impl Journal {
     /// # Errors
     /// [`StoreError::Newer`].
     pub(super) fn check_format(&self, format: u32) -> Result<(), StoreError> {
-        NewerFormat::check(format, self.get(JournalKey::Writer)?)
+        NewerFormat::check(format, self.get(WRITER_KEY)?)
             .map_err(|newer| StoreError::Newer { path: self.path.to_path_buf(), newer })
     }
 
@@ -152,18 +157,18 @@ impl Journal {
     ///
     /// # Errors
     /// The file cannot be read, or the value is not a `T`.
-    pub(super) fn get<T: DeserializeOwned>(&self, key: JournalKey) -> Result<Option<T>, StoreError> {
-        self.get_bytes(key)?.map(|bytes| self.decode(key.name(), &bytes)).transpose()
+    pub(super) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, StoreError> {
+        self.get_bytes(key)?.map(|bytes| self.decode(key, &bytes)).transpose()
     }
 
     /// Reads a value's bytes. `None` if it was never written.
     ///
     /// # Errors
     /// The file cannot be read.
-    pub(super) fn get_bytes(&self, key: JournalKey) -> Result<Option<Vec<u8>>, StoreError> {
+    pub(super) fn get_bytes(&self, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
         let transaction = self.database.begin_read().map_err(|error| self.failed(error))?;
         let table = transaction.open_table(VALUES).map_err(|error| self.failed(error))?;
-        let bytes = table.get(key.name()).map_err(|error| self.failed(error))?;
+        let bytes = table.get(key).map_err(|error| self.failed(error))?;
         Ok(bytes.map(|bytes| bytes.value().to_vec()))
     }
 
@@ -171,18 +176,16 @@ impl Journal {
     ///
     /// # Errors
     /// The file cannot be written. It is then unknown whether it contains the old value or the new one.
-    pub(super) fn put(&self, key: JournalKey, value: &impl Serialize) -> Result<(), StoreError> {
-        let bytes = self.encode(key.name(), value)?;
-        self.put_bytes(key, &bytes, Durability::Immediate)
+    pub(super) fn put(&self, key: &str, value: &impl Serialize) -> Result<(), StoreError> {
+        self.put_bytes(key, &self.encode(key, value)?, Durability::Immediate)
     }
 
     /// Writes a value without waiting for the disk. The next write of any other method also makes this one durable.
     ///
     /// # Errors
     /// As [`Journal::put`].
-    pub(super) fn put_without_sync(&self, key: JournalKey, value: &impl Serialize) -> Result<(), StoreError> {
-        let bytes = self.encode(key.name(), value)?;
-        self.put_bytes(key, &bytes, Durability::None)
+    pub(super) fn put_without_sync(&self, key: &str, value: &impl Serialize) -> Result<(), StoreError> {
+        self.put_bytes(key, &self.encode(key, value)?, Durability::None)
     }
 
     /// Writes a value's bytes.
@@ -191,11 +194,11 @@ impl Journal {
     /// As [`Journal::put`].
     pub(super) fn put_bytes(
         &self,
-        key: JournalKey,
+        key: &str,
         bytes: &[u8],
         durability: Durability,
     ) -> Result<(), StoreError> {
-        self.write(durability, |batch| batch.put(key, bytes))
+        self.write(durability, |values, _| values.insert(key, bytes).map(drop))
     }
 
     /// Writes log entries, each under its index.
@@ -208,7 +211,9 @@ impl Journal {
     ) -> Result<(), StoreError> {
         let encode = |(index, entry)| Ok((index, self.encode("an entry of the log", &entry)?));
         let entries: Vec<_> = entries.map(encode).collect::<Result<_, StoreError>>()?;
-        self.write(Durability::Immediate, |batch| batch.append(entries))
+        self.write(Durability::Immediate, |_, log| {
+            entries.iter().try_for_each(|(index, bytes)| log.insert(index, &**bytes).map(drop))
+        })
     }
 
     /// Removes the log entries from `index` on.
@@ -216,30 +221,30 @@ impl Journal {
     /// # Errors
     /// As [`Journal::put`].
     pub(super) fn truncate(&self, index: u64) -> Result<(), StoreError> {
-        self.write(Durability::Immediate, |batch| batch.remove(index..))
+        self.write(Durability::Immediate, |_, log| log.retain_in(index.., |_, _| false))
     }
 
     /// Removes the log entries up to `index`, that one included, and writes `purged` as the value
-    /// [`JournalKey::Purged`].
+    /// [`key::PURGED`].
     ///
     /// # Errors
     /// As [`Journal::put`].
     pub(super) fn purge(&self, index: u64, purged: &impl Serialize) -> Result<(), StoreError> {
-        let purged = self.encode(JournalKey::Purged.name(), purged)?;
-        self.write(Durability::Immediate, |batch| {
-            batch.put(JournalKey::Purged, &purged)?;
-            batch.remove(..=index)
+        let purged = self.encode(key::PURGED, purged)?;
+        self.write(Durability::Immediate, |values, log| {
+            values.insert(key::PURGED, &*purged)?;
+            log.retain_in(..=index, |_, _| false)
         })
     }
 
-    /// Removes all log entries, and writes `values`.
+    /// Removes all log entries, and writes `new_values`.
     ///
     /// # Errors
     /// As [`Journal::put`].
-    pub(super) fn reset(&self, values: &[(JournalKey, Vec<u8>)]) -> Result<(), StoreError> {
-        self.write(Durability::Immediate, |batch| {
-            batch.remove(..)?;
-            values.iter().try_for_each(|(key, bytes)| batch.put(*key, bytes))
+    pub(super) fn reset(&self, new_values: &[(&str, Vec<u8>)]) -> Result<(), StoreError> {
+        self.write(Durability::Immediate, |values, log| {
+            log.retain(|_, _| false)?;
+            new_values.iter().try_for_each(|(key, bytes)| values.insert(key, &**bytes).map(drop))
         })
     }
 
@@ -283,15 +288,19 @@ impl Journal {
         StoreError::Damaged { path: self.path.to_path_buf(), cause }
     }
 
+    /// Makes changes that take effect together or not at all.
     fn write(
         &self,
         durability: Durability,
-        change: impl FnOnce(&mut JournalBatch<'_>) -> Result<(), StoreError>,
+        change: impl FnOnce(&mut Values<'_>, &mut Log<'_>) -> Result<(), StorageError>,
     ) -> Result<(), StoreError> {
-        let mut transaction = begin_write(&self.database).map_err(|error| self.failed(error))?;
-        transaction.set_durability(durability).map_err(|error| self.failed(error))?;
-        change(&mut JournalBatch { path: &self.path, transaction: &transaction })?;
-        transaction.commit().map_err(|error| self.failed(error))
+        let commit = || -> Result<(), redb::Error> {
+            let mut transaction = begin_write(&self.database)?;
+            transaction.set_durability(durability)?;
+            change(&mut transaction.open_table(VALUES)?, &mut transaction.open_table(LOG)?)?;
+            Ok(transaction.commit()?)
+        };
+        commit().map_err(|error| self.failed(error))
     }
 
     /// Encodes `value`, which `what` describes in errors.
