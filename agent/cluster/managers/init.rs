@@ -7,7 +7,7 @@ use overlay_core::cluster::model::Node;
 use overlayd_kernel::clock::unix_seconds;
 
 use super::error::ClusterError;
-use super::raft::{create_log, remove_log};
+use super::raft::{Journal, create_log};
 use crate::follower::replica;
 use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
 use crate::store::{FILE, Key, Store, StoreError, ban_lists, migrations};
@@ -82,7 +82,7 @@ pub(super) fn store_cluster(store: &Store, identity: &Identity, state: State) ->
         return Err(ClusterError::AlreadyMember(member.node));
     }
     let intent = state.intent.clone();
-    create_log(store.dir(), identity.node, state)?;
+    create_log(&Journal::open(store.dir())?, identity.node, state)?;
     // The identity is written last. Without it, the agent ignores the log, and another attempt replaces it.
     store.write(|batch| {
         batch.put(Key::Identity, identity)?;
@@ -96,7 +96,7 @@ pub(super) fn store_cluster(store: &Store, identity: &Identity, state: State) ->
 /// # Errors
 /// The store cannot be written.
 pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
-    remove_log(store.dir())?;
+    Journal::remove(store.dir())?;
     migrations::remove_leftovers(&store.dir().join(FILE))?;
     for (name, digest, _) in ban_lists::all(store.dir()) {
         ban_lists::remove(store.dir(), &name, &digest);

@@ -42,5 +42,5 @@ pub use error::RaftRequestError;
 pub use lifecycle::ManagerRoleTask;
 pub use role::{ManagerRole, RaftNodeStatus};
 pub(super) use routes::add_answers;
-pub(super) use storage::{create_log, read_state, remove_log};
+pub(super) use storage::{Journal, create_log, read_state};
 pub(super) use types::CommandResult;

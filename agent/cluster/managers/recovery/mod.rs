@@ -38,7 +38,7 @@ use overlayd_kernel::clock::unix_seconds;
 
 use super::error::{BackupError, ClusterError};
 use super::init::{NewCluster, store_cluster};
-use super::raft::{create_log, read_state, remove_log};
+use super::raft::{Journal, create_log, read_state};
 use crate::follower::{leftovers, replica, stored_intent};
 use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
 use crate::store::{Key, Store};
@@ -114,7 +114,7 @@ impl Restoration {
         let recall = inquiry.conclude(me, &state.intent, newest, &vouched, &mut report);
         if store.get::<Identity>(Key::Identity)?.is_some_and(|own| own.node == me) {
             // The log may be too damaged to be opened.
-            remove_log(store.dir())?;
+            Journal::remove(store.dir())?;
             start_epoch(store, me, state, Some(&identity))?;
         } else {
             store_cluster(store, &identity, state)?;
@@ -190,7 +190,7 @@ fn start_epoch(
 ) -> Result<(), ClusterError> {
     let intent = state.intent.clone();
     leftovers::update(store, me, &stored_intent(store)?, &intent)?;
-    create_log(store.dir(), me, state)?;
+    create_log(&Journal::open(store.dir())?, me, state)?;
     Ok(store.write(|batch| {
         identity.into_iter().try_for_each(|identity| batch.put(Key::Identity, identity))?;
         replica::put(batch, &intent)

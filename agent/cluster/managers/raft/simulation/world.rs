@@ -24,7 +24,7 @@ use super::network::{NetworkPort, SimulatedNetwork};
 use super::recorder::RecordingStateMachine;
 use super::runtime::SimulatedTypeConfig;
 use crate::managers::raft::elections::{self, RaftContact};
-use crate::managers::raft::storage::{Journal, LogStore, StateMachine, create_log_in};
+use crate::managers::raft::storage::{Journal, LogStore, StateMachine, create_log};
 
 const CLIENTS: usize = 4;
 /// How long the managers may take to recover once all faults are repaired.
@@ -107,7 +107,7 @@ impl World {
     fn create_first_log(&self, state: State) {
         let (disk, _power) = self.hosts[0].disk.mount();
         let journal = Journal::with_backend(disk, Path::new("simulated")).unwrap();
-        create_log_in(&journal, self.hosts[0].id, state).unwrap();
+        create_log(&journal, self.hosts[0].id, state).unwrap();
     }
 
     pub(super) async fn start(&mut self, index: usize) {

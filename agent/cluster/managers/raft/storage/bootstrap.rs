@@ -15,32 +15,12 @@ use super::state_machine::StateMachine;
 use crate::managers::raft::types::TypeConfig;
 use crate::store::StoreError;
 
-/// Removes the log in `state_dir`, if there is one. Blocks.
-///
-/// # Errors
-/// The file cannot be removed.
-pub(in crate::managers) fn remove_log(state_dir: &Path) -> Result<(), StoreError> {
-    Journal::remove(state_dir)
-}
-
-/// Creates a log in `state_dir` that starts with `state` and has `manager` as its only voter. It replaces any other log
+/// Creates a log in `journal` that starts with `state` and has `manager` as its only voter. It replaces any other log
 /// there. Blocks.
 ///
 /// # Errors
 /// The file cannot be written.
 pub(in crate::managers) fn create_log(
-    state_dir: &Path,
-    manager: NodeId,
-    state: State,
-) -> Result<(), StoreError> {
-    create_log_in(&Journal::open(state_dir)?, manager, state)
-}
-
-/// As [`create_log`], in an open journal.
-///
-/// # Errors
-/// The journal cannot be written.
-pub(in crate::managers::raft) fn create_log_in(
     journal: &Journal,
     manager: NodeId,
     state: State,

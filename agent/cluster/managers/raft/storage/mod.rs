@@ -7,7 +7,7 @@
 //! | `state_machine` | the state that the log's entries lead to, in memory |
 //! | `snapshot` | the format of a snapshot of that state |
 //! | `snapshot_store` | the last snapshot, in the journal |
-//! | `bootstrap` | creates a log from a state, reads the state from a log, removes a log |
+//! | `bootstrap` | creates a log from a state, and reads the state from a log |
 
 mod bootstrap;
 mod journal;
@@ -18,10 +18,8 @@ mod state_machine;
 #[cfg(test)]
 mod tests;
 
-#[cfg(test)]
-pub(super) use bootstrap::create_log_in;
-pub(in crate::managers) use bootstrap::{create_log, read_state, remove_log};
-pub(super) use journal::Journal;
+pub(in crate::managers) use bootstrap::{create_log, read_state};
+pub(in crate::managers) use journal::Journal;
 pub(super) use log_store::LogStore;
 #[cfg(test)]
 pub(super) use state_machine::SnapshotBuilder;
