@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use overlay_api::model::{NodeId, Seconds};
-use overlay_core::cluster::intent::{Cluster, EncryptionError, Intent, IntentError, Reply, Secrets};
+use overlay_core::cluster::intent::{Cluster, EncryptionError, Intent, IntentError, Reply, Secrets, State};
 use overlay_core::cluster::model::Node;
 use overlay_core::cluster::upgrade;
 use overlay_core::membership::{Applicant, Transition};
@@ -84,9 +84,9 @@ async fn sight(
 /// Counts a guess, and returns the same as [`role_of_secret`].
 async fn check_secret(context: &JoinContext, from: IpAddr, secret: &str) -> Result<Option<bool>, HttpError> {
     context.role.started().await;
-    let secrets = Arc::clone(&context.role.running()?.secrets.borrow());
-    signing_ca(&secrets)?;
-    let role = role_of_secret(&secrets, secret);
+    let state = context.role.state()?;
+    signing_ca(&state.secrets)?;
+    let role = role_of_secret(&state.secrets, secret);
     if !context.limits.allow_guess(from, role.is_some(), Instant::now()) {
         return Err(too_many_guesses(&context.limits, from));
     }
@@ -120,26 +120,24 @@ async fn admit(
     let Some(manager) = check_secret(context, from, &request.secret).await? else {
         return Ok(Err(JoinRefusal::WrongSecret));
     };
-    let running = context.role.running()?;
-    let authority = signing_ca(&running.secrets.borrow())?;
-    let intent = Arc::clone(&running.intent.borrow());
+    let mut intents = context.role.running()?.intent;
+    let State { intent, secrets, .. } = &*context.role.state()?;
+    let authority = signing_ca(secrets)?;
     let id = request.node.id;
-    let SignedCertificate { chain, key } = match authority.sign(&request.csr, id, manager, lifetime(&intent))
-    {
+    let SignedCertificate { chain, key } = match authority.sign(&request.csr, id, manager, lifetime(intent)) {
         Ok(signed) => signed,
         Err(error) => return Ok(Err(JoinRefusal::BadRequest(error.to_string()))),
     };
     let node = Node { manager, ca_generation: 0, key, ..request.node };
     let applicant = Applicant { node, from, issuer: authority.cert().to_owned() };
-    let CommandResult { version, outcome } = enrol(&context.role, &intent, applicant.join(&intent)).await?;
+    let CommandResult { version, outcome } = enrol(&context.role, intent, applicant.join(intent)).await?;
     match outcome {
         Ok(_) => {}
         Err(IntentError::NodeExists { .. }) => return Ok(Err(JoinRefusal::AlreadyMember)),
         Err(error) => return Ok(Err(JoinRefusal::Refused(error))),
     }
     // The leader has applied the command. This manager applies it a moment later.
-    let mut intent = running.intent;
-    let intent = match intent.wait_for(|intent| intent.version >= version).await {
+    let intent = match intents.wait_for(|intent| intent.version >= version).await {
         Ok(intent) => Intent::clone(&intent),
         Err(_) => return Err(RaftRequestError::NotManager.into()),
     };
@@ -160,7 +158,7 @@ async fn enrol(
 
 async fn ticket(role: ManagerRole, (): (), asker: Asker) -> Result<Option<String>, AnswerError> {
     let node = asker.node()?;
-    let ticket = ticket_for(&role.running()?.secrets.borrow(), node.id);
+    let ticket = ticket_for(&role.state()?.secrets, node.id);
     Ok(ticket.map(|ticket| ticket.to_string()))
 }
 
@@ -174,10 +172,9 @@ async fn rejoin(
     RejoinRequest { ticket, node }: RejoinRequest,
     asker: Asker,
 ) -> Result<Result<(), IntentError>, AnswerError> {
-    let running = context.role.running()?;
-    let secrets = Arc::clone(&running.secrets.borrow());
     let id = node.id;
-    if asker.id() != Some(id) || !ticket_for(&secrets, id).is_some_and(|valid| valid.matches(&ticket)) {
+    let valid = ticket_for(&context.role.state()?.secrets, id);
+    if asker.id() != Some(id) || !valid.is_some_and(|valid| valid.matches(&ticket)) {
         let cause = "the workers' join token has changed since this node was last a member".to_owned();
         return Err(asker.reject(&context.limits, RejectReason::JoinRefused, cause).into());
     }
@@ -199,12 +196,12 @@ async fn renew(
     asker: Asker,
 ) -> Result<String, AnswerError> {
     let running = role.running()?;
-    let authority = signing_ca(&running.secrets.borrow())?;
-    let intent = Arc::clone(&running.intent.borrow());
+    let State { intent, secrets, .. } = &*role.state()?;
+    let authority = signing_ca(secrets)?;
     let node = asker.id().and_then(|node| intent.nodes.get(&node));
     let node = node.ok_or((StatusCode::FORBIDDEN, "this node is not a member of the cluster".to_owned()))?;
     let manager = node.manager || running.is_in_raft_group(node.id);
-    let signed = authority.sign(&csr, node.id, manager, lifetime(&intent));
+    let signed = authority.sign(&csr, node.id, manager, lifetime(intent));
     let signed = signed.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
     tracing::info!(node = %node.id.short(), manager, "renewed a node's certificate");
     Ok(signed.chain)

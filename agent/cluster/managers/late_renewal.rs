@@ -46,8 +46,12 @@ impl LateRenewal {
             let cause = format!("{} answers with a valid certificate already", node.display_name());
             return Err(reject(RejectReason::ExpiredCertificate, cause).into());
         }
-        let (ca, cluster) =
-            state.secrets.ca.zip(state.intent.cluster.as_ref()).ok_or(RaftRequestError::NotManager)?;
+        let (ca, cluster) = state
+            .secrets
+            .ca
+            .clone()
+            .zip(state.intent.cluster.as_ref())
+            .ok_or(RaftRequestError::NotManager)?;
         let manager = node.manager || running.is_in_raft_group(id);
         let signed = Authority::from(ca).sign(&request.csr, id, manager, cluster.cert_lifetime);
         let signed = signed.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;

@@ -189,8 +189,7 @@ impl Supervisor {
             Ok((journal, machine))
         });
         let (journal, machine) = opened.await?.map_err(|error| describe(&error))?;
-        let (intent, secrets) = (machine.intent(), machine.secrets());
-        let (trail, absent) = (machine.trail(), machine.absent());
+        let (intent, state, trail) = (machine.intent(), machine.watch_state(), machine.trail());
         let config = config(self.rank()).validate().map_err(|error| error.to_string())?;
         let connections = self.connections.clone();
         let log_store = LogStore::new(self.me, journal);
@@ -202,8 +201,7 @@ impl Supervisor {
         Ok(RunningRaft {
             raft,
             intent,
-            secrets,
-            absent,
+            state,
             trail,
             dissent: Arc::default(),
             published,

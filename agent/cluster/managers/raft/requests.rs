@@ -8,7 +8,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use overlay_api::model::NodeId;
-use overlay_core::cluster::intent::{Command, Intent, Secrets, State};
+use overlay_core::cluster::intent::{Command, State};
 use overlay_core::cluster::upgrade;
 use overlay_core::projects;
 use serde::Serialize;
@@ -88,13 +88,13 @@ impl ManagerRole {
     ///
     /// # Errors
     /// As [`ManagerRole::read`], or this manager does not catch up.
-    pub(in crate::managers) async fn latest_state(&self) -> Result<State, RaftRequestError> {
+    pub(in crate::managers) async fn latest_state(&self) -> Result<Arc<State>, RaftRequestError> {
         let (version, mut intents) = (self.read().await?.version, self.running()?.intent);
         let caught_up = intents.wait_for(|intent| intent.version >= version);
         if !matches!(timeout_at(Instant::now() + TIMEOUT, caught_up).await, Ok(Ok(_))) {
             return Err(RaftRequestError::NotExecuted("this manager is behind the leader".to_owned()));
         }
-        self.state().await
+        self.state()
     }
 
     /// As [`ManagerRole::read`], if this manager is the leader.
@@ -221,11 +221,7 @@ impl RunningRaft {
         // A new leader has not applied all entries before it has answered a read.
         let me = self.raft.metrics().borrow().id;
         let version = self.group_status(me, deadline).await?.version;
-        let state = State {
-            intent: Intent::clone(&self.intent.borrow()),
-            secrets: Secrets::clone(&self.secrets.borrow()),
-            ..State::default()
-        };
+        let state = State::clone(&self.state.borrow());
         match state.rise_for(command) {
             Ok(rise) => self.write(&rise, deadline).await,
             Err(refusal) => Ok(CommandResult { version, outcome: Err(refusal) }),

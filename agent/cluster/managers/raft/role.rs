@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use openraft::{EmptyNode, Raft, RaftMetrics};
 use overlay_api::model::NodeId;
-use overlay_core::cluster::intent::{AbsentNodes, Dissent, Intent, Secrets, State, Trail};
+use overlay_core::cluster::intent::{Dissent, Intent, State, Trail};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -48,8 +48,7 @@ pub(super) type Metrics = RaftMetrics<NodeId, EmptyNode>;
 pub(in crate::managers) struct RunningRaft {
     pub(in crate::managers) raft: Raft<TypeConfig>,
     pub(in crate::managers) intent: watch::Receiver<Arc<Intent>>,
-    pub(in crate::managers) secrets: watch::Receiver<Arc<Secrets>>,
-    pub(super) absent: watch::Receiver<AbsentNodes>,
+    pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) trail: watch::Receiver<Trail>,
     pub(super) dissent: Arc<parking_lot::Mutex<Dissent>>,
     /// The intent, prepared for followers.
@@ -112,26 +111,8 @@ impl ManagerRole {
     ///
     /// # Errors
     /// The Raft library does not run on this node.
-    pub(in crate::managers) async fn state(&self) -> Result<State, RaftRequestError> {
-        let mut running = self.running()?;
-        loop {
-            let intent = Intent::clone(&running.intent.borrow_and_update());
-            let secrets = Secrets::clone(&running.secrets.borrow());
-            let state = State { intent, secrets, absent: running.absent.borrow().clone() };
-            // New secrets are published a moment before the intent that belongs to them.
-            if state.is_consistent() {
-                return Ok(state);
-            }
-            running.intent.changed().await.map_err(|_| RaftRequestError::NotManager)?;
-        }
-    }
-
-    /// The secrets that only managers know.
-    ///
-    /// # Errors
-    /// The Raft library does not run on this node.
-    pub fn secrets(&self) -> Result<Arc<Secrets>, RaftRequestError> {
-        Ok(Arc::clone(&self.running()?.secrets.borrow()))
+    pub fn state(&self) -> Result<Arc<State>, RaftRequestError> {
+        Ok(Arc::clone(&self.running()?.state.borrow()))
     }
 
     /// Whether the Raft group lists that node, as far as this manager knows. A demoted manager stays in the group until
@@ -191,7 +172,7 @@ impl RaftMembership for ManagerRole {
     }
 
     fn authority(&self) -> Option<Authority> {
-        self.secrets().ok()?.ca.clone().map(Authority::from)
+        self.state().ok()?.secrets.ca.clone().map(Authority::from)
     }
 
     fn changed(&mut self) -> BoxFuture<'_, ()> {

@@ -22,8 +22,8 @@ pub(super) type BanLists = BTreeMap<Name, String>;
 ///
 /// # Errors
 /// This node is not a manager, its manager role does not run, or it lacks a list.
-pub async fn backup(role: &ManagerRole, state_dir: &Path) -> Result<Backup, RaftRequestError> {
-    let mut state = role.state().await?;
+pub fn backup(role: &ManagerRole, state_dir: &Path) -> Result<Backup, RaftRequestError> {
+    let mut state = State::clone(&*role.state()?);
     // Managers that were upgraded apart mark one version differently, and a restore begins a new history.
     state.intent.mark = None;
     // The nodes may return and get other labels before the backup is restored.

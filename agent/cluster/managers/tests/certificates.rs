@@ -24,7 +24,7 @@ fn has_certificate_of(credentials: &Credentials, manager: bool) -> bool {
 #[tokio::test]
 async fn a_node_that_joins_with_the_managers_token_becomes_a_manager() {
     let manager = Manager::start().await;
-    let secret = manager.role.running().unwrap().secrets.borrow().manager_secret.0.parse().unwrap();
+    let secret = manager.role.state().unwrap().secrets.manager_secret.0.parse().unwrap();
     let token = Token { ca: manager.cluster.token.ca, secret };
     let membership = join(&token, manager.addr(), node()).await.unwrap();
     assert!(membership.intent.nodes[&membership.identity.node].manager);

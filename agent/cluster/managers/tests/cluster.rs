@@ -137,9 +137,9 @@ async fn a_manager_knows_its_secrets_as_soon_as_it_has_started() {
     let cluster = init_cluster(&store, node(), Cluster::CERT_LIFETIME, Default::default()).unwrap();
     let replica = watch::Sender::new(Arc::new(stored_intent(&store).unwrap()));
     let (role, task) = ManagerRole::start(credentials_of(&cluster.identity), store, replica.subscribe());
-    assert!(role.secrets().is_err(), "the log is open already");
+    assert!(role.state().is_err(), "the log is open already");
     role.started().await;
-    assert_eq!(role.secrets().unwrap().ca.as_ref(), Some(cluster.authority.keys()));
+    assert_eq!(role.state().unwrap().secrets.ca.as_ref(), Some(cluster.authority.keys()));
     task.stop().await;
 }
 
@@ -172,7 +172,7 @@ async fn a_manager_has_the_same_state_after_a_restart() {
 
     let manager = Manager::restart(dir, cluster).await;
     let running = manager.role.running().unwrap();
-    assert_eq!(running.secrets.borrow().ca.as_ref(), Some(manager.cluster.authority.keys()));
+    assert_eq!(manager.role.state().unwrap().secrets.ca.as_ref(), Some(manager.cluster.authority.keys()));
     assert_eq!(*running.intent.borrow(), before);
     assert_eq!(*manager.log.watch().borrow(), before);
 }

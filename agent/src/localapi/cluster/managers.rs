@@ -1,7 +1,6 @@
 //! Handles requests that only managers can answer: for join tokens and backups.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use overlay_api::model::Role;
 use overlay_api::{ApiError, Backup, ErrorCode, JoinToken, JoinTokenQuery};
@@ -52,7 +51,7 @@ pub(crate) async fn token(
         Role::Worker => &secrets.worker_secret,
     };
     let secret = secret.0.parse().map_err(|error: TokenError| internal(error))?;
-    let authority = secrets.ca.clone().ok_or_else(|| internal(anyhow::anyhow!("the cluster has no CA")))?;
+    let authority = secrets.ca.ok_or_else(|| internal(anyhow::anyhow!("the cluster has no CA")))?;
     let token = Token { ca: Authority::from(authority).digest()?, secret }.to_string();
     Ok(JoinToken { role, token, manager: own_addr(&member.intent(), context, member)? })
 }
@@ -70,13 +69,13 @@ pub(crate) async fn backup(context: Context) -> Result<Backup, ApiError> {
     if let Err(error) = member.log.read().await {
         tracing::warn!(%error, "the managers' majority does not answer; the backup may lack the latest changes");
     }
-    managers::backup(&member.role, context.store.dir()).await.map_err(|error| not_a_manager(&member, &error))
+    managers::backup(&member.role, context.store.dir()).map_err(|error| not_a_manager(&member, &error))
 }
 
 /// Returns what only managers know. A node that has just started or become a manager opens its log first.
-async fn secrets(member: &MemberHandle) -> Result<Arc<Secrets>, ApiError> {
+async fn secrets(member: &MemberHandle) -> Result<Secrets, ApiError> {
     member.role.started().await;
-    member.role.secrets().map_err(|error| not_a_manager(member, &error))
+    Ok(member.role.state().map_err(|error| not_a_manager(member, &error))?.secrets.clone())
 }
 
 /// Converts the error, and names the managers in the hint.

@@ -23,17 +23,6 @@ impl State {
     pub fn without_secrets(intent: Intent) -> Self {
         Self { intent, ..Self::default() }
     }
-
-    /// Whether the intent and the secrets fit together: the secrets have the private key of exactly the CAs that the
-    /// intent names as current and next.
-    pub fn is_consistent(&self) -> bool {
-        let certs = |keys: &Option<CaKeys>| keys.as_ref().map(|keys| keys.cert.clone());
-        let (ca, next) = (certs(&self.secrets.ca), certs(&self.secrets.next_ca));
-        match &self.intent.cluster {
-            Some(cluster) => ca.as_ref() == Some(&cluster.ca_cert) && next == cluster.next_ca_cert,
-            None => ca.is_none() && next.is_none(),
-        }
-    }
 }
 
 /// The cluster's secrets. They never leave the managers, and `Debug` prints none of them.

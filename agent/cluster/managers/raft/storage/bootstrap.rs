@@ -11,7 +11,7 @@ use overlay_core::cluster::intent::{State, Trail, apply};
 
 use super::journal::{Journal, key};
 use super::snapshot::SnapshotContents;
-use super::state_machine::StateMachine;
+use super::snapshot_store::read_snapshot;
 use crate::managers::raft::types::TypeConfig;
 use crate::store::StoreError;
 
@@ -46,9 +46,9 @@ pub(in crate::managers) fn create_log(
 /// The file is missing, damaged or cannot be read.
 pub(in crate::managers) fn read_state(state_dir: &Path) -> Result<State, StoreError> {
     let journal = Journal::open_existing(state_dir)?;
-    let machine = StateMachine::<TypeConfig>::open(journal.clone())?;
-    let first = machine.applied().map_or(0, |applied| applied.index + 1);
-    let mut state = machine.into_state();
+    let snapshot = read_snapshot::<NodeId>(&journal)?.map(|(contents, _)| contents);
+    let SnapshotContents { last_log_id, mut state, .. } = snapshot.unwrap_or_default();
+    let first = last_log_id.map_or(0, |last| last.index + 1);
     for entry in journal.entries::<Entry<TypeConfig>>(first.., usize::MAX)? {
         if let EntryPayload::Normal(command) = entry.payload {
             // A command that is refused changes nothing, as on a running manager.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 const FORMAT: u8 = Level::SUPPORTED.format();
 
 /// The state, and the part of the log that it replaces.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) struct SnapshotContents<N: NodeId> {
     /// The last log entry that was applied.

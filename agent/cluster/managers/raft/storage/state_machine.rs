@@ -11,7 +11,7 @@ use openraft::{
     AnyError, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
     StorageIOError, StoredMembership,
 };
-use overlay_core::cluster::intent::{AbsentNodes, Intent, Reply, Secrets, State, Trail, apply};
+use overlay_core::cluster::intent::{Intent, Reply, State, Trail, apply};
 use tokio::sync::watch;
 
 use super::journal::Journal;
@@ -28,13 +28,10 @@ type Meta<C> = SnapshotMeta<<C as openraft::RaftTypeConfig>::NodeId, openraft::E
 pub(crate) struct StateMachine<C: IntentTypeConfig> {
     journal: Journal,
     snapshots: SnapshotWriter<C::NodeId>,
-    applied: Option<LogId<C::NodeId>>,
-    membership: Membership<C>,
-    state: State,
+    current: SnapshotContents<C::NodeId>,
+    state: watch::Sender<Arc<State>>,
     trail: watch::Sender<Trail>,
     intent: watch::Sender<Arc<Intent>>,
-    secrets: watch::Sender<Arc<Secrets>>,
-    absent: watch::Sender<AbsentNodes>,
 }
 
 impl<C: IntentTypeConfig> StateMachine<C> {
@@ -43,23 +40,11 @@ impl<C: IntentTypeConfig> StateMachine<C> {
     /// # Errors
     /// The journal cannot be read, or the snapshot is damaged or of another version.
     pub(crate) fn open(journal: Journal) -> Result<Self, StoreError> {
-        let (applied, membership, state, trail) = match read_snapshot(&journal)? {
-            None => (None, StoredMembership::default(), State::default(), Trail::default()),
-            Some((contents, _)) => {
-                (contents.last_log_id, contents.membership, contents.state, contents.trail)
-            }
-        };
-        Ok(Self {
-            journal,
-            snapshots: SnapshotWriter::default(),
-            applied,
-            membership,
-            intent: watch::Sender::new(Arc::new(state.intent.clone())),
-            secrets: watch::Sender::new(Arc::new(state.secrets.clone())),
-            absent: watch::Sender::new(state.absent.clone()),
-            state,
-            trail: watch::Sender::new(trail),
-        })
+        let current = read_snapshot(&journal)?.map(|(contents, _)| contents).unwrap_or_default();
+        let (snapshots, state, trail, intent) = Default::default();
+        let machine = Self { journal, snapshots, current, state, trail, intent };
+        machine.publish();
+        Ok(machine)
     }
 
     /// The current intent, and each later one. The sender ends with the state machine.
@@ -67,14 +52,9 @@ impl<C: IntentTypeConfig> StateMachine<C> {
         self.intent.subscribe()
     }
 
-    /// The current secrets, and all later ones. The sender ends with the state machine.
-    pub(crate) fn secrets(&self) -> watch::Receiver<Arc<Secrets>> {
-        self.secrets.subscribe()
-    }
-
-    /// The records of absent nodes. Each change is here before its intent is published.
-    pub(crate) fn absent(&self) -> watch::Receiver<AbsentNodes> {
-        self.absent.subscribe()
+    /// The whole state. Each change is here before its intent is published.
+    pub(crate) fn watch_state(&self) -> watch::Receiver<Arc<State>> {
+        self.state.subscribe()
     }
 
     /// The marks of the latest versions. Each is here before its intent is published.
@@ -85,45 +65,35 @@ impl<C: IntentTypeConfig> StateMachine<C> {
     /// The current state.
     #[cfg(test)]
     pub(crate) const fn state(&self) -> &State {
-        &self.state
-    }
-
-    /// The last log entry that was applied.
-    pub(crate) fn applied(&self) -> Option<&LogId<C::NodeId>> {
-        self.applied.as_ref()
-    }
-
-    /// Ends the state machine, and returns its state.
-    pub(crate) fn into_state(self) -> State {
-        self.state
+        &self.current.state
     }
 
     /// Publishes the new state. Every change, also one of the secrets, raises the intent's version.
     fn publish(&self) {
-        if self.state.secrets != **self.secrets.borrow() {
-            self.secrets.send_replace(Arc::new(self.state.secrets.clone()));
-        }
-        self.absent.send_replace(self.state.absent.clone());
-        self.intent.send_replace(Arc::new(self.state.intent.clone()));
+        let SnapshotContents { state, trail, .. } = &self.current;
+        self.state.send_replace(Arc::new(state.clone()));
+        self.trail.send_replace(trail.clone());
+        self.intent.send_replace(Arc::new(state.intent.clone()));
     }
 
     fn apply_entry(&mut self, payload: EntryPayload<C>, log_id: &LogId<C::NodeId>) -> CommandResult {
+        let SnapshotContents { membership, state, trail, .. } = &mut self.current;
         let outcome = match payload {
             EntryPayload::Normal(command) => {
-                let before = self.state.intent.version;
-                let outcome = apply(&mut self.state, &command);
-                if self.state.intent.version != before {
-                    self.trail.send_modify(|trail| trail.extend(&mut self.state.intent, &command));
+                let before = state.intent.version;
+                let outcome = apply(state, &command);
+                if state.intent.version != before {
+                    trail.extend(&mut state.intent, &command);
                 }
                 outcome
             }
             EntryPayload::Blank => Ok(Reply::Done),
-            EntryPayload::Membership(membership) => {
-                self.membership = StoredMembership::new(Some(log_id.clone()), membership);
+            EntryPayload::Membership(new) => {
+                *membership = StoredMembership::new(Some(log_id.clone()), new);
                 Ok(Reply::Done)
             }
         };
-        CommandResult { version: self.state.intent.version, outcome }
+        CommandResult { version: state.intent.version, outcome }
     }
 }
 
@@ -133,7 +103,7 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
     async fn applied_state(
         &mut self,
     ) -> Result<(Option<LogId<C::NodeId>>, Membership<C>), StorageError<C::NodeId>> {
-        Ok((self.applied.clone(), self.membership.clone()))
+        Ok((self.current.last_log_id.clone(), self.current.membership.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<CommandResult>, StorageError<C::NodeId>>
@@ -141,34 +111,25 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
         I: IntoIterator<Item = C::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let before = self.state.intent.version;
+        let before = self.current.state.intent.version;
         let mut results = Vec::new();
         for entry in entries {
             results.push(self.apply_entry(entry.payload, &entry.log_id));
             // The level may rise at the moment when this node goes back to an earlier version.
-            if let Err(error) = self.state.intent.level().check_supported() {
+            if let Err(error) = self.current.state.intent.level().check_supported() {
                 return Err(StorageIOError::apply(entry.log_id, AnyError::new(&error)).into());
             }
-            self.applied = Some(entry.log_id);
+            self.current.last_log_id = Some(entry.log_id);
         }
-        if self.state.intent.version != before {
+        if self.current.state.intent.version != before {
             self.publish();
         }
         Ok(results)
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<C> {
-        let contents = SnapshotContents {
-            last_log_id: self.applied.clone(),
-            membership: self.membership.clone(),
-            state: self.state.clone(),
-            trail: self.trail.borrow().clone(),
-        };
-        SnapshotBuilder {
-            journal: self.journal.clone(),
-            snapshots: self.snapshots.clone(),
-            contents: contents.into(),
-        }
+        let contents = Arc::new(self.current.clone());
+        SnapshotBuilder { journal: self.journal.clone(), snapshots: self.snapshots.clone(), contents }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<C::NodeId>> {
@@ -188,10 +149,7 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
         let stored =
             access_journal::<C, _>(&self.journal, move |journal| snapshots.write(journal, last, &bytes));
         stored.await.map_err(|error| StorageIOError::write_snapshot(signature, error))?;
-        self.applied = contents.last_log_id;
-        self.membership = contents.membership;
-        self.state = contents.state;
-        self.trail.send_replace(contents.trail);
+        self.current = contents;
         self.publish();
         Ok(())
     }

@@ -136,7 +136,9 @@ mod tests {
             network(&mut replica, create(1, "blue", &["10.1.0.0/24"])).unwrap();
             set_zone(&mut replica, 3, "a");
             let state = taken_over(&replica, 2, "new").unwrap();
-            assert!(state.is_consistent());
+            let certs = [&state.secrets.ca, &state.secrets.next_ca].map(|keys| Some(keys.clone()?.cert));
+            let trust = state.intent.cluster.clone().unwrap();
+            assert_eq!(certs, [Some(trust.ca_cert), trust.next_ca_cert]);
             let mut expected = Intent { version: state.intent.version, ..replica };
             let cluster = expected.cluster.as_mut().unwrap();
             cluster.old_ca_cert = Some(std::mem::replace(&mut cluster.ca_cert, "new".to_owned()));
