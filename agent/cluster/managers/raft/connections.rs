@@ -21,9 +21,9 @@ use tokio::time::Instant;
 
 use super::elections::Prober;
 use crate::identity::{Credentials, manager_name};
+use crate::peers::Route;
 use crate::peers::client::{ClientError, Connection};
-use crate::peers::table::{RAFT_PROBE, READ};
-use crate::peers::{RaftGroupStatus, Route};
+use crate::peers::table::RAFT_PROBE;
 
 /// The most idle connections to one manager.
 const MAX_IDLE: usize = 4;
@@ -96,11 +96,6 @@ impl ManagerConnections {
             manager.put_back(connection);
         }
         response
-    }
-
-    /// The state of the Raft group, which that manager gets from the leader.
-    pub(super) async fn read_group_status(&self, manager: NodeId) -> Result<RaftGroupStatus, ClientError> {
-        self.post(manager, READ, &()).await
     }
 
     /// Whether a manager has successfully answered a request of this manager recently.

@@ -23,6 +23,8 @@ use super::types::{BlockingRuntime as _, TypeConfig};
 use super::{majority, voters};
 use crate::follower::{Majority, watch_stream};
 use crate::identity::Credentials;
+use crate::peers::RaftGroupStatus;
+use crate::peers::table::READ;
 use crate::store::{Key, NEW_LOG_HINT, Store, StoreError};
 
 /// The pause before a failed library is started again.
@@ -115,17 +117,6 @@ enum StopReason {
     Failed(String),
 }
 
-/// What a node is in the Raft group.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum GroupRole {
-    /// The node votes.
-    Voter,
-    /// The node receives the log, but does not vote yet.
-    Learner,
-    /// The group does not list the node.
-    None,
-}
-
 impl Supervisor {
     async fn run(mut self) {
         let mut stopped = self.stopped.clone();
@@ -148,7 +139,7 @@ impl Supervisor {
                 Ok(running) => self.serve_until_stopped(running).await,
                 // The log cannot be opened, but the group does not depend on it. This node may become a manager again
                 // soon.
-                Err(_) if self.group_role().await.is_some_and(|role| role != GroupRole::Voter) => {
+                Err(_) if self.group().await.is_some_and(|group| !group.voters.contains_key(&self.me)) => {
                     self.delete_log().await;
                     sleep(MEMBERSHIP_CHECK_INTERVAL).await;
                     continue;
@@ -159,7 +150,7 @@ impl Supervisor {
             match reason {
                 // This is checked again now that no manager can reach this one: the group may have added the node again
                 // in the meantime.
-                StopReason::Removed if self.group_role().await == Some(GroupRole::None) => {
+                StopReason::Removed if self.is_unlisted().await => {
                     self.delete_log().await;
                     sleep(MEMBERSHIP_CHECK_INTERVAL).await;
                 }
@@ -270,28 +261,28 @@ impl Supervisor {
             if intent.wait_for(is_demoted).await.is_err() {
                 return std::future::pending().await;
             }
-            if self.group_role().await == Some(GroupRole::None) {
+            if self.is_unlisted().await {
                 return;
             }
             sleep(MEMBERSHIP_CHECK_INTERVAL).await;
         }
     }
 
-    /// What this node is in the Raft group, according to the leader. `None` if no other manager answers.
-    async fn group_role(&self) -> Option<GroupRole> {
+    /// The state of the Raft group, according to the leader. `None` if no other manager answers.
+    async fn group(&self) -> Option<RaftGroupStatus> {
         let managers: Vec<NodeId> = self.intent.borrow().managers().map(|node| node.id).collect();
         for manager in managers.into_iter().filter(|manager| *manager != self.me) {
-            if let Ok(group) = self.connections.read_group_status(manager).await {
-                return Some(if group.voters.contains_key(&self.me) {
-                    GroupRole::Voter
-                } else if group.learners.contains(&self.me) {
-                    GroupRole::Learner
-                } else {
-                    GroupRole::None
-                });
+            if let Ok(group) = self.connections.post(manager, READ, &()).await {
+                return Some(group);
             }
         }
         None
+    }
+
+    /// Whether the leader says that this node is neither a voter nor a learner.
+    async fn is_unlisted(&self) -> bool {
+        let group = self.group().await;
+        group.is_some_and(|group| !group.voters.contains_key(&self.me) && !group.learners.contains(&self.me))
     }
 
     async fn close(&self) {
