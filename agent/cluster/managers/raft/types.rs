@@ -65,17 +65,7 @@ pub(crate) trait IntentTypeConfig:
 {
 }
 
-impl<C> IntentTypeConfig for C where
-    C: RaftTypeConfig<
-            D = Command,
-            R = CommandResult,
-            Node = EmptyNode,
-            Entry = Entry<C>,
-            SnapshotData = Cursor<Vec<u8>>,
-            AsyncRuntime: BlockingRuntime,
-        >
-{
-}
+impl IntentTypeConfig for TypeConfig {}
 
 /// An asynchronous runtime that can also run blocking code.
 pub(crate) trait BlockingRuntime: AsyncRuntime {

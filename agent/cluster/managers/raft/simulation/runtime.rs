@@ -23,6 +23,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = SimulatedRuntime,
 );
 
+impl crate::managers::raft::types::IntentTypeConfig for SimulatedTypeConfig {}
+
 /// The time of each disk access.
 const DISK_LATENCY: Duration = Duration::from_millis(2);
 

@@ -30,6 +30,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::managers::raft::runtime::Runtime,
 );
 
+impl crate::managers::raft::types::IntentTypeConfig for SuiteTypeConfig {}
+
 struct StorageBuilder;
 
 impl StoreBuilder<SuiteTypeConfig, LogStore<SuiteTypeConfig>, StateMachine<SuiteTypeConfig>, TempDir>
