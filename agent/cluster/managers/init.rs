@@ -1,12 +1,11 @@
 //! Creates a cluster with this node as its first member and only manager, and deletes a node's membership.
 
-use overlay_api::hex;
 use overlay_api::model::{ClusterOptions, Level, Seconds};
+use overlay_api::{ApiError, ErrorCode, hex};
 use overlay_core::cluster::intent::{Cluster, Command, Encryption, GossipKeys, Secrets, State, apply};
 use overlay_core::cluster::model::Node;
 use overlayd_kernel::clock::unix_seconds;
 
-use super::error::ClusterError;
 use super::raft::{Journal, create_log};
 use crate::follower::replica;
 use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
@@ -35,7 +34,7 @@ pub fn init_cluster(
     mut node: Node,
     cert_lifetime: Seconds,
     options: ClusterOptions,
-) -> Result<NewCluster, ClusterError> {
+) -> Result<NewCluster, ApiError> {
     node.manager = true;
     node.ca_generation = 1;
     let id = node.id;
@@ -77,9 +76,11 @@ pub fn init_cluster(
 }
 
 /// Stores the first state of a cluster whose only manager is this node. Blocks.
-pub(super) fn store_cluster(store: &Store, identity: &Identity, state: State) -> Result<(), ClusterError> {
+pub(super) fn store_cluster(store: &Store, identity: &Identity, state: State) -> Result<(), ApiError> {
     if let Some(member) = store.get::<Identity>(Key::Identity)? {
-        return Err(ClusterError::AlreadyMember(member.node));
+        let cause = format!("this node is a member of a cluster already, as {}", member.node);
+        let hint = "give it a new state_dir to make it a member of another cluster";
+        return Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint));
     }
     let intent = state.intent.clone();
     create_log(&Journal::open(store.dir())?, identity.node, state)?;

@@ -15,10 +15,8 @@
 //! | `leader_tasks` | the leader's background tasks: rotation of the CA and of the gossip keys, and the watch for absent members |
 //! | `init` | creates a cluster with this node as its first manager, and deletes a node's membership |
 //! | `recovery` | restores a cluster from a backup, from one manager after the majority was lost, or from a worker's replica |
-//! | `error` | why a cluster could not be created or recovered |
 
 mod admission;
-mod error;
 mod init;
 mod late_renewal;
 mod leader_tasks;
@@ -31,7 +29,6 @@ mod routes;
 #[cfg(test)]
 mod tests;
 
-pub use error::{BackupError, ClusterError};
 pub use init::{NewCluster, delete_membership, init_cluster};
 pub use leader_tasks::{AbsenceWatch, CaRotation, GossipKeyRotation, raise_to_seventh_level};
 pub use pruning::prune_removed_nodes;

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use overlay_api::model::{Ban, Name};
-use overlay_api::{Backup, hex};
+use overlay_api::{ApiError, Backup, ErrorCode, hex};
 use overlay_core::cluster::intent::State;
 use overlayd_kernel::clock::unix_seconds;
 use ring::digest::{SHA256, digest};
 
-use crate::managers::error::BackupError;
 use crate::managers::raft::{ManagerRole, RaftRequestError};
 use crate::store::migrations::format1;
 use crate::store::{NewerFormat, ban_lists};
@@ -59,12 +58,13 @@ fn checksum(text: &str) -> String {
 }
 
 /// Reads the managers' state from a backup.
-pub(in crate::managers) fn state_of(backup: &Backup) -> Result<State, BackupError> {
-    NewerFormat::check(backup.format, Some(backup.version.clone())).map_err(BackupError::Newer)?;
+pub(in crate::managers) fn state_of(backup: &Backup) -> Result<State, ApiError> {
+    NewerFormat::check(backup.format, Some(backup.version.clone())).map_err(|newer| {
+        ApiError::new(ErrorCode::Invalid, format!("the backup {newer}")).hint(NewerFormat::HINT)
+    })?;
     if checksum(&backup.state) != backup.sha256 {
-        return Err(BackupError::Damaged("its checksum is wrong".to_owned()));
+        return Err(damaged("its checksum is wrong"));
     }
-    let damaged = |error: serde_json::Error| BackupError::Damaged(error.to_string());
     let mut state = serde_json::from_str(&backup.state).map_err(damaged)?;
     format1::json::convert_backup(&mut state);
     // The store reads bytes too. Reading from a `Value` would copy the readers of all types.
@@ -72,13 +72,18 @@ pub(in crate::managers) fn state_of(backup: &Backup) -> Result<State, BackupErro
 }
 
 /// Reads the lists of bans from a backup.
-pub(super) fn ban_lists_of(backup: &Backup) -> Result<BanLists, BackupError> {
+pub(super) fn ban_lists_of(backup: &Backup) -> Result<BanLists, ApiError> {
     #[derive(serde::Deserialize)]
     struct Further {
         #[serde(default)]
         ban_lists: BanLists,
     }
-    let further: Further =
-        serde_json::from_str(&backup.state).map_err(|error| BackupError::Damaged(error.to_string()))?;
+    let further: Further = serde_json::from_str(&backup.state).map_err(damaged)?;
     Ok(further.ban_lists)
+}
+
+/// The error for a backup that has changed since it was written, or is incomplete.
+pub(super) fn damaged(cause: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ErrorCode::Invalid, format!("the backup is damaged: {cause}"))
+        .hint("use another copy of it, or an older backup")
 }

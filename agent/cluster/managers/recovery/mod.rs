@@ -20,7 +20,7 @@ mod takeover;
 use std::time::SystemTime;
 
 use overlay_api::model::NodeId;
-use overlay_api::{Backup, RecoveryReport};
+use overlay_api::{ApiError, Backup, ErrorCode, RecoveryReport};
 use overlay_core::cluster::intent::{
     Cluster, Command, Intent, Recovered, Revision, Secrets, State, apply, recover,
 };
@@ -36,7 +36,6 @@ pub(super) use self::routes::add_answers;
 pub use self::takeover::{Succession, become_manager};
 use overlayd_kernel::clock::unix_seconds;
 
-use super::error::{BackupError, ClusterError};
 use super::init::{NewCluster, store_cluster};
 use super::raft::{Journal, create_log, read_state};
 use crate::follower::{leftovers, replica, stored_intent};
@@ -58,10 +57,10 @@ impl Restoration {
     ///
     /// # Errors
     /// The backup cannot be used.
-    pub fn new(backup: &Backup, node: Node) -> Result<Self, ClusterError> {
+    pub fn new(backup: &Backup, node: Node) -> Result<Self, ApiError> {
         let (taken_at, mut backup, ban_lists) =
             (backup.taken_at, state_of(backup)?, backup::ban_lists_of(backup)?);
-        let no_ca = || BackupError::Damaged("it contains no certificate authority".to_owned());
+        let no_ca = || backup::damaged("it contains no certificate authority");
         let authority = Authority::from(backup.secrets.ca.clone().ok_or_else(no_ca)?);
         let token = Token { ca: authority.digest()?, secret: replace_tokens(&mut backup.secrets) };
         let (identity, key) = sign_own(&authority, node.id, &backup.intent)?;
@@ -89,7 +88,7 @@ impl Restoration {
     ///
     /// # Errors
     /// This node is another member, it is in conflict with the intent, or the store cannot be written.
-    pub fn store(self, store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
+    pub fn store(self, store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ApiError> {
         let Self {
             backup: State { intent, secrets, .. },
             ban_lists,
@@ -131,7 +130,7 @@ impl Restoration {
 ///
 /// # Errors
 /// This node has no Raft log, or the store cannot be read or written.
-pub fn force_new_cluster(store: &Store) -> Result<(), ClusterError> {
+pub fn force_new_cluster(store: &Store) -> Result<(), ApiError> {
     force_new_cluster_with(store, &Inquiry::default()).map(drop)
 }
 
@@ -139,8 +138,8 @@ pub fn force_new_cluster(store: &Store) -> Result<(), ClusterError> {
 ///
 /// # Errors
 /// This node has no Raft log, or the store cannot be read or written.
-pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
-    let identity = store.get::<Identity>(Key::Identity)?.ok_or(ClusterError::NotMember)?;
+pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ApiError> {
+    let identity = stored_identity(store)?;
     let me = identity.node;
     let State { intent: own, mut secrets, absent: own_records } = read_state(store.dir())?;
     replace_tokens(&mut secrets);
@@ -162,6 +161,11 @@ pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<Recove
     Ok(report)
 }
 
+fn stored_identity(store: &Store) -> Result<Identity, ApiError> {
+    let missing = ApiError::new(ErrorCode::Internal, "this node is not a member of a cluster");
+    store.get(Key::Identity)?.ok_or(missing.hint("run it on a manager that is left"))
+}
+
 /// Replaces both join tokens, and returns the secret for workers. Only the lost managers knew whether a token was rotated since, and
 /// their disks still have the tokens.
 fn replace_tokens(secrets: &mut Secrets) -> Secret {
@@ -172,7 +176,7 @@ fn replace_tokens(secrets: &mut Secrets) -> Secret {
 }
 
 /// A manager's identity for this node, and the digest of its key.
-fn sign_own(authority: &Authority, me: NodeId, intent: &Intent) -> Result<(Identity, String), ClusterError> {
+fn sign_own(authority: &Authority, me: NodeId, intent: &Intent) -> Result<(Identity, String), ApiError> {
     let request = CertificateRequest::new(me)?;
     let known = intent.cluster.as_ref();
     let lifetime = known.map_or(Cluster::CERT_LIFETIME, |cluster| cluster.cert_lifetime);
@@ -182,12 +186,7 @@ fn sign_own(authority: &Authority, me: NodeId, intent: &Intent) -> Result<(Ident
 }
 
 /// Replaces the log and the replica of a member, and its certificate if it has a new one.
-fn start_epoch(
-    store: &Store,
-    me: NodeId,
-    state: State,
-    identity: Option<&Identity>,
-) -> Result<(), ClusterError> {
+fn start_epoch(store: &Store, me: NodeId, state: State, identity: Option<&Identity>) -> Result<(), ApiError> {
     let intent = state.intent.clone();
     leftovers::update(store, me, &stored_intent(store)?, &intent)?;
     create_log(&Journal::open(store.dir())?, me, state)?;

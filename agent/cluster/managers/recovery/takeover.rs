@@ -10,10 +10,9 @@ use overlay_core::cluster::intent::{Intent, IntentError, Revision, Secrets, chec
 use overlay_core::cluster::model::Node;
 use overlayd_kernel::clock::unix_seconds;
 
-use super::{Recall, replace_tokens, sign_own, start_epoch};
+use super::{Recall, replace_tokens, sign_own, start_epoch, stored_identity};
 use crate::follower::{leftovers, replica, stored_intent};
 use crate::identity::{Authority, CaDigest, CertificateRequest, Identity, joining_client_config};
-use crate::managers::ClusterError;
 use crate::peers::Exclusion;
 use crate::peers::client::{ClientError, post};
 use crate::peers::table::{MEMBER_REPLICA, RENEW_LATE};
@@ -23,8 +22,8 @@ use crate::store::{Key, Store, StoreError, ban_lists};
 ///
 /// # Errors
 /// This node cannot be a manager, or the store cannot be read or written.
-pub fn become_manager(store: &Store, me: &Node) -> Result<RecoveryReport, ClusterError> {
-    let former = store.get::<Identity>(Key::Identity)?.ok_or(ClusterError::NotMember)?;
+pub fn become_manager(store: &Store, me: &Node) -> Result<RecoveryReport, ApiError> {
+    let former = stored_identity(store)?;
     let replica = stored_intent(store)?;
     let authority = Authority::new(&replica.cluster.as_ref().ok_or(IntentError::NotInitialized)?.id)?;
     let mut secrets = Secrets { ca: Some(authority.keys().clone()), ..Secrets::default() };

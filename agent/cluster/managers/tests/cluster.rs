@@ -6,7 +6,6 @@ use overlay_core::cluster::intent::{IntentError, Reply};
 use super::*;
 use crate::follower::{FollowError, retry_until_accepted};
 use crate::identity::{Authority, Secret, Token};
-use crate::managers::ClusterError;
 use crate::peers::ListenError;
 
 #[tokio::test]
@@ -205,7 +204,10 @@ async fn a_member_cannot_create_another_cluster() {
     let store = Store::open(dir.path()).unwrap();
     let first = init_cluster(&store, node(), Cluster::CERT_LIFETIME, Default::default()).unwrap();
     let error = init_cluster(&store, node(), Cluster::CERT_LIFETIME, Default::default()).unwrap_err();
-    assert!(matches!(error, ClusterError::AlreadyMember(id) if id == first.identity.node), "{error}");
+    assert_eq!(
+        error.error,
+        format!("this node is a member of a cluster already, as {}", first.identity.node)
+    );
     assert_eq!(store.get::<Identity>(Key::Identity).unwrap(), Some(first.identity));
 }
 
