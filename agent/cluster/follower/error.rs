@@ -6,9 +6,8 @@ use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::{FORK_HINT, IntentError};
 use overlay_core::diagnosis::doctor::NO_AGREEMENT_HINT;
 
-use crate::identity::{IdentityError, Suspension};
+use crate::identity::Suspension;
 use crate::peers::Exclusion;
-use crate::store::StoreError;
 
 /// The hint for a manager whose certificate has the wrong dates.
 pub(super) const CLOCKS_HINT: &str = "check the clocks of this node and of that manager with `date`; once they are right, the \
@@ -96,31 +95,6 @@ impl From<ProposeError> for ApiError {
             ProposeError::Forked(_) => Self::new(ErrorCode::Unavailable, text).hint(FORK_HINT),
             ProposeError::Suspended(Suspension { hint, .. }) => Self::new(ErrorCode::Unavailable, text).hint(hint),
             ProposeError::Internal { .. } => Self::new(ErrorCode::Internal, text).hint("see the log of the manager's agent"),
-        }
-    }
-}
-
-/// Why a node cannot begin to follow the managers.
-#[derive(Debug, thiserror::Error)]
-pub enum FollowError {
-    /// The replica cannot be read.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The certificate, the key or the CAs are not usable.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// Neither the replica nor the caller names a manager.
-    #[error("no manager's address is known")]
-    NoManager,
-}
-
-impl From<FollowError> for ApiError {
-    fn from(error: FollowError) -> Self {
-        let api_error = Self::new(ErrorCode::Internal, error.to_string());
-        match error {
-            FollowError::Store(error) => api_error.hint(error.hint()),
-            FollowError::Identity(_) => api_error,
-            FollowError::NoManager => api_error.hint("let this node join the cluster again"),
         }
     }
 }

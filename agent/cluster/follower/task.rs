@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
+use overlay_api::{ApiError, ErrorCode};
 use overlay_core::backoff::Backoff;
 use overlay_core::cluster::intent::{Command, Descent, Intent, Leftovers, Reply, Revision};
 use overlay_core::cluster::upgrade;
@@ -25,7 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::candidates::{candidates, own_addr, preferred_to};
-use super::error::{FollowError, ProposeError};
+use super::error::ProposeError;
 use super::failure::{AfterFailure, ExclusionReports, FollowFailure};
 use super::forks::Forks;
 use super::intent_log::{IntentLog, Majority, ManagerLink};
@@ -50,6 +51,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often the node checks whether its endpoints still need the leftovers.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(2);
+const NO_MANAGER: &str = "no manager's address is known";
 
 /// Follows one manager, and proposes commands to any manager. Dropping it stops it.
 pub struct Follower {
@@ -101,11 +103,15 @@ impl Follower {
         store: Store,
         credentials: Arc<Credentials>,
         seeds: Vec<SocketAddr>,
-    ) -> Result<Self, FollowError> {
+    ) -> Result<Self, ApiError> {
         let intent = Arc::new(stored_intent(&store)?);
         credentials.update_trust(&intent)?;
         let own = OwnAddress::load(&store, credentials.current().identity.node)?;
-        let addr = candidates(&own, &intent, &seeds, None).first().copied().ok_or(FollowError::NoManager)?;
+        let Some(&addr) = candidates(&own, &intent, &seeds, None).first() else {
+            return Err(
+                ApiError::new(ErrorCode::Internal, NO_MANAGER).hint("let this node join the cluster again")
+            );
+        };
         let leftovers = leftovers::update(&store, own.node, &intent, &intent)?;
         let shared = Arc::new(Shared {
             own,
@@ -266,8 +272,7 @@ impl Shared {
                 },
             }
         }
-        Err(best_error
-            .unwrap_or_else(|| ProposeError::Internal { cause: FollowError::NoManager.to_string() }))
+        Err(best_error.unwrap_or_else(|| ProposeError::Internal { cause: NO_MANAGER.to_owned() }))
     }
 
     /// Follows one manager after the other, for ever.

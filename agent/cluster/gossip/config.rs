@@ -1,4 +1,4 @@
-//! What gossip needs to start, and why it may fail to.
+//! What gossip needs to start.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,19 +57,4 @@ impl GossipPeer {
         };
         intent.nodes.values().map(peer).collect()
     }
-}
-
-/// Why gossip did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum GossipError {
-    /// Gossip cannot listen on its port.
-    #[error("gossip can't listen on {proto} {addr}: {source}\nhint: `ss -lnp 'sport = :{}'` shows who holds the port; the gossip port is configurable", addr.port())]
-    Listen {
-        /// `UDP` or `TCP`.
-        proto: &'static str,
-        /// The address.
-        addr: SocketAddr,
-        /// The system's error.
-        source: std::io::Error,
-    },
 }

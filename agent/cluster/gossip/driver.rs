@@ -14,7 +14,7 @@ use tokio::task::{self, JoinSet};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
-use super::config::{GossipConfig, GossipError, GossipPeer};
+use super::config::{GossipConfig, GossipPeer};
 use super::exchange::{self, EXCHANGE_TIMEOUT, NodeHandle};
 use super::hearsay::MemberIdentity;
 use super::keys::Keys;
@@ -59,7 +59,7 @@ impl Driver {
         peers: watch::Receiver<Vec<GossipPeer>>,
         commands: mpsc::UnboundedReceiver<Command>,
         to_self: mpsc::WeakUnboundedSender<Command>,
-    ) -> Result<(Self, TcpListener, SocketAddr, watch::Receiver<Arc<Snapshot>>), GossipError> {
+    ) -> anyhow::Result<(Self, TcpListener, SocketAddr, watch::Receiver<Arc<Snapshot>>)> {
         let (tcp, udp, addr) = bind(config.bind)?;
         let mut advertise = config.advertise;
         if advertise.port() == 0 {
@@ -246,12 +246,11 @@ async fn sleep_until(alarm: &mut Alarm, at: Option<Instant>) {
 }
 
 /// Listens on a TCP port and on the UDP port with the same number.
-fn bind(addr: SocketAddr) -> Result<(TcpListener, UdpSocket, SocketAddr), GossipError> {
-    let listen_error = |proto, addr| move |source| GossipError::Listen { proto, addr, source };
+fn bind(addr: SocketAddr) -> anyhow::Result<(TcpListener, UdpSocket, SocketAddr)> {
     let mut tries = if addr.port() == 0 { MAX_PORT_TRIES } else { 1 };
     loop {
-        let tcp = listen::tcp(addr).map_err(listen_error("TCP", addr))?;
-        let bound = tcp.local_addr().map_err(listen_error("TCP", addr))?;
+        let tcp = listen::tcp(addr).map_err(|error| listen_error("TCP", addr, error))?;
+        let bound = tcp.local_addr().map_err(|error| listen_error("TCP", addr, error))?;
         tries -= 1;
         match listen::udp(bound) {
             Ok(udp) => {
@@ -261,9 +260,18 @@ fn bind(addr: SocketAddr) -> Result<(TcpListener, UdpSocket, SocketAddr), Gossip
                 return Ok((tcp, udp, bound));
             }
             Err(_) if tries > 0 => {}
-            Err(source) => return Err(listen_error("UDP", bound)(source)),
+            Err(error) => return Err(listen_error("UDP", bound, error)),
         }
     }
+}
+
+fn listen_error(protocol: &str, addr: SocketAddr, error: std::io::Error) -> anyhow::Error {
+    let hint = format!(
+        "`ss -lnp 'sport = :{}'` shows who holds the port; the gossip port is configurable",
+        addr.port()
+    );
+    let text = format!("gossip can't listen on {protocol} {addr}: {error}\nhint: {hint}");
+    anyhow::Error::new(error).context(text)
 }
 
 /// Random bits from the kernel, which reseeds its generator when a virtual machine returns from a snapshot.

@@ -94,7 +94,7 @@ use overlayd_kernel::process::tasks;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-pub use config::{GossipConfig, GossipError, GossipPeer};
+pub use config::{GossipConfig, GossipPeer};
 use driver::Driver;
 pub use keys::Keys;
 use messages::Command;
@@ -116,11 +116,11 @@ impl Gossip {
     /// among them.
     ///
     /// # Errors
-    /// [`GossipError::Listen`], for example if another process uses the port.
+    /// Gossip cannot listen, for example because another process uses the port.
     pub async fn start(
         config: GossipConfig,
         peers: watch::Receiver<Vec<GossipPeer>>,
-    ) -> Result<Self, GossipError> {
+    ) -> anyhow::Result<Self> {
         let (commands, inbox) = mpsc::unbounded_channel();
         let (driver, tcp, addr, snapshot) =
             Driver::listen(config, peers, inbox, commands.downgrade()).await?;

@@ -85,7 +85,7 @@ impl FromStr for Secret {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        hex::decode(text).map(Self).ok_or(TokenError::Malformed)
+        hex::decode(text).map(Self).ok_or(TokenError)
     }
 }
 
@@ -108,33 +108,24 @@ impl FromStr for Token {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let (prefix, rest) = text.trim().split_once('-').ok_or(TokenError::Malformed)?;
+        let (prefix, rest) = text.trim().split_once('-').ok_or(TokenError)?;
         if prefix != PREFIX {
-            return Err(TokenError::Malformed);
+            return Err(TokenError);
         }
-        let (ca, secret) = rest.split_once('-').ok_or(TokenError::Malformed)?;
-        Ok(Self { ca: CaDigest::parse(ca).ok_or(TokenError::Malformed)?, secret: secret.parse()? })
+        let (ca, secret) = rest.split_once('-').ok_or(TokenError)?;
+        Ok(Self { ca: CaDigest::parse(ca).ok_or(TokenError)?, secret: secret.parse()? })
     }
 }
 
-/// Why a text is not a join token. The error never quotes the text, because it may contain a secret.
+/// The error for a text that does not have the form `OVL1-…-…`. The error never quotes the text, because it may contain a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum TokenError {
-    /// The text does not have the form `OVL1-…-…`.
-    #[error("this is not a join token: a token is OVL1-, 64 hexadecimal digits, a hyphen and 32 more digits")]
-    Malformed,
-}
-
-impl TokenError {
-    /// What to do about the error.
-    pub const fn hint(self) -> &'static str {
-        "copy the whole token that `overlayctl cluster join-token worker` prints on a manager"
-    }
-}
+#[error("this is not a join token: a token is OVL1-, 64 hexadecimal digits, a hyphen and 32 more digits")]
+pub struct TokenError;
 
 impl From<TokenError> for ApiError {
     fn from(error: TokenError) -> Self {
-        Self::new(ErrorCode::Invalid, error.to_string()).hint(error.hint())
+        Self::new(ErrorCode::Invalid, error.to_string())
+            .hint("copy the whole token that `overlayctl cluster join-token worker` prints on a manager")
     }
 }
 
@@ -165,7 +156,7 @@ mod tests {
         let good = Token { ca: CaDigest([1; 32]), secret: Secret([2; 16]) }.to_string();
         let signed = good.replacen("01", "+1", 1);
         for bad in ["", "OVL1", "OVL1--", &good[1..], &good[..101], &format!("{good}0"), &signed] {
-            assert_eq!(bad.parse::<Token>(), Err(TokenError::Malformed), "{bad}");
+            assert_eq!(bad.parse::<Token>(), Err(TokenError), "{bad}");
         }
     }
 

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
+use overlay_api::ApiError;
 use overlay_api::model::{EndpointId, NodeId};
 use overlay_core::cluster::intent::{Command, Intent, IntentError};
 
@@ -24,7 +25,7 @@ use crate::limits::rates::{RateLimits, RejectReason};
 use crate::peers::access::{Gate, is_manager};
 use crate::peers::table::{HISTORY, PROPOSE, READ, RENEW_LATE, WATCH};
 use crate::peers::wire::{ProposeResponse, WatchQuery};
-use crate::peers::{AnswerError, Answers, Asker, HttpError, ListenError, Server, Shutdown};
+use crate::peers::{AnswerError, Answers, Asker, HttpError, Server, Shutdown};
 
 /// Finds the node on which an endpoint is, if it is known.
 pub type EndpointOwnerLookup = Arc<dyn Fn(EndpointId) -> Option<NodeId> + Send + Sync>;
@@ -41,7 +42,7 @@ pub async fn serve(
     role: ManagerRole,
     mut answers: Answers,
     endpoint_owner: EndpointOwnerLookup,
-) -> Result<Server, ListenError> {
+) -> Result<Server, ApiError> {
     let limits = Arc::new(RateLimits::new("the manager API"));
     let group = role.clone();
     let gate = Gate {

@@ -42,6 +42,6 @@ pub use common::{add_common_answers, bound_ports, ports_in_use, translated_ports
 pub use error::{AnswerError, HttpError, PeerError};
 pub use exclusion::Exclusion;
 pub use route::Route;
-pub use server::{ListenError, Server};
+pub use server::Server;
 pub(crate) use shutdown::Shutdown;
 pub use wire::{PortInUse, RaftGroupStatus, Sight};

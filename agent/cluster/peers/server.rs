@@ -50,23 +50,6 @@ const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long [`Server::stop`] waits for requests to complete.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The server cannot listen: the port is in use, or the address is not this node's.
-#[derive(Debug, thiserror::Error)]
-#[error("the manager API cannot listen on TCP {addr}: {source}")]
-pub struct ListenError {
-    /// The address and port.
-    pub addr: SocketAddr,
-    /// The kernel's reason.
-    pub source: io::Error,
-}
-
-impl From<ListenError> for ApiError {
-    fn from(error: ListenError) -> Self {
-        Self::new(ErrorCode::Internal, error.to_string())
-            .hint("another program may use the port: stop it, or set api_port to a free one")
-    }
-}
-
 /// A running server. Dropping it stops it; [`Server::stop`] lets requests complete first.
 pub struct Server {
     local_addr: SocketAddr,
@@ -85,8 +68,14 @@ impl Server {
         credentials: Arc<Credentials>,
         answers: Answers,
         gate: Gate,
-    ) -> Result<Self, ListenError> {
-        let not_listening = |source| ListenError { addr: listen, source };
+    ) -> Result<Self, ApiError> {
+        let not_listening = |error| {
+            ApiError::new(
+                ErrorCode::Internal,
+                format!("the manager API cannot listen on TCP {listen}: {error}"),
+            )
+            .hint("another program may use the port: stop it, or set api_port to a free one")
+        };
         let listener = listen::tcp(listen).map_err(not_listening)?;
         let local_addr = listener.local_addr().map_err(not_listening)?;
         let (stop, stopped) = watch::channel(());

@@ -51,7 +51,7 @@ impl Cluster {
         Member { snapshots: gossip.watch(), gossip }
     }
 
-    async fn start_at(&self, me: NodeId, generation: u64, bind: SocketAddr) -> Result<Gossip, GossipError> {
+    async fn start_at(&self, me: NodeId, generation: u64, bind: SocketAddr) -> anyhow::Result<Gossip> {
         Gossip::start(self.config(me, generation, bind), self.peers.subscribe()).await
     }
 

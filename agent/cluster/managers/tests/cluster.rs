@@ -4,9 +4,8 @@ use overlay_api::model::NetworkId;
 use overlay_core::cluster::intent::{IntentError, Reply};
 
 use super::*;
-use crate::follower::{FollowError, retry_until_accepted};
+use crate::follower::retry_until_accepted;
 use crate::identity::{Authority, Secret, Token};
-use crate::peers::ListenError;
 
 #[tokio::test]
 async fn a_node_joins_and_its_changes_reach_all_nodes() {
@@ -220,8 +219,7 @@ async fn the_error_for_a_port_in_use_names_the_port() {
     let outcome =
         serve(manager.addr(), log, credentials, manager.role.clone(), answers, Arc::new(|_| None)).await;
     let Err(error) = outcome else { panic!("two servers listen on the same port") };
-    let ListenError { addr, .. } = &error;
-    assert_eq!(*addr, manager.addr());
+    assert!(error.error.starts_with(&format!("the manager API cannot listen on TCP {}: ", manager.addr())));
     assert!(error.to_string().contains(&manager.addr().to_string()), "{error}");
 }
 
@@ -231,7 +229,7 @@ async fn a_worker_without_any_managers_address_does_not_start() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let outcome = Follower::start(store, credentials_of(&manager.cluster.identity), Vec::new());
-    assert!(matches!(outcome, Err(FollowError::NoManager)));
+    assert_eq!(outcome.err().unwrap().error, "no manager's address is known");
 }
 
 #[tokio::test]
