@@ -35,6 +35,5 @@ pub use pruning::prune_removed_nodes;
 pub use raft::{ManagerRole, ManagerRoleTask, RaftNodeStatus, RaftRequestError};
 pub use recovery::{
     Inquiry, Recall, RecallTask, Restoration, Succession, backup, become_manager, force_new_cluster,
-    force_new_cluster_with,
 };
 pub use routes::{EndpointOwnerLookup, serve};

@@ -36,7 +36,7 @@ pub(super) use self::routes::add_answers;
 pub use self::takeover::{Succession, become_manager};
 use overlayd_kernel::clock::unix_seconds;
 
-use super::init::{NewCluster, store_cluster};
+use super::init::store_cluster;
 use super::raft::{Journal, create_log, read_state};
 use crate::follower::{leftovers, replica, stored_intent};
 use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
@@ -49,7 +49,10 @@ pub struct Restoration {
     /// When the backup was made, in seconds since the Unix epoch.
     taken_at: u64,
     node: Node,
-    cluster: NewCluster,
+    /// The identity with which this node asks the others.
+    pub identity: Identity,
+    /// The join token for workers.
+    pub token: Token,
 }
 
 impl Restoration {
@@ -65,22 +68,12 @@ impl Restoration {
         let token = Token { ca: authority.digest()?, secret: replace_tokens(&mut backup.secrets) };
         let (identity, key) = sign_own(&authority, node.id, &backup.intent)?;
         let node = Node { key, ..node };
-        Ok(Self { backup, ban_lists, taken_at, node, cluster: NewCluster { authority, identity, token } })
+        Ok(Self { backup, ban_lists, taken_at, node, identity, token })
     }
 
     /// The backup's intent.
     pub const fn intent(&self) -> &Intent {
         &self.backup.intent
-    }
-
-    /// The identity with which this node asks the others.
-    pub const fn identity(&self) -> &Identity {
-        &self.cluster.identity
-    }
-
-    /// The join token for workers.
-    pub const fn token(&self) -> &Token {
-        &self.cluster.token
     }
 
     /// Stores the backup with what `inquiry` has found. If this node is a member already, it stays the same one, and the
@@ -89,13 +82,7 @@ impl Restoration {
     /// # Errors
     /// This node is another member, it is in conflict with the intent, or the store cannot be written.
     pub fn store(self, store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ApiError> {
-        let Self {
-            backup: State { intent, secrets, .. },
-            ban_lists,
-            taken_at,
-            node,
-            cluster: NewCluster { identity, .. },
-        } = self;
+        let Self { backup: State { intent, secrets, .. }, ban_lists, taken_at, node, identity, .. } = self;
         for (name, text) in &ban_lists {
             crate::store::ban_lists::write(store.dir(), name, text).map_err(|error| {
                 crate::store::StoreError::Io { path: store.dir().to_owned(), cause: error.to_string() }
@@ -125,20 +112,12 @@ impl Restoration {
     }
 }
 
-/// Makes this manager the only one of its cluster, with its own state alone. The Raft library must not run on this node
-/// meanwhile. Blocks.
+/// Makes this manager the only one of its cluster, with its own state and what `inquiry` has found: this manager may have
+/// lagged. The Raft library must not run on this node meanwhile. Blocks.
 ///
 /// # Errors
 /// This node has no Raft log, or the store cannot be read or written.
-pub fn force_new_cluster(store: &Store) -> Result<(), ApiError> {
-    force_new_cluster_with(store, &Inquiry::default()).map(drop)
-}
-
-/// As [`force_new_cluster`], and with what `inquiry` has found: this manager may have lagged.
-///
-/// # Errors
-/// This node has no Raft log, or the store cannot be read or written.
-pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ApiError> {
+pub fn force_new_cluster(store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ApiError> {
     let identity = stored_identity(store)?;
     let me = identity.node;
     let State { intent: own, mut secrets, absent: own_records } = read_state(store.dir())?;

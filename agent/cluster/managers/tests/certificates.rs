@@ -162,7 +162,7 @@ async fn a_manager_whose_certificate_has_expired_can_force_a_new_cluster() {
     let expired = request.complete(signed.chain, cluster.authority.cert().to_owned()).unwrap();
     let store = reopen(&dir).await;
     store.put(Key::Identity, &expired).unwrap();
-    crate::managers::force_new_cluster(&store).unwrap();
+    crate::managers::force_new_cluster(&store, &Default::default()).unwrap();
     assert_ne!(store.get(Key::Identity).unwrap(), Some(expired));
     drop(store);
 

@@ -244,7 +244,7 @@ async fn an_empty_log_file_counts_as_lost_and_cannot_start_a_new_cluster() {
 
     std::fs::remove_file(&file).unwrap();
     let store = reopen(&dir).await;
-    let error = crate::managers::force_new_cluster(&store).unwrap_err();
+    let error = crate::managers::force_new_cluster(&store, &Default::default()).unwrap_err();
     assert!(error.to_string().contains("is missing"), "{error}");
     assert!(!file.exists(), "a new file would hide the loss");
 }

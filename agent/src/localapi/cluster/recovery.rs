@@ -7,7 +7,7 @@ use overlay_api::{ApiError, ClusterInitialized, ClusterRestore, ErrorCode};
 use overlay_core::cluster::intent::{FORK_HINT, Intent};
 use overlay_core::cluster::model::Node;
 use overlay_core::diagnosis::doctor::NO_AGREEMENT_HINT;
-use overlayd_cluster::managers::{Inquiry, Restoration, force_new_cluster_with};
+use overlayd_cluster::managers::{Inquiry, Restoration};
 use overlayd_kernel::netlink::Netlink;
 
 use super::entering::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
@@ -16,8 +16,8 @@ use crate::error::{already_member, internal};
 use crate::localapi::Context;
 use crate::node::state::MemberHandle;
 
-/// The time that a recovery waits for the manager role to start.
-const ROLE_START_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that a recovery waits for the new manager to elect itself.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn restore(
@@ -42,10 +42,10 @@ async fn restore_on_new_node(
     if restoration.intent().encryption().needs_tunnel() {
         crate::datapath::encryption::check_host(&context.config).await?;
     }
-    let inquiry = Inquiry::hold(restoration.identity(), &node, restoration.intent(), None).await?;
+    let inquiry = Inquiry::hold(&restoration.identity, &node, restoration.intent(), None).await?;
     let orphans =
         Netlink::open().map_err(internal)?.observe(&context.config).await.map_err(internal)?.links.veths;
-    let (store, join_token) = (context.store.clone(), restoration.token().to_string());
+    let (store, join_token) = (context.store.clone(), restoration.token.to_string());
     store_listen_addr(context, addresses)?;
     let stored = tokio::task::spawn_blocking(move || restoration.store(&store, &inquiry));
     let mut report = stored.await.map_err(internal)??;
@@ -104,11 +104,10 @@ async fn restore_on_member(
         );
     }
     let inquiry =
-        Inquiry::hold(restoration.identity(), &node, restoration.intent(), Some(&*member.log)).await?;
-    let join_token = restoration.token().to_string();
-    let report =
-        context.restart_with(Vec::new(), move |store| Ok(restoration.store(store, &inquiry)?)).await?;
-    wait_for_role(&context.member()?).await;
+        Inquiry::hold(&restoration.identity, &node, restoration.intent(), Some(&*member.log)).await?;
+    let join_token = restoration.token.to_string();
+    let report = context.restart_with(Vec::new(), move |store| restoration.store(store, &inquiry)).await?;
+    context.member()?.role.started().await;
     Ok(ClusterInitialized { node: node.id, join_token, manager: node.api_addr(), recovery: Some(report) })
 }
 
@@ -126,21 +125,15 @@ pub(crate) async fn force_new_cluster(context: &Context) -> Result<ClusterInitia
     let own = member.log.fork().and(Some(&*member.log));
     let mut inquiry = Inquiry::hold(&identity, &node, &intent, own).await?;
     inquiry.note_forks(&member.role);
-    let report =
-        context.restart_with(Vec::new(), move |store| Ok(force_new_cluster_with(store, &inquiry)?)).await?;
+    let report = context
+        .restart_with(Vec::new(), move |store| overlayd_cluster::managers::force_new_cluster(store, &inquiry))
+        .await?;
     let member = context.member()?;
-    wait_for_role(&member).await;
+    member.role.started().await;
     wait_for_election(&member).await;
     let token = managers::token(context, &member, Role::Worker).await?;
     let (join_token, manager) = (token.token, token.manager);
     Ok(ClusterInitialized { node: member.node, join_token, manager, recovery: Some(report) })
-}
-
-/// The manager role starts a moment after the membership. `status` shows an error that prevents it.
-pub(super) async fn wait_for_role(member: &MemberHandle) {
-    let mut role = member.role.status();
-    let started = role.wait_for(|role| role.running || role.last_error.is_some());
-    drop(tokio::time::timeout(ROLE_START_TIMEOUT, started).await);
 }
 
 /// The only manager elects itself a moment after its role has started.
@@ -150,7 +143,7 @@ pub(super) async fn wait_for_election(member: &MemberHandle) {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
-    drop(tokio::time::timeout(ROLE_START_TIMEOUT, elected).await);
+    drop(tokio::time::timeout(ELECTION_TIMEOUT, elected).await);
 }
 
 /// This node as the intent describes it, with the address that it has now.

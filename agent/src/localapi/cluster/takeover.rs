@@ -9,7 +9,7 @@ use overlayd_cluster::managers::{Inquiry, Succession, become_manager};
 use overlayd_cluster::peers::Exclusion;
 
 use super::managers;
-use super::recovery::{own_description, wait_for_election, wait_for_role};
+use super::recovery::{own_description, wait_for_election};
 use crate::error::{internal, not_member};
 use crate::localapi::Context;
 use crate::node::state::MemberHandle;
@@ -22,7 +22,7 @@ pub(crate) async fn recover(context: Context) -> Result<ClusterRecovered, ApiErr
     let is_manager = member.intent().is_manager(member.node);
     let report = if is_manager { None } else { Some(take_over(&context, &member).await?) };
     let member = context.member()?;
-    wait_for_role(&member).await;
+    member.role.started().await;
     wait_for_election(&member).await;
     member.log.read().await.map_err(|error| {
         ApiError::from(error).hint(
@@ -64,7 +64,7 @@ async fn take_over(context: &Context, member: &MemberHandle) -> Result<RecoveryR
     let node = own_description(member, &intent)?;
     let inquiry = Inquiry::hold(&context.identity(&intent)?, &node, &intent, None).await?;
     check_takeover(&intent, &inquiry.testimonies)?;
-    context.restart_with(Vec::new(), move |store| Ok(become_manager(store, &node)?)).await
+    context.restart_with(Vec::new(), move |store| become_manager(store, &node)).await
 }
 
 pub(crate) async fn trust(context: Context, request: ClusterTrust) -> Result<ClusterJoined, ApiError> {

@@ -59,6 +59,6 @@ fn is_killed_at(node: &Node, call: &str, number: u32) -> Result<bool> {
 fn stored(node: &Node) -> Result<[Intent; 2]> {
     let store = Store::open(&node.state_dir())?;
     let replica = stored_intent(&store)?;
-    force_new_cluster(&store)?;
+    force_new_cluster(&store, &Default::default())?;
     Ok([replica, Intent { cluster: None, ..stored_intent(&store)? }])
 }
